@@ -86,6 +86,20 @@ pub(super) struct SnapshotOverlap {
     xmax: u32,
     /// The lower ids whose transactions were still running.
     running: Vec<u32>,
+    /// Whether the snapshot is a reload. Its sweep cannot find a row that has left the topic, so
+    /// the deletions of these transactions still count.
+    #[serde(default)]
+    is_reload: bool,
+}
+
+/// The part of a change that a reload's snapshot does not replace.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wanted {
+    Everything,
+    /// The snapshot is still to come, and the row may have an outdated form.
+    Deletions,
+    /// The snapshot is published and newer, so a key that exists again must stay.
+    LastingDeletions,
 }
 
 impl Checkpoint {
@@ -147,14 +161,14 @@ impl Checkpoint {
         // A resumed snapshot keeps the first overlap: rows published then lack later changes.
         if table.snapshot.as_ref().is_some_and(|snapshot| snapshot.rows == 0) {
             // Without an overlap, changes are published although the snapshot has their effect.
-            // A reload needs that: its sweep cannot find a deleted row that has left the topic.
-            table.overlap = (running <= RUNNING_MAX && table.reload.is_none()).then_some(overlap);
+            let overlap = SnapshotOverlap { is_reload: table.reload.is_some(), ..overlap };
+            table.overlap = (running <= RUNNING_MAX).then_some(overlap);
         }
     }
 
     /// Returns whether the last counted change of a transaction, to the table `id`, is published.
     pub(super) fn has_published(&self, id: &str, change: PartialTransaction, xid: u32) -> bool {
-        let overlap = self.tables[id].overlap.as_ref();
+        let overlap = self.tables[id].overlap.as_ref().filter(|overlap| !overlap.is_reload);
         self.log.has_published(change)
             || overlap.is_some_and(|it| it.contains(change.commit_lsn, xid))
     }
@@ -191,6 +205,17 @@ impl TableProgress {
         self.is_loading() && self.reload.is_none_or(|stage| stage == Reload::Loading)
     }
 
+    /// Returns what remains to be published of a transaction's changes.
+    pub(super) fn wanted(&self, commit_lsn: u64, xid: u32) -> Wanted {
+        if self.reload.is_some() {
+            Wanted::Deletions
+        } else if self.overlap.as_ref().is_some_and(|it| it.contains(commit_lsn, xid)) {
+            Wanted::LastingDeletions
+        } else {
+            Wanted::Everything
+        }
+    }
+
     pub(super) fn has_due_reload(&self, lsn: u64) -> bool {
         self.reload.is_some_and(|stage| stage.is_due(lsn))
     }
@@ -199,7 +224,12 @@ impl TableProgress {
 impl SnapshotOverlap {
     /// Creates the overlap from full transaction ids. The log has only their low 32 bits.
     pub(super) fn new(lsn: u64, xmax: i64, running: &[i64]) -> Self {
-        Self { lsn, xmax: xmax as u32, running: running.iter().map(|id| *id as u32).collect() }
+        Self {
+            lsn,
+            xmax: xmax as u32,
+            running: running.iter().map(|id| *id as u32).collect(),
+            is_reload: false,
+        }
     }
 
     fn contains(&self, commit_lsn: u64, xid: u32) -> bool {

@@ -9,7 +9,7 @@ use sprawl_core::tasks::connectors::PartialTransaction;
 use tokio::time::Instant;
 
 use super::change::{BatchBuilder, ChangeContext};
-use super::checkpoint::Checkpoint;
+use super::checkpoint::{Checkpoint, Wanted};
 use super::pgoutput::{self, MalformedRecord, Record, Value};
 use super::published_table::PublishedTable;
 use super::relation::Relation;
@@ -212,6 +212,8 @@ impl LogReader {
         let ChangeRecord { operation, lsn, bytes, is_cut_off } = record;
         let xid = self.xid.ok_or_else(unexpected)?;
         let relations = pgoutput::changed_relations(bytes).map_err(malformed)?;
+        let commit_lsn = self.transaction.commit_lsn;
+        let wanted = |index: usize| checkpoint.tables[&tables[index].id].wanted(commit_lsn, xid);
         let mut changed = Vec::new();
         for (index, PublishedTable { id, table, .. }) in tables.iter().enumerate() {
             if relations.contains(&table.oid)
@@ -227,16 +229,15 @@ impl LogReader {
         }
         let parsed = pgoutput::parse(bytes).map_err(malformed)?;
         let Record::Change { relation, old, new } = parsed else {
+            changed.retain(|(index, _)| wanted(*index) != Wanted::LastingDeletions);
             let sweeps = changed.iter().map(|(index, context)| context.all_rows(*index));
             return Ok(Some(Pending::Truncation(sweeps.collect())));
         };
         if new.as_ref().is_some_and(|row| row.contains(&Value::Unchanged)) {
             self.await_visibility(lookups).await?;
         }
-        // Before a reload, rows may have an outdated form, and the snapshot will replace them.
-        let lookups = checkpoint.tables[&tables[table].id].reload.is_none().then_some(lookups);
         let relation = self.relations.get(&relation).ok_or_else(unexpected)?;
-        let messages = relation.convert(lookups, context, old, new).await?;
+        let messages = relation.convert(lookups, wanted(table), context, old, new).await?;
         Ok(Some(Pending::Messages { table, messages }))
     }
 }

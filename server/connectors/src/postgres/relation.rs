@@ -1,6 +1,7 @@
 //! Converts the rows in the log to messages.
 
 use super::change::{ChangeContext, Field, ROW_BYTES_MAX};
+use super::checkpoint::Wanted;
 use super::pgoutput::Value;
 use super::session::Session;
 use super::table::{Table, ValueKind, text_array};
@@ -15,31 +16,32 @@ pub(super) struct Relation {
 
 impl Relation {
     /// Returns the messages of a change: a tombstone if a key ceased to exist, and the new row.
-    /// Without `lookups`, it leaves out the new row.
-    pub(super) async fn convert(
+    pub(super) async fn convert<'a>(
         &self,
-        lookups: Option<&Session>,
+        lookups: &Session,
+        wanted: Wanted,
         context: ChangeContext<'_>,
-        old: Option<Vec<Value<'_>>>,
-        new: Option<Vec<Value<'_>>>,
+        old: Option<Vec<Value<'a>>>,
+        mut new: Option<Vec<Value<'a>>>,
     ) -> Result<Vec<SourceMessage>, ConnectorError> {
         let table = context.table;
         let old_key = old.as_deref().map(|row| self.key(table, row)).transpose()?;
-        let tombstone =
-            |key: &[&str]| ChangeContext { operation: "delete", ..context }.message(key, None);
-        let Some(mut new) = new else {
-            return Ok(old_key.as_deref().map(tombstone).into_iter().collect());
-        };
-        for (value, old_value) in new.iter_mut().zip(old.iter().flatten()) {
+        for (value, old_value) in new.iter_mut().flatten().zip(old.iter().flatten()) {
             if *value == Value::Unchanged && matches!(old_value, Value::Text(_)) {
                 *value = *old_value;
             }
         }
-        let key = self.key(table, &new)?;
-        let old_key = old_key.filter(|old_key| *old_key != key);
-        let mut messages: Vec<_> = old_key.as_deref().map(tombstone).into_iter().collect();
-        if let Some(lookups) = lookups {
-            messages.push(self.row_message(lookups, context, &key, &new).await?);
+        let key = new.as_deref().map(|row| self.key(table, row)).transpose()?;
+        let mut messages = Vec::new();
+        if old_key != key
+            && let Some(old_key) = &old_key
+            && (wanted != Wanted::LastingDeletions
+                || lookups.query(&lookup_query(table, &[]), old_key).await?.is_empty())
+        {
+            messages.push(ChangeContext { operation: "delete", ..context }.message(old_key, None));
+        }
+        if let (Wanted::Everything, Some(key), Some(new)) = (wanted, &key, &new) {
+            messages.push(self.row_message(lookups, context, key, new).await?);
         }
         Ok(messages)
     }

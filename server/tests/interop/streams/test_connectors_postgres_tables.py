@@ -3,7 +3,7 @@
 import itertools
 import json
 import os
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import pytest
 from connector_calls import connector_flags, create, dead_reasons, read, table_config, wait_until
@@ -174,15 +174,24 @@ def test_renamed_enum_label_reloads_the_tables_that_use_it(shop):
 
 
 @pytest.mark.long
-def test_reload_waits_for_a_writer_that_logs_the_old_label(shop):
-    shop.sql("CREATE TYPE mood AS ENUM ('sad'); ALTER TABLE a ADD v mood DEFAULT 'sad'")
+def test_reload_waits_for_writers_and_publishes_only_their_lasting_deletions(node, shop):
+    table = f"{shop.name}.a"
+    shop.sql("""CREATE TYPE mood AS ENUM ('sad'); ALTER TABLE a ADD v mood DEFAULT 'sad';
+        INSERT INTO a VALUES (2)""")
+    node.call("PUT", f"/topics/{table}", {})
     shop.start("a")
-    shop.expect("a", "snapshot 1")
-    with shop.postgres.transaction(f"INSERT INTO {shop.name}.a VALUES (2)"):
-        shop.sql("ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'")
-        assert "waits for the transactions" in shop.error("retrying")
-    shop.expect("a", "snapshot 1", "snapshot 1", "snapshot 2")
-    shop.sql("INSERT INTO a VALUES (3)")
+    shop.expect("a", "snapshot 1", "snapshot 2")
+    node.call("DELETE", f"/topics/{table}/messages")
+    with ExitStack() as later:
+        with shop.postgres.transaction(f"INSERT INTO {table} VALUES (3)"):
+            shop.sql("ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'")
+            first = shop.error("retrying")
+            assert "waits for the transactions" in first
+            replace = f"DELETE FROM {table}; INSERT INTO {table} VALUES (2)"
+            later.enter_context(shop.postgres.transaction(replace))
+        wait_for("the second wait", lambda: shop.error("retrying") != first)
+    shop.expect("a", "snapshot 2", "snapshot 3", "delete 1")
+    shop.sql("INSERT INTO a VALUES (4)")
     shop.expect_rows("a")
 
 
