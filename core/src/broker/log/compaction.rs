@@ -4,9 +4,10 @@
 //! log, or to the log itself where there is no object store. Offsets do not change; a removed
 //! message leaves a gap.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::entry::{BadEntry, Record};
+use super::id_queue::IdQueue;
 use super::range_set::RangeSet;
 use crate::ids::{IdHash, Offset, PartitionId};
 use crate::time::WallTime;
@@ -33,7 +34,7 @@ pub struct CompactionOptions {
 #[derive(Debug)]
 pub struct Compaction {
     options: CompactionOptions,
-    newest: BTreeMap<IdHash, Offset>,
+    newest: IdQueue<Offset, 0>,
     /// The keys of messages that are not due yet.
     delayed_keys: BTreeSet<IdHash>,
     aborted: RangeSet,
@@ -66,7 +67,12 @@ impl Compaction {
         match key(record)? {
             Some(_) if self.aborted.at(record.header().offset).is_some() => {}
             Some((key, _)) if self.is_delayed(record) => drop(self.delayed_keys.insert(key)),
-            Some((key, _)) => drop(self.newest.insert(key, record.header().offset)),
+            Some((key, _)) => {
+                let offset = record.header().offset;
+                if let Some(newest) = self.newest.push(key, offset) {
+                    *newest = offset;
+                }
+            }
             None => {}
         }
         Ok(())
@@ -74,7 +80,7 @@ impl Compaction {
 
     /// Whether [`Compaction::see`] has recorded a due message with this message's key.
     pub(super) fn has_seen_key(&self, record: &Record) -> Result<bool, BadEntry> {
-        Ok(key(record)?.is_some_and(|(key, _)| self.newest.contains_key(&key)))
+        Ok(key(record)?.is_some_and(|(key, _)| self.newest.find(key).is_some()))
     }
 
     /// The number of keys for which a due message has been recorded.
@@ -129,7 +135,7 @@ impl Compaction {
         let Some((key, is_tombstone)) = key(record)?.filter(|_| !self.is_delayed(record)) else {
             return Ok(!is_expired);
         };
-        let is_newest = match self.newest.get(&key) {
+        let is_newest = match self.newest.find(key) {
             Some(newest) => *newest <= header.offset,
             None => !planted(Bug::LocalCompactionDropsNewest),
         };

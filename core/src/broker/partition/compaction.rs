@@ -161,7 +161,8 @@ impl Partition {
         if compaction.requested.is_some() {
             return Some(now);
         }
-        let old = if compaction.is_growing { GROWTH_FACTOR * old } else { old };
+        let factor = if compaction.is_growing { GROWTH_FACTOR } else { 1 };
+        let old = factor * old;
         if new >= old && Limit::UncompactedBytes.is_reached(new, UNCOMPACTED_BYTES_MIN) {
             return Some(compaction.not_before);
         }
@@ -169,7 +170,7 @@ impl Partition {
             return None;
         }
         let millis = old.saturating_sub(SMALL_TABLE_BYTES) * DELAY_MILLIS_PER_RATIO / new.max(1);
-        let delay = Duration::from_millis(millis)
+        let delay = Duration::from_millis(factor * millis)
             .clamp(Limit::CompactionDelayMs.interval(DELAY_MIN), DELAY_MAX);
         let delay =
             if planted(Bug::SmallTableWaitsLong) { DELAY_MAX } else { delay.min(delay_max) };

@@ -106,6 +106,10 @@ impl Loader {
             if key == SEAL_KEY {
                 self.fold.sealed_at = record.header().offset;
             }
+            if self.fold.totals.layout.prefix_of(&key).is_some() {
+                self.fold.set(key, message.payload);
+                continue;
+            }
             // Copies, so that a row does not keep a whole page of the log in memory.
             let value = message.payload.as_deref().map(Bytes::copy_from_slice);
             self.fold.set(Bytes::copy_from_slice(&key), value);

@@ -12,6 +12,7 @@ mod journal;
 mod layout;
 mod load;
 mod outbox;
+mod page_key;
 mod page_rows;
 mod pages;
 mod port;

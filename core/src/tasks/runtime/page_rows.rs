@@ -45,6 +45,12 @@ impl PageRows {
         self.starts.len()
     }
 
+    /// Returns the key of the row at a position.
+    #[inline]
+    pub(super) fn key_at(&self, at: usize) -> &[u8] {
+        self.key_from(self.starts[at])
+    }
+
     /// Returns the first row whose key is not below `from`.
     pub(super) fn seek(&self, from: &[u8]) -> Option<(&[u8], &[u8])> {
         let start = *self.starts.get(self.search(from).unwrap_or_else(|at| at))?;
@@ -87,8 +93,13 @@ impl PageRows {
     }
 
     fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        let key_at = |start: &usize| first_write(&self.bytes[*start..]).map(|(key, _)| key);
-        self.starts.binary_search_by_key(&Some(key), key_at)
+        self.starts.binary_search_by(|start| self.key_from(*start).cmp(key))
+    }
+
+    #[inline]
+    fn key_from(&self, start: usize) -> &[u8] {
+        let length = u16::from_le_bytes([self.bytes[start], self.bytes[start + 1]]);
+        &self.bytes[start + HEADER_BYTES..][..usize::from(length)]
     }
 }
 

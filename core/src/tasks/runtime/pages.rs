@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::page_key::PageKey;
 use super::page_rows::{KeyFilter, PageRows, append, encoded_len, writes};
 use crate::small_limits::Limit;
 use crate::zoo::{Bug, planted};
@@ -46,7 +47,7 @@ pub(super) struct Pages {
     store: Option<Arc<dyn PageStore>>,
     /// The positions in `pages`, each by a key that is above all keys of the previous page and at
     /// most its own.
-    index: BTreeMap<Box<[u8]>, usize>,
+    index: BTreeMap<PageKey, usize>,
     pages: Vec<Page>,
     unused: Vec<usize>,
     /// The pages in memory, in the order in which eviction looks at them.
@@ -103,7 +104,7 @@ impl Pages {
     /// Writes a row, or deletes it if `value` is `None`.
     pub(super) fn set(&mut self, key: &[u8], value: Option<&[u8]>) {
         let known = self.page_of(key).map(|(_, id)| *id);
-        let id = known.unwrap_or_else(|| self.add(Box::default(), PageRows::default()));
+        let id = known.unwrap_or_else(|| self.add(PageKey::LOWEST, PageRows::default()));
         let (page, length) = (&mut self.pages[id], encoded_len((key, value)));
         let is_buffered = page.address.is_some()
             && page.buffer.len() + length <= BUFFER_BYTES_MAX.0
@@ -153,16 +154,16 @@ impl Pages {
 
     fn page_of(&self, key: &[u8]) -> Option<(&[u8], &usize)> {
         let mut before = self.index.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
-        before.next_back().map(|(first, id)| (&**first, id))
+        before.next_back().map(|(first, id)| (first.as_slice(), id))
     }
 
     fn page_after(&self, key: &[u8]) -> Option<(&[u8], &usize)> {
         let mut after = self.index.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
-        after.next().map(|(first, id)| (&**first, id))
+        after.next().map(|(first, id)| (first.as_slice(), id))
     }
 
     /// Adds a page whose rows already count as cached.
-    fn add(&mut self, first: Box<[u8]>, rows: PageRows) -> usize {
+    fn add(&mut self, first: PageKey, rows: PageRows) -> usize {
         let id = self.unused.pop().unwrap_or_else(|| {
             self.pages.push(Page::default());
             self.pages.len() - 1
@@ -196,7 +197,7 @@ impl Pages {
             && Limit::TaskPageBytes.is_reached(rows.encoded().len(), PAGE_BYTES)
         {
             let upper = rows.split_off();
-            let first = upper.seek(&[]).expect("a row in each part").0.into();
+            let first = PageKey::between(rows.key_at(rows.count() - 1), upper.key_at(0));
             self.discard_copy(id);
             let upper = self.add(first, upper);
             self.split(upper);
