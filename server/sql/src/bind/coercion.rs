@@ -7,7 +7,7 @@ use sprawl_core::streams::{DataType as T, Expr, Value};
 
 use super::inference::{WIDE_DIGITS, is_result};
 use super::literal::{constant, evaluate};
-use super::times::without_offset;
+use super::times::{local_reading, without_offset};
 use super::{Binder, Slot};
 use crate::error::{Result, error, refuse};
 
@@ -18,8 +18,8 @@ impl Binder<'_> {
     pub(super) fn typed(&self, expr: Expr) -> Result<Expr> {
         match expr {
             _ if !self.is_typed => Ok(expr),
-            Expr::Operator(operator, all) => self.typed_operator(operator, all),
-            Expr::Function(function, all) => self.typed_function(function, all),
+            Expr::Operator(operator, all) => self.typed_operator(operator, self.align_offsets(all)),
+            Expr::Function(function, all) => self.typed_function(function, self.align_offsets(all)),
             other => Ok(other),
         }
     }
@@ -198,6 +198,10 @@ impl Binder<'_> {
         let result = cast(self.operand(value), target);
         match is_constant.then(|| evaluate(&result)) {
             Some(Err(reason)) => refuse(self.at, reason, CAST_HINT),
+            // Its text stays, because what it meets decides whether its offset counts.
+            Some(Ok(time)) if local_reading(&result).is_some_and(|local| local != time) => {
+                Ok(result)
+            }
             Some(Ok(time)) if target.is_time() || target == T::Interval => Ok(Expr::Literal(time)),
             _ => Ok(result),
         }

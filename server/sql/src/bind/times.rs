@@ -119,6 +119,25 @@ impl Binder<'_> {
         Ok(())
     }
 
+    /// Drops the offsets of `TIMESTAMP` constants, as PostgreSQL does, if another operand has no
+    /// zone. Beside an instant or an untyped value they count, as they do below feature level 9.
+    pub(super) fn align_offsets(&self, mut operands: Vec<Expr>) -> Vec<Expr> {
+        let lacks_zone =
+            |one: &Expr| matches!(self.type_of(one), DataType::Date | DataType::Timestamp);
+        let is_local = |node: &Expr| match node {
+            Expr::Column(_)
+            | Expr::Typed(Operation::AtTimeZone | Operation::Cast(DataType::Date), _) => {
+                lacks_zone(node)
+            }
+            _ => false,
+        };
+        if operands.iter().any(|one| one.nodes().any(is_local) && lacks_zone(one)) {
+            let constants = operands.iter_mut().filter(|one| self.slots_in(one).next().is_none());
+            constants.for_each(drop_offsets);
+        }
+        operands
+    }
+
     /// Converts the operands of a comparison or a subtraction to times if one of them is a time.
     pub(super) fn align_times(&self, operands: Vec<Expr>) -> Result<Vec<Expr>> {
         if self.is_typed || !operands.iter().any(|operand| self.is_time(operand)) {
@@ -158,6 +177,23 @@ pub(super) fn without_offset(expr: Expr, target: DataType) -> Expr {
         return Expr::Literal(Value::Text(format!("{start}:{clock}")));
     }
     expr
+}
+
+/// The value that a quoted constant with a cast to `TIMESTAMP` has without its offset.
+pub(super) fn local_reading(expr: &Expr) -> Option<Value> {
+    let Expr::Typed(cast @ Operation::Cast(DataType::Timestamp), operands) = expr else {
+        return None;
+    };
+    let [text @ Expr::Literal(Value::Text(_))] = &operands[..] else { return None };
+    let local = without_offset(text.clone(), DataType::Timestamp);
+    literal::evaluate(&Expr::Typed(*cast, vec![local])).ok()
+}
+
+fn drop_offsets(expr: &mut Expr) {
+    match local_reading(expr) {
+        Some(local) => *expr = Expr::Literal(local),
+        None => expr.operands_mut().iter_mut().for_each(drop_offsets),
+    }
 }
 
 /// Removes the conversion to a time around an expression.

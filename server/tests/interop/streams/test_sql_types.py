@@ -63,6 +63,9 @@ date_trunc('month', day); extract(hour FROM day); wall; wall AT TIME ZONE 'Europ
 ts + '1 day'; never; never > ts; span; -span; span * 1.7; ts - span; extract(epoch FROM span)
 avg(span); span > '11 months'; clock = '10:00'; ts::time; m = 'glad'; missing; "ID"; day = 5
 u = 'A0EEBC999C0B4EF8BB6D6BB9BD380A11'; tags[2]; tags[3]; ns[1] + ns[2]; ns[0]; cardinality(tags)
+day + INTERVAL '90 minutes' != TIMESTAMP '2026-01-31 01:30+02'
+wall - TIMESTAMP '2026-03-29 01:00-05'
+ts AT TIME ZONE 'UTC' < TIMESTAMP '2026-10-25 01:00+02' + INTERVAL '1 minute'
 """
 
 
