@@ -83,7 +83,8 @@ impl Worker {
                 && sink.has_parked()
             {
                 if sink.has_written() {
-                    pause = Duration::ZERO;
+                    // Restarts the backoff. Zero would hide the recovery from the log.
+                    pause = Duration::from_millis(1);
                 }
                 // Progress in another partition does not end the reported wait.
                 if result.is_ok() {

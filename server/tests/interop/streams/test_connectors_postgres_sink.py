@@ -311,7 +311,7 @@ def test_parent_may_be_in_a_later_batch_or_another_partition(node, postgres, mod
     node.call("POST", f"/connectors/{name}/resume")
     wait_until(node, name, status="running", messages=1106, dead_letters=0, lag=0)
     assert postgres.run(count) == "1106"
-    node.call("DELETE", f"/connectors/{name}")
+    node.request("DELETE", f"/connectors/{name}")
 
 
 def test_inserts_happen_once_although_the_batch_is_repeated(node, postgres, name):
