@@ -25,6 +25,10 @@ use super::results::trailer;
 use super::state::{Section, State, time_key};
 use crate::wire;
 
+/// The most that a stored group counts toward the size of a step. If a large set of distinct values
+/// filled a step by itself, it would be written again for every row.
+const COUNTED_BYTES_MAX: usize = 512 << 10;
+
 /// The groups that have changed since the previous flush, by their keys in the state. A group is
 /// decoded and encoded once per flush, however many rows it gets.
 #[derive(Debug)]
@@ -182,7 +186,7 @@ impl Groups {
     ) -> &mut Group {
         let changed = self.changed.entry(key).or_insert_with_key(|key| {
             let stored = state.get(key);
-            self.bytes += stored.as_ref().map_or(0, Bytes::len);
+            self.bytes += stored.as_ref().map_or(0, Bytes::len).min(COUNTED_BYTES_MAX);
             let group = stored.as_deref().and_then(|row| {
                 wire::decode(if self.form.is_in_table { trailer(row)? } else { row }).ok()
             });

@@ -197,3 +197,13 @@ def test_session_with_too_many_distinct_values_fails_its_job(node, name):
     wait_for("the failure", lambda: node.get(f"/jobs/{name}")["status"] == "failed", 60)
     assert "too many distinct values" in node.get(f"/jobs/{name}")["error"]
     assert results(node, name) == [{"n": 4000}]
+
+
+def test_merge_of_sessions_with_too_many_distinct_values_fails_its_job(node, name):
+    source = node.create_topic(f"{name}_in")
+    rows = [{"ts": n // 1800 * 15, "v": f"{n:0450}"} for n in range(5400)]
+    publish(node, source, rows + [{"ts": ts} for ts in (7, 22, 10_000)])
+    select = f"SELECT COUNT(DISTINCT v) FROM {source} GROUP BY SESSION(ts, 10)"
+    run(node, f"CREATE STREAM {name} WITH (grace = '1s') AS {select}")
+    error = wait_for("the failure", lambda: node.get(f"/jobs/{name}")["error"], 15)
+    assert ("too many distinct values" in error, results(node, name)) == (True, [])
