@@ -53,12 +53,15 @@ pub(super) struct TableProgress {
     /// The signature of the table's primary key when the table was added.
     pub(super) key: Vec<String>,
     pub(super) identity: Option<TableIdentity>,
-    /// The table as the published rows reflect it. Absent in a source without snapshots.
+    /// The table as the published rows reflect it. Absent until the first check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) fingerprint: Option<Fingerprint>,
     /// The stage of the snapshot, if it replaces outdated rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reload: Option<Reload>,
+    /// Whether a source without snapshots has yet to report that published rows are outdated.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) needs_report: bool,
 }
 
 /// The object ids of a table, and of the catalog entry that includes it in the publication.

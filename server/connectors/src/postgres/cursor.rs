@@ -112,7 +112,9 @@ impl Cursor {
         let lsn = self.position.log.lsn;
         let has_due_reload = self.position.tables.values().any(|one| one.has_due_reload(lsn));
         let loading = self.tables.iter().position(|one| self.position.tables[&one.id].can_load());
+        self.report_outdated(&mut batch);
         let has_more = match loading {
+            _ if !batch.is_empty() => true,
             _ if has_due_reload => self.advance_reloads().await.map(|()| true)?,
             Some(index) => self.read_snapshot(origin, index, &mut batch).await.map(|()| true)?,
             None => self.read_log(origin, &mut batch).await?,
@@ -167,20 +169,26 @@ impl Cursor {
             }
             self.catalog_version = version;
             self.should_describe = true;
-            return Ok(origin.takes_snapshots && self.reload_outdated().await?);
+            return self.reload_outdated(origin).await;
         }
         Ok(false)
     }
 
     /// Starts a new snapshot of each table whose published rows are outdated, and returns whether
     /// there is one. It enters the checkpoint with the new fingerprint, so no crash can skip it.
-    async fn reload_outdated(&mut self) -> Result<bool, ConnectorError> {
+    /// A source without snapshots schedules a report instead.
+    async fn reload_outdated(&mut self, origin: &Origin) -> Result<bool, ConnectorError> {
         let mut has_started = false;
         for PublishedTable { id, table, .. } in &self.tables {
             let progress = self.position.table_mut(id);
-            if Fingerprint::refresh(&mut progress.fingerprint, &self.control, table).await? {
+            if !Fingerprint::refresh(&mut progress.fingerprint, &self.control, table).await? {
+                continue;
+            }
+            if origin.takes_snapshots {
                 reload::start(&self.control, progress).await?;
                 has_started = true;
+            } else {
+                progress.needs_report = true;
             }
         }
         self.position.condense();
@@ -189,6 +197,21 @@ impl Cursor {
             (self.snapshot, self.bulk, self.log) = (None, None, None);
         }
         Ok(has_started)
+    }
+
+    /// Adds a dead letter for each table that needs a reload, and gets none.
+    fn report_outdated(&mut self, batch: &mut BatchBuilder) {
+        let lsn = self.position.log.lsn;
+        for (index, PublishedTable { id, table, .. }) in self.tables.iter().enumerate() {
+            let progress = self.position.table_mut(id);
+            if progress.needs_report {
+                let reason = "the table's columns, types or partitions changed, so the topic may \
+                    differ from it; it is not reloaded, because snapshot is false";
+                let context = ChangeContext { table, operation: "alter", lsn };
+                let mut letters = vec![context.dead_letter(None, reason.to_owned())];
+                progress.needs_report = !batch.try_append(index, &mut letters);
+            }
+        }
     }
 
     async fn advance_reloads(&mut self) -> Result<(), ConnectorError> {
@@ -267,7 +290,10 @@ impl Cursor {
                 self.refresh_tables(origin).await?;
             }
             LogProgress::TruncationAhead => self.returned_at = None,
-            LogProgress::PartitionRemoved(index) => {
+            LogProgress::ChangeOutdated(index) if !origin.takes_snapshots => {
+                self.position.table_mut(&self.tables[index].id).needs_report = true;
+            }
+            LogProgress::ChangeOutdated(index) => {
                 self.log = None;
                 let table = self.position.table_mut(&self.tables[index].id);
                 reload::start(&self.control, table).await?;

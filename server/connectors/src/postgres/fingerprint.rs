@@ -9,14 +9,21 @@ use crate::error::ConnectorError;
 
 /// Reads the fingerprint of table `$1`, and what is new since one with the highest object id `$2`
 /// and `$3` columns. A partition was attached if another transaction created its row type.
-/// It was truncated or rewritten if its file has another number than itself.
+/// Within one transaction, `ATTACH` shows by writing all columns together with the link to the
+/// parent, and counts unless the partition is empty. A partition was truncated or rewritten if its
+/// file has another number than itself. A new column that is already dropped may have had the name
+/// of a later one.
 const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
     SELECT oid, relfilenode, false AS attached FROM pg_class WHERE oid = $1::oid UNION ALL \
     SELECT c.oid, c.relfilenode, NOT h.xmin = t.xmin \
+    OR CASE WHEN c.oid > nullif($2::oid, 0::oid) AND NOT EXISTS (SELECT FROM pg_attribute a \
+        WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
+        AND a.xmin = h.xmin AND a.cmin::text::int8 < h.cmin::text::int8) \
+        THEN c.relkind = 'p' OR pg_relation_size(c.oid) > 0 ELSE false END \
     FROM tree JOIN pg_inherits h ON h.inhparent = tree.oid \
     JOIN pg_class c ON c.oid = h.inhrelid AND c.relispartition \
     JOIN pg_type t ON t.oid = c.reltype), \
-    fields AS (SELECT attnum, attname, xmin::text AS writer, \
+    fields AS (SELECT attnum, attname, attisdropped, xmin::text AS writer, \
     NOT attisdropped AND attgenerated = '' AS published \
     FROM pg_attribute WHERE attrelid = $1::oid AND attnum > 0) \
     SELECT ARRAY(SELECT CASE WHEN published THEN (hashname(attname) & 8388607) + 1 ELSE 0 END \
@@ -25,6 +32,8 @@ const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
     coalesce(sum(hashoid(relfilenode)), 0), coalesce(max(oid), $1::oid), \
     coalesce(sum(hashoid(relfilenode)) FILTER (WHERE oid <= $2::oid), 0), \
     bool_or((attached OR relfilenode NOT IN (0, oid)) AND oid > $2::oid) IS TRUE \
+    OR EXISTS (SELECT FROM fields WHERE attisdropped AND attnum > $3::int \
+        AND attnum < (SELECT max(attnum) FROM fields WHERE published)) \
     OR EXISTS (SELECT FROM fields f \
         JOIN pg_attribute a USING (attname) JOIN tree part ON part.oid = a.attrelid \
         WHERE f.attnum > $3::int AND a.atthasmissing) FROM tree";
@@ -46,6 +55,9 @@ const TYPES: &str = "WITH RECURSIVE used (id) AS (\
     UNION ALL SELECT concat_ws(' ', attrelid, attnum, attisdropped) FROM pg_attribute \
     WHERE attnum > 0 AND attrelid = ANY (ARRAY(\
         SELECT typrelid FROM pg_type WHERE oid = ANY (ARRAY(TABLE used))))) entries (entry)";
+
+/// Hashes a column's name as [`FINGERPRINT`] does.
+const NAME_HASH: &str = "SELECT (hashname($1::name) & 8388607) + 1";
 
 /// Stands for the name of a column that messages do not have.
 const UNPUBLISHED: i32 = 0;
@@ -100,6 +112,16 @@ impl Fingerprint {
             }
         }
         Ok(stored.replace(new).is_some() && is_outdated)
+    }
+
+    /// Returns whether a column is known to have this name, or to have been dropped under it.
+    pub(super) async fn lists(
+        &self,
+        session: &Session,
+        name: &str,
+    ) -> Result<bool, ConnectorError> {
+        let hash: i32 = session.query_value(NAME_HASH, &[name]).await?;
+        Ok(self.names.contains(&hash))
     }
 
     /// Returns the number of columns, including dropped ones.

@@ -64,9 +64,8 @@ pub(super) enum LogProgress {
     /// A truncation is next. Its sweep needs the earlier rows in the topic, and commits tombstones
     /// under this batch's checkpoint, which must therefore be committed (rule F6c).
     TruncationAhead,
-    /// The next change is in a partition that the table with this index no longer has. The reader
-    /// cannot continue.
-    PartitionRemoved(usize),
+    /// The next change has a partition or a column name that the table with this index has lost.
+    ChangeOutdated(usize),
     /// The server has sent nothing more.
     CaughtUp,
 }
@@ -163,14 +162,23 @@ impl LogReader {
         };
         let PublishedTable { id, table, .. } = &tables[index];
         let progress = &checkpoint.tables[id];
-        if partition == table.oid || progress.fingerprint.is_none() || progress.reload.is_some() {
+        if progress.reload.is_some() {
             return Ok(None);
         }
-        // A partition that came and went between two fingerprints is in neither of them.
+        // A name or a partition that came and went between two fingerprints is in neither of them.
+        if let Some(logged) = self.relations.get(&table.oid)
+            && let Some(fingerprint) = &progress.fingerprint
+            && logged.may_be_renamed_in(lookups, table, fingerprint).await?
+        {
+            return Ok(Some(LogProgress::ChangeOutdated(index)));
+        }
+        if partition == table.oid {
+            return Ok(None);
+        }
         self.await_visibility(lookups).await?;
         let (partition, root) = (partition.to_string(), table.oid.to_string());
         let exists: bool = lookups.query_value(IS_PARTITION, &[&partition, &root]).await?;
-        Ok((!exists).then_some(LogProgress::PartitionRemoved(index)))
+        Ok((!exists).then_some(LogProgress::ChangeOutdated(index)))
     }
 
     /// Waits until queries see the current transaction. Its commit is in the log before they do.

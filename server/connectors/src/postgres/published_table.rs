@@ -42,6 +42,12 @@ const CATALOG_VERSION: &str = "SELECT coalesce(sum(hashtextextended(entry, 0)), 
     UNION ALL SELECT indexrelid::text FROM pg_index \
         WHERE indrelid = ANY ($2::oid[]) AND indisprimary) entries (entry)";
 
+/// An unlogged table among table `$1` and its partitions.
+const UNLOGGED: &str = "WITH RECURSIVE tree (id) AS (SELECT $1::oid UNION ALL \
+    SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = id) \
+    SELECT oid::regclass::text FROM pg_class WHERE oid = ANY (ARRAY(TABLE tree)) \
+    AND (relispartition OR oid = $1::oid) AND relkind = 'r' AND relpersistence = 'u' LIMIT 1";
+
 const REMEDY: &str = "remove the table from the connector and add it again, or delete the \
     connector and create it again";
 
@@ -67,8 +73,17 @@ impl PublishedTable {
                 table.quoted
             )));
         }
+        let oid = table.oid.to_string();
+        if let Some(row) = session.query(UNLOGGED, &[&oid]).await?.pop() {
+            let name: String = row.try_get(0)?;
+            return Err(ConnectorError::fatal(format!(
+                "{name} is UNLOGGED, so the log lacks changes of table {}; run ALTER TABLE {name} \
+                 SET LOGGED, and resume the connector",
+                table.quoted
+            )));
+        }
         let mut columns: Vec<(String, String)> = Vec::new();
-        for row in session.query(COLUMN_TYPES, &[&table.oid.to_string()]).await? {
+        for row in session.query(COLUMN_TYPES, &[&oid]).await? {
             columns.push((row.try_get(0)?, row.try_get(1)?));
         }
         let key = table.key_columns().map(|column| column.name.clone()).collect();

@@ -2,6 +2,7 @@
 
 use super::change::{ChangeContext, Field, ROW_BYTES_MAX};
 use super::checkpoint::Wanted;
+use super::fingerprint::Fingerprint;
 use super::pgoutput::Value;
 use super::session::Session;
 use super::table::{Table, ValueKind, text_array};
@@ -15,6 +16,35 @@ pub(super) struct Relation {
 }
 
 impl Relation {
+    /// Returns whether a column may have another name in `table`. The log has no column numbers,
+    /// so only the fingerprint can tell that one was dropped, and another added.
+    pub(super) async fn may_be_renamed_in(
+        &self,
+        lookups: &Session,
+        table: &Table,
+        fingerprint: &Fingerprint,
+    ) -> Result<bool, ConnectorError> {
+        let current: Vec<&String> =
+            table.columns.iter().filter(|one| !one.is_generated).map(|one| &one.name).collect();
+        let (mut kept, mut lost) = (Vec::<&String>::new(), Vec::<&String>::new());
+        for (name, _) in &self.columns {
+            match table.position(name) {
+                Some(index) if table.columns[index].is_generated => {}
+                Some(_) => kept.push(name),
+                None => lost.push(name),
+            }
+        }
+        if kept == current {
+            return Ok(false);
+        }
+        for name in lost {
+            if !fingerprint.lists(lookups, name).await? {
+                return Ok(true);
+            }
+        }
+        Ok(!current.starts_with(&kept))
+    }
+
     /// Returns the messages of a change: a tombstone if a key ceased to exist, and the new row.
     pub(super) async fn convert<'a>(
         &self,

@@ -142,6 +142,7 @@ impl PostgresSource {
                 identity,
                 fingerprint: None,
                 reload: None,
+                needs_report: false,
             };
             position.tables.insert(id, progress);
         }

@@ -11,6 +11,8 @@ from nodes import Node, wait_for
 from postgres_server import Postgres
 
 NAMES = (f"s{number:02}" for number in itertools.count())
+PARTITIONED = """CREATE TABLE p (id int PRIMARY KEY) PARTITION BY LIST (id);
+    CREATE TABLE rest PARTITION OF p DEFAULT; INSERT INTO p VALUES (1)"""
 
 
 class Shop:
@@ -210,8 +212,7 @@ def test_reload_deletes_rows_that_have_left_the_topic(node, shop):
 
 @pytest.mark.parametrize("removal", ["DROP TABLE", "TRUNCATE"])
 def test_partition_that_is_filled_and_emptied_unseen_leaves_no_rows(shop, removal):
-    shop.sql("""CREATE TABLE p (id int PRIMARY KEY) PARTITION BY LIST (id);
-        CREATE TABLE rest PARTITION OF p DEFAULT; INSERT INTO p VALUES (1)""")
+    shop.sql(PARTITIONED)
     shop.start("p")
     shop.expect("p", "snapshot 1")
     with shop.paused():
@@ -220,6 +221,59 @@ def test_partition_that_is_filled_and_emptied_unseen_leaves_no_rows(shop, remova
     shop.expect_rows("p")
     shop.sql("CREATE TABLE four PARTITION OF p FOR VALUES IN (4); INSERT INTO p VALUES (4)")
     shop.expect("p", "snapshot 1", "snapshot 1", "snapshot 3", "insert 4")
+
+
+def test_unlogged_partition_fails_the_source_until_it_is_logged(node, shop):
+    shop.sql(f"{PARTITIONED}; ALTER TABLE rest SET UNLOGGED")
+    shop.start("p")
+    assert "rest is UNLOGGED" in shop.error()
+    assert shop.sql("TABLE pg_replication_slots") == ""
+    shop.sql("ALTER TABLE rest SET LOGGED")
+    node.call("POST", f"{shop.path}/resume")
+    shop.expect("p", "snapshot 1")
+    shop.sql("CREATE UNLOGGED TABLE two PARTITION OF p FOR VALUES IN (2); INSERT INTO p VALUES (2)")
+    assert "two is UNLOGGED" in shop.error()
+    shop.sql("ALTER TABLE two SET LOGGED")
+    node.call("POST", f"{shop.path}/resume")
+    shop.expect_rows("p")
+
+
+def test_partition_attached_by_its_creator_reloads_the_table_unless_it_is_empty(shop):
+    shop.sql(PARTITIONED)
+    shop.start("p")
+    shop.expect("p", "snapshot 1")
+    shop.sql("""BEGIN; CREATE TABLE nine (LIKE p);
+        ALTER TABLE p ATTACH PARTITION nine FOR VALUES IN (9); COMMIT; INSERT INTO p VALUES (2)""")
+    shop.expect("p", "snapshot 1", "insert 2")
+    shop.sql("""BEGIN; CREATE TABLE three (LIKE p); INSERT INTO three VALUES (3);
+        ALTER TABLE p ATTACH PARTITION three FOR VALUES IN (3); COMMIT""")
+    shop.expect_rows("p")
+
+
+def test_column_that_loses_its_name_unseen_reloads_the_table(shop):
+    shop.start("a", "b", "c")
+    shop.expect("c", "snapshot 1")
+    for table, change in [
+        ("a", "RENAME v TO w"),
+        ("b", "RENAME v TO w; ALTER TABLE b ADD v int"),
+        ("c", "DROP v, ADD v int"),
+    ]:
+        shop.sql(f"""BEGIN; ALTER TABLE {table} ADD v int; UPDATE {table} SET v = 7;
+            ALTER TABLE {table} {change}; COMMIT""")
+        shop.expect_rows(table)
+
+
+def test_source_without_snapshots_reports_outdated_rows_and_continues(node, shop):
+    shop.start("a", snapshot=False)
+    wait_for("the slot", lambda: shop.sql("SELECT confirmed_flush_lsn FROM pg_replication_slots"))
+    shop.sql("INSERT INTO a VALUES (2)")
+    shop.expect("a", "insert 2")
+    shop.sql("ALTER TABLE a ADD u int DEFAULT 7")
+    assert "snapshot is false" in dead_reasons(node, shop.name, 1)[0]
+    shop.sql("""BEGIN; ALTER TABLE a ADD v int; INSERT INTO a VALUES (3, 3, 3);
+        ALTER TABLE a RENAME v TO w; COMMIT""")
+    assert "snapshot is false" in dead_reasons(node, shop.name, 2)[1]
+    shop.expect("a", "insert 2", "insert 3")
 
 
 @pytest.mark.long
