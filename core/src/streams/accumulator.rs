@@ -140,7 +140,7 @@ impl Accumulator {
                 _ => Value::float(total.as_float()),
             },
             Self::Avg(total) => Value::float(total.as_float() / total.count as f64),
-            Self::Min(value) | Self::Max(value) => value.clone(),
+            Self::Min(value) | Self::Max(value) => value.without_sort_prefix(),
         }
     }
 }

@@ -99,12 +99,13 @@ impl ResultRow {
         key + len(&self.input_key) + len(&self.json) + MESSAGE_OVERHEAD_BYTES
     }
 
-    /// Writes the result to the table. Returns whether that changed the table.
-    pub(super) fn store(&mut self, state: &mut State<'_>) -> bool {
+    /// Writes the result to the table. If that changes it, returns whether the key is new.
+    pub(super) fn store(&mut self, state: &mut State<'_>) -> Option<bool> {
         let key = Section::Table.key(&[&self.table_key()]);
         let stored = state.get(&key);
-        if stored.as_ref().and_then(table_row) == self.json {
-            return false;
+        let old = stored.as_ref().and_then(table_row);
+        if old == self.json {
+            return None;
         }
         if let Some(end) = self.window_end {
             state.write(Section::TableExpiry.key(&[&time_key(end), &key]), &());
@@ -126,7 +127,7 @@ impl ResultRow {
             Some(json) => state.put(key, Bytes::copy_from_slice(json)),
             None => state.delete(&key),
         }
-        true
+        Some(old.is_none())
     }
 }
 

@@ -47,8 +47,13 @@ impl Contribution {
         let (mut arguments, mut group_bytes) = (Vec::new(), key.len() + GROUP_OVERHEAD_BYTES);
         for aggregate in &aggregation.aggregates {
             let mut argument = aggregate.argument.evaluate(row, env)?;
-            if form.is_revised && aggregate.function == AggregateFunction::CountDistinct {
-                argument = argument.canonical()?;
+            if form.is_revised && matches!(argument, Value::Json(_)) {
+                use AggregateFunction::{Avg, Count, CountDistinct, Max, Min, Sum};
+                argument = match aggregate.function {
+                    CountDistinct => argument.canonical()?,
+                    Min | Max => argument.sortable()?,
+                    Count | Sum | Avg => argument,
+                };
             }
             check_argument(aggregate.function, &argument, form.is_revised)?;
             if form.is_retractable && form.has_value_rows(aggregate.function) {

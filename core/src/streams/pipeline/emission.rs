@@ -30,8 +30,10 @@ impl Step<'_> {
 
     /// Emits a result, unless it leaves a table as it is.
     pub(super) fn publish(&mut self, mut row: ResultRow) {
-        if !self.mode.is_table() || row.store(&mut self.state) {
+        if !self.mode.is_table() {
             self.output.push(row, &mut self.progress.counters);
+        } else if let Some(is_new) = row.store(&mut self.state) {
+            self.emit_change(row, is_new);
         }
     }
 
@@ -74,8 +76,9 @@ impl Step<'_> {
             true => self.state.delete(&key),
             false => self.state.put(key, with_trailer(row.json.as_deref(), &group)),
         }
-        if stored.as_ref().and_then(table_row) != row.json {
-            self.output.push(row, &mut self.progress.counters);
+        let old = stored.as_ref().and_then(table_row);
+        if old != row.json {
+            self.emit_change(row, old.is_none());
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::distinct::Candidate;
+use super::twins::twin_of;
 use super::{Mode, Step};
 use crate::streams::decode::InputMessage;
 use crate::streams::encode::write_row;
@@ -13,8 +14,8 @@ use crate::streams::groups::Contribution;
 use crate::streams::join::{Side, SourceRow};
 use crate::streams::plan::Column;
 use crate::streams::results::ResultRow;
-use crate::streams::state::bounded_key;
-use crate::streams::value::Value;
+use crate::streams::state::{bounded_key, short_key};
+use crate::streams::value::{Value, sort_key};
 
 /// The maximum number of rows that a join or UNNEST makes of one.
 pub(super) const FAN_OUT_MAX: usize = 2_000;
@@ -117,7 +118,11 @@ impl Step<'_> {
     ) -> Result<ResultRow, String> {
         let is_identity =
             self.is_revised && (self.mode.is_table() || self.plan.aggregation.is_some());
-        let spelled = |value: Value| if is_identity { value.canonical() } else { Ok(value) };
+        let spelled = |value: Value| match self.mode {
+            Mode::Batch if self.is_revised => value.canonical()?.sortable(),
+            _ if is_identity => value.canonical(),
+            _ => Ok(value),
+        };
         let key =
             self.plan.key.iter().map(|part| part.evaluate(values, self.env).and_then(spelled));
         let key = key.collect::<Result<Vec<_>, _>>()?;
@@ -192,9 +197,10 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// Whether this pipeline handles the key of an evaluated row.
+    /// Whether this pipeline handles the key of an evaluated row. Twins belong to one pipeline.
     pub(super) fn owns(&self, evaluated: &Evaluated) -> bool {
-        self.share.count == 1 || self.share.owns(&evaluated.key())
+        let twin = || self.can_have_twins().then(|| evaluated.twin_key()).flatten();
+        self.share.count == 1 || self.share.owns(&twin().unwrap_or_else(|| evaluated.key()))
     }
 
     /// Whether the plan is a table whose rows have the keys of their messages.
@@ -256,6 +262,17 @@ impl Evaluated {
             row.time = time;
         }
         self
+    }
+
+    /// What [`Self::key`] is for the twin of a key that is text.
+    fn twin_key(&self) -> Option<Vec<u8>> {
+        let values = match self {
+            Self::Result(row) | Self::Candidate(Candidate { row, .. }) => row.key.as_ref()?,
+            Self::Contribution(row) => &row.keys,
+        };
+        let [Value::Text(text)] = &values[..] else { return None };
+        let key = sort_key(&[twin_of(text)?]);
+        Some(if matches!(self, Self::Candidate(_)) { short_key(&key) } else { key })
     }
 
     /// The key of the state that the row changes.

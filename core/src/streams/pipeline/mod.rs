@@ -17,6 +17,7 @@ mod joins;
 mod rows;
 #[cfg(test)]
 mod tests;
+mod twins;
 
 use std::hash::Hasher;
 use std::sync::Arc;

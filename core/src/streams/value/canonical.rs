@@ -8,7 +8,7 @@ use super::Value;
 use super::error::ValueError;
 
 /// The maximum nesting of JSON values that are compared. Each level scans its text again.
-const JSON_DEPTH_MAX: usize = 32;
+pub(super) const JSON_DEPTH_MAX: usize = 32;
 
 impl Value {
     /// Returns an object or an array without white space, with sorted members and with its numbers

@@ -6,6 +6,7 @@ mod convert;
 mod decimal;
 mod error;
 mod interval;
+mod json_order;
 mod key;
 mod sum;
 mod timestamp;

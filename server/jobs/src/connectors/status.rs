@@ -1,5 +1,6 @@
 //! The status of connectors, which any node can report.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future;
@@ -9,7 +10,7 @@ use sprawl_core::time::WallTime;
 use sprawl_server_service::authorization::Visibility;
 use sprawl_server_service::groups::commands::REPORT_WAIT;
 use sprawl_server_service::owners::ActorStatus;
-use sprawl_server_service::{Caller, ServiceError};
+use sprawl_server_service::{Caller, Service, ServiceError};
 use tokio::time::{sleep, timeout};
 
 use super::definition::{ConnectorSettings, Definition};
@@ -97,6 +98,37 @@ impl Connectors {
         definitions.retain(|one| one.topics().iter().any(|topic| visible.has_topic(topic)));
         let infos = future::join_all(definitions.into_iter().map(|one| self.connector_info(one)));
         Ok(infos.await.into_iter().map(|info| info.seen_with(&visible)).collect())
+    }
+
+    /// Describes a source that should write one of these topics, but has stopped.
+    pub(crate) async fn source_stop(
+        service: &Service,
+        caller: &Caller,
+        topics: &[TopicName],
+    ) -> Option<String> {
+        let mut sources: Vec<Definition> = Definition::all(&service.view()).collect();
+        sources.retain(|one| one.source_topics().iter().any(|topic| topics.contains(topic)));
+        for source in sources {
+            // A status comes from the connector's task, and needs none of this node's workers.
+            let reader = Self { service: service.clone(), state: Arc::default() };
+            let info = reader.connector_info(source).await;
+            let cause = match info.status {
+                ConnectorStatus::Running => continue,
+                ConnectorStatus::Paused => "is paused",
+                ConnectorStatus::Suspended => "is suspended",
+                ConnectorStatus::Retrying => "is retrying after an error",
+                ConnectorStatus::Failed => "has failed",
+                ConnectorStatus::Unavailable => "does not respond",
+            };
+            let visible = service.visibility(caller);
+            let is_visible =
+                visible.is_ok_and(|it| info.topics.iter().any(|one| it.has_topic(one)));
+            return Some(match is_visible {
+                true => format!("the source connector '{}' {cause}", info.name),
+                false => format!("a source connector {cause}"),
+            });
+        }
+        None
     }
 
     /// Asks a connector's task for its progress.

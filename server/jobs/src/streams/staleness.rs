@@ -1,4 +1,4 @@
-//! Finds the job that keeps a table or a stream from following its input.
+//! Finds the job or the connector that keeps a table or a stream from following its input.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -10,7 +10,7 @@ use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WA
 use tokio::time::Instant;
 
 use super::job::JobEntry;
-use crate::Jobs;
+use crate::{Connectors, Jobs};
 
 impl Jobs {
     /// Says why the results in one of these topics are stale, if jobs write any there.
@@ -44,10 +44,12 @@ impl Jobs {
         Some(format!("{kind} '{}' is stale: {reason}", job.name))
     }
 
-    /// Describes the nearest stopped job among those whose results reach this one.
+    /// Describes the nearest stopped job or source among those whose output reaches this job.
     async fn upstream_stop(&self, caller: &Caller, job: &JobEntry) -> Option<String> {
         let mut checks = Vec::new();
+        let mut topics: Vec<TopicName> = job.sources().into_iter().cloned().collect();
         for job in self.upstreams_of(job) {
+            topics.extend(job.sources().into_iter().cloned());
             checks.push(async move {
                 let cause = self.ask_for_stop(&job).await.or_else(|| self.stop_in_catalog(&job))?;
                 let visible = self.service.visibility(caller);
@@ -58,11 +60,12 @@ impl Jobs {
             });
         }
         let mut reasons = stream::iter(checks).buffered(CONCURRENT_COMMANDS_MAX);
-        loop {
-            if let Some(reason) = reasons.next().await? {
-                return Some(reason);
+        while let Some(reason) = reasons.next().await {
+            if reason.is_some() {
+                return reason;
             }
         }
+        Connectors::source_stop(&self.service, caller, &topics).await
     }
 
     fn upstreams_of(&self, job: &JobEntry) -> Vec<JobEntry> {

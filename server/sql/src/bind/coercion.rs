@@ -7,7 +7,7 @@ use sprawl_core::streams::{DataType as T, Expr, Value};
 
 use super::inference::{WIDE_DIGITS, is_result};
 use super::literal::{constant, evaluate};
-use super::times::{local_reading, without_offset};
+use super::times::{drop_offsets, local_reading, without_offset};
 use super::{Binder, Slot};
 use crate::error::{Result, error, refuse};
 
@@ -65,9 +65,10 @@ impl Binder<'_> {
     pub(super) fn aggregated(
         &self,
         function: AggregateFunction,
-        argument: Expr,
+        mut argument: Expr,
     ) -> Result<(Expr, Option<T>)> {
         use AggregateFunction::{Avg, Max, Min, Sum};
+        drop_offsets(&mut argument);
         match (function, self.type_of(&argument)) {
             _ if !self.is_typed => Ok((argument, None)),
             (Sum, T::BigInt) => Ok((argument, Some(T::Decimal(Some((WIDE_DIGITS, 0)))))),
@@ -189,7 +190,10 @@ impl Binder<'_> {
     }
 
     /// Binds a cast. A constant that cannot be converted is refused.
-    pub(super) fn typed_cast(&self, value: Expr, target: T) -> Result<Expr> {
+    pub(super) fn typed_cast(&self, mut value: Expr, target: T) -> Result<Expr> {
+        if target == T::Date {
+            drop_offsets(&mut value);
+        }
         let is_constant = is_quoted(&value);
         let value = if target.is_time() { scalar(value) } else { value };
         // `_timestamp - delay` counts as an interval if the delay is untyped.

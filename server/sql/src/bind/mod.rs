@@ -112,7 +112,8 @@ impl<'a> Binder<'a> {
         clause: Clause,
     ) -> Result<Expr> {
         (self.at, self.clause) = (at, clause);
-        let bound = self.expression(expr)?;
+        let mut bound = self.expression(expr)?;
+        times::drop_offsets(&mut bound);
         Ok(match clause {
             Clause::Where | Clause::Having => coercion::scalar(bound),
             Clause::Select => times::for_output(bound),

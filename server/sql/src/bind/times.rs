@@ -119,8 +119,9 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Drops the offsets of `TIMESTAMP` constants, as PostgreSQL does, if another operand has no
-    /// zone. Beside an instant or an untyped value they count, as they do below feature level 9.
+    /// Decides whether the offsets of `TIMESTAMP` constants count. They do beside a value that
+    /// PostgreSQL would not have as a time, as below feature level 9. All others are dropped, at
+    /// the latest when the whole expression is bound.
     pub(super) fn align_offsets(&self, mut operands: Vec<Expr>) -> Vec<Expr> {
         let lacks_zone =
             |one: &Expr| matches!(self.type_of(one), DataType::Date | DataType::Timestamp);
@@ -131,11 +132,37 @@ impl Binder<'_> {
             }
             _ => false,
         };
-        if operands.iter().any(|one| one.nodes().any(is_local) && lacks_zone(one)) {
-            let constants = operands.iter_mut().filter(|one| self.slots_in(one).next().is_none());
-            constants.for_each(drop_offsets);
+        if !operands.iter().any(|one| one.nodes().any(|node| local_reading(node).is_some())) {
+            return operands;
+        }
+        let mut others: Vec<&Expr> = operands.iter().collect();
+        others.retain(|one| self.slots_in(one).next().is_some());
+        others.retain(|one| self.type_of(one) != DataType::Bool);
+        if others.is_empty() {
+            return operands;
+        }
+        let is_untyped = |one: &&Expr| {
+            let own = self.type_of(one);
+            !own.is_time() && own != DataType::Interval || self.reads_untyped_time(one)
+        };
+        let counts = others.iter().any(is_untyped)
+            && !others.iter().any(|one| one.nodes().any(is_local) && lacks_zone(one));
+        for one in operands.iter_mut().filter(|one| self.is_time(one)) {
+            if counts { apply_offsets(one) } else { drop_offsets(one) }
         }
         operands
+    }
+
+    /// Whether a time comes from an untyped field, from text, or from a message or a window.
+    fn reads_untyped_time(&self, expr: &Expr) -> bool {
+        expr.nodes().any(|node| match (node, self.slot(node)) {
+            (_, Some(Slot::Aggregate(call))) => self.reads_untyped_time(&call.argument),
+            (_, Some(Slot::Input(_, Column::Typed(field)))) => field.data_type == DataType::Any,
+            (Expr::Typed(Operation::Cast(DataType::Timestamp), all), _) => {
+                !self.is_time(&all[0]) && self.slots_in(node).next().is_some()
+            }
+            (_, slot) => slot.is_some(),
+        })
     }
 
     /// Converts the operands of a comparison or a subtraction to times if one of them is a time.
@@ -181,15 +208,27 @@ pub(super) fn without_offset(expr: Expr, target: DataType) -> Expr {
 
 /// The value that a quoted constant with a cast to `TIMESTAMP` has without its offset.
 pub(super) fn local_reading(expr: &Expr) -> Option<Value> {
-    let Expr::Typed(cast @ Operation::Cast(DataType::Timestamp), operands) = expr else {
+    let Expr::Typed(
+        cast @ (Operation::Cast(DataType::Timestamp) | Operation::TryCast(DataType::Timestamp)),
+        operands,
+    ) = expr
+    else {
         return None;
     };
     let [text @ Expr::Literal(Value::Text(_))] = &operands[..] else { return None };
     let local = without_offset(text.clone(), DataType::Timestamp);
-    literal::evaluate(&Expr::Typed(*cast, vec![local])).ok()
+    literal::evaluate(&Expr::Typed(*cast, vec![local])).ok().filter(|time| *time != Value::Null)
 }
 
-fn drop_offsets(expr: &mut Expr) {
+fn apply_offsets(expr: &mut Expr) {
+    match local_reading(expr).and_then(|_| literal::evaluate(expr).ok()) {
+        Some(instant) => *expr = Expr::Literal(instant),
+        None => expr.operands_mut().iter_mut().for_each(apply_offsets),
+    }
+}
+
+/// Reads the `TIMESTAMP` constants that still have an offset as PostgreSQL does.
+pub(super) fn drop_offsets(expr: &mut Expr) {
     match local_reading(expr) {
         Some(local) => *expr = Expr::Literal(local),
         None => expr.operands_mut().iter_mut().for_each(drop_offsets),

@@ -64,7 +64,9 @@ ts + '1 day'; never; never > ts; span; -span; span * 1.7; ts - span; extract(epo
 avg(span); span > '11 months'; clock = '10:00'; ts::time; m = 'glad'; missing; "ID"; day = 5
 u = 'A0EEBC999C0B4EF8BB6D6BB9BD380A11'; tags[2]; tags[3]; ns[1] + ns[2]; ns[0]; cardinality(tags)
 day + INTERVAL '90 minutes' != TIMESTAMP '2026-01-31 01:30+02'
-wall - TIMESTAMP '2026-03-29 01:00-05'
+wall - TIMESTAMP '2026-03-29 01:00-05'; ts - TIMESTAMP '2026-10-25 01:00+02'
+TIMESTAMP '2026-01-01 01:00+02'; date_trunc('day', '2026-01-01 01:00+02'::timestamp)
+max(TIMESTAMP '2026-01-01 01:00+02'); to_timestamp(id) < TIMESTAMP '1970-01-01 01:00+02'
 ts AT TIME ZONE 'UTC' < TIMESTAMP '2026-10-25 01:00+02' + INTERVAL '1 minute'
 """
 
@@ -100,6 +102,9 @@ def test_expressions_equal_postgresql(tmp_path):
         run(node, "CREATE TABLE total AS SELECT SUM(price) FROM typed")
         pg.run("ALTER TABLE t RENAME price TO cost; UPDATE t SET cost = 1")
         wait_for("advice", lambda: 'no column "price"' in str(node.get("/jobs/total")["advice"]))
+        assert "stale" not in node.get("/tables/total/rows")
+        node.call("POST", "/connectors/in/pause")
+        assert "the source connector 'in' is paused" in node.get("/tables/total/rows")["stale"]
 
 
 def test_declared_types_pass_through_jobs(node, name):
@@ -180,3 +185,31 @@ def test_comparison_fails_where_keys_and_sorting_would_disagree(node, name):
     bounds = "b.later BETWEEN a.utc AND a.utc + INTERVAL '1 second'"
     found = run(node, f"SELECT a.n FROM {name} a JOIN {name} b ON a.n = b.n AND {bounds}")
     assert found["rows"] == [{"n": 2}]
+
+
+@pytest.mark.parametrize("tasks", [1, 3])
+def test_keys_that_print_alike_stay_apart(node, name, tasks):
+    def check(rows, expected):
+        def is_compacted_to_expected():
+            newest = {one["key"]: one["payload"] for one in messages(node, f"{name}_n")}
+            return {key: json.loads(row)["k"] for key, row in newest.items() if row} == expected
+
+        publish(node, name, [{"k": key, "n": n} for key, n in rows])
+        wait_for(f"the keys {expected}", is_compacted_to_expected)
+
+    node.create_topic(name)
+    select = f"SELECT k FROM {name} GROUP BY k HAVING SUM(n) > 0"
+    run(node, f"CREATE TABLE {name}_n WITH (parallelism = {tasks}) AS {select}")
+    check([("2", 1), (True, 1)], {"2": "2", "true": True})
+    check([(2, 1), ("true", 1)], {"2": 2, "2::text": "2", "true": True, "true::text": "true"})
+    check([(2, -1), ("true", -1)], {"2": "2", "true": True})
+
+
+def test_untyped_values_have_one_order(node, name):
+    ordered = [["z"], [9], [10], [False], [1, 1], {"z": 1}, {"b": 1, "aa": 2}, {"b": 2, "aa": 1}]
+    times = {"a": "2026-01-01T02:00:00+05:00", "b": "2026-01-01T01:00:00Z"}
+    publish(node, name, [times | {"v": value} for value in reversed(ordered)])
+    assert [row["v"] for row in run(node, f"SELECT v FROM {name} ORDER BY v")["rows"]] == ordered
+    found = run(node, f"SELECT MIN(v) AS low, GREATEST(MIN(v), MAX(v)) AS high FROM {name}")
+    assert found["rows"] == [{"low": ordered[0], "high": ordered[-1]}]
+    assert answer(node, name, "GREATEST(a, b)") == times["a"]

@@ -117,13 +117,27 @@ fn strict(
     })
 }
 
-fn extreme<'a>(
-    mut values: impl Iterator<Item = &'a Value>,
-    better: Ordering,
-) -> Result<Value, ValueError> {
-    let first = values.next().unwrap_or(&Value::Null);
-    let keep = |best, next| Ok(if compare(next, best, false)? == better { next } else { best });
-    values.try_fold(first, keep).cloned()
+/// Orders text and JSON as `MIN` and `MAX` do. Text is a time only beside a date or a timestamp.
+fn extreme<'a>(values: impl Iterator<Item = &'a Value>, better: Ordering) -> Result<Value, String> {
+    let values = values.map(|one| one.clone().sortable()).collect::<Result<Vec<_>, _>>()?;
+    let has_time = values.iter().any(|one| matches!(one, Value::Date(_) | Value::Timestamp(_)));
+    let Some((mut best, rest)) = values.split_first() else { return Ok(Value::Null) };
+    for next in rest {
+        let order = match (next, best) {
+            _ if has_time => compare(next, best, false)?,
+            (Value::Text(_), Value::Text(_)) | (Value::Json(_), Value::Json(_)) => {
+                next.total_cmp(best)
+            }
+            (Value::Text(_), _) | (_, Value::Text(_)) => {
+                return Err(ValueError::Comparison(next.describe(), best.describe()).into());
+            }
+            _ => compare(next, best, false)?,
+        };
+        if order == better {
+            best = next;
+        }
+    }
+    Ok(best.without_sort_prefix())
 }
 
 /// The text that PostgreSQL shows for a value. It differs from a cast only for booleans.
