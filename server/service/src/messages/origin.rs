@@ -142,6 +142,19 @@ impl RecencySearch {
     }
 }
 
+/// Whether compaction has removed the message at a position.
+pub(super) async fn is_superseded(
+    service: &Service,
+    topic: &TopicName,
+    position: Option<Origin>,
+) -> Result<bool, ServiceError> {
+    let position = position.filter(|(number, _)| *number < service.partition_count(topic));
+    let Some((number, offset)) = position else { return Ok(false) };
+    let page = fetch(service, topic, number, offset, Duration::ZERO).await?;
+    let next = page.records.first().map_or(page.next, |record| record.header().offset);
+    Ok(page.start <= offset && offset < next)
+}
+
 async fn fetch(
     service: &Service,
     topic: &TopicName,

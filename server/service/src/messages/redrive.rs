@@ -11,7 +11,7 @@ use sprawl_core::broker::log::{
 };
 use sprawl_core::broker::origin_headers::{
     ORIGIN_PARTITION, ORIGIN_TOPIC, ORIGIN_TTL, Origin, REDRIVEN_CONNECTOR, first_position, header,
-    redriven_from, restore_headers,
+    position_to_verify, redriven_from, restore_headers,
 };
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::access::Action;
@@ -19,7 +19,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{IdHash, MessageId, Offset, Source, TopicName};
 use sprawl_server_formats::duration;
 
-use super::origin::RecencySearch;
+use super::origin::{RecencySearch, is_superseded};
 use crate::authorization::Need;
 use crate::quotas::Write;
 use crate::schemas::Incoming;
@@ -165,9 +165,12 @@ impl Service {
                 authorize()?;
             } else if !is_created || authorize().is_err() {
                 let request = request.requeue(topic, partition, record)?;
-                return Ok(Step { request, missing: Some(target) });
+                return Ok(Step { request, missing: Some(target), old_position: None });
             }
-            Ok::<_, ServiceError>(Step { request, missing: None })
+            let age = Duration::from_millis(self.now().0.saturating_sub(record.header().time.0));
+            let old_position = (record.message()?)
+                .and_then(|letter| position_to_verify(&letter, age, &target, &self.view()));
+            Ok::<_, ServiceError>(Step { request, missing: None, old_position })
         };
         let (mut steps, mut left, mut rejection) = (Vec::new(), max, None);
         for record in records.iter().filter(|_| max > 0) {
@@ -236,11 +239,12 @@ impl Service {
         outdated: &mut usize,
     ) -> Result<(), ServiceError> {
         let mut published = Vec::new();
-        for Step { request, .. } in steps {
+        for Step { request, old_position, .. } in steps {
             match (searches.get_mut(request.topic()).zip(request.origin()), request) {
                 (Some(((search, index), (key, _))), request) => {
                     self.republish(std::mem::take(&mut published), done).await?;
-                    let is_stored = self.store_if_newest(&request, &key, search, *index).await?;
+                    let is_stored = !is_superseded(self, request.topic(), old_position).await?
+                        && self.store_if_newest(&request, &key, search, *index).await?;
                     *outdated += usize::from(!is_stored);
                     *index += 1;
                     *done += 1;
@@ -321,6 +325,8 @@ struct Step {
     /// The original topic, if it is gone. A log loses only its oldest messages, so `request` then
     /// appends the dead letter to its own topic again.
     missing: Option<TopicName>,
+    /// The position of the failed message, if compaction may have left no trace of its key.
+    old_position: Option<Origin>,
 }
 
 /// The request that stores the original of a dead letter again.

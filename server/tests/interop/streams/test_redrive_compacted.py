@@ -3,10 +3,42 @@
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from confluent_kafka.admin import AdminClient, NewTopic
 from connector_calls import append, read
 from nodes import Node, wait_for
 
 KEYS = [str(number) for number in range(90)]
+
+
+def reject_all(node, count):
+    leased = node.get("/subscriptions/s/messages?max=100&wait=10s")["messages"]
+    tokens = [message["ack_token"] for message in leased]
+    node.call("POST", "/subscriptions/s/nack", {"tokens": tokens, "dead_letter": True})
+    wait_for("the topic", lambda: node.request("GET", "/topics/_dead.t")[0] == 200)
+    read(node, "_dead.t", count)
+
+
+def test_redrive_does_not_restore_a_key_whose_tombstone_is_gone(tmp_path):
+    def keys():
+        return {message["key"] for message in read(node, "t", 1)}
+
+    def is_forgotten():
+        append(node, "t", [("other", "x")])
+        node.call("POST", "/store/compact", {})
+        return "deleted" not in keys()
+
+    with Node(tmp_path, []) as node:
+        admin = AdminClient({"bootstrap.servers": node.address})
+        config = {"cleanup.policy": "compact", "delete.retention.ms": "1"}
+        admin.create_topics([NewTopic("t", 1, config=config)])["t"].result()
+        node.call("POST", "/subscribe", {"id": "s", "topics": ["t"]})
+        append(node, "t", [("deleted", "old"), ("kept", "old")])
+        reject_all(node, 2)
+        append(node, "t", [("deleted", None)])
+        wait_for("the removal of the tombstone", is_forgotten, 60)
+        result = node.call("POST", "/topics/_dead.t/redrive", {"max": 100})
+        assert (result["redriven"], result["outdated"]) == (2, 1)
+        assert keys() == {"kept", "other"}
 
 
 @pytest.mark.parametrize("form", ["published", "appended"])
@@ -22,11 +54,7 @@ def test_redrive_replaces_no_message_that_came_before_or_during_it(tmp_path, for
         node.call("PUT", "/topics/t", {"partitions": 1, "compaction": True})
         node.call("POST", "/subscribe", {"id": "s", "topics": ["t"]})
         write(KEYS, "old")
-        leased = node.get("/subscriptions/s/messages?max=100&wait=10s")["messages"]
-        tokens = [message["ack_token"] for message in leased]
-        node.call("POST", "/subscriptions/s/nack", {"tokens": tokens, "dead_letter": True})
-        wait_for("the topic", lambda: node.request("GET", "/topics/_dead.t")[0] == 200)
-        read(node, "_dead.t", len(KEYS))
+        reject_all(node, len(KEYS))
         write(KEYS[:10], "new")
         racing = pool.submit(write, KEYS[:19:-1], "new")
         result = node.call("POST", "/topics/_dead.t/redrive", {"max": 100})
