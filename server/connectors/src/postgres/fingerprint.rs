@@ -14,8 +14,9 @@ use crate::error::ConnectorError;
 /// file has another number than itself. A new column that is already dropped may have had the name
 /// of a later one.
 const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
-    SELECT oid, relfilenode, false AS attached FROM pg_class WHERE oid = $1::oid UNION ALL \
-    SELECT c.oid, c.relfilenode, NOT h.xmin = t.xmin \
+    SELECT oid, relfilenode, 0 AS link, false AS attached \
+    FROM pg_class WHERE oid = $1::oid UNION ALL \
+    SELECT c.oid, c.relfilenode, hashtext(h.xmin::text), NOT h.xmin = t.xmin \
     OR CASE WHEN c.oid > nullif($2::oid, 0::oid) AND NOT EXISTS (SELECT FROM pg_attribute a \
         WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
         AND a.xmin = h.xmin AND a.cmin::text::int8 < h.cmin::text::int8) \
@@ -36,7 +37,8 @@ const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
         AND attnum < (SELECT max(attnum) FROM fields WHERE published)) \
     OR EXISTS (SELECT FROM fields f \
         JOIN pg_attribute a USING (attname) JOIN tree part ON part.oid = a.attrelid \
-        WHERE f.attnum > $3::int AND a.atthasmissing) FROM tree";
+        WHERE f.attnum > $3::int AND a.atthasmissing), \
+    coalesce(sum(link), 0), coalesce(sum(link) FILTER (WHERE oid <= $2::oid), 0) FROM tree";
 
 /// Hashes the enum labels and composite fields that the columns of the tables `$1` use, at any
 /// depth. A new label counts too: it looks the same as one that was added, used and then renamed.
@@ -76,6 +78,9 @@ pub(super) struct Fingerprint {
     definitions: i64,
     /// A hash of the file numbers of the table and its partitions. A rewrite changes them.
     files: i64,
+    /// A hash of the transactions that attached the partitions. Older checkpoints lack it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    links: Option<i64>,
     /// The highest object id of the table and its partitions.
     last_oid: u32,
 }
@@ -97,6 +102,7 @@ impl Fingerprint {
             types: Some(types_version(session, &format!("{{{oid}}}")).await?),
             definitions: row.try_get(1)?,
             files: row.try_get(2)?,
+            links: table.is_partitioned.then_some(row.try_get(6)?),
             last_oid: row.try_get(3)?,
         };
         let (known_files, has_new_values): (i64, bool) = (row.try_get(4)?, row.try_get(5)?);
@@ -104,8 +110,13 @@ impl Fingerprint {
         let is_rewritten = known_files != old.files
             && (table.is_partitioned || new.definitions != old.definitions);
         let has_new_types = old.types.is_some() && new.types != old.types;
-        let is_outdated =
-            has_new_values || has_new_types || is_rewritten || new.reassigns_names_of(&old);
+        let known_links: i64 = row.try_get(7)?;
+        let is_reattached = old.links.is_some_and(|links| links != known_links);
+        let is_outdated = has_new_values
+            || has_new_types
+            || is_rewritten
+            || is_reattached
+            || new.reassigns_names_of(&old);
         if !is_outdated {
             for (name, known) in new.names.iter_mut().zip(old.names) {
                 *name = known;

@@ -121,7 +121,7 @@ impl<'a> RowWriter<'a> {
                     held.extend(&row.key);
                 }
                 // A row that waits may be the cause, for example by keeping a unique value.
-                None if attempt.obstacle.is_some() => held.extend(&row.key),
+                None if attempt.obstacle.is_some() && !is_invalid(&report) => held.extend(&row.key),
                 None => {
                     let reason = format!("SQLSTATE {}: {}", report.code().code(), report.message());
                     let reason = one_line(&reason);
@@ -150,6 +150,11 @@ fn row_error(result: Result<(), tokio_postgres::Error>) -> Result<Option<DbError
 
 fn violates_foreign_key(report: &DbError) -> bool {
     matches!(report.code().code(), "23503" | "23001")
+}
+
+/// Returns whether a row's own values break a type, a `CHECK` or a `NOT NULL`.
+fn is_invalid(report: &DbError) -> bool {
+    report.code().code().starts_with("22") || report.routine() == Some("ExecConstraints")
 }
 
 /// Describes a rejection that another writer or a migration can end.

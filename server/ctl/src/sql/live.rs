@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use crate::output::{self, Format};
@@ -23,8 +23,15 @@ struct Event<'a> {
     /// The number of rows skipped since the start.
     skipped: Option<u64>,
     skipped_reason: Option<String>,
-    /// The reason why an input is out of date.
+    /// The reason why an input is out of date, or that it no longer is.
+    #[serde(default, deserialize_with = "stale_notice")]
     stale: Option<String>,
+}
+
+/// Reads a `stale` field that is present. It is `null` after a recovery.
+fn stale_notice<'de, D: Deserializer<'de>>(field: D) -> Result<Option<String>, D::Error> {
+    let reason = Option::<String>::deserialize(field)?;
+    Ok(Some(reason.unwrap_or_else(|| "the results are no longer stale".to_owned())))
 }
 
 /// Prints rows until the query ends, `max` rows are printed, or the reader closes the pipe.
