@@ -4,6 +4,7 @@ mod change;
 mod checkpoint;
 mod cursor;
 mod fingerprint;
+mod key_change;
 mod log_reader;
 pub mod pgoutput;
 mod publication;

@@ -3,6 +3,7 @@
 use super::change::{ChangeContext, Field, ROW_BYTES_MAX};
 use super::checkpoint::Wanted;
 use super::fingerprint::Fingerprint;
+use super::key_change::KEY_CHANGED_HEADER;
 use super::pgoutput::Value;
 use super::session::Session;
 use super::table::{Table, ValueKind, text_array};
@@ -68,7 +69,12 @@ impl Relation {
             && (wanted != Wanted::LastingDeletions
                 || lookups.query(&lookup_query(table, &[]), old_key).await?.is_empty())
         {
-            messages.push(ChangeContext { operation: "delete", ..context }.message(old_key, None));
+            let mut tombstone =
+                ChangeContext { operation: "delete", ..context }.message(old_key, None);
+            if key.is_some() {
+                tombstone.headers.push((KEY_CHANGED_HEADER.to_owned(), "true".to_owned()));
+            }
+            messages.push(tombstone);
         }
         if let (Wanted::Everything, Some(key), Some(new)) = (wanted, &key, &new) {
             messages.push(self.row_message(lookups, context, key, new).await?);

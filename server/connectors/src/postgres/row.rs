@@ -9,6 +9,7 @@ use sprawl_core::streams::{DataType, RowType, Value};
 use time::format_description::well_known::Rfc3339;
 use time::{OffsetDateTime, UtcOffset};
 
+use super::key_change::{KEY_CHANGED_HEADER, lock_sql};
 use super::table::{Column, Table, ValueKind, list};
 use crate::batch::SinkMessage;
 use crate::column_value;
@@ -22,6 +23,10 @@ pub(super) enum RowStatement {
     /// Adds a row with the columns with these indexes.
     Insert(Vec<usize>),
     Delete,
+    /// Deletes a row whose key has changed, once no other row refers to it.
+    DeleteOldKey,
+    /// Precedes [`Self::DeleteOldKey`].
+    Lock,
 }
 
 /// One message as a statement and its only parameter.
@@ -62,13 +67,13 @@ impl RowStatement {
             format!("json_to_record($1::json) AS r({fields})")
         };
         let (Self::Upsert(indexes) | Self::Insert(indexes)) = self else {
-            return format!(
-                "DELETE FROM {} AS t USING {} WHERE ({}) = ({})",
-                table.own_rows(),
-                record(&table.key),
-                table.key_list(),
-                list(table.key_columns(), field),
-            );
+            let (rows, key) = (table.own_rows(), list(table.key_columns(), field));
+            let matching = format!("{} WHERE ({}) = ({key})", record(&table.key), table.key_list());
+            return if matches!(self, Self::Lock) {
+                lock_sql(table, &format!("{rows} AS t, {matching}"))
+            } else {
+                format!("DELETE FROM {rows} AS t USING {matching}")
+            };
         };
         let columns = || indexes.iter().map(|index| &table.columns[*index]);
         if matches!(self, Self::Insert(_)) {
@@ -123,7 +128,9 @@ impl RowWrite {
         self.key.is_some()
             && self.key == earlier.key
             && match (&self.statement, &earlier.statement) {
-                (RowStatement::Delete, _) => true,
+                // The later deletion would cascade to the rows that the earlier one waits for.
+                (RowStatement::Delete, RowStatement::DeleteOldKey) => false,
+                (RowStatement::Delete | RowStatement::DeleteOldKey, _) => true,
                 (RowStatement::Upsert(new), RowStatement::Upsert(old)) => {
                     old.iter().all(|index| new.contains(index))
                 }
@@ -139,6 +146,9 @@ impl RowMapping<'_> {
         let values = self.values(message, self.ignores_unknown_fields)?;
         let (key, columns) = (self.key_of(&values), values.keys().copied().collect());
         let statement = match (&message.payload, &key) {
+            (None, _) if message.headers.iter().any(|(name, _)| name == KEY_CHANGED_HEADER) => {
+                RowStatement::DeleteOldKey
+            }
             (None, _) => RowStatement::Delete,
             (Some(_), Some(_)) => RowStatement::Upsert(columns),
             (Some(_), None) => RowStatement::Insert(columns),

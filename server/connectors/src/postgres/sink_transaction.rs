@@ -5,12 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::StreamExt as _;
-use futures_util::future::join;
+use futures_util::future::{join, join3};
 use futures_util::stream::FuturesOrdered;
 use tokio_postgres::Statement;
 use tokio_postgres::error::{DbError, SqlState};
 use tokio_postgres::types::Type;
 
+use super::key_change::CHECK_REFERENCES;
 use super::row::{RowStatement, RowWrite};
 use super::session::{Session, TextParameter, is_row_error, timed};
 use super::table::{Table, quote};
@@ -52,6 +53,11 @@ impl<'a> RowWriter<'a> {
                 let prepared = timed(session.client.prepare_typed(&sql, &[Type::TEXT])).await??;
                 statements.insert(&row.statement, prepared);
             }
+        }
+        if statements.contains_key(&RowStatement::DeleteOldKey) {
+            let sql = RowStatement::Lock.sql(table);
+            let prepared = timed(session.client.prepare_typed(&sql, &[Type::TEXT])).await??;
+            statements.insert(&RowStatement::Lock, prepared);
         }
         Ok(Self { session, rows, statements })
     }
@@ -134,8 +140,26 @@ impl<'a> RowWriter<'a> {
     }
 
     async fn execute(&self, row: &RowWrite) -> Result<(), tokio_postgres::Error> {
+        if row.statement != RowStatement::DeleteOldKey {
+            return self.send(&row.statement, row).await;
+        }
+        // The first poll sends all three, ahead of the next row. A failure aborts those after it.
+        let (locked, checked, deleted) = join3(
+            self.send(&RowStatement::Lock, row),
+            self.session.client.batch_execute(CHECK_REFERENCES),
+            self.send(&row.statement, row),
+        )
+        .await;
+        locked.and(checked).and(deleted)
+    }
+
+    async fn send(
+        &self,
+        statement: &RowStatement,
+        row: &RowWrite,
+    ) -> Result<(), tokio_postgres::Error> {
         let values = [TextParameter(&row.values)];
-        self.session.client.execute_raw(&self.statements[&row.statement], values).await.map(drop)
+        self.session.client.execute_raw(&self.statements[statement], values).await.map(drop)
     }
 }
 

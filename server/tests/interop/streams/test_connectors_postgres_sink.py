@@ -131,6 +131,17 @@ def test_partial_row_updates_a_table_with_required_columns(node, postgres, name)
     assert "23502" in dead_reasons(node, name, 1)[0]
 
 
+def test_invalid_parent_does_not_hold_back_its_successor(node, postgres, name):
+    postgres.run(f"""CREATE TABLE {name} (id int PRIMARY KEY, v int CHECK (v < 10),
+        p int REFERENCES {name} DEFERRABLE INITIALLY DEFERRED)""")
+    rows = [{"id": 1, "v": 1, "p": 2}, {"id": 2, "v": 99, "p": None}, {"id": 2, "v": 1, "p": None}]
+    append(node, name, [(None, row) for row in rows])
+    start(node, postgres, name)
+    wait_until(node, name, messages=2, dead_letters=1)
+    assert postgres.rows(f"TABLE {name} ORDER BY id") == [rows[0], rows[2]]
+    assert "23514" in dead_reasons(node, name, 1)[0]
+
+
 def test_trigger_rejects_a_row_with_its_own_code(node, postgres, name):
     postgres.run(f"""
         CREATE TABLE {name} (id int PRIMARY KEY);

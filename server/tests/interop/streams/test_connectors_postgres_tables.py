@@ -160,6 +160,37 @@ def test_changes_that_the_log_omits_reload_the_table(shop):
     shop.expect("b", "snapshot 1", "insert 2")
 
 
+def test_reattached_partition_is_reloaded(shop):
+    shop.sql(PARTITIONED)
+    shop.start("p")
+    shop.expect("p", "snapshot 1")
+    with shop.paused():
+        shop.sql("""ALTER TABLE p DETACH PARTITION rest; UPDATE rest SET id = 9;
+            ALTER TABLE p ATTACH PARTITION rest DEFAULT""")
+    shop.expect_rows("p")
+
+
+@pytest.mark.parametrize("action", ["CASCADE", "SET NULL"])
+def test_changed_key_does_not_cascade_in_a_sink(shop, action):
+    def expect(rows):
+        wait_for(f"the rows {rows}", lambda: shop.sql("TABLE b ORDER BY id").split() == rows)
+
+    shop.sql(f"""ALTER TABLE a ADD p int; INSERT INTO a VALUES (2, 1), (3, 2);
+        ALTER TABLE b ADD p int REFERENCES b ON DELETE {action}""")
+    shop.start("a")
+    shop.expect_rows("a")
+    sink, config = f"{shop.name}-sink", table_config(shop.postgres, "b", schema=shop.name)
+    create(shop.node, sink, "postgres_sink", f"{shop.name}.a", config)
+    expect(["1|", "2|1", "3|2"])
+    shop.sql("UPDATE a SET id = 9 WHERE id = 1")
+    expect(["1|", "2|1", "3|2", "9|"])
+    shop.sql("UPDATE a SET p = 9 WHERE id = 2")
+    expect(["2|9", "3|2", "9|"])
+    shop.sql("DELETE FROM a WHERE id = 2")
+    expect(["9|"] if action == "CASCADE" else ["3|", "9|"])
+    shop.node.request("DELETE", f"/connectors/{sink}")
+
+
 def test_renamed_enum_label_reloads_the_tables_that_use_it(shop):
     shop.sql("""CREATE TYPE mood AS ENUM ('sad'); CREATE DOMAIN moods AS mood[];
         CREATE TYPE span AS RANGE (subtype = mood); CREATE TYPE pair AS (s span, n int);
