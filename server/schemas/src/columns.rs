@@ -1,7 +1,5 @@
 //! The top-level fields of a schema, as the columns of a table.
 
-use std::collections::BTreeSet;
-
 use serde_json::Value;
 
 /// The columns of a schema's messages.
@@ -35,12 +33,6 @@ pub struct Column {
 pub(crate) const JSON: &str = "json";
 pub(crate) const INSTANT: &str = "timestamp with time zone";
 
-impl Column {
-    pub(crate) fn of_any_type(name: &str) -> Self {
-        Self { name: name.to_owned(), sql_type: JSON.to_owned(), ..Self::default() }
-    }
-}
-
 /// Reads the `properties` of a JSON Schema.
 pub(crate) fn of_json_schema(text: &str) -> Option<Columns> {
     let root: Value = serde_json::from_str(text).ok()?;
@@ -55,32 +47,6 @@ pub(crate) fn of_json_schema(text: &str) -> Option<Columns> {
     let is_closed =
         schema["additionalProperties"] == false && schema["patternProperties"].is_null();
     Some(Columns { columns: columns.collect(), is_open: !is_closed })
-}
-
-/// Reads the `properties` of a JSON Schema, and of the subschemas that apply to the same object.
-/// Those may disagree about a field, so their columns take any JSON.
-pub(crate) fn of_json_alternatives(text: &str) -> Option<Vec<Column>> {
-    let root: Value = serde_json::from_str(text).ok()?;
-    let mut columns = of_json_schema(text).map(|own| own.columns).unwrap_or_default();
-    let mut names: BTreeSet<String> = columns.iter().map(|one| one.name.clone()).collect();
-    let (mut pending, mut visited) = (vec![&root], BTreeSet::new());
-    while let Some(schema) = pending.pop() {
-        // References can form cycles, and can spell one target in many ways.
-        if !visited.insert(std::ptr::from_ref(schema)) {
-            continue;
-        }
-        for name in schema["properties"].as_object().into_iter().flat_map(|all| all.keys()) {
-            if names.insert(name.clone()) {
-                columns.push(Column::of_any_type(name));
-            }
-        }
-        pending.push(resolved(&root, schema));
-        for keyword in ["allOf", "anyOf", "oneOf"] {
-            pending.extend(schema[keyword].as_array().into_iter().flatten());
-        }
-        pending.extend(schema.get("then").into_iter().chain(schema.get("else")));
-    }
-    Some(columns)
 }
 
 /// Follows one reference within the document.

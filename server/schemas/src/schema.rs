@@ -3,7 +3,7 @@
 use std::{fmt, thread};
 
 use crate::avro::AvroSchema;
-use crate::columns::{Column, Columns, of_json_alternatives, of_json_schema};
+use crate::columns::{Columns, of_json_schema};
 use crate::error::{SchemaError, Violation};
 use crate::input::Input;
 use crate::limits::{INCOMPATIBILITIES_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX, TOTAL_BYTES_MAX};
@@ -205,13 +205,10 @@ impl Schema {
 
     /// Returns the top-level fields of all kinds of record that the schema describes; `None` if it
     /// names none.
-    pub fn input_columns(&self) -> Option<Vec<Column>> {
-        let columns = match &self.parsed {
-            Parsed::Avro(schema) => schema.columns()?.columns,
-            Parsed::Json(_) => of_json_alternatives(&self.canonical)?,
-            Parsed::Protobuf(schema) => schema.input_columns(),
-        };
-        (!columns.is_empty()).then_some(columns)
+    pub fn input_columns(&self) -> Option<Columns> {
+        let Parsed::Protobuf(schema) = &self.parsed else { return self.columns() };
+        let columns = schema.input_columns();
+        (!columns.is_empty()).then_some(Columns { columns, is_open: false })
     }
 
     fn decode(&self, body: &[u8], mut output: Output) -> Result<String, Violation> {

@@ -28,10 +28,11 @@ impl SchemaCache {
         let mut versions =
             subject.live().rev().map(|one| self.get(Registry(view), one.id).ok()?.input_columns());
         let newest = versions.next()??;
-        let older: Vec<_> = versions.take(VERSIONS_MAX).flatten().flatten().collect();
+        let older: Vec<_> =
+            versions.take(VERSIONS_MAX).flatten().flat_map(|one| one.columns).collect();
         let has_history = subject.versions.len() > 1;
-        let is_current = |name: &String| newest.iter().any(|one| one.name == *name);
-        let fields = newest.iter().map(|column| {
+        let is_current = |name: &String| newest.columns.iter().any(|one| one.name == *name);
+        let fields = newest.columns.iter().map(|column| {
             let mut field = Field::new(&column.name, data_type(column));
             // Protobuf renames a field by keeping its number.
             let renamed = older.iter().filter(|old| old.number > 0 && old.number == column.number);
@@ -43,7 +44,7 @@ impl SchemaCache {
                 has_history && (field.default.is_some() || !field.aliases.is_empty());
             field
         });
-        Some(RowType::new(fields.collect(), false))
+        Some(RowType::new(fields.collect(), newest.is_open))
     }
 
     /// Returns the id of that schema, if it has defaults or aliases for nested records.

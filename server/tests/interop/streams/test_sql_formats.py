@@ -132,11 +132,18 @@ def test_nested_avro_records_follow_the_newest_schema(node, name):
     assert results(node, f"{name}_out") == [a]
 
 
-def test_unknown_column_of_an_open_schema_is_refused(node, name):
-    own = {"properties": {"a": {"type": "integer"}}}
+def test_property_that_a_json_schema_allows_is_a_column(node, name):
+    schema = Schema(json.dumps({"properties": {"a": {"type": "integer"}}}), "JSON")
+    client(node).register_schema(f"{name}-value", schema)
+    publish(node, name, [{"a": 1, "extra": 2}])
+    assert run(node, f"SELECT a, extra FROM {name}")["rows"] == [{"a": 1, "extra": 2}]
+
+
+def test_column_that_no_message_of_a_schema_has_is_refused(node, name):
+    closed = {"properties": {"a": {"type": "integer"}, "b": {}}, "additionalProperties": False}
     start = 'syntax = "proto3"; message B { string b = 1; } message A { int32 a = 1;'
     schemas = [
-        Schema(json.dumps(own | {"anyOf": [{"properties": {"b": {}}}]}), "JSON"),
+        Schema(json.dumps(closed), "JSON"),
         Schema(start + "}", "PROTOBUF"),
         Schema(start + "B b = 2; }", "PROTOBUF"),
     ]
