@@ -100,7 +100,6 @@ impl Jobs {
         check_name(&name)?;
         let outputs = [&definition.output, &definition.errors];
         outputs.into_iter().try_for_each(|topic| check_not_reserved(caller.protocol, topic))?;
-        self.service.await_first_level().await;
         if definition.is_table {
             self.service.check_compaction()?;
         }
@@ -227,6 +226,10 @@ pub(super) fn check_definition(
     basis: &View,
     job: &JobEntry,
 ) -> Result<(), ServiceError> {
+    if view.level != basis.level {
+        let detail = "the feature level rose while the statement was compiled; try again";
+        return Err(ServiceError::Unavailable(detail.to_owned()));
+    }
     let conflict = |detail: String| Err(ServiceError::Conflict(detail));
     let definition = &job.definition;
     for function in custom_functions(&definition.plan) {

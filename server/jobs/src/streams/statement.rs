@@ -86,6 +86,8 @@ impl Jobs {
         let visible = self.service.visibility(caller)?;
         // The client may just have created a topic, a job or a function through another node.
         self.service.catch_up_view().await;
+        // The feature level decides what a statement means.
+        self.service.await_first_level().await;
         let types = TopicColumns::new(&self.service, caller)?;
         let names =
             VisibleNames { view: self.service.view(), visible, types, hidden: OnceCell::new() };
