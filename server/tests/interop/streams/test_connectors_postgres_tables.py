@@ -6,7 +6,14 @@ import os
 from contextlib import ExitStack, contextmanager
 
 import pytest
-from connector_calls import connector_flags, create, dead_reasons, read, table_config, wait_until
+from connector_calls import (
+    connector_flags,
+    create,
+    dead_reasons,
+    read,
+    table_config,
+    wait_until,
+)
 from nodes import Node, wait_for
 from postgres_server import Postgres
 
