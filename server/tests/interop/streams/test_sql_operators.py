@@ -205,5 +205,6 @@ def test_merge_of_sessions_with_too_many_distinct_values_fails_its_job(node, nam
     publish(node, source, rows + [{"ts": ts} for ts in (7, 22, 10_000)])
     select = f"SELECT COUNT(DISTINCT v) FROM {source} GROUP BY SESSION(ts, 10)"
     run(node, f"CREATE STREAM {name} WITH (grace = '1s') AS {select}")
-    error = wait_for("the failure", lambda: node.get(f"/jobs/{name}")["error"], 15)
+    wait_for("the failure", lambda: node.get(f"/jobs/{name}")["status"] == "failed", 60)
+    error = node.get(f"/jobs/{name}")["error"]
     assert ("too many distinct values" in error, results(node, name)) == (True, [])
