@@ -53,6 +53,7 @@ EVERYTHING = PRODUCTION | {
     "extraVolumes": [{"name": "audit", "emptyDir": {}}],
     "extraVolumeMounts": [{"name": "audit", "mountPath": "/var/log/sprawl"}],
     "service": {"type": "LoadBalancer", "loadBalancerSourceRanges": ["10.0.0.0/8"]},
+    "ingress": {"host": "bus.example", "className": "edge", "tlsSecretName": "public"},
     "serviceAccount": {"annotations": {"role": "archive"}},
     "persistence": {"storageClass": "fast", "annotations": {"a": "b"}},
     "imagePullSecrets": [{"name": "registry"}],

@@ -134,6 +134,15 @@ service:
   annotations: {}
   loadBalancerSourceRanges: []
 
+# An Ingress for the HTTP API and the console. Naming a host turns it on.
+ingress:
+  host: ""
+  # Default: the cluster's default class.
+  className: ""
+  # Secret with the certificate that the ingress controller serves.
+  tlsSecretName: ""
+  annotations: {}
+
 networkPolicy:
   # Admits only the release's own pods to the peer port.
   enabled: false

@@ -11,6 +11,11 @@
 {{- if and (or .Values.s3.secretName .Values.s3.endpoint .Values.s3.prefix) (not .Values.s3.bucket) }}
   {{- fail "s3.secretName, s3.endpoint and s3.prefix need s3.bucket" }}
 {{- end }}
+{{- with .Values.ingress }}
+  {{- if and (or .className .tlsSecretName .annotations) (not .host) }}
+    {{- fail "ingress.className, ingress.tlsSecretName and ingress.annotations need ingress.host" }}
+  {{- end }}
+{{- end }}
 {{- include "sprawl.validateSecurity" . }}
 {{- include "sprawl.validateKafka" .Values.kafka }}
 {{- include "sprawl.validateKafkaListeners" . }}
