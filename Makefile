@@ -10,12 +10,13 @@
 # make console       rebuilds the web console into server/console/dist
 # make openapi       checks a node against its own /openapi.json, at full size
 # make fuzz          looks for bytes that break a parser, FUZZ_SECONDS (60) for each
+# make soak          runs real nodes under faults for an hour: make soak ARGS="--seconds 60"
 #
 # The build needs Rust, a C++20 compiler and libclang; .ci/need installs the last two where it may.
 # Other tools go into ~/.cache/sprawl. The variables at the top of .ci/scenarios, .ci/interop and
 # .ci/test-all can be set on the command line: make test CLUSTER_SEEDS=1000
 
-.PHONY: help build run release dist test test-interop test-all sim-coverage lint console openapi fuzz
+.PHONY: help build run release dist test test-interop test-all sim-coverage lint console openapi fuzz soak
 .DEFAULT_GOAL := help
 
 help:
@@ -64,3 +65,6 @@ openapi:
 fuzz:
 	@.ci/need
 	@.ci/fuzz
+
+soak: $(if $(SPRAWL_BINARIES),,build)
+	@.ci/soak $(ARGS)

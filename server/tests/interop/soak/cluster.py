@@ -1,0 +1,51 @@
+"""Secured nodes that serve every protocol, and their use of resources."""
+
+import contextlib
+import secrets
+import subprocess
+from pathlib import Path
+
+from calls import GrpcNode
+from mqtt_nodes import MqttNode
+from nodes import AUTHENTICATION
+from soak.link import Link
+
+USER, PASSWORD = "soak", secrets.token_hex()
+
+
+class SoakNode(GrpcNode, MqttNode):
+    def __init__(self, folder, flags, name, certificate):
+        super().__init__(folder, flags, name=name)
+        self.certificate, self.url = certificate, f"https://127.0.0.1:{self.http_port}"
+        self.link = Link(self.peer_port)
+        self.flags += ["--advertise-port", str(self.link.port)]
+
+    def files(self):
+        return sorted(path for path in (self.folder / self.name).rglob("*") if path.is_file())
+
+    def usage(self):
+        process, disk = Path(f"/proc/{self.process.pid}"), 0
+        for path in self.files():
+            with contextlib.suppress(FileNotFoundError):
+                disk += path.stat().st_blocks * 512
+        return {
+            "memory pages": int((process / "statm").read_text().split()[1]),
+            "descriptors": len(list((process / "fd").iterdir())),
+            "disk bytes": disk,
+        }
+
+
+def create_nodes(folder):
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365"
+    authority = "-subj /CN=soak -keyout ca.key -out ca.pem"
+    leaf = "-subj /CN=localhost -keyout node.key -out node.pem -CA ca.pem -CAkey ca.key"
+    leaf += " -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1"
+    for options in (authority, leaf):
+        subprocess.run(f"{request} {options}".split(), cwd=folder, check=True, capture_output=True)
+    (folder / "backups").mkdir()
+    flags = [*AUTHENTICATION, "--cluster-key", secrets.token_hex(), "--peer-tls-ca", "ca.pem"]
+    for prefix in ("--tls", "--peer-tls"):
+        flags += [f"{prefix}-cert", "node.pem", f"{prefix}-key", "node.key"]
+    # A small cache and small files reach their steady size before the baseline is measured.
+    flags += ["--memory-max-size", "1MiB", "--disk-max-size", "1GiB"]
+    return [SoakNode(folder, flags, f"node-{n}", str(folder / "ca.pem")) for n in range(3)]
