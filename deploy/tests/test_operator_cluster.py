@@ -43,6 +43,23 @@ def test_scale_subresource_selects_the_pods(cluster):
     assert pods.split() == [f"pod/{name}" for name in cluster.pod_names(3)]
 
 
+def test_ingress_and_service_annotations_follow_the_spec_without_a_restart(cluster):
+    def annotations():
+        service = cluster.api.get(f"/api/v1/namespaces/{cluster.namespace}/services/{cluster.name}")
+        return service["metadata"].get("annotations", {})
+
+    path = f"/apis/networking.k8s.io/v1/namespaces/{cluster.namespace}/ingresses/{cluster.name}"
+    pods = cluster.pod_uids()
+    cluster.resource.change(ingress={"host": "a.example"}, serviceAnnotations={"internal": "true"})
+    eventually("the Ingress", lambda: cluster.api.find(path))
+    assert cluster.api.get(path)["spec"]["rules"][0]["host"] == "a.example"
+    assert annotations()["internal"] == "true"
+    cluster.resource.change(ingress=None, serviceAnnotations=None)
+    eventually("the Ingress to go", lambda: not cluster.api.find(path))
+    assert "internal" not in annotations()
+    assert cluster.pod_uids() == pods
+
+
 def test_scaling_to_five_nodes_and_back_loses_nothing(cluster):
     cluster_id, first_pods = cluster.wait_until_ready(3), cluster.pod_uids()
     with under_load(cluster) as disruptions:

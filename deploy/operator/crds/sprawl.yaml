@@ -189,6 +189,20 @@ spec:
                 x-kubernetes-list-map-keys:
                 - name
                 x-kubernetes-list-type: map
+              extraVolumeMounts:
+                description: Further volume mounts, as in a container.
+                items:
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                nullable: true
+                type: array
+              extraVolumes:
+                description: Further volumes, as in a pod.
+                items:
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                nullable: true
+                type: array
               grpc:
                 default:
                   enabled: false
@@ -226,6 +240,36 @@ spec:
                   type: object
                 nullable: true
                 type: array
+              ingress:
+                description: An Ingress for the HTTP API and the console.
+                nullable: true
+                properties:
+                  annotations:
+                    additionalProperties:
+                      type: string
+                    description: Annotations of the Ingress.
+                    nullable: true
+                    type: object
+                  className:
+                    description: Ingress class, if not the default one.
+                    maxLength: 253
+                    nullable: true
+                    pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                    type: string
+                  host:
+                    description: DNS name that clients use.
+                    maxLength: 253
+                    pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                    type: string
+                  tlsSecretName:
+                    description: Secret with the certificate that the ingress controller serves.
+                    maxLength: 253
+                    nullable: true
+                    pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                    type: string
+                required:
+                - host
+                type: object
               kafka:
                 default:
                   enabled: false
@@ -506,6 +550,12 @@ spec:
                 description: As in a pod.
                 nullable: true
                 type: string
+              serviceAnnotations:
+                additionalProperties:
+                  type: string
+                description: Annotations of the client service.
+                nullable: true
+                type: object
               serviceType:
                 default: ClusterIP
                 description: Type of the client service.

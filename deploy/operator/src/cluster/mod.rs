@@ -2,6 +2,7 @@
 //! next step, and reports the status.
 
 mod autoscaler;
+mod ingress;
 pub mod names;
 mod objects;
 mod peer_tls;

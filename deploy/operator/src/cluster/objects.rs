@@ -88,8 +88,10 @@ pub fn headless_service(cluster: &SprawlCluster) -> Value {
 
 pub fn client_service(cluster: &SprawlCluster) -> Value {
     let name = cluster.name_any();
+    let mut metadata = metadata(cluster, &name);
+    metadata["annotations"] = json!(cluster.spec.service_annotations);
     json!({
-        "metadata": metadata(cluster, &name),
+        "metadata": without_nulls(metadata),
         "spec": {
             "type": cluster.spec.service_type,
             "selector": names::labels(&name),
@@ -134,6 +136,13 @@ pub(super) mod tests {
     pub fn cluster(spec: Value) -> SprawlCluster {
         let metadata = json!({"name": "demo", "namespace": "shop"});
         serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("cluster")
+    }
+
+    #[test]
+    fn only_the_client_service_is_annotated() {
+        let cluster = cluster(json!({"serviceAnnotations": {"internal": "true"}}));
+        assert_eq!(client_service(&cluster)["metadata"]["annotations"]["internal"], "true");
+        assert_eq!(headless_service(&cluster)["metadata"].get("annotations"), None);
     }
 
     #[test]

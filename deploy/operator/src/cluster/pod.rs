@@ -52,11 +52,13 @@ pub fn template(cluster: &SprawlCluster) -> Value {
         Some(constraints) => json!(constraints),
         None => json!(["topology.kubernetes.io/zone", "kubernetes.io/hostname"].map(spread)),
     };
+    let mut volumes = settings.volumes.clone();
+    volumes.extend(spec.extra_volumes.iter().flatten().map(|volume| json!(volume)));
     without_nulls(json!({
         "metadata": {"labels": labels, "annotations": annotations},
         "spec": {
             "containers": [container(cluster, &settings)],
-            "volumes": settings.volumes,
+            "volumes": volumes,
             "securityContext": security_context(cluster),
             "terminationGracePeriodSeconds": spec.shutdown_delay_seconds + GRACE_PERIOD_SECONDS,
             "automountServiceAccountToken": false,
@@ -129,6 +131,7 @@ fn container(cluster: &SprawlCluster, settings: &Settings) -> Value {
         let path = format!("{CONFIG_PATH}/{name}");
         mounts.push(json!({"name": name, "mountPath": path, "readOnly": true}));
     }
+    mounts.extend(spec.extra_volume_mounts.iter().flatten().map(|mount| json!(mount)));
     let probe = |path: &str, period: u32, failures: u32| {
         json!({
             "httpGet": {"path": path, "port": "health"},
@@ -316,6 +319,17 @@ mod tests {
         cluster.spec.resources = None;
         cluster.metadata.namespace = Some("shop".into());
         cluster
+    }
+
+    #[test]
+    fn extra_volume_is_mounted_only_at_its_own_path() {
+        let volume = json!({"name": "ca", "configMap": {"name": "company-ca"}});
+        let mount = json!({"name": "ca", "mountPath": "/etc/company"});
+        let spec = json!({"extraVolumes": [volume], "extraVolumeMounts": [mount]});
+        let pod = &template(&cluster(spec))["spec"];
+        assert!(pod["volumes"].as_array().expect("volumes").contains(&volume));
+        let mounts = pod["containers"][0]["volumeMounts"].as_array().expect("mounts");
+        assert!(mounts.iter().filter(|one| one["name"] == "ca").eq([&mount]));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::names::{self, ACCEPT_CLUSTER_ID, CLUSTER_KEY};
 use super::planner::{Observed, PodState, Step};
 use super::volumes::{Volumes, requested_size};
-use super::{objects, peer_tls, pod, pod_services};
+use super::{ingress, objects, peer_tls, pod, pod_services};
 use crate::context::{Scope, is_deleted, random_secret, secret_text};
 use crate::error::{Error, Result};
 use crate::resources::SprawlCluster;
@@ -53,7 +53,8 @@ impl<'a> Workload<'a> {
         scope.apply::<Service>(cluster, objects::client_service(cluster)).await?;
         pod_services::apply(scope, cluster, replicas).await?;
         scope.apply::<PodDisruptionBudget>(cluster, objects::disruption_budget(cluster)).await?;
-        self.apply_nodes(replicas).await
+        self.apply_nodes(replicas).await?;
+        ingress::apply(scope, cluster).await
     }
 
     /// Asks every node for its view of the cluster.

@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::ingress::Ingress;
 use super::kafka_listener::{self, KafkaListener};
 use super::pod::{PodField, PullPolicy, Resources, SecretRef, Variable};
 use super::{Conditions, DeletionPolicy, OBJECT_NAME, SecretKeyRef, immutable, rule};
@@ -77,6 +78,9 @@ pub struct SprawlClusterSpec {
     /// Type of the client service.
     #[serde(default)]
     pub service_type: ServiceType,
+    /// Annotations of the client service.
+    pub service_annotations: Option<BTreeMap<String, String>>,
+    pub ingress: Option<Ingress>,
     /// Address on which the nodes listen. IPv6 pods need `::`.
     #[serde(default = "any_ipv4_address")]
     #[schemars(extend("enum" = ["0.0.0.0", "::"]))]
@@ -91,6 +95,10 @@ pub struct SprawlClusterSpec {
     #[schemars(length(max = 128))]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
     pub env: Option<Vec<Variable>>,
+    /// Further volumes, as in a pod.
+    pub extra_volumes: Option<Vec<PodField>>,
+    /// Further volume mounts, as in a container.
+    pub extra_volume_mounts: Option<Vec<PodField>>,
     /// As in a pod.
     pub service_account_name: Option<String>,
     /// As in a pod.

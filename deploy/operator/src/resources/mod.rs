@@ -4,6 +4,7 @@
 
 mod cluster;
 mod conditions;
+mod ingress;
 mod kafka_listener;
 mod mirror;
 mod pod;
