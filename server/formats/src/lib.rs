@@ -2,5 +2,6 @@
 
 pub mod binary_batch;
 pub mod duration;
+pub mod metrics;
 pub mod size;
 pub mod text;

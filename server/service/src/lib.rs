@@ -46,8 +46,6 @@ pub mod settings;
 pub(crate) mod spans;
 pub mod statistics;
 #[cfg(not(madsim))]
-pub mod telemetry;
-#[cfg(not(madsim))]
 pub mod tls;
 pub mod tls_options;
 pub mod topics;
@@ -58,6 +56,8 @@ pub use error::{ErrorKind, ServiceError};
 pub use messages::fetch::{MESSAGES_MAX, WAIT_MAX};
 pub use response::Page;
 pub use sprawl_server_host as host;
+#[cfg(not(madsim))]
+pub use sprawl_server_telemetry as telemetry;
 
 use access::quota::ClientQuotas;
 use groups::sessions::MemberSessions;

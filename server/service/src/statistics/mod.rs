@@ -4,9 +4,10 @@
 pub(crate) mod grpc;
 pub(crate) mod kafka;
 pub mod mqtt;
-pub mod snapshot;
 
 use std::sync::atomic::{AtomicU64, Ordering};
+
+pub use sprawl_server_formats::metrics as snapshot;
 
 /// Adds to a counter.
 pub fn count(counter: &AtomicU64, amount: usize) {

@@ -28,7 +28,7 @@ const MOVED_TARGETS: &[(&str, &str)] = &[
     ("service::mirrors", "mirrors"),
     ("service::mqtt", "mqtt::service"),
     ("service::streams", "jobs::streams"),
-    ("telemetry", "service::telemetry"),
+    ("telemetry", "telemetry"),
     ("tls", "service::tls"),
 ];
 

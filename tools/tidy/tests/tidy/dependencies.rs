@@ -9,7 +9,7 @@ use super::source::read;
 const SDK: &str = "clients/rust";
 /// The workspace members, each with the others that it may depend on, without their `sprawl-`. No
 /// front end depends on another.
-pub(super) const MEMBERS: [(&str, &[&str]); 24] = [
+pub(super) const MEMBERS: [(&str, &[&str]); 25] = [
     ("clients/proto", &[]),
     ("clients/rust", &["launcher"]),
     ("core", &[]),
@@ -68,17 +68,27 @@ pub(super) const MEMBERS: [(&str, &[&str]); 24] = [
     ("server/schemas", &[]),
     (
         "server/service",
-        &["connectors", "core", "io", "schemas", "server-auth", "server-formats", "server-host"],
+        &[
+            "connectors",
+            "core",
+            "io",
+            "schemas",
+            "server-auth",
+            "server-formats",
+            "server-host",
+            "server-telemetry",
+        ],
     ),
     ("server/sql", &["core", "server-formats"]),
+    ("server/telemetry", &["io", "server-formats"]),
     ("sim-tests", &["connectors", "core", "io", "server"]),
     ("tools/bench", &["core", "io", "launcher", "server"]),
     ("tools/launcher", &[]),
     ("tools/tidy", &[]),
 ];
 /// The members that no simulation links.
-pub(super) const UNSIMULATED_MEMBERS: [&str; 4] =
-    [SDK, "server/ctl", "server/grpc", "tools/launcher"];
+pub(super) const UNSIMULATED_MEMBERS: [&str; 5] =
+    [SDK, "server/ctl", "server/grpc", "server/telemetry", "tools/launcher"];
 /// The crates that core may use: encoding, compression, hashing, cryptography, dates, seeded
 /// randomness and persistent collections. None of them does I/O.
 const CORE_ALLOWED: [&str; 24] = [
@@ -110,7 +120,7 @@ const CORE_ALLOWED: [&str; 24] = [
 /// Additional crates that core's tests may use.
 const CORE_TESTS_ALLOWED: [&str; 3] = ["crc32c", "insta", "proptest"];
 /// Crates that must never be linked into a simulation.
-const NEVER_SIMULATED: [&str; 11] = [
+const NEVER_SIMULATED: [&str; 12] = [
     "rocksdb",
     "reqwest",
     "sysinfo",
@@ -122,6 +132,7 @@ const NEVER_SIMULATED: [&str; 11] = [
     "sprawl-launcher",
     "sprawl-server-ctl",
     "sprawl-server-grpc",
+    "sprawl-server-telemetry",
 ];
 
 const REAL: &str = "cfg(not(madsim))";

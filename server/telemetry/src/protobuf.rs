@@ -10,7 +10,7 @@ use opentelemetry_proto::tonic::metrics::v1::{self as otlp, AggregationTemporali
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use prost::Message as _;
 
-use crate::statistics::snapshot::{Family, Histogram, Labels, Number, Series};
+use sprawl_server_formats::metrics::{Family, Histogram, Labels, Number, Series};
 
 /// The start of counting and the time of the scrape, in nanoseconds since the Unix epoch.
 type Times = (u64, u64);

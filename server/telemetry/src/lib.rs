@@ -24,13 +24,14 @@ use client::Collector;
 pub use config::TelemetryError;
 use config::{BatchSettings, Config, Variables, or_off};
 pub use log_writer::LogWriter;
-pub(crate) use metric_export::MetricExport;
+use metric_export::MetricExport;
 use span_export::SpanExport;
 
 /// The longest time for which a stopping process waits for its last exports.
 const FLUSH_WAIT_MAX: Duration = Duration::from_secs(3);
 /// The default service name, and the name of the instrumentation scope.
 const NAME: &str = "sprawl";
+const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 static SPANS: OnceLock<SpanExport> = OnceLock::new();
 static METRICS: OnceLock<MetricExport> = OnceLock::new();
@@ -66,7 +67,7 @@ impl Telemetry {
     pub fn start(self, node: &str) -> Result<(), TelemetryError> {
         let defaults = [
             KeyValue::new("service.name", NAME),
-            KeyValue::new("service.version", crate::VERSION),
+            KeyValue::new("service.version", VERSION),
             KeyValue::new("service.instance.id", node.to_owned()),
         ];
         let configured = self.attributes.into_iter().map(|(key, value)| KeyValue::new(key, value));

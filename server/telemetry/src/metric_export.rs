@@ -12,7 +12,7 @@ use super::client::Collector;
 use super::config::TelemetryError;
 use super::protobuf;
 use super::status::ExportStatus;
-use crate::statistics::snapshot::Family;
+use sprawl_server_formats::metrics::Family;
 
 /// The metrics of a scrape, and its time in nanoseconds since the Unix epoch.
 type Scrape = (Vec<Family>, u64);

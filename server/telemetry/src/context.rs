@@ -5,17 +5,21 @@ use opentelemetry::propagation::{Extractor, TextMapPropagator as _};
 use opentelemetry::trace::{SpanContext, TraceContextExt as _};
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 
-pub(crate) const TRACEPARENT: &str = "traceparent";
-pub(crate) const TRACESTATE: &str = "tracestate";
+const TRACEPARENT: &str = "traceparent";
+/// The name of the header with the vendors' state.
+pub const TRACESTATE: &str = "tracestate";
 
 /// The maximum length of either header's value, in bytes. A longer one is not read.
 const VALUE_BYTES_MAX: usize = 512;
 
 /// The values of the two headers, which may be invalid.
 #[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
 pub struct TraceHeaders<'a> {
-    pub(crate) parent: Option<&'a [u8]>,
-    pub(crate) state: Option<&'a [u8]>,
+    /// The value of `traceparent`.
+    pub parent: Option<&'a [u8]>,
+    /// The value of `tracestate`.
+    pub state: Option<&'a [u8]>,
 }
 
 impl<'a> TraceHeaders<'a> {
@@ -52,7 +56,7 @@ impl Extractor for TraceHeaders<'_> {
 }
 
 /// Returns the headers that name `span` as the parent.
-pub(crate) fn headers_of(span: &SpanContext) -> Vec<(&'static str, String)> {
+pub fn headers_of(span: &SpanContext) -> Vec<(&'static str, String)> {
     let (trace, id, flags) = (span.trace_id(), span.span_id(), span.trace_flags());
     let mut headers = vec![(TRACEPARENT, format!("00-{trace}-{id}-{flags:02x}"))];
     let state = span.trace_state().header();
