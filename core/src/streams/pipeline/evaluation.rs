@@ -264,7 +264,8 @@ impl Evaluated {
         self
     }
 
-    /// What [`Self::key`] is for the twin of a key that is text.
+    /// If the key is text such as `"2"`, returns the state key of the non-text value with the same
+    /// message key (`2`). Both rows are assigned to a task by that key.
     fn twin_key(&self) -> Option<Vec<u8>> {
         let values = match self {
             Self::Result(row) | Self::Candidate(Candidate { row, .. }) => row.key.as_ref()?,

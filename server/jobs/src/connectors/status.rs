@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future;
+use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::connectors::ConnectorState;
 use sprawl_core::time::WallTime;
@@ -98,6 +99,11 @@ impl Connectors {
         definitions.retain(|one| one.topics().iter().any(|topic| visible.has_topic(topic)));
         let infos = future::join_all(definitions.into_iter().map(|one| self.connector_info(one)));
         Ok(infos.await.into_iter().map(|info| info.seen_with(&visible)).collect())
+    }
+
+    /// Returns whether a source is configured to write a topic.
+    pub(crate) fn has_source(view: &View, topic: &TopicName) -> bool {
+        Definition::all(view).any(|one| one.source_topics().contains(topic))
     }
 
     /// Describes a source that should write one of these topics, but has stopped.

@@ -15,7 +15,7 @@ pub(super) fn advice(view: &View, job: &JobDefinition) -> Option<String> {
         return Some(missing);
     }
     if plan.is_revised() || view.level < CHAINS_LEVEL {
-        return None;
+        return super::untyped_keys::advice(view, job);
     }
     let keeps_rows = plan.join.is_none() && plan.aggregation.is_none() && plan.key.is_empty();
     let is_copy = plan.filter.is_none() && matches!(plan.columns(), [Selected::AllFields(_)]);

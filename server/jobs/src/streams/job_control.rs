@@ -94,6 +94,15 @@ impl Jobs {
     }
 
     pub(super) async fn delete_job(&self, job: &JobEntry) -> Result<(), ServiceError> {
+        let mark = |view: &View| super::former_writers::mark(view, &job.definition.output);
+        if mark(&self.service.view()).is_some() {
+            let plan = |view: &View| Ok((mark(view).unwrap_or_default(), ()));
+            match self.service.edit_catalog(plan).await {
+                // A full catalog must not prevent the deletion that makes room in it.
+                Ok(()) | Err(ServiceError::Refused(Refused::Settings(_))) => {}
+                Err(error) => return Err(error),
+            }
+        }
         let request = ControlRequest::DeleteTopic { name: job.topic.clone() };
         self.service.change_metadata(request).await.map_err(|error| name_the_job(error, &job.name))
     }

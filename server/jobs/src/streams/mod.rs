@@ -14,6 +14,7 @@ mod columns;
 mod evaluator;
 #[cfg_attr(madsim, path = "simulated_extensions.rs")]
 mod extensions;
+mod former_writers;
 mod functions;
 mod history;
 mod job;
@@ -31,6 +32,7 @@ mod slots;
 mod staleness;
 mod statement;
 mod tables;
+mod untyped_keys;
 #[cfg(not(madsim))]
 mod wasm;
 #[cfg(not(madsim))]

@@ -9,18 +9,24 @@ use sprawl_server_service::Caller;
 use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT};
 use tokio::time::Instant;
 
+use super::former_writers::removal;
 use super::job::JobEntry;
 use crate::{Connectors, Jobs};
 
 impl Jobs {
-    /// Says why the results in one of these topics are stale, if jobs write any there.
+    /// Says why one of these topics is stale, if its rows come from a job or a source connector.
     pub(super) async fn staleness_of_topics(
         &self,
         caller: &Caller,
         topics: &[TopicName],
     ) -> Option<String> {
         for topic in topics {
-            let Some(job) = self.writer_of(topic) else { continue };
+            let Some(job) = self.writer_of(topic) else {
+                match self.input_stop(caller, std::slice::from_ref(topic)).await {
+                    Some(reason) => return Some(format!("topic '{topic}' is stale: {reason}")),
+                    None => continue,
+                }
+            };
             let cause = self.ask_for_stop(&job).await;
             if let Some(notice) = self.staleness(caller, &job, cause).await {
                 return Some(notice);
@@ -65,7 +71,25 @@ impl Jobs {
                 return reason;
             }
         }
-        Connectors::source_stop(&self.service, caller, &topics).await
+        self.input_stop(caller, &topics).await
+    }
+
+    /// Describes a topic among these that has lost its writer, or whose source has stopped.
+    async fn input_stop(&self, caller: &Caller, topics: &[TopicName]) -> Option<String> {
+        let view = self.service.view();
+        for topic in topics {
+            if self.writer_of(topic).is_none()
+                && let Some(cause) = removal(&view, topic)
+                && !Connectors::has_source(&view, topic)
+            {
+                let visible = self.service.visibility(caller);
+                return Some(match visible.is_ok_and(|it| it.has_topic(topic)) {
+                    true => format!("'{topic}' is not updated, because its {cause}"),
+                    false => format!("an upstream topic is not updated, because its {cause}"),
+                });
+            }
+        }
+        Connectors::source_stop(&self.service, caller, topics).await
     }
 
     fn upstreams_of(&self, job: &JobEntry) -> Vec<JobEntry> {

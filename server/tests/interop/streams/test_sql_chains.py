@@ -93,6 +93,23 @@ def test_failed_job_makes_all_behind_it_stale(node, name):
     wait_for("the recovery", lambda: "stale" not in node.get(f"/tables/{name}/rows"))
 
 
+@pytest.mark.parametrize("topic_exists", [False, True], ids="ab")
+def test_dropped_job_makes_all_behind_it_stale(node, name, topic_exists):
+    source, first = node.create_topic(f"{name}_in"), f"{name}_a"
+    if topic_exists:
+        node.create_topic(first)
+    create = f"CREATE STREAM {first} AS SELECT * FROM {source}"
+    run(node, create)
+    run(node, f"CREATE TABLE {name} AS SELECT COUNT(*) AS n FROM {first}")
+    settle(node, name)
+    run(node, f"DROP JOB {first}")
+    for topic in (first, name):
+        assert "its job was dropped" in run(node, f"SELECT * FROM {topic}")["stale"]
+    assert "stale" not in run(node, f"SELECT * FROM {source}")
+    run(node, create)
+    wait_for("the recovery", lambda: "stale" not in node.get(f"/tables/{name}/rows"))
+
+
 def test_live_window_waits_for_the_slow_partition_of_a_job(node, name):
     source = node.create_topic(f"{name}_in", partitions=2)
     append(node, source, 0, range(0, 5001, 100))

@@ -105,6 +105,10 @@ def test_expressions_equal_postgresql(tmp_path):
         assert "stale" not in node.get("/tables/total/rows")
         node.call("POST", "/connectors/in/pause")
         assert "the source connector 'in' is paused" in node.get("/tables/total/rows")["stale"]
+        assert "'in' is paused" in run(node, "SELECT id FROM typed")["stale"]
+        assert node.request("DELETE", "/connectors/in")[0] in (200, 204)
+        for topic in ("typed", "total"):
+            assert "no longer writes it" in run(node, f"SELECT * FROM {topic}")["stale"]
 
 
 def test_declared_types_pass_through_jobs(node, name):
@@ -203,6 +207,30 @@ def test_keys_that_print_alike_stay_apart(node, name, tasks):
     check([("2", 1), (True, 1)], {"2": "2", "true": True})
     check([(2, 1), ("true", 1)], {"2": 2, "2::text": "2", "true": True, "true::text": "true"})
     check([(2, -1), ("true", -1)], {"2": "2", "true": True})
+
+
+def test_untyped_key_of_a_stream_replaces_no_row(node, name):
+    def refuse(sql):
+        response = node.request("POST", "/sql", {"sql": sql})
+        assert response[0] == 422, response
+        assert "untyped key" in str(response)
+
+    publish(node, name, [{"k": 2}, {"k": "2"}])
+    node.call("PUT", f"/topics/{name}_c", {"compaction": True})
+    untyped, typed = (f"WITH (key = k) AS SELECT {k} AS k FROM {name}" for k in ("k", "k::text"))
+    refuse(f"CREATE STREAM {name}_c {untyped}")
+    refuse(f"CREATE STREAM {name}_c AS SELECT COUNT(*) AS n FROM {name} GROUP BY k, TUMBLE(ts, 5)")
+    run(node, f"CREATE STREAM {name}_c {typed}")
+
+    run(node, f"CREATE STREAM {name}_a {untyped}")
+    run(node, f"CREATE STREAM {name}_b AS SELECT k FROM {name}_a")
+    run(node, f"CREATE TABLE {name}_k WITH (key = k) AS SELECT k FROM {name}_b")
+    wait_for("both rows", lambda: len(node.get(f"/tables/{name}_k/rows")["rows"]) == 2)
+    table = f"CREATE TABLE {name}_t AS SELECT k FROM {name}_b"
+    refuse(table)
+    run(node, f"CREATE OR REPLACE STREAM {name}_a {typed}")
+    run(node, table)
+    refuse(f"CREATE OR REPLACE STREAM {name}_a {untyped}")
 
 
 def test_untyped_values_have_one_order(node, name):

@@ -1,0 +1,35 @@
+//! Recognizes the topics that a job or a source connector once wrote.
+
+use sprawl_core::cluster::metadata::{
+    CatalogChange, SettingKey, SettingScope, SettingValue, View, WriteMode,
+};
+use sprawl_core::ids::TopicName;
+use sprawl_core::level::CHAINS_LEVEL;
+use sprawl_core::streams::RowType;
+use sprawl_core::tasks::connectors::SourceTable;
+
+/// Says what became of the writer of a topic that has none now. A mirror's is in another cluster.
+pub(super) fn removal(view: &View, topic: &TopicName) -> Option<&'static str> {
+    if matches!(view.write_mode(topic), WriteMode::Mirror(_)) {
+        None
+    } else if view.settings.contains_key(&key(topic)) || RowType::of_topic(view, topic).is_some() {
+        Some("job was dropped")
+    } else {
+        SourceTable::find(view, topic).map(|_| "source connector no longer writes it")
+    }
+}
+
+/// Returns the change that marks a job's output, unless its recorded columns do so already.
+pub(super) fn mark(view: &View, topic: &TopicName) -> Option<CatalogChange> {
+    let is_needed = view.level >= CHAINS_LEVEL
+        && view.topics.contains_key(topic)
+        && !matches!(view.write_mode(topic), WriteMode::Mirror(_))
+        && removal(view, topic).is_none();
+    let updates = vec![(key(topic), Some(SettingValue::Flag(true)))];
+    is_needed.then_some(CatalogChange { updates, topics: Vec::new() })
+}
+
+fn key(topic: &TopicName) -> SettingKey {
+    let name = "sql.output".parse().expect("a valid setting name");
+    SettingKey { scope: SettingScope::Topic(topic.clone()), name }
+}
