@@ -1,10 +1,6 @@
 //! The headers that give the origin of a dead letter, and of its redriven copy.
 
-use std::time::Duration;
-
 use super::log::ExtendedMessage;
-use super::partition::TOMBSTONE_RETENTION;
-use crate::cluster::metadata::View;
 use crate::ids::{NUMBER_MAX, Offset, TopicName};
 
 /// The header with `TOPIC/PARTITION/OFFSET` of the message that was first dead-lettered.
@@ -56,24 +52,6 @@ pub fn header<'a>(message: &'a ExtendedMessage, name: &str) -> Option<&'a str> {
 pub fn first_position(letter: &ExtendedMessage, topic: &TopicName) -> Option<String> {
     let (partition, offset) = redriven_from(letter, topic).or_else(|| failed_at(letter))?;
     Some(format!("{topic}/{partition}/{offset}"))
-}
-
-/// Returns the position at which a dead letter of this age failed, if a later tombstone of its key
-/// may be gone by now. A gap at that position then shows that there was one (rule F7c).
-#[must_use]
-pub fn position_to_verify(
-    letter: &ExtendedMessage,
-    age: Duration,
-    topic: &TopicName,
-    view: &View,
-) -> Option<Origin> {
-    let config = &view.partition_number(topic, 0)?.config;
-    // Tombstones and expired messages are removed without a successor.
-    let lasts = letter.payload.as_ref().is_some_and(|payload| !payload.is_empty())
-        && config.ttl.is_none()
-        && header(letter, ORIGIN_TTL).is_none();
-    let is_old = age >= view.tombstone_retention(topic, TOMBSTONE_RETENTION) / 2;
-    failed_at(letter).filter(|_| config.compaction && letter.key.is_some() && lasts && is_old)
 }
 
 /// Renames the dead-letter headers that a redriven message keeps, and removes the others.

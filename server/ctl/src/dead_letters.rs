@@ -208,6 +208,7 @@ impl DeadLetterQueue {
         let (path, mut redriven, mut left) = (format!("/topics/{}/redrive", self.topic), 0, count);
         // Skipped messages move to the end of the topic, so a full pass over them ends the loop.
         let (mut missing, mut skipped_in_a_row, mut outdated) = (BTreeSet::new(), 0, 0);
+        let mut has_unverified = false;
         while redriven < wanted && left > 0 {
             let body = json!({ "max": (wanted - redriven).min(REDRIVE_MAX) });
             let response = node.request(Method::POST, &path, Some(&body), Duration::ZERO).await;
@@ -217,6 +218,7 @@ impl DeadLetterQueue {
             let number = |field: &str| response[field].as_u64().unwrap_or_default();
             (redriven, left) = (redriven + number("redriven"), number("left"));
             outdated += number("outdated");
+            has_unverified |= number("unverified") > 0;
             missing.extend(response["missing_topics"].as_array().into_iter().flatten().map(plain));
             if number("redriven") > 0 {
                 skipped_in_a_row = 0;
@@ -232,6 +234,11 @@ impl DeadLetterQueue {
         if outdated > 0 {
             text += &format!("; {outdated} were only removed, as their keys have newer messages");
             result["outdated"] = json!(outdated);
+        }
+        if has_unverified {
+            text += "; kept those that may be older than their keys' last change in a compacted \
+                     topic: publish them again if they still apply, or purge them";
+            result["has_unverified"] = json!(true);
         }
         if !missing.is_empty() {
             let missing = Vec::from_iter(missing);

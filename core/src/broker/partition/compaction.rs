@@ -39,7 +39,7 @@ const SMALL_TABLE_BYTES: u64 = 64 << 10;
 /// The time between a round's `Begin` and its first read, in which consumers can reach its end.
 const READER_GRACE: Duration = Duration::from_secs(2);
 /// The minimum time for which a tombstone stays once it has taken effect.
-pub(in crate::broker) const TOMBSTONE_RETENTION: Duration = Duration::from_secs(86_400);
+const TOMBSTONE_RETENTION: Duration = Duration::from_secs(86_400);
 /// As `TOMBSTONE_RETENTION`, for internal topics. Their only readers are tasks that load a table.
 const INTERNAL_TOMBSTONE_RETENTION: Duration = Duration::from_secs(600);
 /// The size of the input up to which a round is small.

@@ -44,7 +44,6 @@ use std::sync::Arc;
 
 use super::context::{Context, Fetch, ReadPurpose};
 pub(super) use append::BatchOptions;
-pub(super) use compaction::TOMBSTONE_RETENTION;
 pub(super) use dead_letter::DEAD_LETTERS_MAX;
 pub(super) use publish::PUBLISH_WAIT;
 use publish::PendingPublishes;

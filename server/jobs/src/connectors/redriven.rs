@@ -17,8 +17,9 @@ use super::positions::SinkPositions;
 use super::sink_input::InputBatch;
 use crate::Connectors;
 
-const UNKNOWN_RECENCY: &str = "the topic no longer has the messages that followed this one, so its \
-    row may be newer; to write it anyway, publish it without the header Sprawl-Redriven-From";
+const UNKNOWN_RECENCY: &str = "the topic has gained partitions, or no longer has the messages that \
+    followed this one, so its row may be newer; to write it anyway, publish it without the header \
+    Sprawl-Redriven-From";
 
 /// The check of one batch.
 pub(super) struct RedriveCheck<'a> {

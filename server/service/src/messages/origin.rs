@@ -4,16 +4,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::{ExtendedMessage, Record};
 use sprawl_core::broker::origin_headers::{Origin, redriven_from};
 use sprawl_core::broker::request::{FetchFrom, Request};
+use sprawl_core::cluster::topic::Routing;
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
 use sprawl_core::key_order::KeyOrder;
+use sprawl_core::time::WallTime;
 
 use crate::{MESSAGES_MAX, Page, Service, ServiceError, response};
 
 /// The time for which a search waits for the commit of a message or of its transaction.
 const COMMIT_WAIT: Duration = Duration::from_secs(2);
+/// The time for which producers may use an old partition count: Kafka's `metadata.max.age.ms`.
+const GROWTH_SETTLES_MS: u64 = 300_000;
 
 /// Whether a message is the newest of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +26,7 @@ pub enum Recency {
     Newest,
     /// A later message has its key.
     Outdated,
-    /// The topic no longer has all later messages.
+    /// The topic no longer has all later messages, or the key may have changed partitions.
     Unknown,
 }
 
@@ -38,6 +42,8 @@ pub struct RecencySearch {
     /// The messages in question, with the offsets from which each partition follows them.
     messages: Vec<(Recency, BTreeMap<u32, Offset>)>,
     by_key: BTreeMap<Bytes, Vec<usize>>,
+    /// The position of the last redriven copy of each origin, among the keys in question.
+    copies: BTreeMap<Origin, Origin>,
 }
 
 impl RecencySearch {
@@ -51,13 +57,15 @@ impl RecencySearch {
         service.sync_catalog().await?;
         let (mut order, mut ends) = (KeyOrder::default(), BTreeMap::new());
         for number in 0..service.partition_count(topic) {
-            let end = fetch(service, topic, number, Offset(NUMBER_MAX), Duration::ZERO).await?.end;
+            let end =
+                peek(service, topic, number, FetchFrom::Offset(Offset(NUMBER_MAX))).await?.end;
             order.on_fetched(&service.view(), topic, number, end);
             ends.insert(number, end);
         }
         service.sync_key_order(topic, &mut order).await?;
-        let (unread, by_key) = (BTreeMap::new(), BTreeMap::new());
-        let mut search = Self { topic: topic.clone(), ends, unread, messages: Vec::new(), by_key };
+        let settled = settled_offsets(service, topic).await?;
+        let (topic, (unread, by_key, copies)) = (topic.clone(), Default::default());
+        let mut search = Self { topic, ends, unread, messages: Vec::new(), by_key, copies };
         for (key, (partition, offset)) in messages {
             search.by_key.entry(key).or_default().push(search.messages.len());
             if search.ends.get(&partition).is_none_or(|end| offset >= *end) {
@@ -70,7 +78,9 @@ impl RecencySearch {
                 let (next, _) = search.unread.entry(number).or_insert((from, end));
                 *next = from.min(*next);
             }
-            search.messages.push((Recency::Newest, later));
+            let is_settled = settled.get(&partition).is_none_or(|from| offset >= *from);
+            let recency = if is_settled { Recency::Newest } else { Recency::Unknown };
+            search.messages.push((recency, later));
         }
         Ok(search)
     }
@@ -79,17 +89,19 @@ impl RecencySearch {
     pub async fn next_page(&mut self, service: &Service) -> Result<Option<Page>, ServiceError> {
         let is_open = self.messages.iter().any(|(recency, _)| *recency != Recency::Outdated);
         let unread = self.unread.iter_mut().find(|(_, (next, end))| is_open && next < end);
-        let Some((&number, (next, end))) = unread else { return Ok(None) };
-        let mut page = fetch(service, &self.topic, number, *next, COMMIT_WAIT).await?;
+        let Some((&partition, (next, end))) = unread else { return Ok(None) };
+        let (topic, from, wait) = (self.topic.clone(), FetchFrom::Offset(*next), COMMIT_WAIT);
+        let request = Request::Fetch { topic, partition, from, count_max: MESSAGES_MAX, wait };
+        let mut page = response::fetched(service.read_from_leader(request, wait).await)?;
         for (recency, later) in &mut self.messages {
-            let has_gap = later.get(&number).is_some_and(|from| page.start > (*from).max(*next));
+            let has_gap = later.get(&partition).is_some_and(|from| page.start > (*from).max(*next));
             if has_gap && *recency == Recency::Newest {
                 *recency = Recency::Unknown;
             }
         }
         if page.next <= *next {
             let topic = &self.topic;
-            let detail = format!("{topic}/{number} cannot be read beyond offset {next} yet");
+            let detail = format!("{topic}/{partition} cannot be read beyond offset {next} yet");
             return Err(ServiceError::Unavailable(detail));
         }
         page.records.retain(|record| record.header().offset < *end);
@@ -101,6 +113,9 @@ impl RecencySearch {
     pub fn observe(&mut self, key: &[u8], message: &ExtendedMessage, position: Origin) {
         let (partition, offset) = redriven_from(message, &self.topic).unwrap_or(position);
         let is_new = (partition, offset) == position && offset >= self.first_end(partition);
+        if (partition, offset) != position && self.by_key.contains_key(key) {
+            self.copies.insert((partition, offset), position);
+        }
         for index in self.by_key.get(key).into_iter().flatten() {
             let (recency, later) = &mut self.messages[*index];
             if is_new || later.get(&partition).is_some_and(|from| offset >= *from) {
@@ -115,13 +130,12 @@ impl RecencySearch {
     }
 
     /// Searches by message key, and in partition `number` at least up to `end`. Returns the offset
-    /// that it has reached there, or `None` if the message with this index is outdated.
+    /// that it has reached there.
     pub(super) async fn advance(
         &mut self,
         service: &Service,
-        index: usize,
         (number, end): (u32, Offset),
-    ) -> Result<Option<Offset>, ServiceError> {
+    ) -> Result<Offset, ServiceError> {
         let first = self.first_end(number);
         let (_, known) = self.unread.entry(number).or_insert((first, first));
         *known = end.max(*known);
@@ -134,7 +148,31 @@ impl RecencySearch {
                 }
             }
         }
-        Ok((self.messages[index].0 != Recency::Outdated).then_some(self.unread[&number].1))
+        Ok(self.unread[&number].1)
+    }
+
+    /// Returns the result so far for the message with this index in a compacted topic.
+    ///
+    /// Compaction may remove a later message without a trace, but never before the earlier ones of
+    /// its key (rule K2). So a message is the newest only if it is still there after the search.
+    pub(super) async fn verify(
+        &self,
+        service: &Service,
+        index: usize,
+        message: &ExtendedMessage,
+    ) -> Result<Recency, ServiceError> {
+        let (recency, topic) = (self.messages[index].0, &self.topic);
+        let origin = redriven_from(message, topic).filter(|_| recency == Recency::Newest);
+        let Some(origin) = origin else { return Ok(recency) };
+        let (number, offset) = self.copies.get(&origin).copied().unwrap_or(origin);
+        let page = peek(service, topic, number, FetchFrom::Offset(offset)).await?;
+        let record = page.records.first().filter(|record| record.header().offset == offset);
+        let stored = record.map(Record::message).transpose()?.flatten();
+        // The offset may belong to another message if the topic was created again.
+        let is_there =
+            stored.is_some_and(|it| it.key == message.key && it.payload == message.payload);
+        let has_grown = service.partition_count(topic) as usize != self.ends.len();
+        Ok(if is_there && !has_grown { Recency::Newest } else { Recency::Unknown })
     }
 
     fn first_end(&self, number: u32) -> Offset {
@@ -142,27 +180,37 @@ impl RecencySearch {
     }
 }
 
-/// Whether compaction has removed the message at a position.
-pub(super) async fn is_superseded(
+/// For a topic with modulo routing that has grown, returns the offset in each partition from which
+/// no key has moved. Growth leaves no barrier, but precedes every message of the last partition.
+async fn settled_offsets(
     service: &Service,
     topic: &TopicName,
-    position: Option<Origin>,
-) -> Result<bool, ServiceError> {
-    let position = position.filter(|(number, _)| *number < service.partition_count(topic));
-    let Some((number, offset)) = position else { return Ok(false) };
-    let page = fetch(service, topic, number, offset, Duration::ZERO).await?;
-    let next = page.records.first().map_or(page.next, |record| record.header().offset);
-    Ok(page.start <= offset && offset < next)
+) -> Result<BTreeMap<u32, Offset>, ServiceError> {
+    let last = service.partition_count(topic).saturating_sub(1);
+    let (view, mut offsets) = (service.view(), BTreeMap::new());
+    let last_id = view.partition_number(topic, last).map(|partition| partition.id);
+    if view.routing(topic) != Routing::Modulo || view.initial_partition(topic, u64::MAX) == last_id
+    {
+        return Ok(offsets);
+    }
+    let oldest = peek(service, topic, last, FetchFrom::Offset(Offset(0))).await?;
+    let grown = oldest.records.first().map_or(service.now(), |record| record.header().time);
+    for number in 0..=last {
+        let from = FetchFrom::Time(WallTime(grown.0 + GROWTH_SETTLES_MS));
+        let page = peek(service, topic, number, from).await?;
+        offsets.insert(number, page.records.first().map_or(page.end, |it| it.header().offset));
+    }
+    Ok(offsets)
 }
 
-async fn fetch(
+/// Reads at most one message, without waiting.
+async fn peek(
     service: &Service,
     topic: &TopicName,
     partition: u32,
-    from: Offset,
-    wait: Duration,
+    from: FetchFrom,
 ) -> Result<Page, ServiceError> {
-    let (topic, from) = (topic.clone(), FetchFrom::Offset(from));
-    let request = Request::Fetch { topic, partition, from, count_max: MESSAGES_MAX, wait };
+    let (topic, wait) = (topic.clone(), Duration::ZERO);
+    let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
     response::fetched(service.read_from_leader(request, wait).await)
 }

@@ -11,7 +11,7 @@ use sprawl_core::broker::log::{
 };
 use sprawl_core::broker::origin_headers::{
     ORIGIN_PARTITION, ORIGIN_TOPIC, ORIGIN_TTL, Origin, REDRIVEN_CONNECTOR, first_position, header,
-    position_to_verify, redriven_from, restore_headers,
+    redriven_from, restore_headers,
 };
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::access::Action;
@@ -19,7 +19,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{IdHash, MessageId, Offset, Source, TopicName};
 use sprawl_server_formats::duration;
 
-use super::origin::{RecencySearch, is_superseded};
+use super::origin::{Recency, RecencySearch};
 use crate::authorization::Need;
 use crate::quotas::Write;
 use crate::schemas::Incoming;
@@ -40,15 +40,17 @@ pub struct RedriveOutcome {
     pub outdated: usize,
     /// The number of dead letters that remain.
     pub remaining: u64,
-    /// The number of those that were passed over, because their original topics are gone.
+    /// The number of those that were passed over: unverified, or without an original topic.
     pub skipped: usize,
-    /// The original topics of the skipped dead letters.
+    /// The number of skipped ones whose keys may have had newer messages in a compacted topic.
+    pub unverified: usize,
+    /// The original topics that are gone.
     pub missing_topics: BTreeSet<TopicName>,
 }
 
 impl Service {
     /// Moves up to `max` of the oldest dead letters of `topic` back to their original topics.
-    /// Those whose topics are gone stay in `topic`. After an error, some may have been moved.
+    /// Those that are skipped stay in `topic`. After an error, some may have been moved.
     pub async fn redrive(
         &self,
         caller: &Caller,
@@ -75,6 +77,7 @@ impl Service {
             total.outdated += done.outdated;
             total.remaining += done.remaining;
             total.skipped += done.skipped;
+            total.unverified += done.unverified;
             total.missing_topics.extend(done.missing_topics);
         }
         if total.redriven == 0 && total.skipped as u64 == total.remaining {
@@ -99,33 +102,38 @@ impl Service {
         let partition_id = || self.view().partition_number(topic, partition).map(|one| one.id);
         let read_from = partition_id();
         let page = response::fetched(self.read_from_leader(request, wait).await)?;
-        let steps = self.plan_redrive(caller, (topic, partition), &page.records, max).await?;
-        let missing: Vec<_> = steps.iter().map(|step| step.missing.clone()).collect();
-        let searches = self.start_searches(&steps).await?;
-        let outcome = |done: usize, outdated: usize, remaining: u64| {
-            let skipped = missing[..done].iter().flatten().count();
-            let missing_topics = missing[..done].iter().flatten().cloned().collect();
-            RedriveOutcome {
-                redriven: done - skipped,
-                outdated,
-                remaining,
-                skipped,
-                missing_topics,
+        let mut steps = self.plan_redrive(caller, (topic, partition), &page.records, max).await?;
+        let searches = self.start_searches(&mut steps).await?;
+        for (step, record) in steps.iter_mut().zip(&page.records) {
+            if step.kept.is_some() {
+                step.request = step.request.clone().requeue(topic, partition, record)?;
             }
+        }
+        let kept: Vec<_> = steps.iter().map(|step| step.kept.clone()).collect();
+        let outcome = |done: usize, outdated: usize, remaining: u64| {
+            let mut outcome = RedriveOutcome { outdated, remaining, ..RedriveOutcome::default() };
+            for reason in &kept[..done] {
+                match reason {
+                    None => outcome.redriven += 1,
+                    Some(Kept::Unverified) => outcome.unverified += 1,
+                    Some(Kept::Missing(topic)) => outcome.missing_topics.extend([topic.clone()]),
+                }
+            }
+            RedriveOutcome { skipped: done - outcome.redriven, ..outcome }
         };
         let is_whole_log = steps.len() == page.records.len() && page.next >= page.end;
-        if steps.is_empty() || is_whole_log && missing.iter().all(Option::is_some) {
+        if steps.is_empty() || is_whole_log && kept.iter().all(Option::is_some) {
             // No dead letter waits behind these, so they stay where they are.
             return Ok(outcome(steps.len(), 0, page.end.0.saturating_sub(page.start.0)));
         }
         // The grant may have been revoked during the read.
         self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
-        let originals = steps.iter().filter(|step| step.missing.is_none());
+        let originals = steps.iter().filter(|step| step.kept.is_none());
         let charge = self.charge_writes(caller, originals.map(|step| step.request.write()))?;
         // Count only the stored prefix, so that every trimmed message has been stored again.
         let (mut done, mut outdated) = (0, 0);
         let result = self.store_originals(steps, searches, &mut done, &mut outdated).await;
-        let charged = (0..missing.len()).filter(|at| missing[*at].is_none());
+        let charged = (0..kept.len()).filter(|at| kept[*at].is_none());
         self.settle_writes(charge, charged.map(|at| result.as_ref().err().filter(|_| at >= done)));
         if done == 0 {
             result?;
@@ -164,20 +172,16 @@ impl Service {
             if self.view().topics.contains_key(&target) {
                 authorize()?;
             } else if !is_created || authorize().is_err() {
-                let request = request.requeue(topic, partition, record)?;
-                return Ok(Step { request, missing: Some(target), old_position: None });
+                return Ok(Step { request, kept: Some(Kept::Missing(target)), search: None });
             }
-            let age = Duration::from_millis(self.now().0.saturating_sub(record.header().time.0));
-            let old_position = (record.message()?)
-                .and_then(|letter| position_to_verify(&letter, age, &target, &self.view()));
-            Ok::<_, ServiceError>(Step { request, missing: None, old_position })
+            Ok::<_, ServiceError>(Step { request, kept: None, search: None })
         };
         let (mut steps, mut left, mut rejection) = (Vec::new(), max, None);
         for record in records.iter().filter(|_| max > 0) {
             match plan(record) {
-                Ok(step) if left == 0 && step.missing.is_none() => break,
+                Ok(step) if left == 0 && step.kept.is_none() => break,
                 Ok(step) => {
-                    left -= usize::from(step.missing.is_none());
+                    left -= usize::from(step.kept.is_none());
                     steps.push(step);
                 }
                 Err(error) => {
@@ -186,13 +190,13 @@ impl Service {
                 }
             }
         }
-        let originals = steps.iter().enumerate().filter(|(_, step)| step.missing.is_none());
+        let originals = steps.iter().enumerate().filter(|(_, step)| step.kept.is_none());
         let checks = self.schema_checks(originals.map(|(at, step)| (at, step.request.incoming())));
         if let Some((at, error)) = self.run_schema_checks(checks).await.into_iter().next() {
             steps.truncate(at);
             rejection = Some(error);
         }
-        rejection.filter(|_| steps.iter().all(|step| step.missing.is_some())).map_or(Ok(steps), Err)
+        rejection.filter(|_| steps.iter().all(|step| step.kept.is_some())).map_or(Ok(steps), Err)
     }
 
     /// Sends a sink's dead letter to the partition that has its key now, so that it precedes the
@@ -211,23 +215,36 @@ impl Service {
     }
 
     /// Searches each compacted topic for newer messages, which a copy would replace (rule F7c).
-    async fn start_searches(&self, steps: &[Step]) -> Result<Searches, ServiceError> {
-        let (view, mut topics) = (self.view(), BTreeMap::<_, Vec<_>>::new());
-        for Step { request, .. } in steps {
-            let first = view.partition_number(request.topic(), 0);
-            let is_compacted = first.is_some_and(|one| one.config.compaction);
-            if let Some(origin) = request.origin().filter(|_| is_compacted) {
-                topics.entry(request.topic()).or_default().push(origin);
+    async fn start_searches(&self, steps: &mut [Step]) -> Result<Searches, ServiceError> {
+        let mut topics = BTreeMap::<_, Vec<_>>::new();
+        for Step { request, search, .. } in steps.iter_mut().filter(|step| step.kept.is_none()) {
+            if self.is_compacted(request.topic())
+                && let Some(origin) = request.origin()
+            {
+                let origins = topics.entry(request.topic().clone()).or_default();
+                *search = Some(origins.len());
+                origins.push(origin);
             }
         }
         let mut searches = Searches::new();
         for (topic, origins) in topics {
             let mut search =
-                RecencySearch::start(self, topic, origins, |_| Offset(u64::MAX)).await?;
-            search.advance(self, 0, (0, Offset(0))).await?;
-            searches.insert(topic.clone(), (search, 0));
+                RecencySearch::start(self, &topic, origins, |_| Offset(u64::MAX)).await?;
+            search.advance(self, (0, Offset(0))).await?;
+            searches.insert(topic, search);
+        }
+        for step in steps {
+            let Some(index) = step.search else { continue };
+            let (search, message) = (&searches[step.request.topic()], step.request.message());
+            if search.verify(self, index, &message).await? == Recency::Unknown {
+                (step.kept, step.search) = (Some(Kept::Unverified), None);
+            }
         }
         Ok(searches)
+    }
+
+    fn is_compacted(&self, topic: &TopicName) -> bool {
+        self.view().partition_number(topic, 0).is_some_and(|first| first.config.compaction)
     }
 
     /// Stores messages in order up to the first failure. `done` also counts the outdated ones.
@@ -239,14 +256,11 @@ impl Service {
         outdated: &mut usize,
     ) -> Result<(), ServiceError> {
         let mut published = Vec::new();
-        for Step { request, old_position, .. } in steps {
-            match (searches.get_mut(request.topic()).zip(request.origin()), request) {
-                (Some(((search, index), (key, _))), request) => {
+        for Step { request, search, .. } in steps {
+            match (searches.get_mut(request.topic()).zip(search), request) {
+                (Some((search, index)), request) => {
                     self.republish(std::mem::take(&mut published), done).await?;
-                    let is_stored = !is_superseded(self, request.topic(), old_position).await?
-                        && self.store_if_newest(&request, &key, search, *index).await?;
-                    *outdated += usize::from(!is_stored);
-                    *index += 1;
+                    *outdated += usize::from(!self.store_if_newest(&request, search, index).await?);
                     *done += 1;
                 }
                 (None, Original::Published(request)) => published.push(request),
@@ -267,11 +281,12 @@ impl Service {
     async fn store_if_newest(
         &self,
         original: &Original,
-        key: &[u8],
         search: &mut RecencySearch,
         index: usize,
     ) -> Result<bool, ServiceError> {
         let (view, topic, mut end) = (self.view(), original.topic(), Offset(0));
+        let message = original.message();
+        let key = message.key.as_deref().unwrap_or_default();
         let owner = view.partition_for(topic, Some(key), || IdHash::of(key).slot());
         let owner = owner.and_then(|id| view.partitions.get(&id));
         let number = match original {
@@ -279,10 +294,14 @@ impl Service {
             Original::Appended(_, number, _) => number % self.partition_count(topic),
         };
         for _ in 0..CATCH_UPS_MAX {
-            let searched = search.advance(self, index, (number, end)).await?;
+            let searched = Some(search.advance(self, (number, end)).await?);
+            match search.verify(self, index, &message).await? {
+                Recency::Newest => {}
+                Recency::Outdated => return Ok(false),
+                Recency::Unknown => break,
+            }
             let (name, value) = (REDRIVEN_INTO.to_owned(), number.to_string());
             let result = match original.clone() {
-                _ if searched.is_none() => return Ok(false),
                 Original::Published(mut request) => {
                     request.terms.expected = searched;
                     request.draft.envelope.headers.push((name, value));
@@ -299,7 +318,7 @@ impl Service {
                 result => return result.map(|()| true),
             }
         }
-        let detail = format!("{topic}/{number} grows faster than a redrive can search it; retry");
+        let detail = format!("{topic}/{number} changes faster than a redrive can search it; retry");
         Err(ServiceError::Unavailable(detail))
     }
 
@@ -316,17 +335,26 @@ impl Service {
     }
 }
 
-/// The search of each compacted topic, and the index in it of the next message to store.
-type Searches = BTreeMap<TopicName, (RecencySearch, usize)>;
+/// The search of each compacted topic.
+type Searches = BTreeMap<TopicName, RecencySearch>;
 
 /// The handling of one dead letter, which is trimmed once `request` is stored.
 struct Step {
     request: Original,
-    /// The original topic, if it is gone. A log loses only its oldest messages, so `request` then
-    /// appends the dead letter to its own topic again.
-    missing: Option<TopicName>,
-    /// The position of the failed message, if compaction may have left no trace of its key.
-    old_position: Option<Origin>,
+    /// Why the dead letter stays. A log loses only its oldest messages, so `request` then appends
+    /// it to its own topic again.
+    kept: Option<Kept>,
+    /// The index of the message in the search of its topic, if that is compacted.
+    search: Option<usize>,
+}
+
+/// The reason for which a dead letter is not redriven.
+#[derive(Clone)]
+enum Kept {
+    /// Its original topic is gone.
+    Missing(TopicName),
+    /// Its compacted topic cannot show that it is the newest of its key.
+    Unverified,
 }
 
 /// The request that stores the original of a dead letter again.
@@ -362,13 +390,18 @@ impl Original {
         }
     }
 
-    /// Returns the key and the origin of a keyed message.
+    /// Returns the key and the origin of a keyed message. An unknown origin is in no partition.
     fn origin(&self) -> Option<(Bytes, Origin)> {
-        let message: ExtendedMessage = match self {
+        let message = self.message();
+        let origin = redriven_from(&message, self.topic()).unwrap_or((u32::MAX, Offset(0)));
+        Some((message.key?, origin))
+    }
+
+    fn message(&self) -> ExtendedMessage {
+        match self {
             Self::Published(request) => request.draft.clone().into(),
             Self::Appended(.., batch) => batch.messages[0].clone(),
-        };
-        message.key.clone().zip(redriven_from(&message, self.topic()))
+        }
     }
 
     fn write(&self) -> Write {

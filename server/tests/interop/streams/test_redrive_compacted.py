@@ -3,7 +3,7 @@
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 from connector_calls import append, read
 from nodes import Node, wait_for
 
@@ -18,7 +18,49 @@ def reject_all(node, count):
     read(node, "_dead.t", count)
 
 
-def test_redrive_does_not_restore_a_key_whose_tombstone_is_gone(tmp_path):
+def redrive(node):
+    return node.call("POST", "/topics/_dead.t/redrive", {})
+
+
+def kept(count, redriven=0):
+    return {"redriven": redriven, "left": count, "skipped": count, "unverified": count}
+
+
+@pytest.mark.parametrize("change", ["none", "grown", "purged", "created again"])
+def test_redrive_keeps_a_letter_that_may_be_outdated(tmp_path, change):
+    def publish(payload):
+        for key in KEYS[:8]:
+            node.call("POST", "/publish", {"topic": "t", "key": key, "payload": payload})
+
+    with Node(tmp_path, []) as node:
+        config = {"partitions": 1, "compaction": True, "routing": "modulo"}
+        node.call("PUT", "/topics/t", config)
+        node.call("POST", "/subscribe", {"id": "s", "topics": ["t"]})
+        publish("old")
+        reject_all(node, 8)
+        expected = kept(8)
+        if change == "none":
+            expected = {"redriven": 8, "left": 0}
+        elif change == "grown":
+            admin = AdminClient({"bootstrap.servers": node.address})
+            admin.create_partitions([NewPartitions("t", 2)])["t"].result()
+            publish("new")
+            stayed = len(read(node, "t", 8)) - 8
+            assert 0 < stayed < 8
+            expected = kept(8 - stayed, redriven=stayed) | {"outdated": stayed}
+        elif change == "purged":
+            publish("new")
+            node.call("DELETE", "/topics/t/messages")
+        else:
+            node.request("DELETE", "/topics/t")
+            node.call("PUT", "/topics/t", config)
+            publish("new")
+        assert redrive(node) == expected
+        assert len(read(node, "_dead.t", 0)) == expected["left"]
+
+
+@pytest.mark.parametrize("ttl", [None, "1h"])
+def test_redrive_does_not_restore_a_key_whose_tombstone_is_gone(tmp_path, ttl):
     def keys():
         return {message["key"] for message in read(node, "t", 1)}
 
@@ -31,13 +73,15 @@ def test_redrive_does_not_restore_a_key_whose_tombstone_is_gone(tmp_path):
         admin = AdminClient({"bootstrap.servers": node.address})
         config = {"cleanup.policy": "compact", "delete.retention.ms": "1"}
         admin.create_topics([NewTopic("t", 1, config=config)])["t"].result()
+        node.call("PATCH", "/topics/t", {"ttl": ttl})
         node.call("POST", "/subscribe", {"id": "s", "topics": ["t"]})
         append(node, "t", [("deleted", "old"), ("kept", "old")])
         reject_all(node, 2)
         append(node, "t", [("deleted", None)])
         wait_for("the removal of the tombstone", is_forgotten, 60)
-        result = node.call("POST", "/topics/_dead.t/redrive", {"max": 100})
-        assert (result["redriven"], result["outdated"]) == (2, 1)
+        assert redrive(node) == kept(1, redriven=1)
+        assert redrive(node) == kept(1)
+        assert [letter["key"] for letter in read(node, "_dead.t", 1)] == ["deleted"]
         assert keys() == {"kept", "other"}
 
 

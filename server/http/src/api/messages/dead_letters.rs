@@ -34,9 +34,13 @@ pub(crate) struct Redriven {
     outdated: Option<usize>,
     /// Number of messages left in the dead-letter topic.
     left: u64,
-    /// Number of those that were passed over because their topics are gone. Omitted if none.
+    /// Number of those that were passed over: unverified, or without a topic. Omitted if none.
     #[serde(skip_serializing_if = "Option::is_none")]
     skipped: Option<usize>,
+    /// Number of skipped messages that a compacted topic cannot show to be the newest of their
+    /// keys. Publish them again if they still apply, or purge them. Omitted if none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unverified: Option<usize>,
     /// The topics to create before the skipped messages can be redriven.
     #[serde(skip_serializing_if = "Option::is_none")]
     missing_topics: Option<Vec<String>>,
@@ -73,9 +77,11 @@ pub(crate) async fn redrive(
     };
     let outcome = service.redrive(&caller, &topic, params.max.unwrap_or(100)).await?;
     let skipped = Some(outcome.skipped).filter(|count| *count > 0);
-    let missing_topics =
-        skipped.map(|_| outcome.missing_topics.iter().map(ToString::to_string).collect());
+    let unverified = Some(outcome.unverified).filter(|count| *count > 0);
+    let missing_topics = (!outcome.missing_topics.is_empty())
+        .then(|| outcome.missing_topics.iter().map(ToString::to_string).collect());
     let outdated = Some(outcome.outdated).filter(|count| *count > 0);
     let (redriven, left) = (outcome.redriven, outcome.remaining);
-    Ok(json(StatusCode::OK, &Redriven { redriven, outdated, left, skipped, missing_topics }))
+    let result = Redriven { redriven, outdated, left, skipped, unverified, missing_topics };
+    Ok(json(StatusCode::OK, &result))
 }
