@@ -256,8 +256,7 @@ pub(super) fn check_definition(
     let others: Vec<JobEntry> =
         JobEntry::all(view).filter(|other| other.name != job.name).collect();
     check_single_writer(&others, definition)?;
-    check_no_cycle(&others, job)?;
-    super::untyped_keys::check(view, &others, definition)
+    check_no_cycle(&others, job)
 }
 
 /// Checks the number of partitions that each task reads. Only the tasks of a stream without state

@@ -1,57 +1,38 @@
-//! Refuses jobs in which rows would replace each other by the untyped key of a stream.
+//! Finds the jobs whose rows replace each other by the untyped key of a stream.
 //!
 //! A stream gives `2` and `"2"` the same message key. That loses nothing while rows are only
 //! appended, but does in a compacted topic, or in a table that has the keys of its messages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::streams::{Column, DataType, Expr, Plan, Selected};
 use sprawl_core::tasks::jobs::JobDefinition;
-use sprawl_server_service::ServiceError;
 
 use super::job::JobEntry;
 
-const REMEDY: &str = "select the stream's key with a CAST, or use a table with the option key";
-
-/// Checks each chain of jobs that passes message keys from, through or to `new`.
-pub(super) fn check(
-    view: &View,
-    others: &[JobEntry],
-    new: &JobDefinition,
-) -> Result<(), ServiceError> {
-    if !new.plan.is_revised() {
-        return Ok(());
-    }
-    let jobs = others.iter().map(|job| &*job.definition).chain([new]);
-    let writers: BTreeMap<_, _> = jobs.map(|job| (&job.output, job)).collect();
-    let replacing = writers.values().copied().filter(|job| job.is_table || is_compacted(view, job));
-    let mut pending: Vec<_> = replacing.map(|job| (job, false)).collect();
-    let mut seen = BTreeSet::new();
-    while let Some((job, has_new)) = pending.pop() {
-        let has_new = has_new || job.output == new.output;
-        if !seen.insert((&job.output, has_new)) {
-            continue;
-        }
-        if has_new && has_untyped_key(job) {
-            return Err(ServiceError::Invalid(format!(
-                "a compacted topic or a table would identify rows by the untyped key of a stream, \
-                 so 2 and \"2\" would replace each other; {REMEDY}"
-            )));
-        }
-        if job.plan.key.is_empty() && job.plan.aggregation.is_none() {
-            let inputs = job.plan.branches().filter_map(|plan| writers.get(&plan.source.topic));
-            pending.extend(inputs.map(|input| (*input, has_new)));
-        }
-    }
-    Ok(())
-}
-
-/// Warns of a stream whose topic became compacted after the check.
+/// Warns if a job's rows are identified by an untyped key: its own, or one from a stream before it.
 pub(super) fn advice(view: &View, job: &JobDefinition) -> Option<String> {
-    (job.plan.is_revised() && is_compacted(view, job) && has_untyped_key(job)).then(|| {
-        format!("2 and \"2\" replace each other as keys in the job's compacted topic; {REMEDY}")
-    })
+    if !job.plan.is_revised() || !(job.is_table || is_compacted(view, job)) {
+        return None;
+    }
+    let jobs: Vec<JobEntry> = JobEntry::all(view).collect();
+    let (mut pending, mut seen) = (vec![job], BTreeSet::new());
+    while let Some(job) = pending.pop() {
+        if has_untyped_key(job) {
+            return Some(String::from(
+                "rows are identified by the text of a stream's untyped key, so 2 and \"2\" are one \
+                 key; select that key with a CAST, or use a table with the option key",
+            ));
+        }
+        if seen.insert(&job.output) && job.plan.key.is_empty() && job.plan.aggregation.is_none() {
+            let is_input = |other: &&JobDefinition| {
+                job.plan.branches().any(|plan| plan.source.topic == other.output)
+            };
+            pending.extend(jobs.iter().map(|other| &*other.definition).filter(is_input));
+        }
+    }
+    None
 }
 
 fn is_compacted(view: &View, job: &JobDefinition) -> bool {

@@ -209,28 +209,22 @@ def test_keys_that_print_alike_stay_apart(node, name, tasks):
     check([(2, -1), ("true", -1)], {"2": "2", "true": True})
 
 
-def test_untyped_key_of_a_stream_replaces_no_row(node, name):
-    def refuse(sql):
-        response = node.request("POST", "/sql", {"sql": sql})
-        assert response[0] == 422, response
-        assert "untyped key" in str(response)
+def test_job_reports_that_an_untyped_key_identifies_its_rows(node, name):
+    def is_warned(suffix):
+        return "untyped key" in (node.get(f"/jobs/{name}_{suffix}").get("advice") or "")
 
     publish(node, name, [{"k": 2}, {"k": "2"}])
     node.call("PUT", f"/topics/{name}_c", {"compaction": True})
     untyped, typed = (f"WITH (key = k) AS SELECT {k} AS k FROM {name}" for k in ("k", "k::text"))
-    refuse(f"CREATE STREAM {name}_c {untyped}")
-    refuse(f"CREATE STREAM {name}_c AS SELECT COUNT(*) AS n FROM {name} GROUP BY k, TUMBLE(ts, 5)")
-    run(node, f"CREATE STREAM {name}_c {typed}")
-
+    run(node, f"CREATE STREAM {name}_c {untyped}")
     run(node, f"CREATE STREAM {name}_a {untyped}")
     run(node, f"CREATE STREAM {name}_b AS SELECT k FROM {name}_a")
     run(node, f"CREATE TABLE {name}_k WITH (key = k) AS SELECT k FROM {name}_b")
+    run(node, f"CREATE TABLE {name}_t AS SELECT k FROM {name}_b")
     wait_for("both rows", lambda: len(node.get(f"/tables/{name}_k/rows")["rows"]) == 2)
-    table = f"CREATE TABLE {name}_t AS SELECT k FROM {name}_b"
-    refuse(table)
+    assert [suffix for suffix in "abckt" if is_warned(suffix)] == ["c", "t"]
     run(node, f"CREATE OR REPLACE STREAM {name}_a {typed}")
-    run(node, table)
-    refuse(f"CREATE OR REPLACE STREAM {name}_a {untyped}")
+    assert not is_warned("t")
 
 
 def test_untyped_values_have_one_order(node, name):
