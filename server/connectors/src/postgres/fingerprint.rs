@@ -38,7 +38,8 @@ const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
     OR EXISTS (SELECT FROM fields f \
         JOIN pg_attribute a USING (attname) JOIN tree part ON part.oid = a.attrelid \
         WHERE f.attnum > $3::int AND a.atthasmissing), \
-    coalesce(sum(link), 0), coalesce(sum(link) FILTER (WHERE oid <= $2::oid), 0) FROM tree";
+    coalesce(sum(link), 0), coalesce(sum(link) FILTER (WHERE oid <= $2::oid), 0), \
+    pg_snapshot_xmin(pg_current_snapshot())::text::int8 FROM tree";
 
 /// Hashes the enum labels and composite fields that the columns of the tables `$1` use, at any
 /// depth. A new label counts too: it looks the same as one that was added, used and then renamed.
@@ -58,8 +59,20 @@ const TYPES: &str = "WITH RECURSIVE used (id) AS (\
     WHERE attnum > 0 AND attrelid = ANY (ARRAY(\
         SELECT typrelid FROM pg_type WHERE oid = ANY (ARRAY(TABLE used))))) entries (entry)";
 
-/// Hashes a column's name as [`FINGERPRINT`] does.
-const NAME_HASH: &str = "SELECT (hashname($1::name) & 8388607) + 1";
+/// Hashes a JSON array of column names as [`FINGERPRINT`] does.
+const NAME_HASHES: &str = "SELECT ARRAY(SELECT (hashname(one::name) & 8388607) + 1 \
+    FROM json_array_elements_text($1::json) WITH ORDINALITY names (one, place) ORDER BY place)";
+
+/// The column of table `$1` that is known to have had only one name, if any. `ADD COLUMN` writes
+/// the entries of the column and the table in one command, and `RENAME` only that of the column.
+const NEVER_RENAMED: &str = "SELECT a.attname FROM pg_class c JOIN pg_attribute a \
+    ON a.attrelid = c.oid AND a.attnum = c.relnatts AND a.xmin = c.xmin AND a.cmin = c.cmin \
+    WHERE c.oid = $1::oid";
+
+/// The columns of table `$1` that transaction `$2` or a later one wrote. Only `$2` has an epoch.
+const ALTERED: &str = "pg_attribute WHERE attrelid = $1::oid AND attnum > 0 \
+    AND ((xmin::text::int8 - $2::int8) & 4294967295) \
+    < pg_snapshot_xmax(pg_current_snapshot())::text::int8 - $2::int8";
 
 /// Stands for the name of a column that messages do not have.
 const UNPUBLISHED: i32 = 0;
@@ -76,6 +89,9 @@ pub(super) struct Fingerprint {
     types: Option<i64>,
     /// A hash of the transactions that last altered the columns.
     definitions: i64,
+    /// The oldest transaction that `definitions` may not reflect.
+    #[serde(default)]
+    horizon: i64,
     /// A hash of the file numbers of the table and its partitions. A rewrite changes them.
     files: i64,
     /// A hash of the transactions that attached the partitions. Older checkpoints lack it.
@@ -101,14 +117,18 @@ impl Fingerprint {
             condensed: None,
             types: Some(types_version(session, &format!("{{{oid}}}")).await?),
             definitions: row.try_get(1)?,
+            horizon: old.horizon,
             files: row.try_get(2)?,
             links: table.is_partitioned.then_some(row.try_get(6)?),
             last_oid: row.try_get(3)?,
         };
+        let is_altered = new.definitions != old.definitions;
+        if is_altered {
+            new.horizon = row.try_get(8)?;
+        }
         let (known_files, has_new_values): (i64, bool) = (row.try_get(4)?, row.try_get(5)?);
         // In a plain table, a new file alone means `VACUUM FULL`, or a `TRUNCATE` that the log has.
-        let is_rewritten = known_files != old.files
-            && (table.is_partitioned || new.definitions != old.definitions);
+        let is_rewritten = known_files != old.files && (table.is_partitioned || is_altered);
         let has_new_types = old.types.is_some() && new.types != old.types;
         let known_links: i64 = row.try_get(7)?;
         let is_reattached = old.links.is_some_and(|links| links != known_links);
@@ -116,7 +136,8 @@ impl Fingerprint {
             || has_new_types
             || is_rewritten
             || is_reattached
-            || new.reassigns_names_of(&old);
+            || new.reassigns_names_of(&old)
+            || (is_altered && old.drop_may_hide_rename(session, &oid).await?);
         if !is_outdated {
             for (name, known) in new.names.iter_mut().zip(old.names) {
                 *name = known;
@@ -125,14 +146,16 @@ impl Fingerprint {
         Ok(stored.replace(new).is_some() && is_outdated)
     }
 
-    /// Returns whether a column is known to have this name, or to have been dropped under it.
+    /// Returns whether columns have these names, or were dropped under them, in this order.
     pub(super) async fn lists(
         &self,
         session: &Session,
-        name: &str,
+        names: &[&str],
     ) -> Result<bool, ConnectorError> {
-        let hash: i32 = session.query_value(NAME_HASH, &[name]).await?;
-        Ok(self.names.contains(&hash))
+        let names = serde_json::json!(names).to_string();
+        let hashes: Vec<i32> = session.query_value(NAME_HASHES, &[&names]).await?;
+        let mut remaining = self.names.iter();
+        Ok(hashes.iter().all(|hash| remaining.any(|known| known == hash)))
     }
 
     /// Returns the number of columns, including dropped ones.
@@ -144,6 +167,20 @@ impl Fingerprint {
     pub(super) fn condense(&mut self) {
         let names = std::mem::take(&mut self.names);
         self.condensed.get_or_insert_with(|| (names.len(), hash_names(&names)));
+    }
+
+    /// Returns whether, since this fingerprint, a column was dropped and another may have been
+    /// renamed. Neither a name nor a position in the log then identifies a column.
+    async fn drop_may_hide_rename(
+        &self,
+        session: &Session,
+        oid: &str,
+    ) -> Result<bool, ConnectorError> {
+        let sql = format!(
+            "SELECT (bool_or(attisdropped) AND bool_or(NOT attisdropped AND attgenerated = '' \
+             AND attname NOT IN ({NEVER_RENAMED}))) IS TRUE FROM {ALTERED}"
+        );
+        session.query_value(&sql, &[oid, &self.horizon.to_string()]).await
     }
 
     /// Returns whether a column was renamed, or a new one has the name of a dropped one.
@@ -162,6 +199,16 @@ impl Fingerprint {
 /// Returns a value that changes with the user-defined types of an array of tables.
 pub(super) async fn types_version(session: &Session, oids: &str) -> Result<i64, ConnectorError> {
     session.query_value(TYPES, &[oids]).await
+}
+
+/// Returns whether the catalog proves that a column has always had its name.
+pub(super) async fn was_never_renamed(
+    session: &Session,
+    table: &Table,
+    column: &str,
+) -> Result<bool, ConnectorError> {
+    let sql = format!("SELECT $2::name IN ({NEVER_RENAMED})");
+    session.query_value(&sql, &[&table.oid.to_string(), column]).await
 }
 
 fn hash_names(names: &[i32]) -> u64 {

@@ -1,10 +1,10 @@
 //! The PostgreSQL sink and change-data source.
 
+mod cascade;
 mod change;
 mod checkpoint;
 mod cursor;
 mod fingerprint;
-mod key_change;
 mod log_reader;
 pub mod pgoutput;
 mod publication;

@@ -1,9 +1,9 @@
 //! Converts the rows in the log to messages.
 
+use super::cascade::KEY_CHANGED_HEADER;
 use super::change::{ChangeContext, Field, ROW_BYTES_MAX};
 use super::checkpoint::Wanted;
-use super::fingerprint::Fingerprint;
-use super::key_change::KEY_CHANGED_HEADER;
+use super::fingerprint::{Fingerprint, was_never_renamed};
 use super::pgoutput::Value;
 use super::session::Session;
 use super::table::{Table, ValueKind, text_array};
@@ -25,25 +25,23 @@ impl Relation {
         table: &Table,
         fingerprint: &Fingerprint,
     ) -> Result<bool, ConnectorError> {
-        let current: Vec<&String> =
-            table.columns.iter().filter(|one| !one.is_generated).map(|one| &one.name).collect();
-        let (mut kept, mut lost) = (Vec::<&String>::new(), Vec::<&String>::new());
-        for (name, _) in &self.columns {
-            match table.position(name) {
-                Some(index) if table.columns[index].is_generated => {}
-                Some(_) => kept.push(name),
-                None => lost.push(name),
-            }
-        }
-        if kept == current {
+        let published = table.columns.iter().filter(|one| !one.is_generated);
+        let current: Vec<&str> = published.map(|one| one.name.as_str()).collect();
+        let mut logged: Vec<&str> = self.columns.iter().map(|(name, _)| name.as_str()).collect();
+        logged.retain(|name| table.position(name).is_none_or(|at| !table.columns[at].is_generated));
+        if current.starts_with(&logged) || logged.starts_with(&current) {
             return Ok(false);
         }
-        for name in lost {
-            if !fingerprint.lists(lookups, name).await? {
-                return Ok(true);
-            }
+        if !fingerprint.lists(lookups, &logged).await? {
+            return Ok(true);
         }
-        Ok(!current.starts_with(&kept))
+        logged.retain(|name| current.contains(name));
+        // A column that the log seems to lack may be there under the name of a dropped one.
+        Ok(match current.strip_prefix(logged.as_slice()) {
+            Some([]) => false,
+            Some([added]) => !was_never_renamed(lookups, table, added).await?,
+            Some(_) | None => true,
+        })
     }
 
     /// Returns the messages of a change: a tombstone if a key ceased to exist, and the new row.

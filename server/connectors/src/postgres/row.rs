@@ -9,7 +9,7 @@ use sprawl_core::streams::{DataType, RowType, Value};
 use time::format_description::well_known::Rfc3339;
 use time::{OffsetDateTime, UtcOffset};
 
-use super::key_change::{KEY_CHANGED_HEADER, lock_sql};
+use super::cascade::{KEY_CHANGED_HEADER, lock_sql};
 use super::table::{Column, Table, ValueKind, list};
 use crate::batch::SinkMessage;
 use crate::column_value;
@@ -23,9 +23,9 @@ pub(super) enum RowStatement {
     /// Adds a row with the columns with these indexes.
     Insert(Vec<usize>),
     Delete,
-    /// Deletes a row whose key has changed, once no other row refers to it.
-    DeleteOldKey,
-    /// Precedes [`Self::DeleteOldKey`].
+    /// Deletes a row once no other row refers to it.
+    DeleteUnreferenced,
+    /// Precedes [`Self::DeleteUnreferenced`].
     Lock,
 }
 
@@ -37,6 +37,8 @@ pub(super) struct RowWrite {
     pub(super) values: String,
     /// The identity of the row; `None` for a plain insert.
     pub(super) key: Option<String>,
+    /// Whether the tables end up the same without an earlier deletion of the row.
+    undoes_deletion: bool,
 }
 
 /// The reason why a message fits no row of the table.
@@ -53,6 +55,8 @@ pub(super) enum RowError {
 pub(super) struct RowMapping<'a> {
     pub(super) table: &'a Table,
     pub(super) ignores_unknown_fields: bool,
+    /// Whether a tombstone may trigger `ON DELETE` actions.
+    pub(super) cascades: bool,
     /// The types that the fields have in the topic.
     pub(super) fields: Option<&'a RowType>,
 }
@@ -129,11 +133,12 @@ impl RowWrite {
             && self.key == earlier.key
             && match (&self.statement, &earlier.statement) {
                 // The later deletion would cascade to the rows that the earlier one waits for.
-                (RowStatement::Delete, RowStatement::DeleteOldKey) => false,
-                (RowStatement::Delete | RowStatement::DeleteOldKey, _) => true,
+                (RowStatement::Delete, RowStatement::DeleteUnreferenced) => false,
+                (RowStatement::Delete | RowStatement::DeleteUnreferenced, _) => true,
                 (RowStatement::Upsert(new), RowStatement::Upsert(old)) => {
                     old.iter().all(|index| new.contains(index))
                 }
+                (_, RowStatement::DeleteUnreferenced) => self.undoes_deletion,
                 _ => false,
             }
     }
@@ -145,11 +150,15 @@ impl RowMapping<'_> {
         let table = self.table;
         let values = self.values(message, self.ignores_unknown_fields)?;
         let (key, columns) = (self.key_of(&values), values.keys().copied().collect());
+        let is_key_change = || message.headers.iter().any(|(name, _)| name == KEY_CHANGED_HEADER);
+        let undoes_deletion = !self.cascades
+            && table.columns.iter().enumerate().all(|(index, column)| {
+                let is_updated = !column.is_identity && values.contains_key(&index);
+                is_updated || column.is_generated || table.key.contains(&index)
+            });
         let statement = match (&message.payload, &key) {
-            (None, _) if message.headers.iter().any(|(name, _)| name == KEY_CHANGED_HEADER) => {
-                RowStatement::DeleteOldKey
-            }
-            (None, _) => RowStatement::Delete,
+            (None, _) if self.cascades && !is_key_change() => RowStatement::Delete,
+            (None, _) => RowStatement::DeleteUnreferenced,
             (Some(_), Some(_)) => RowStatement::Upsert(columns),
             (Some(_), None) => RowStatement::Insert(columns),
         };
@@ -159,7 +168,7 @@ impl RowMapping<'_> {
             Ok(format!("{}:{}", json_string(&column.name), converted.as_ref().unwrap_or(value)))
         });
         let values = format!("{{{}}}", fields.collect::<Result<Vec<_>, RowError>>()?.join(","));
-        Ok(RowWrite { offset: message.offset, statement, values, key })
+        Ok(RowWrite { offset: message.offset, statement, values, key, undoes_deletion })
     }
 
     /// Identifies the row of a message, whether or not its other fields fit the table.

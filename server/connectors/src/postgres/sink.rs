@@ -49,6 +49,9 @@ pub struct PostgresSinkConfig {
     mode: Option<Mode>,
     #[serde(skip_serializing_if = "Option::is_none")]
     on_error: Option<OnError>,
+    /// Absent in a sink created below feature level 9, which cascades.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    on_delete: Option<OnDelete>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +73,25 @@ enum OnError {
     Stop,
 }
 
+/// The handling of a tombstone that would trigger the `ON DELETE` action of a foreign key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum OnDelete {
+    /// Counts it as a violation of the foreign key.
+    Restrict,
+    /// Applies it, unless it is marked as a change of the key.
+    Cascade,
+}
+
 impl PostgresSinkConfig {
+    pub(crate) fn sets_on_delete(&self) -> bool {
+        self.on_delete.is_some()
+    }
+
+    pub(crate) fn restrict_by_default(&mut self) {
+        self.on_delete.get_or_insert(OnDelete::Restrict);
+    }
+
     pub(crate) fn inserts(&self) -> bool {
         self.mode == Some(Mode::Insert)
     }
@@ -80,7 +101,10 @@ impl PostgresSinkConfig {
     }
 
     pub(crate) fn needs_level_9(&self) -> bool {
-        self.mode.is_some() || self.on_error.is_some() || self.url.needs_level_9()
+        self.mode.is_some()
+            || self.on_error.is_some()
+            || self.sets_on_delete()
+            || self.url.needs_level_9()
     }
 
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
@@ -245,7 +269,8 @@ impl PostgresSink {
 
     fn mapping<'a>(&'a self, table: &'a Table) -> RowMapping<'a> {
         let ignores_unknown_fields = self.config.ignore_unknown_fields;
-        RowMapping { table, ignores_unknown_fields, fields: self.fields.as_ref() }
+        let cascades = self.config.on_delete != Some(OnDelete::Restrict);
+        RowMapping { table, ignores_unknown_fields, cascades, fields: self.fields.as_ref() }
     }
 
     /// Describes the table, with the configured key columns as its key.

@@ -11,7 +11,7 @@ use tokio_postgres::Statement;
 use tokio_postgres::error::{DbError, SqlState};
 use tokio_postgres::types::Type;
 
-use super::key_change::CHECK_REFERENCES;
+use super::cascade::{CHECK_REFERENCES, can_cascade, would_cascade};
 use super::row::{RowStatement, RowWrite};
 use super::session::{Session, TextParameter, is_row_error, timed};
 use super::table::{Table, quote};
@@ -36,6 +36,7 @@ pub(super) struct Attempt {
 /// Rows with their prepared statements.
 pub(super) struct RowWriter<'a> {
     session: &'a Session,
+    table: &'a Table,
     rows: &'a [RowWrite],
     statements: BTreeMap<&'a RowStatement, Statement>,
 }
@@ -43,7 +44,7 @@ pub(super) struct RowWriter<'a> {
 impl<'a> RowWriter<'a> {
     pub(super) async fn prepare(
         session: &'a Session,
-        table: &Table,
+        table: &'a Table,
         rows: &'a [RowWrite],
     ) -> Result<Self, ConnectorError> {
         let mut statements = BTreeMap::new();
@@ -54,12 +55,12 @@ impl<'a> RowWriter<'a> {
                 statements.insert(&row.statement, prepared);
             }
         }
-        if statements.contains_key(&RowStatement::DeleteOldKey) {
+        if statements.contains_key(&RowStatement::DeleteUnreferenced) {
             let sql = RowStatement::Lock.sql(table);
             let prepared = timed(session.client.prepare_typed(&sql, &[Type::TEXT])).await??;
             statements.insert(&RowStatement::Lock, prepared);
         }
-        Ok(Self { session, rows, statements })
+        Ok(Self { session, table, rows, statements })
     }
 
     /// Begins a transaction, and writes the rows that PostgreSQL accepts. Unless `waits` is set, a
@@ -76,10 +77,12 @@ impl<'a> RowWriter<'a> {
 
     /// Sends all statements without waiting between them. Returns whether all rows were accepted.
     async fn write_all(&self) -> Result<bool, ConnectorError> {
+        let checks_references = self.statements.contains_key(&RowStatement::Lock)
+            && can_cascade(self.session, self.table).await?;
         // Each statement is sent when its future is first polled, which happens in this order.
         let mut results = FuturesOrdered::new();
         for row in self.rows {
-            results.push_back(self.execute(row));
+            results.push_back(self.execute(row, checks_references));
         }
         while let Some(result) = timed(results.next()).await? {
             if row_error(result)?.is_some() {
@@ -107,7 +110,7 @@ impl<'a> RowWriter<'a> {
             if row.key.as_ref().is_some_and(|key| held.contains(key)) {
                 continue;
             }
-            let both = join(self.session.client.batch_execute(reset), self.execute(row));
+            let both = join(self.session.client.batch_execute(reset), self.execute(row, true));
             let (was_reset, result) = timed(both).await?;
             was_reset?;
             let Some(report) = row_error(result)? else {
@@ -139,8 +142,12 @@ impl<'a> RowWriter<'a> {
         Ok(attempt)
     }
 
-    async fn execute(&self, row: &RowWrite) -> Result<(), tokio_postgres::Error> {
-        if row.statement != RowStatement::DeleteOldKey {
+    async fn execute(
+        &self,
+        row: &RowWrite,
+        checks_references: bool,
+    ) -> Result<(), tokio_postgres::Error> {
+        if !checks_references || row.statement != RowStatement::DeleteUnreferenced {
             return self.send(&row.statement, row).await;
         }
         // The first poll sends all three, ahead of the next row. A failure aborts those after it.
@@ -185,6 +192,11 @@ fn is_invalid(report: &DbError) -> bool {
 fn passing_condition(report: &DbError) -> Option<String> {
     let code = report.code().code();
     let condition = match (code, report.routine()) {
+        ("23503", _) if would_cascade(report) => format!(
+            "foreign key {} would cascade the deletion; change or delete the referring rows, or \
+             set on_delete to cascade if keys never change",
+            quote(report.constraint().unwrap_or_default())
+        ),
         _ if violates_foreign_key(report) => {
             let name = quote(report.constraint().unwrap_or_default());
             format!("foreign key {name} needs a parent row, or still refers to a deleted one")

@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 from connector_calls import (
+    append,
     connector_flags,
     create,
     dead_reasons,
@@ -37,6 +38,10 @@ class Shop:
     def start(self, *tables, **options):
         config = table_config(self.postgres, None, schema=self.name, tables=tables, **options)
         return create(self.node, self.name, "postgres_source", self.name, config)
+
+    def start_sink(self, topic, **options):
+        config = table_config(self.postgres, "b", schema=self.name, **options)
+        return create(self.node, f"{self.name}-sink", "postgres_sink", topic, config)
 
     def edit(self, *tables):
         self.node.call("PATCH", self.path, {"config": {"tables": tables}})
@@ -85,6 +90,7 @@ def shop(node, postgres):
     shop = Shop(node, postgres)
     yield shop
     node.request("DELETE", shop.path)
+    node.request("DELETE", f"{shop.path}-sink")
 
 
 def test_tables_share_a_slot_and_truncation_deletes_their_rows(node, shop):
@@ -186,8 +192,7 @@ def test_changed_key_does_not_cascade_in_a_sink(shop, action):
         ALTER TABLE b ADD p int REFERENCES b ON DELETE {action}""")
     shop.start("a")
     shop.expect_rows("a")
-    sink, config = f"{shop.name}-sink", table_config(shop.postgres, "b", schema=shop.name)
-    create(shop.node, sink, "postgres_sink", f"{shop.name}.a", config)
+    shop.start_sink(f"{shop.name}.a", on_delete="cascade")
     expect(["1|", "2|1", "3|2"])
     shop.sql("UPDATE a SET id = 9 WHERE id = 1")
     expect(["1|", "2|1", "3|2", "9|"])
@@ -195,7 +200,52 @@ def test_changed_key_does_not_cascade_in_a_sink(shop, action):
     expect(["2|9", "3|2", "9|"])
     shop.sql("DELETE FROM a WHERE id = 2")
     expect(["9|"] if action == "CASCADE" else ["3|", "9|"])
-    shop.node.request("DELETE", f"/connectors/{sink}")
+
+
+@pytest.mark.parametrize(
+    ("route", "action"), [("job", "CASCADE"), ("reload", "SET NULL"), ("partition", "SET DEFAULT")]
+)
+def test_unmarked_change_of_a_key_waits_for_the_referring_rows(node, shop, route, action):
+    shop.sql(f"""{PARTITIONED}; CREATE TABLE nine PARTITION OF p FOR VALUES IN (9);
+        INSERT INTO a VALUES (2); INSERT INTO p VALUES (2);
+        ALTER TABLE c ADD p int REFERENCES b ON DELETE {action}; UPDATE c SET p = 1""")
+    table = "p" if route == "partition" else "a"
+    shop.start(table)
+    topic = f"{shop.name}.{table}"
+    if route == "job":
+        query = f'SELECT id FROM "{topic}" GROUP BY id'
+        topic = f"{shop.name}_ids"
+        node.call("POST", "/sql", {"sql": f"CREATE TABLE {topic} AS {query}"})
+    shop.start_sink(topic)
+    wait_for("the rows", lambda: shop.sql("TABLE b ORDER BY id") == "1\n2")
+    if route == "reload":
+        shop.sql("ALTER TABLE a ALTER id TYPE int USING CASE id WHEN 1 THEN 9 ELSE id END")
+    else:
+        shop.sql(f"UPDATE {table} SET id = 9 WHERE id = 1")
+    error = wait_until(node, f"{shop.name}-sink", status="retrying")["error"]
+    assert '"c_p_fkey" would cascade' in error
+    wait_for("the new key", lambda: shop.sql("TABLE b ORDER BY id") == "1\n2\n9")
+    assert shop.sql("UPDATE c SET p = 9 WHERE p = 1; TABLE c") == "1|9"
+    wait_for("the deletion", lambda: shop.sql("TABLE b ORDER BY id") == "2\n9")
+
+
+def test_tombstone_cascades_only_on_request(node, shop):
+    def edit(value):
+        return node.request("PATCH", f"{shop.path}-sink", {"config": {"on_delete": value}})[0]
+
+    shop.sql(f"""DROP TABLE b; {PARTITIONED}; ALTER TABLE p RENAME TO b;
+        ALTER TABLE c ADD FOREIGN KEY (id) REFERENCES rest ON DELETE CASCADE""")
+    node.call("PUT", f"/topics/{shop.name}", {})
+    append(node, shop.name, [("1", None), ("1", {"id": 1})])
+    for _ in range(2):
+        assert shop.start_sink(shop.name)["config"]["on_delete"] == "restrict"
+    wait_until(node, f"{shop.name}-sink", messages=2, lag=0)
+    assert (edit("always"), edit(None)) == (422, 200)
+    append(node, shop.name, [("1", None)])
+    assert "set on_delete" in wait_until(node, f"{shop.name}-sink", status="retrying")["error"]
+    assert shop.sql("TABLE c") == "1"
+    assert edit("cascade") == 200
+    wait_for("the cascade", lambda: shop.sql("TABLE b UNION TABLE c") == "")
 
 
 def test_renamed_enum_label_reloads_the_tables_that_use_it(shop):
@@ -299,6 +349,38 @@ def test_column_that_loses_its_name_unseen_reloads_the_table(shop):
         shop.sql(f"""BEGIN; ALTER TABLE {table} ADD v int; UPDATE {table} SET v = 7;
             ALTER TABLE {table} {change}; COMMIT""")
         shop.expect_rows(table)
+
+
+@pytest.mark.parametrize(
+    ("seen", "before", "after"),
+    [
+        ("", "DROP v;ADD v int", "RENAME v TO w"),
+        ("DROP v", "ADD v int", "RENAME v TO w"),
+        ("DROP v", "RENAME u TO v", "RENAME v TO u"),
+        ("", "RENAME v TO w;ADD v int", "DROP w;RENAME v TO w"),
+        ("", "RENAME v TO w;RENAME u TO v", "DROP v;RENAME w TO v;ADD w int"),
+    ],
+)
+def test_dropped_column_does_not_hide_a_rename(shop, seen, before, after):
+    def alter(steps):
+        return "".join(f"ALTER TABLE a {step};" for step in steps.split(";") if step)
+
+    shop.sql("ALTER TABLE a ADD u int, ADD v int")
+    shop.start("a")
+    shop.expect("a", "snapshot 1")
+    shop.sql(f"{alter(seen)} INSERT INTO a VALUES (2)")
+    shop.expect("a", "snapshot 1", "insert 2")
+    shop.sql(f"BEGIN; {alter(before)} UPDATE a SET v = 7; {alter(after)} COMMIT")
+    shop.expect_rows("a")
+
+
+def test_dropped_and_added_column_need_no_reload(shop):
+    shop.sql("ALTER TABLE a ADD u int, ADD v int")
+    shop.start("a")
+    shop.expect("a", "snapshot 1")
+    shop.sql("""BEGIN; UPDATE a SET u = 7; ALTER TABLE a DROP u, ADD w int;
+        INSERT INTO a VALUES (2); COMMIT""")
+    shop.expect("a", "snapshot 1", "update 1", "insert 2")
 
 
 def test_source_without_snapshots_reports_outdated_rows_and_continues(node, shop):

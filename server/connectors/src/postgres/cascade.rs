@@ -1,6 +1,13 @@
-//! Keeps the tombstone of a changed primary key from cascading to rows that the source still has.
+//! Keeps a tombstone from triggering the `ON DELETE` actions of foreign keys.
+//!
+//! A tombstone does not show that the referring rows should go: its row may continue under another
+//! key, or their move to another parent may still be on its way in another topic.
 
+use tokio_postgres::error::DbError;
+
+use super::session::Session;
 use super::table::Table;
+use crate::error::ConnectorError;
 
 /// Marks the tombstone of a row that continues under another key.
 pub(super) const KEY_CHANGED_HEADER: &str = "postgres-key-changed";
@@ -20,16 +27,32 @@ pub(super) const CHECK_REFERENCES: &str = "DO $$ DECLARE \
         AND NOT EXISTS (SELECT FROM pg_constraint origin \
             WHERE origin.oid = k.conparentid AND origin.confrelid = k.confrelid) LOOP \
         IF row_security_active(link.child) THEN RAISE insufficient_privilege USING MESSAGE = \
-            format('row-level security on %s may hide references to a changed key', link.child); \
+            format('row-level security on %s may hide references to a deleted row', link.child); \
         END IF; \
         EXECUTE format('SELECT EXISTS (SELECT FROM %s t JOIN %s %s c ON %s \
             WHERE t.tableoid = $1 AND t.ctid = $2 AND (c.tableoid <> $1 OR c.ctid <> $2))', \
             target[1]::oid::regclass, link.scope, link.child, link.refers) \
             INTO is_used USING target[2]::oid, target[3]::tid; \
         IF is_used THEN RAISE foreign_key_violation USING CONSTRAINT = link.conname, MESSAGE = \
-            format('foreign key %I still refers to the old key of a row', link.conname); \
+            format('foreign key %I would cascade the deletion', link.conname); \
         END IF; \
     END LOOP; END $$";
+
+const HAS_ACTIONS: &str = "SELECT EXISTS (SELECT FROM pg_constraint \
+    WHERE confdeltype IN ('c', 'n', 'd') AND (confrelid = $1::oid \
+    OR confrelid IN (SELECT relid::oid FROM pg_partition_tree($1::oid))))";
+
+/// Returns whether a deletion from the table can cascade. The lock keeps new foreign keys out until
+/// the transaction ends.
+pub(super) async fn can_cascade(session: &Session, table: &Table) -> Result<bool, ConnectorError> {
+    session.run(&format!("LOCK TABLE {} IN ROW EXCLUSIVE MODE", table.own_rows())).await?;
+    session.query_value(HAS_ACTIONS, &[&table.oid.to_string()]).await
+}
+
+/// Returns whether [`CHECK_REFERENCES`] found a referring row.
+pub(super) fn would_cascade(report: &DbError) -> bool {
+    report.message().ends_with("would cascade the deletion")
+}
 
 /// Returns SQL that locks the row `t` of `rows` against new references. It leaves the row's address
 /// in a setting, because a `DO` block takes no parameters.
