@@ -3,6 +3,7 @@
 //! A stream gives `2` and `"2"` the same message key. That loses nothing while rows are only
 //! appended, but does in a compacted topic, or in a table that has the keys of its messages.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use sprawl_core::cluster::metadata::View;
@@ -16,7 +17,7 @@ pub(super) fn advice(view: &View, job: &JobDefinition) -> Option<String> {
     if !job.plan.is_revised() || !(job.is_table || is_compacted(view, job)) {
         return None;
     }
-    let jobs: Vec<JobEntry> = JobEntry::all(view).collect();
+    let jobs = LazyCell::new(|| JobEntry::all(view).collect::<Vec<_>>());
     let (mut pending, mut seen) = (vec![job], BTreeSet::new());
     while let Some(job) = pending.pop() {
         if has_untyped_key(job) {
