@@ -20,6 +20,8 @@ use crate::topics::TopicArgument;
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The extra time for a redrive of chosen messages, which moves all others.
+const MOVE_WAIT: Duration = Duration::from_secs(300);
 /// The most messages that one redrive request takes.
 const REDRIVE_MAX: u64 = 1_000;
 /// The most characters of a payload in the table.
@@ -49,6 +51,12 @@ pub(crate) enum Command {
         /// Redrive at most this many messages, oldest first
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
         max: Option<u64>,
+        /// Redrive only the messages at these offsets; the others get new offsets
+        #[arg(long, value_delimiter = ',', conflicts_with = "max")]
+        offsets: Vec<u64>,
+        /// The partition of --offsets [default: 0]
+        #[arg(long, requires = "offsets", conflicts_with = "max")]
+        partition: Option<u32>,
     },
     /// Removes the dead letters of a topic
     Purge(Selection),
@@ -88,8 +96,11 @@ pub(crate) async fn dead_letters(
             queue.list(node, max, &mut decryptor, decode, format).await?;
             return Ok(decryptor.accepted_all());
         }
-        Command::Redrive { selection, max } => {
-            DeadLetterQueue::find(node, selection).await?.redrive(node, max, format).await?;
+        Command::Redrive { selection, max, offsets, partition } => {
+            let chosen = (!offsets.is_empty())
+                .then(|| json!({"partition": partition.unwrap_or(0), "offsets": offsets}));
+            let queue = DeadLetterQueue::find(node, selection).await?;
+            return queue.redrive(node, max, chosen, format).await;
         }
         Command::Purge(selection) => {
             DeadLetterQueue::find(node, selection).await?.purge(node, format).await?
@@ -157,7 +168,17 @@ impl DeadLetterQueue {
         decode: DecodeOption,
         format: Format,
     ) -> anyhow::Result<()> {
-        let titles = ["TIME", "TOPIC", "ID", "SUBSCRIPTION", "REASON", "ATTEMPTS", "PAYLOAD"];
+        let titles = [
+            "TIME",
+            "TOPIC",
+            "ID",
+            "SUBSCRIPTION",
+            "REASON",
+            "ATTEMPTS",
+            "PARTITION",
+            "OFFSET",
+            "PAYLOAD",
+        ];
         let mut rows = vec![titles.map(str::to_owned).to_vec()];
         let mut left = max.unwrap_or(u64::MAX);
         for mut reader in self.readers().into_iter().map(|reader| reader.decoding(decode)) {
@@ -167,7 +188,7 @@ impl DeadLetterQueue {
                     decryptor.decrypt(message)?;
                     match format {
                         Format::Json => output::message(message, format)?,
-                        Format::Text => rows.push(row(message)),
+                        Format::Text => rows.push(row(message, reader.partition)),
                     }
                     left = left.saturating_sub(1);
                 }
@@ -196,22 +217,26 @@ impl DeadLetterQueue {
         Ok((count, readers))
     }
 
+    /// Redrives the oldest messages, or sends the request `chosen`. Returns whether all were found.
     async fn redrive(
         &self,
         node: &RetryingClient,
         max: Option<u64>,
+        chosen: Option<Value>,
         format: Format,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<bool> {
         // A message that fails again is dead-lettered again, so stop at the initial count.
         let (count, _) = self.scan(node).await?;
         let wanted = max.map_or(count, |max| max.min(count));
         let (path, mut redriven, mut left) = (format!("/topics/{}/redrive", self.topic), 0, count);
         // Skipped messages move to the end of the topic, so a full pass over them ends the loop.
         let (mut missing, mut skipped_in_a_row, mut outdated) = (BTreeSet::new(), 0, 0);
-        let mut has_unverified = false;
-        while redriven < wanted && left > 0 {
-            let body = json!({ "max": (wanted - redriven).min(REDRIVE_MAX) });
-            let response = node.request(Method::POST, &path, Some(&body), Duration::ZERO).await;
+        let (mut has_unverified, mut not_found) = (false, Value::Null);
+        while chosen.is_some() || (redriven < wanted && left > 0) {
+            let oldest = || json!({ "max": (wanted - redriven).min(REDRIVE_MAX) });
+            let body = chosen.clone().unwrap_or_else(oldest);
+            let wait = if chosen.is_some() { MOVE_WAIT } else { Duration::ZERO };
+            let response = node.request(Method::POST, &path, Some(&body), wait).await;
             let response = response.map_err(|why| {
                 anyhow::anyhow!("redrive failed after {redriven} messages: {why}")
             })?;
@@ -220,6 +245,10 @@ impl DeadLetterQueue {
             outdated += number("outdated");
             has_unverified |= number("unverified") > 0;
             missing.extend(response["missing_topics"].as_array().into_iter().flatten().map(plain));
+            if chosen.is_some() {
+                not_found = response["not_found"].clone();
+                break;
+            }
             if number("redriven") > 0 {
                 skipped_in_a_row = 0;
             }
@@ -245,7 +274,12 @@ impl DeadLetterQueue {
             text += &format!("; skipped those of missing topics: {}", missing.join(", "));
             result["missing_topics"] = json!(missing);
         }
-        output::result(&result, &text, format)
+        if !not_found.is_null() {
+            text += &format!("; no messages are at the offsets {not_found}");
+            result["not_found"] = not_found.clone();
+        }
+        output::result(&result, &text, format)?;
+        Ok(not_found.is_null())
     }
 
     async fn purge(&self, node: &RetryingClient, format: Format) -> anyhow::Result<()> {
@@ -260,7 +294,7 @@ impl DeadLetterQueue {
     }
 }
 
-fn row(message: &Value) -> Vec<String> {
+fn row(message: &Value, partition: u32) -> Vec<String> {
     let origin = ["Topic", "Id", "Subscription", "Reason", "Attempts"];
     let origin = origin.map(|name| plain(&message["headers"][format!("Sprawl-Dead-{name}")]));
     let other = if message["payload_base64"].is_string() { "(binary)" } else { "(null)" };
@@ -272,5 +306,6 @@ fn row(message: &Value) -> Vec<String> {
     if preview.len() < payload.len() {
         preview.push('…');
     }
-    [plain(&message["timestamp"])].into_iter().chain(origin).chain([preview]).collect()
+    let rest = [partition.to_string(), plain(&message["offset"]), preview];
+    [plain(&message["timestamp"])].into_iter().chain(origin).chain(rest).collect()
 }

@@ -90,6 +90,7 @@ fn dead_letters_of_a_shared_topic_are_not_removed_by_accident() {
     assert_eq!(succeeds(at, "dead-letters list failed").len(), 3);
     fails(at, "dead-letters purge a", "--all");
     fails(at, "dead-letters redrive a", "--all");
+    fails(at, "dead-letters redrive a --offsets 1", "--all");
     assert_eq!(json_output(at, "dead-letters redrive a --all --max 1")["left"], 1);
     assert_eq!(read_all(at, "a").len(), 2);
     assert_eq!(json_output(at, "dead-letters purge b")["purged"], 1);

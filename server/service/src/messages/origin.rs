@@ -204,7 +204,7 @@ async fn settled_offsets(
 }
 
 /// Reads at most one message, without waiting.
-async fn peek(
+pub(super) async fn peek(
     service: &Service,
     topic: &TopicName,
     partition: u32,

@@ -20,6 +20,7 @@ use sprawl_core::ids::{IdHash, MessageId, Offset, Source, TopicName};
 use sprawl_server_formats::duration;
 
 use super::origin::{Recency, RecencySearch};
+use super::redrive_chosen::Choice;
 use crate::authorization::Need;
 use crate::quotas::Write;
 use crate::schemas::Incoming;
@@ -27,12 +28,13 @@ use crate::topics::topic_settings::is_dead_letter_topic;
 use crate::{Caller, Service, ServiceError, response};
 
 /// The maximum number of messages that one request redrives.
-const REDRIVE_MAX: usize = 1_000;
+pub const REDRIVE_MAX: usize = 1_000;
 /// The maximum number of times that a redrive catches up with a compacted topic for one message.
 const CATCH_UPS_MAX: usize = 16;
 
 /// The result of a redrive.
-#[derive(Default)]
+#[derive(Debug, Default)]
+#[non_exhaustive]
 pub struct RedriveOutcome {
     /// The number of messages that were moved.
     pub redriven: usize,
@@ -46,6 +48,34 @@ pub struct RedriveOutcome {
     pub unverified: usize,
     /// The original topics that are gone.
     pub missing_topics: BTreeSet<TopicName>,
+    /// The chosen offsets that hold no message.
+    pub not_found: Vec<Offset>,
+}
+
+impl RedriveOutcome {
+    /// Counts dead letters by the reasons, if any, for which they were kept.
+    fn of(kept: &[Option<Kept>], outdated: usize, remaining: u64) -> Self {
+        let mut outcome = Self { outdated, remaining, ..Self::default() };
+        for reason in kept {
+            match reason {
+                None => outcome.redriven += 1,
+                Some(Kept::Unchosen) => continue,
+                Some(Kept::Unverified) => outcome.unverified += 1,
+                Some(Kept::Missing(topic)) => outcome.missing_topics.extend([topic.clone()]),
+            }
+            outcome.skipped += usize::from(reason.is_some());
+        }
+        outcome
+    }
+
+    pub(super) fn include(&mut self, other: Self) {
+        self.redriven += other.redriven;
+        self.outdated += other.outdated;
+        self.remaining += other.remaining;
+        self.skipped += other.skipped;
+        self.unverified += other.unverified;
+        self.missing_topics.extend(other.missing_topics);
+    }
 }
 
 impl Service {
@@ -67,18 +97,13 @@ impl Service {
         self.catch_up_view().await;
         let mut total = RedriveOutcome::default();
         for partition in 0..self.partition_count(topic) {
-            let redrive = |max| self.redrive_partition(caller, topic, partition, max);
+            let redrive = |max| self.redrive_partition(caller, topic, partition, max, None);
             let done = match redrive(max - total.redriven).await {
                 // A rejection would claim that nothing was moved, so only count the rest.
                 Err(ServiceError::QuotaExceeded { .. }) if total.redriven > 0 => redrive(0).await?,
                 done => done?,
             };
-            total.redriven += done.redriven;
-            total.outdated += done.outdated;
-            total.remaining += done.remaining;
-            total.skipped += done.skipped;
-            total.unverified += done.unverified;
-            total.missing_topics.extend(done.missing_topics);
+            total.include(done);
         }
         if total.redriven == 0 && total.skipped as u64 == total.remaining {
             // Nothing is held up, so a missing permission is the most useful answer.
@@ -89,42 +114,43 @@ impl Service {
         Ok(total)
     }
 
-    async fn redrive_partition(
+    /// Handles the first page of a partition.
+    pub(super) async fn redrive_partition(
         &self,
         caller: &Caller,
         topic: &TopicName,
         partition: u32,
         max: usize,
+        choice: Option<&Choice>,
     ) -> Result<RedriveOutcome, ServiceError> {
         let count_max = if max == 0 { 1 } else { REDRIVE_MAX };
         let (wait, from) = (Duration::ZERO, FetchFrom::Offset(Offset(0)));
         let request = Request::Fetch { topic: topic.clone(), partition, from, count_max, wait };
         let partition_id = || self.view().partition_number(topic, partition).map(|one| one.id);
         let read_from = partition_id();
-        let page = response::fetched(self.read_from_leader(request, wait).await)?;
-        let mut steps = self.plan_redrive(caller, (topic, partition), &page.records, max).await?;
+        let mut page = response::fetched(self.read_from_leader(request, wait).await)?;
+        if let Some(choice) = choice {
+            choice.limit(&mut page);
+        }
+        let mut steps =
+            self.plan_redrive(caller, (topic, partition), &page.records, max, choice).await?;
         let searches = self.start_searches(&mut steps).await?;
         for (step, record) in steps.iter_mut().zip(&page.records) {
             if step.kept.is_some() {
-                step.request = step.request.clone().requeue(topic, partition, record)?;
+                step.request = Original::requeue(topic, partition, record)?;
             }
         }
         let kept: Vec<_> = steps.iter().map(|step| step.kept.clone()).collect();
-        let outcome = |done: usize, outdated: usize, remaining: u64| {
-            let mut outcome = RedriveOutcome { outdated, remaining, ..RedriveOutcome::default() };
-            for reason in &kept[..done] {
-                match reason {
-                    None => outcome.redriven += 1,
-                    Some(Kept::Unverified) => outcome.unverified += 1,
-                    Some(Kept::Missing(topic)) => outcome.missing_topics.extend([topic.clone()]),
-                }
-            }
-            RedriveOutcome { skipped: done - outcome.redriven, ..outcome }
-        };
+        let outcome =
+            |done: usize, outdated, left| RedriveOutcome::of(&kept[..done], outdated, left);
         let is_whole_log = steps.len() == page.records.len() && page.next >= page.end;
         if steps.is_empty() || is_whole_log && kept.iter().all(Option::is_some) {
             // No dead letter waits behind these, so they stay where they are.
             return Ok(outcome(steps.len(), 0, page.end.0.saturating_sub(page.start.0)));
+        }
+        if !is_whole_log && kept.iter().any(Option::is_some) && self.is_compacted(topic) {
+            let detail = format!("'{topic}' is compacted, so a kept message could replace another");
+            return Err(ServiceError::Conflict(format!("{detail}; turn compaction off")));
         }
         // The grant may have been revoked during the read.
         self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
@@ -151,14 +177,19 @@ impl Service {
 
     /// Plans the redrive of up to `max` of `records`. Stops before the first that is rejected, and
     /// fails if no earlier one can be redriven.
-    async fn plan_redrive(
+    pub(super) async fn plan_redrive(
         &self,
         caller: &Caller,
         (topic, partition): (&TopicName, u32),
         records: &[Record],
         max: usize,
+        choice: Option<&Choice>,
     ) -> Result<Vec<Step>, ServiceError> {
         let plan = |record: &Record| {
+            if choice.is_some_and(|choice| !choice.offsets.contains(&record.header().offset)) {
+                let request = Original::requeue(topic, partition, record)?;
+                return Ok(Step { request, kept: Some(Kept::Unchosen), search: None });
+            }
             let mut request = restore_original(caller.source, topic, partition, record)?;
             // The target comes from a header, which any publisher can write.
             let target = request.topic().clone();
@@ -339,7 +370,7 @@ impl Service {
 type Searches = BTreeMap<TopicName, RecencySearch>;
 
 /// The handling of one dead letter, which is trimmed once `request` is stored.
-struct Step {
+pub(super) struct Step {
     request: Original,
     /// Why the dead letter stays. A log loses only its oldest messages, so `request` then appends
     /// it to its own topic again.
@@ -355,6 +386,8 @@ enum Kept {
     Missing(TopicName),
     /// Its compacted topic cannot show that it is the newest of its key.
     Unverified,
+    /// The request names other offsets.
+    Unchosen,
 }
 
 /// The request that stores the original of a dead letter again.
@@ -366,28 +399,22 @@ enum Original {
 }
 
 impl Original {
-    /// Turns this into the request that stores the dead letter itself at the end of its topic.
-    fn requeue(
-        self,
-        topic: &TopicName,
-        partition: u32,
-        record: &Record,
-    ) -> Result<Self, ServiceError> {
+    /// Returns the request that stores the dead letter itself at the end of its topic.
+    fn requeue(topic: &TopicName, partition: u32, record: &Record) -> Result<Self, ServiceError> {
         // Like every dead letter, it is exempt from the topic's `max_message_bytes`.
         let (source, topic) = (Source::NODE, topic.clone());
         let id = derived_id("dead", &topic, partition, record);
-        match (self, record.body()?) {
-            (Self::Published(request), Body::Message(mut draft)) => {
-                (draft.envelope.id, draft.envelope.sequence) = (id, None);
-                let terms = PublishOptions { ttl: None, ..request.terms };
-                Ok(Self::Published(PublishRequest { source, topic, draft, terms }))
-            }
-            (Self::Appended(.., batch), Body::Extended(message, _)) => {
-                let messages = vec![ExtendedMessage { id: Some(id), ..message }];
-                Ok(Self::Appended(topic, partition, AppendBatch { source, messages, ..batch }))
-            }
-            _ => unreachable!("an original has the form of its dead letter"),
+        if let Body::Message(mut draft) = record.body()? {
+            (draft.envelope.id, draft.envelope.sequence) = (id, None);
+            let priority = record.header().timing.priority;
+            let terms = PublishOptions { priority, ..PublishOptions::default() };
+            return Ok(Self::Published(PublishRequest { source, topic, draft, terms }));
         }
+        let message = record.message()?.expect("a fetch returns only messages");
+        let messages = vec![ExtendedMessage { id: Some(id), ..message }];
+        let (writer, expected_offset, leader_epoch) = (None, None, None);
+        let batch = AppendBatch { source, messages, writer, expected_offset, leader_epoch };
+        Ok(Self::Appended(topic, partition, batch))
     }
 
     /// Returns the key and the origin of a keyed message. An unknown origin is in no partition.

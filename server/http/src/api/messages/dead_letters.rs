@@ -4,23 +4,32 @@ use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
-use sprawl_core::ids::TopicName;
-use sprawl_server_service::{Caller, Service};
+use sprawl_core::ids::{Offset, TopicName};
+use sprawl_server_service::messages::redrive::REDRIVE_MAX;
+use sprawl_server_service::{Caller, Service, ServiceError};
 use utoipa::ToSchema;
 
+use crate::api::codec::bounded_list::BoundedList;
 use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
 use crate::problem::{Problem, ProblemDocument};
 
 /// A request to redrive dead letters.
-#[derive(Deserialize, ToSchema)]
+#[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Redrive {
     /// Maximum number of messages to redrive, oldest first, from 1 to 1000. Defaults to 100.
     #[serde(default, deserialize_with = "integer::optional")]
     #[schema(minimum = 1, maximum = 1000)]
     max: Option<usize>,
+    /// Redrive only the messages at these offsets, instead of `max`. The other messages of the
+    /// partition move to its end, under new offsets and ids.
+    #[schema(value_type = Option<Vec<u64>>, min_items = 1, max_items = 1000)]
+    offsets: Option<BoundedList<integer::JsonInteger, REDRIVE_MAX>>,
+    /// The partition of `offsets`. Defaults to 0.
+    #[serde(default, deserialize_with = "integer::optional")]
+    partition: Option<u32>,
 }
 
 /// The result of a redrive.
@@ -44,9 +53,12 @@ pub(crate) struct Redriven {
     /// The topics to create before the skipped messages can be redriven.
     #[serde(skip_serializing_if = "Option::is_none")]
     missing_topics: Option<Vec<String>>,
+    /// Those of `offsets` that hold no message, as after an earlier redrive. Omitted if none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    not_found: Option<Vec<u64>>,
 }
 
-/// Republishes the oldest dead letters to their original topics.
+/// Republishes the oldest or the chosen dead letters to their original topics.
 ///
 /// Every subscription of the original topic receives them again.
 #[utoipa::path(
@@ -55,7 +67,7 @@ pub(crate) struct Redriven {
     request_body = Redrive,
     responses(
         (status = 200, description = "The messages were redriven", body = Redriven),
-        (status = 422, description = "The oldest message is not a dead letter",
+        (status = 422, description = "The oldest or a chosen message is not a dead letter",
             body = ProblemDocument),
         (status = "4XX", description = "Nothing was redriven", body = ProblemDocument),
         (status = 503, description = "The redrive is incomplete; retry", body = ProblemDocument),
@@ -72,16 +84,27 @@ pub(crate) async fn redrive(
     let topic: TopicName = topic.parse()?;
     let buffered = body::read(&service, request).await?;
     let params = match buffered.bytes.iter().all(u8::is_ascii_whitespace) {
-        true => Redrive { max: None },
+        true => Redrive::default(),
         false => decode::parse(&buffered.bytes)?,
     };
-    let outcome = service.redrive(&caller, &topic, params.max.unwrap_or(100)).await?;
+    let outcome = match (params.max, params.offsets, params.partition) {
+        (max, None, None) => service.redrive(&caller, &topic, max.unwrap_or(100)).await,
+        (None, Some(offsets), partition) => {
+            let offsets = offsets.0.into_iter().map(|offset| Offset(offset.0)).collect();
+            service.redrive_chosen(&caller, &topic, partition.unwrap_or(0), offsets).await
+        }
+        (Some(_), Some(_), _) => Err(ServiceError::invalid("max", "cannot be used with offsets")),
+        (_, None, Some(_)) => Err(ServiceError::invalid("partition", "needs offsets")),
+    }?;
+    let not_found = (!outcome.not_found.is_empty())
+        .then(|| outcome.not_found.iter().map(|offset| offset.0).collect());
     let skipped = Some(outcome.skipped).filter(|count| *count > 0);
     let unverified = Some(outcome.unverified).filter(|count| *count > 0);
     let missing_topics = (!outcome.missing_topics.is_empty())
         .then(|| outcome.missing_topics.iter().map(ToString::to_string).collect());
     let outdated = Some(outcome.outdated).filter(|count| *count > 0);
     let (redriven, left) = (outcome.redriven, outcome.remaining);
-    let result = Redriven { redriven, outdated, left, skipped, unverified, missing_topics };
+    let result =
+        Redriven { redriven, outdated, left, skipped, unverified, missing_topics, not_found };
     Ok(json(StatusCode::OK, &result))
 }
