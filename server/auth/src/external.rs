@@ -5,6 +5,8 @@ use std::fmt::Debug;
 use futures_util::future::BoxFuture;
 use sprawl_core::cluster::access::ClientIdentity;
 
+use crate::sign_on::SignOnProvider;
+
 /// The reason why a provider did not confirm an identity. The text holds no secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VerifyError {
@@ -38,6 +40,11 @@ pub type Verification<'a> = BoxFuture<'a, Result<ClientIdentity, VerifyError>>;
 pub trait TokenVerifier: Debug + Send + Sync {
     /// Verifies a token.
     fn verify<'a>(&'a self, token: &'a str) -> Verification<'a>;
+
+    /// Returns the providers that offer single sign-on.
+    fn sign_on_providers(&self) -> Vec<&dyn SignOnProvider> {
+        Vec::new()
+    }
 
     /// Returns the state of the provider.
     fn status(&self) -> ProviderStatus {

@@ -5,3 +5,4 @@ pub mod header;
 pub mod password;
 pub mod provider_settings;
 pub mod scram;
+pub mod sign_on;

@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::sign_on::OidcClient;
+
 /// The issuer of Google, whose tokens may also name it without the scheme.
 const GOOGLE_ISSUER: &str = "https://accounts.google.com";
 
@@ -41,6 +43,8 @@ pub struct OidcProvider {
     pub token_file: Option<PathBuf>,
     /// Whether to accept a token whose groups the provider has left out.
     pub allows_group_overage: bool,
+    /// The client for single sign-on, if that is on.
+    pub client: Option<OidcClient>,
 }
 
 impl From<OidcSettings> for OidcProvider {
@@ -52,6 +56,7 @@ impl From<OidcSettings> for OidcProvider {
             keys: KeySource::Discovery,
             token_file: None,
             allows_group_overage: false,
+            client: None,
         }
     }
 }

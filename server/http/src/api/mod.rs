@@ -205,6 +205,7 @@ pub fn router(state: ApiState, origins: AllowedOrigins) -> Router {
         .route("/topics/{topic}/partitions/{partition}/append", post(messages::append::append))
         .route("/topics/{topic}/partitions/{partition}/split", post(resize::split_partition))
         .route("/topics/{topic}/partitions/{partition}/merge", post(resize::merge_partition))
+        .route("/topics/{topic}/search", get(messages::search::search_messages))
         .route("/topics/{topic}/redrive", post(messages::dead_letters::redrive))
         .route(
             "/topics/{topic}/messages",
@@ -261,6 +262,7 @@ fn auth_routes() -> Router<ApiState> {
     Router::new()
         .route("/auth/whoami", get(auth::session::whoami))
         .route("/auth/login", post(auth::session::login))
+        .route("/auth/sso", get(auth::sign_on::list_sign_on).post(auth::sign_on::sign_on))
         .route("/auth/logout", post(auth::session::logout))
         .route("/auth/tokens", get(list_tokens).post(create_token))
         .route("/auth/tokens/{id}", get(get_token).patch(update_token).delete(revoke_token))
@@ -317,6 +319,7 @@ fn registry_routes() -> Router<ApiState> {
         .route("/registry/schemas/ids/{id}/schema", get(ids::get_schema_text))
         .route("/registry/schemas/ids/{id}/subjects", get(ids::list_schema_subjects))
         .route("/registry/schemas/ids/{id}/versions", get(ids::list_schema_versions))
+        .route("/registry/schemas/ids/{id}/encode", post(registry::encode::encode_payload))
         .route("/registry/subjects", get(subjects::list_subjects))
         .route(
             "/registry/subjects/{subject}",
@@ -383,6 +386,7 @@ fn stream_routes() -> Router<ApiState> {
 fn insight_routes() -> Router<ApiState> {
     use insight::thresholds::{get_thresholds, put_thresholds, reload_thresholds};
     Router::new()
+        .route("/rates", get(monitoring::rates::visible_rates))
         .route("/ai", get(insight::insight_overview))
         .route("/ai/status", get(insight::insight_status))
         .route("/ai/predictions", get(insight::predictions))

@@ -3,4 +3,4 @@
 pub(crate) mod throttle;
 pub(crate) mod token;
 
-pub use sprawl_server_auth::{external, header, password, provider_settings, scram};
+pub use sprawl_server_auth::{external, header, password, provider_settings, scram, sign_on};

@@ -20,6 +20,7 @@ use sprawl_core::cluster::access::{
     PrincipalKind,
 };
 use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::Source;
 use tokio::time::Instant;
 
 use crate::audit::{AuditEvent, AuditOutcome};
@@ -42,6 +43,10 @@ const DESCRIPTION_BYTES_MAX: usize = 1_024;
 const OWN_EDITS_MAX: u32 = 32;
 /// The time after which the user may make one more.
 const OWN_EDIT_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of single sign-ons that may fail at once for an address.
+const SIGN_ON_FAILURES_MAX: u32 = 30;
+/// The time after which one more may fail.
+const SIGN_ON_FAILURE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A credential as a client presents it.
 #[derive(Clone, Copy)]
@@ -66,6 +71,8 @@ pub(crate) struct Authenticator {
     scram: ScramState,
     /// The recent policy edits of each user, by their kind.
     own_edits: Throttle<(Principal, &'static str)>,
+    /// The recent failures of single sign-on, each of which is a request to a provider.
+    sign_ons: Throttle<Source>,
     counters: AuthenticationCounters,
 }
 
@@ -77,6 +84,7 @@ impl Authenticator {
             passwords: PasswordState::new(CipherKey::derive(entropy, b"password cache")),
             scram: ScramState::new(&CipherKey::derive(entropy, b"decoy salts")),
             own_edits: Throttle::new(OWN_EDITS_MAX, OWN_EDIT_INTERVAL),
+            sign_ons: Throttle::new(SIGN_ON_FAILURES_MAX, SIGN_ON_FAILURE_INTERVAL),
             counters: AuthenticationCounters::default(),
         }
     }

@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use sprawl_core::cluster::access::{
-    AccessEdit, AccessKey, AccessRecord, ClientIdentity, ClusterAccess, Token, TokenKind,
+    AccessEdit, AccessKey, AccessRecord, ClientIdentity, ClusterAccess, Principal, Token, TokenKind,
 };
 use sprawl_core::time::WallTime;
+use tokio::time::Instant;
 
 use super::counters::Method;
 use super::passwords::Freshness;
-use super::rejected;
 use super::tokens::{Expiry, IssuedToken};
+use super::{rejected, throttled};
 use crate::audit::{AuditEvent, AuditOutcome};
 use crate::auth::password::Password;
+use crate::auth::sign_on::{CodeGrant, SignOnProvider};
 use crate::authorization::Need;
 use crate::{Caller, Service, ServiceError};
 
@@ -28,7 +30,46 @@ impl Service {
         password: &Password,
     ) -> Result<IssuedToken, ServiceError> {
         let verified = self.verify_password(caller, user, password, Freshness::Fresh).await;
-        self.0.authenticator.counters.record(Method::Password, verified.as_ref().err());
+        self.finish_login(caller, Method::Password, self.password_principal(user), verified).await
+    }
+
+    /// Returns the providers that offer single sign-on.
+    pub fn sign_on_providers(&self) -> Vec<&dyn SignOnProvider> {
+        self.0.security.oidc.as_ref().map(|oidc| oidc.sign_on_providers()).unwrap_or_default()
+    }
+
+    /// Redeems an authorization code of `issuer`, and creates a session token for its user.
+    pub async fn sign_on(
+        &self,
+        caller: &Caller,
+        issuer: &str,
+        grant: &CodeGrant,
+    ) -> Result<IssuedToken, ServiceError> {
+        let provider = self.sign_on_providers().into_iter().find(|one| one.issuer() == issuer);
+        let provider = provider.ok_or_else(|| {
+            ServiceError::NotFound("this node offers no single sign-on at that issuer".to_owned())
+        })?;
+        // An attempt counts until it succeeds, so that disconnecting does not avoid the limit.
+        let failures = &self.0.authenticator.sign_ons;
+        let verified = match failures.take(caller.source, Instant::now()) {
+            Ok(()) => provider.redeem(grant).await.map_err(ServiceError::from),
+            Err(wait) => Err(throttled(wait)),
+        };
+        if verified.is_ok() {
+            failures.refund(&caller.source);
+        }
+        self.finish_login(caller, Method::Oidc, None, verified).await
+    }
+
+    /// Creates the session of a verified identity, and records the outcome.
+    async fn finish_login(
+        &self,
+        caller: &Caller,
+        method: Method,
+        claimed: Option<Principal>,
+        verified: Result<ClientIdentity, ServiceError>,
+    ) -> Result<IssuedToken, ServiceError> {
+        self.0.authenticator.counters.record(method, verified.as_ref().err());
         let session = match verified {
             Ok(identity) => self.create_session(&identity).await,
             Err(error) => Err(error),
@@ -40,10 +81,7 @@ impl Service {
                 let principal = Some(token.principal.to_string());
                 self.audit(caller, AuditEvent { principal, ..event });
             }
-            Err(error) => {
-                let claimed = self.password_principal(user);
-                self.audit_failure(caller, ("login", Method::Password), claimed, error);
-            }
+            Err(error) => self.audit_failure(caller, ("login", method), claimed, error),
         }
         session
     }

@@ -18,7 +18,7 @@ mod topic_counters;
 mod window;
 
 pub(crate) use merge::HistoryQuery;
-pub use sample::{ClusterSample, NodeSample, PartitionSample};
+pub use sample::{ClusterSample, NodeSample, PartitionSample, SubscriptionSample};
 use state::lock;
 pub use state::{Monitor, blocking};
 

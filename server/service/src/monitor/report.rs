@@ -15,7 +15,7 @@ use sprawl_server_formats::duration::wall_now;
 
 use super::merge::{ClusterHistory, HistoryQuery};
 use super::sample::{ClusterSample, NodeSample, PartitionSample, SubscriptionSample};
-use crate::authorization::Need;
+use crate::authorization::{Need, Visibility};
 use crate::{Caller, Service, ServiceError};
 
 /// Maximum number of topics, and of subscriptions, in a report.
@@ -105,6 +105,40 @@ impl Service {
         query: MetricsQuery,
     ) -> Result<MetricsReport, ServiceError> {
         self.authorize(caller, Need::MONITOR)?;
+        self.visible_report(&self.visibility(caller)?, query).await
+    }
+
+    /// Like [`Self::metrics_report`], for any caller. Of the topics, subscriptions and series, it
+    /// has only those that the caller may see; the other fields are not for the caller.
+    pub async fn traffic_report(
+        &self,
+        caller: &Caller,
+        query: MetricsQuery,
+    ) -> Result<MetricsReport, ServiceError> {
+        if query.node.is_some() {
+            self.authorize(caller, Need::MONITOR)?;
+        }
+        let (visible, mut has_series) = (self.visibility(caller)?, false);
+        if let Some(topic) = &query.topic {
+            self.authorize(caller, Need::DescribeTopic(topic.as_str()))?;
+            has_series = true;
+        }
+        if let Some(id) = &query.subscription {
+            self.authorize(caller, Need::DescribeGroup(id.as_str()))?;
+            has_series = sees_rates(&visible, &self.view(), id);
+        }
+        let mut report = self.visible_report(&visible, query).await?;
+        if !has_series {
+            report.series.clear();
+        }
+        Ok(report)
+    }
+
+    async fn visible_report(
+        &self,
+        visible: &Visibility,
+        query: MetricsQuery,
+    ) -> Result<MetricsReport, ServiceError> {
         let Some(monitor) = &self.0.monitor else {
             return Err(ServiceError::NotFound("this node keeps no metrics history".to_owned()));
         };
@@ -122,13 +156,13 @@ impl Service {
         let partitions = selected.iter().flat_map(|node| &node.partitions);
         let partitions: Vec<(&TopicName, &PartitionSample)> = partitions
             .filter_map(|one| Some((&view.partitions.get(&one.partition)?.topic, one)))
-            .filter(|(topic, _)| !topic.is_internal())
+            .filter(|(topic, _)| !topic.is_internal() && visible.has_topic(topic))
             .collect();
         let topics = busiest_topics(&partitions, query.topic.as_ref(), query.limit);
         Ok(MetricsReport {
             missing: sample.missing.iter().chain(&history.missing).copied().collect(),
             topics,
-            subscriptions: busiest_subscriptions(&selected, &view, &query),
+            subscriptions: busiest_subscriptions(&selected, &view, visible, &query),
             start: since,
             series: aligned_series(&history, &keys, since, query.resolution),
             sample,
@@ -313,9 +347,17 @@ fn busiest_topics(
     totals.into_iter().map(rates).collect()
 }
 
+/// A subscription's rates are sums over its topics, so they need the sight of all of them.
+fn sees_rates(visible: &Visibility, view: &View, id: &SubscriptionId) -> bool {
+    let Some(subscription) = view.subscriptions.get(id) else { return false };
+    visible.is_complete()
+        || (visible.has_group(id) && subscription.matched.iter().all(|one| visible.has_topic(one)))
+}
+
 fn busiest_subscriptions(
     nodes: &[&NodeSample],
     view: &View,
+    visible: &Visibility,
     query: &MetricsQuery,
 ) -> Vec<SubscriptionSample> {
     let idle = |id: &SubscriptionId| SubscriptionSample::idle(id.clone());
@@ -332,6 +374,7 @@ fn busiest_subscriptions(
         }
     }
     let mut subscriptions: Vec<SubscriptionSample> = sums.into_values().collect();
+    subscriptions.retain(|one| sees_rates(visible, view, &one.subscription));
     subscriptions.sort_by(SubscriptionSample::busiest_first);
     subscriptions.truncate(query.limit);
     subscriptions

@@ -74,9 +74,13 @@ pub struct PartitionSample {
 /// A subscription's backlog, and its rates averaged over the last five seconds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SubscriptionSample {
+    /// The subscription's id.
     pub subscription: SubscriptionId,
+    /// Messages delivered per second.
     pub delivery_rate: f64,
+    /// Messages acknowledged per second.
     pub ack_rate: f64,
+    /// Unacknowledged messages.
     pub backlog: u64,
 }
 

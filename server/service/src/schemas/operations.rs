@@ -11,7 +11,7 @@ use super::store::{Registry, SchemaReference, SchemaType};
 use super::subject::{Compatibility, Mode, SubjectName, Version, VersionSelector};
 use super::{deletion, policy};
 use crate::authorization::Need;
-use crate::{Caller, Service};
+use crate::{Caller, Service, ServiceError};
 
 type Outcome<T> = Result<T, RegistryError>;
 
@@ -75,6 +75,20 @@ impl Service {
             describe_schema(registry, cache, id, form)
         })
         .await?
+    }
+
+    /// Converts JSON to a payload in the wire format of a schema.
+    pub async fn encode_payload(
+        &self,
+        caller: &Caller,
+        id: u32,
+        json: Vec<u8>,
+    ) -> Outcome<Vec<u8>> {
+        self.find_readable_schema(caller, id).await?;
+        let encoded = self.with_registry(Lane::Requests, move |registry, cache| {
+            cache.encode(registry.0, id, &json)
+        });
+        encoded.await?.map_err(|error| ServiceError::invalid("payload", error).into())
     }
 
     /// Returns the subjects and versions that have a schema, as far as the caller may see them.

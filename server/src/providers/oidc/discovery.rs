@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use reqwest::header::ACCEPT;
 use reqwest::redirect::Policy;
-use reqwest::{Client, StatusCode, Url};
+use reqwest::{Client, RequestBuilder, Response, StatusCode, Url};
 use serde::Deserialize;
 use sprawl_server_http::api::codec::decode;
 use sprawl_server_service::auth::provider_settings::is_loopback;
@@ -59,7 +59,7 @@ impl Discovery {
         if let KeySource::File(path) = &self.provider.keys {
             return KeySet::parse(read_file(path).await?.as_bytes());
         }
-        let document = self.get(&self.document).await?;
+        let document = self.fetch_document().await?;
         if self.provider.keys != KeySource::Discovery {
             return KeySet::parse(&document);
         }
@@ -69,12 +69,27 @@ impl Discovery {
             return Err(format!("its discovery document names another issuer: {issuer:?}"));
         }
         let url = Url::parse(&jwks_uri).map_err(|_| "its jwks_uri is not a URL")?;
-        if url.scheme() != "https"
-            && !(self.document.scheme() == "http" && is_loopback(url.host_str()))
-        {
+        if !self.is_secure(&url) {
             return Err("the jwks_uri of its discovery document does not use https".to_owned());
         }
         KeySet::parse(&self.get(&url).await?)
+    }
+
+    /// Downloads the configured key set, or else the discovery document.
+    pub(super) async fn fetch_document(&self) -> Result<Vec<u8>, String> {
+        self.get(&self.document).await
+    }
+
+    /// Returns whether a URL in the discovery document has TLS, or needs none.
+    pub(super) fn is_secure(&self, url: &Url) -> bool {
+        match url.scheme() {
+            "http" => self.document.scheme() == "http" && is_loopback(url.host_str()),
+            other => other == "https",
+        }
+    }
+
+    pub(super) fn post(&self, url: Url) -> RequestBuilder {
+        self.client.post(url).header(ACCEPT, "application/json")
     }
 
     async fn get(&self, url: &Url) -> Result<Vec<u8>, String> {
@@ -93,7 +108,7 @@ impl Discovery {
             // Read each time, because the kubelet replaces the token before it expires.
             request = request.bearer_auth(read_file(path).await?.trim());
         }
-        let mut response = request.send().await.map_err(describe)?;
+        let response = request.send().await.map_err(describe)?;
         let status = response.status();
         if token_file.is_none()
             && matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
@@ -105,18 +120,22 @@ impl Discovery {
         if status != StatusCode::OK {
             return Err(format!("the status is {status}"));
         }
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(describe)? {
-            if body.len() + chunk.len() > DOCUMENT_BYTES_MAX {
-                return Err(format!("the response is larger than {DOCUMENT_BYTES_MAX} bytes"));
-            }
-            body.extend_from_slice(&chunk);
-        }
-        Ok(body)
+        read_body(response).await
     }
 }
 
-async fn read_file(path: &Path) -> Result<String, String> {
+pub(super) async fn read_body(mut response: Response) -> Result<Vec<u8>, String> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(describe)? {
+        if body.len() + chunk.len() > DOCUMENT_BYTES_MAX {
+            return Err(format!("the response is larger than {DOCUMENT_BYTES_MAX} bytes"));
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body)
+}
+
+pub(super) async fn read_file(path: &Path) -> Result<String, String> {
     let owned = path.to_owned();
     let read = tokio::task::spawn_blocking(move || {
         let text = io::read_to_string(File::open(owned)?.take(DOCUMENT_BYTES_MAX as u64 + 1))?;
@@ -129,6 +148,6 @@ async fn read_file(path: &Path) -> Result<String, String> {
     read.map_err(|error| format!("cannot read {}: {error}", path.display()))
 }
 
-fn describe(error: reqwest::Error) -> String {
+pub(super) fn describe(error: reqwest::Error) -> String {
     sprawl_server_formats::text::root_cause(&error.without_url())
 }

@@ -97,6 +97,18 @@ impl Issuer {
         hash: SecretHash,
         identity: ClientIdentity,
     ) -> Result<ClientIdentity, VerifyError> {
+        let trusted = self.signing_keys(token).await?;
+        lock(&trusted.verified).put(hash, identity.clone());
+        Ok(identity)
+    }
+
+    /// Verifies a token's signature, and caches nothing that would make it a bearer token.
+    pub(super) async fn check_signature(&self, token: &SignedToken<'_>) -> Result<(), VerifyError> {
+        self.signing_keys(token).await.map(drop)
+    }
+
+    /// Returns the keys, if one of them has signed the token.
+    async fn signing_keys(&self, token: &SignedToken<'_>) -> Result<Arc<TrustedKeys>, VerifyError> {
         let mut trusted = self.shared.latest.borrow().trusted.clone();
         let mut signature = trusted.keys.verify(token);
         if signature == Err(SignatureError::UnknownKey) {
@@ -107,8 +119,7 @@ impl Issuer {
             signature = trusted.keys.verify(token);
         }
         signature.map_err(|error| VerifyError::Rejected(error.to_string()))?;
-        lock(&trusted.verified).put(hash, identity.clone());
-        Ok(identity)
+        Ok(trusted)
     }
 
     /// Waits for a fetch that starts after this call; an earlier one may predate a new key.

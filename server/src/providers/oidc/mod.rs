@@ -2,7 +2,10 @@
 //!
 //! A token's `iss` claim selects one provider, and only that provider's keys and settings apply.
 
+use std::sync::Arc;
+
 use sprawl_core::cluster::access::{ClientIdentity, SecretHash};
+use sprawl_server_service::auth::sign_on::SignOnProvider;
 
 use super::client::{ProviderMonitor, StartError};
 use crate::auth::external::{ProviderStatus, TokenVerifier, Verification, VerifyError};
@@ -13,14 +16,17 @@ mod claims;
 mod discovery;
 mod issuer;
 mod keys;
+mod sign_on;
 mod token;
 
 use issuer::Issuer;
+use sign_on::SignOn;
 use token::SignedToken;
 
 /// A verifier of the tokens of one or more providers.
 pub struct OidcVerifier {
-    issuers: Vec<Issuer>,
+    issuers: Vec<Arc<Issuer>>,
+    sign_ons: Vec<SignOn>,
     /// The prefixes of the named providers.
     prefixes: Vec<String>,
     verifications: ProviderMonitor,
@@ -46,9 +52,14 @@ impl OidcVerifier {
         if let Some(duplicate) = OidcProvider::first_duplicate(&providers) {
             return Err(StartError::Duplicate(duplicate.settings.issuer.clone()));
         }
-        let prefixes = providers.iter().filter_map(OidcProvider::prefix).collect();
-        let issuers = providers.into_iter().map(Issuer::start).collect::<Result<_, _>>()?;
-        Ok(Self { issuers, prefixes, verifications: ProviderMonitor::new("oidc") })
+        let prefixes: Vec<String> = providers.iter().filter_map(OidcProvider::prefix).collect();
+        let (mut issuers, mut sign_ons) = (Vec::new(), Vec::new());
+        for provider in providers {
+            let issuer = Arc::new(Issuer::start(provider)?);
+            sign_ons.extend(SignOn::of(&issuer, &prefixes)?);
+            issuers.push(issuer);
+        }
+        Ok(Self { issuers, sign_ons, prefixes, verifications: ProviderMonitor::new("oidc") })
     }
 
     async fn identify(&self, text: &str) -> Result<ClientIdentity, VerifyError> {
@@ -74,6 +85,10 @@ impl TokenVerifier for OidcVerifier {
             self.verifications.on_verification(&result);
             result
         })
+    }
+
+    fn sign_on_providers(&self) -> Vec<&dyn SignOnProvider> {
+        self.sign_ons.iter().map(|one| one as &dyn SignOnProvider).collect()
     }
 
     fn status(&self) -> ProviderStatus {

@@ -351,7 +351,7 @@ impl Rows {
     fn add_body_cases(&mut self, operation: (&str, &str)) {
         let path = fill_template(operation.1, "t", "s");
         let (limit, detail) = match operation.1 {
-            "/auth/login" => (8 << 10, "within 8192 bytes"),
+            "/auth/login" | "/auth/sso" => (8 << 10, "within 8192 bytes"),
             _ => (BODY_BYTES_MAX, "limit of 1048576 bytes"),
         };
         self.add(operation, path.clone(), &vec![b' '; limit + 1], (413, detail));

@@ -21,7 +21,7 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// The `POST` routes that carry message traffic or only read; the login, which the service records;
 /// and SQL, whose handler records the statements that change a job.
-const UNRECORDED: [&str; 17] = [
+const UNRECORDED: [&str; 19] = [
     "/publish",
     "/publish/batch",
     "/topics/{topic}/messages",
@@ -33,9 +33,11 @@ const UNRECORDED: [&str; 17] = [
     "/subscriptions/{id}/heartbeat",
     "/offsets",
     "/auth/login",
+    "/auth/sso",
     "/sql",
     "/mirror-source",
     "/store/archives/plan-restore",
+    "/registry/schemas/ids/{id}/encode",
     "/registry/subjects/{subject}",
     "/registry/compatibility/subjects/{subject}/versions",
     "/registry/compatibility/subjects/{subject}/versions/{version}",

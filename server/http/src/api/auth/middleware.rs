@@ -56,6 +56,7 @@ fn is_public(route: &str, request: &Request) -> bool {
         "/health/live" | "/health/ready" | "/health/check" | "/console/{file}" => is_read,
         "/" => is_read && console::prefers_html(request.headers()),
         "/auth/login" => request.method() == Method::POST,
+        "/auth/sso" => is_read || request.method() == Method::POST,
         _ => false,
     }
 }

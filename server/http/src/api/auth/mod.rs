@@ -5,6 +5,7 @@ mod fields;
 pub(super) mod middleware;
 pub(super) mod roles;
 pub(super) mod session;
+pub(super) mod sign_on;
 pub(super) mod tokens;
 pub(super) mod users;
 

@@ -3,6 +3,7 @@
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::access::{ClusterAccess, Permissions};
 use sprawl_server_formats::duration::rfc3339;
@@ -101,7 +102,7 @@ struct LoginRequest {
 
 /// A new session.
 #[derive(Serialize, ToSchema)]
-struct LoginSession {
+pub(super) struct LoginSession {
     /// The session token, to send as `Authorization: Bearer`.
     token: String,
     /// The user as `KIND:NAME`.
@@ -128,17 +129,25 @@ pub(in crate::api) async fn login(
     _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
+    let body = read_login(&service, request).await?;
+    let LoginRequest { username, password } = decode::parse(&body)?;
+    Ok(session_response(service.login(&caller, &username, &password.0).await?))
+}
+
+/// Reads the body of a request that has no credential yet.
+pub(super) async fn read_login(service: &Service, request: Request) -> Result<Bytes, Problem> {
     let body = axum::body::to_bytes(request.into_body(), LOGIN_BYTES_MAX);
     let body = tokio::time::timeout(service.limits().body_wait_max, body).await;
     let body = body.map_err(|_| Problem::new(Kind::TooSlow, "the body did not arrive in time"))?;
-    let body = body.map_err(|_| {
+    body.map_err(|_| {
         let detail = format!("the body of a login must be complete within {LOGIN_BYTES_MAX} bytes");
         Problem::new(Kind::TooLarge, detail)
-    })?;
-    let LoginRequest { username, password } = decode::parse(&body)?;
-    let IssuedToken { token, text } = service.login(&caller, &username, &password.0).await?;
+    })
+}
+
+pub(super) fn session_response(IssuedToken { token, text }: IssuedToken) -> Response {
     let (principal, expires_at) = (token.principal.to_string(), token.expires.map(rfc3339));
-    Ok(secret_json(StatusCode::OK, &LoginSession { token: text, principal, expires_at }))
+    secret_json(StatusCode::OK, &LoginSession { token: text, principal, expires_at })
 }
 
 /// Revokes the session token of the request.

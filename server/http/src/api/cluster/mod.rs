@@ -86,6 +86,8 @@ struct PartitionsShown {
     under_replicated: usize,
     /// Up to 100 under-replicated partitions, as `TOPIC/NUMBER`.
     under_replicated_partitions: Vec<String>,
+    /// Number of partitions, among `count`, of the topics whose names start with `_`.
+    internal: usize,
 }
 
 /// Returns the state of the cluster: controller, nodes and partition health.
@@ -137,6 +139,7 @@ impl PartitionsShown {
         let (leaderless, leaderless_partitions) = named(View::is_leaderless);
         let (lost, lost_partitions) = named(View::is_lost);
         let (under_replicated, under_replicated_partitions) = named(View::is_under_replicated);
+        let internal = view.partitions.values().filter(|one| one.topic.as_str().starts_with('_'));
         Self {
             count: view.partitions.len(),
             leaderless,
@@ -145,6 +148,7 @@ impl PartitionsShown {
             lost_partitions,
             under_replicated,
             under_replicated_partitions,
+            internal: internal.count(),
         }
     }
 }

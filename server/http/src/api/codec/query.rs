@@ -205,6 +205,13 @@ impl Query {
         Err(Problem::new(Kind::Impossible, detail))
     }
 
+    /// Rejects all but the `known` parameters, ahead of a parser that accepts more.
+    pub(crate) fn only(self, known: &[&str]) -> Result<Self, Problem> {
+        let (kept, others): (Vec<_>, Vec<_>) =
+            self.0.into_iter().partition(|(name, _)| known.contains(&name.as_str()));
+        Self(others).finish(&known.join(", ")).map(|()| Self(kept))
+    }
+
     /// Rejects the remaining parameters as unknown.
     ///
     /// # Errors

@@ -7,4 +7,5 @@ pub(crate) mod binary_read;
 pub(crate) mod dead_letters;
 pub(crate) mod fetch;
 pub(crate) mod publish;
+pub(crate) mod search;
 pub(crate) mod submission;

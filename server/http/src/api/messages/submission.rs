@@ -143,7 +143,7 @@ pub(super) fn prepare(
 
 /// Returns the bytes of a JSON payload: the content of a string, or the JSON text of any other
 /// value. Copies only if it has to unescape.
-pub(super) fn json_payload(body: &Bytes, value: &RawValue) -> Result<Bytes, Problem> {
+pub(crate) fn json_payload(body: &Bytes, value: &RawValue) -> Result<Bytes, Problem> {
     let raw = value.get();
     let Some(inner) = raw.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
         return Ok(body.slice_ref(raw.as_bytes()));

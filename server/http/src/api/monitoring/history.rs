@@ -8,11 +8,14 @@ use axum::response::Response;
 use serde::Serialize;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::DiskId;
-use sprawl_core::insight::series::Resolution;
+use sprawl_core::insight::series::{Metric, Resolution};
+use sprawl_core::time::WallTime;
 use sprawl_server_formats::duration;
 use sprawl_server_service::host::{DiskSample, InterfaceSample};
 use sprawl_server_service::monitor::report::{MetricsQuery, MetricsReport, TopicRates};
-use sprawl_server_service::monitor::{ClusterSample, NodeSample, PartitionSample};
+use sprawl_server_service::monitor::{
+    ClusterSample, NodeSample, PartitionSample, SubscriptionSample,
+};
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
@@ -128,7 +131,7 @@ struct PeerMetrics {
 
 /// The rates of a topic over the last five seconds.
 #[derive(Serialize, ToSchema)]
-struct TopicMetrics {
+pub(super) struct TopicMetrics {
     /// Topic name.
     topic: String,
     /// Messages published.
@@ -156,7 +159,7 @@ struct PartitionMetrics {
 
 /// The rates of a subscription over the last five seconds.
 #[derive(Serialize, ToSchema)]
-struct SubscriptionMetrics {
+pub(super) struct SubscriptionMetrics {
     /// Subscription id.
     subscription: String,
     /// Messages delivered.
@@ -169,7 +172,7 @@ struct SubscriptionMetrics {
 
 /// Series of equal length, with one value per step.
 #[derive(Serialize, ToSchema)]
-struct MetricsHistory {
+pub(super) struct MetricsHistory {
     /// Start of the first step (RFC 3339).
     start: String,
     /// Length of a step.
@@ -227,16 +230,6 @@ pub(crate) async fn cluster_metrics(
     nodes.sort_by(|a, b| a.node.cmp(&b.node));
     let mut missing_nodes: Vec<String> = missing.into_iter().map(name).collect();
     missing_nodes.sort();
-    let subscriptions = subscriptions.into_iter().map(|one| SubscriptionMetrics {
-        subscription: one.subscription.to_string(),
-        delivery_rate: round(one.delivery_rate),
-        ack_rate: round(one.ack_rate),
-        backlog: one.backlog,
-    });
-    let series = series.into_iter().map(|(metric, values)| {
-        (metric.name().to_owned(), values.into_iter().map(|value| value.map(round)).collect())
-    });
-    let start = duration::rfc3339(start);
     let metrics = ClusterMetrics {
         time: duration::rfc3339(sample.time),
         partial: !missing_nodes.is_empty(),
@@ -244,13 +237,13 @@ pub(crate) async fn cluster_metrics(
         cluster: cluster_rates(&sample),
         nodes,
         topics: topics.iter().map(|rates| topic_metrics(rates, &view, &name)).collect(),
-        subscriptions: subscriptions.collect(),
-        history: MetricsHistory { start, step_seconds, series: series.collect() },
+        subscriptions: subscriptions.iter().map(subscription_metrics).collect(),
+        history: metrics_history(start, step_seconds, series),
     };
     Ok(json(StatusCode::OK, &metrics))
 }
 
-fn decode(mut query: Query) -> Result<MetricsQuery, Problem> {
+pub(super) fn decode(mut query: Query) -> Result<MetricsQuery, Problem> {
     let (resolution, since) = match query.take("resolution").as_deref() {
         None | Some("1s") => (Resolution::Second, "15m"),
         Some("1m") => (Resolution::Minute, "6h"),
@@ -346,7 +339,7 @@ fn node_metrics(
     }
 }
 
-fn topic_metrics(
+pub(super) fn topic_metrics(
     rates: &TopicRates,
     view: &View,
     name: &impl Fn(DiskId) -> String,
@@ -367,6 +360,26 @@ fn topic_metrics(
         delivery_rate: round(rates.total.delivery_rate),
         partitions: rates.partitions.iter().filter_map(partition).collect(),
     }
+}
+
+pub(super) fn subscription_metrics(sample: &SubscriptionSample) -> SubscriptionMetrics {
+    SubscriptionMetrics {
+        subscription: sample.subscription.to_string(),
+        delivery_rate: round(sample.delivery_rate),
+        ack_rate: round(sample.ack_rate),
+        backlog: sample.backlog,
+    }
+}
+
+pub(super) fn metrics_history(
+    start: WallTime,
+    step_seconds: u64,
+    series: Vec<(Metric, Vec<Option<f64>>)>,
+) -> MetricsHistory {
+    let series = series.into_iter().map(|(metric, values)| {
+        (metric.name().to_owned(), values.into_iter().map(|value| value.map(round)).collect())
+    });
+    MetricsHistory { start: duration::rfc3339(start), step_seconds, series: series.collect() }
 }
 
 /// Rounds to four decimals, which keeps responses short and still shows one message in an hour.

@@ -6,4 +6,5 @@ pub(crate) mod http_metrics;
 pub(crate) mod metrics;
 #[cfg(not(madsim))]
 pub(crate) mod otlp;
+pub(crate) mod rates;
 mod worker_health;

@@ -8,9 +8,10 @@ use sprawl_server_service::VERSION;
 use utoipa::ToSchema;
 use utoipa::openapi::path::{Operation, PathItem};
 
-use crate::api::codec::query::NoQuery;
+use crate::api::codec::query::Query;
 use crate::api::{json, openapi};
 use crate::console;
+use crate::problem::Problem;
 
 /// An overview of the API.
 #[derive(Serialize, ToSchema)]
@@ -47,11 +48,15 @@ struct Endpoint {
         (status = 304, description = "The console matches `If-None-Match`"),
     )
 )]
-pub(crate) async fn index(_: NoQuery, headers: HeaderMap) -> Response {
+pub(crate) async fn index(query: Query, headers: HeaderMap) -> Result<Response, Problem> {
     let wants_console = console::prefers_html(&headers);
+    // After a single sign-on, the query holds the provider's response, which the page reads.
+    if !wants_console {
+        query.finish("")?;
+    }
     let mut response = if wants_console { console::page().respond(&headers) } else { endpoints() };
     response.headers_mut().append(VARY, HeaderValue::from_static("accept"));
-    response
+    Ok(response)
 }
 
 fn endpoints() -> Response {

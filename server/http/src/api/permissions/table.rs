@@ -18,6 +18,7 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("POST", "/topics/{topic}/messages", Topic(Publish)),
     ("POST", "/topics/{topic}/partitions/{partition}/append", Topic(Publish)),
     ("GET", "/topics/{topic}/messages", Topic(Consume)),
+    ("GET", "/topics/{topic}/search", Topic(Consume)),
     // Topics
     ("GET", "/topics", Authenticated),
     ("GET", "/topics/{topic}", DescribeTopic),
@@ -83,6 +84,7 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("GET", "/registry/schemas/ids/{id}/schema", DescribeTopic),
     ("GET", "/registry/schemas/ids/{id}/subjects", DescribeTopic),
     ("GET", "/registry/schemas/ids/{id}/versions", DescribeTopic),
+    ("POST", "/registry/schemas/ids/{id}/encode", DescribeTopic),
     ("GET", "/registry/subjects", Authenticated),
     ("POST", "/registry/subjects/{subject}", DescribeTopic),
     ("DELETE", "/registry/subjects/{subject}", Topic(Manage)),
@@ -135,6 +137,7 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("GET", "/healthz", Monitor),
     ("GET", "/health/membership", Monitor),
     ("GET", "/health/metrics", Monitor),
+    ("GET", "/rates", Authenticated),
     ("GET", "/metrics", Monitor),
     // Cluster
     ("GET", "/status", Monitor),
@@ -183,6 +186,8 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("POST", "/ai/thresholds/reload", Admin),
     // Credentials and roles
     ("POST", "/auth/login", Public),
+    ("GET", "/auth/sso", Public),
+    ("POST", "/auth/sso", Public),
     ("POST", "/auth/logout", Authenticated),
     ("GET", "/auth/whoami", Authenticated),
     ("GET", "/auth/tokens", Admin),

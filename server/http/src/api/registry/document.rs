@@ -6,7 +6,7 @@ use utoipa::openapi::{self, Content, Ref, RefOr, ResponseBuilder};
 use utoipa::{Modify, OpenApi};
 
 use super::response::{MEDIA_TYPE, RegistryErrorDocument};
-use super::{compatibility, ids, search, settings, subjects, versions};
+use super::{compatibility, encode, ids, search, settings, subjects, versions};
 use crate::problem;
 
 const JSON: &str = "application/json";
@@ -23,6 +23,7 @@ const JSON: &str = "application/json";
         ids::get_schema_text,
         ids::list_schema_subjects,
         ids::list_schema_versions,
+        encode::encode_payload,
         subjects::list_subjects,
         subjects::look_up_schema,
         subjects::delete_subject,

@@ -5,6 +5,7 @@
 
 pub(super) mod compatibility;
 mod document;
+pub(super) mod encode;
 pub(super) mod ids;
 mod request;
 mod response;

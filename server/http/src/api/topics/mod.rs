@@ -53,6 +53,8 @@ pub(super) struct Summary {
     storage_tier: &'static str,
     /// Number of partitions.
     partitions: usize,
+    /// Approximate bytes on disk of one replica of each partition. `null` if one is unknown.
+    size_bytes: Option<u64>,
 }
 
 /// The full description of a topic.
@@ -214,6 +216,7 @@ fn summary(info: &TopicInfo) -> Summary {
         nodes: info.replica_nodes().iter().map(|disk| node_name(&info.view, *disk)).collect(),
         storage_tier: info.oldest_tier().name(),
         partitions: info.partitions.len(),
+        size_bytes: info.partitions.iter().map(|one| Some(one.stats.as_ref()?.bytes)).sum(),
     }
 }
 

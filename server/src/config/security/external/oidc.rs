@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use reqwest::Url;
+use sprawl_server_service::auth::sign_on::OidcClient;
 
 use super::{check_requirement, reject, server_url, text};
 use crate::auth::provider_settings::{KeySource, OidcProvider, OidcSettings, is_loopback};
@@ -83,6 +84,24 @@ const TOKEN_FILE: OptionSpec = security_option(
     "FILE",
     "File with a bearer token for discovery and for the signing keys [default: none]",
 );
+const CLIENT_ID: OptionSpec = security_option(
+    ValueKind::Text,
+    ["oidc-client-id", "SPRAWL_OIDC_CLIENT_ID", "oidc_client_id"],
+    "ID",
+    "Offer single sign-on in the console, as this client of the provider [default: none]",
+);
+const CLIENT_SECRET_FILE: OptionSpec = security_option(
+    ValueKind::Path,
+    ["oidc-client-secret-file", "SPRAWL_OIDC_CLIENT_SECRET_FILE", "oidc_client_secret_file"],
+    "FILE",
+    "File with the secret of that client, unless it is a public client [default: none]",
+);
+const SCOPES: OptionSpec = security_option(
+    ValueKind::List,
+    ["oidc-scopes", "SPRAWL_OIDC_SCOPES", "oidc_scopes"],
+    "SCOPES",
+    "Scopes that single sign-on requests besides openid [default: profile,email]",
+);
 pub(super) const PROVIDER: OptionSpec = security_option(
     ValueKind::List,
     ["oidc-provider", "SPRAWL_OIDC_PROVIDER", "oidc_provider"],
@@ -103,6 +122,9 @@ pub(in crate::config::security) const OPTIONS: &[OptionSpec] = &[
     JWKS_URL,
     JWKS_FILE,
     TOKEN_FILE,
+    CLIENT_ID,
+    CLIENT_SECRET_FILE,
+    SCOPES,
     PROVIDER,
 ];
 
@@ -157,7 +179,9 @@ fn named_provider(item: &str) -> Result<OidcProvider, ItemError> {
         let option = option.ok_or_else(|| ItemError::UnknownKey(key.to_owned()))?;
         match raw.0.get_mut(&option.key) {
             None => raw.set_if_absent(option.key, Source::Flag(option.flag), value.to_owned()),
-            Some((_, list)) if option.key == AUDIENCE.key => list.extend([",", value]),
+            Some((_, list)) if [AUDIENCE.key, SCOPES.key].contains(&option.key) => {
+                list.extend([",", value]);
+            }
             Some(_) => return Err(ItemError::RepeatedKey(key.to_owned())),
         }
     }
@@ -183,12 +207,26 @@ fn provider(raw: &RawOptions) -> Result<Option<OidcProvider>, ConfigError> {
         roles_claim: raw.parsed(ROLES_CLAIM.key, text)?,
     });
     provider.keys = keys;
+    provider.client = client(raw)?;
     provider.token_file = raw.parsed(TOKEN_FILE.key, path)?;
     provider.allows_group_overage = raw.parsed(GROUP_OVERAGE.key, boolean)?.unwrap_or(false);
     if let Some(claim) = raw.parsed(AUDIENCE_CLAIM.key, text)? {
         provider.audience_claim = claim;
     }
     Ok(Some(provider))
+}
+
+fn client(raw: &RawOptions) -> Result<Option<OidcClient>, ConfigError> {
+    check_requirement(raw, &CLIENT_SECRET_FILE, &CLIENT_ID)?;
+    check_requirement(raw, &SCOPES, &CLIENT_ID)?;
+    let Some(id) = raw.parsed(CLIENT_ID.key, text)? else { return Ok(None) };
+    let mut client = OidcClient::new(id);
+    client.secret_file = raw.parsed(CLIENT_SECRET_FILE.key, path)?;
+    if let Some(list) = raw.parsed(SCOPES.key, text)? {
+        let scopes = list.split([',', ' ']).filter(|scope| !["", "openid"].contains(scope));
+        client.scopes = scopes.map(str::to_owned).collect();
+    }
+    Ok(Some(client))
 }
 
 fn key_source(raw: &RawOptions, issuer: &str) -> Result<KeySource, ConfigError> {

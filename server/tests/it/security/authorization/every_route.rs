@@ -12,12 +12,14 @@ use crate::process::eventually;
 use crate::security::{SecureNode, request_with};
 
 /// The only operations that need no credential.
-const PUBLIC: [&str; 5] = [
+const PUBLIC: [&str; 7] = [
+    "GET /auth/sso",
     "GET /console/{file}",
     "GET /health/check",
     "GET /health/live",
     "GET /health/ready",
     "POST /auth/login",
+    "POST /auth/sso",
 ];
 /// The topics and the groups that the requests name.
 const TOPICS: &str = "orders";
@@ -152,6 +154,10 @@ impl Fixture {
             "/backup-schedules/{name}" => json!({"every": "1h"}),
             "/ai/thresholds" => json!({"cpu_scale_up_threshold": 71}),
             "/auth/login" => json!({"username": "sample", "password": "a long password"}),
+            "/auth/sso" => json!({
+                "issuer": "none", "code": "c", "code_verifier": "v".repeat(43),
+                "redirect_uri": self.source, "nonce": "n"
+            }),
             "/auth/tokens" => json!({"name": "fresh", "roles": ["monitor"]}),
             "/auth/users" => json!({"name": "fresh", "password": "a long password", "roles": []}),
             "/auth/tokens/{id}" | "/auth/users/{name}" => json!({"roles": ["monitor"]}),
@@ -172,6 +178,7 @@ impl Fixture {
             "/mirrors/{name}/failback" => json!({"source": [self.source]}),
             "/mirror-source" => json!({"action": "list", "names": ["orders"]}),
             "/mirror-source/seal" => json!({"topics": ["orders"], "read_only": false}),
+            "/registry/schemas/ids/{id}/encode" => json!({"payload": 1}),
             _ if path.starts_with("/registry/config") => json!({"compatibility": "FULL"}),
             _ if path.starts_with("/registry/mode") => json!({"mode": "READWRITE"}),
             _ if path.starts_with("/registry/") => json!({"schema": "\"int\""}),

@@ -20,6 +20,8 @@ fn useless_and_unsafe_options_give_one_line_errors() {
         ("--oidc-audience=a", "--oidc-issuer=https://me:hush@id.test", "without a user"),
         ("--oidc-audience=a", "--oidc-issuer=id.test", "must be an https:// URL"),
         ("--oidc-audience=a --oidc-ca=f", "--oidc-issuer=http://[::1]", "requires an https://"),
+        (OIDC, "--oidc-scopes=groups", "requires --oidc-client-id"),
+        (OIDC, "--oidc-client-secret-file=f", "requires --oidc-client-id"),
         (OIDC, "--oidc-groups-claim=", "must not be empty"),
         ("", "--ldap-starttls", "requires --ldap-url"),
         ("", "--ldap-url=ldaps://dir.test", "requires --ldap-user-dn or --ldap-user-base"),
