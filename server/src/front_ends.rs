@@ -6,6 +6,7 @@ use sprawl_server_kafka::Kafka;
 use sprawl_server_mqtt::Mqtt;
 use sprawl_server_service::Service;
 use sprawl_server_service::access::quota::ConnectionPermit;
+use sprawl_server_service::clients::{ClientProtocol, TrackedStream};
 use sprawl_server_service::origins::AllowedOrigins;
 use sprawl_server_service::settings::SecuritySettings;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -13,6 +14,8 @@ use tokio::net::TcpStream;
 
 /// A protocol that runs directly on a byte stream.
 pub(crate) trait FrontEnd: Clone + Send + 'static {
+    /// The protocol in the list of clients.
+    const PROTOCOL: ClientProtocol;
     /// The protocols that ALPN offers, the preferred first.
     #[cfg(not(madsim))]
     const ALPN: &'static [&'static str];
@@ -24,6 +27,7 @@ pub(crate) trait FrontEnd: Clone + Send + 'static {
 }
 
 impl FrontEnd for Kafka {
+    const PROTOCOL: ClientProtocol = ClientProtocol::Kafka;
     #[cfg(not(madsim))]
     const ALPN: &'static [&'static str] = &[];
 
@@ -43,6 +47,7 @@ pub(crate) struct MqttFrontEnd {
 }
 
 impl FrontEnd for MqttFrontEnd {
+    const PROTOCOL: ClientProtocol = ClientProtocol::Mqtt;
     #[cfg(not(madsim))]
     const ALPN: &'static [&'static str] = &sprawl_server_mqtt::ALPN_PROTOCOLS;
 
@@ -69,6 +74,7 @@ pub(crate) fn open(
         tokio::spawn(open_with_tls(front_end, socket, permit, service, tls));
         return;
     }
+    let socket = TrackedStream::new(socket, permit.connection.clone());
     front_end.spawn(WriteTimeout::new(socket, service.limits().write_wait_max), permit);
 }
 
@@ -94,11 +100,13 @@ async fn open_with_tls<F: FrontEnd>(
     tls: std::sync::Arc<sprawl_server_service::tls::ClientTls>,
 ) {
     use sprawl_server_service::tls::Accepted;
-    let limits = *service.limits();
-    let wrap = |socket| WriteTimeout::new(socket, limits.write_wait_max);
+    let (limits, connection) = (*service.limits(), permit.connection.clone());
+    let wrap = |socket| {
+        WriteTimeout::new(TrackedStream::new(socket, connection.clone()), limits.write_wait_max)
+    };
     let accepted = tokio::select! {
         biased;
-        accepted = tls.accept(socket, F::ALPN, limits.head_wait_max, wrap) => accepted,
+        accepted = tls.accept(socket, &connection, F::ALPN, limits.head_wait_max, wrap) => accepted,
         () = service.shutting_down() => return,
     };
     match accepted {
@@ -106,7 +114,7 @@ async fn open_with_tls<F: FrontEnd>(
             front_end.spawn(stream, with_certificate(permit, verified));
         }
         Ok(Accepted::Plain(stream)) => front_end.spawn(stream, permit),
-        Ok(Accepted::Rejected(_)) => tracing::debug!("closing a connection without TLS"),
+        Ok(Accepted::Rejected(_)) => {}
         Err(error) => tracing::debug!(%error, "connection closed before its first request"),
     }
 }

@@ -6,6 +6,7 @@
 //! It runs the same way under Tokio and in simulation. Configuration, host statistics and
 //! telemetry are not compiled for simulation.
 
+mod accept;
 #[cfg(not(no_compat))]
 mod compat;
 #[cfg(not(madsim))]
@@ -59,6 +60,11 @@ pub mod mqtt {
 /// Stream wrappers for client connections.
 pub mod net {
     pub use sprawl_server_service::net::lazy_flush;
+}
+
+/// The proxies that may report the address of a client.
+pub mod proxy {
+    pub use sprawl_server_service::clients::{ProxyError, TrustedProxies};
 }
 
 /// The limits of the service layer.

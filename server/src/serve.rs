@@ -1,10 +1,8 @@
-//! The accept loop: enforces the connection limit, and drains connections on shutdown.
+//! Starts the listeners of all protocols, and drains connections on shutdown.
 
 use std::convert::Infallible;
 use std::future::Future;
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use sprawl_io::handle::NodeHandle;
 use sprawl_server_backups::Backups;
@@ -17,6 +15,7 @@ use sprawl_server_mirrors::Mirrors;
 use sprawl_server_mqtt::{Mqtt, MqttSettings};
 use sprawl_server_service::Service;
 use sprawl_server_service::access::quota::ConnectionPermit;
+use sprawl_server_service::clients::{ClientProtocol, TrustedProxies};
 use sprawl_server_service::cluster::kafka_address::DEFAULT_LISTENER;
 use sprawl_server_service::origins::AllowedOrigins;
 pub use sprawl_server_service::settings::Settings;
@@ -24,9 +23,9 @@ use sprawl_server_service::settings::{
     AdvertisedAddress, Features, MQTT_CONNECTIONS_DEFAULT, SecuritySettings,
 };
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
+use crate::accept::{AcceptLoop, ConnectionSlots};
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::serve::*;
@@ -36,8 +35,6 @@ use crate::mqtt_listeners::{MqttListener, MqttOptions};
 
 /// Maximum number of concurrent connections on the health port.
 const HEALTH_CONNECTIONS_MAX: usize = 64;
-/// Backoff after a failed `accept`, whose usual cause is a lack of file descriptors.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The sockets on which a node accepts HTTP requests.
 #[derive(Debug)]
@@ -64,24 +61,6 @@ pub struct ProtocolListeners {
     /// The gRPC listener.
     #[cfg(not(madsim))]
     pub grpc: Option<TcpListener>,
-}
-
-/// The slots under one connection limit.
-#[derive(Clone, Debug)]
-struct ConnectionSlots {
-    free: Arc<Semaphore>,
-    count: usize,
-}
-
-impl ConnectionSlots {
-    fn new(count: usize) -> Self {
-        Self { free: Arc::new(Semaphore::new(count)), count }
-    }
-
-    /// Completes when all connections have closed.
-    async fn drained(&self) {
-        drop(self.free.acquire_many(u32::try_from(self.count).unwrap_or(u32::MAX)).await);
-    }
 }
 
 /// Serves the HTTP API of `node` until `stop` completes.
@@ -130,15 +109,15 @@ pub async fn serve_protocols(
     features: Features,
     stop: impl Future<Output = ()>,
 ) {
-    let options = (KafkaOptions::default(), MqttOptions::default());
+    let options = (KafkaOptions::default(), MqttOptions::default(), TrustedProxies::default());
     serve_with_options(listeners, protocols, options, node, settings, features, stop).await;
 }
 
-/// Like [`serve_protocols`], with further listeners and settings for Kafka and MQTT.
+/// Like [`serve_protocols`], with further listeners and settings for Kafka, MQTT and proxies.
 pub async fn serve_with_options(
     listeners: Listeners,
     protocols: ProtocolListeners,
-    (kafka, mqtt): (KafkaOptions, MqttOptions),
+    (kafka, mqtt, proxies): (KafkaOptions, MqttOptions, TrustedProxies),
     node: NodeHandle,
     settings: Settings,
     features: Features,
@@ -152,26 +131,32 @@ pub async fn serve_with_options(
         start_features(&service, describe(&listeners.api, &protocols, (&kafka, &mqtt), &security));
     #[cfg(not(madsim))]
     let metric_export = api::start_metric_export(&state);
+    let proxies = &Arc::new(proxies);
+    let acceptor =
+        Acceptor { service: &service, security: &security, shutdown: &shutdown, proxies };
     if let Some(listener) = listeners.health {
         let router = api::health_router(state.clone(), origins.clone());
         let (ping_interval, stopping) = (PING_INTERVAL, CancellationToken::new());
         let ctx = ConnectionContext { router, limits, ping_interval, stopping };
         let slots = ConnectionSlots::new(HEALTH_CONNECTIONS_MAX);
-        tokio::spawn(accept_loop(listener, slots, service.clone(), ctx, spawn_plain));
+        tokio::spawn(acceptor.of(ClientProtocol::Http, &slots).run(listener, ctx, spawn_plain));
     }
     let slots = ConnectionSlots::new(limits.connections_max);
     let mqtt_slots =
         ConnectionSlots::new(protocols.mqtt_connections_max.unwrap_or(MQTT_CONNECTIONS_DEFAULT));
     service.limit_mqtt_connections(mqtt_slots.count);
-    let acceptor = Acceptor { service: &service, security: &security, shutdown: &shutdown };
-    let accepting =
-        acceptor.http(listeners.api, &slots, api::router(state, origins.clone()), PING_INTERVAL);
+    let accepting = acceptor.http(
+        listeners.api,
+        &slots,
+        api::router(state, origins.clone()),
+        ClientProtocol::Http,
+    );
     let kafka = acceptor.kafka(protocols.kafka, protocols.kafka_default_partitions, kafka, &slots);
     let mqtt = protocols.mqtt.map(|default| acceptor.mqtt(default, mqtt, origins, &mqtt_slots));
     #[cfg(not(madsim))]
     let grpc = protocols.grpc.map(|listener| {
         let router = sprawl_server_grpc::router(service.clone());
-        acceptor.http(listener, &slots, router, sprawl_server_service::net::liveness::PING_INTERVAL)
+        acceptor.http(listener, &slots, router, ClientProtocol::Grpc)
     });
     #[cfg(madsim)]
     let grpc = None::<std::future::Pending<Infallible>>;
@@ -182,6 +167,7 @@ pub async fn serve_with_options(
         never = if_on(kafka) => match never {},
         never = if_on(mqtt) => match never {},
         never = if_on(grpc) => match never {},
+        never = service.clients().run() => match never {},
         never = service.meter_dead_letters() => match never {},
     }
     shutdown.cancel();
@@ -214,6 +200,7 @@ async fn drain(service: &Service, slots: &ConnectionSlots, mqtt_slots: &Connecti
     if drained.is_err() {
         tracing::warn!("timed out draining connections; closing the remaining ones");
     }
+    service.clients().summarize();
     service.flush_audit().await;
 }
 
@@ -257,9 +244,15 @@ struct Acceptor<'a> {
     service: &'a Service,
     security: &'a SecuritySettings,
     shutdown: &'a CancellationToken,
+    proxies: &'a Arc<TrustedProxies>,
 }
 
 impl Acceptor<'_> {
+    fn of(self, protocol: ClientProtocol, slots: &ConnectionSlots) -> AcceptLoop {
+        let (service, proxies) = (self.service.clone(), self.proxies.clone());
+        AcceptLoop { service, protocol, slots: slots.clone(), proxies }
+    }
+
     /// Advertises the Kafka listeners at once, and returns their accept loops if there are any.
     fn kafka(
         self,
@@ -326,29 +319,34 @@ impl Acceptor<'_> {
         listener: TcpListener,
         slots: &ConnectionSlots,
         router: axum::Router,
-        ping_interval: std::time::Duration,
+        protocol: ClientProtocol,
     ) -> Infallible {
+        let ping_interval = match protocol {
+            ClientProtocol::Grpc => sprawl_server_service::net::liveness::PING_INTERVAL,
+            _ => PING_INTERVAL,
+        };
         #[cfg(not(madsim))]
         let spawn = api_connection_server(self.security.tls.clone());
         #[cfg(madsim)]
         let spawn = spawn_plain;
         let (limits, stopping) = (*self.service.limits(), self.shutdown.clone());
         let ctx = ConnectionContext { router, limits, ping_interval, stopping };
-        accept_loop(listener, slots.clone(), self.service.clone(), ctx, spawn).await
+        self.of(protocol, slots).run(listener, ctx, spawn).await
     }
 
     /// Hands each connection to `front_end`, with TLS if it is configured.
-    async fn stream(
+    async fn stream<F: front_ends::FrontEnd>(
         self,
         listener: TcpListener,
         security: SecuritySettings,
         slots: &ConnectionSlots,
-        front_end: impl front_ends::FrontEnd,
+        front_end: F,
     ) -> Infallible {
-        let spawn = |socket, permit, front_end| {
-            front_ends::open(front_end, socket, permit, self.service.clone(), &security);
+        let (service, security) = (self.service.clone(), Arc::new(security));
+        let spawn = move |socket, permit, front_end: F| {
+            front_ends::open(front_end, socket, permit, service.clone(), &security);
         };
-        accept_loop(listener, slots.clone(), self.service.clone(), front_end, spawn).await
+        self.of(F::PROTOCOL, slots).run(listener, front_end, spawn).await
     }
 }
 
@@ -356,30 +354,6 @@ impl Acceptor<'_> {
 async fn if_on(accepting: Option<impl Future<Output = Infallible>>) -> Infallible {
     let Some(accepting) = accepting else { return std::future::pending().await };
     accepting.await
-}
-
-/// Accepts connections and spawns a task for each, until the future is dropped.
-async fn accept_loop<C: Clone>(
-    listener: TcpListener,
-    slots: ConnectionSlots,
-    service: Service,
-    ctx: C,
-    spawn: impl Fn(TcpStream, ConnectionPermit, C),
-) -> Infallible {
-    loop {
-        match accept(&listener, &slots.free).await {
-            Ok((stream, address, slot)) => {
-                let others = slots.count - slots.free.available_permits() - 1;
-                if service.admit_connection(address.ip(), others, slots.count) {
-                    spawn(stream, service.connect(address.ip(), slot), ctx.clone());
-                }
-            }
-            Err(error) => {
-                tracing::warn!(%error, "failed to accept a connection");
-                tokio::time::sleep(ACCEPT_BACKOFF).await;
-            }
-        }
-    }
 }
 
 fn spawn_plain(stream: TcpStream, permit: ConnectionPermit, ctx: ConnectionContext) {
@@ -390,21 +364,12 @@ fn spawn_plain(stream: TcpStream, permit: ConnectionPermit, ctx: ConnectionConte
 #[cfg(not(madsim))]
 fn api_connection_server(
     tls: Option<Arc<sprawl_server_service::tls::ClientTls>>,
-) -> impl Fn(TcpStream, ConnectionPermit, ConnectionContext) {
-    move |stream, permit, ctx| {
+) -> impl Fn(TcpStream, ConnectionPermit, ConnectionContext) + Clone + Send + 'static {
+    use sprawl_server_http::net::https;
+    move |stream, permit: ConnectionPermit, ctx| {
         let Some(tls) = tls.clone() else { return spawn_plain(stream, permit, ctx) };
+        let connection = permit.connection.clone();
         let permit = move |verified| front_ends::with_certificate(permit, verified);
-        tokio::spawn(sprawl_server_http::net::https::serve_connection(stream, tls, permit, ctx));
+        tokio::spawn(https::serve_connection(stream, connection, tls, permit, ctx));
     }
-}
-
-async fn accept(
-    listener: &TcpListener,
-    slots: &Arc<Semaphore>,
-) -> std::io::Result<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
-    let slot = slots.clone().acquire_owned().await.expect("the semaphore is never closed");
-    let (stream, address) = listener.accept().await?;
-    // Responses are written in one piece, so Nagle's algorithm would only delay them.
-    stream.set_nodelay(true)?;
-    Ok((stream, address, slot))
 }

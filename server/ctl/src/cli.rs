@@ -75,6 +75,11 @@ enum Command {
     /// Lists, redrives or purges a topic's undeliverable messages
     #[command(subcommand)]
     DeadLetters(dead_letters::Command),
+    /// Lists and closes the connections of clients
+    Clients {
+        #[command(subcommand)]
+        command: Option<crate::clients::Command>,
+    },
     /// Lists and deletes MQTT sessions and retained messages
     #[command(subcommand)]
     Mqtt(crate::mqtt::Command),
@@ -309,6 +314,7 @@ async fn dispatch(client: Client, command: Command, format: Format) -> anyhow::R
         Command::Groups { command } => groups::groups(&client, command, format).await,
         Command::Offsets(arguments) => offsets::offsets(&client, arguments, format).await,
         Command::DeadLetters(command) => dead_letters::dead_letters(&client, command, format).await,
+        Command::Clients { command } => crate::clients::clients(&client, command, format).await,
         Command::Mqtt(command) => crate::mqtt::mqtt(&client, command, format).await,
         Command::Sql(arguments) => sql::sql(&client, arguments, format).await,
         Command::Jobs { command } => jobs::jobs(&client, command, format).await,

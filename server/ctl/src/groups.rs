@@ -208,13 +208,15 @@ fn describe(group: &Value, format: Format) -> anyhow::Result<bool> {
     let fields = fields.map(|(name, value)| (name.as_str(), value));
     show::fields(fields.filter(|(name, _)| !MEMBER_FIELDS.contains(name)))?;
     output::line("")?;
-    let mut rows = vec![["MEMBER", "INSTANCE", "IDLE", "PARTITIONS"].map(str::to_owned).to_vec()];
+    let mut rows =
+        vec![["MEMBER", "INSTANCE", "IDLE", "PARTITIONS", "HOST"].map(str::to_owned).to_vec()];
     rows.extend(assignments(group).map(|member| {
         vec![
             plain(&member["member_id"]),
             plain(&member["instance_id"]),
             units::known(&member["idle"], units::span),
             partition_list(&member["partitions"]),
+            plain(&member["host"]),
         ]
     }));
     output::table(&rows)?;

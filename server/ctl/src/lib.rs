@@ -9,6 +9,7 @@ mod backup;
 mod bench;
 mod cli;
 mod client;
+mod clients;
 mod cluster_admin;
 mod connectors;
 mod credentials;

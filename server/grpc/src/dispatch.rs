@@ -112,7 +112,7 @@ async fn begin(
             caller = metadata::authenticate(service, connection, &head.headers).await?;
             if service.has_quotas() || caller.identity.is_some() {
                 let is_management = matches!(class, Class::Manage | Class::Reflect);
-                service.claim_connection(&caller, &connection.quota, is_management)?;
+                service.claim_connection(&caller, connection, is_management)?;
             }
         }
         if class == Class::Publish {

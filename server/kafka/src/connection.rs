@@ -10,6 +10,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use kafka_protocol::messages::ApiKey;
 use sprawl_server_service::access::quota::{ConnectionPermit, Reservation};
+use sprawl_server_service::clients::Refusal;
 use sprawl_server_service::statistics::count;
 use sprawl_server_service::{Service, ServiceError};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
@@ -133,6 +134,7 @@ pub async fn serve_connection(
 fn log_end(service: &Service, permit: &ConnectionPermit, reason: &Closed) {
     if matches!(reason, Closed::Codec(_) | Closed::FrameSize(..) | Closed::Bomb) {
         count(&service.kafka_statistics().protocol_errors, 1);
+        permit.connection.refuse(Refusal::Protocol, reason);
     }
     tracing::debug!(address = %permit.address, %reason, "closing a Kafka connection");
 }
@@ -157,6 +159,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
             return self.respond(vec![[&length.to_be_bytes()[..], &token].concat().into()]).await;
         }
         let (head, arrived) = (codec::decode_head(&mut body)?, Instant::now());
+        self.permit.connection.set_name(&head.client_id);
         let Some(api) = head.supported() else {
             count(&self.kafka.service.kafka_statistics().unsupported, 1);
             return self.respond(vec![codec::encode_unsupported(&head, body)]).await;
@@ -168,14 +171,19 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
             }
             ApiKey::SaslHandshake => {
                 let request = codec::decode_body(&head, body)?;
-                vec![codec::encode_response(
-                    &head,
-                    &self.session.on_handshake(head.version, request),
-                )?]
+                let response = self.session.on_handshake(head.version, request);
+                if self.session.has_failed() {
+                    let detail = "the listener does not offer this SASL mechanism at this point";
+                    self.permit.connection.refuse(Refusal::Authentication, &detail);
+                }
+                vec![codec::encode_response(&head, &response)?]
             }
             ApiKey::SaslAuthenticate => {
                 let request = codec::decode_body(&head, body)?;
                 let response = self.session.on_authenticate(request).await;
+                if let Some(principal) = self.session.caller().and_then(|own| own.principal()) {
+                    self.permit.connection.set_principal(principal.as_str());
+                }
                 if self.session.is_interrupted() {
                     return Err(Closed::Unauthenticated);
                 }
@@ -210,6 +218,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
             parts = dispatch::handle(&ctx, (key, head, body), reader, &mut share) => Ok(parts?),
             () = sleep(REQUEST_WAIT_MAX), if !is_barrier => Err(Closed::Ended),
             () = shutdown => Err(Closed::Ended),
+            () = self.permit.connection.closed() => Err(Closed::Ended),
         };
         (self.fetch_session, self.share_session) = (session, share);
         response
@@ -227,10 +236,15 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
 
     /// Builds the context of a request, if the client's credential is still valid.
     fn context<'b>(&'b self, head: &'b RequestHead) -> Result<RequestContext<'b>, Closed> {
-        let (service, caller) =
-            (&self.kafka.service, self.session.caller().ok_or(Closed::Unauthenticated)?);
-        service.permissions(caller)?;
-        service.claim_connection(caller, &self.permit.quota, false)?;
+        let (service, connection) = (&self.kafka.service, &self.permit.connection);
+        let Some(caller) = self.session.caller() else {
+            connection.refuse(Refusal::NoCredential, &Closed::Unauthenticated);
+            return Err(Closed::Unauthenticated);
+        };
+        service
+            .permissions(caller)
+            .inspect_err(|error| connection.refuse(Refusal::Authentication, error))?;
+        service.claim_connection(caller, self.permit, false)?;
         let (kafka, version) = (self.kafka, head.version);
         Ok(RequestContext { service, kafka, caller, version, client_id: &head.client_id })
     }

@@ -15,6 +15,7 @@ use rmqtt_codec::v5::{
 };
 use sprawl_core::tasks::mqtt::{MqttTopic, Qos};
 use sprawl_core::zoo::{Bug, planted};
+use sprawl_server_service::access::quota::ConnectionPermit;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::codec::Version;
@@ -83,7 +84,7 @@ impl<S: Socket> Connection<S> {
     }
 
     /// Serves the client until the connection must end.
-    pub(crate) async fn run(&mut self) -> Ending {
+    pub(crate) async fn run(&mut self, permit: &ConnectionPermit) -> Ending {
         let mqtt = self.mqtt.clone();
         let serving = poll_fn(|task| {
             let polled = self.poll_rounds(task);
@@ -93,6 +94,7 @@ impl<S: Socket> Connection<S> {
         tokio::select! {
             biased;
             () = mqtt.service.shutting_down() => Ending::ByServer(Code::ServerShuttingDown),
+            () = permit.connection.closed() => Ending::ByServer(Code::AdministrativeAction),
             ending = serving => ending,
         }
     }

@@ -9,6 +9,7 @@ use rmqtt_codec::v5::{Connect, ConnectAck, ConnectAckReason, Packet};
 use sprawl_server_service::access::quota::ConnectionPermit;
 use sprawl_server_service::auth::password::Password;
 use sprawl_server_service::authentication::{Presented, TOKEN_USER};
+use sprawl_server_service::clients::Refusal;
 use sprawl_server_service::origins::AllowedOrigins;
 use sprawl_server_service::{Caller, Protocol, ServiceError};
 use tokio::time::{Instant, timeout};
@@ -35,7 +36,7 @@ struct Opened {
 /// Runs the handshake. Returns `None` once a rejected connection has been closed.
 pub(crate) async fn accept<S: Socket>(
     socket: S,
-    permit: &ConnectionPermit,
+    permit: &mut ConnectionPermit,
     mqtt: &Mqtt,
     origins: &AllowedOrigins,
 ) -> Option<Box<Connection<S>>> {
@@ -43,7 +44,7 @@ pub(crate) async fn accept<S: Socket>(
         (mqtt.settings().packet_bytes_max, mqtt.service.mqtt_statistics());
     let deadline = Instant::now() + CONNECT_WAIT_MAX;
     let time_left = || deadline.saturating_duration_since(Instant::now());
-    let link = Link::open(socket, permit.quota.reserve(0).ok()?, origins, bytes_max);
+    let link = Link::open(socket, permit, origins, bytes_max);
     let mut transport = Transport::new(timeout(time_left(), link).await.ok()?.ok()?, bytes_max);
     let first = timeout(time_left(), poll_fn(|task| transport.poll_packet(task))).await.ok()?;
     let reason_code = match first {
@@ -64,6 +65,7 @@ pub(crate) async fn accept<S: Socket>(
         Ok(_) | Err(ReadError::Io(_)) => return None,
         Err(ReadError::Packet(error)) => {
             count(&statistics.protocol_errors, 1);
+            permit.connection.refuse(Refusal::Protocol, &error);
             match error {
                 PacketError::UnsupportedVersion => ConnectAckReason::UnsupportedProtocolVersion,
                 PacketError::MissingClientId => ConnectAckReason::ClientIdentifierNotValid,
@@ -75,7 +77,6 @@ pub(crate) async fn accept<S: Socket>(
         }
     };
     count(&statistics.rejected_connections, 1);
-    tracing::debug!(address = %permit.address, ?reason_code, "rejected an MQTT connection");
     transport
         .send(Packet::ConnectAck(Box::new(ConnectAck { reason_code, ..ConnectAck::default() })));
     transport.count_traffic(statistics);
@@ -90,15 +91,20 @@ async fn open(
     mqtt: &Mqtt,
 ) -> Result<Opened, ConnectAckReason> {
     if connect.auth_method.is_some() {
+        permit.connection.refuse(Refusal::Protocol, &"enhanced authentication is not supported");
         return Err(ConnectAckReason::BadAuthenticationMethod);
     }
     let caller = authenticate(&connect, permit, mqtt).await?;
-    let claimed = mqtt.service.claim_connection(&caller, &permit.quota, false);
+    let claimed = mqtt.service.claim_connection(&caller, permit, false);
     claimed.map_err(|error| reasons::for_connect(&error.into()))?;
     let is_assigned = connect.client_id.is_empty();
     let client =
         if is_assigned { mqtt.service.generate_id() } else { connect.client_id.to_string() };
+    permit.connection.set_name(&client);
     let will = connect.last_will.map(|will| convert::will(will, &client));
+    if matches!(will, Some(None)) {
+        permit.connection.refuse(Refusal::Protocol, &"the topic of the will is invalid");
+    }
     let will = will.map(|will| will.ok_or(ConnectAckReason::TopicNameInvalid)).transpose()?;
     let (settings, wanted_expiry) = (mqtt.settings(), connect.session_expiry_interval_secs);
     let expiry_secs = session_expiry(settings, wanted_expiry);
@@ -108,8 +114,7 @@ async fn open(
         ConnectRequest { client: client.clone(), clean_start, expiry_secs, will, receive_max };
     let opened = mqtt.open_mqtt_session(caller, request).await;
     let (session, session_present) = opened.map_err(|failure| {
-        let reason = failure.to_string();
-        tracing::info!(?client, address = %permit.address, ?reason, "refused an MQTT client");
+        permit.connection.refuse(Refusal::Session, &format_args!("{failure} (client {client})"));
         reasons::for_connect(&failure)
     })?;
     // Only MQTT 5 can tell a client to use another keep-alive.

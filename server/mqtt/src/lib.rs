@@ -29,7 +29,7 @@ pub const ALPN_PROTOCOLS: [&str; 2] = ["mqtt", "http/1.1"];
 /// Serves one client until it disconnects, or the node shuts down.
 pub async fn serve_connection(
     socket: impl Socket,
-    permit: ConnectionPermit,
+    mut permit: ConnectionPermit,
     mqtt: Mqtt,
     origins: AllowedOrigins,
 ) {
@@ -39,10 +39,10 @@ pub async fn serve_connection(
     let accepted = tokio::select! {
         biased;
         () = mqtt.service.shutting_down() => None,
-        accepted = Box::pin(handshake::accept(socket, &permit, &mqtt, &origins)) => accepted,
+        accepted = Box::pin(handshake::accept(socket, &mut permit, &mqtt, &origins)) => accepted,
     };
     if let Some(mut connection) = accepted {
-        let ending = connection.run().await;
+        let ending = connection.run(&permit).await;
         Box::pin(connection.close(ending)).await;
     }
     statistics.connections.fetch_sub(1, Ordering::Relaxed);

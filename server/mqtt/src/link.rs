@@ -7,7 +7,8 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, BytesMut};
 use futures_util::{SinkExt as _, StreamExt as _};
-use sprawl_server_service::access::quota::Reservation;
+use sprawl_server_service::access::quota::ConnectionPermit;
+use sprawl_server_service::clients::{Refusal, is_same_origin};
 use sprawl_server_service::net::metered::MeteredStream;
 use sprawl_server_service::origins::AllowedOrigins;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader, ReadBuf};
@@ -44,16 +45,17 @@ pub(crate) enum Link<S> {
 }
 
 /// The decision on a WebSocket handshake.
-struct Upgrade<'a>(&'a AllowedOrigins);
+struct Upgrade<'a>(&'a AllowedOrigins, &'a mut ConnectionPermit);
 
 impl<S: Socket> Link<S> {
     /// Waits for the first byte, and runs the WebSocket handshake if that starts an HTTP GET.
     pub(crate) async fn open(
         socket: S,
-        reservation: Reservation,
+        permit: &mut ConnectionPermit,
         origins: &AllowedOrigins,
         packet_bytes_max: usize,
     ) -> io::Result<Self> {
+        let reservation = permit.quota.reserve(0).map_err(io::Error::other)?;
         let mut socket = BufReader::with_capacity(1, socket);
         let is_http = socket.fill_buf().await? == b"G";
         let stream = MeteredStream::new(socket, reservation);
@@ -66,8 +68,9 @@ impl<S: Socket> Link<S> {
             .write_buffer_size(0)
             .max_message_size(bytes_max)
             .max_frame_size(bytes_max);
+        let upgrade = Upgrade(origins, permit);
         let accepted =
-            tokio_tungstenite::accept_hdr_async_with_config(stream, Upgrade(origins), Some(config));
+            tokio_tungstenite::accept_hdr_async_with_config(stream, upgrade, Some(config));
         let socket = Box::new(Box::pin(accepted).await.map_err(io::Error::other)?);
         Ok(Self::WebSocket { socket, owes_pong: false })
     }
@@ -168,9 +171,13 @@ impl Callback for Upgrade<'_> {
         request: &Request,
         mut response: Response,
     ) -> Result<Response, ErrorResponse> {
+        let Self(origins, permit) = self;
+        permit.on_request(request.headers());
         let origin = request.headers().get(ORIGIN).map(|value| value.to_str().unwrap_or(""));
-        if origin.is_some_and(|origin| !self.0.allows(origin) && !names_host(origin, request)) {
+        // Client libraries send the address of the listener as their origin.
+        if origin.is_some_and(|one| !origins.allows(one) && !is_same_origin(one, request, false)) {
             let reason = "this origin is not in --cors-origins";
+            permit.connection.refuse(Refusal::Origin, &reason);
             return Err(rejection(StatusCode::FORBIDDEN, reason));
         }
         let offers = request.headers().get_all(SEC_WEBSOCKET_PROTOCOL);
@@ -179,19 +186,13 @@ impl Callback for Upgrade<'_> {
             lists.flat_map(|list| list.split(',')).any(|offer| offer.trim() == *name)
         };
         let Some(chosen) = SUBPROTOCOLS.into_iter().find(is_offered) else {
-            return Err(rejection(StatusCode::BAD_REQUEST, "the subprotocol must be 'mqtt'"));
+            let reason = "the subprotocol must be 'mqtt'";
+            permit.connection.refuse(Refusal::Protocol, &reason);
+            return Err(rejection(StatusCode::BAD_REQUEST, reason));
         };
         response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(chosen));
         Ok(response)
     }
-}
-
-/// Returns whether an origin is the address of this listener. Client libraries send that, whereas
-/// a web page always comes from elsewhere.
-fn names_host(origin: &str, request: &Request) -> bool {
-    let host = request.headers().get("host").and_then(|value| value.to_str().ok());
-    let both = origin.split_once("://").zip(host);
-    both.is_some_and(|((_, origin), host)| origin.eq_ignore_ascii_case(host))
 }
 
 fn rejection(status: StatusCode, reason: &str) -> ErrorResponse {

@@ -26,6 +26,7 @@ pub mod authentication;
 pub mod authorization;
 pub mod catalog;
 pub mod cluster;
+mod connected;
 pub(crate) mod error;
 pub mod groups;
 pub(crate) mod id_generator;
@@ -55,6 +56,7 @@ pub use cluster::node::SHARDS_WAIT_MAX;
 pub use error::{ErrorKind, ServiceError};
 pub use messages::fetch::{MESSAGES_MAX, WAIT_MAX};
 pub use response::Page;
+pub use sprawl_server_clients as clients;
 pub use sprawl_server_host as host;
 #[cfg(not(madsim))]
 pub use sprawl_server_telemetry as telemetry;
@@ -86,6 +88,7 @@ struct Shared {
     has_joined: AtomicBool,
     ids: IdGenerator,
     authenticator: authentication::Authenticator,
+    clients: Arc<clients::Registry>,
     members: MemberSessions,
     gate: AdmissionGate,
     quotas: Arc<ClientQuotas>,
@@ -119,6 +122,9 @@ impl Service {
     ) -> Self {
         let Settings { address, entropy, host, limits, in_memory } = settings;
         let Features { insight, monitor, security, .. } = features;
+        let me = node.identity();
+        let prefix = format!("{}{}-", connected::id_prefix(me.disk), me.boot.0);
+        let clients = clients::Registry::new(me.name.clone(), prefix);
         Self(Arc::new(Shared {
             node,
             address,
@@ -130,6 +136,7 @@ impl Service {
             has_caught_up: AtomicBool::new(false),
             ids: IdGenerator::new(entropy),
             authenticator: authentication::Authenticator::new(&entropy),
+            clients,
             members: MemberSessions::default(),
             gate: AdmissionGate::new(limits.bodies_bytes_max / 4),
             quotas: ClientQuotas::new(limits.bodies_bytes_max),

@@ -1,8 +1,8 @@
 //! TLS for client connections, independent of the protocol that runs over it.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rustls::ServerConfig;
@@ -12,10 +12,11 @@ use sprawl_io::tls::{self, CertificateInfo, Reloadable, TlsError, TlsMaterial};
 use sprawl_server_formats::duration::wall_now;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use crate::clients::{Connection, Refusal};
 use crate::tls_options::ClientTlsOptions;
 
 /// Time allowed for a handshake, from its first byte.
@@ -24,8 +25,6 @@ const HANDSHAKE_WAIT_MAX: Duration = Duration::from_secs(10);
 const LINGER_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of bytes that are read from a rejected connection.
 const LINGER_BYTES_MAX: u64 = 1 << 20;
-/// Minimum time between two log lines about failed handshakes.
-const LOG_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// The first byte of a TLS connection: the record type of a handshake (RFC 8446, 5.1).
 const HANDSHAKE_RECORD: u8 = 22;
 
@@ -37,7 +36,6 @@ pub struct ClientTls {
     established: AtomicU64,
     failed: AtomicU64,
     plain: AtomicU64,
-    failure_logged: Mutex<Option<Instant>>,
 }
 
 /// The result of opening a client connection.
@@ -80,7 +78,6 @@ impl ClientTls {
             established: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             plain: AtomicU64::new(0),
-            failure_logged: Mutex::new(None),
         }))
     }
 
@@ -96,6 +93,7 @@ impl ClientTls {
     pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         socket: TcpStream,
+        connection: &Connection,
         protocols: &[&str],
         idle_max: Duration,
         wrap: impl FnOnce(TcpStream) -> S,
@@ -104,24 +102,21 @@ impl ClientTls {
         if timeout(idle_max, socket.peek(&mut first)).await?? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let address = socket.peer_addr()?;
         let stream = wrap(socket);
         if first != [HANDSHAKE_RECORD] {
             self.plain.fetch_add(1, Ordering::Relaxed);
             return Ok(match self.allows_plain {
                 true => Accepted::Plain(stream),
-                false => Accepted::Rejected(stream),
+                false => {
+                    connection.refuse(Refusal::Tls, &"the port requires TLS");
+                    Accepted::Rejected(stream)
+                }
             });
         }
         let result = self.handshake(stream, protocols).await;
         let count = if result.is_ok() { &self.established } else { &self.failed };
         count.fetch_add(1, Ordering::Relaxed);
-        if let Err(error) = &result
-            && self.may_log()
-        {
-            tracing::info!(%address, %error, "a client's TLS handshake failed");
-        }
-        result
+        result.inspect_err(|error| connection.refuse(Refusal::Tls, error))
     }
 
     async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
@@ -146,15 +141,6 @@ impl ClientTls {
             info.ok_or_else(|| io::Error::other("the client certificate is expired or malformed"))
         });
         Ok(Accepted::Tls(Box::new(stream), certificate.transpose()?))
-    }
-
-    fn may_log(&self) -> bool {
-        let mut logged = self.failure_logged.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_due = logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL_MIN);
-        if is_due {
-            *logged = Some(Instant::now());
-        }
-        is_due
     }
 }
 

@@ -228,6 +228,23 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Maximum size of a request body [default: 10MiB]",
     ),
     option(
+        OptionId::TrustedProxies,
+        "trusted-proxies",
+        "SPRAWL_TRUSTED_PROXIES",
+        "trusted_proxies",
+        "NETWORK,...",
+        "Addresses or CIDR networks of the proxies that may report a client's address, in \
+         X-Forwarded-For or a PROXY header [default: none]",
+    ),
+    option(
+        OptionId::ProxyProtocol,
+        "proxy-protocol",
+        "SPRAWL_PROXY_PROTOCOL",
+        "proxy_protocol",
+        "PORT,...",
+        "Ports for clients on which trusted proxies must send a PROXY header [default: none]",
+    ),
+    option(
         OptionId::CorsOrigins,
         "cors-origins",
         "SPRAWL_CORS_ORIGINS",

@@ -34,6 +34,7 @@ mod listener_options;
 mod listener_text;
 mod options;
 mod protocols;
+mod proxies;
 mod s3;
 pub mod security;
 #[cfg(test)]
@@ -245,6 +246,8 @@ pub struct ExtraConfig {
     pub mqtt_listeners: Vec<MqttListenerConfig>,
     /// The limits on what MQTT clients store.
     pub mqtt_limits: crate::mqtt::MqttLimits,
+    /// The proxies that may report a client's address.
+    pub proxies: crate::proxy::TrustedProxies,
 }
 
 /// Like [`from_process`], and also returns all other options.
@@ -335,6 +338,7 @@ fn read_with_extras(
     let listeners = raw.parsed(OptionId::KafkaListeners, |text| kafka::listeners(text, &config))?;
     let timeout = raw.parsed(OptionId::KafkaMaxTransactionTimeout, kafka::transaction_timeout)?;
     let (mqtt_listeners, mqtt_limits) = (raw.mqtt_listeners(&config)?, raw.mqtt_limits()?);
+    let proxies = raw.proxies(&config, &protocols, listeners.as_deref(), &mqtt_listeners)?;
     let rate = |text: &str| rate(text).map_err(|why| why.replace("for no limit", "to turn it off"));
     let dedup_max_bytes = raw.size(OptionId::DedupMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;
     let scrub_rate =
@@ -349,6 +353,7 @@ fn read_with_extras(
             kafka_transaction_timeout_max: timeout,
             mqtt_listeners,
             mqtt_limits,
+            proxies,
         },
     ))
 }

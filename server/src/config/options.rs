@@ -61,6 +61,8 @@ pub(super) enum OptionId {
     AdaptivePlacement,
     BodyMaxSize,
     CorsOrigins,
+    TrustedProxies,
+    ProxyProtocol,
     MaxTopics,
     MaxSubscriptions,
     AutoCreateTopics,

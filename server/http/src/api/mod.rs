@@ -29,6 +29,7 @@ use topics::resize;
 mod audit;
 mod auth;
 mod backups;
+mod clients;
 mod cluster;
 pub mod codec;
 #[cfg(not(madsim))]
@@ -170,6 +171,7 @@ pub fn router(state: ApiState, origins: AllowedOrigins) -> Router {
         .merge(insight_routes())
         .merge(group_routes())
         .merge(quota_routes())
+        .merge(client_routes())
         .merge(mqtt_routes())
         .merge(stream_routes())
         .merge(connectors::routes())
@@ -294,6 +296,12 @@ fn quota_routes() -> Router<ApiState> {
     Router::new()
         .route("/quotas", get(list_quotas).post(create_quota))
         .route("/quotas/{name}", get(get_quota).put(put_quota).delete(delete_quota))
+}
+
+fn client_routes() -> Router<ApiState> {
+    Router::new()
+        .route("/clients", get(clients::list_clients))
+        .route("/clients/{id}", delete(clients::close_client))
 }
 
 fn mqtt_routes() -> Router<ApiState> {

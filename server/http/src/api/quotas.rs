@@ -282,8 +282,8 @@ pub(super) fn limit_connections(service: &Service, request: &HttpRequest) -> Opt
         && ["/publish", "/batch", "/messages", "/append"].iter().any(|end| route.ends_with(end));
     let is_consume = request.method() == Method::GET
         && ["/messages", "/stream", "/ws"].iter().any(|end| route.ends_with(end));
-    let quota = &connection(request.extensions()).quota;
-    let error = service.claim_connection(&caller, quota, !is_publish && !is_consume).err()?;
+    let permit = connection(request.extensions());
+    let error = service.claim_connection(&caller, permit, !is_publish && !is_consume).err()?;
     let problem = Problem::from(error);
     let problem = if is_publish { problem.of_publish(None, Stored::No) } else { problem };
     let mut response = problem.into_response();

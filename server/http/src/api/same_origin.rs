@@ -7,6 +7,8 @@
 
 use axum::extract::Request;
 use axum::http::Method;
+use sprawl_server_service::access::quota::ConnectionPermit;
+use sprawl_server_service::clients::{Refusal, is_same_origin};
 use sprawl_server_service::origins::AllowedOrigins;
 
 use crate::problem::{Kind, Problem};
@@ -21,7 +23,9 @@ pub(super) fn check(request: &Request, origins: &AllowedOrigins) -> Result<(), P
         return Ok(());
     }
     let detail = "cross-origin browser request rejected; only pages from this address and from the \
-         origins in --cors-origins are allowed";
+         origins in --cors-origins are allowed. A proxy must pass on the browser's host and port, \
+         in Host or X-Forwarded-Host";
+    super::connection(request.extensions()).connection.refuse(Refusal::Origin, &detail);
     Err(Problem::new(Kind::Foreign, detail))
 }
 
@@ -31,13 +35,16 @@ fn is_foreign(request: &Request, origins: &AllowedOrigins) -> bool {
     let is_cross_origin = match (text("sec-fetch-site"), page) {
         (Some(site), _) => !matches!(site, "same-origin" | "none"),
         (None, Some(page)) => {
-            let host = request.uri().authority().map(|host| host.as_str()).or_else(|| text("host"));
-            let page_host = page.split_once("://").map(|(_, host)| host);
-            !page_host.zip(host).is_some_and(|(page, host)| page.eq_ignore_ascii_case(host))
+            let permit = request.extensions().get::<ConnectionPermit>();
+            !is_same_origin(page, request, permit.is_some_and(|one| one.connection.is_from_proxy()))
         }
         (None, None) => false,
     };
     if !is_cross_origin || page.is_some_and(|page| origins.allows(page)) {
+        return false;
+    }
+    // The console's files are public. Behind a misconfigured proxy, it can then show the error.
+    if request.method() == Method::GET && request.uri().path().starts_with("/console/") {
         return false;
     }
     let is_navigation = match text("sec-fetch-mode") {

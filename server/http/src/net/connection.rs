@@ -12,6 +12,8 @@ use axum::response::Response;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
+use sprawl_server_service::access::quota::ConnectionPermit;
+use sprawl_server_service::clients::{Refusal, TrackedStream};
 use sprawl_server_service::net::lazy_flush::LazyFlush;
 use sprawl_server_service::settings::{HEAD_BYTES_MAX, HEADERS_MAX, Limits};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -30,11 +32,6 @@ pub const PING_INTERVAL: Duration = Duration::from_secs(20);
 #[cfg(not(madsim))]
 const SILENCE_MAX: Duration = Duration::from_secs(40);
 
-/// Per-connection state that is attached to each request as an extension.
-pub trait Extension: Clone + Send + Sync + 'static {}
-
-impl<T: Clone + Send + Sync + 'static> Extension for T {}
-
 /// State shared by all connections of one listener.
 #[derive(Clone, Debug)]
 pub struct ConnectionContext {
@@ -49,7 +46,8 @@ pub struct ConnectionContext {
 }
 
 /// Serves one connection until it closes.
-pub async fn serve_connection(stream: TcpStream, permit: impl Extension, ctx: ConnectionContext) {
+pub async fn serve_connection(stream: TcpStream, permit: ConnectionPermit, ctx: ConnectionContext) {
+    let stream = TrackedStream::new(stream, permit.connection.clone());
     let stream = LazyFlush::new(WriteTimeout::new(stream, ctx.limits.write_wait_max));
     serve_stream(stream, permit, &ctx).await;
 }
@@ -57,10 +55,14 @@ pub async fn serve_connection(stream: TcpStream, permit: impl Extension, ctx: Co
 /// Serves HTTP on an open stream until it closes.
 pub(super) async fn serve_stream(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    permit: impl Extension,
+    permit: ConnectionPermit,
     ctx: &ConnectionContext,
 ) {
+    let connection = permit.connection.clone();
     if let Err(error) = serve_http(stream, permit, ctx).await {
+        if error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse) {
+            connection.refuse(Refusal::Protocol, &error);
+        }
         tracing::debug!(%error, "connection closed with an error");
     }
 }
@@ -70,7 +72,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 #[cfg(madsim)]
 async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    permit: impl Extension,
+    permit: ConnectionPermit,
     ctx: &ConnectionContext,
 ) -> Result<(), BoxError> {
     http1(stream, permit, ctx).await
@@ -79,7 +81,7 @@ async fn serve_http(
 #[cfg(not(madsim))]
 async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    permit: impl Extension,
+    permit: ConnectionPermit,
     ctx: &ConnectionContext,
 ) -> Result<(), BoxError> {
     use super::preface::{HttpVersion, detect_version};
@@ -96,7 +98,7 @@ async fn serve_http(
 
 async fn http1(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    permit: impl Extension,
+    permit: ConnectionPermit,
     ctx: &ConnectionContext,
 ) -> Result<(), BoxError> {
     let router = ctx.router.clone();
@@ -117,7 +119,7 @@ async fn http1(
 #[cfg(not(madsim))]
 async fn http2(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    permit: impl Extension,
+    permit: ConnectionPermit,
     ctx: &ConnectionContext,
 ) -> Result<(), BoxError> {
     use super::h2::{StreamExecutor, chunked};
@@ -159,8 +161,9 @@ async fn run_until_shutdown<C: Future<Output = hyper::Result<()>>>(
 async fn handle_request(
     router: Router,
     mut request: hyper::Request<Incoming>,
-    permit: impl Extension,
+    mut permit: ConnectionPermit,
 ) -> Result<Response, Infallible> {
+    permit.on_request(request.headers());
     request.extensions_mut().insert(permit);
     router.oneshot(request.map(Body::new)).await
 }

@@ -5,11 +5,13 @@ use std::sync::{Arc, LazyLock};
 use axum::Router;
 use axum::http::header::CONNECTION;
 use sprawl_io::tls::CertificateInfo;
+use sprawl_server_service::access::quota::ConnectionPermit;
+use sprawl_server_service::clients::{Connection, TrackedStream};
 use sprawl_server_service::net::lazy_flush::LazyFlush;
 use sprawl_server_service::tls::{Accepted, ClientTls};
 use tokio::net::TcpStream;
 
-use super::connection::{ConnectionContext, Extension, serve_stream};
+use super::connection::{ConnectionContext, serve_stream};
 use super::write_timeout::WriteTimeout;
 use crate::problem::{Kind, Problem};
 
@@ -25,16 +27,20 @@ static TLS_REQUIRED: LazyLock<Router> = LazyLock::new(|| {
 });
 
 /// Opens a connection and serves it until it closes. `permit` gets the client's certificate.
-pub async fn serve_connection<P: Extension>(
+pub async fn serve_connection(
     socket: TcpStream,
+    connection: Arc<Connection>,
     tls: Arc<ClientTls>,
-    permit: impl FnOnce(Option<CertificateInfo>) -> P,
+    permit: impl FnOnce(Option<CertificateInfo>) -> ConnectionPermit,
     ctx: ConnectionContext,
 ) {
-    let wrap = |socket| WriteTimeout::new(socket, ctx.limits.write_wait_max);
+    let wrap = |socket| {
+        WriteTimeout::new(TrackedStream::new(socket, connection.clone()), ctx.limits.write_wait_max)
+    };
+    let idle_max = ctx.limits.head_wait_max;
     let accepted = tokio::select! {
         biased;
-        accepted = tls.accept(socket, &PROTOCOLS, ctx.limits.head_wait_max, wrap) => accepted,
+        accepted = tls.accept(socket, &connection, &PROTOCOLS, idle_max, wrap) => accepted,
         () = ctx.stopping.cancelled() => return,
     };
     match accepted {

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use sprawl_core::ids::{IdHash, Source};
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::clients::{Connection, Endpoint};
 use crate::pools::Place;
 use crate::quotas::{ConnectionClaims, lock};
 use crate::{Caller, ClientCertificate, Protocol, Service, ServiceError};
@@ -57,6 +58,9 @@ pub struct Reservation {
 #[derive(Clone, Debug)]
 pub struct ConnectionPermit {
     _slot: Arc<OwnedSemaphorePermit>,
+    source: Source,
+    /// The connection's entry in the list of clients.
+    pub connection: Arc<Connection>,
     /// The quota of the client.
     pub quota: Arc<ClientQuota>,
     /// The client's address.
@@ -66,23 +70,26 @@ pub struct ConnectionPermit {
 }
 
 impl Service {
-    /// Registers an accepted connection from `address` that occupies `slot`.
-    pub fn connect(&self, address: IpAddr, slot: OwnedSemaphorePermit) -> ConnectionPermit {
-        let quota = self.0.quotas.register(address);
-        ConnectionPermit { _slot: Arc::new(slot), quota, address, certificate: None }
+    /// Registers an accepted connection that occupies `slot`.
+    pub fn connect(&self, endpoint: Endpoint, slot: OwnedSemaphorePermit) -> ConnectionPermit {
+        let (address, connection) = (endpoint.client.ip(), self.0.clients.register(endpoint));
+        let (quota, slot) = (self.0.quotas.register(address), Arc::new(slot));
+        let source = quota.source;
+        ConnectionPermit { _slot: slot, source, connection, quota, address, certificate: None }
     }
 }
 
 impl ConnectionPermit {
+    /// Makes this the permit of an HTTP request, whose client a trusted proxy may name.
+    pub fn on_request(&mut self, headers: &axum::http::HeaderMap) {
+        if let Some(client) = self.connection.on_request(headers) {
+            (self.address, self.source) = (client, source_of(client));
+        }
+    }
+
     /// Returns the caller for requests that arrive on this connection.
     pub fn caller(&self, protocol: Protocol) -> Caller {
-        Caller {
-            source: self.quota.source,
-            protocol,
-            address: self.address,
-            identity: None,
-            lent: None,
-        }
+        Caller { source: self.source, protocol, address: self.address, identity: None, lent: None }
     }
 }
 

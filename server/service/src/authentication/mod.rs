@@ -28,6 +28,7 @@ use crate::auth::external::VerifyError;
 use crate::auth::password::Password;
 use crate::auth::throttle::Throttle;
 use crate::authorization::Need;
+use crate::clients::Refusal;
 use crate::id_generator::IdGenerator;
 use crate::{Caller, ClientCertificate, Service, ServiceError};
 use bearer::BearerState;
@@ -134,7 +135,10 @@ impl Service {
                 Presented::Certificate(certificate) => {
                     Principal::new(PrincipalKind::Certificate, &certificate.name).ok()
                 }
-                Presented::Nothing(_) => return Err(error.clone()),
+                Presented::Nothing(_) => {
+                    self.refuse(&caller, Refusal::NoCredential, error);
+                    return Err(error.clone());
+                }
             };
             self.audit_failure(&caller, ("authenticate", method), claimed, error);
         }
@@ -172,6 +176,7 @@ impl Service {
         claimed: Option<Principal>,
         error: &ServiceError,
     ) {
+        self.refuse(caller, Refusal::Authentication, error);
         let event = AuditEvent::new(action, method.name(), AuditOutcome::Failure);
         let (principal, detail) = (claimed.map(String::from), Some(error.to_string()));
         self.audit(caller, AuditEvent { principal, detail, ..event });

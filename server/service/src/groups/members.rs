@@ -68,6 +68,7 @@ impl Service {
         let member = MemberId(self.0.ids.number() & NUMBER_MAX);
         let action = GroupAction::Join { member, instance, session_timeout };
         let info = self.ask_for_member(&group, action, CHANGE_WAIT).await?;
+        self.0.clients.record_member(info.id().as_str(), caller.address);
         let ignored = differing_settings(&given, &info.group.delivery);
         Ok((info, ignored))
     }

@@ -72,6 +72,7 @@ impl Service {
         let claim = || self.claim_place(caller, Pool::GROUP_MEMBERS, SESSIONS_MAX);
         let (session, is_new) = self.0.members.open(id, claim)?;
         if is_new {
+            self.0.clients.record_member(id.as_str(), caller.address);
             tokio::spawn(send_heartbeats(self.clone(), session.0.clone()));
         }
         if !session.0.checked.is_cancelled() {

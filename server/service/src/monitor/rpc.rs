@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use sprawl_core::ids::{ChangeIndex, DiskId};
 use sprawl_core::insight::history::History;
 use sprawl_core::insight::series::{Resolution, SeriesKey};
-use sprawl_core::level::GROUPS_LEVEL;
+use sprawl_core::level::{GROUPS_LEVEL, KAFKA_4_LEVEL};
 use sprawl_core::time::WallTime;
 use sprawl_core::wire;
 use sprawl_io::monitoring::MonitorRequest;
@@ -22,6 +22,7 @@ use super::merge::{ClusterHistory, HistoryQuery, NodeHistory, NodeSeries};
 use super::sample::{ClusterSample, NodeSample};
 use super::state::{Monitor, lock};
 use crate::Service;
+use crate::clients::{ClientRequest, ClientResponse};
 
 /// The time that a node has to send its sample or history.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,6 +49,8 @@ enum PeerQuery {
     Insight(Vec<u8>),
     /// Returns the version of the node's view. Sent only from feature level 4.
     ViewVersion,
+    /// Sent only from feature level 9.
+    Clients(ClientRequest),
 }
 
 impl Service {
@@ -82,6 +85,17 @@ impl Service {
         self.ask_nodes(None, |disk| self.view_version_of(disk)).await.0
     }
 
+    /// Asks the client registries of all nodes, or `only` one. Also returns the silent nodes.
+    pub(crate) async fn ask_clients(
+        &self,
+        only: Option<DiskId>,
+        request: ClientRequest,
+    ) -> (ClientResponse, Vec<DiskId>) {
+        let ask = |disk| self.clients_of(disk, request.clone());
+        let (responses, missing) = self.ask_nodes(only, ask).await;
+        (request.merge(responses.into_values()), missing)
+    }
+
     /// Runs `on_insight_call` on a node. Returns `None` if it gives no response in time.
     pub(crate) async fn call_insight(&self, to: DiskId, request: Bytes) -> Option<Bytes> {
         let request = wire::encode(&PeerQuery::Insight(request.into()));
@@ -108,6 +122,9 @@ impl Service {
                 Some(wire::encode(&self.own_history(keys, resolution, since).await?).into())
             }
             PeerQuery::Insight(request) => self.on_insight_call(request.into()).await,
+            PeerQuery::Clients(request) => {
+                Some(wire::encode(&self.own_clients(request).await?).into())
+            }
             PeerQuery::ViewVersion => Some(wire::encode(&self.view().version).into()),
         }
     }
@@ -143,6 +160,19 @@ impl Service {
             true => self.own_sample().await,
             false => self.call_monitor(disk, PeerQuery::Sample).await,
         }
+    }
+
+    async fn clients_of(&self, disk: DiskId, request: ClientRequest) -> Option<ClientResponse> {
+        match disk == self.identity().disk {
+            true => self.own_clients(request).await,
+            false if self.view().level < KAFKA_4_LEVEL => None,
+            false => self.call_monitor(disk, PeerQuery::Clients(request)).await,
+        }
+    }
+
+    async fn own_clients(&self, request: ClientRequest) -> Option<ClientResponse> {
+        let registry = self.clients().clone();
+        super::blocking(move || registry.handle(&request)).await
     }
 
     async fn view_version_of(&self, disk: DiskId) -> Option<ChangeIndex> {

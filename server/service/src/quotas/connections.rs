@@ -8,7 +8,8 @@ use sprawl_core::cluster::access::{AccessName, ClusterAccess, QUOTAS_MAX};
 
 use super::budget::{Budget, BudgetKey, Limit};
 use super::lock;
-use crate::access::quota::ClientQuota;
+use crate::access::quota::{ClientQuota, ConnectionPermit};
+use crate::clients::Refusal;
 use crate::{Caller, Service, ServiceError};
 
 /// The maximum number of budgets towards which one connection counts. Only a proxy that sends the
@@ -36,6 +37,19 @@ impl Service {
     /// A cluster admin's request that `is_management` is exempt, so that a quota can always be
     /// lifted. While authentication is off, every client is a cluster admin.
     pub fn claim_connection(
+        &self,
+        caller: &Caller,
+        permit: &ConnectionPermit,
+        is_management: bool,
+    ) -> Result<(), ServiceError> {
+        if let Some(principal) = caller.principal() {
+            permit.connection.set_principal(principal.as_str());
+        }
+        let claimed = self.claim_budgets(caller, &permit.quota, is_management);
+        claimed.inspect_err(|error| self.refuse(caller, Refusal::Limit, error))
+    }
+
+    fn claim_budgets(
         &self,
         caller: &Caller,
         quota: &ClientQuota,

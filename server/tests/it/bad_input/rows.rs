@@ -183,7 +183,7 @@ const CONFIGURE: [(&str, u16, &str); 26] = [
 const MESSAGES: &str = "/topics/{topic}/messages";
 const PULL: &str = "/subscriptions/{id}/messages";
 
-const FIELDS: [FieldCase; 51] = [
+const FIELDS: [FieldCase; 56] = [
     ("GET", MESSAGES, "?offset=x", "", 400, "offset: 'x'"),
     (
         "GET",
@@ -247,6 +247,11 @@ const FIELDS: [FieldCase; 51] = [
     ("GET", "/dht", "?detailed=very", "", 422, "detailed: must be true or false, got 'very'"),
     ("POST", "/cluster/leave", "?at_once=2", "", 422, "at_once: must be true or false, got '2'"),
     ("POST", "/cluster/leave", "", "", 409, "the last node"),
+    ("GET", "/clients", "?limit=0", "", 422, "limit"),
+    ("GET", "/clients", "?protocol=amqp", "", 422, "protocol"),
+    ("GET", "/clients", "?address=10.0.0.0/33", "", 422, "address"),
+    ("GET", "/clients", "?sort=rate&after=a", "", 422, "sort"),
+    ("GET", "/clients", "?node=none", "", 404, "there is no node"),
     ("GET", "/mqtt/sessions", "?limit=0", "", 422, "limit"),
     ("GET", "/mqtt/retained", "?limit=1001", "", 422, "limit"),
     ("GET", "/mqtt/retained", "?filter=a/%23/b", "", 422, "filter"),
@@ -296,7 +301,7 @@ impl Rows {
             }
             return;
         }
-        if template.starts_with("/mqtt/") {
+        if template.starts_with("/mqtt/") || template.starts_with("/clients/") {
             for (id, status, detail) in CLIENT_IDS {
                 self.add(operation, fill_template(template, id, id), b"", (status, detail));
             }

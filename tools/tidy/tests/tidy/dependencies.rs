@@ -9,7 +9,7 @@ use super::source::read;
 const SDK: &str = "clients/rust";
 /// The workspace members, each with the others that it may depend on, without their `sprawl-`. No
 /// front end depends on another.
-pub(super) const MEMBERS: [(&str, &[&str]); 25] = [
+pub(super) const MEMBERS: [(&str, &[&str]); 26] = [
     ("clients/proto", &[]),
     ("clients/rust", &["launcher"]),
     ("core", &[]),
@@ -42,6 +42,7 @@ pub(super) const MEMBERS: [(&str, &[&str]); 25] = [
         "server/backups",
         &["core", "io", "server-formats", "server-jobs", "server-mirrors", "server-service"],
     ),
+    ("server/clients", &[]),
     ("server/connectors", &["core", "io", "server-formats"]),
     ("server/ctl", &["client", "core", "io", "server-formats"]),
     ("server/formats", &["core"]),
@@ -74,6 +75,7 @@ pub(super) const MEMBERS: [(&str, &[&str]); 25] = [
             "io",
             "schemas",
             "server-auth",
+            "server-clients",
             "server-formats",
             "server-host",
             "server-telemetry",

@@ -80,9 +80,10 @@ const OBJECTS: [(&str, &str); 32] = [
 ];
 
 /// The actions whose name does not follow from their route.
-const SPECIAL_ACTIONS: [(&str, &str); 19] = [
+const SPECIAL_ACTIONS: [(&str, &str); 20] = [
     ("/topics/{topic}/messages", "topic.purge"),
     ("/offsets/{topic}/{group}", "offsets.reset"),
+    ("/clients/{id}", "client.close"),
     ("/auth/logout", "logout"),
     ("/auth/tokens/{id}/rotate", "token.rotate"),
     ("/auth/tokens/{id}/previous-secrets", "token.overlap.end"),
@@ -106,10 +107,11 @@ const SPECIAL_ACTIONS: [(&str, &str); 19] = [
 const SELECTED_BY_QUERY: [&str; 2] = ["topic.purge", "mqtt.retained.delete"];
 
 /// The fields of a response that are recorded. None of them ever holds a secret or a payload.
-const RECORDED_FIELDS: [&str; 29] = [
+const RECORDED_FIELDS: [&str; 30] = [
     "id",
     "name",
     "principal",
+    "address",
     "roles",
     "cluster",
     "grants",

@@ -108,6 +108,9 @@ struct GroupMember {
     instance_id: Option<String>,
     /// Seconds since the last heartbeat.
     idle: f64,
+    /// IP address of the member. Omitted if it is unknown, and in the list of all groups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    host: Option<String>,
     /// The assigned partitions.
     partitions: Vec<AssignedPartition>,
 }
@@ -163,6 +166,7 @@ impl GroupMember {
             member_id: group.member(member.id).into(),
             instance_id: member.instance.as_ref().map(ToString::to_string),
             idle: member.idle.as_millis() as f64 / 1_000.0,
+            host: None,
             partitions: AssignedPartition::all_of(member),
         }
     }
@@ -228,7 +232,12 @@ pub(super) async fn get_group(
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let info = service.describe_group(&caller, &id.parse()?).await?;
-    Ok(json(StatusCode::OK, &ConsumerGroup::from(info)))
+    let mut hosts = service.member_hosts(&info).await;
+    let mut group = ConsumerGroup::from(info);
+    for member in &mut group.assignments {
+        member.host = hosts.remove(&member.member_id);
+    }
+    Ok(json(StatusCode::OK, &group))
 }
 
 /// Replaces the topics and settings of a consumer group, which keeps its members and offsets.

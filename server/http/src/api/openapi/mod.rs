@@ -98,6 +98,8 @@ const OPTIONAL_BODIES: [&str; 7] = [
         dead_letters::redrive,
         fetch::fetch,
         super::messages::search::search_messages,
+        super::clients::list_clients,
+        super::clients::close_client,
         super::mqtt::list_mqtt_sessions,
         super::mqtt::get_mqtt_session,
         super::mqtt::delete_mqtt_session,

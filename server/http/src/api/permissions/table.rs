@@ -54,6 +54,9 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("POST", "/offsets", Group(Consume)),
     ("GET", "/offsets/{topic}/{group}", DescribeGroup),
     ("PUT", "/offsets/{topic}/{group}", Group(Manage)),
+    // Connected clients
+    ("GET", "/clients", Monitor),
+    ("DELETE", "/clients/{id}", Admin),
     // MQTT
     ("GET", "/mqtt/sessions", Monitor),
     ("GET", "/mqtt/sessions/{client_id}", Monitor),

@@ -19,6 +19,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use sprawl_core::broker::request::{Delivered, TokenScope};
 use sprawl_core::ids::{Generation, SubscriptionId};
+use sprawl_server_service::clients::ClientProtocol;
 use sprawl_server_service::groups::sessions::HEARTBEAT_INTERVAL_MAX;
 use sprawl_server_service::messages::consumer::{Consumer, Deliveries, PULL_WAIT_MAX};
 use sprawl_server_service::messages::settle::SettleRequest;
@@ -89,6 +90,7 @@ pub(super) async fn stream(
     let prefetch = query.boolean("prefetch")?;
     query.finish("lastEventId, decode, prefetch")?;
     let source = state.service.consumer_source(&caller, &subscription).await?;
+    super::connection(request.extensions()).connection.set_protocol(ClientProtocol::Sse);
     let unacked_age_max = source.subscription.delivery.ack_wait / ACK_WAIT_DIVISOR;
     let last = request.headers().get("last-event-id").and_then(|last| last.to_str().ok());
     // A browser that reconnects repeats its first URL, and sends the newer id as the header.

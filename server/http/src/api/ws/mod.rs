@@ -22,6 +22,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use sprawl_core::ids::SubscriptionId;
 use sprawl_server_service::access::quota::ClientQuota;
+use sprawl_server_service::clients::ClientProtocol;
 use sprawl_server_service::messages::consumer::{Consumer, Deliveries, PULL_MAX, PULL_WAIT_MAX};
 use sprawl_server_service::net::liveness;
 use sprawl_server_service::{Caller, ErrorKind, Protocol, ServiceError};
@@ -84,6 +85,7 @@ pub(super) async fn socket(
     // The WebSocket keeps the slot of the HTTP connection that it replaces.
     let permit = connection(request.extensions()).clone();
     let reservation = permit.quota.reserve(0)?;
+    permit.connection.set_protocol(ClientProtocol::WebSocket);
     let upgraded = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
         match upgraded.await {

@@ -5,6 +5,7 @@
 mod audit;
 mod authentication;
 mod authorization;
+mod clients;
 mod cluster;
 #[cfg(not(madsim))]
 mod connectors;
@@ -177,6 +178,7 @@ pub(super) async fn snapshot(
         let help = "Replica moves that this node started to balance load";
         out.counter("sprawl_load_replica_moves", help, moves.replicas);
     }
+    out.clients(service.clients().counts());
     out.kafka(service);
     out.mqtt(state);
     out.mqtt_sessions(&sessions);

@@ -1,0 +1,30 @@
+//! Validates the options of trusted proxies.
+
+use super::options::OptionId;
+use super::{
+    Config, ConfigError, KafkaListenerConfig, MqttListenerConfig, ProtocolConfig, RawOptions,
+};
+use crate::proxy::TrustedProxies;
+
+impl RawOptions {
+    pub(super) fn proxies(
+        &self,
+        config: &Config,
+        protocols: &ProtocolConfig,
+        kafka: Option<&[KafkaListenerConfig]>,
+        mqtt: &[MqttListenerConfig],
+    ) -> Result<TrustedProxies, ConfigError> {
+        let mut bound = vec![config.http];
+        bound.extend(config.health.into_iter().chain(protocols.grpc));
+        bound.extend(protocols.kafka.as_ref().map(|listener| listener.bind));
+        bound.extend(protocols.mqtt.as_ref().map(|listener| listener.bind));
+        bound.extend(kafka.into_iter().flatten().map(|listener| listener.address.bind));
+        bound.extend(mqtt.iter().map(|listener| listener.bind));
+        let listening: Vec<u16> = bound.iter().map(|address| address.port()).collect();
+        let proxies = self.parsed(OptionId::TrustedProxies, TrustedProxies::parse)?;
+        let proxies = proxies.unwrap_or_default();
+        let add_ports = |ports: &str| proxies.clone().with_proxy_protocol(ports, &listening);
+        let with_ports = self.parsed(OptionId::ProxyProtocol, add_ports)?;
+        Ok(with_ports.unwrap_or(proxies))
+    }
+}
