@@ -54,6 +54,10 @@ pub const CHAINS_LEVEL: u32 = KAFKA_4_LEVEL;
 /// The feature level that adds plain inserts, concurrent webhooks, Parquet, and the other options
 /// of connectors that earlier nodes cannot read.
 pub const CONNECTOR_OPTIONS_LEVEL: u32 = KAFKA_4_LEVEL;
+/// The feature level from which nodes report the traffic of their clients by partition.
+pub const CLIENT_ZONES_LEVEL: u32 = KAFKA_4_LEVEL;
+/// The level from which nodes ask each other for the statistics of their processes and sockets.
+pub const USAGE_LEVEL: u32 = KAFKA_4_LEVEL;
 
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {

@@ -1,4 +1,4 @@
-//! Host statistics (CPU, memory, disk, network). Read through sysinfo; absent in simulation.
+//! Statistics of the host and of this process (CPU, memory, disk, network); absent in simulation.
 //!
 //! This crate is internal. The stable paths are those of `sprawl-server`.
 
@@ -7,11 +7,19 @@ use std::fmt;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+mod allowance;
+mod details;
 #[cfg(not(madsim))]
 mod machine;
+#[cfg(not(madsim))]
+mod process;
 mod sample;
 #[cfg(not(madsim))]
 mod sampler;
+#[cfg(not(madsim))]
+mod tcp;
+pub use allowance::{BadCpuAllowance, CpuAllowance};
+pub use details::{HostDetails, PacketSample, ProcessSample, TcpSample};
 #[cfg(not(madsim))]
 pub use machine::{Machine, default_cache_bytes};
 #[doc(hidden)]

@@ -11,7 +11,7 @@ use sprawl_io::cgroup;
 use sysinfo::{Networks, Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 
 use super::sampler::{DataDirectory, MachineSampler};
-use super::{Host, HostSampler, Reading};
+use super::{CpuAllowance, Host, HostSampler, Reading};
 
 /// Maximum depth to which the data directory is walked.
 const WALK_DEPTH_MAX: usize = 4;
@@ -30,6 +30,7 @@ pub struct Machine {
     system: Mutex<System>,
     data: PathBuf,
     data_bytes_max: Option<u64>,
+    cpu_allowance: Option<CpuAllowance>,
 }
 
 impl Machine {
@@ -40,7 +41,13 @@ impl Machine {
         // CPU usage is measured between two readings, so take the first one now.
         system.refresh_cpu_usage();
         let data = fs::canonicalize(data).unwrap_or_else(|_| data.to_owned());
-        Self { system: Mutex::new(system), data, data_bytes_max }
+        Self { system: Mutex::new(system), data, data_bytes_max, cpu_allowance: None }
+    }
+
+    /// Measures the process against at most this many cores.
+    #[must_use]
+    pub fn with_cpu_allowance(self, cpu_allowance: Option<CpuAllowance>) -> Self {
+        Self { cpu_allowance, ..self }
     }
 }
 
@@ -81,7 +88,7 @@ impl Host for Machine {
             bytes_max: self.data_bytes_max,
             measure: |path| disk_usage(path, WALK_DEPTH_MAX),
         };
-        Some(Box::new(MachineSampler::new(data, interfaces)))
+        Some(Box::new(MachineSampler::new(data, interfaces, self.cpu_allowance)))
     }
 }
 

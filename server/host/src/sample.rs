@@ -4,11 +4,19 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::details::HostDetails;
+
 /// Measures the host repeatedly.
 pub trait HostSampler: Send + 'static {
     /// Returns the current statistics. Rates are means since the previous call, which was `seconds`
     /// ago. May block.
     fn sample(&mut self, seconds: f64) -> HostSample;
+
+    /// Returns what else the latest call of `sample` has measured. Without it, the node takes the
+    /// host's CPU and memory use for its own.
+    fn details(&self) -> Option<HostDetails> {
+        None
+    }
 }
 
 /// The statistics of the host over one interval.

@@ -1,11 +1,16 @@
 //! Samples the host through sysinfo. It never lists processes, which is slow and takes memory.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use sprawl_io::cgroup::{self, CgroupCpu};
 use sysinfo::{DiskRefreshKind, Disks, Networks, System};
 
+use super::allowance::CpuAllowance;
+use super::details::{HostDetails, PacketSample};
+use super::process::ProcessMeter;
 use super::sample::{DiskSample, HostSample, HostSampler, InterfaceSample, percent};
+use super::tcp::TcpMeter;
 
 /// Maximum number of cores, file systems and interfaces that a sample lists.
 const CORES_MAX: usize = 1_024;
@@ -33,11 +38,20 @@ pub(super) struct MachineSampler {
     samples: u64,
     /// The previous reading of the cgroup's CPU, if it has a quota.
     quota: Option<CgroupCpu>,
+    process: ProcessMeter,
+    tcp: TcpMeter,
+    /// The dropped packets of each listed interface, up to the previous sample.
+    drops: BTreeMap<String, u64>,
+    details: Option<HostDetails>,
 }
 
 impl MachineSampler {
     /// Takes the readings that the first sample's rates start from.
-    pub(super) fn new(data: DataDirectory, interfaces: &[String]) -> Self {
+    pub(super) fn new(
+        data: DataDirectory,
+        interfaces: &[String],
+        allowance: Option<CpuAllowance>,
+    ) -> Self {
         let mut system = System::new();
         system.refresh_cpu_usage();
         let networks = Networks::new_with_refreshed_list();
@@ -47,7 +61,20 @@ impl MachineSampler {
         let disks = Disks::new_with_refreshed_list_specifics(disk_statistics());
         let interfaces = interfaces.to_vec();
         let quota = cgroup::cpu();
-        Self { system, disks, networks, interfaces, data, data_bytes: 0, samples: 0, quota }
+        Self {
+            system,
+            disks,
+            networks,
+            interfaces,
+            data,
+            data_bytes: 0,
+            samples: 0,
+            quota,
+            process: ProcessMeter::new(allowance),
+            tcp: TcpMeter::default(),
+            drops: BTreeMap::new(),
+            details: None,
+        }
     }
 
     /// Returns the usage of the cgroup's CPU quota, or else of all cores, in percent.
@@ -110,6 +137,28 @@ impl MachineSampler {
         });
         (bytes as f64 / seconds, listed.collect())
     }
+
+    fn packets(&mut self, listed: &[InterfaceSample], seconds: f64) -> Vec<PacketSample> {
+        let drops = listed.iter().filter_map(|one| Some((one.name.clone(), one.drops?)));
+        let before = std::mem::replace(&mut self.drops, drops.collect());
+        let rate = |count: u64| count as f64 / seconds;
+        let sample = |one: &InterfaceSample| {
+            let counts = self.networks.get(&one.name)?;
+            let drops = one.drops.zip(before.get(&one.name).copied());
+            Some(PacketSample {
+                interface: one.name.clone(),
+                received_rate: rate(counts.packets_received()),
+                sent_rate: rate(counts.packets_transmitted()),
+                error_rate: rate(counts.errors_on_received() + counts.errors_on_transmitted()),
+                drop_rate: rate(drops.map_or(0, |(now, before)| now.saturating_sub(before))),
+                received: counts.total_packets_received(),
+                sent: counts.total_packets_transmitted(),
+                errors: one.errors,
+                drops: one.drops,
+            })
+        };
+        listed.iter().filter_map(sample).collect()
+    }
 }
 
 impl HostSampler for MachineSampler {
@@ -119,14 +168,20 @@ impl HostSampler for MachineSampler {
         let cpu = self.cpu_usage(seconds);
         let (disk, disk_free_bytes) = self.data_usage();
         let (disks, (network, interfaces)) = (self.disks(seconds), self.interfaces(seconds));
+        let packets = self.packets(&interfaces, seconds);
         self.samples += 1;
         let system = &self.system;
         let cgroup = cgroup::memory().filter(|memory| memory.limit < system.total_memory());
+        let memory_total_bytes = cgroup.map_or(system.total_memory(), |memory| memory.limit);
+        let host_cores = system.cpus().len().max(1) as f64;
+        let cores_max = self.quota.map_or(host_cores, |quota| quota.cores.min(host_cores));
+        let process = self.process.sample(cores_max, memory_total_bytes, seconds);
+        self.details = Some(HostDetails { process, packets, tcp: self.tcp.sample(seconds) });
         let cores = system.cpus().iter().take(CORES_MAX);
         HostSample {
             cpu,
             cpu_cores: cores.map(|core| f64::from(core.cpu_usage())).collect(),
-            memory_total_bytes: cgroup.map_or(system.total_memory(), |memory| memory.limit),
+            memory_total_bytes,
             memory_used_bytes: cgroup.map_or(system.used_memory(), |memory| memory.used),
             swap_total_bytes: system.total_swap(),
             swap_used_bytes: system.used_swap(),
@@ -136,6 +191,10 @@ impl HostSampler for MachineSampler {
             disks,
             interfaces,
         }
+    }
+
+    fn details(&self) -> Option<HostDetails> {
+        self.details.clone()
     }
 }
 
@@ -168,7 +227,7 @@ mod tests {
     fn sample_follows_the_size_limit_and_the_selected_interfaces() {
         let data =
             DataDirectory { path: std::env::temp_dir(), bytes_max: Some(1_000), measure: |_| 999 };
-        let sample = MachineSampler::new(data, &["absent0".to_owned()]).sample(1.0);
+        let sample = MachineSampler::new(data, &["absent0".to_owned()], None).sample(1.0);
         assert!(sample.disk >= 99.9 && sample.disk_free_bytes == 1, "{sample:?}");
         assert!(sample.interfaces.is_empty() && sample.network == 0.0, "{sample:?}");
         assert!(!sample.cpu_cores.is_empty() && sample.memory_used_bytes > 0, "{sample:?}");

@@ -294,6 +294,14 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Network interfaces that are measured [default: all]",
     ),
     option(
+        OptionId::CpuAllowance,
+        "cpu-allowance",
+        "SPRAWL_CPU_ALLOWANCE",
+        "cpu_allowance",
+        "CORES",
+        "Cores against which CPU use is measured, such as 4 or 500m [default: all usable]",
+    ),
+    option(
         OptionId::TopicSeries,
         "metrics-topic-limit",
         "SPRAWL_METRICS_TOPIC_LIMIT",

@@ -238,6 +238,8 @@ pub struct ExtraConfig {
     pub scrub_rate: Option<NonZeroU64>,
     /// The memory budget of the dedup windows in bytes; `None` for the default.
     pub dedup_max_bytes: Option<u64>,
+    /// The cores against which CPU use is measured; `None` for all that the node can use.
+    pub cpu_allowance: Option<crate::host::CpuAllowance>,
     /// The named Kafka listeners.
     pub kafka_listeners: Vec<KafkaListenerConfig>,
     /// The longest timeout of a Kafka transaction; `None` for the default.
@@ -349,6 +351,7 @@ fn read_with_extras(
             protocols,
             scrub_rate,
             dedup_max_bytes,
+            cpu_allowance: raw.parsed(OptionId::CpuAllowance, str::parse)?,
             kafka_listeners: listeners.unwrap_or_default(),
             kafka_transaction_timeout_max: timeout,
             mqtt_listeners,

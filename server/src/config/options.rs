@@ -71,6 +71,7 @@ pub(super) enum OptionId {
     LogFormat,
     HistorySize,
     Interfaces,
+    CpuAllowance,
     TopicSeries,
     BalanceBy,
     NodePrice,

@@ -53,6 +53,7 @@ fn any_node_reports_the_cluster_and_marks_a_partial_response() {
         assert_eq!(reported.len(), 3, "{metrics}");
         for node in reported {
             assert!(node["memory"].as_f64() > Some(0.0), "{node}");
+            assert!(node["host_cpu"].is_number(), "{node}");
             assert!(node["cpu_cores"][0].is_number(), "{node}");
             assert_eq!(node["peers"].as_array().map(Vec::len), Some(2), "{node}");
         }
@@ -63,6 +64,9 @@ fn any_node_reports_the_cluster_and_marks_a_partial_response() {
         peer["sent_byte_rate"].as_f64() > Some(0.0)
             && peer["latency_ms"].is_number()
             && replicated.into_iter().flatten().any(|rate| rate.as_f64() > Some(0.0))
+    });
+    wait_for(nodes.node(0), "", "the usage of every node", |metrics| {
+        (0..3).all(|at| metrics["nodes"][at]["process"]["cpu_seconds"].as_f64() > Some(0.0))
     });
     let (name, peer) = (nodes.name(0), nodes.name(1));
     wait_for(nodes.node(2), &format!("node={name}&peer={peer}"), "a peer's history", |metrics| {
@@ -116,6 +120,33 @@ fn partitions_and_parts_of_a_host_have_a_history() {
         assert_eq!(reply.status, status, "{query}: {problem}");
         assert!(problem["detail"].as_str().is_some_and(|text| text.contains(detail)), "{problem}");
     }
+}
+
+#[test]
+fn node_measures_itself_and_keeps_internal_writes_apart() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let node = Node::start_with(&folder.path().join("data"), &["--cpu-allowance", "250m"]);
+    wait_for_sample(&node);
+    post(&node, "/subscribe", &json!({"group": "billing", "topics": ["orders"]}));
+    publish(&node, "orders", 7);
+    eventually("the group's state is counted apart from the messages", || {
+        let text = String::from_utf8(get(&node.address, "/metrics").body).expect("UTF-8");
+        let count = |origin: &str| {
+            let name = format!("sprawl_appended_messages_total{{origin=\"{origin}\"}} ");
+            text.lines().find_map(|line| line.strip_prefix(&name)?.parse::<u64>().ok())
+        };
+        (count("client") == Some(7) && count("internal") > Some(0)).then_some(())
+    });
+    let metrics = wait_for(&node, "", "the CPU and traffic of these requests", |metrics| {
+        let own = &metrics["nodes"][0];
+        let cores = own["process"]["cpu_used_cores"].as_f64().filter(|cores| *cores > 0.0);
+        let matches = |(cores, cpu): (f64, f64)| ((400.0 * cores).min(100.0) - cpu).abs() < 0.01;
+        cores.zip(own["cpu"].as_f64()).is_some_and(matches) && own["network"].as_f64() > Some(0.0)
+    });
+    let own = &metrics["nodes"][0];
+    assert_eq!(own["packets"][0]["interface"], own["interfaces"][0]["name"]);
+    #[cfg(target_os = "linux")]
+    assert!(own["tcp"]["states"]["listen"].as_u64() > Some(0), "{own}");
 }
 
 #[test]

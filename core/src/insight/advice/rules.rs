@@ -43,6 +43,8 @@ pub(super) struct Finding {
 pub(super) struct Evidence {
     /// Sums over nodes, which stay comparable when the number of nodes changes.
     totals: [Window; 3],
+    /// The number of nodes in the latest observation.
+    nodes: u32,
     /// For each topic, the partition that advice names, and the rate of the busiest one.
     topics: BTreeMap<TopicName, (u32, Window)>,
     disks: BTreeMap<String, Window>,
@@ -50,6 +52,13 @@ pub(super) struct Evidence {
 
 impl Evidence {
     pub(super) fn record(&mut self, seen: &Observation) {
+        let before = std::mem::replace(&mut self.nodes, seen.nodes);
+        if seen.nodes < before {
+            // The others have not used the CPU and memory of a node that is gone.
+            for signal in [Signal::Cpu, Signal::Memory] {
+                self.totals[signal as usize].scale(f64::from(seen.nodes) / f64::from(before));
+            }
+        }
         for (window, demand) in self.totals.iter_mut().zip(&seen.demands) {
             let total = demand.map_or(f64::NAN, |demand| demand.measured * f64::from(seen.nodes));
             window.push(seen.time, total, LOAD_WINDOW_MILLIS);

@@ -44,7 +44,7 @@ impl Cluster {
 }
 
 #[test]
-fn idle_node_on_a_busy_host_gets_no_advice() {
+fn cpu_use_without_traffic_gives_no_advice() {
     let mut cluster = Cluster::new(1);
     cluster.load(Signal::Cpu, 100.0);
     assert!(cluster.run(2_000).is_empty());
@@ -64,6 +64,18 @@ fn scale_up_advice_has_a_cost_and_clears_only_below_the_band() {
     cluster.load(Signal::MessageRate, 4_400.0);
     assert_eq!(cluster.run(45), ["-scale_up:message_rate"]);
     assert_eq!(cluster.advisor.recommended_nodes(), None);
+}
+
+#[test]
+fn lost_node_does_not_inflate_the_use_of_the_others() {
+    let mut cluster = Cluster::new(3);
+    cluster.seen.is_active = true;
+    cluster.load(Signal::Cpu, 95.0);
+    cluster.load(Signal::Memory, 65.0);
+    assert_eq!(cluster.run(40), ["+scale_up:cpu"]);
+    cluster.seen.nodes = 2;
+    assert!(cluster.run(8).is_empty());
+    assert!(cluster.only().reason.starts_with("CPU use per node is 95 %"), "{:?}", cluster.only());
 }
 
 #[test]

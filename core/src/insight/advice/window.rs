@@ -30,6 +30,11 @@ impl Window {
         }
     }
 
+    /// Multiplies every sample by `factor`.
+    pub(super) fn scale(&mut self, factor: f64) {
+        self.0.iter_mut().for_each(|(_, value)| *value *= factor);
+    }
+
     pub(super) fn latest(&self) -> Option<(WallTime, f64)> {
         self.0.back().copied()
     }

@@ -2,10 +2,11 @@
 //!
 //! The detector derives four signals from the series: the value, its recent mean, its recent
 //! volatility, and its residual against the daily profile. A sample is anomalous if a signal leaves
-//! the range that it has kept so far by more than a margin. The method and its accuracy are in
-//! `docs/internals/design/anomalies.md`.
+//! the range that it has kept so far by more than a margin, or if the series stays near zero for
+//! unusually long. The method and its accuracy are in `docs/internals/design/anomalies.md`.
 
 mod envelope;
+mod outage;
 mod profile;
 mod report;
 mod signal;
@@ -14,6 +15,7 @@ mod tests;
 
 pub use report::{Anomaly, AnomalyKind};
 
+use self::outage::OutageDetector;
 use self::profile::DailyProfile;
 use self::signal::{Novelty, Signal};
 use crate::time::WallTime;
@@ -54,6 +56,7 @@ pub struct AnomalyDetector {
     level: Signal,
     volatility: Signal,
     residual: Signal,
+    outage: OutageDetector,
     samples_since_novelty: u32,
     samples_since_alarm: u32,
 }
@@ -70,6 +73,7 @@ impl AnomalyDetector {
             level: Signal::new(LEVEL_WINDOW),
             volatility: Signal::new(VOLATILITY_WINDOW),
             residual: Signal::new(SEASONAL_WINDOW),
+            outage: OutageDetector::default(),
             samples_since_novelty: u32::MAX,
             samples_since_alarm: u32::MAX,
         }
@@ -85,19 +89,32 @@ impl AnomalyDetector {
         }
         self.samples_since_novelty = self.samples_since_novelty.saturating_add(1);
         self.samples_since_alarm = self.samples_since_alarm.saturating_add(1);
-        let (kind, novelty) = self.update_signals(time, value)?;
+        let outage = self.outage.observe(value).filter(|it| self.is_large(it));
+        let (kind, novelty) = self
+            .update_signals(time, value)
+            .filter(|(kind, novelty)| self.on_novelty(*kind, novelty))
+            .or(outage.map(|novelty| (AnomalyKind::Drop, novelty)))?;
+        // A change of volatility does not tell the reader that the series has stopped.
+        if kind != AnomalyKind::Volatility {
+            self.outage.on_alarm();
+        }
+        (self.samples_since_novelty, self.samples_since_alarm) = (0, 0);
+        let Novelty { value, expected, score, .. } = novelty;
+        Some(Anomaly { time, value, expected, score, kind })
+    }
 
+    /// Starts or extends an incident. Returns whether the novelty raises an alarm.
+    fn on_novelty(&mut self, kind: AnomalyKind, novelty: &Novelty) -> bool {
         let starts_incident = self.samples_since_novelty > REFRACTORY_SAMPLES;
         let escalates = matches!(kind, AnomalyKind::Spike | AnomalyKind::Drop)
             && novelty.excess > ESCALATION_MARGIN
             && self.samples_since_alarm > ESCALATION_DELAY_SAMPLES;
         self.samples_since_novelty = 0;
-        if !starts_incident && !escalates {
-            return None;
-        }
-        self.samples_since_alarm = 0;
-        let Novelty { value, expected, score, .. } = novelty;
-        Some(Anomaly { time, value, expected, score, kind })
+        starts_incident || escalates
+    }
+
+    fn is_large(&self, novelty: &Novelty) -> bool {
+        (novelty.value - novelty.expected).abs() >= self.min_deviation
     }
 
     /// Feeds a sample to every signal. Returns the novelty that is simplest to explain, if any.
@@ -131,6 +148,6 @@ impl AnomalyDetector {
             volatility.map(|novelty| (AnomalyKind::Volatility, novelty)),
         ];
         let mut novelties = candidates.into_iter().flatten();
-        novelties.find(|(_, it)| (it.value - it.expected).abs() >= self.min_deviation)
+        novelties.find(|(_, it)| self.is_large(it))
     }
 }

@@ -161,3 +161,32 @@ fn explanation_has_the_numbers() {
     let seasonal = explain(AnomalyKind::Seasonal, 20.0, 90.0);
     assert_eq!(seasonal, "The rate averaged 20/s, below the usual 90/s for this time of day.");
 }
+
+#[test]
+fn outage_is_one_drop_despite_earlier_zeros() {
+    let shapes: [fn(u64) -> f64; 4] = [
+        |_| 1_000.0,
+        |index| 100.0 + index as f64,
+        |index| periodic(index, 600),
+        |index| if index % 300 < 10 { 5_000.0 } else { 1_000.0 },
+    ];
+    for (number, shape) in shapes.into_iter().enumerate() {
+        // A late start, a restart of the producers, and an earlier outage.
+        for zeros in [0..300, 1_200..1_220, 600..1_200] {
+            let is_zero = |index| zeros.contains(&index) || index >= 1_800;
+            let load = |index| shape(index) * (1.0 + 0.02 * noise(index));
+            let mut found = alarms(SECOND, 2_400, |at| if is_zero(at) { 0.0 } else { load(at) });
+            found.retain(|(index, kind)| *index >= 1_800 && *kind != AnomalyKind::Volatility);
+            let is_found = matches!(found[..], [(..=1_830, AnomalyKind::Drop)]);
+            assert!(is_found, "shape {number}, zeros at {zeros:?}: {found:?}");
+        }
+    }
+}
+
+#[test]
+fn recurring_pause_is_an_outage_only_at_twice_its_length() {
+    let series = |index| if index < 6_000 && index % 120 < 20 { 500.0 } else { 0.0 };
+    let mut found = alarms(SECOND, 7_000, series);
+    found.retain(|(index, _)| *index >= 240);
+    assert_eq!(found, [(6_100, AnomalyKind::Drop)]);
+}

@@ -34,6 +34,8 @@ const PEAK_STRETCHES_MAX: usize = 32;
 const PEAK_QUANTILE: f64 = 0.95;
 /// A burst exceeds its forecast by this many times the spread of the usual errors.
 const BURST_SPREADS: f64 = 3.0;
+/// With data for this many horizons, a wide interval describes the series and not a lack of data.
+const TESTED_HORIZONS: u64 = 2;
 
 /// Learns one series incrementally and predicts it, in bounded memory.
 #[derive(Clone, Debug)]
@@ -141,6 +143,22 @@ impl Forecaster {
             confidence: self.confidence(ahead, value, f64::midpoint(below, above)),
             model: NAMES[model],
         })
+    }
+
+    /// Whether the interval at `horizon` is narrow enough to act on. A width of up to `tolerance`
+    /// always is.
+    ///
+    /// The interval may be as wide as the forecast is high. Once the data span two horizons, it
+    /// may be twice as wide as the recent values are high, so that a bursty series has a forecast.
+    #[must_use]
+    pub fn is_informative(&self, horizon: Duration, tolerance: f64) -> bool {
+        let Some(Forecast { value, lower, upper, .. }) = self.forecast(horizon) else {
+            return false;
+        };
+        let is_tested = self.models.samples() >= TESTED_HORIZONS * slots(horizon, self.step_ms);
+        let highest = self.models.quantile(0.99).max(-self.models.quantile(0.01));
+        let allowed = if is_tested { value.abs().max(2.0 * highest) } else { value.abs() };
+        upper - lower <= allowed.max(tolerance)
     }
 
     /// Up to 1,024 evenly spaced forecasts, the last at `horizon`. Empty while learning.

@@ -12,11 +12,17 @@ const MEDIAN_LENGTHS: [usize; 4] = [5, 16, 64, 512];
 const CYCLES_MAX: usize = 7;
 /// A smooth profile also reads at most this many slots on each side.
 const NEIGHBOURS_MAX: usize = 3;
+/// The most values from which a profile or its growth is the median.
+const MEDIAN_VALUES_MAX: usize = CYCLES_MAX * (2 * NEIGHBOURS_MAX + 1);
+/// Short periods are compared across up to this many slots, because noise hides one cycle's growth.
+const GROWTH_LAG: usize = 100;
+/// Growth is measured over this many lags, so that a single step does not count as growth.
+const GROWTH_LAGS: usize = 4;
 /// Errors beyond this many mean absolute errors are clipped before a model learns from them.
 const CLIP: f64 = 3.0;
 
 const PLAIN_MODELS: usize = 11;
-const MODELS_PER_SEASON: usize = 5;
+const MODELS_PER_SEASON: usize = 6;
 const SEASONS: usize = 4;
 pub(super) const MODELS: usize = PLAIN_MODELS + SEASONS * MODELS_PER_SEASON;
 pub(super) const NAIVE: usize = 0;
@@ -28,9 +34,13 @@ pub(super) const NAMES: [&str; MODELS] = [
     "naive", "level_2", "level_5", "level_20", "level_100",
     "median_5", "median_16", "median_64", "median_512", "damped_trend", "linear_trend",
     "periodic_profile", "periodic_smooth", "periodic_shifted", "periodic_fast", "periodic_slow",
+    "periodic_trend",
     "cycle_profile", "cycle_smooth", "cycle_shifted", "cycle_fast", "cycle_slow",
+    "cycle_trend",
     "daily_profile", "daily_smooth", "daily_shifted", "daily_fast", "daily_slow",
+    "daily_trend",
     "weekly_profile", "weekly_smooth", "weekly_shifted", "weekly_fast", "weekly_slow",
+    "weekly_trend",
 ];
 
 /// One value per model; NaN where a model has nothing to go on.
@@ -130,8 +140,10 @@ impl Models {
         Some(day.into_iter().chain(week).find(is_near).unwrap_or(found))
     }
 
+    /// The growth over whole cycles if there is a period, because a line tilts with the phase.
     pub(super) fn trend_per_slot(&self) -> f64 {
-        self.line.slope()
+        let growth = self.period().and_then(|period| growth_per_slot(&self.window, period));
+        growth.unwrap_or_else(|| self.line.slope())
     }
 
     /// A quantile of the last few hundred samples.
@@ -256,6 +268,8 @@ impl Line {
 #[derive(Clone, Copy, Debug)]
 struct Season {
     period: Option<f64>,
+    /// The trend per slot, once two cycles are kept.
+    growth: Option<f64>,
     shift: f64,
     fast: Level,
     slow: Level,
@@ -263,10 +277,11 @@ struct Season {
 
 impl Season {
     fn new(period: Option<f64>) -> Self {
-        Self { period, shift: 0.0, fast: Level::new(0.3), slow: Level::new(0.05) }
+        Self { period, growth: None, shift: 0.0, fast: Level::new(0.3), slow: Level::new(0.05) }
     }
 
     fn learn(&mut self, window: &Window, value: f64) {
+        self.growth = self.period.and_then(|period| growth_per_slot(window, period));
         if let Some((exact, smooth)) = self.profiles(window, 0) {
             self.shift = value - exact;
             self.fast.learn(value - smooth);
@@ -276,16 +291,23 @@ impl Season {
 
     fn predict(&self, window: &Window, ahead: u64) -> [f64; MODELS_PER_SEASON] {
         self.profiles(window, ahead).map_or([f64::NAN; MODELS_PER_SEASON], |(exact, smooth)| {
-            [exact, smooth, exact + self.shift, smooth + self.fast.value, smooth + self.slow.value]
+            let (fast, slow) = (smooth + self.fast.value, smooth + self.slow.value);
+            let grown = self.grown_profile(window, ahead).unwrap_or(f64::NAN);
+            [exact, smooth, exact + self.shift, fast, slow, grown]
         })
+    }
+
+    /// The median of past cycles at the phase of `ahead`, each continued along the trend.
+    fn grown_profile(&self, window: &Window, ahead: u64) -> Option<f64> {
+        let growth = self.growth?;
+        let grown = |age: usize| Some(window.get(age)? + growth * (age as f64 + ahead as f64));
+        median_of(ages_in_phase(self.period?, ahead).filter_map(grown))
     }
 
     /// The median of past cycles at the phase of `ahead`, without and with neighbouring slots.
     fn profiles(&self, window: &Window, ahead: u64) -> Option<(f64, f64)> {
         let period = self.period.filter(|period| *period <= window.len() as f64)?;
-        let phase = ahead as f64 % period;
-        let first = if phase < 0.5 && ahead > 0 { -phase } else { period - phase };
-        let ages = (0..CYCLES_MAX).map(|cycle| (first + cycle as f64 * period + 0.5) as usize);
+        let ages = ages_in_phase(period, ahead);
         let exact = median_at(window, ages.clone());
         let radius = (period as usize / 64).min(NEIGHBOURS_MAX);
         let smooth = if radius == 0 {
@@ -297,9 +319,30 @@ impl Season {
     }
 }
 
+/// The ages of the latest slots that have the same phase as the slot `ahead`.
+fn ages_in_phase(period: f64, ahead: u64) -> impl Iterator<Item = usize> + Clone {
+    let phase = ahead as f64 % period;
+    let first = if phase < 0.5 && ahead > 0 { -phase } else { period - phase };
+    (0..CYCLES_MAX).map(move |cycle| (first + cycle as f64 * period + 0.5) as usize)
+}
+
+/// The median slope between slots that are whole periods apart, in which the period cancels out.
+fn growth_per_slot(window: &Window, period: f64) -> Option<f64> {
+    let cycles = (GROWTH_LAG.min(window.len() / GROWTH_LAGS) as f64 / period).floor().max(1.0);
+    let lag = (cycles * period).round() as usize;
+    let available = window.len().checked_sub(lag).filter(|available| *available >= lag)?;
+    let span = available.min(GROWTH_LAGS * lag);
+    let ages = (0..span).step_by(span.div_ceil(MEDIAN_VALUES_MAX).max(1));
+    let changes = ages.filter_map(|age| Some(window.get(age)? - window.get(age + lag)?));
+    Some(median_of(changes)? / lag as f64)
+}
+
 fn median_at(window: &Window, ages: impl Iterator<Item = usize>) -> Option<f64> {
-    let mut values = [0.0; CYCLES_MAX * (2 * NEIGHBOURS_MAX + 1)];
-    let present = ages.filter_map(|age| window.get(age));
+    median_of(ages.filter_map(|age| window.get(age)))
+}
+
+fn median_of(present: impl Iterator<Item = f64>) -> Option<f64> {
+    let mut values = [0.0; MEDIAN_VALUES_MAX];
     let count = values.iter_mut().zip(present).map(|(to, value)| *to = value).count();
     median(&mut values[..count])
 }

@@ -255,3 +255,47 @@ fn peak_tracker_remembers_a_peak_longer_than_its_mean() {
     assert_near(tracker.mean(), 10.0, 0.1);
     assert_near(tracker.peak(), 505.0, 20.0);
 }
+
+#[test]
+fn forecast_keeps_both_trend_and_period() {
+    let bursts: fn(u64) -> f64 = |second| if second % 60 < 10 { 1000.0 } else { 0.0 };
+    for shape in [bursts, |second| wave(second, 60)] {
+        for slope in [1.0, -1.0, 0.0] {
+            let load = |second| 1000.0 + slope * second as f64 + shape(second);
+            let forecaster = trained(600, |second| load(second) + 10.0 * noise(second));
+            assert_near(forecaster.status().trend_per_second, slope, 0.1);
+            for seconds in [5, 60, 245, 300] {
+                assert_near(
+                    ahead(&forecaster, seconds).value,
+                    load(599 + u64::from(seconds)),
+                    40.0,
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn slow_growth_is_found_under_a_short_noisy_period() {
+    let load = |second| wave(4 * second, 49) + 0.5 * second as f64 + 40.0 * noise(second);
+    assert_near(trained(600, load).status().trend_per_second, 0.5, 0.2);
+}
+
+#[test]
+fn step_in_a_periodic_load_is_not_growth() {
+    let load = |second| wave(second, 60) + noise(second) + if second < 600 { 0.0 } else { 900.0 };
+    for samples in [630, 660, 720] {
+        // Taken for the growth of a cycle, the step would be a trend of 15.
+        assert_near(trained(samples, load).status().trend_per_second, 0.0, 1.0);
+    }
+}
+
+#[test]
+fn wide_interval_is_informative_only_after_several_horizons() {
+    let bursty = trained(720, |second| if noise(second) > 0.7 { 3000.0 } else { 700.0 });
+    assert!(bursty.is_informative(60 * SECOND, 0.0));
+    assert!(!bursty.is_informative(3600 * SECOND, 0.0));
+    assert!(bursty.is_informative(3600 * SECOND, 1e6));
+    assert!(trained(720, |second| 700.0 + noise(second)).is_informative(3600 * SECOND, 0.0));
+    assert!(!trained(10, |_| 700.0).is_informative(SECOND, 1e6));
+}

@@ -206,6 +206,13 @@ impl Settings {
         if spec.grpc.enabled {
             settings.arg("grpc-port", GRPC_PORT);
         }
+        let name = "SPRAWL_CPU_ALLOWANCE";
+        if let Some(cores) = spec.resources.as_ref().and_then(|all| all.cpu_allowance())
+            && !spec.env.iter().flatten().any(|variable| variable.name == name)
+        {
+            // A variable, because an older image would reject the flag.
+            settings.env.push(json!({"name": name, "value": cores}));
+        }
         settings.env.extend(spec.env.iter().flatten().map(|variable| json!(variable)));
         settings
     }
@@ -446,6 +453,18 @@ mod tests {
         assert_eq!(zones(json!({}))[0]["valueFrom"]["fieldRef"]["fieldPath"], ZONE_FIELD);
         let own = json!([{"name": "SPRAWL_ZONE", "value": "a"}]);
         assert_eq!(zones(json!({"env": own})), own);
+    }
+
+    #[test]
+    fn cpu_request_is_the_allowance_unless_there_is_a_limit() {
+        let allowance = |resources: Value| {
+            let env = Settings::of(&cluster(json!({"resources": resources}))).env;
+            let found = env.iter().find(|variable| variable["name"] == "SPRAWL_CPU_ALLOWANCE");
+            found.map(|variable| variable["value"].clone())
+        };
+        assert_eq!(allowance(json!({"requests": {"cpu": 4}})), Some(json!("4")));
+        assert_eq!(allowance(json!({"requests": {"cpu": "500m"}})), Some(json!("500m")));
+        assert_eq!(allowance(json!({"requests": {"cpu": 1}, "limits": {"cpu": 2}})), None);
     }
 
     #[test]

@@ -52,6 +52,17 @@ pub struct Resources {
     limits: Option<BTreeMap<String, Quantity>>,
 }
 
+impl Resources {
+    /// Returns the requested CPU, unless there is a limit, which a node finds in its cgroup.
+    pub fn cpu_allowance(&self) -> Option<String> {
+        if self.limits.as_ref().is_some_and(|limits| limits.contains_key("cpu")) {
+            return None;
+        }
+        let Quantity(request) = self.requests.as_ref()?.get("cpu")?;
+        Some(request.as_str().map_or_else(|| request.to_string(), str::to_owned))
+    }
+}
+
 /// An environment variable of each node.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

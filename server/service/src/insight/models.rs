@@ -19,6 +19,8 @@ const POINTS_MAX: u64 = 60;
 /// The longest gap, in seconds, that is filled by repeating a value. Large clusters are sampled
 /// less often than once a second.
 const FILLED_GAP_MAX: u64 = 5;
+/// An interval within this share of the smallest anomaly is useful even around zero.
+const TOLERATED_SHARE: f64 = 0.25;
 
 /// The parameters of one forecaster.
 pub(super) struct Scale {
@@ -109,15 +111,17 @@ impl SeriesModel {
         Some(Peak { expected: self.resource.clamp(peak.expected), ..peak })
     }
 
-    /// Forecasts the value at `horizon` after `now`.
+    /// Forecasts the value at `horizon` after `now`. Gives no estimate if its interval is useless.
     pub(super) fn predict(&self, now: WallTime, horizon: Duration, partial: bool) -> Prediction {
-        let Some(level) = self.level_for(horizon) else {
-            return Prediction { estimate: None, partial, points: Vec::new() };
-        };
+        let learning = Prediction { estimate: None, partial, points: Vec::new() };
+        let Some(level) = self.level_for(horizon) else { return learning };
         // A forecaster counts from its latest sample, which is up to two steps old.
         let age = Duration::from_millis(now.0.saturating_sub(level.latest.unwrap_or(now).0));
         let ahead = horizon + level.step * (age.as_secs() / level.step.as_secs()) as u32;
         let forecaster = &level.forecaster;
+        if !forecaster.is_informative(ahead, TOLERATED_SHARE * self.resource.min_deviation()) {
+            return learning;
+        }
         let estimate = forecaster.forecast(ahead).map(|forecast| Estimate {
             point: self.point(&forecast),
             peak: self.resource.clamp(
@@ -205,6 +209,18 @@ mod tests {
         };
         assert!(predict(20).is_none());
         assert!((predict(100).expect("a forecast").point.value - 40.0).abs() < 1.0);
+    }
+
+    #[test]
+    fn useless_interval_gives_no_estimate() {
+        let mut model = SeriesModel::fit(Resource::MessageRate, &StoredSeries::default());
+        for second in 0..720 {
+            let rate = 500.0 + (second * second * second % 1_009) as f64;
+            model.observe(WallTime((START + second) * 1_000), rate);
+        }
+        let now = WallTime((START + 720) * 1_000);
+        let [near, far] = [60, HOUR].map(|it| model.predict(now, Duration::from_secs(it), false));
+        assert!(near.estimate.is_some() && far.estimate.is_none() && far.points.is_empty());
     }
 
     #[test]

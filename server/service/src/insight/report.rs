@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ModelState {
-    /// It has too little data, and gives no forecast.
+    /// It has too little data for a useful forecast.
     Learning,
     /// It gives forecasts.
     Ready,

@@ -15,12 +15,14 @@ pub(crate) mod sample;
 mod sampler;
 mod state;
 mod topic_counters;
+mod usage;
 mod window;
 
 pub(crate) use merge::HistoryQuery;
 pub use sample::{ClusterSample, NodeSample, PartitionSample, SubscriptionSample};
 use state::lock;
 pub use state::{Monitor, blocking};
+pub use usage::{NodeUsage, Writes};
 
 /// The time between saves of the history, and thus the most that a crash loses.
 const SAVE_INTERVAL: Duration = Duration::from_secs(300);
@@ -79,6 +81,11 @@ impl Service {
         if tokio::time::timeout(SAVE_TIMEOUT, save).await.is_err() {
             tracing::warn!("saving the metrics history is slow; no longer waiting for it");
         }
+    }
+
+    /// Returns this node's usage as of its latest sample.
+    pub fn own_usage(&self) -> NodeUsage {
+        self.0.monitor.as_ref().map_or_else(NodeUsage::default, |one| lock(&one.usage).clone())
     }
 
     /// Returns the traffic since the start in the partitions that this node led, by topic label.

@@ -15,6 +15,7 @@ use sprawl_server_formats::duration::wall_now;
 
 use super::merge::{ClusterHistory, HistoryQuery};
 use super::sample::{ClusterSample, NodeSample, PartitionSample, SubscriptionSample};
+use super::usage::NodeUsage;
 use crate::authorization::{Need, Visibility};
 use crate::{Caller, Service, ServiceError};
 
@@ -75,6 +76,8 @@ pub struct MetricsReport {
     pub view: Arc<View>,
     /// The latest sample of every node.
     pub sample: Arc<ClusterSample>,
+    /// The usage of each node that reports it.
+    pub usage: BTreeMap<DiskId, NodeUsage>,
     /// The nodes whose sample or history is absent.
     pub missing: BTreeSet<DiskId>,
     /// The rates of the topics.
@@ -105,7 +108,10 @@ impl Service {
         query: MetricsQuery,
     ) -> Result<MetricsReport, ServiceError> {
         self.authorize(caller, Need::MONITOR)?;
-        self.visible_report(&self.visibility(caller)?, query).await
+        let visible = self.visibility(caller)?;
+        let report = self.visible_report(&visible, query);
+        let (report, usage) = futures_util::future::join(report, self.cluster_usage()).await;
+        Ok(MetricsReport { usage, ..report? })
     }
 
     /// Like [`Self::metrics_report`], for any caller. Of the topics, subscriptions and series, it
@@ -163,6 +169,7 @@ impl Service {
             missing: sample.missing.iter().chain(&history.missing).copied().collect(),
             topics,
             subscriptions: busiest_subscriptions(&selected, &view, visible, &query),
+            usage: BTreeMap::new(),
             start: since,
             series: aligned_series(&history, &keys, since, query.resolution),
             sample,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use sprawl_core::ids::{ChangeIndex, DiskId};
 use sprawl_core::insight::history::History;
 use sprawl_core::insight::series::{Resolution, SeriesKey};
-use sprawl_core::level::{GROUPS_LEVEL, KAFKA_4_LEVEL};
+use sprawl_core::level::{GROUPS_LEVEL, KAFKA_4_LEVEL, USAGE_LEVEL};
 use sprawl_core::time::WallTime;
 use sprawl_core::wire;
 use sprawl_io::monitoring::MonitorRequest;
@@ -21,6 +21,7 @@ use tokio::time::timeout;
 use super::merge::{ClusterHistory, HistoryQuery, NodeHistory, NodeSeries};
 use super::sample::{ClusterSample, NodeSample};
 use super::state::{Monitor, lock};
+use super::usage::NodeUsage;
 use crate::Service;
 use crate::clients::{ClientRequest, ClientResponse};
 
@@ -51,6 +52,8 @@ enum PeerQuery {
     ViewVersion,
     /// Sent only from feature level 9.
     Clients(ClientRequest),
+    /// Returns the node's usage. Sent only from feature level 9.
+    Usage,
 }
 
 impl Service {
@@ -58,6 +61,12 @@ impl Service {
     pub(crate) async fn cluster_sample(&self) -> ClusterSample {
         let (nodes, missing) = self.ask_nodes(None, |disk| self.sample_of(disk)).await;
         ClusterSample { time: wall_now(), nodes, missing }
+    }
+
+    /// Returns the usage of each node that responds. Older releases are not asked.
+    pub(super) async fn cluster_usage(&self) -> BTreeMap<DiskId, NodeUsage> {
+        let only = (self.view().level < USAGE_LEVEL).then(|| self.identity().disk);
+        self.ask_nodes(only, |disk| self.usage_of(disk)).await.0
     }
 
     /// Returns some series from every node, or from the node that the query names.
@@ -125,6 +134,7 @@ impl Service {
             PeerQuery::Clients(request) => {
                 Some(wire::encode(&self.own_clients(request).await?).into())
             }
+            PeerQuery::Usage => Some(wire::encode(&self.sampled_usage().await?).into()),
             PeerQuery::ViewVersion => Some(wire::encode(&self.view().version).into()),
         }
     }
@@ -173,6 +183,17 @@ impl Service {
     async fn own_clients(&self, request: ClientRequest) -> Option<ClientResponse> {
         let registry = self.clients().clone();
         super::blocking(move || registry.handle(&request)).await
+    }
+
+    async fn usage_of(&self, disk: DiskId) -> Option<NodeUsage> {
+        match disk == self.identity().disk {
+            true => self.sampled_usage().await,
+            false => self.call_monitor(disk, PeerQuery::Usage).await,
+        }
+    }
+
+    async fn sampled_usage(&self) -> Option<NodeUsage> {
+        self.sampled_monitor().await.map(|_| self.own_usage())
     }
 
     async fn view_version_of(&self, disk: DiskId) -> Option<ChangeIndex> {

@@ -26,16 +26,16 @@ pub struct ClusterSample {
 pub struct NodeSample {
     /// The start of the second that the node's own rates cover.
     pub(crate) time: WallTime,
-    /// Usage in percent. These and `network` are zero without `host`.
+    /// The used percentage of the allowed CPU. The percentages and `network` are zero without `host`.
     pub cpu: f64,
-    /// Memory usage in percent.
+    /// The used percentage of the allowed memory.
     pub memory: f64,
     /// Disk usage in percent.
     pub disk: f64,
-    /// Network traffic.
+    /// Bytes per second to and from clients and peers.
     pub network: f64,
     pub(crate) disk_free_bytes: u64,
-    /// Messages published per second.
+    /// Messages published per second, without system topics.
     pub message_rate: f64,
     /// Bytes published per second.
     pub byte_rate: f64,

@@ -33,6 +33,8 @@ struct Sampler {
     window: TrafficWindow,
     /// The bytes sent to and received from each peer, up to the previous sample.
     peer_bytes: BTreeMap<DiskId, (u64, u64)>,
+    /// The bytes to and from all clients, up to the previous sample.
+    client_bytes: u64,
 }
 
 /// Loads the saved history, then samples until the node stops.
@@ -66,7 +68,8 @@ impl Sampler {
         if let Some(saved) = directory.and_then(load) {
             *lock(&monitor.history) = saved;
         }
-        Self { service, monitor, host, window: TrafficWindow::default(), peer_bytes }
+        let client_bytes = service.client_bytes();
+        Self { service, monitor, host, window: TrafficWindow::default(), peer_bytes, client_bytes }
     }
 
     /// Records the `seconds` that ended with the second at `time`.
@@ -104,16 +107,25 @@ impl Sampler {
         view: &View,
         seconds: f64,
     ) -> NodeSample {
-        let mut total = Traffic::default();
-        activity.partitions.values().for_each(|&traffic| total += traffic);
         let host = self.host.as_mut().map(|host| host.sample(seconds));
+        let details = self.host.as_ref().and_then(|host| host.details());
+        let own = details.as_ref().map(|details| details.process);
+        let peers = self.peers(view, seconds);
+        let before = std::mem::replace(&mut self.client_bytes, self.service.client_bytes());
+        let network = self.client_bytes.saturating_sub(before) as f64 / seconds
+            + peers.iter().map(|peer| peer.sent_byte_rate + peer.received_byte_rate).sum::<f64>();
+        let mut usage = lock(&self.monitor.usage);
+        usage.details = details;
+        let total = usage.count(activity, view, seconds);
+        drop(usage);
         let of_host = |value: fn(&HostSample) -> f64| host.as_ref().map_or(0.0, value);
+        let host_memory = of_host(|host| percent(host.memory_used_bytes, host.memory_total_bytes));
         NodeSample {
             time,
-            cpu: of_host(|host| host.cpu),
-            memory: of_host(|host| percent(host.memory_used_bytes, host.memory_total_bytes)),
+            cpu: own.map_or(of_host(|host| host.cpu), |own| own.cpu_percent()),
+            memory: own.map_or(host_memory, |own| own.memory_percent()),
             disk: of_host(|host| host.disk),
-            network: of_host(|host| host.network),
+            network: if host.is_some() { network } else { 0.0 },
             disk_free_bytes: host.as_ref().map_or(0, |host| host.disk_free_bytes),
             message_rate: total.messages as f64 / seconds,
             byte_rate: total.bytes as f64 / seconds,
@@ -123,7 +135,7 @@ impl Sampler {
             backlog: activity.backlogs.values().sum(),
             connections: self.service.0.quotas.connections() as u64,
             host,
-            peers: self.peers(view, seconds),
+            peers,
             partitions: Vec::new(),
             subscriptions: Vec::new(),
         }

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::sample::{ClusterSample, NodeSample};
 use super::topic_counters::TopicCounters;
+use super::usage::NodeUsage;
 use crate::settings::MonitorSettings;
 
 /// Maximum number of blocking threads that history queries take. Disk reads need the others.
@@ -27,6 +28,7 @@ pub struct Monitor {
     pub(super) history: Mutex<History>,
     /// The latest sample, and the time at which it was taken.
     pub(super) latest: Mutex<Option<(Arc<NodeSample>, Instant)>>,
+    pub(super) usage: Mutex<NodeUsage>,
     pub(super) topics: Mutex<TopicCounters>,
     /// Held during a save, so that two saves never write the same file.
     pub(super) saving: Mutex<()>,
@@ -44,6 +46,7 @@ impl Monitor {
         Arc::new(Self {
             history: Mutex::new(History::new(settings.history_bytes_max)),
             latest: Mutex::default(),
+            usage: Mutex::default(),
             topics: Mutex::new(TopicCounters::new(settings.topic_series_max)),
             saving: Mutex::default(),
             sampled: CancellationToken::new(),

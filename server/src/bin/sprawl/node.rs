@@ -141,12 +141,14 @@ async fn run_node(
     crate::peer_security::check_members(&node, &config, &security).await?;
     // Clients that connect in the meantime wait in the listen backlog instead of being rejected.
     await_startup(&node).await;
+    start_observers(&node, &config);
     crate::self_repair::start(&node, data.clone(), extras.scrub_rate);
     announce(&config, &node, &listeners, &protocols, &options, &data)?;
+    let host = Machine::new(&data, config.disk_max_bytes).with_cpu_allowance(extras.cpu_allowance);
     let settings = Settings {
         address: advertised(&config),
         entropy: entropy()?,
-        host: Some(Arc::new(Machine::new(&data, config.disk_max_bytes))),
+        host: Some(Arc::new(host)),
         limits: limits(&config, connections.shared),
         in_memory: config.in_memory,
     };
@@ -165,6 +167,14 @@ async fn run_node(
     let ended = node.shutdown().await;
     drop(memory);
     exit_result(ended)
+}
+
+/// Starts the tasks that follow the cluster's changes and the latency of its links.
+fn start_observers(node: &NodeHandle, config: &Config) {
+    tokio::spawn(node.clone().log_changes());
+    if config.adaptive.near_source_lag.is_some() {
+        tokio::spawn(node.clone().bypass_congested_links());
+    }
 }
 
 /// Completes at a stop signal, or when the node ends. The next signal then ends the process.

@@ -11,10 +11,12 @@ use sprawl_core::ids::DiskId;
 use sprawl_core::insight::series::{Metric, Resolution};
 use sprawl_core::time::WallTime;
 use sprawl_server_formats::duration;
-use sprawl_server_service::host::{DiskSample, InterfaceSample};
+use sprawl_server_service::host::{
+    DiskSample, InterfaceSample, PacketSample, ProcessSample, TcpSample,
+};
 use sprawl_server_service::monitor::report::{MetricsQuery, MetricsReport, TopicRates};
 use sprawl_server_service::monitor::{
-    ClusterSample, NodeSample, PartitionSample, SubscriptionSample,
+    ClusterSample, NodeSample, NodeUsage, PartitionSample, SubscriptionSample,
 };
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
@@ -51,7 +53,7 @@ pub(crate) struct ClusterMetrics {
 /// The rates of the cluster in the last second.
 #[derive(Serialize, ToSchema)]
 struct ClusterRates {
-    /// Messages published.
+    /// Messages published, without system topics.
     message_rate: f64,
     /// Payload bytes published.
     byte_rate: f64,
@@ -78,7 +80,7 @@ struct NodeMetrics {
     node: String,
     /// The node's zone.
     zone: Option<String>,
-    /// Messages published.
+    /// Messages published, without system topics.
     message_rate: f64,
     /// Payload bytes published.
     byte_rate: f64,
@@ -86,21 +88,35 @@ struct NodeMetrics {
     replica_byte_rate: f64,
     /// Messages delivered.
     delivery_rate: f64,
-    /// CPU usage in percent.
+    /// The used percentage of the allowed CPU.
     cpu: Option<f64>,
-    /// Memory usage in percent.
+    /// The used percentage of the allowed memory.
     memory: Option<f64>,
     /// Usage of the data directory's file system or size limit in percent.
     disk: Option<f64>,
-    /// Bytes sent and received on the selected interfaces.
+    /// Bytes to and from clients and other nodes.
     network: Option<f64>,
     /// Open client connections.
     connections: u64,
+    /// Messages written to system topics.
+    internal_message_rate: Option<f64>,
+    /// Payload bytes written to system topics.
+    internal_byte_rate: Option<f64>,
+    /// The figures behind `cpu` and `memory`.
+    process: Option<ProcessSample>,
+    /// CPU usage of the host, or of the cgroup's quota, in percent.
+    host_cpu: Option<f64>,
+    /// Bytes that all programs sent and received on the selected interfaces.
+    host_network: Option<f64>,
+    /// The packets of the selected interfaces.
+    packets: Option<Vec<PacketSample>>,
+    /// The TCP sockets of the host.
+    tcp: Option<TcpSample>,
     /// Usage of each core in percent.
     cpu_cores: Vec<f64>,
     /// Total memory of the host or cgroup.
     memory_total_bytes: Option<u64>,
-    /// Used memory.
+    /// Used memory of the host or cgroup.
     memory_used_bytes: Option<u64>,
     /// Total swap space.
     swap_total_bytes: Option<u64>,
@@ -216,7 +232,7 @@ pub(crate) async fn cluster_metrics(
 ) -> Result<Response, Problem> {
     let query = decode(query)?;
     let step_seconds = query.resolution.step().as_secs();
-    let MetricsReport { view, sample, missing, topics, subscriptions, start, series } =
+    let MetricsReport { view, sample, usage, missing, topics, subscriptions, start, series } =
         service.metrics_report(&caller, query).await?;
     let name = |disk: DiskId| match view.nodes.get(&disk) {
         Some(node) => node.name.clone(),
@@ -225,8 +241,9 @@ pub(crate) async fn cluster_metrics(
     };
     // The sample is cached, so it may include a node that has stopped responding since.
     let responding = sample.nodes.iter().filter(|(disk, _)| !missing.contains(disk));
-    let mut nodes: Vec<NodeMetrics> =
-        responding.map(|(&disk, one)| node_metrics(disk, one, &view, &name)).collect();
+    let mut nodes: Vec<NodeMetrics> = responding
+        .map(|(&disk, one)| node_metrics(disk, one, usage.get(&disk), &view, &name))
+        .collect();
     nodes.sort_by(|a, b| a.node.cmp(&b.node));
     let mut missing_nodes: Vec<String> = missing.into_iter().map(name).collect();
     missing_nodes.sort();
@@ -305,10 +322,12 @@ fn cluster_rates(sample: &ClusterSample) -> ClusterRates {
 fn node_metrics(
     disk: DiskId,
     sample: &NodeSample,
+    usage: Option<&NodeUsage>,
     view: &View,
     name: &impl Fn(DiskId) -> String,
 ) -> NodeMetrics {
     let host = sample.host.as_ref();
+    let details = usage.and_then(|usage| usage.details.as_ref());
     let peers = sample.peers.iter().map(|peer| PeerMetrics {
         node: name(peer.disk),
         sent_byte_rate: round(peer.sent_byte_rate),
@@ -328,6 +347,13 @@ fn node_metrics(
         disk: host.map(|_| round(sample.disk)),
         network: host.map(|_| round(sample.network)),
         connections: sample.connections,
+        internal_message_rate: usage.map(|usage| round(usage.internal.message_rate)),
+        internal_byte_rate: usage.map(|usage| round(usage.internal.byte_rate)),
+        process: details.map(|details| details.process),
+        host_cpu: host.map(|host| round(host.cpu)),
+        host_network: host.map(|host| round(host.network)),
+        packets: details.map(|details| details.packets.clone()),
+        tcp: details.and_then(|details| details.tcp.clone()),
         cpu_cores: host.iter().flat_map(|host| &host.cpu_cores).copied().map(round).collect(),
         memory_total_bytes: host.map(|host| host.memory_total_bytes),
         memory_used_bytes: host.map(|host| host.memory_used_bytes),

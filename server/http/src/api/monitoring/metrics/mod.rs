@@ -35,6 +35,7 @@ mod telemetry;
 mod text;
 mod tls;
 mod topics;
+mod usage;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -203,6 +204,7 @@ pub(super) async fn snapshot(
     out.peer_security(service.peer_security());
     out.router(router);
     out.topics(&service.topic_totals());
+    out.usage(&service.own_usage());
     out.audit(service);
     out.backups(service.last_backup(), state.backups.failing_schedules().len());
     out.groups(&groups);

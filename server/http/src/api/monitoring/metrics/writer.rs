@@ -39,7 +39,7 @@ impl<N: Into<Number>> Sample for Gauge<N> {
 }
 
 impl MetricWriter {
-    fn put<S: Sample>(&mut self, name: &'static str, help: &'static str, sample: S) {
+    pub(super) fn put<S: Sample>(&mut self, name: &'static str, help: &'static str, sample: S) {
         self.0.push(Family::new(name, help, S::SERIES(vec![(Labels::new(), sample.number())])));
     }
 
