@@ -485,6 +485,8 @@ pub enum Bug {
     SwitchoverNotResumed,
     /// The rollback of a switchover ends without making the source writable.
     RollbackLeavesSourceSealed,
+    /// A node keeps using a congested link although a relay is faster.
+    CongestedLinkNotBypassed,
 }
 
 #[cfg(zoo)]

@@ -69,7 +69,7 @@ pub struct NodeHandle {
     pub(crate) latencies: WatchReceiver<Arc<[PeerLatency]>>,
     pub(crate) foreign_seeds: WatchReceiver<BTreeSet<std::net::SocketAddr>>,
     pub(crate) traffic: Arc<Counters>,
-    pub(crate) relays: WatchReceiver<crate::peer::Relays>,
+    pub(crate) router: crate::peer::RouterLink,
     pub(crate) reclaimer: Reclaimer,
     pub(crate) archive: Option<ArchiveClient>,
     pub(crate) keyring: Option<Keyring>,
@@ -137,7 +137,7 @@ impl NodeHandle {
     /// The peers whose direct link is broken, each with the member that relays to it.
     #[must_use]
     pub fn broken_links(&self) -> Vec<(std::net::SocketAddr, std::net::SocketAddr)> {
-        self.relays.get().iter().map(|(to, relay)| (*to, *relay)).collect()
+        self.router.relays.get().iter().map(|(to, relay)| (*to, *relay)).collect()
     }
 
     /// The counters of the peer network.

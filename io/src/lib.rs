@@ -11,6 +11,7 @@ pub mod call;
 pub mod certificates;
 #[cfg(not(madsim))]
 pub mod cgroup;
+mod change_log;
 pub mod clock;
 #[cfg(not(no_compat))]
 mod compat;
@@ -31,6 +32,7 @@ mod integrity;
 mod join;
 mod key_compaction;
 mod keyring;
+mod link_costs;
 mod load;
 pub mod membership;
 pub mod monitoring;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::layout::Transfer;
 use super::liveness::LivenessMap;
-use super::load::{LoadMoves, LoadReport};
+use super::load::{ClientReport, LoadMoves, LoadReport};
 use super::remote::{Origin, StoreMark};
 use crate::cluster::ClusterClock;
 use crate::cluster::access::AccessChange;
@@ -307,6 +307,8 @@ pub enum ControlRequest {
     CreatingOnly(Vec<TopicName>, Box<ControlRequest>),
     /// Replace the metadata of an empty cluster with that of a backup.
     RestoreCluster(Box<ClusterRestore>),
+    /// Report the zones of the partitions' clients. It is handled like `ReportLoad`.
+    ReportClients(Arc<ClientReport>),
 }
 
 /// The response to a [`ControlRequest`].

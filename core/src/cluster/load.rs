@@ -1,8 +1,10 @@
 //! Traffic reports, from which the controller balances leaders and replicas by bytes per second.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::ids::PartitionId;
+use super::metadata::View;
+use crate::ids::{DiskId, PartitionId};
 
 /// The interval at which the node that leads the metadata Raft group submits a report.
 pub const LOAD_REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -26,6 +28,32 @@ pub struct PartitionLoad {
     pub bytes_per_second: u64,
     /// The highest rate that is expected in the near future; 0 if there is no forecast.
     pub forecast_bytes_per_second: u64,
+}
+
+/// The bytes per second that some clients publish to and pull from each partition.
+pub type ClientRates = BTreeMap<PartitionId, u64>;
+
+/// The traffic of the clients in each zone. A client is in the zone of the node that it uses.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct ClientReport {
+    pub(crate) zones: BTreeMap<String, ClientRates>,
+}
+
+impl ClientReport {
+    /// Sums the rates of all live nodes by zone.
+    #[must_use]
+    pub fn new(view: &View, nodes: impl IntoIterator<Item = (DiskId, ClientRates)>) -> Self {
+        let mut zones: BTreeMap<String, ClientRates> = BTreeMap::new();
+        for (disk, rates) in nodes {
+            let sums = zones.entry(view.zone_name(disk).unwrap_or("").to_owned()).or_default();
+            for (id, rate) in rates {
+                let sum = sums.entry(id).or_default();
+                *sum = sum.saturating_add(rate);
+            }
+        }
+        Self { zones }
+    }
 }
 
 /// The moves that this node's controller has started because of load, since the node started.

@@ -3,6 +3,7 @@
 pub mod access;
 pub mod backups;
 pub mod bootstrap;
+pub mod change_summary;
 pub mod consensus;
 pub mod control;
 pub mod controller;

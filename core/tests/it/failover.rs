@@ -2,6 +2,7 @@
 //! replacement.
 
 mod balance;
+mod change_summary;
 mod load;
 
 use std::collections::BTreeMap;

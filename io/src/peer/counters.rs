@@ -68,7 +68,7 @@ counters! {
     answers_dropped,
     /// Forwarded client requests, their responses, and replication frames that failed to decode.
     not_understood,
-    /// Bytes passed on between two other nodes, whose direct link is broken.
+    /// Bytes passed on between two other nodes, whose direct link is broken or congested.
     bytes_relayed,
     /// Requests to relay a connection that were not between members, or exceeded the limit.
     relays_declined,

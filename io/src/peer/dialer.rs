@@ -184,10 +184,10 @@ async fn reconnect_loop<S: Sockets>(hub: &Arc<Hub<S>>, link: &Arc<Link>) {
         }
         let (mut identity, mut peer_connects) =
             (hub.me.subscribe(), link.peer_connects.subscribe());
-        let route = hub.route(link.address);
+        let route = hub.route(link.address, link.class);
         let connected = tokio::select! {
             biased;
-            () = hub.wait_for_other_route(route) => continue,
+            () = hub.wait_for_other_route(route, link.class) => continue,
             connected = connect(hub, link, route) => connected,
         };
         match connected {
@@ -222,7 +222,7 @@ async fn reconnect_loop<S: Sockets>(hub: &Arc<Hub<S>>, link: &Arc<Link>) {
                 tokio::select! {
                     biased;
                     _ = peer_connects.changed() => {}
-                    () = hub.wait_for_other_route(route) => {}
+                    () = hub.wait_for_other_route(route, link.class) => {}
                     () = back_off(&mut delay) => {}
                 }
                 continue;
@@ -312,10 +312,7 @@ async fn run_connection<S: Sockets>(
         tokio::select! {
             biased;
             () = hub.security.wait_for_keys(is_outdated) => CloseReason::KeysChanged,
-            // A direct connection that still works is better than any relay.
-            () = hub.wait_for_other_route(route), if route.relay.is_some() => {
-                CloseReason::RouteChanged
-            }
+            () = hub.wait_for_better_route(route, link.class) => CloseReason::RouteChanged,
         }
     };
     let ended = tokio::select! {

@@ -24,8 +24,11 @@ pub(super) const DRAIN_MAX: Duration = Duration::from_secs(60);
 
 /// Enqueues a `Drain` frame. Returns whether there was space for it.
 pub(super) fn announce(outbox: &Outbox) -> bool {
-    let frame = Frame { kind: Kind::Drain, lane: Lane::Control, id: 0, body: Bytes::new() };
-    outbox.push(QueuedFrame { frame, required_disk: None }).is_ok()
+    outbox.push(QueuedFrame { frame: frame(), required_disk: None }).is_ok()
+}
+
+pub(super) fn frame() -> Frame {
+    Frame { kind: Kind::Drain, lane: Lane::Control, id: 0, body: Bytes::new() }
 }
 
 /// Confirms a dialer's `Drain`, and waits until the dialer closes the connection.

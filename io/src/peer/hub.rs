@@ -61,8 +61,10 @@ pub(super) struct Hub<S> {
     pub(super) relay_permits: Semaphore,
     /// The chosen routes. A link replaces its connection when its route changes.
     pub(super) relays: WatchSender<Relays>,
+    /// The relays around congested links, for the classes that avoid congestion.
+    pub(super) bypasses: WatchSender<Relays>,
     /// The links' reports to the router.
-    reports: mpsc::Sender<RouteInput>,
+    pub(super) reports: mpsc::Sender<RouteInput>,
     /// A copy of `me.cluster`, which is read for every inbound message.
     cluster: Mutex<Option<ClusterId>>,
     pub(super) security: SecurityPolicy,
@@ -111,6 +113,7 @@ impl<S: Sockets> Hub<S> {
             handshake_permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
             relay_permits: Semaphore::new(RELAYED_MAX),
             relays: WatchSender::new(Relays::default()),
+            bypasses: WatchSender::new(Relays::default()),
             reports,
             security,
             versions,
@@ -179,13 +182,32 @@ impl<S: Sockets> Hub<S> {
     }
 
     /// Returns the current route to an address.
-    pub(super) fn route(&self, to: SocketAddr) -> Route {
-        Route::new(to, self.relays.subscribe().get().get(&to).copied())
+    pub(super) fn route(&self, to: SocketAddr, class: Class) -> Route {
+        let relay = |all: &WatchSender<Relays>| all.subscribe().get().get(&to).copied();
+        let bypass = relay(&self.bypasses).filter(|_| class.avoids_congestion());
+        Route::new(to, relay(&self.relays).or(bypass))
     }
 
     /// Waits until `route` is no longer the one to use.
-    pub(super) async fn wait_for_other_route(&self, route: Route) {
-        self.relays.subscribe().wait_for(|all| all.get(&route.to) != route.relay.as_ref()).await;
+    pub(super) async fn wait_for_other_route(&self, route: Route, class: Class) {
+        let (mut relays, mut bypasses) = (self.relays.subscribe(), self.bypasses.subscribe());
+        while self.route(route.to, class) == route {
+            tokio::select! {
+                biased;
+                _ = relays.changed() => {}
+                _ = bypasses.changed() => {}
+            }
+        }
+    }
+
+    /// Waits until a working connection over `route` should be replaced. A direct one gives way
+    /// only to a relay that was measured to be faster.
+    pub(super) async fn wait_for_better_route(&self, route: Route, class: Class) {
+        if route.relay.is_some() {
+            return self.wait_for_other_route(route, class).await;
+        }
+        let is_bypassed = |all: &Relays| class.avoids_congestion() && all.contains_key(&route.to);
+        self.bypasses.subscribe().wait_for(is_bypassed).await;
     }
 
     /// Tells the router what became of a connection.

@@ -117,6 +117,12 @@ impl Lane {
 }
 
 impl Class {
+    /// Whether the connection bypasses a congested link. Consensus and failure detection do not, so
+    /// that they depend on no third node while their link works.
+    pub(super) fn avoids_congestion(self) -> bool {
+        matches!(self, Self::Data | Self::Replica)
+    }
+
     /// Maximum bytes queued for sending on one connection.
     #[must_use]
     pub const fn queue_bytes_max(self) -> usize {

@@ -59,7 +59,7 @@ pub use lane::{Class, Lane};
 pub(crate) use location::Location;
 pub use options::{Options, Timeouts};
 pub use peers::Peers;
-pub(crate) use router::Relays;
+pub(crate) use router::RouterLink;
 pub(crate) use security::SecurityPolicy;
 pub use security::{
     ChannelBinding, PeerSecurity, PeerStream, PeerTls, SecurityCounters, TlsHandshake,

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use sprawl_core::cluster::gossip::PeerLatency;
+use sprawl_core::cluster::routes::RouteInput;
 use sprawl_core::ids::{ClusterId, DiskId};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -18,7 +20,7 @@ use super::options::Options;
 use super::outbox::PushError;
 use super::{
     CallError, Counters, KnownBoots, Lane, Network, NotDelivered, Peer, PeerIdentity, Refusal,
-    Relays, SecurityPolicy, Sockets, Unknown, acceptor, dialer, router,
+    RouterLink, SecurityPolicy, Sockets, Unknown, acceptor, dialer, router,
 };
 use crate::data_dir::BootHistory;
 use crate::sync::watch::WatchReceiver;
@@ -85,12 +87,17 @@ impl<S: Sockets> Peers<S> {
     /// Returns the peers whose direct link is broken, each with the member that relays to it.
     #[must_use]
     pub fn broken_links(&self) -> BTreeMap<SocketAddr, SocketAddr> {
-        BTreeMap::clone(&self.relays().get())
+        BTreeMap::clone(&self.hub.relays.subscribe().get())
     }
 
-    /// Watches the [broken links](Self::broken_links).
-    pub(crate) fn relays(&self) -> WatchReceiver<Relays> {
-        self.hub.relays.subscribe()
+    /// Reports the latency of the direct links, so that congested ones may be bypassed.
+    pub fn report_latencies(&self, all: BTreeMap<SocketAddr, PeerLatency>) {
+        self.hub.report(RouteInput::Latencies(all));
+    }
+
+    pub(crate) fn router(&self) -> RouterLink {
+        let (relays, bypasses) = (self.hub.relays.subscribe(), self.hub.bypasses.subscribe());
+        RouterLink { relays, bypasses, reports: self.hub.reports.clone() }
     }
 
     /// Watches this node's peer identity, including its cluster once it has one.

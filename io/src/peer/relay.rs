@@ -7,15 +7,18 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use sprawl_core::cluster::routes::Route;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout};
 
+use super::frame::Kind;
+use super::framed::FrameReader;
 use super::handshake::Dialed;
 use super::hello::HandshakeError;
 use super::hub::Hub;
 use super::security::{Channel, PeerStream};
-use super::{Class, Counter, PeerIdentity, PeerTlsMode, RELAY_VERSION, Sockets};
+use super::{Class, Counter, PeerIdentity, PeerTlsMode, RELAY_VERSION, Sockets, drain};
 use crate::sync::deadline::Deadline;
 
 /// Maximum number of connections that a node relays at once.
@@ -70,6 +73,23 @@ pub(super) async fn probe<S: Sockets>(hub: &Hub<S>, route: Route) -> bool {
             | HandshakeError::RefusedLocally(_),
         ) => route.relay.is_none(),
     }
+}
+
+/// Times one round trip over a new connection. The peer's transport returns a `Drain` frame at
+/// once, so the time includes no wait for a shard.
+pub(super) async fn round_trip<S: Sockets>(hub: &Hub<S>, route: Route) -> Option<Duration> {
+    // The probes of a round need distinct links, or they would replace each other at the peer.
+    let link = (Class::Data, route.relay.unwrap_or(unused_link(route.to).1));
+    let (Channel { mut stream, .. }, dialed) = connect(hub, route, link).await.ok()?;
+    require_relay_version(&dialed).ok()?;
+    let (mut request, peer_bytes) = (BytesMut::new(), hub.counters.of_peer(dialed.peer.disk));
+    drain::frame().put_header(None, &mut request);
+    let sent_at = Instant::now();
+    stream.writer.write_all(&request).await.ok()?;
+    stream.writer.flush().await.ok()?;
+    let mut frames = FrameReader::new(stream.reader, &hub.timeouts, (&*hub.counters, &*peer_bytes));
+    let response = timeout(hub.timeouts.connect_max, frames.next()).await.ok()?.ok()?;
+    (response.kind == Kind::Drain).then(|| sent_at.elapsed())
 }
 
 /// Relays a caller's connection to the member at `to`, until either side closes it or is silent.

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::hub::Hub;
 use super::{Sockets, relay};
 use crate::sync::deadline::Deadline;
+use crate::sync::watch::WatchReceiver;
 
 /// Maximum number of queued reports of links. Further ones are dropped: a failure repeats, and a
 /// probe makes up for a lost success.
@@ -22,6 +23,16 @@ pub(super) const REPORTS_MAX: usize = 1_024;
 
 /// The relay of each peer that is not dialed directly.
 pub(crate) type Relays = Arc<BTreeMap<SocketAddr, SocketAddr>>;
+
+/// The node's link to the router.
+#[derive(Clone, Debug)]
+pub(crate) struct RouterLink {
+    /// The relays around broken links.
+    pub(crate) relays: WatchReceiver<Relays>,
+    /// The relays around congested links.
+    pub(crate) bypasses: WatchReceiver<Relays>,
+    pub(crate) reports: mpsc::Sender<RouteInput>,
+}
 
 /// Chooses routes until the network closes.
 pub(super) async fn run<S: Sockets>(hub: Arc<Hub<S>>, mut reports: mpsc::Receiver<RouteInput>) {
@@ -49,10 +60,14 @@ pub(super) async fn run<S: Sockets>(hub: Arc<Hub<S>>, mut reports: mpsc::Receive
         routes.handle(now, input, &mut probes);
         running.extend(probes.drain(..).map(|probe| run_probe(hub.clone(), probe)));
         publish(&hub, Arc::new(routes.relays()));
+        publish_bypasses(&hub, Arc::new(routes.bypasses()));
     }
 }
 
 async fn run_probe<S: Sockets>(hub: Arc<Hub<S>>, probe: Probe) -> RouteInput {
+    if probe.is_timed {
+        return RouteInput::Timed(probe, relay::round_trip(&hub, probe.route).await);
+    }
     RouteInput::Probed(probe, relay::probe(&hub, probe.route).await)
 }
 
@@ -65,4 +80,15 @@ fn publish<S: Sockets>(hub: &Hub<S>, relays: Relays) {
         tracing::info!(%to, %relay, "stopped relaying; dialing peer directly");
     }
     hub.relays.set(relays);
+}
+
+fn publish_bypasses<S: Sockets>(hub: &Hub<S>, relays: Relays) {
+    let before = hub.bypasses.subscribe().get();
+    for (to, relay) in relays.iter().filter(|(to, _)| !before.contains_key(to)) {
+        tracing::warn!(%to, %relay, "link to peer is congested; bypassing it through another node");
+    }
+    for (to, relay) in before.iter().filter(|(to, _)| !relays.contains_key(to)) {
+        tracing::info!(%to, %relay, "stopped bypassing the link to peer");
+    }
+    hub.bypasses.set(relays);
 }

@@ -116,6 +116,7 @@ pub(crate) fn is_liveness(name: &str) -> bool {
         "ServesAgainWithin",
         "MajorityMakesProgress",
         "DirectLinksReturn",
+        "CongestionIsBypassed",
         "CopiesAreMade",
         "CopiesAreSpread",
         "ResumesWithin",

@@ -89,6 +89,9 @@ impl Shard {
                 ReplyTo::Client(id) => {
                     self.resources.counters.refused +=
                         u64::from(matches!(response, Response::Refused(_)));
+                    if let Some(meter) = &mut self.client_meter {
+                        meter.on_response(&response);
+                    }
                     ctx.effects.push(ShardEffect::Reply { id, response });
                 }
                 ReplyTo::Pull(id) => self.on_poll_response(id, response, ctx),

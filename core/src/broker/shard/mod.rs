@@ -7,6 +7,7 @@
 mod auto_create;
 mod batch;
 mod checkpoints;
+mod client_traffic;
 mod command;
 mod dead_letter;
 mod dedup_budget;
@@ -58,6 +59,7 @@ use crate::state_machine::{InvariantViolation, Machine};
 use crate::time::{Now, Time, WallTime};
 use crate::zoo::{Bug, planted};
 use batch::Batches;
+use client_traffic::ClientMeter;
 use dedup_budget::DedupBudget;
 pub use dedup_budget::DedupUsage;
 use keepalive::Keepalive;
@@ -113,6 +115,7 @@ pub struct Shard {
     inbound_requests: InboundRequests,
     tasks: TaskLinks,
     dedup_budget: DedupBudget,
+    client_meter: Option<ClientMeter>,
     /// Set when a disk sync fails. The shard then ignores all inputs.
     failed: bool,
     last_input: Time,
@@ -169,6 +172,7 @@ impl Shard {
             inbound_requests: InboundRequests::default(),
             tasks: TaskLinks::default(),
             dedup_budget: DedupBudget::new(),
+            client_meter: None,
             failed: false,
             last_input: origin.since_start,
         }
@@ -251,7 +255,12 @@ impl Shard {
     fn on_input(&mut self, input: ShardInput, ctx: &mut InputContext<'_>) {
         match input {
             ShardInput::Viewed(view) => self.on_view(view, ctx),
-            ShardInput::Requested { id, request } => self.serve(ReplyTo::Client(id), request, ctx),
+            ShardInput::Requested { id, request } => {
+                if let Some(meter) = &mut self.client_meter {
+                    meter.on_request(&request, &self.view);
+                }
+                self.serve(ReplyTo::Client(id), request, ctx);
+            }
             ShardInput::Asked { id, from: _, ask } => self.on_peer_request(id, ask, ctx),
             ShardInput::Called { call, result } => self.on_call_done(call, result, ctx),
             ShardInput::Received { from, message } => self.on_sibling_message(from, message, ctx),

@@ -9,7 +9,7 @@ use crate::cluster::access::AccessChange;
 use crate::cluster::event::{
     ControlEffect, ControlRequest, ControlResponse, ControlStatus, Report,
 };
-use crate::cluster::load::LoadReport;
+use crate::cluster::load::{ClientReport, LoadReport};
 use crate::cluster::metadata::{
     CatalogChange, Change, Requester, RestoredTopic, SettingKey, SettingValue,
 };
@@ -148,6 +148,7 @@ impl Control {
             }
             ControlRequest::Rebalance => self.rebalance(id, now, effects),
             ControlRequest::ReportLoad(report) => self.report_load(id, &report, now, effects),
+            ControlRequest::ReportClients(report) => self.report_clients(id, &report, now, effects),
             ControlRequest::Farewell => return self.start_shutdown(id, now, effects),
             ControlRequest::Status => return self.reply_with_status(id, now, effects),
             ControlRequest::Decommission { disk, how } => {
@@ -231,6 +232,18 @@ impl Control {
         effects: &mut Vec<ControlEffect>,
     ) -> Option<Refused> {
         self.controller.on_load_report(report, &self.view, now);
+        effects.push(ControlEffect::Reply { id, response: ControlResponse::Done });
+        None
+    }
+
+    fn report_clients(
+        &mut self,
+        id: RequestId,
+        report: &ClientReport,
+        now: Now,
+        effects: &mut Vec<ControlEffect>,
+    ) -> Option<Refused> {
+        self.controller.on_client_report(report, &self.view, now);
         effects.push(ControlEffect::Reply { id, response: ControlResponse::Done });
         None
     }

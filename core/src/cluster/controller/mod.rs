@@ -30,7 +30,7 @@ pub use voters::{VOTERS_MAX, voters_wanted};
 
 use super::consensus::{RaftChange, RaftStatus};
 use super::event::{ControlEffect, SessionStatus};
-use super::load::{LoadMoves, LoadReport};
+use super::load::{ClientReport, LoadMoves, LoadReport};
 use super::message::{ControlMessage, Heartbeat};
 use super::metadata::{Change, FEATURE_LEVEL, Leaving, NODES_MAX, View};
 use crate::ids::{Boot, ChangeIndex, DiskId, NodeId};
@@ -168,6 +168,13 @@ impl Controller {
     pub(super) fn on_load_report(&mut self, report: &LoadReport, view: &View, now: Now) {
         if self.is_active(view, now) {
             self.failover.report_load(report, now.since_start);
+        }
+    }
+
+    /// Passes the zones of clients to the balancer, if this node is the active controller.
+    pub(super) fn on_client_report(&mut self, report: &ClientReport, view: &View, now: Now) {
+        if self.is_active(view, now) {
+            self.failover.report_clients(report, now.since_start);
         }
     }
 

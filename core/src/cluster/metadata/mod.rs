@@ -30,6 +30,7 @@ mod topics;
 mod unclean;
 mod unsafe_recovery;
 mod write_mode;
+mod zones;
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -271,6 +272,11 @@ impl View {
     #[must_use]
     pub fn has_deleted(&self, id: PartitionId) -> bool {
         self.has_known(id) && !self.partitions.contains_key(&id)
+    }
+
+    /// Returns whether this partition was lost, and another has replaced it.
+    pub(crate) fn has_replaced(&self, id: PartitionId) -> bool {
+        self.replacements.iter().any(|(lost, _)| *lost == id)
     }
 
     /// Returns whether this partition id was ever assigned.

@@ -5,7 +5,12 @@
 //! members. It uses a relay only if that relay reaches the peer and a *later* direct probe does
 //! not, so a peer that was merely down or paused is never relayed. Probes run beside the real
 //! connections, and never delay their failure.
+//!
+//! A link that works but is congested is bypassed by the rules of the `congestion` module.
 
+mod congestion;
+#[cfg(test)]
+mod congestion_tests;
 #[cfg(test)]
 mod tests;
 
@@ -14,8 +19,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::backoff::Backoff;
+use crate::cluster::gossip::PeerLatency;
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
+use congestion::Bypasses;
 
 /// The number of relays that one round of a search probes at once.
 const ROUND_RELAYS_MAX: usize = 3;
@@ -55,6 +62,8 @@ impl Route {
 pub struct Probe {
     /// The route to try.
     pub route: Route,
+    /// Whether to time a round trip after the handshake, and report [`RouteInput::Timed`] instead.
+    pub is_timed: bool,
     /// Identifies the probes that were started together, so that late results are ignored.
     round: u64,
 }
@@ -73,6 +82,10 @@ pub enum RouteInput {
     Probed(Probe, bool),
     /// The time of [`Routes::wakeup`] has come.
     Woke,
+    /// Gossip's latest measurements of the direct links.
+    Latencies(BTreeMap<SocketAddr, PeerLatency>),
+    /// A timed probe has ended with this round trip, or has failed.
+    Timed(Probe, Option<Duration>),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -125,6 +138,7 @@ impl Detour {
 pub struct Routes {
     members: BTreeSet<SocketAddr>,
     detours: BTreeMap<SocketAddr, Detour>,
+    bypasses: Bypasses,
     last_round: u64,
     /// Differs between nodes, so that they do not all choose the same relay.
     first_cursor: usize,
@@ -134,8 +148,8 @@ impl Routes {
     /// Creates the routes of a node that knows no members yet. `seed` is any random number.
     #[must_use]
     pub fn new(seed: u16) -> Self {
-        let (members, detours) = Default::default();
-        Self { members, detours, last_round: 0, first_cursor: seed.into() }
+        let (members, detours, bypasses) = Default::default();
+        Self { members, detours, bypasses, last_round: 0, first_cursor: seed.into() }
     }
 
     /// Handles one input, and appends the probes to start to `probes`.
@@ -146,7 +160,13 @@ impl Routes {
             RouteInput::Failed(route) => self.on_failed(route, now),
             RouteInput::Probed(probe, is_reached) => self.on_probed(probe, is_reached, now),
             RouteInput::Woke => {}
+            RouteInput::Latencies(mut all) => {
+                all.retain(|to, _| self.members.contains(to) && !self.detours.contains_key(to));
+                self.bypasses.on_latencies(&all, self.first_cursor, now);
+            }
+            RouteInput::Timed(probe, round_trip) => self.bypasses.on_timed(probe, round_trip, now),
         }
+        self.bypasses.start_due_rounds(now, probes);
         let is_due = |detour: &Detour| detour.probe_at.is_some_and(|at| at <= now);
         let due = self.detours.iter().filter(|(_, detour)| is_due(detour)).map(|(to, _)| *to);
         for to in due.collect::<Vec<_>>() {
@@ -157,13 +177,24 @@ impl Routes {
     /// The time at which the driver must deliver [`RouteInput::Woke`].
     #[must_use]
     pub fn wakeup(&self) -> Option<Time> {
-        self.detours.values().filter_map(|detour| detour.probe_at).min()
+        self.detours
+            .values()
+            .filter_map(|detour| detour.probe_at)
+            .chain(self.bypasses.wakeup())
+            .min()
     }
 
     /// Returns the relay of each peer that is not dialed directly.
     #[must_use]
     pub fn relays(&self) -> BTreeMap<SocketAddr, SocketAddr> {
         self.detours.iter().filter_map(|(to, detour)| Some((*to, detour.relay()?))).collect()
+    }
+
+    /// Returns the relay that carries messages to each peer whose link is congested. An entry of
+    /// [`relays`](Self::relays) takes precedence.
+    #[must_use]
+    pub fn bypasses(&self) -> BTreeMap<SocketAddr, SocketAddr> {
+        self.bypasses.relays()
     }
 
     /// Returns the members that may relay: those whose own direct link is not in doubt.
@@ -188,6 +219,10 @@ impl Routes {
     }
 
     fn on_failed(&mut self, Route { to, relay }: Route, now: Time) {
+        // The failure of a bypass says nothing about the direct link.
+        if self.bypasses.on_failed(Route { to, relay }, now) && !self.detours.contains_key(&to) {
+            return;
+        }
         if !self.members.contains(&to) || planted(Bug::BrokenLinkNotBypassed) {
             return;
         }
@@ -207,7 +242,7 @@ impl Routes {
         }
     }
 
-    fn on_probed(&mut self, Probe { route, round }: Probe, is_reached: bool, now: Time) {
+    fn on_probed(&mut self, Probe { route, round, .. }: Probe, is_reached: bool, now: Time) {
         let is_awaited = |detour: &&mut Detour| detour.round == round && detour.pending > 0;
         let Some(detour) = self.detours.get_mut(&route.to).filter(is_awaited) else { return };
         detour.pending -= 1;
@@ -260,6 +295,7 @@ impl Routes {
         self.last_round += 1;
         let round = self.last_round;
         (detour.probe_at, detour.round, detour.pending) = (None, round, relays.len());
-        probes.extend(relays.into_iter().map(|relay| Probe { route: Route { to, relay }, round }));
+        let probe = |relay| Probe { route: Route { to, relay }, is_timed: false, round };
+        probes.extend(relays.into_iter().map(probe));
     }
 }

@@ -1,5 +1,7 @@
 //! Balancing by load: convergence, stability, and precedence of everything else.
 
+mod client_zones;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

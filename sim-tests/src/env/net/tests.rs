@@ -5,9 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use bytes::Bytes;
+use sprawl_core::cluster::gossip::PeerLatency;
 use sprawl_core::ids::{Boot, ClusterId, DiskId};
 use sprawl_io::peer::{
-    CallError, Inbound, Lane, Network, NotDelivered, Options, Peers, Sockets, Unknown,
+    CallError, Inbound, KnownBoots, Lane, Network, NotDelivered, Options, Peers, Sockets, Unknown,
 };
 use sprawl_io::testing::network::{Harness, check};
 use tokio::time::{Instant, sleep, timeout};
@@ -331,5 +332,58 @@ fn connection_delivers_everything_in_order_over_a_lossy_link() {
                 .expect("the lane is open");
             assert!(incoming.body == body(number), "message {number}");
         }
+    });
+}
+
+/// Starts three registered members. Returns them, and the receivers of the third.
+fn members(net: &SimNetwork) -> ([Peers<SimSockets>; 3], Inbound) {
+    let mut known = KnownBoots::default();
+    let [(one, _), (two, _), (three, inbound)] = [1_u8, 2, 3].map(|number| {
+        let options = Options::new((DiskId(number.into()), Boot(1)), address(number), [number; 32]);
+        known.registered.insert(options.disk, (options.boot, options.run));
+        known.addresses.insert(options.disk, options.address);
+        let sockets = net.bind(options.address).expect("the address is free");
+        Peers::start(sockets, Options { cluster: Some(ClusterId(1)), ..options })
+    });
+    let all = [one, two, three];
+    all.iter().for_each(|node| node.know(known.clone()));
+    (all, inbound)
+}
+
+#[test]
+fn bypass_of_a_congested_link_is_faster_and_loses_and_reorders_nothing() {
+    let ms = Duration::from_millis;
+    run(1, async {
+        let net = net(1);
+        let ([sender, relay, _target], mut inbound) = members(&net);
+        let (mut lane, started) = (inbound.lane(Lane::Data), Instant::now());
+        net.set(machine(1), machine(3), |link| link.latency_us = (200_000, 200_000));
+        let latencies = [(2_u8, 5), (3, 200)].map(|(number, millis)| {
+            let (disk, round_trip) = (DiskId(number.into()), Some(ms(millis)));
+            (address(number), PeerLatency { disk, round_trip, is_congested: number == 3 })
+        });
+        sender.report_latencies(latencies.into());
+        tokio::spawn(async move {
+            for number in 0_u64.. {
+                tokio::time::sleep_until(started + ms(10 * number)).await;
+                sender.tell(address(3), Lane::Data, number.to_string().into());
+            }
+        });
+        let mut relayed = 0;
+        for number in 0..4_000_u64 {
+            let incoming = timeout(TIMEOUT, lane.recv()).await.expect("it arrives");
+            assert_eq!(incoming.expect("a message").body, number.to_string());
+            let delay = started.elapsed().saturating_sub(ms(10 * number));
+            match number {
+                200 => assert!(delay >= ms(200), "{delay:?} over the direct link"),
+                1_000 => {
+                    assert!(delay < ms(30), "{delay:?} through the relay");
+                    net.heal();
+                }
+                3_000 => relayed = relay.counters().bytes_relayed.get(),
+                _ => {}
+            }
+        }
+        assert_eq!(relay.counters().bytes_relayed.get(), relayed, "the direct link is back in use");
     });
 }

@@ -163,6 +163,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster(LastEntryDropped, "M3", "LogDurable", &["few-nodes"]),
     cluster(BrokenLinkNotBypassed, "C11", "MajorityMakesProgress", &["liveness"]),
     cluster(RelayKeptAfterRepair, "C11", "DirectLinksReturn", &["liveness"]),
+    cluster(CongestedLinkNotBypassed, "C11a", "CongestionIsBypassed", &["routing"]),
     cluster(ElectionWithoutJitter, "C8", "LeaderWithin", &["few-nodes", "slow-links"]),
     cluster(LoadIgnored, "M4", "BoundedLoad", &["spare-nodes"]),
     cluster(ChainNotRebuilt, "P6", "CommittedPrefixAgrees", &["few-nodes"]),

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::load::{LoadReport, PartitionLoad};
+use sprawl_core::cluster::load::{ClientRates, ClientReport, LoadReport, PartitionLoad};
+use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::PartitionId;
 
 use super::endpoints::Endpoints;
@@ -33,7 +34,7 @@ fn zipf_rate(partition: PartitionId, shift: u64) -> u64 {
 
 /// Reports to every node that believes it leads the metadata Raft group, until aborted. The reports
 /// are noisy and shifting while the workload runs, and steady afterwards.
-pub(super) async fn run(endpoints: Endpoints, mut rng: SimRng) {
+pub(super) async fn run(endpoints: Endpoints, has_clients: bool, mut rng: SimRng) {
     let mut shift = rng.range(0, RANKS);
     loop {
         tokio::time::sleep(REPORT_INTERVAL).await;
@@ -55,6 +56,21 @@ pub(super) async fn run(endpoints: Endpoints, mut rng: SimRng) {
             let request = ControlRequest::ReportLoad(LoadReport { partitions }.into());
             // A paused node does not respond, and must not hold up the reports to others.
             tokio::time::timeout(REPORT_INTERVAL / 10, node.control(request)).await.ok();
+            if has_clients {
+                let report = clients(&node.view(), if endpoints.is_closed() { 0 } else { shift });
+                let request = ControlRequest::ReportClients(report.into());
+                tokio::time::timeout(REPORT_INTERVAL / 10, node.control(request)).await.ok();
+            }
         }
     }
+}
+
+/// Returns a report in which all clients of a partition use one node.
+fn clients(view: &View, shift: u64) -> ClientReport {
+    let nodes = view.nodes.keys().zip(0_u64..).map(|(disk, number)| {
+        let all = view.partitions.keys();
+        let own = all.filter(|id| (id.0 + shift) % view.nodes.len() as u64 == number);
+        (*disk, own.map(|id| (*id, zipf_rate(*id, shift))).collect::<ClientRates>())
+    });
+    ClientReport::new(view, nodes)
 }

@@ -5,6 +5,7 @@
 
 mod addresses;
 mod backups;
+mod congestion;
 mod connectors;
 mod connectors_plan;
 mod endpoints;

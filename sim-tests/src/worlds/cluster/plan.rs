@@ -95,6 +95,9 @@ pub(crate) struct ClusterPlan {
     /// Whether all replicas are damaged near the end of the run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) repair: bool,
+    /// Whether links get congested and are bypassed, and load reports name the zones of clients.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) routing: bool,
     /// Whether a client makes backups, which are restored at the end of the run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) backups: bool,
@@ -220,6 +223,7 @@ impl ClusterPlan {
             older_rate: knobs.pick(&[0, 0, 20_000]),
             adaptive: false,
             repair: false,
+            routing: false,
             backups: false,
             link: link(&mut SimRng::new(seed, RngStream::Net as u64), calm),
             disk: disk_latency(&mut SimRng::new(seed, RngStream::Disk as u64)),

@@ -182,6 +182,13 @@ pub(crate) const FEATURES: &[Feature] = &[
         enable: |plan| ClusterPlan { repair: true, ..plan },
         is_on: |plan| plan.repair,
     },
+    Feature {
+        name: "routing",
+        help: "Congest links and let nodes bypass them; with --load, report the zones of clients",
+        percent: 15,
+        enable: |plan| ClusterPlan { routing: true, ..plan },
+        is_on: |plan| plan.routing,
+    },
 ];
 
 /// The features that a single node has too.

@@ -41,6 +41,7 @@ enum RngStream {
     Attributes = 36_000,
     Pipeline = 37_000,
     Load = 38_000,
+    Congestion = 38_500,
 }
 
 /// Delay before a process that exited on its own is restarted.
@@ -201,7 +202,8 @@ impl World {
         self.start_machines();
         if self.plan.load {
             let rng = SimRng::new(self.plan.seed, RngStream::Load as u64);
-            self.load_reports = Some(tokio::spawn(load_reports::run(self.endpoints.clone(), rng)));
+            let reports = load_reports::run(self.endpoints.clone(), self.plan.routing, rng);
+            self.load_reports = Some(tokio::spawn(reports));
         }
         let age = Duration::from_millis(self.plan.age_ms);
         if age > Duration::ZERO {
@@ -209,6 +211,9 @@ impl World {
             self.run_until(age).await;
         }
         self.start_workload();
+        if self.plan.routing && !self.plan.faults.is_empty() {
+            self.congest_links(SimRng::new(self.plan.seed, RngStream::Congestion as u64));
+        }
         for fault in self.plan.faults.clone() {
             self.run_until(age + Duration::from_millis(fault.at_ms)).await;
             self.inject(&fault.what);

@@ -15,9 +15,9 @@ pub const LOAD_STALE_AFTER: Duration = Duration::from_secs(20);
 /// The number of consecutive reports that the first move needs.
 const REPORTS_MIN: u64 = 3;
 /// The inverse of a new report's weight in the moving average.
-const SMOOTHING: u64 = 6;
+pub(super) const SMOOTHING: u64 = 6;
 /// The highest rate that is accepted for a partition, so that sums cannot overflow.
-const RATE_MAX: u64 = 1 << 40;
+pub(super) const RATE_MAX: u64 = 1 << 40;
 /// A forecast counts only where it exceeds the measured rate by more than a quarter of that rate,
 /// and by more than a fiftieth of a node's mean traffic. A smaller excess is noise.
 const FORECAST_MARGIN_OF_RATE: u64 = 4;

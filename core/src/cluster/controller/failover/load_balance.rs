@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::FailoverAction;
+use super::client_zones::ClientZones;
 use super::demand::{Demand, LOAD_STALE_AFTER};
 use super::election::{Elector, Preference};
 use super::node_loads::{Hysteresis, Movable, NodeLoads};
@@ -68,6 +69,7 @@ struct StagedStep {
 #[derive(Debug, Default)]
 pub(super) struct LoadBalancer {
     demand: Demand,
+    pub(super) clients: ClientZones,
     next_step_at: Time,
     /// The time of this controller's first step, or of its last step with usable reports.
     active_at: Option<Time>,
@@ -240,7 +242,8 @@ impl LoadBalancer {
         }
         let leaders = self.led.update(&led, targets.may_lead, now);
         let holders = self.replicated.update(&replicated, targets.may_hold, now);
-        if leaders.is_empty() && holders.is_empty() {
+        let follows_clients = self.clients.take_due(now);
+        if leaders.is_empty() && holders.is_empty() && !follows_clients {
             return Step::default();
         }
         let is_settled = |(one, _): &Movable<'_>| {
@@ -265,7 +268,11 @@ impl LoadBalancer {
                 .filter(|to| *to != from && (targets.may_lead)(*to))
                 .collect()
         };
-        let leaders = led.shed(&leaders, &mut movable, &new_leaders, LOAD_LEADER_MOVES_MAX);
+        let mut leaders = led.shed(&leaders, &mut movable, &new_leaders, LOAD_LEADER_MOVES_MAX);
+        if follows_clients && leaders.is_empty() && replicas.is_empty() {
+            leaders =
+                self.clients.plan(view, &mut led, &movable, &new_leaders, LOAD_LEADER_MOVES_MAX);
+        }
         Step { leaders, replicas }
     }
 

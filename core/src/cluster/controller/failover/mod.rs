@@ -5,6 +5,7 @@
 //! partitions cost nothing, because partitions are checked only when they or the nodes change.
 
 mod balance;
+mod client_zones;
 mod demand;
 mod election;
 mod leader_balance;
@@ -19,7 +20,7 @@ use std::time::Duration;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
-use crate::cluster::load::{LoadMoves, LoadReport};
+use crate::cluster::load::{ClientReport, LoadMoves, LoadReport};
 use crate::cluster::message::{LogEnd, LogEnds, LogEndsQuery};
 use crate::cluster::metadata::{
     Change, Leaving, NODES_MAX, PARTITION_CHANGES_MAX, Partition, PartitionChange, View,
@@ -170,6 +171,11 @@ impl Failover {
     /// Records the cluster's traffic.
     pub fn report_load(&mut self, report: &LoadReport, now: Time) {
         self.balance.load.report(report, self.nodes.len(), now);
+    }
+
+    /// Records the zones of the partitions' clients.
+    pub fn report_clients(&mut self, report: &ClientReport, now: Time) {
+        self.balance.load.clients.record(report, now);
     }
 
     /// Returns the moves that were started to balance load.

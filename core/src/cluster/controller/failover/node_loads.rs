@@ -151,6 +151,31 @@ impl NodeLoads {
         moves
     }
 
+    /// Lets two nodes exchange the given loads, if both end within the levels at which shedding and
+    /// taking stop, or no further out than the pair was. `shed` thus has no cause to undo it.
+    pub(super) fn try_exchange(
+        &mut self,
+        (one, given): (DiskId, u64),
+        (other, taken): (DiskId, u64),
+    ) -> bool {
+        let Some((first, second)) = self.nodes.get(&one).zip(self.nodes.get(&other)) else {
+            return false;
+        };
+        let after = [
+            (one, (first.bytes + taken).saturating_sub(given)),
+            (other, (second.bytes + given).saturating_sub(taken)),
+        ];
+        let (first, second) = (self.level(one), self.level(other));
+        let allowed = TAKE_UNTIL.min(first).min(second)..=SHED_UNTIL.max(first).max(second);
+        if !after.iter().all(|&(disk, bytes)| allowed.contains(&self.level_of(disk, bytes))) {
+            return false;
+        }
+        for (disk, bytes) in after {
+            self.nodes.entry(disk).and_modify(|node| node.bytes = bytes);
+        }
+        true
+    }
+
     /// Returns the nodes that may get load from `from`: all if it sheds load, or else the
     /// underloaded ones if it has more than its share.
     fn targets(&self, from: DiskId, imbalance: &Imbalance) -> BTreeSet<DiskId> {

@@ -3,6 +3,7 @@
 
 mod backlog;
 mod backup_restores;
+mod congestion_is_bypassed;
 mod connectors_drain;
 mod converges;
 mod copies_are_made;
@@ -71,6 +72,7 @@ pub(super) async fn run(world: &mut World) {
     no_oscillation::stay_idle(world).await;
     operations_finish::play_calm_round(world).await;
     load_settles::await_balance(world).await;
+    congestion_is_bypassed::congest_a_link(world).await;
     goodput_returns::publish_concurrently(world).await;
     leader_within::kill_leader(world).await;
     serves_on_within::shut_down_one(world).await;

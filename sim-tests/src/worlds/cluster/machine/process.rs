@@ -125,6 +125,9 @@ impl Machine {
             }
         };
         self.lock().handle = Some(node.clone());
+        if self.plan.routing && !self.is_old() {
+            tokio::spawn(node.clone().bypass_congested_links());
+        }
         let has_clients = protocol_process::is_needed(&self.plan) || self.first_peer.is_some();
         let ended = match &secure {
             Some(secure) => secure.serve(&node, &self.plan).await,

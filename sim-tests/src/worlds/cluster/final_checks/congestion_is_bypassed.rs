@@ -1,0 +1,41 @@
+//! CongestionIsBypassed: both ends of a congested link use a relay, and stop when it has recovered.
+
+use std::time::Duration;
+
+use super::{poll_until, running_nodes};
+use crate::worlds::cluster::congestion::{CONGESTED_US, set_latency};
+use crate::worlds::cluster::world::World;
+
+/// The time in which a node that has just started measures the usual latency.
+const BASELINE_TIME: Duration = Duration::from_secs(10);
+/// Time limit for each change of route. It outlasts the longest pause between two trials.
+const CHANGE_LIMIT: Duration = Duration::from_secs(90);
+
+pub(super) async fn congest_a_link(world: &mut World) {
+    if !world.plan.routing {
+        return;
+    }
+    world.make_links_reliable();
+    world.run_until(world.began.elapsed() + BASELINE_TIME).await;
+    let mut nodes = running_nodes(world);
+    nodes.retain(|(_, node)| {
+        node.view().nodes.get(&node.identity().disk).is_some_and(|own| own.takes_partitions())
+    });
+    let [(one, near), (other, far), _, ..] = &nodes[..] else { return };
+    let link = (one.number, other.number);
+    for (latency_us, is_expected) in [(CONGESTED_US, true), (world.plan.link.latency_us, false)] {
+        set_latency(&world.net, link, latency_us);
+        let is_reached = |_: &World| {
+            let is_bypassed = [(near, far), (far, near)]
+                .map(|(from, to)| from.relays_by_peer().contains_key(&to.identity().disk));
+            (is_bypassed == [is_expected; 2]).then_some(())
+        };
+        let limit = world.began.elapsed() + CHANGE_LIMIT;
+        if poll_until(world, limit, is_reached).await.is_none() {
+            let state = if is_expected { "congested and in use" } else { "fast and bypassed" };
+            let detail =
+                format!("after {CHANGE_LIMIT:?}, the link of machines {link:?} is {state}");
+            world.findings.violated("CongestionIsBypassed", detail);
+        }
+    }
+}
