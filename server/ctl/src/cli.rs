@@ -15,8 +15,8 @@ use crate::credentials::{self, Credentials};
 use crate::output::Format;
 use crate::{
     ai, archive, bench, cluster_admin, connectors, dead_letters, diagnose, fetch, functions,
-    groups, jobs, offsets, output, owners, publish, schemas, show, sql, store, subscribe,
-    subscriptions, tail, test, top, topics,
+    groups, help, jobs, offsets, output, owners, profiles, publish, schemas, show, spellings, sql,
+    store, subscribe, subscriptions, support_bundle, tail, test, top, topics,
 };
 
 /// Command-line client for Sprawl: publish, subscribe and administer a cluster.
@@ -35,8 +35,13 @@ struct Cli {
         default_value = "http://127.0.0.1:9070"
     )]
     nodes: Vec<String>,
+    /// The profile with the nodes and credentials [default: that of `profiles use`]
+    #[arg(long, global = true, value_name = "NAME", env = "SPRAWL_PROFILE")]
+    #[arg(hide_env_values = true)]
+    profile: Option<String>,
     /// The output format
-    #[arg(long, global = true, value_enum, ignore_case = true, default_value_t = Format::Text)]
+    #[arg(short, long, global = true)]
+    #[arg(value_enum, ignore_case = true, default_value_t = Format::Text)]
     output: Format,
     #[command(flatten)]
     credentials: Credentials,
@@ -53,7 +58,7 @@ enum Command {
     Subscribe(subscribe::Arguments),
     /// Prints the messages of a partition, starting at an offset, without a subscription
     Fetch(fetch::Arguments),
-    /// Prints the new messages of all partitions of a topic, without a subscription
+    /// Prints the new or the last messages of a topic, without a subscription
     Tail(tail::Arguments),
     /// Lists and manages topics
     Topics {
@@ -169,7 +174,12 @@ enum Command {
     },
     /// Makes a backup of the whole cluster, or manages backups and their schedules
     Backup(crate::backup::Arguments),
-    /// Restores a cluster or some topics from a backup, or from an archive in the object store
+    /// Lists and manages backups and their schedules
+    Backups {
+        #[command(subcommand)]
+        command: Option<crate::backup::Command>,
+    },
+    /// Restores a cluster or some topics from a backup or an archive
     Restore(archive::Arguments),
     /// Removes nodes, rebalances partitions, or recovers from the loss of a quorum
     #[command(subcommand)]
@@ -195,6 +205,15 @@ enum Command {
     /// Creates, rotates, lists and removes the keys of end-to-end encryption
     #[command(subcommand)]
     Keyring(crate::keyring::Command),
+    /// Writes the state of the cluster to a file, without secrets or messages
+    SupportBundle(support_bundle::Arguments),
+    /// Lists, saves and selects named sets of nodes and credentials
+    Profiles {
+        #[command(subcommand)]
+        command: Option<profiles::Command>,
+    },
+    /// Prints the version of this program; `status` shows that of a node
+    Version,
     /// Prints a shell completion script
     Completions {
         /// The shell to generate the script for
@@ -205,13 +224,11 @@ enum Command {
 
 /// Parses and runs the command line. Exits with 0 on success, 1 on failure and 2 on a usage error.
 pub fn run(version: &'static str) -> ExitCode {
-    let parse = |matches| Ok((parse_line(&matches)?, has_patience(&matches)));
-    let (line, waits_for_node) =
-        match Cli::command().version(version).try_get_matches().and_then(parse) {
-            Ok(parsed) => parsed,
-            Err(error) => return report_parse_error(&error),
-        };
-    match execute(line, waits_for_node) {
+    let (line, matches) = match parse(version) {
+        Ok(parsed) => parsed,
+        Err(error) => return report_parse_error(&error),
+    };
+    match execute(line, &matches, version) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -221,13 +238,23 @@ pub fn run(version: &'static str) -> ExitCode {
     }
 }
 
-fn parse_line(matches: &ArgMatches) -> Result<Cli, clap::Error> {
-    let mut line = Cli::from_arg_matches(matches)?;
+/// Returns the command tree with all its spellings. See [`spellings::with_positional_topic`].
+fn program(topics: &[&'static str]) -> clap::Command {
+    help::grouped(spellings::with_positional_topic(spellings::with_aliases(Cli::command()), topics))
+}
+
+fn parse(version: &'static str) -> Result<(Cli, ArgMatches), clap::Error> {
+    let mut matches = program(&[]).version(version).try_get_matches()?;
+    let topics = spellings::positional_topics(&matches);
+    if !topics.is_empty() {
+        matches = program(&topics).try_get_matches()?;
+    }
+    let mut line = Cli::from_arg_matches(&matches)?;
     let has_default_node = matches.value_source("nodes") == Some(ValueSource::DefaultValue);
     if has_default_node && line.credentials.implies_tls() {
         line.nodes.iter_mut().for_each(|url| *url = url.replacen("http:", "https:", 1));
     }
-    Ok(line)
+    Ok((line, matches))
 }
 
 /// Whether `--patience` was given, which asks to wait for a node that is not listening yet.
@@ -278,10 +305,17 @@ fn report_parse_error(error: &clap::Error) -> ExitCode {
 }
 
 /// Runs the subcommand. Returns whether it succeeded completely.
-fn execute(line: Cli, waits_for_node: bool) -> anyhow::Result<bool> {
+fn execute(mut line: Cli, matches: &ArgMatches, version: &str) -> anyhow::Result<bool> {
+    if let Command::Version = line.command {
+        let (number, commit) = version.split_once(' ').unwrap_or((version, ""));
+        let commit = commit.trim_matches(['(', ')']);
+        let result = serde_json::json!({"version": number, "commit": commit});
+        return output::result(&result, &format!("sprawlctl {version}"), line.output)
+            .map(|()| true);
+    }
     if let Command::Completions { shell } = line.command {
         let mut script = Vec::new();
-        clap_complete::generate(shell, &mut Cli::command(), "sprawlctl", &mut script);
+        clap_complete::generate(shell, &mut program(&[]), "sprawlctl", &mut script);
         output::bytes(&script)?;
         return Ok(true);
     }
@@ -292,11 +326,20 @@ fn execute(line: Cli, waits_for_node: bool) -> anyhow::Result<bool> {
     if let Command::Keyring(command) = line.command {
         return crate::keyring::run(command, line.output);
     }
+    let profile = line.profile.as_deref().filter(|name| !name.is_empty());
+    // A saved profile inherits from another only on request, and not from the shell's.
+    let is_explicit = matches.value_source("profile") == Some(ValueSource::CommandLine);
+    if is_explicit || !matches!(line.command, Command::Profiles { .. }) {
+        profiles::apply(profile, matches, &mut line.nodes, &mut line.credentials)?;
+    }
+    if let Command::Profiles { command } = line.command {
+        return profiles::run(command, &line.nodes, &line.credentials, line.output);
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    let client = Client::new(&line.nodes, waits_for_node, &line.credentials)?;
+    let client = Client::new(&line.nodes, has_patience(matches), &line.credentials)?;
     runtime.block_on(dispatch(client, line.command, line.output))
 }
 
@@ -344,6 +387,22 @@ async fn dispatch(client: Client, command: Command, format: Format) -> anyhow::R
         Command::Diagnose => diagnose::diagnose(&client, format).await,
         Command::Bench(arguments) => bench::bench(client, arguments, format).await,
         Command::Test(arguments) => test::test(client, arguments, format).await,
-        Command::Completions { .. } | Command::Security(_) | Command::Keyring(_) => Ok(true),
+        Command::Backups { command } => {
+            crate::backup::run(&client, crate::backup::Arguments::of_plural(command), format).await
+        }
+        Command::SupportBundle(arguments) => support_bundle::run(&client, arguments, format).await,
+        Command::Completions { .. }
+        | Command::Version
+        | Command::Profiles { .. }
+        | Command::Security(_)
+        | Command::Keyring(_) => Ok(true),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn added_spellings_collide_with_nothing() {
+        super::program(&[]).debug_assert();
     }
 }

@@ -150,14 +150,11 @@ impl Client {
         waits_for_node: bool,
         credentials: &Credentials,
     ) -> anyhow::Result<Self> {
-        let scheme = if credentials.implies_tls() { "https" } else { "http" };
         // A comma in a password splits a URL in two, so any part may contain a secret.
         let may_hold_secret = nodes.iter().any(|node| node.contains(['@', '?', '#']));
         let (mut names, mut urls) = (Vec::new(), Vec::new());
         for (number, node) in (1..).zip(nodes) {
-            let url =
-                if node.contains("://") { node.clone() } else { format!("{scheme}://{node}") };
-            let url = url.trim_end_matches('/').to_owned();
+            let url = node_url(node, credentials.implies_tls());
             names.push(match public_name(&url) {
                 Some(name) => name,
                 None if may_hold_secret => anyhow::bail!(
@@ -468,8 +465,15 @@ fn unreachable(node: &str, error: &reqwest::Error) -> RequestError {
     RequestError::Unreachable { node: node.to_owned(), why: root_cause(error) }
 }
 
+/// Completes the address of a node to a URL without a final slash.
+pub(crate) fn node_url(node: &str, has_tls: bool) -> String {
+    let scheme = if has_tls { "https" } else { "http" };
+    let url = if node.contains("://") { node.to_owned() } else { format!("{scheme}://{node}") };
+    url.trim_end_matches('/').to_owned()
+}
+
 /// A node's URL without credentials, for messages; `None` if it is not the URL of a node.
-fn public_name(url: &str) -> Option<String> {
+pub(crate) fn public_name(url: &str) -> Option<String> {
     let parsed = reqwest::Url::parse(url).ok()?;
     let is_plain = parsed.query().is_none() && parsed.fragment().is_none();
     let scheme = parsed.scheme();

@@ -23,19 +23,19 @@ pub(crate) struct Credentials {
     /// The token to authenticate with. Prefer the variable, which is not in the process list
     #[arg(long = "token", global = true, value_name = "TOKEN", help_heading = HEADING)]
     #[arg(env = "SPRAWL_TOKEN", hide_env_values = true, allow_hyphen_values = true)]
-    bearer_token: Option<String>,
+    pub(crate) bearer_token: Option<String>,
     /// The CAs that sign the nodes' certificates, in PEM [default: those of the system]
     #[arg(long = "ca-cert", global = true, value_name = "FILE", help_heading = HEADING)]
     #[arg(env = "SPRAWL_CA_CERT", hide_env_values = true)]
-    trusted_ca_path: Option<OsString>,
+    pub(crate) trusted_ca_path: Option<OsString>,
     /// The client certificate, in PEM
     #[arg(long = "cert", global = true, value_name = "FILE", help_heading = HEADING)]
     #[arg(env = "SPRAWL_CERT", hide_env_values = true)]
-    client_cert_path: Option<OsString>,
+    pub(crate) client_cert_path: Option<OsString>,
     /// The private key of the client certificate, in PEM [default: in the file of --cert]
     #[arg(long = "key", alias = "cert-key", global = true, value_name = "FILE")]
     #[arg(env = "SPRAWL_KEY", hide_env_values = true, help_heading = HEADING)]
-    client_key_path: Option<OsString>,
+    pub(crate) client_key_path: Option<OsString>,
 }
 
 /// Returns the replacement of the global `--key` for a command whose `--key` is a message key.
@@ -97,6 +97,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-fn path(value: Option<&OsString>) -> Option<PathBuf> {
+/// Returns the path of an option, unless it is empty.
+pub(crate) fn path(value: Option<&OsString>) -> Option<PathBuf> {
     value.filter(|value| !value.is_empty()).map(PathBuf::from)
 }

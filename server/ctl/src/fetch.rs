@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::decode::DecodeOption;
 use crate::envelope::DecryptionOptions;
 use crate::output::Format;
-use crate::reader::Reader;
+use crate::reader::{LAST_MESSAGES_MAX, Reader};
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -28,6 +28,10 @@ pub(crate) struct Arguments {
     /// The first offset to print
     #[arg(long, default_value_t = 0)]
     offset: u64,
+    /// Print the last N messages of the partition
+    #[arg(long, value_name = "N", conflicts_with_all = ["offset", "max", "wait", "zone"])]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=LAST_MESSAGES_MAX))]
+    last: Option<u64>,
     /// Stop after this many messages; defaults to all that exist now
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     max: Option<u64>,
@@ -55,6 +59,13 @@ pub(crate) async fn fetch(
     let format = arguments.format.unwrap_or(output);
     let mut decryptor = arguments.decryption.load()?;
     let node = client.with_retries(RETRY_TIMEOUT);
+    if let Some(count) = arguments.last {
+        let reader = Reader::at_end(&node, &arguments.topic, arguments.partition).await?;
+        for message in reader.decoding(arguments.decode).preceding(&node, count).await? {
+            decryptor.print(message, format)?;
+        }
+        return Ok(decryptor.accepted_all());
+    }
     let mut reader = Reader::new(&arguments.topic, arguments.partition, arguments.offset)
         .in_zone(arguments.zone.as_deref())
         .decoding(arguments.decode);

@@ -1,5 +1,6 @@
 //! Reads one partition page by page, without a subscription.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -11,16 +12,20 @@ use sprawl_core::ids::TopicName;
 use crate::client::RetryingClient;
 use crate::decode::DecodeOption;
 
+/// The maximum of `--last`, whose messages are held in memory.
+pub(crate) const LAST_MESSAGES_MAX: u64 = 100_000;
 /// The most messages in one page.
 const PAGE_MESSAGES_MAX: u64 = 1_000;
 
 /// A position in a partition.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Reader {
     topic: TopicName,
     pub(crate) partition: u32,
     /// The next offset to read.
     pub(crate) next: u64,
+    /// The start of the partition when the last page was read.
+    start: u64,
     /// The end of the partition when the first page was read.
     end: Option<u64>,
     /// The partition id from the previous page. It is sent with each read, so that the read fails
@@ -34,7 +39,16 @@ pub(crate) struct Reader {
 impl Reader {
     pub(crate) fn new(topic: &TopicName, partition: u32, next: u64) -> Self {
         let (decode, zone) = (DecodeOption::default(), String::new());
-        Self { topic: topic.clone(), partition, next, end: None, partition_id: None, decode, zone }
+        Self {
+            topic: topic.clone(),
+            partition,
+            next,
+            start: 0,
+            end: None,
+            partition_id: None,
+            decode,
+            zone,
+        }
     }
 
     /// Sets whether the node decodes the messages that this reader reads.
@@ -58,6 +72,31 @@ impl Reader {
         reader.read(node, 1, Duration::ZERO).await?;
         reader.next = reader.end.unwrap_or_default();
         Ok(reader)
+    }
+
+    /// Returns up to `count` messages before the reader's position, oldest first.
+    ///
+    /// Compaction, expiry and transactions leave gaps, so it reads back in growing ranges.
+    pub(crate) async fn preceding(
+        &self,
+        node: &RetryingClient,
+        count: u64,
+    ) -> anyhow::Result<VecDeque<Value>> {
+        let (mut reader, mut found) = (self.clone(), VecDeque::new());
+        let (mut upper, mut width) = (self.next, count);
+        while found.len() < count as usize && upper > reader.start {
+            let (lower, wanted) = (upper.saturating_sub(width), count as usize - found.len());
+            (reader.next, reader.end) = (lower, Some(upper));
+            let mut older = VecDeque::new();
+            while !reader.is_done() {
+                let page = reader.read(node, upper - reader.next, Duration::ZERO).await?;
+                older.extend(page.into_iter().filter(|it| it["offset"].as_u64() < Some(upper)));
+                older.drain(..older.len().saturating_sub(wanted));
+            }
+            older.append(&mut found);
+            (found, upper, width) = (older, lower, width.saturating_mul(2));
+        }
+        Ok(found)
     }
 
     /// Whether the reader has read every message that existed at its first read.
@@ -90,6 +129,7 @@ impl Reader {
         // A page that does not advance ends a bounded read.
         self.end = if next > self.next { self.end.or(Some(end)) } else { Some(end.min(next)) };
         (self.next, self.partition_id) = (next, page["partition_id"].as_u64());
+        self.start = page["start_offset"].as_u64().unwrap_or_default();
         Ok(messages)
     }
 }

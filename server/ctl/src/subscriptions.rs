@@ -88,7 +88,8 @@ fn backoff(text: &str) -> Result<Value, String> {
     text.split(',').map(values::seconds).collect()
 }
 
-fn filter(text: &str) -> Result<Value, String> {
+/// Parses the value of `--filter`.
+pub(crate) fn filter(text: &str) -> Result<Value, String> {
     if values::is_none(text) {
         return Ok(Value::Null);
     }

@@ -8,14 +8,16 @@ use clap::{Args, ValueEnum};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use reqwest::Method;
+use serde_json::Value;
 use sprawl_core::ids::TopicName;
+use sprawl_server_formats::duration;
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::{Client, RetryingClient};
 use crate::decode::DecodeOption;
 use crate::envelope::{DecryptionOptions, Decryptor};
 use crate::output::Format;
-use crate::reader::Reader;
+use crate::reader::{LAST_MESSAGES_MAX, Reader};
 use crate::topics::TopicArgument;
 
 /// Maximum number of fetches in flight. If a topic has more partitions, they are polled
@@ -38,6 +40,13 @@ pub(crate) struct Arguments {
     /// The position at which to start reading each partition
     #[arg(long, value_enum, ignore_case = true, default_value_t = Start::Latest)]
     from: Start,
+    /// First print the last N messages of the topic, by their timestamps
+    #[arg(long, value_name = "N", conflicts_with = "from")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=LAST_MESSAGES_MAX))]
+    last: Option<u64>,
+    /// Stop after the messages of --last
+    #[arg(long, requires = "last", conflicts_with = "from")]
+    no_follow: bool,
     /// Stop after this many messages
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     max: Option<u64>,
@@ -85,8 +94,15 @@ async fn follow(
     let mut idle = open(node, &topic, arguments.from, 0).await?;
     let (mut partitions, mut checked) = (idle.len(), Instant::now());
     let mut left = arguments.max.unwrap_or(u64::MAX);
+    if let Some(count) = arguments.last {
+        let messages = newest(node, &idle, count, arguments.decode).await?;
+        for message in messages.into_iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
+            decryptor.print(message, format)?;
+            left -= 1;
+        }
+    }
     let mut requests = FuturesUnordered::new();
-    while left > 0 {
+    while left > 0 && !arguments.no_follow {
         if checked.elapsed() >= GROWTH_CHECK_INTERVAL {
             let added = open(node, &topic, Start::Earliest, partitions).await?;
             (partitions, checked) = (partitions + added.len(), Instant::now());
@@ -110,6 +126,28 @@ async fn follow(
         idle.push_back(reader);
     }
     Ok(())
+}
+
+/// Returns the newest `count` messages before the readers' positions, oldest first.
+async fn newest(
+    node: &RetryingClient,
+    readers: &VecDeque<Reader>,
+    count: u64,
+    decode: DecodeOption,
+) -> anyhow::Result<Vec<Value>> {
+    let mut newest = Vec::new();
+    for reader in readers {
+        // A producer's timestamps can go back, which must not reorder a partition.
+        let mut time = None;
+        for message in reader.clone().decoding(decode).preceding(node, count).await? {
+            let own = message["timestamp"].as_str().and_then(|it| duration::parse_time(it).ok());
+            time = own.max(time);
+            newest.push((time, message));
+        }
+        newest.sort_by_key(|(time, _)| *time);
+        newest.drain(..newest.len().saturating_sub(count as usize));
+    }
+    Ok(newest.into_iter().map(|(_, message)| message).collect())
 }
 
 /// Creates a reader for each partition, except for the first `known`.

@@ -8,9 +8,18 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command};
 
 use super::ConfigError;
-use super::all_options;
 use super::options::{OptionId, OptionSpec, ValueKind};
+use super::{all_options, help};
 use crate::LONG_VERSION;
+
+pub(super) const CHECK: &str = "check-config";
+pub(super) const SHOW: &str = "show-config";
+/// The switches that have no variable and no key, with their descriptions.
+const MODES: [(&str, &str); 3] = [
+    (CHECK, "Check the options and their files, and exit"),
+    (SHOW, "Print the options without secrets, and exit"),
+    ("detailed-exit-codes", "Exit with 78 if a restart cannot help"),
+];
 
 /// A parsed command line.
 pub(super) enum Parsed {
@@ -41,7 +50,9 @@ pub(super) fn parse(arguments: Vec<String>) -> Result<Parsed, ConfigError> {
         let values: Vec<String> = matches.get_many(option.flag)?.cloned().collect();
         Some((option.flag, values.join(",")))
     };
-    Ok(Parsed::Flags(all_options().filter_map(value).collect()))
+    let modes = [CHECK, SHOW].into_iter().filter(|mode| matches.get_flag(mode));
+    let modes = modes.map(|mode| (mode, String::new()));
+    Ok(Parsed::Flags(all_options().filter_map(value).chain(modes).collect()))
 }
 
 /// Rejects a flag whose value is missing, as in `--data-dir --found` after an empty shell variable.
@@ -53,7 +64,9 @@ fn check_values_present(arguments: &[String]) -> Result<(), ConfigError> {
     };
     for (first, second) in arguments.iter().zip(&arguments[1..]) {
         let second = second.split('=').next().unwrap_or(second);
-        if option(first).is_some_and(|option| !option.is_switch) && option(second).is_some() {
+        let is_flag = option(second).is_some()
+            || MODES.iter().any(|(mode, _)| second.strip_prefix("--") == Some(*mode));
+        if option(first).is_some_and(|option| !option.is_switch) && is_flag {
             let why = format!("{first} needs a value, but {second} follows it");
             return Err(ConfigError::CommandLine(why));
         }
@@ -77,14 +90,25 @@ fn command() -> Command {
     let mut command = Command::new("sprawl")
         .version(LONG_VERSION)
         .about("Runs a node of Sprawl, a distributed publish/subscribe broker.")
-        .after_help(
-            "Every option can also be set by an environment variable or in the configuration \
+        .after_help("These are the common options; --help lists all, with their variables.")
+        .after_long_help(
+            "Every option with an environment variable can also be set in the configuration \
              file. Flags override variables, and variables override the file. Go-style flags \
              such as -bindAddr=127.0.0.1 are also accepted.",
         );
-    for option in all_options() {
-        let help = format!("{} [env: {}]", option.help, option.variable);
-        command = command.arg(argument(option).help(help));
+    for (mode, help) in MODES {
+        command = command.arg(Arg::new(mode).long(mode).action(ArgAction::SetTrue).help(help));
+    }
+    let mut options: Vec<_> = all_options().collect();
+    options.sort_by_key(|option| help::heading(option.flag));
+    for option in options {
+        let argument = argument(option)
+            .help_heading(help::heading(option.flag).1)
+            .long_help(format!("{} [env: {}]", option.help, option.variable));
+        command = command.arg(match help::summary(option.flag) {
+            Some(summary) => argument.help(summary),
+            None => argument.hide_short_help(true),
+        });
     }
     command
 }

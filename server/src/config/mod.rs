@@ -28,6 +28,7 @@ mod environment;
 mod file;
 mod flags;
 mod general_options;
+mod help;
 mod insight;
 mod kafka;
 mod listener_options;
@@ -37,6 +38,7 @@ mod protocols;
 mod proxies;
 mod s3;
 pub mod security;
+mod show;
 #[cfg(test)]
 mod spelling_tests;
 #[cfg(test)]
@@ -155,7 +157,7 @@ pub enum LogFormat {
 pub enum CliAction {
     /// Start a node.
     Start(Box<Config>),
-    /// Print this text (the help or the version) and exit.
+    /// Print this text (such as the help or the version) and exit.
     Print(String),
 }
 
@@ -232,6 +234,8 @@ pub fn from_process_with_protocols() -> Result<(CliAction, ProtocolConfig), Conf
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct ExtraConfig {
+    /// With `--check-config`, the configuration whose files to check before printing the verdict.
+    pub to_check: Option<Box<Config>>,
     /// The options of the listeners besides HTTP.
     pub protocols: ProtocolConfig,
     /// The scrubber's rate in bytes per second; `None` if it runs only on request.
@@ -269,8 +273,8 @@ pub fn from_process_with_extras() -> Result<(CliAction, ExtraConfig), ConfigErro
         return Err(ConfigError::Value(Source::Variable(option.variable), why));
     }
     let variable = |name: &str| std::env::var_os(name).and_then(|value| value.into_string().ok());
-    let (mut action, extras) = read_with_extras(arguments, &variable)?;
-    if let CliAction::Start(config) = &mut action {
+    let (mut action, mut extras) = read_with_extras(arguments, &variable)?;
+    if let (CliAction::Start(config), _) | (_, Some(config)) = (&mut action, &mut extras.to_check) {
         config.warnings.extend(std::env::vars_os().filter_map(|(name, value)| {
             environment::unknown_variable(name.to_str()?, &value.to_string_lossy())
         }));
@@ -327,7 +331,22 @@ fn read_with_extras(
             raw.expand_home(option.key, &variables, &mut warnings)?;
         }
     }
-    let mut config = raw.validate(&from_file)?;
+    let (config, mut extras) = validate_all(&raw, &from_file, warnings)?;
+    let shown = flags.contains_key(flags::SHOW).then(|| raw.show());
+    if flags.contains_key(flags::CHECK) {
+        extras.to_check = Some(config);
+        let text = shown.unwrap_or_else(|| "the configuration is valid\n".to_owned());
+        return Ok((CliAction::Print(text), extras));
+    }
+    Ok((shown.map_or(CliAction::Start(config), CliAction::Print), extras))
+}
+
+fn validate_all(
+    raw: &RawOptions,
+    from_file: &RawOptions,
+    mut warnings: Vec<String>,
+) -> Result<(Box<Config>, ExtraConfig), ConfigError> {
+    let mut config = raw.validate(from_file)?;
     raw.validate_security(&mut config)?;
     warnings.append(&mut config.warnings);
     if !matches!(config.archive, Some(Archive { place: ObjectStoreConfig::S3(_), .. })) {
@@ -346,8 +365,9 @@ fn read_with_extras(
     let scrub_rate =
         raw.parsed(OptionId::ScrubRate, rate)?.unwrap_or(Some(sprawl_io::scrubber::SCRUB_RATE));
     Ok((
-        CliAction::Start(Box::new(Config { warnings, ..config })),
+        Box::new(Config { warnings, ..config }),
         ExtraConfig {
+            to_check: None,
             protocols,
             scrub_rate,
             dedup_max_bytes,
@@ -361,7 +381,7 @@ fn read_with_extras(
     ))
 }
 
-/// Returns all options, in the order of `--help`.
+/// Returns all options.
 fn all_options() -> impl Iterator<Item = &'static OptionSpec> + Clone {
     let tables = [listener_options::OPTIONS, general_options::OPTIONS, s3::OPTIONS];
     tables.into_iter().chain(security::TABLES).flatten()

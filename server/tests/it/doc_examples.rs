@@ -193,13 +193,14 @@ fn examples_cover_every_command_and_endpoint() {
     let node = start(folder.path());
     let output = run(Command::new(env!("CARGO_BIN_EXE_sprawlctl")).arg("--help"));
     let help = String::from_utf8(output.stdout).expect("valid text");
-    let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let commands = commands.take_while(|line| !line.is_empty());
-    let names = commands.filter(|line| !line.starts_with("   ") && !line.starts_with("  help "));
+    let commands = help.lines().skip_while(|line| !line.ends_with(" commands:"));
+    let commands = commands.take_while(|line| *line != "Options:");
+    let names = commands.filter(|line| line.starts_with("  ") && !line.starts_with("  help "));
     let mut uncovered: Vec<String> = names
         .filter_map(|line| line.split_whitespace().next())
         .map(|name| format!("…sprawlctl {name}…"))
         .collect();
+    assert!(uncovered.len() > 40, "{help}");
     let document = get(&node.address, "/openapi.json").json();
     for path in document["paths"].as_object().expect("paths").keys() {
         let levels = path.split('/').map(|level| if level.starts_with('{') { "…" } else { level });

@@ -54,6 +54,8 @@ pub(crate) fn command(program: &str) -> Command {
         }
     }
     command.env("SPRAWL_BIND_PORT", "0");
+    // The developer's own profile must not select a cluster.
+    command.env("SPRAWL_PROFILES_FILE", "/dev/null/profiles.toml");
     command
 }
 

@@ -35,8 +35,17 @@ pub(crate) struct Arguments {
     full: bool,
 }
 
+impl Arguments {
+    /// Returns the arguments of `backups`, which lists by default instead of making a backup.
+    pub(crate) fn of_plural(command: Option<Command>) -> Self {
+        let command = command.or(Some(Command::List { location: None }));
+        Self { command, name: None, location: None, full: false }
+    }
+}
+
+/// The subcommands of `backup` and `backups`.
 #[derive(Debug, Subcommand)]
-enum Command {
+pub(crate) enum Command {
     /// Lists the backups of all clusters in a location
     List {
         /// s3://BUCKET/PREFIX, or a folder on the node; defaults to the object store

@@ -87,9 +87,9 @@ impl Member {
         {
             bail!("another process has joined group '{}' as instance '{instance}'", self.group);
         }
-        // The group's topics may have changed since the first join.
+        // The group's topics and filter may have changed since the first join.
         if let Some(fields) = self.join.as_object_mut() {
-            fields.retain(|name, _| name != "topics" && name != "from");
+            fields.retain(|name, _| !matches!(name.as_str(), "topics" | "from" | "filter"));
         }
         Ok(())
     }

@@ -1,22 +1,23 @@
 //! `sprawlctl subscribe`: prints messages, then acknowledges them, until it is interrupted.
 
 mod member;
+mod plain;
 mod printer;
+mod unknown_topics;
 
 use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
-use reqwest::Method;
 use serde_json::{Value, json};
 use sprawl_core::ids::SubscriptionId;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::client::{Client, RetryingClient};
+use crate::client::Client;
 use crate::decode::DecodeOption;
 use crate::envelope::DecryptionOptions;
 use crate::output::Format;
-use crate::{random, values};
+use crate::{random, spellings, subscriptions, values};
 use member::Member;
 use printer::Printer;
 
@@ -27,11 +28,18 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
     /// A topic; repeat the flag for more. Optional for a group that exists
-    #[arg(short, long = "topic", required_unless_present = "group")]
+    #[arg(short, long = "topic")]
+    #[arg(required_unless_present_any = ["group", spellings::POSITIONAL_TOPIC])]
     topics: Vec<String>,
     /// The subscription id; an existing subscription resumes where it stopped. Defaults to a new id
     #[arg(long, conflicts_with_all = ["group", "instance_id", "session_timeout"])]
     id: Option<String>,
+    /// Delete the subscription when the command ends; its topics must exist
+    #[arg(long, conflicts_with_all = ["id", "group", "instance_id", "session_timeout"])]
+    temporary: bool,
+    /// Receive only matching messages, such as {"headers":{"region":"eu"}}
+    #[arg(long, value_name = "JSON", value_parser = subscriptions::filter)]
+    filter: Option<Value>,
     /// Join this consumer group, which is created if it does not exist
     #[arg(short, long)]
     group: Option<SubscriptionId>,
@@ -67,61 +75,49 @@ pub(crate) async fn subscribe(
     let format = arguments.format.unwrap_or(output);
     let mut printer = Printer::new(format, arguments.max, decryptor, arguments.decode);
     let node = client.with_retries(RETRY_TIMEOUT);
+    for problem in unknown_topics::describe(&client, &arguments.topics).await {
+        // Subscribing creates the topic, which would stay behind.
+        anyhow::ensure!(!arguments.temporary, "{problem}");
+        printer.warn_at_start(problem);
+    }
     let Some(group) = arguments.group.clone() else {
-        until_interrupted(follow(&node, &arguments, &mut printer)).await?;
+        let id = arguments.id.clone().map_or_else(random::id, Ok)?;
+        let work = plain::follow(&node, &id, &arguments, &mut printer);
+        let work = until(SignalKind::interrupt(), work);
+        if arguments.temporary {
+            let ended = until(SignalKind::hangup(), until(SignalKind::terminate(), work)).await;
+            client.clean_up(std::iter::once(format!("/subscriptions/{id}"))).await;
+            ended?;
+        } else {
+            work.await?;
+        }
         return Ok(printer.accepted_all());
     };
     let join = values::object([
         ("group", Some(json!(group))),
         ("topics", (!arguments.topics.is_empty()).then(|| arguments.topics.into())),
         ("from", Some(arguments.from.into())),
+        ("filter", arguments.filter),
         ("instance_id", arguments.instance_id.map(Value::from)),
         ("session_timeout", arguments.session_timeout),
     ]);
     let mut member = Member::new(group, Value::Object(join));
     // Service managers stop a process with SIGTERM, after which a member must leave too.
-    let mut terminate =
-        signal(SignalKind::terminate()).context("cannot install a signal handler")?;
-    let ended = tokio::select! {
-        biased;
-        _ = terminate.recv() => Ok(()),
-        ended = until_interrupted(member.follow(&node, &mut printer)) => ended,
-    };
+    let work = until(SignalKind::interrupt(), member.follow(&node, &mut printer));
+    let ended = until(SignalKind::terminate(), work).await;
     member.leave(&client, &mut printer).await;
     ended.map(|()| printer.accepted_all())
 }
 
-async fn until_interrupted(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+/// Runs `work` until it ends or a signal arrives.
+async fn until(
+    kind: SignalKind,
+    work: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
+    let mut stop = signal(kind).context("cannot install a signal handler")?;
     tokio::select! {
         biased;
-        interrupted = tokio::signal::ctrl_c() => {
-            interrupted.context("cannot install a signal handler")
-        }
+        _ = stop.recv() => Ok(()),
         ended = work => ended,
     }
-}
-
-/// Creates or resumes a plain subscription, and prints its messages.
-async fn follow(
-    node: &RetryingClient,
-    arguments: &Arguments,
-    printer: &mut Printer,
-) -> anyhow::Result<()> {
-    let id = match &arguments.id {
-        Some(id) => id.clone(),
-        None => random::id()?,
-    };
-    let mut body = json!({ "topics": arguments.topics, "id": id, "from": arguments.from });
-    // An existing subscription keeps its filter only if the request repeats it.
-    if arguments.id.is_some()
-        && let path = format!("/subscriptions/{id}")
-        && let Some(existing) = node.find(&path).await?
-    {
-        body["filter"] = existing["filter"].clone();
-    }
-    node.request(Method::POST, "/subscribe", Some(&body), Duration::ZERO).await?;
-    if arguments.id.is_none() {
-        eprintln!("sprawlctl: created subscription {id}; resume it later with --id {id}");
-    }
-    printer.follow(node, &id).await
 }

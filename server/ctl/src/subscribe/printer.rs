@@ -27,6 +27,7 @@ pub(super) struct Printer {
     printed: Vec<Value>,
     decryptor: Decryptor,
     decode: DecodeOption,
+    warnings: Vec<String>,
 }
 
 impl Printer {
@@ -36,7 +37,19 @@ impl Printer {
         decryptor: Decryptor,
         decode: DecodeOption,
     ) -> Self {
-        Self { format, left: max.unwrap_or(u64::MAX), printed: Vec::new(), decryptor, decode }
+        Self {
+            format,
+            left: max.unwrap_or(u64::MAX),
+            printed: Vec::new(),
+            decryptor,
+            decode,
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Keeps a warning until the node has accepted the subscription, so an error stands alone.
+    pub(super) fn warn_at_start(&mut self, warning: String) {
+        self.warnings.push(warning);
     }
 
     /// Whether the keyring has rejected no message.
@@ -51,6 +64,7 @@ impl Printer {
 
     /// Prints the messages of a subscription or group member until it is done.
     pub(super) async fn follow(&mut self, node: &RetryingClient, id: &str) -> anyhow::Result<()> {
+        self.warnings.drain(..).for_each(|warning| output::warn(&warning));
         // Tokens of an earlier member id have expired.
         self.printed.clear();
         while !self.is_done() {

@@ -37,6 +37,19 @@ pub(super) fn advertised(
     listener.advertised(bound.ip(), bound.port())
 }
 
+/// Fails if a listener asks for credentials that the node cannot verify.
+pub(super) fn check_authentication(
+    own: &KafkaListenerConfig,
+    security: &SecuritySettings,
+) -> anyhow::Result<()> {
+    let is_open = own.authentication.as_ref().is_none_or(|it| it.is_anonymous());
+    ensure!(
+        is_open || security.requires_authentication(),
+        "auth requires authentication on the node; set --admin-token, or auth=none"
+    );
+    Ok(())
+}
+
 fn open(
     own: &KafkaListenerConfig,
     config: &Config,
@@ -46,10 +59,7 @@ fn open(
     let (name, at) = (own.name.as_str(), own.address.bind);
     let authentication = own.authentication.clone().unwrap_or_default();
     let (is_on, is_anonymous) = (security.requires_authentication(), authentication.is_anonymous());
-    ensure!(
-        is_on || is_anonymous || own.authentication.is_none(),
-        "auth requires authentication on the node; set --admin-token, or auth=none"
-    );
+    check_authentication(own, security)?;
     let socket =
         crate::listeners::bind_socket(at).with_context(|| format!("cannot listen on {at}"))?;
     let address = advertised(&own.address, socket.local_addr()?, config, resolved);

@@ -3,6 +3,10 @@
 #[cfg(not(madsim))]
 mod audit;
 #[cfg(not(madsim))]
+mod check;
+#[cfg(not(madsim))]
+mod exit_code;
+#[cfg(not(madsim))]
 mod identity_providers;
 #[cfg(not(madsim))]
 mod kafka;

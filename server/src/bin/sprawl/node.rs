@@ -57,7 +57,10 @@ const FORCED_EXIT_CODE: i32 = 130;
 /// Parses the command line and runs a node until it stops.
 pub(super) fn run() -> ExitCode {
     let ended = match config::from_process_with_extras() {
-        Ok((CliAction::Print(text), _)) => print(&text),
+        Ok((CliAction::Print(text), mut extras)) => match extras.to_check.take() {
+            Some(config) => crate::check::run(*config, &extras).and_then(|()| print(&text)),
+            None => print(&text),
+        },
         Ok((CliAction::Start(config), extras)) => start_runtime(*config, extras),
         Err(error) => Err(error.into()),
     };
@@ -65,7 +68,7 @@ pub(super) fn run() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             print_error(&format!("{error:#}"));
-            ExitCode::FAILURE
+            crate::exit_code::of(&error)
         }
     }
 }
@@ -166,7 +169,7 @@ async fn run_node(
     serve_with_options(listeners, protocols, options, node.clone(), settings, features, stop).await;
     let ended = node.shutdown().await;
     drop(memory);
-    exit_result(ended)
+    exit_result(ended, &node)
 }
 
 /// Starts the tasks that follow the cluster's changes and the latency of its links.
@@ -193,14 +196,16 @@ async fn wait_for_stop(mut signals: StopSignals, node: NodeHandle, tmpfs_dir: Op
     });
 }
 
-fn exit_result(reason: ExitReason) -> anyhow::Result<()> {
+fn exit_result(reason: ExitReason, node: &NodeHandle) -> anyhow::Result<()> {
     match reason {
         ExitReason::Shutdown => Ok(()),
         ExitReason::DiskFailed(why) => Err(anyhow!(
             "the disk failed: {why}; nothing was acknowledged after the failure; check the disk, \
              then restart the node"
         )),
-        ExitReason::Halted(why) => Err(anyhow!("{why}")),
+        ExitReason::Halted(why) => {
+            Err(node.halt_cause().cloned().map_or_else(|| anyhow!("{why}"), anyhow::Error::new))
+        }
     }
 }
 
@@ -258,16 +263,7 @@ fn cluster_options(
             Err(_) => seed_names.push(SeedName { host, port, resolver: Arc::new(SystemResolver) }),
         }
     }
-    anyhow::ensure!(
-        config.seeds.is_empty() || !address.ip().is_unspecified(),
-        "other nodes cannot reach {address}; set --advertise-addr to a reachable address"
-    );
-    if address.ip().is_unspecified() && !config.in_memory {
-        tracing::warn!(
-            %address,
-            "other nodes cannot reach this address; set --advertise-addr to a reachable one"
-        );
-    }
+    check_reachable(config, address)?;
     let reached_at = if http.ip().is_unspecified() { address.ip() } else { http.ip() };
     Ok(Cluster {
         seeds,
@@ -280,6 +276,21 @@ fn cluster_options(
         key: cluster_key(config)?,
         ..Cluster::alone(address, SocketAddr::new(reached_at, http.port()))
     })
+}
+
+/// Fails if a node with seeds advertises a wildcard address, and warns about one without.
+pub(super) fn check_reachable(config: &Config, address: SocketAddr) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        config.seeds.is_empty() || !address.ip().is_unspecified(),
+        "other nodes cannot reach {address}; set --advertise-addr to a reachable address"
+    );
+    if address.ip().is_unspecified() && !config.in_memory {
+        tracing::warn!(
+            %address,
+            "other nodes cannot reach this address; set --advertise-addr to a reachable one"
+        );
+    }
+    Ok(())
 }
 
 /// Returns the key that authenticates peers. An in-memory node gets a random key, so that no other

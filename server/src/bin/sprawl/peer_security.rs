@@ -20,13 +20,24 @@ pub(super) fn secure(
     config: &Config,
     settings: &mut SecuritySettings,
 ) -> anyhow::Result<TcpSockets> {
+    Ok(match load(config, settings)? {
+        Some(security) => sockets.with_security(security),
+        None => sockets,
+    })
+}
+
+/// Loads the keys and certificates, if there are any, and adds their state to `settings`.
+pub(super) fn load(
+    config: &Config,
+    settings: &mut SecuritySettings,
+) -> anyhow::Result<Option<PeerSecurity>> {
     let options = &config.security.peer;
     if must_run_alone(config, settings) {
         ensure!(config.seeds.is_empty(), NEEDS_PEER_TLS);
-        return isolate(sockets);
+        return isolate().map(Some);
     }
     if options.key_file.is_none() && config.cluster_key.is_none() {
-        return Ok(sockets);
+        return Ok(None);
     }
     let mut tls = None;
     if let Some(given) = options.tls.clone() {
@@ -41,7 +52,7 @@ pub(super) fn secure(
         key_file::load_and_watch(path, &security)?;
     }
     settings.peer = Some(security.clone());
-    Ok(sockets.with_security(security))
+    Ok(Some(security))
 }
 
 /// Stops a node that must run alone if its data directory belongs to a larger cluster.
@@ -63,11 +74,11 @@ fn must_run_alone(config: &Config, settings: &SecuritySettings) -> bool {
 }
 
 /// Gives the node a key that no other node has. Otherwise anyone could join it, and read all data.
-fn isolate(sockets: TcpSockets) -> anyhow::Result<TcpSockets> {
+fn isolate() -> anyhow::Result<PeerSecurity> {
     tracing::info!("authentication is on without --peer-tls-cert, so no other node can join");
     let mut secret = [0; 32];
     getrandom::fill(&mut secret).map_err(|error| anyhow::anyhow!("no random bytes: {error}"))?;
     let security = PeerSecurity::new(None);
     security.set_keys(KeyRing::new(vec![ClusterKey::new(&secret)])?)?;
-    Ok(sockets.with_security(security))
+    Ok(security)
 }

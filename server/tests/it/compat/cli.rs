@@ -14,8 +14,18 @@ use std::process::Command;
 use super::binary;
 use crate::process::{reserve_port, run};
 
-const GLOBAL_FLAGS: [&str; 8] =
-    ["--ca-cert", "--cert", "--help", "--nodes", "--output", "--token", "-h", "-n"];
+const GLOBAL_FLAGS: [&str; 10] = [
+    "--ca-cert",
+    "--cert",
+    "--help",
+    "--nodes",
+    "--output",
+    "--profile",
+    "--token",
+    "-h",
+    "-n",
+    "-o",
+];
 
 /// Returns the released lines that are still accepted and, when a release is recorded, the lines
 /// that its help text adds.
@@ -84,7 +94,9 @@ fn stderr(command: &mut Command) -> String {
 
 /// Adds the lines that the short help of a command suggests, and those of its subcommands.
 fn suggest(words: &[&str], lines: &mut BTreeSet<String>) {
-    let output = run(binary(words[0]).args(&words[1..]).arg("-h"));
+    // The short help of the server has only its common options.
+    let flag = if words == ["sprawl"] { "--help" } else { "-h" };
+    let output = run(binary(words[0]).args(&words[1..]).arg(flag));
     let help = String::from_utf8_lossy(&output.stdout);
     let prefix = format!("command {}", words.join(" "));
     lines.insert(prefix.clone());
@@ -97,7 +109,9 @@ fn suggest(words: &[&str], lines: &mut BTreeSet<String>) {
         let choices = entry.split_once("[possible values:").and_then(|(_, it)| it.split_once(']'));
         let values: Vec<&str> = choices.map_or("1", |it| it.0).split(',').map(str::trim).collect();
         match section {
-            "Commands:" if syntax != "help" => suggest(&[words, &[syntax]].concat(), lines),
+            _ if section.to_lowercase().ends_with("commands:") && syntax != "help" => {
+                suggest(&[words, &[syntax]].concat(), lines)
+            }
             "Arguments:" => lines.extend(values.iter().map(|value| format!("{prefix} {value}"))),
             _ => {}
         }

@@ -1,0 +1,69 @@
+//! Adds alternative spellings to the whole command tree, so that all commands accept the same.
+
+use clap::{Arg, ArgMatches, Command};
+
+/// The id of the positional argument that stands for `--topic`.
+pub(crate) const POSITIONAL_TOPIC: &str = "positional_topic";
+
+/// The commands that are accepted with and without their final `s`.
+const PLURALS: &str = "acls archives clients completions connectors dead-letters functions groups \
+    jobs keyrings mirrors nodes offsets owners profiles quotas roles schemas subscriptions tokens \
+    topics users warnings";
+
+/// Accepts singular and plural commands, and both `show` and `describe`.
+pub(crate) fn with_aliases(program: Command) -> Command {
+    program.mut_subcommands(|command| {
+        let pairs = PLURALS.split(' ').map(|plural| [plural, plural.trim_end_matches('s')]);
+        with_verbs(pairs.fold(command, with_synonym))
+    })
+}
+
+/// Accepts a positional topic in every command that has `-t`.
+///
+/// A line that has such topics is parsed again with them as `given`. They become the default of
+/// the flag, so a command reads only its flag.
+pub(crate) fn with_positional_topic(command: Command, given: &[&'static str]) -> Command {
+    if command.has_subcommands() {
+        return command.mut_subcommands(|inner| with_positional_topic(inner, given));
+    }
+    let is_flag = |it: &&Arg| {
+        it.get_short() == Some('t') && matches!(it.get_long(), Some("topic" | "topics"))
+    };
+    let is_topic = |it: &Arg| it.get_value_names().is_some_and(|names| names[0] == "TOPIC");
+    let has_positional = command.get_positionals().any(is_topic);
+    let flag = command.get_arguments().find(is_flag).filter(|_| !has_positional).cloned();
+    let Some(flag) = flag else { return command };
+    let positional = Arg::new(POSITIONAL_TOPIC)
+        .value_name("TOPIC")
+        .help("The same as -t")
+        .action(flag.get_action().clone())
+        .value_parser(flag.get_value_parser().clone())
+        .conflicts_with(flag.get_id().clone());
+    command.arg(positional).mut_arg(flag.get_id().as_str(), |mut flag| {
+        if flag.is_required_set() {
+            flag = flag.required(false).required_unless_present(POSITIONAL_TOPIC);
+        }
+        flag.default_values(given.iter().copied())
+    })
+}
+
+/// Returns the positional topics of a line. They are leaked, because clap needs static defaults.
+pub(crate) fn positional_topics(matches: &ArgMatches) -> Vec<&'static str> {
+    if let Some((_, inner)) = matches.subcommand() {
+        return positional_topics(inner);
+    }
+    let topics = matches.try_get_raw(POSITIONAL_TOPIC).ok().flatten().into_iter().flatten();
+    topics.map(|topic| &*topic.to_string_lossy().into_owned().leak()).collect()
+}
+
+fn with_verbs(command: Command) -> Command {
+    command.mut_subcommands(|inner| with_verbs(with_synonym(inner, ["show", "describe"])))
+}
+
+/// Gives a command that has one of two names the other as an alias.
+fn with_synonym(command: Command, names: [&'static str; 2]) -> Command {
+    match names.iter().position(|name| *name == command.get_name()).map(|at| names[1 - at]) {
+        Some(other) if !command.get_all_aliases().any(|it| it == other) => command.alias(other),
+        Some(_) | None => command,
+    }
+}

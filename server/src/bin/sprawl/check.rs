@@ -1,0 +1,67 @@
+//! `--check-config`: loads the files that the options name, with the code that a start uses.
+//!
+//! It binds no port and writes no file, so it can run beside the node.
+
+use anyhow::{Context as _, ensure};
+use sprawl_io::encryption::KeySource;
+use sprawl_server::config::{Config, ExtraConfig};
+use sprawl_server::telemetry::Telemetry;
+
+/// Fails with the first problem, and logs the warnings of a start.
+pub(super) fn run(mut config: Config, extras: &ExtraConfig) -> anyhow::Result<()> {
+    crate::logging::init(&config)?;
+    config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    Telemetry::from_env()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    if let Some(source @ KeySource::File(_)) = &config.security.encryption.source {
+        runtime.block_on(source.load())?;
+    }
+    // From here the runtime is not driven, so the tasks that contact providers never run.
+    let _context = runtime.enter();
+    // Opening the file would create it, perhaps for another user than the node's.
+    if let Some(file) = config.security.audit.file.take() {
+        let has_folder = std::path::absolute(&file)?.parent().is_some_and(|it| it.is_dir());
+        let name = file.display();
+        ensure!(has_folder && !file.is_dir(), "--audit-file {name}: not a file in a directory");
+    }
+    let mut security = crate::security::settings(&config)?;
+    crate::tls::start(&config, &mut security)?;
+    crate::identity_providers::start(&config.security.external, &mut security)?;
+    crate::peer_security::load(&config, &mut security)?;
+    for own in &extras.kafka_listeners {
+        let context = || format!("listener {} of --kafka-listeners", own.name);
+        crate::kafka::check_authentication(own, &security).with_context(context)?;
+        crate::tls::of_listener(context(), own.tls.as_ref(), &config, &mut security)
+            .with_context(context)?;
+    }
+    for own in &extras.mqtt_listeners {
+        let context = || format!("listener {} of --mqtt-listeners", own.bind);
+        crate::tls::of_listener(context(), own.tls.as_ref(), &config, &mut security)
+            .with_context(context)?;
+    }
+    if let Ok(ip) = config.advertise.0.parse() {
+        crate::node::check_reachable(&config, std::net::SocketAddr::new(ip, config.advertise.1))?;
+    }
+    crate::tls::warn_about_exposure(&config, &security);
+    check_ports(&config, extras)
+}
+
+/// Fails if two listeners would bind the same port.
+fn check_ports(config: &Config, extras: &ExtraConfig) -> anyhow::Result<()> {
+    let protocols = &extras.protocols;
+    let mut ports = vec![("--bind-port", config.bind), ("--http-port", config.http)];
+    ports.extend(config.health.map(|at| ("--health-port", at)));
+    ports.extend(protocols.grpc.map(|at| ("--grpc-port", at)));
+    ports.extend(protocols.kafka.iter().map(|it| ("--kafka-port", it.bind)));
+    ports.extend(protocols.mqtt.iter().map(|it| ("--mqtt-port", it.bind)));
+    ports.extend(extras.kafka_listeners.iter().map(|it| ("--kafka-listeners", it.address.bind)));
+    ports.extend(extras.mqtt_listeners.iter().map(|it| ("--mqtt-listeners", it.bind)));
+    for (index, (flag, at)) in ports.iter().enumerate().filter(|(_, (_, at))| at.port() != 0) {
+        for (earlier, other) in ports[..index].iter().filter(|(_, it)| it.port() == at.port()) {
+            let has_wildcard = at.ip().is_unspecified() || other.ip().is_unspecified();
+            let overlaps = at == other || (has_wildcard && at.is_ipv4() == other.is_ipv4());
+            ensure!(!overlaps, "{earlier} and {flag} both use port {}", at.port());
+        }
+    }
+    Ok(())
+}
