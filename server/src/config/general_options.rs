@@ -215,8 +215,8 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
             "SPRAWL_STORAGE_ADAPTIVE_PLACEMENT",
             "adaptive_placement",
             "",
-            "Copy from the nearest replica, place messages in tiers by access, and read ahead \
-             for sequential readers [default: true]",
+            "Copy from the nearest replica, bypass congested links, place messages in tiers by \
+             access, and read ahead for sequential readers [default: true]",
         )
     },
     option(

@@ -106,6 +106,18 @@ impl Service {
         Ok(self.0.node.broken_links().len())
     }
 
+    /// Returns the number of congested links that this node bypasses.
+    pub fn bypassed_link_count(&self, caller: &Caller) -> Result<usize, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        Ok(self.0.node.bypassed_links().len())
+    }
+
+    /// Returns the bytes that this node has sent to and received from nodes of other zones.
+    pub fn cross_zone_bytes(&self, caller: &Caller) -> Result<(u64, u64), ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        Ok(self.0.node.cross_zone_bytes())
+    }
+
     /// Returns the rules by which messages move to the object store, if the node has one.
     pub fn tiering_policy(&self, caller: &Caller) -> Result<Option<ArchiveOptions>, ServiceError> {
         self.authorize(caller, Need::MONITOR)?;

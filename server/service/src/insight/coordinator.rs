@@ -144,6 +144,7 @@ impl Service {
             announcer.anomaly(anomaly, outcome.is_active);
         }
         if let Some(report) = outcome.load {
+            tokio::spawn(self.clone().report_client_zones());
             let sent = self.control(ControlRequest::ReportLoad(Arc::new(report)));
             if timeout(REPORT_WAIT_MAX, sent).await.is_err() {
                 tracing::debug!("the controller did not accept a load report in time");

@@ -5,6 +5,7 @@
 //! node that receives the request.
 
 mod analysis;
+mod client_zones;
 mod configuration;
 mod coordinator;
 mod detectors;

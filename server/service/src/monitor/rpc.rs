@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use sprawl_core::cluster::load::ClientRates;
 use sprawl_core::ids::{ChangeIndex, DiskId};
 use sprawl_core::insight::history::History;
 use sprawl_core::insight::series::{Resolution, SeriesKey};
@@ -54,6 +55,8 @@ enum PeerQuery {
     Clients(ClientRequest),
     /// Returns the node's usage. Sent only from feature level 9.
     Usage,
+    /// Returns the rates of the node's clients since the last such query. From feature level 9.
+    ClientRates,
 }
 
 impl Service {
@@ -67,6 +70,11 @@ impl Service {
     pub(super) async fn cluster_usage(&self) -> BTreeMap<DiskId, NodeUsage> {
         let only = (self.view().level < USAGE_LEVEL).then(|| self.identity().disk);
         self.ask_nodes(only, |disk| self.usage_of(disk)).await.0
+    }
+
+    /// Returns the rates of every node's clients by partition, and the nodes that gave none.
+    pub(crate) async fn client_rates(&self) -> (BTreeMap<DiskId, ClientRates>, Vec<DiskId>) {
+        self.ask_nodes(None, |disk| self.client_rates_of(disk)).await
     }
 
     /// Returns some series from every node, or from the node that the query names.
@@ -135,6 +143,9 @@ impl Service {
                 Some(wire::encode(&self.own_clients(request).await?).into())
             }
             PeerQuery::Usage => Some(wire::encode(&self.sampled_usage().await?).into()),
+            PeerQuery::ClientRates => {
+                Some(wire::encode(&self.0.node.take_client_rates().await?).into())
+            }
             PeerQuery::ViewVersion => Some(wire::encode(&self.view().version).into()),
         }
     }
@@ -193,7 +204,15 @@ impl Service {
     }
 
     async fn sampled_usage(&self) -> Option<NodeUsage> {
-        self.sampled_monitor().await.map(|_| self.own_usage())
+        self.sampled_monitor().await?;
+        Some(NodeUsage { relays: self.0.node.relays_by_peer(), ..self.own_usage() })
+    }
+
+    async fn client_rates_of(&self, disk: DiskId) -> Option<ClientRates> {
+        match disk == self.identity().disk {
+            true => timeout(CALL_TIMEOUT, self.0.node.take_client_rates()).await.ok()?,
+            false => self.call_monitor(disk, PeerQuery::ClientRates).await,
+        }
     }
 
     async fn view_version_of(&self, disk: DiskId) -> Option<ChangeIndex> {

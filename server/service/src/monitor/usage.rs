@@ -1,9 +1,11 @@
 //! The figures of a node that only reports need: internal writes, its process, packets and sockets.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use sprawl_core::broker::activity::{Activity, Traffic};
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::TopicName;
+use sprawl_core::ids::{DiskId, TopicName};
 
 use crate::host::HostDetails;
 
@@ -17,6 +19,8 @@ pub struct NodeUsage {
     pub internal: Writes,
     /// The statistics of the process and its host.
     pub details: Option<HostDetails>,
+    /// The relay of each peer whose link is broken or congested.
+    pub relays: BTreeMap<DiskId, DiskId>,
 }
 
 /// The appends of a node as a leader.

@@ -61,6 +61,8 @@ struct ClusterRates {
     delivery_rate: f64,
     /// Messages acknowledged.
     ack_rate: f64,
+    /// Bytes sent between nodes of different zones.
+    cross_zone_byte_rate: f64,
     /// Unacknowledged messages of all subscriptions.
     backlog: u64,
     /// Mean CPU usage in percent.
@@ -86,6 +88,8 @@ struct NodeMetrics {
     byte_rate: f64,
     /// Bytes of log entries received as a follower.
     replica_byte_rate: f64,
+    /// Bytes sent to nodes of other zones.
+    cross_zone_byte_rate: f64,
     /// Messages delivered.
     delivery_rate: f64,
     /// The used percentage of the allowed CPU.
@@ -143,6 +147,8 @@ struct PeerMetrics {
     latency_ms: Option<f64>,
     /// Whether the round-trip time indicates congestion.
     congested: bool,
+    /// The node that relays messages to it because the link is congested or broken, or `null`.
+    relay: Option<String>,
 }
 
 /// The rates of a topic over the last five seconds.
@@ -251,7 +257,7 @@ pub(crate) async fn cluster_metrics(
         time: duration::rfc3339(sample.time),
         partial: !missing_nodes.is_empty(),
         missing_nodes,
-        cluster: cluster_rates(&sample),
+        cluster: cluster_rates(&sample, &view),
         nodes,
         topics: topics.iter().map(|rates| topic_metrics(rates, &view, &name)).collect(),
         subscriptions: subscriptions.iter().map(subscription_metrics).collect(),
@@ -300,7 +306,13 @@ where
     name.map_err(|error| Problem::new(Kind::Impossible, format!("{parameter}: {error}")))
 }
 
-fn cluster_rates(sample: &ClusterSample) -> ClusterRates {
+fn cross_zone_rate(disk: DiskId, sample: &NodeSample, view: &View) -> f64 {
+    let remote = sample.peers.iter().filter(|peer| view.is_cross_zone(disk, peer.disk));
+    remote.fold(0.0, |sum, peer| sum + peer.sent_byte_rate)
+}
+
+fn cluster_rates(sample: &ClusterSample, view: &View) -> ClusterRates {
+    let cross_zone = sample.nodes.iter().map(|(disk, node)| cross_zone_rate(*disk, node, view));
     let nodes = || sample.nodes.values();
     let sum = |of: fn(&NodeSample) -> f64| round(nodes().map(of).fold(0.0, |a, b| a + b));
     let hosts = || nodes().filter(|node| node.host.is_some());
@@ -311,6 +323,7 @@ fn cluster_rates(sample: &ClusterSample) -> ClusterRates {
         byte_rate: sum(|node| node.byte_rate),
         delivery_rate: sum(|node| node.delivery_rate),
         ack_rate: sum(|node| node.ack_rate),
+        cross_zone_byte_rate: round(cross_zone.fold(0.0, |a, b| a + b)),
         backlog: nodes().map(|node| node.backlog).fold(0, u64::saturating_add),
         cpu: mean(|node| node.cpu),
         memory: mean(|node| node.memory),
@@ -334,6 +347,7 @@ fn node_metrics(
         received_byte_rate: round(peer.received_byte_rate),
         latency_ms: peer.round_trip.map(|time| round(time.as_secs_f64() * 1e3)),
         congested: peer.is_congested,
+        relay: usage.and_then(|usage| usage.relays.get(&peer.disk)).copied().map(name),
     });
     NodeMetrics {
         node: name(disk),
@@ -341,6 +355,7 @@ fn node_metrics(
         message_rate: round(sample.message_rate),
         byte_rate: round(sample.byte_rate),
         replica_byte_rate: round(sample.replica_byte_rate),
+        cross_zone_byte_rate: round(cross_zone_rate(disk, sample, view)),
         delivery_rate: round(sample.delivery_rate),
         cpu: host.map(|_| round(sample.cpu)),
         memory: host.map(|_| round(sample.memory)),

@@ -68,6 +68,12 @@ impl MetricWriter {
         self.peer_traffic(&service.peer_counters(caller)?);
         let help = "Peers that this node reaches only through a third node";
         self.gauge("sprawl_peer_links_broken", help, service.broken_link_count(caller)? as u64);
+        let help = "Congested links that this node bypasses through a third node";
+        self.gauge("sprawl_peer_links_bypassed", help, service.bypassed_link_count(caller)? as u64);
+        let (sent, received) = service.cross_zone_bytes(caller)?;
+        self.counter("sprawl_cross_zone_sent_bytes", "Bytes sent to nodes of other zones", sent);
+        let help = "Bytes received from nodes of other zones";
+        self.counter("sprawl_cross_zone_received_bytes", help, received);
         Ok(())
     }
 

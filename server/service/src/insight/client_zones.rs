@@ -1,0 +1,25 @@
+//! Tells the controller in which zones the clients of each partition are.
+
+use std::sync::Arc;
+
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::load::ClientReport;
+use sprawl_core::level::CLIENT_ZONES_LEVEL;
+
+use crate::Service;
+
+impl Service {
+    /// Collects and submits one report. A lost report is not repeated.
+    pub(super) async fn report_client_zones(self) {
+        let view = self.view();
+        if view.level < CLIENT_ZONES_LEVEL || !view.spans_zones() {
+            return;
+        }
+        let (rates, missing) = self.client_rates().await;
+        // Without a live node's clients, the other zones would seem to have the majority.
+        if !missing.iter().any(|disk| view.is_up(*disk)) {
+            let report = Arc::new(ClientReport::new(&view, rates));
+            self.0.node.control(ControlRequest::ReportClients(report)).await;
+        }
+    }
+}
