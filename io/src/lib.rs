@@ -58,3 +58,5 @@ mod writer;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use compat::*;
+#[doc(hidden)]
+pub use writer::FULL_PERCENT;

@@ -22,6 +22,7 @@ pub use sprawl_server_service::settings::Settings;
 use sprawl_server_service::settings::{
     AdvertisedAddress, Features, MQTT_CONNECTIONS_DEFAULT, SecuritySettings,
 };
+use sprawl_server_warnings::Warnings;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
@@ -186,7 +187,8 @@ fn start_features(service: &Service, ports: Vec<ClientListener>) -> ApiState {
     let connectors = Connectors::start(service.clone());
     let mirrors = Mirrors::start(service.clone());
     let features = (jobs, connectors, mirrors, Backups::start(service.clone()));
-    let state = ApiState::new(service.clone(), features, ports, crate::COMMIT);
+    let warnings = Warnings::start(service.clone());
+    let state = ApiState::new(service.clone(), features, warnings, ports, crate::COMMIT);
     service.log_credentials();
     state
 }

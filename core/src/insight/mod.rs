@@ -10,3 +10,4 @@ pub mod history;
 pub mod partitions;
 pub mod series;
 pub mod thresholds;
+pub mod warnings;

@@ -208,6 +208,13 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} is {{ $value | humanizeDuration }} behind"
           runbook_url: docs/operating/runbooks.md#sprawlgrouplagging
+      - alert: SprawlWarningActive
+        expr: max by (namespace, job, kind) (sprawl_warnings) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} reports {{ $labels.kind }}"
+          runbook_url: docs/operating/runbooks.md#sprawlwarningactive
       - alert: SprawlBacklogGrowing
         expr: |
           job_subscription:sprawl_subscription_pending:sum > 10000

@@ -41,7 +41,7 @@ const USAGE_INTERVAL: Duration = Duration::from_secs(1);
 /// The least bytes that are written between two early checks.
 const UNCHECKED_BYTES_MIN: u64 = 1 << 20;
 /// Publishes are rejected from `FULL_PERCENT` disk usage, until it drops below `FREE_PERCENT`.
-const FULL_PERCENT: u64 = 90;
+pub const FULL_PERCENT: u64 = 90;
 const FREE_PERCENT: u64 = 85;
 /// Minimum interval between requests to reclaim disk space. While the disk is full, each request
 /// covers all deleted data.

@@ -195,6 +195,8 @@ enum Command {
     Top(top::Arguments),
     /// Checks the endpoints of each node, and reports problems with advice
     Diagnose,
+    /// Lists what will cause harm unless you act, with causes and remedies
+    Warnings,
     /// Publishes at a fixed rate and reports throughput and latency
     Bench(bench::Arguments),
     /// Runs an end-to-end check; fails if a message is lost, duplicated or altered
@@ -385,6 +387,7 @@ async fn dispatch(client: Client, command: Command, format: Format) -> anyhow::R
         Command::Audit(arguments) => crate::audit::audit(&client, arguments, format).await,
         Command::Top(arguments) => top::top(&client, arguments, format).await,
         Command::Diagnose => diagnose::diagnose(&client, format).await,
+        Command::Warnings => crate::warnings::warnings(&client, format).await,
         Command::Bench(arguments) => bench::bench(client, arguments, format).await,
         Command::Test(arguments) => test::test(client, arguments, format).await,
         Command::Backups { command } => {

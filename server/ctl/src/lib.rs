@@ -58,5 +58,6 @@ mod trust;
 mod units;
 mod url_path;
 mod values;
+mod warnings;
 
 pub use cli::run;

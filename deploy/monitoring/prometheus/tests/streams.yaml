@@ -67,6 +67,20 @@ tests:
             exp_annotations:
               summary: "A connector of sprawl makes no progress"
               runbook_url: docs/operating/runbooks.md#sprawlconnectorretrying
+  - name: a consumer stalls
+    interval: 1m
+    input_series:
+      - series: sprawl_warnings{job="sprawl", instance="n1", kind="consumer_stalled"}
+        values: 0x4 1x10
+    alert_rule_test:
+      - {eval_time: 4m, alertname: SprawlWarningActive, exp_alerts: []}
+      - eval_time: 7m
+        alertname: SprawlWarningActive
+        exp_alerts:
+          - exp_labels: {severity: warning, job: sprawl, kind: consumer_stalled}
+            exp_annotations:
+              summary: "sprawl reports consumer_stalled"
+              runbook_url: docs/operating/runbooks.md#sprawlwarningactive
   - name: a job stays suspended
     interval: 1m
     input_series:

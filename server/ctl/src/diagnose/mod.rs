@@ -18,6 +18,17 @@ const CLUSTER_STATUS: &str = "/cluster/status";
 /// warnings, because the node still serves clients and must stay in its load balancer's pool.
 const CRITICAL_SUBJECTS: [&str; 2] = ["archive", "seeds"];
 
+/// The codes of the findings that `sprawlctl warnings` lists in full.
+const WARNING_CODES: [&str; 7] = [
+    "disk_filling",
+    "unread_expiring",
+    "consumer_stalled",
+    "topic_silent",
+    "disk_slow",
+    "link_slow",
+    "hot_key",
+];
+
 /// The endpoints to check, each with the advice to print if it fails without findings of its own.
 const CHECKS: [(&str, &str); 12] = [
     (
@@ -95,7 +106,10 @@ pub(crate) async fn diagnose(client: &Client, format: Format) -> anyhow::Result<
             for finding in &findings {
                 finding.print()?;
             }
+            let mut codes = findings.iter().filter_map(|finding| finding.code.as_deref());
+            let has_warnings = codes.any(|code| WARNING_CODES.contains(&code));
             output::line(&match critical {
+                0 if has_warnings => "attention needed; see `sprawlctl warnings`".to_owned(),
                 0 => "no problems found".to_owned(),
                 1 => "1 problem found".to_owned(),
                 _ => format!("{critical} problems found"),

@@ -18,6 +18,7 @@ use sprawl_server_mirrors::Mirrors;
 use sprawl_server_service::access::quota::ConnectionPermit;
 use sprawl_server_service::origins::AllowedOrigins;
 use sprawl_server_service::{Caller, Protocol, Service};
+use sprawl_server_warnings::Warnings;
 
 use crate::problem::{Kind, Problem};
 pub use cluster::status::{ClientListener, ListenerProtocol};
@@ -72,6 +73,7 @@ pub struct ApiParts {
     connectors: Connectors,
     mirrors: Mirrors,
     backups: Backups,
+    warnings: Warnings,
     listeners: Vec<ClientListener>,
     commit: &'static str,
     sessions: sse::session::Sessions,
@@ -83,6 +85,7 @@ impl ApiState {
     pub fn new(
         service: Service,
         (jobs, connectors, mirrors, backups): (Jobs, Connectors, Mirrors, Backups),
+        warnings: Warnings,
         listeners: Vec<ClientListener>,
         commit: &'static str,
     ) -> Self {
@@ -93,6 +96,7 @@ impl ApiState {
             connectors,
             mirrors,
             backups,
+            warnings,
             listeners,
             commit,
             sessions,
@@ -399,6 +403,7 @@ fn insight_routes() -> Router<ApiState> {
         .route("/ai/status", get(insight::insight_status))
         .route("/ai/predictions", get(insight::predictions))
         .route("/ai/anomalies", get(insight::anomalies))
+        .route("/warnings", get(monitoring::warnings::list_warnings))
         .route("/ai/recommendations", get(insight::recommendations))
         .route("/ai/train", post(insight::train))
         .route("/ai/thresholds", get(get_thresholds).put(put_thresholds))

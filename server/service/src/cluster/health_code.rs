@@ -88,6 +88,20 @@ pub enum HealthCode {
     TransactionsHanging,
     /// The memory budget has made dedup windows much shorter than normal.
     DedupWindowsShort,
+    /// A disk will be full if its trend continues.
+    DiskFilling,
+    /// Retention will delete unread messages, or does already.
+    UnreadExpiring,
+    /// A consumer makes no progress although messages wait.
+    ConsumerStalled,
+    /// A topic receives no messages although some are due.
+    TopicSilent,
+    /// Writes to a disk take long.
+    DiskSlow,
+    /// Round trips between two nodes take much longer than usual.
+    LinkSlow,
+    /// One key makes a partition much busier than the others.
+    HotKey,
 }
 
 impl HealthCode {
@@ -137,6 +151,13 @@ impl HealthCode {
             Self::BackupsFailing => "backups_failing",
             Self::TransactionsHanging => "transactions_hanging",
             Self::DedupWindowsShort => "dedup_windows_short",
+            Self::DiskFilling => "disk_filling",
+            Self::UnreadExpiring => "unread_expiring",
+            Self::ConsumerStalled => "consumer_stalled",
+            Self::TopicSilent => "topic_silent",
+            Self::DiskSlow => "disk_slow",
+            Self::LinkSlow => "link_slow",
+            Self::HotKey => "hot_key",
         }
     }
 }

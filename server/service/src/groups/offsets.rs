@@ -169,7 +169,8 @@ impl Service {
     }
 
     /// Reads cursors concurrently. Those that take longer than `wait` in total report an error.
-    pub(super) async fn read_cursors(
+    /// Checks no permission.
+    pub async fn read_cursors(
         &self,
         keys: Vec<CursorKey>,
         read: CursorAction,
@@ -392,7 +393,8 @@ impl CursorKey {
         })
     }
 
-    pub(super) fn order(&self) -> (&SubscriptionId, &TopicName, u32) {
+    /// Returns the key by which reports are sorted.
+    pub fn order(&self) -> (&SubscriptionId, &TopicName, u32) {
         (&self.subscription.id, &self.topic, self.partition)
     }
 }

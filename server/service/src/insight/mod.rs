@@ -19,6 +19,7 @@ mod scaling;
 mod state;
 mod traffic;
 mod training;
+pub mod warnings;
 #[cfg(not(madsim))]
 mod webhook;
 

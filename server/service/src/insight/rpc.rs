@@ -13,6 +13,7 @@ use sprawl_core::wire;
 use super::analysis::Analysis;
 use super::models::HORIZON_MAX;
 use super::resource::Resource;
+use super::warnings::Scope;
 use crate::cluster::node_name;
 use crate::{Service, ServiceError};
 
@@ -39,6 +40,8 @@ pub(super) enum Call {
     ReloadThresholds,
     /// Returns a `BTreeSet<PartitionId>`. Sent only from feature level 4.
     HotPartitions,
+    /// Returns the list that any node offers, as `Option<Vec<u8>>`. Sent only from feature level 9.
+    Warnings(Scope),
 }
 
 impl Service {
@@ -77,7 +80,7 @@ impl Service {
 
     async fn answer(&self, call: Call) -> Result<Bytes, ServiceError> {
         let insight = self.insight()?;
-        if !matches!(call, Call::ReloadThresholds) && !self.is_coordinator() {
+        if !matches!(call, Call::ReloadThresholds | Call::Warnings(_)) && !self.is_coordinator() {
             return Err(ServiceError::Unavailable("the leader has changed; try again".to_owned()));
         }
         let view = self.view();
@@ -107,6 +110,7 @@ impl Service {
                 .await
             }
             Call::HotPartitions => Ok(success(&*self.hot_partitions())),
+            Call::Warnings(scope) => Ok(success(self.offered_warnings(scope))),
             Call::ReloadThresholds => self.reload_local_thresholds().await.map(success),
         }
     }

@@ -9,7 +9,7 @@ use super::source::read;
 const SDK: &str = "clients/rust";
 /// The workspace members, each with the others that it may depend on, without their `sprawl-`. No
 /// front end depends on another.
-pub(super) const MEMBERS: [(&str, &[&str]); 26] = [
+pub(super) const MEMBERS: [(&str, &[&str]); 27] = [
     ("clients/proto", &[]),
     ("clients/rust", &["launcher"]),
     ("core", &[]),
@@ -34,6 +34,7 @@ pub(super) const MEMBERS: [(&str, &[&str]); 26] = [
             "server-mirrors",
             "server-mqtt",
             "server-service",
+            "server-warnings",
             "sql",
         ],
     ),
@@ -59,6 +60,7 @@ pub(super) const MEMBERS: [(&str, &[&str]); 26] = [
             "server-jobs",
             "server-mirrors",
             "server-service",
+            "server-warnings",
             "sql",
         ],
     ),
@@ -83,6 +85,7 @@ pub(super) const MEMBERS: [(&str, &[&str]); 26] = [
     ),
     ("server/sql", &["core", "server-formats"]),
     ("server/telemetry", &["io", "server-formats"]),
+    ("server/warnings", &["core", "io", "server-formats", "server-service"]),
     ("sim-tests", &["connectors", "core", "io", "server"]),
     ("tools/bench", &["core", "io", "launcher", "server"]),
     ("tools/launcher", &[]),

@@ -86,6 +86,7 @@ pub(crate) async fn health(
     let service = &state.service;
     let mut report = service.health(&caller).await?;
     report.findings.extend(super::worker_health::findings(&state, &caller).await);
+    report.findings.extend(state.warnings.findings(&caller));
     let findings: Vec<Finding> = report.findings.into_iter().map(Finding::from).collect();
     let status = findings.iter().map(|finding| finding.status).max().unwrap_or(Level::Ok);
     let health = Health {

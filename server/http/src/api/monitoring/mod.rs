@@ -7,4 +7,5 @@ pub(crate) mod metrics;
 #[cfg(not(madsim))]
 pub(crate) mod otlp;
 pub(crate) mod rates;
+pub(crate) mod warnings;
 mod worker_health;

@@ -180,6 +180,7 @@ const OPTIONAL_BODIES: [&str; 7] = [
         insight::insight_status,
         insight::predictions,
         insight::anomalies,
+        super::monitoring::warnings::list_warnings,
         insight::recommendations,
         insight::train,
         thresholds::get_thresholds,

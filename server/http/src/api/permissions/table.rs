@@ -182,6 +182,7 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("GET", "/ai/status", Monitor),
     ("GET", "/ai/predictions", Monitor),
     ("GET", "/ai/anomalies", Monitor),
+    ("GET", "/warnings", Authenticated),
     ("GET", "/ai/recommendations", Monitor),
     ("POST", "/ai/train", Admin),
     ("GET", "/ai/thresholds", Monitor),

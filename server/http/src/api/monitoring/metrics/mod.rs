@@ -36,6 +36,7 @@ mod text;
 mod tls;
 mod topics;
 mod usage;
+mod warnings;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -167,11 +168,8 @@ pub(super) async fn snapshot(
     let help = "Unacknowledged messages per subscription, in the partitions this node serves";
     let pending = pending.iter().map(|(id, count)| ([("subscription", id)], Gauge(*count)));
     out.declared(("sprawl_subscription_pending", help), pending);
-    out.float_gauge(
-        "sprawl_uptime_seconds",
-        "Seconds since the node started",
-        service.uptime().as_secs_f64(),
-    );
+    let uptime = service.uptime().as_secs_f64();
+    out.float_gauge("sprawl_uptime_seconds", "Seconds since the node started", uptime);
     out.cluster(cluster, service, caller, &raft)?;
     if let Some(moves) = &moves {
         let help = "Leadership transfers that this node started to balance load";
@@ -190,6 +188,7 @@ pub(super) async fn snapshot(
     out.authentication(service);
     out.identity_providers(service);
     out.insight(service);
+    out.warnings(&state.warnings.list(caller)?);
     out.repair(&service.damage_report(caller).await?);
     out.dedup(service.node().dedup_usage().await.unwrap_or_default());
     out.resizes(service);

@@ -1,0 +1,168 @@
+//! Follows the cursors of all subscriptions and consumer groups, to find those that have stalled.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use sprawl_core::cluster::metadata::{View, WriteMode};
+use sprawl_core::cluster::subscription::Subscription;
+use sprawl_core::ids::{ChangeIndex, PartitionId, SubscriptionId, TopicName};
+use sprawl_core::insight::warnings::{Progress, Stall};
+use sprawl_server_service::Service;
+use sprawl_server_service::cluster::node::StatsByPartition;
+use sprawl_server_service::groups::commands::CONCURRENT_COMMANDS_MAX;
+use tokio::time::Instant;
+
+use crate::warning::{Kind, Warning, roughly};
+
+/// The time that a coordinator has to list the members of a group.
+const MEMBERS_WAIT: Duration = Duration::from_secs(1);
+
+/// The cursors of each subscription, by its id and the change that created it.
+#[derive(Default)]
+pub(crate) struct Consumers(BTreeMap<(SubscriptionId, ChangeIndex), BTreeMap<PartitionId, Cursor>>);
+
+#[derive(Default)]
+struct Cursor {
+    stall: Stall,
+    waiting: u64,
+    in_flight: u64,
+}
+
+/// The stalled cursors of one subscription in one topic.
+#[derive(Default)]
+struct Stalled {
+    partitions: Vec<u32>,
+    longest: Duration,
+    waiting: u64,
+    in_flight: u64,
+    /// Whether the consumer makes progress in another partition of the topic.
+    is_working: bool,
+}
+
+impl Consumers {
+    pub(crate) fn check(
+        &mut self,
+        now: Duration,
+        view: &View,
+        stats: &StatsByPartition,
+    ) -> Vec<Warning> {
+        let (mut earlier, mut warnings) = (std::mem::take(&mut self.0), Vec::new());
+        for subscription in view.subscriptions.values() {
+            let key = (subscription.id.clone(), subscription.created);
+            let mut before = earlier.remove(&key).unwrap_or_default();
+            let cursors = self.0.entry(key).or_default();
+            let mut topics: BTreeMap<&TopicName, Stalled> = BTreeMap::new();
+            for partition in view.partitions_of(subscription) {
+                let mut cursor = before.remove(&partition.id).unwrap_or_default();
+                let stalled = topics.entry(&partition.topic).or_default();
+                if let Some((progress, held)) = position(stats, partition.id, &subscription.id) {
+                    stalled.is_working |= cursor.stall.observe(now, progress);
+                    (cursor.waiting, cursor.in_flight) = (progress.waiting(), held);
+                }
+                // An acknowledgement is not due before its lease ends.
+                if let Some(quiet) = cursor.stall.overdue()
+                    && (cursor.in_flight == 0 || quiet > subscription.delivery.ack_wait)
+                {
+                    stalled.partitions.push(partition.number);
+                    stalled.longest = stalled.longest.max(quiet);
+                    stalled.waiting += cursor.waiting;
+                    stalled.in_flight += cursor.in_flight;
+                }
+                cursors.insert(partition.id, cursor);
+            }
+            let found =
+                topics.iter().filter_map(|(name, one)| one.warning(view, subscription, name));
+            warnings.extend(found);
+        }
+        warnings
+    }
+}
+
+/// Returns a cursor's position and its number of leases, if the leader has reported them.
+fn position(
+    stats: &StatsByPartition,
+    partition: PartitionId,
+    id: &SubscriptionId,
+) -> Option<(Progress, u64)> {
+    let stats = stats.get(&partition)?;
+    let at = stats.backlogs.binary_search_by(|one| one.subscription.cmp(id)).ok()?;
+    let (backlog, retained) = (&stats.backlogs[at], stats.start.0..stats.end.0);
+    Some((Progress::new(retained, backlog.pending, stats.delayed), backlog.in_flight))
+}
+
+impl Stalled {
+    fn warning(&self, view: &View, of: &Subscription, topic: &TopicName) -> Option<Warning> {
+        let place = match self.partitions[..] {
+            [] => return None,
+            [number] => format!("partition {number}"),
+            _ => format!("{} partitions", self.partitions.len()),
+        };
+        // After a split, a partition waits until the older messages of its keys are acknowledged.
+        if self.is_working && self.in_flight == 0 && view.has_moved_ranges(topic) {
+            return None;
+        }
+        let explanation = if self.in_flight > 0 {
+            (
+                "its consumers receive messages, but do not acknowledge them",
+                "look for a handler that hangs or fails on a message",
+            )
+        } else if self.is_working {
+            (
+                "its consumers make progress only in other partitions",
+                "check the consumer of these messages, or add consumers if they are all busy",
+            )
+        } else if matches!(view.write_mode(topic), WriteMode::Mirror(_)) {
+            (
+                "neither a consumer nor the topic's mirror moves its position",
+                "check its consumers, here and in the source cluster",
+            )
+        } else if view.is_kafka_group(&of.id) {
+            ("its consumers commit no new offsets", "check that they still poll and commit")
+        } else {
+            (
+                "no consumer asks for the messages, or they wait for a retry",
+                "start or repair its consumers, or delete it if it is no longer needed",
+            )
+        };
+        let summary = format!(
+            "{} has made no progress for {} in {place} of topic {topic}, with a backlog of {}",
+            consumer_name(view, &of.id),
+            roughly(self.longest),
+            self.waiting,
+        );
+        let warning = Warning::new(Kind::ConsumerStalled, summary, explanation);
+        Some(Warning { topic: Some(topic.clone()), subscription: Some(of.id.clone()), ..warning })
+    }
+}
+
+pub(crate) fn consumer_name(view: &View, id: &SubscriptionId) -> String {
+    format!("{} {id}", if view.is_group(id) { "group" } else { "subscription" })
+}
+
+/// Replaces the cause of a stall where the group's coordinator knows a better one.
+pub(crate) async fn explain_groups(service: &Service, stalled: &mut [Warning]) {
+    let (view, deadline) = (service.view(), Instant::now() + MEMBERS_WAIT);
+    let mut groups: BTreeSet<SubscriptionId> =
+        stalled.iter().filter_map(|one| one.subscription.clone()).collect();
+    groups.retain(|id| view.is_group(id));
+    let mut calls = Vec::new();
+    for id in groups.iter().take(CONCURRENT_COMMANDS_MAX) {
+        calls.push(service.group_membership(id, deadline));
+    }
+    let found = join_all(calls).await;
+    for (id, group) in groups.iter().zip(found) {
+        let (cause, remedy) = match group {
+            Ok(group) if group.members.is_empty() => {
+                ("it has no members", "start its consumers, or delete it if it is no longer needed")
+            }
+            Ok(group) if group.is_rebalancing => {
+                ("it is rebalancing", "look for a member that hangs, or keeps joining and leaving")
+            }
+            Ok(_) | Err(_) => continue,
+        };
+        for warning in stalled.iter_mut().filter(|one| one.subscription.as_ref() == Some(id)) {
+            (warning.cause, warning.remedy) = (cause.to_owned(), remedy.to_owned());
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The loop that runs the checks, exchanges their results between nodes, and logs the changes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join_all, join3};
+use sprawl_core::ids::DiskId;
+use sprawl_core::insight::warnings::SAMPLE_INTERVAL;
+use sprawl_core::wire;
+use sprawl_server_service::Service;
+use sprawl_server_service::insight::warnings::Scope;
+use sprawl_server_service::monitor::blocking;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use crate::consumers::{Consumers, explain_groups};
+use crate::hot_keys::HotKeys;
+use crate::node::NodeChecks;
+use crate::topics::Topics;
+use crate::warning::{Report, Warning};
+
+/// The number of nodes that follow all topics and consumers.
+const WATCHERS: usize = 3;
+/// The age at which a node that reaches no watcher discards its copy.
+const COPY_AGE_MAX: Duration = Duration::from_secs(30);
+/// The maximum number of raised warnings, and of cleared ones, that one round logs singly.
+const LOGGED_MAX: usize = 10;
+
+/// What a watcher has learned.
+#[derive(Default)]
+struct Watcher {
+    began: Option<Duration>,
+    topics: Topics,
+    consumers: Consumers,
+    hot_keys: HotKeys,
+}
+
+pub(crate) async fn run(service: &Service, copy: watch::Sender<Arc<Report>>) {
+    let (started, me) = (Instant::now(), service.identity().disk);
+    let (mut checks, mut watcher) = (NodeChecks::default(), Watcher::default());
+    let (mut round, mut copied, mut source) = (started, started, None::<DiskId>);
+    service.offer_warnings(Scope::Node, wire::encode(&Report::default()));
+    service.offer_warnings(Scope::Cluster, wire::encode(&Report::default()));
+    loop {
+        sleep_until(round + SAMPLE_INTERVAL).await;
+        round = Instant::now();
+        let now = round.duration_since(started);
+        let earlier: Arc<Report> = copy.borrow().clone();
+        let own = Report::new(checks.check(service, now).await, &earlier);
+        service.offer_warnings(Scope::Node, wire::encode(&own));
+        let view = service.view();
+        let up: Vec<DiskId> = view.nodes.keys().copied().filter(|disk| view.is_up(*disk)).collect();
+        let watchers = &up[..up.len().min(WATCHERS)];
+        watcher = match watchers.contains(&me) {
+            true => watcher.check(service, now, &up, &earlier).await.unwrap_or_default(),
+            false => Watcher::default(),
+        };
+        let reports = collect(service, watchers, Scope::Cluster).await;
+        // Watchers of equal age would take turns, and a new warning would flap between them.
+        let seniority = |(disk, one): &(DiskId, Report)| {
+            one.watched + if Some(*disk) == source { SAMPLE_INTERVAL * 2 } else { Duration::ZERO }
+        };
+        let senior = reports.into_iter().max_by_key(seniority);
+        if let Some((disk, report)) = senior {
+            log_changes(&earlier, &report);
+            (source, copied) = (Some(disk), round);
+            copy.send_replace(Arc::new(report));
+        } else if copied.elapsed() >= COPY_AGE_MAX {
+            copy.send_replace(Arc::new(Report { is_partial: true, ..own }));
+        }
+    }
+}
+
+impl Watcher {
+    /// Checks the cluster, and offers the result. Returns `None` if the work was interrupted.
+    async fn check(
+        mut self,
+        service: &Service,
+        now: Duration,
+        up: &[DiskId],
+        earlier: &Report,
+    ) -> Option<Self> {
+        let view = service.view();
+        let (ids, nodes) = (view.partitions.keys().copied().collect(), view.nodes.len());
+        let Ok(mut stats) = service.partition_stats(ids).await else { return Some(self) };
+        let watched = now - *self.began.get_or_insert(now);
+        let judge = move || {
+            stats.retain(|_, one| one.serving);
+            let topics = self.topics.check(now, &view, &stats);
+            let stalled = self.consumers.check(now, &view, &stats);
+            (self, topics, stalled)
+        };
+        let (mut watcher, (mut all, skewed), mut stalled) = blocking(judge).await?;
+        let (hot, (), reports) = join3(
+            watcher.hot_keys.check(service, skewed),
+            explain_groups(service, &mut stalled),
+            collect(service, up, Scope::Node),
+        )
+        .await;
+        let is_partial = reports.len() < nodes || reports.iter().any(|(_, one)| one.is_partial);
+        all.extend(hot.into_iter().chain(stalled));
+        all.extend(reports.into_iter().flat_map(|(_, one)| one.warnings));
+        let report = Report::new(all, earlier);
+        let report = Report { is_partial: is_partial || report.is_partial, watched, ..report };
+        service.offer_warnings(Scope::Cluster, wire::encode(&report));
+        Some(watcher)
+    }
+}
+
+/// Returns the lists of the nodes that respond.
+async fn collect(service: &Service, nodes: &[DiskId], scope: Scope) -> Vec<(DiskId, Report)> {
+    let calls: Vec<_> = nodes.iter().map(|disk| service.warnings_of(*disk, scope)).collect();
+    let lists = join_all(calls).await;
+    let lists = nodes.iter().zip(lists);
+    lists.filter_map(|(disk, list)| Some((*disk, wire::decode::<Report>(&list?).ok()?))).collect()
+}
+
+fn log_changes(earlier: &Report, report: &Report) {
+    let (raised, cleared) = (report.without(earlier), earlier.without(report));
+    for Warning { kind, summary, cause, remedy, .. } in raised.iter().take(LOGGED_MAX) {
+        tracing::warn!(kind = kind.name(), ?summary, ?cause, ?remedy, "raised a warning");
+    }
+    for Warning { kind, summary, .. } in cleared.iter().take(LOGGED_MAX) {
+        tracing::info!(kind = kind.name(), was = ?summary, "cleared a warning");
+    }
+    let [raised, cleared] = [raised, cleared].map(|all| all.len().saturating_sub(LOGGED_MAX));
+    if raised + cleared > 0 {
+        tracing::warn!(raised, cleared, "more warnings changed; see `sprawlctl warnings`");
+    }
+}

@@ -1,0 +1,139 @@
+//! Finds unread messages that retention will delete, in the partitions that this node leads.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use sprawl_core::broker::command::CursorAction;
+use sprawl_core::broker::status::{Backlog, PartitionStatus, ShardStatus};
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::{PartitionId, SubscriptionId};
+use sprawl_core::insight::warnings::{Progress, RetentionRisk};
+use sprawl_core::time::WallTime;
+use sprawl_server_service::Service;
+use sprawl_server_service::groups::offsets::{CursorKey, lag_time};
+
+use crate::consumers::consumer_name;
+use crate::warning::{Kind, Warning, roughly};
+
+/// The share of a retention limit from which a cursor is followed.
+const FOLLOWED_SHARE: f64 = 0.1;
+/// The maximum number of cursors that a node follows. Those furthest behind come first.
+const CURSORS_MAX: usize = 2_000;
+const READ_WAIT: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(crate) struct Retention(BTreeMap<(PartitionId, SubscriptionId), RetentionRisk>);
+
+/// A cursor that may be near a retention limit.
+struct Candidate {
+    key: CursorKey,
+    partition: PartitionId,
+    progress: Progress,
+    /// The shares of the two limits that its backlog takes, if messages are evenly spread.
+    by_age: f64,
+    by_size: f64,
+    /// The limit on the age, if the exact age of the oldest unread message is worth a read.
+    age_max: Option<Duration>,
+}
+
+impl Retention {
+    pub(crate) async fn check(
+        &mut self,
+        service: &Service,
+        now: Duration,
+        shards: &[ShardStatus],
+    ) -> Vec<Warning> {
+        let view = service.view();
+        let all = candidates(&view, shards, service.now());
+        let keys: Vec<CursorKey> =
+            all.iter().filter(|one| one.age_max.is_some()).map(|one| one.key.clone()).collect();
+        let reports = service.read_cursors(keys, CursorAction::Report, READ_WAIT).await;
+        let (mut earlier, mut warnings) = (std::mem::take(&mut self.0), Vec::new());
+        for mut one in all {
+            if let Some(max) = one.age_max
+                && let Ok(at) = reports.binary_search_by(|it| it.key.order().cmp(&one.key.order()))
+                && let Ok(position) = &reports[at].position
+            {
+                one.by_age = lag_time(position).div_duration_f64(max);
+            }
+            let key = (one.partition, one.key.subscription.id.clone());
+            let mut risk = earlier.remove(&key).unwrap_or_default();
+            let left = risk.observe(now, one.progress, one.share());
+            warnings.extend(left.map(|left| one.warning(&view, left)));
+            self.0.insert(key, risk);
+        }
+        warnings
+    }
+}
+
+fn candidates(view: &View, shards: &[ShardStatus], time: WallTime) -> Vec<Candidate> {
+    let mut all: Vec<Candidate> = Vec::new();
+    for status in shards.iter().flat_map(|shard| &shard.partitions).filter(|one| one.serving) {
+        all.extend(
+            status.backlogs.iter().filter_map(|one| Candidate::new(view, status, one, time)),
+        );
+    }
+    all.sort_by(|one, other| other.share().total_cmp(&one.share()));
+    all.truncate(CURSORS_MAX);
+    all
+}
+
+impl Candidate {
+    fn new(
+        view: &View,
+        status: &PartitionStatus,
+        backlog: &Backlog,
+        time: WallTime,
+    ) -> Option<Self> {
+        let progress = Progress::new(status.start.0..status.end.0, backlog.pending, status.delayed);
+        let config = &view.partitions.get(&status.partition)?.config;
+        let retained = status.end.0.saturating_sub(status.start.0).max(1);
+        let unread = progress.waiting() as f64 / retained as f64;
+        let bytes = status.disk.bytes.max(status.archive.held.bytes + status.archive.waiting_bytes);
+        let size = config.retention_bytes.map_or(0.0, |max| bytes as f64 / max.max(1) as f64);
+        let oldest = status.disk.with(status.archive.held).oldest.unwrap_or(time);
+        let span = Duration::from_millis(time.0.saturating_sub(oldest.0));
+        let age_max = config.retention.filter(|max| !max.is_zero());
+        let age = age_max.map_or(0.0, |max| span.div_duration_f64(max));
+        // The disk may still hold messages that retention has deleted.
+        let (by_age, by_size) = (unread * age.min(1.0), unread * size.min(1.0));
+        if progress.waiting() == 0 || age.max(by_size) < FOLLOWED_SHARE {
+            return None;
+        }
+        let key = CursorKey {
+            subscription: view.subscriptions.get(&backlog.subscription)?.clone(),
+            topic: status.topic.clone(),
+            partition: status.number,
+        };
+        // The oldest unread message may be a delayed one, which retention keeps.
+        let age_max = age_max.filter(|_| age >= FOLLOWED_SHARE && status.delayed == 0);
+        Some(Self { key, partition: status.partition, progress, by_age, by_size, age_max })
+    }
+
+    fn share(&self) -> f64 {
+        self.by_age.max(self.by_size)
+    }
+
+    fn warning(&self, view: &View, left: Duration) -> Warning {
+        let CursorKey { subscription, topic, partition } = &self.key;
+        let name = consumer_name(view, &subscription.id);
+        let what = format!("messages of topic {topic} that {name} has not read");
+        let summary = match left.is_zero() {
+            true => format!("retention is deleting {what}"),
+            false => format!("in about {}, retention will delete {what}", roughly(left)),
+        };
+        let limit = if self.by_size > self.by_age { "size" } else { "time" };
+        let cause = format!(
+            "its backlog of {} in partition {partition} is at {:.0} % of the retention {limit}",
+            self.progress.waiting(),
+            self.share().min(1.0) * 100.0,
+        );
+        let remedy = format!("raise the topic's retention {limit}, and start or add consumers");
+        Warning {
+            topic: Some(topic.clone()),
+            subscription: Some(subscription.id.clone()),
+            time_left: Some(left),
+            ..Warning::new(Kind::UnreadExpiring, summary, (cause.as_str(), remedy.as_str()))
+        }
+    }
+}
