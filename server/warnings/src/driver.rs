@@ -26,7 +26,7 @@ const COPY_AGE_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of raised warnings, and of cleared ones, that one round logs singly.
 const LOGGED_MAX: usize = 10;
 
-/// What a watcher has learned.
+/// The detectors of a watcher.
 #[derive(Default)]
 struct Watcher {
     began: Option<Duration>,

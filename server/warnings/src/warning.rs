@@ -49,11 +49,11 @@ pub struct Warning {
     pub since: WallTime,
     /// The estimated time until the harm.
     pub time_left: Option<Duration>,
-    /// What is wrong.
+    /// A description of the problem.
     pub summary: String,
     /// The cause, as far as the broker can see it.
     pub cause: String,
-    /// What to do.
+    /// The recommended action.
     pub remedy: String,
 }
 

@@ -28,11 +28,11 @@ struct ActiveWarning {
     since: String,
     /// The estimated seconds until the disk is full or unread messages are deleted, or `null`.
     seconds_left: Option<u64>,
-    /// What is wrong.
+    /// A description of the problem.
     summary: String,
     /// The cause, as far as the broker can see it.
     cause: String,
-    /// What to do.
+    /// The recommended action.
     remedy: String,
 }
 
