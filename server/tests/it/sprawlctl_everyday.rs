@@ -70,6 +70,17 @@ fn temporary_subscription_filters_and_leaves_nothing() {
 }
 
 #[test]
+fn member_does_not_consume_under_another_filter() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    succeeds(at, "publish t -p one --key a");
+    succeeds(at, "publish t -p two --key b");
+    let member = "subscribe t -g g --from earliest --max 1 --filter";
+    assert_eq!(succeeds(at, &format!(r#"{member} {{"key":"b"}}"#)), ["two"]);
+    fails(at, &format!("{member} none"), "has another filter");
+}
+
+#[test]
 fn profile_supplies_its_token_only_to_its_own_nodes() {
     const TOKEN: &str = "s3cret-0123456789abcdef0123456789abcdef";
     let folder = tempfile::tempdir().expect("create temp dir");

@@ -42,6 +42,9 @@ impl Member {
                 node.request(Method::POST, "/subscribe", Some(&self.join), Duration::ZERO).await?;
             let id = joined["id"].as_str().context("the node's response has no member id")?;
             self.id = Some(id.to_owned());
+            if joined["ignored"].as_array().is_some_and(|names| names.contains(&"filter".into())) {
+                bail!("group '{}' has another filter; change it with `groups update`", self.group);
+            }
             output::warn(&format!("joined group {} as {id}", self.group));
             match printer.follow(node, id).await {
                 Err(error) if matches!(error.downcast_ref(), Some(RequestError::NotFound(_))) => {
