@@ -58,4 +58,18 @@ export function mqttScenarios() {
     await ui.submit({ [`Type ${NAME} to confirm`]: NAME });
     await ui.see("No retained messages");
   });
+
+  scenario("A connected client is found and disconnected", async () => {
+    const device = await connectDevice();
+    await ui.visit("clients");
+    await row(CLIENT_ID).waitFor();
+    assert.equal(await ui.page.locator("main b").count(), 0);
+    await ui.inspect("clients");
+    await ui.page.getByLabel("Name contains").fill("pump");
+    await ui.page.keyboard.press("Enter");
+    await ui.click(`Disconnect ${CLIENT_ID}`);
+    await ui.submit({});
+    await eventually("the connection to close", () => device.closed);
+    await ui.see("No matching connections");
+  });
 }

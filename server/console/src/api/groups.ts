@@ -6,6 +6,7 @@ export interface Member {
   member_id: string;
   instance_id: string | null;
   idle: number;
+  host?: string;
   partitions: { topic: string; partition: number }[];
 }
 

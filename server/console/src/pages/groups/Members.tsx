@@ -3,7 +3,7 @@ import { Badge } from "../../components/Badge";
 import { Card } from "../../components/Card";
 import { Empty } from "../../components/States";
 import { numberColumn, Table } from "../../components/Table";
-import { age, count } from "../../lib/format";
+import { age, count, UNKNOWN } from "../../lib/format";
 import { memberName } from "../../lib/offsets";
 import { openRemoveMember } from "./actions";
 
@@ -56,6 +56,7 @@ export function Members({ group }: { group: Group }) {
                 <code class="clip">{instance_id}</code>
               ),
           },
+          { title: "Host", value: ({ host }) => host, cell: ({ host }) => host ?? UNKNOWN },
           { title: "Partitions", cell: (member) => <Assignment member={member} /> },
           numberColumn("Idle for", (member) => member.idle, age),
           {
