@@ -35,9 +35,11 @@ fn visit(value: &mut Value, hides_errors: bool) {
         Value::String(text) => *text = urls(text),
         Value::Array(items) => items.iter_mut().for_each(|item| visit(item, hides_errors)),
         Value::Object(fields) => {
+            let quotes_errors = fields.get("code").is_some_and(|code| code == "connectors_failing");
             for (name, field) in fields {
                 let is_private = FREE_TEXT.contains(&name.as_str())
                     || CREDENTIALS.iter().any(|part| name.contains(part))
+                    || (quotes_errors && name == "detail")
                     || (hides_errors && name.ends_with("error"));
                 if is_private && (field.is_string() || field.is_array() || field.is_object()) {
                     *field = REDACTED.into();
@@ -68,5 +70,8 @@ mod tests {
         let mut body = job("private");
         response(&mut body);
         assert_eq!(body, job(REDACTED));
+        let mut finding = json!({"code": "connectors_failing", "detail": "private"});
+        response(&mut finding);
+        assert_eq!(finding["detail"], REDACTED);
     }
 }
