@@ -73,6 +73,8 @@ def nginx(node, configuration):
     paths = "".join(f"{kind}_temp_path {folder}/{kind};" for kind in kinds)
     text = configuration.replace("http {", f"http {{ access_log off; {paths}")
     text = re.sub(r"(proxy|grpc)_pass", rf"\1_bind {PROXY}; \1_pass", text)
+    # As root, nginx would look for the group "nobody", which Debian lacks.
+    text += f"user {folder.owner()} {folder.group()};"
     file = folder / "nginx.conf"
     file.write_text(
         "load_module lib/nginx/modules/ngx_stream_module.so;"
