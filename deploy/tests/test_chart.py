@@ -118,6 +118,21 @@ def test_mirrored_cluster_has_a_restricted_address_and_the_token_of_the_other(ow
     assert volumes["connectors"]["secret"]["secretName"] == f"sprawl-mirror-{other}"
 
 
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        ({}, ["500m"]),
+        ({"resources": {"requests": {"cpu": 4}, "limits": None}}, ["4"]),
+        ({"resources": {"limits": {"cpu": 2}}}, []),
+        ({"config": {"cpu_allowance": 2}}, []),
+        ({"extraEnv": [{"name": "SPRAWL_CPU_ALLOWANCE", "value": "3"}]}, ["3"]),
+    ],
+)
+def test_cpu_request_is_the_default_allowance(values, expected):
+    env = node_template(render(values))["spec"]["containers"][0]["env"]
+    assert [one["value"] for one in env if one["name"] == "SPRAWL_CPU_ALLOWANCE"] == expected
+
+
 def test_default_image_has_the_version_of_the_binary():
     version = subprocess.check_output([BINARIES / "sprawl", "--version"], text=True).split()[1]
     assert node_template(render())["spec"]["containers"][0]["image"] == f"sprawl:{version}"

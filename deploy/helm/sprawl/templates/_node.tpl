@@ -109,6 +109,17 @@ s3-{{ $field }}: {{ quote . }}
 - name: SPRAWL_ZONE
   valueFrom: {fieldRef: {fieldPath: {{ quote . }}}}
 {{- end }}
+{{- $cpu := ((.Values.resources).requests).cpu }}
+{{- if or ((.Values.resources).limits).cpu (hasKey (.Values.config | default dict) "cpu_allowance") }}
+{{- $cpu = "" }}
+{{- end }}
+{{- range .Values.extraEnv }}
+{{- if eq .name "SPRAWL_CPU_ALLOWANCE" }}{{ $cpu = "" }}{{ end }}
+{{- end }}
+{{- with $cpu }}
+- name: SPRAWL_CPU_ALLOWANCE
+  value: {{ quote . }}
+{{- end }}
 {{- $s3 := .Values.s3 }}
 {{- if $s3.secretName }}
 - name: MINIO_ACCESS_KEY
