@@ -35,12 +35,14 @@ export async function openConsole(url) {
   const problems = [];
   /** @type {RegExp[]} */
   const expected = [];
+  const origins = new Set([url]);
   page.on("pageerror", (error) => problems.push(String(error.stack)));
   page.on("console", (message) => {
     if (message.type() === "error") problems.push(`${message.text()} ${message.location().url}`);
   });
   page.on("request", (request) => {
-    if (new URL(request.url()).origin !== url) problems.push(`external request: ${request.url()}`);
+    if (!origins.has(new URL(request.url()).origin))
+      problems.push(`external request: ${request.url()}`);
   });
   await page.addInitScript(() => {
     addEventListener("securitypolicyviolation", (event) =>
@@ -52,6 +54,8 @@ export async function openConsole(url) {
   return {
     page,
     dialog,
+    /** The origins to which the browser may send requests. */
+    origins,
     close: () => browser.close(),
     /** @param {string} route */
     visit: (route) => page.goto(`${url}/#/${route}`),

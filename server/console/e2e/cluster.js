@@ -48,6 +48,8 @@ export class Cluster {
   adminToken = "";
   /** The only destination of connectors, as HOST:PORT. */
   connectorAllow = "";
+  /** Further flags for every node. @type {Record<string, string>} */
+  flags = {};
   #folder = mkdtempSync(join(tmpdir(), "sprawl-console-"));
   #traffic = { isRunning: false, done: Promise.resolve() };
 
@@ -128,6 +130,7 @@ export class Cluster {
   /** @param {string} name @param {string} zone @param {Record<string, string>} extraFlags */
   async #startNode(name, zone, extraFlags = {}) {
     const flags = {
+      ...this.flags,
       ...extraFlags,
       "node-id": name,
       zone,
@@ -181,7 +184,7 @@ export class Cluster {
   }
 
   /** Sends a request that must succeed. @param {string} method @param {string} path @param {object} [body] */
-  async call(method, path, body) {
+  async call(method, path, body, status = 200) {
     const headers = this.adminToken ? { authorization: `Bearer ${this.adminToken}` } : undefined;
     const response = await fetch(this.url + path, {
       method,
@@ -189,7 +192,7 @@ export class Cluster {
       body: body && JSON.stringify(body),
     });
     const text = await response.text();
-    assert.equal(response.status, 200, `${method} ${path}: ${text}`);
+    assert.equal(response.status, status, `${method} ${path}: ${text}`);
     return JSON.parse(text);
   }
 

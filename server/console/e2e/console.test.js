@@ -6,7 +6,7 @@ import { eventually } from "./cluster.js";
 import { groupScenarios } from "./groups.js";
 import { mqttScenarios } from "./mqtt.js";
 import { partitionScenarios } from "./partitions.js";
-import { cluster, HTML, row, scenario, setUp, ui } from "./session.js";
+import { cluster, HTML, row, scenario, setUp, ui, visitWith } from "./session.js";
 
 const FIRST_FORECAST_MS = 120_000;
 
@@ -269,6 +269,26 @@ scenario("a forecast appears with its interval", async () => {
   await ui.click("Retrain");
   await ui.submit();
   await ui.see(/Refitted \d+ series/);
+});
+
+scenario("a warning shows its cause and remedy as text", async () => {
+  await ui.visit("warnings");
+  await ui.page.getByLabel("Filter warnings").waitFor();
+  // A real warning takes more than a minute to appear.
+  const warning = {
+    kind: "consumer_stalled",
+    topic: "orders.paid",
+    subscription: "billing",
+    node: null,
+    since: new Date(),
+    seconds_left: null,
+    summary: "billing has stalled",
+    cause: HTML,
+    remedy: "start a consumer",
+  };
+  await visitWith("warnings", { "/warnings": { warnings: [warning], partial: false } });
+  await row(/Consumer stalled.*Cause: <img.*Remedy: start/).waitFor();
+  await ui.inspect("warnings");
 });
 
 scenario("a failed node is shown, and can be decommissioned", async () => {

@@ -1,6 +1,7 @@
 // Drives the login and the security pages against a node with authentication and encryption.
 
 import assert from "node:assert/strict";
+import { eventually } from "./cluster.js";
 import { cluster, HTML, row, scenario, setUp, ui } from "./session.js";
 
 const PASSWORD = "a password of some length";
@@ -132,9 +133,45 @@ scenario("a user sees only the granted topics, and causes no denials", async () 
   assert.equal(await row("salaries").count(), 0);
   assert.equal(await ui.page.getByRole("link", { name: /Access|Topology/ }).count(), 0);
   await ui.visit("topics/orders.paid?tab=traffic");
-  await ui.see("Not permitted");
+  await eventually("the topic's own rate", async () => {
+    await cluster.call("POST", "/publish", { topic: "orders.paid", payload: "x" });
+    return ui.page.locator(".legend", { hasText: /Published [1-9]/ }).count();
+  });
   await ui.inspect("restricted");
   await signOut();
   assert.deepEqual((await cluster.call("GET", "/audit?outcome=denied")).events, []);
   assert.deepEqual((await cluster.call("GET", "/auth/tokens")).tokens, []);
+});
+
+scenario("a tenant's rates tell nothing about other topics", async () => {
+  const grants = [{ actions: ["consume"], topics: ["orders.>"], groups: ["own", "mixed"] }];
+  await cluster.call("POST", "/auth/roles", { name: "shop", grants }, 201);
+  const { token } = await cluster.call(
+    "POST",
+    "/auth/tokens",
+    { name: "shop", roles: ["shop"] },
+    201,
+  );
+  const both = ["orders.paid", "salaries"];
+  for (const [id, topics] of Object.entries({ own: [both[0]], other: [both[0]], mixed: both }))
+    await cluster.call("POST", "/subscribe", { id, topics });
+  await eventually("all rates", async () => {
+    for (const topic of [...both, "salaries"])
+      await cluster.call("POST", "/publish", { topic, payload: "x" });
+    const { topics, subscriptions } = await cluster.call("GET", "/rates");
+    return topics[0]?.topic === "salaries" && subscriptions.length === 3;
+  });
+  const headers = { authorization: `Bearer ${token}` };
+  const rates = async (query = "") =>
+    (await fetch(`${cluster.url}/rates${query}`, { headers })).json();
+  assert.equal((await rates("?limit=1")).topics[0].topic, "orders.paid");
+  const all = await rates();
+  assert.doesNotMatch(JSON.stringify(all), /salaries|other|mixed|_audit/);
+  assert.deepEqual([all.subscriptions[0].subscription, all.history.series], ["own", {}]);
+  assert.ok((await rates("?subscription=own")).history.series.backlog);
+  const mixed = await rates("?subscription=mixed");
+  assert.deepEqual([mixed.subscriptions, mixed.history.series], [[], {}]);
+  for (const query of ["?topic=salaries", "?topic=absent", "?subscription=other"])
+    assert.equal((await rates(query)).status, 403, query);
+  assert.equal((await rates("?node=n1")).status, 400);
 });

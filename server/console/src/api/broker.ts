@@ -22,6 +22,7 @@ export interface Cluster {
   nodes: ClusterNode[];
   partitions: {
     count: number;
+    internal?: number;
     leaderless: number;
     leaderless_partitions: string[];
     lost: number;
@@ -56,6 +57,7 @@ export interface TopicSummary {
   nodes: string[];
   storage_tier: string;
   partitions: number;
+  size_bytes?: number | null;
 }
 
 export interface TopicList {

@@ -24,6 +24,19 @@ export interface NodeMetrics extends Partial<Record<Metric, Value>> {
   cpu_cores: Value[];
   memory_total_bytes: Value;
   memory_used_bytes: Value;
+  internal_message_rate?: Value;
+  internal_byte_rate?: Value;
+  cross_zone_byte_rate?: Value;
+  host_cpu?: Value;
+  host_network?: Value;
+  process?: {
+    cpu_used_cores: Value;
+    cpu_allowed_cores: Value;
+    memory_used_bytes: Value;
+    memory_allowed_bytes: Value;
+  } | null;
+  packets?: { interface: string; received_rate: number; sent_rate: number }[] | null;
+  tcp?: { states: Record<string, number>; retransmit_rate: Value } | null;
   disks: {
     mount: string;
     total_bytes: Value;
@@ -44,6 +57,7 @@ export interface NodeMetrics extends Partial<Record<Metric, Value>> {
     received_byte_rate: Value;
     latency_ms: Value;
     congested: boolean | null;
+    relay?: string | null;
   }[];
 }
 
@@ -61,9 +75,13 @@ export interface History {
   series: Partial<Record<Metric, Value[]>>;
 }
 
-export interface Metrics extends Coverage {
-  cluster: Record<Metric, Value>;
+export interface Metrics extends Rates {
+  cluster: Record<Metric, Value> & { cross_zone_byte_rate?: Value };
   nodes: NodeMetrics[];
+}
+
+/** The part of the metrics that needs no monitor access. */
+export interface Rates extends Coverage {
   topics: TopicMetrics[];
   subscriptions: { subscription: string; delivery_rate: Value; ack_rate: Value; backlog: Value }[];
   history: History;

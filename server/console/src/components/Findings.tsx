@@ -18,6 +18,13 @@ const PAGES: Record<string, [section: string, label: string]> = {
   mirrors_failing: ["mirrors", "Show the mirrors"],
   switchovers_stuck: ["mirrors", "Show the mirrors"],
   backups_failing: ["backups", "Show the backups"],
+  disk_filling: ["warnings", "Show the warnings"],
+  unread_expiring: ["warnings", "Show the warnings"],
+  consumer_stalled: ["warnings", "Show the warnings"],
+  topic_silent: ["warnings", "Show the warnings"],
+  disk_slow: ["warnings", "Show the warnings"],
+  link_slow: ["warnings", "Show the warnings"],
+  hot_key: ["warnings", "Show the warnings"],
 };
 
 const isCritical = ({ status }: Finding) => status === "critical";

@@ -1,18 +1,22 @@
-import type { Metric, Metrics } from "../api/insight";
+import type { Metric, Rates } from "../api/insight";
 import { METRICS } from "../lib/format";
 import { timesOf, trimmed } from "../lib/metrics";
 import type { Polled } from "../lib/poll";
 import { Card } from "./Card";
 import { Chart } from "./Chart";
-import { Loaded } from "./States";
+import { Empty, Loaded } from "./States";
 
 /** Chart titles, and the metrics of each chart. The metrics of a chart have the same unit. */
 type Charts = Record<string, [Metric, ...Metric[]]>;
 
-export function HistoryCharts({ from, charts }: { from: Polled<Metrics>; charts: Charts }) {
+export function HistoryCharts({ from, charts }: { from: Polled<Rates>; charts: Charts }) {
   return (
     <Loaded from={from} what="metrics">
       {(loaded) => {
+        if (Object.keys(loaded.history.series).length === 0)
+          return (
+            <Empty title="Not permitted">These rates include topics that you may not see.</Empty>
+          );
         const history = trimmed(loaded.history);
         return (
           <div class="grid">

@@ -1,6 +1,7 @@
 const PATHS = {
   overview: "M3 12h4l3-8 4 16 3-8h4",
   topology: "M9 3h6v6H9zM2 15h6v6H2zM16 15h6v6h-6zM12 9v3M5 15v-3h14v3",
+  clients: "M5 5h14v10H5zM2 19h20",
   storage: "M3 4h18v7H3zM3 13h18v7H3zM7 7.5h.1M7 16.5h.1",
   backups: "M3 12a9 9 0 1 0 3-6.7L3 8M3 3v5h5M12 7v5l3 2",
   mirrors: "M9 9h12v12H9zM5 15H3V3h12v2",
@@ -15,6 +16,7 @@ const PATHS = {
   jobs: "M3 4h18l-7 8v6l-4 2v-8z",
   connectors: "M9 3v5M15 3v5M6 8h12v3a6 6 0 0 1-12 0zM12 17v4",
   schemas: "M9 4H7v6l-3 2 3 2v6h2M15 4h2v6l3 2-3 2v6h-2",
+  warnings: "M4 17h16l-2-3V9A6 6 0 0 0 6 9v5zM10 21h4",
   forecasts: "M3 17l6-6 4 4 8-8M15 7h6v6",
   anomalies: "M12 3l10 18H2zM12 10v5M12 18v.1",
   advice: "M9 18h6M10 21h4M9 15c0-2-3-3-3-6a6 6 0 0 1 12 0c0 3-3 4-3 6z",

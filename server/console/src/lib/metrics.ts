@@ -1,7 +1,8 @@
 import { type Params, query } from "../api/client";
-import type { History, Metrics } from "../api/insight";
+import type { History, Metrics, Rates } from "../api/insight";
 import { type Polled, usePoll } from "./poll";
 import { route } from "./route";
+import { hasAccess } from "./session";
 
 /** The number of busiest topics and subscriptions for which lists show rates. */
 export const RATES_MAX = 100;
@@ -19,15 +20,20 @@ export function useRange(): (typeof RANGES)[number] {
   return RANGES.find(({ since }) => since === range) ?? RANGES[0];
 }
 
+/** The rates, and for a principal with monitor access the other metrics too. */
+export type VisibleMetrics = Rates & Partial<Metrics>;
+
+const source = () => (hasAccess("monitor") ? "health/metrics" : "rates");
+
 /** Polls current rates, and the history for the selected time range. */
-export function useHistory(scope: Params): Polled<Metrics> {
+export function useHistory(scope: Params): Polled<VisibleMetrics> {
   const { since, resolution, intervalMs } = useRange();
-  return usePoll(`health/metrics${query({ since, resolution, ...scope })}`, intervalMs);
+  return usePoll(`${source()}${query({ since, resolution, ...scope })}`, intervalMs);
 }
 
 /** Polls current rates, with next to no history. */
-export function useRates(scope: Params = {}): Polled<Metrics> {
-  return usePoll(`health/metrics${query({ since: "5s", limit: RATES_MAX, ...scope })}`, 3000);
+export function useRates(scope: Params = {}): Polled<VisibleMetrics> {
+  return usePoll(`${source()}${query({ since: "5s", limit: RATES_MAX, ...scope })}`, 3000);
 }
 
 /** Drops the steps before the first sample, so that a short history fills its chart. */
@@ -48,7 +54,7 @@ export function trimmed(history: History): History {
  * if the list is complete, and otherwise unknown.
  */
 export function unlistedRate(
-  metrics: Metrics | undefined,
+  metrics: Rates | undefined,
   list: "topics" | "subscriptions",
 ): 0 | null {
   return metrics && !metrics.partial && metrics[list].length < RATES_MAX ? 0 : null;

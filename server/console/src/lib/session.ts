@@ -1,7 +1,7 @@
 // The signed-in principal, and what it may see. The node enforces all permissions itself.
 
 import { send } from "../api/client";
-import { setToken } from "../api/credential";
+import { credential, setToken } from "../api/credential";
 import type { ClusterAccess, Identity } from "../api/security";
 import { Store } from "./store";
 
@@ -14,8 +14,10 @@ export function hasAccess(needed: ClusterAccess, who = identity.get()): boolean 
 }
 
 export async function signOut(): Promise<void> {
-  // Only a login has a session to end. An API token is just forgotten.
+  // Only a login has a session to end. An API token or a JSON Web Token is just forgotten.
   const kind = identity.get()?.kind;
-  if (kind === "user" || kind === "ldap") await send("POST", "auth/logout").catch(() => {});
+  const isSignOn = kind === "oidc" && credential.get().token.split(".").length !== 3;
+  if (kind === "user" || kind === "ldap" || isSignOn)
+    await send("POST", "auth/logout").catch(() => {});
   setToken("");
 }

@@ -1,18 +1,67 @@
 import { useState } from "preact/hooks";
 import type { Message } from "../api/broker";
 import { Badge } from "../components/Badge";
+import { Notice } from "../components/States";
 import { dateTime, UNKNOWN, words } from "../lib/format";
 import { MessageDetails } from "./MessageDetails";
 
 const PREVIEW_CHARS_MAX = 200;
+const ERRORS_SHOWN_MAX = 3;
 
-function Row({ topic, message }: { topic: string; message: Message }) {
+/** The messages that the user has chosen for an action. */
+export interface Selection {
+  has: (message: Message) => boolean;
+  set: (messages: Message[], isChosen: boolean) => void;
+}
+
+interface Props {
+  topic: string;
+  selection?: Selection;
+}
+
+export function ReadErrors({ errors }: { errors: string[] }) {
+  if (errors.length === 0) return null;
+  return (
+    <Notice tone="warn">
+      <strong>Some messages could not be read.</strong>{" "}
+      {errors.slice(0, ERRORS_SHOWN_MAX).join("; ")}
+    </Notice>
+  );
+}
+
+function Choice({ label, of, selection }: { label: string; of: Message[]; selection: Selection }) {
+  const isChosen = of.every(selection.has);
+  return (
+    <input
+      type="checkbox"
+      aria-label={label}
+      checked={isChosen}
+      onChange={() => selection.set(of, !isChosen)}
+    />
+  );
+}
+
+function Row({ topic, message, selection }: Props & { message: Message }) {
   const [isOpen, setOpen] = useState(false);
   const { partition, offset, payload, decoded, headers } = message;
   const reason = headers["Sprawl-Dead-Reason"];
+  const onClick = ({ target }: MouseEvent) => {
+    // Selecting text, such as a key to copy, also ends with a click.
+    if (getSelection()?.isCollapsed === false) return;
+    if (!(target as Element).closest("button, .choice")) setOpen(!isOpen);
+  };
   return (
     <>
-      <tr>
+      <tr class="message" onClick={onClick}>
+        {selection && (
+          <td class="choice">
+            <Choice
+              label={`Select message ${partition}/${offset}`}
+              of={[message]}
+              selection={selection}
+            />
+          </td>
+        )}
         <td>
           <button
             class="expand"
@@ -39,7 +88,7 @@ function Row({ topic, message }: { topic: string; message: Message }) {
             </span>
           )}
         </td>
-        <td class="preview" onClick={() => setOpen(!isOpen)}>
+        <td class="preview">
           {reason && <Badge tone="bad">{words(reason)}</Badge>}
           {decoded && <Badge tone="info">Schema {message.schema_id}</Badge>}
           {!decoded && payload === undefined && <Badge>Binary</Badge>}
@@ -50,7 +99,7 @@ function Row({ topic, message }: { topic: string; message: Message }) {
       </tr>
       {isOpen && (
         <tr class="opened">
-          <td colSpan={5}>
+          <td colSpan={selection ? 6 : 5}>
             <MessageDetails topic={topic} message={message} />
           </td>
         </tr>
@@ -59,12 +108,17 @@ function Row({ topic, message }: { topic: string; message: Message }) {
   );
 }
 
-export function MessageTable({ topic, messages }: { topic: string; messages: Message[] }) {
+export function MessageTable({ topic, messages, selection }: Props & { messages: Message[] }) {
   return (
     <div class="scroll">
       <table aria-label="Messages" class="messages">
         <thead>
           <tr>
+            {selection && (
+              <th scope="col" class="choice">
+                <Choice label="Select all listed messages" of={messages} selection={selection} />
+              </th>
+            )}
             {["Offset", "Partition", "Time", "Key", "Payload"].map((title) => (
               <th key={title} scope="col">
                 {title}
@@ -74,7 +128,12 @@ export function MessageTable({ topic, messages }: { topic: string; messages: Mes
         </thead>
         <tbody>
           {messages.map((message) => (
-            <Row key={`${message.partition}/${message.offset}`} topic={topic} message={message} />
+            <Row
+              key={`${message.partition}/${message.offset}`}
+              topic={topic}
+              message={message}
+              selection={selection}
+            />
           ))}
         </tbody>
       </table>

@@ -13,8 +13,26 @@ export function startOf({ from, offset = "", at = "" }: Record<string, string | 
   return { from: "newest" };
 }
 
-/** The controls that select a partition and a start position. */
-export function Position({ partitions }: { partitions: number }) {
+export function PartitionPicker({ partitions }: { partitions: number }) {
+  const { params } = route.use();
+  return (
+    <select
+      aria-label="Partition"
+      value={params.partition ?? ""}
+      onChange={(event) => setParams({ partition: event.currentTarget.value })}
+    >
+      <option value="">All partitions</option>
+      {Array.from({ length: partitions }, (_, number) => (
+        <option key={number} value={number}>
+          Partition {number}
+        </option>
+      ))}
+    </select>
+  );
+}
+
+/** The controls that select a start position. */
+export function Position() {
   const { params } = route.use();
   const start = startOf(params);
   const setFrom = (from: string) =>
@@ -25,18 +43,6 @@ export function Position({ partitions }: { partitions: number }) {
     });
   return (
     <>
-      <select
-        aria-label="Partition"
-        value={params.partition ?? ""}
-        onChange={(event) => setParams({ partition: event.currentTarget.value })}
-      >
-        <option value="">All partitions</option>
-        {Array.from({ length: partitions }, (_, number) => (
-          <option key={number} value={number}>
-            Partition {number}
-          </option>
-        ))}
-      </select>
       <select
         aria-label="Start position"
         value={start.from}

@@ -1,9 +1,11 @@
-import { send } from "../api/client";
+import { useRef, useState } from "preact/hooks";
+import { path, send } from "../api/client";
 import { openDialog } from "../components/Dialog";
 import { Field } from "../components/Field";
 import { Form, type Read } from "../components/Form";
 import { scalar } from "../lib/fields";
 import { reloadMessages } from "./changes";
+import { SchemaFields } from "./SchemaFields";
 
 function parseHeaders(text: string): Record<string, string> {
   const lines = text.split("\n").filter((line) => line.trim() !== "");
@@ -16,54 +18,98 @@ function parseHeaders(text: string): Record<string, string> {
   );
 }
 
-export function openPublish(topic: string): void {
+/** Returns the field of a message that holds its payload. */
+async function payloadOf(read: Read): Promise<Record<string, string>> {
+  const [encoding, payload, id] = [read("encoding"), read("payload"), read("schema_id")];
+  if (encoding !== "schema") return { [encoding]: payload };
+  if (!id) throw new Error("Choose a schema.");
+  // The JSON goes as text, so that large numbers stay exact.
+  return send("POST", path`registry/schemas/ids/${id}/encode`, { payload });
+}
+
+async function publish(topic: string, partition: string, message: object) {
+  if (!partition)
+    return send<{ partition: number; offset: number }>("POST", "publish", { topic, ...message });
+  if (!/^\d+$/.test(partition)) throw new Error("The partition must be a number.");
+  const url = path`topics/${topic}/partitions/${partition}/append`;
+  const stored = await send<{ first_offset: number }>("POST", url, { messages: [message] });
+  return { partition, offset: stored.first_offset };
+}
+
+function PublishForm({ initialTopic }: { initialTopic: string }) {
+  const [topic, setTopic] = useState(initialTopic);
+  const [partition, setPartition] = useState("");
+  const [encoding, setEncoding] = useState("payload");
   // A repeated attempt with the same content has the same id, so it is stored at most once.
-  let attempt = { content: "", id: "" };
+  const attempt = useRef({ content: "", id: "" });
   const action = async (read: Read) => {
     const message = {
-      topic: read("topic").trim(),
-      [read("encoding")]: read("payload"),
+      ...(await payloadOf(read)),
       key: read("key") || undefined,
       content_type: read("content_type").trim() || undefined,
       headers: parseHeaders(read("headers")),
       ttl: scalar(read("ttl")) ?? undefined,
       delay: scalar(read("delay")) ?? undefined,
     };
-    const content = JSON.stringify(message);
-    if (content !== attempt.content) {
-      attempt = { content, id: `console-${crypto.getRandomValues(new BigUint64Array(1)).join()}` };
+    const content = JSON.stringify([topic, partition, message]);
+    if (content !== attempt.current.content) {
+      const id = `console-${crypto.getRandomValues(new BigUint64Array(1)).join()}`;
+      attempt.current = { content, id };
     }
-    const { partition, offset } = await send<{ partition: number; offset: number }>(
-      "POST",
-      "publish",
-      { ...message, id: attempt.id },
-    );
+    const stored = await publish(topic, partition, { ...message, id: attempt.current.id });
     reloadMessages();
-    return `Published to partition ${partition} at offset ${offset}.`;
+    return `Published to partition ${stored.partition} at offset ${stored.offset}.`;
   };
-  openDialog(
-    "Publish a message",
+  return (
     <Form submit="Publish" action={action}>
       <div class="fields">
-        <Field name="topic" label="Topic" initial={topic} isRequired />
+        <Field
+          name="topic"
+          label="Topic"
+          initial={topic}
+          onChange={(text) => setTopic(text.trim())}
+          isRequired
+        />
         <Field name="key" label="Key" placeholder="None" />
-      </div>
-      <Field name="payload" label="Payload" rows={6} />
-      <div class="fields">
         <Field
           name="encoding"
           label="Encoding"
-          initial="payload"
+          initial={encoding}
+          onChange={setEncoding}
           options={[
             ["payload", "Text"],
             ["payload_base64", "Base64"],
+            ["schema", "JSON, encoded with a schema"],
           ]}
         />
-        <Field name="content_type" label="Content type" placeholder="None" />
-        <Field name="ttl" label="Time to live" placeholder="The topic's default" />
-        <Field name="delay" label="Delay" placeholder="None" />
+        <Field
+          name="partition"
+          label="Partition"
+          placeholder="Automatic"
+          onChange={(text) => setPartition(text.trim())}
+          hint={
+            partition
+              ? "Overrides the key's partition. Allows no delay or time to live."
+              : undefined
+          }
+        />
       </div>
-      <Field name="headers" label="Headers" rows={2} hint="One per line, as name: value." />
-    </Form>,
+      {encoding === "schema" && <SchemaFields topic={topic} />}
+      <Field name="payload" label="Payload" rows={5} />
+      <div class="fields">
+        <Field name="headers" label="Headers" rows={2} hint="One per line, as name: value." />
+        <Field name="content_type" label="Content type" placeholder="None" />
+        {!partition && (
+          <>
+            <Field name="ttl" label="Time to live" placeholder="The topic's default" />
+            <Field name="delay" label="Delay" placeholder="None" />
+          </>
+        )}
+      </div>
+    </Form>
   );
+}
+
+export function openPublish(topic: string): void {
+  openDialog("Publish a message", <PublishForm initialTopic={topic} />);
 }

@@ -29,6 +29,21 @@ export function byTime(a: Message, b: Message): number {
   );
 }
 
+/** Requests messages, and keeps each decoded payload as text, so that no digit is lost. */
+export async function getMessages<T extends { messages: Message[] }>(
+  url: string,
+  signal: AbortSignal,
+): Promise<T> {
+  const text = await (await open("GET", url, undefined, withTimeout(signal))).text();
+  const fetched = JSON.parse(text) as T;
+  if (fetched.messages.some((message) => "decoded" in message)) {
+    const texts = items(fields(text).get("messages") ?? "");
+    for (const [index, message] of fetched.messages.entries())
+      message.decoded = fields(texts[index] ?? "").get("decoded");
+  }
+  return fetched;
+}
+
 /** Reads the selected partitions of a topic, merged by time, one page after another. */
 export class Reader {
   /** For each partition, the offset at which the next page starts, or ends if reading backwards. */
@@ -133,18 +148,11 @@ export class Reader {
     return { messages, next, isCut: false };
   }
 
-  private async fetch({ partition, id }: Partition, params: Params): Promise<Fetched> {
+  private fetch({ partition, id }: Partition, params: Params): Promise<Fetched> {
     const url =
       path`topics/${this.topic}/messages` +
       query({ partition, partition_id: id, decode: "true", ...params });
-    const text = await (await open("GET", url, undefined, withTimeout(this.signal))).text();
-    const fetched = JSON.parse(text) as Fetched;
-    if (fetched.messages.some((message) => "decoded" in message)) {
-      const texts = items(fields(text).get("messages") ?? "");
-      for (const [index, message] of fetched.messages.entries())
-        message.decoded = fields(texts[index] ?? "").get("decoded");
-    }
-    return fetched;
+    return getMessages<Fetched>(url, this.signal);
   }
 
   /** Detects a re-created topic, and takes in the partitions that were added since the last read. */

@@ -5,7 +5,7 @@ import { type Batch, Reader, type Start } from "./reader";
 
 /** Limits of the list that is kept in the browser. */
 export const MESSAGES_MAX = 500;
-const CHARS_MAX = 64 << 20;
+export const CHARS_MAX = 64 << 20;
 const TAIL_INTERVAL_MS = 1000;
 
 interface State {
@@ -26,12 +26,15 @@ const INITIAL: State = {
   isFull: false,
 };
 
+export function charsOf({ payload, payload_base64, decoded }: Message): number {
+  return (payload ?? payload_base64 ?? "").length + (decoded?.length ?? 0);
+}
+
 /** Keeps the front of the list, up to the limits. */
 function bounded(all: Message[], wasFull: boolean) {
   let chars = 0;
   const messages = all.slice(0, MESSAGES_MAX).filter((message, index) => {
-    chars += (message.payload ?? message.payload_base64 ?? "").length;
-    chars += message.decoded?.length ?? 0;
+    chars += charsOf(message);
     return index === 0 || chars <= CHARS_MAX;
   });
   return {

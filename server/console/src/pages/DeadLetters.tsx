@@ -1,61 +1,24 @@
 import type { Topic, TopicList, TopicSummary } from "../api/broker";
-import { path, send } from "../api/client";
+import { path } from "../api/client";
 import { Card } from "../components/Card";
-import { openDialog } from "../components/Dialog";
-import { Field } from "../components/Field";
-import { Form, type Read } from "../components/Form";
 import { Page } from "../components/Page";
 import { Empty, Loaded } from "../components/States";
 import { numberColumn, Table } from "../components/Table";
 import { TopicPicker } from "../components/TopicPicker";
-import { scalar } from "../lib/fields";
 import { count, plural } from "../lib/format";
 import { usePoll } from "../lib/poll";
 import { href, navigate } from "../lib/route";
 import { Browser } from "../messages/Browser";
-import { reloadMessages } from "../messages/changes";
+import { openRedrive, openRedriveChosen } from "../messages/redrive";
+import { useSelection } from "../messages/useSelection";
 import { openPurge } from "./topics/actions";
 
 const PREFIX = "_dead.";
 
-interface Redriven {
-  redriven: number;
-  left: number;
-  missing_topics?: string[];
-}
-
-function openRedrive(name: string): void {
-  const action = async (read: Read) => {
-    const { redriven, left, missing_topics } = await send<Redriven>(
-      "POST",
-      path`topics/${name}/redrive`,
-      { max: scalar(read("max")) },
-    );
-    reloadMessages();
-    const summary = `Redrove ${plural(redriven, "message")}; ${count(left)} left.`;
-    if (!missing_topics) return summary;
-    return `${summary} Skipped those of missing topics: ${missing_topics.join(", ")}.`;
-  };
-  openDialog(
-    `Redrive ${name}`,
-    <Form submit="Redrive" action={action}>
-      <p>
-        Publishes the oldest dead letters to their original topic again, and removes them here.
-        Every subscription of that topic receives them, including those that already processed them.
-      </p>
-      <Field
-        name="max"
-        label="Maximum number of messages"
-        initial="100"
-        hint="From 1 to 1000."
-        isRequired
-      />
-    </Form>,
-  );
-}
-
 export function DeadLetterTopic({ name }: { name: string }) {
   const polled = usePoll<Topic>(path`topics/${name}`, 3000);
+  const selection = useSelection(name);
+  const { chosen } = selection;
   const total = polled.data?.message_count;
   return (
     <Page
@@ -71,15 +34,21 @@ export function DeadLetterTopic({ name }: { name: string }) {
             <button class="danger" disabled={total === 0} onClick={() => openPurge(name)}>
               Purge
             </button>
-            <button class="primary" disabled={total === 0} onClick={() => openRedrive(name)}>
-              Redrive
+            <button
+              class="primary"
+              disabled={total === 0}
+              onClick={() =>
+                chosen.length > 0 ? openRedriveChosen(name, chosen) : openRedrive(name)
+              }
+            >
+              {chosen.length > 0 ? `Redrive ${count(chosen.length)} selected` : "Redrive"}
             </button>
           </>
         )
       }
     >
       <Loaded from={polled} what="dead letters">
-        {(topic) => <Browser topic={topic} />}
+        {(topic) => <Browser topic={topic} selection={selection} />}
       </Loaded>
     </Page>
   );

@@ -30,6 +30,8 @@ export function Overview() {
   const metrics = useHistory({ limit: BUSIEST_MAX });
   const health = nodeHealth.use();
   const advice = usePoll<Recommendations>("ai/recommendations", 5000);
+  // The topic list leaves out the internal topics too.
+  const internal = status?.partitions.internal ?? 0;
   const now = metrics.data?.cluster;
   return (
     <Page
@@ -46,7 +48,16 @@ export function Overview() {
             status ? `${status.nodes.filter(isUp).length} of ${status.nodes.length}` : UNKNOWN,
             status && (status.leader ? `Controller ${status.leader}` : "No controller"),
           ],
-          ["Partitions", count(status?.partitions.count), status && partitionNote(status)],
+          [
+            "Partitions",
+            count(status && status.partitions.count - internal),
+            status && (
+              <>
+                {internal > 0 && <div>and {count(internal)} internal</div>}
+                {partitionNote(status)}
+              </>
+            ),
+          ],
           ["Published", rate(now?.message_rate), byteRate(now?.byte_rate)],
           ["Delivered", rate(now?.delivery_rate), `${rate(now?.ack_rate)} acknowledged`],
           ["Backlog", count(now?.backlog), "Unacknowledged messages"],
@@ -56,7 +67,7 @@ export function Overview() {
         from={metrics}
         charts={{
           Messages: ["message_rate", "delivery_rate", "ack_rate"],
-          Throughput: ["byte_rate", "network"],
+          Throughput: ["byte_rate"],
           Backlog: ["backlog"],
           Resources: ["cpu", "memory", "disk"],
         }}
@@ -77,7 +88,7 @@ export function Overview() {
                   cell: ({ topic }) => <a href={href("topics", topic)}>{topic}</a>,
                 },
                 numberColumn("Published", (row) => row.message_rate, rate),
-                numberColumn("Bytes", (row) => row.byte_rate, byteRate),
+                numberColumn("Throughput", (row) => row.byte_rate, byteRate),
               ]}
             />
           )}

@@ -6,6 +6,7 @@ import { readerOf } from "../components/Form";
 import { Page } from "../components/Page";
 import { Segments } from "../components/Segments";
 import { Notice } from "../components/States";
+import { SignOn } from "./SignOn";
 
 const LOOPBACK = /^(localhost|127\.[\d.]+|\[::1\])$/;
 
@@ -34,6 +35,7 @@ export function Login() {
     <main class="login">
       <img src="console/icon.svg" alt="" width={40} height={40} />
       <Page title="Sign in" about="This cluster requires authentication.">
+        <SignOn />
         <form
           class="card stack"
           onSubmit={(event) => {

@@ -4,12 +4,14 @@ import type { IconName } from "../components/Icon";
 import { hasAccess } from "../lib/session";
 import { BackupPage } from "../pages/backups/Backup";
 import { Backups } from "../pages/backups/Backups";
+import { Clients } from "../pages/Clients";
 import { Group } from "../pages/groups/Group";
 import { Groups } from "../pages/groups/Groups";
 import { Advice } from "../pages/insight/Advice";
 import { Anomalies } from "../pages/insight/Anomalies";
 import { Forecasts } from "../pages/insight/Forecasts";
 import { Thresholds } from "../pages/insight/Thresholds";
+import { Warnings } from "../pages/insight/Warnings";
 import { DeadLetters, DeadLetterTopic } from "../pages/DeadLetters";
 import { Messages } from "../pages/Messages";
 import { MirrorPage } from "../pages/mirrors/Mirror";
@@ -63,6 +65,14 @@ export const SECTIONS: Section[] = [
     key: "n",
     needs: "monitor",
     page: (name) => (name ? <NodePage name={name} /> : <Topology />),
+  },
+  {
+    id: "clients",
+    label: "Clients",
+    group: "Cluster",
+    key: "y",
+    needs: "monitor",
+    page: () => <Clients />,
   },
   {
     id: "storage",
@@ -158,6 +168,13 @@ export const SECTIONS: Section[] = [
     group: "Processing",
     key: "v",
     page: (name) => (name ? <Subject name={name} /> : <Schemas />),
+  },
+  {
+    id: "warnings",
+    label: "Warnings",
+    group: "Insight",
+    key: "z",
+    page: () => <Warnings />,
   },
   {
     id: "forecasts",

@@ -129,8 +129,8 @@ export function Forecasts() {
             <PartialNotice of={prediction} />
             {prediction.status === "learning" ? (
               <Notice tone="info">
-                <strong>Still learning.</strong> There is too little history for this forecast. It
-                appears here when it is ready.
+                <strong>Still learning.</strong> There is too little history for this forecast, or
+                its interval is too wide to be useful. Try a shorter horizon.
               </Notice>
             ) : (
               <Stats
@@ -138,9 +138,14 @@ export function Forecasts() {
                   [
                     `Expected in ${horizon}`,
                     format(prediction.value),
-                    `${format(prediction.lower)} to ${format(prediction.upper)}`,
+                    `${format(prediction.lower)} to ${format(prediction.upper)} at that time`,
                   ],
                   ["Peak", format(prediction.peak), `Upper estimate within ${horizon}`],
+                  [
+                    "Low",
+                    format(Math.min(...(prediction.points ?? []).map(({ lower }) => lower))),
+                    `Lower estimate within ${horizon}`,
+                  ],
                   [
                     "Confidence",
                     share(prediction.confidence),

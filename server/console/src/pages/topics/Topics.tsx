@@ -5,7 +5,7 @@ import { Card } from "../../components/Card";
 import { Page } from "../../components/Page";
 import { Empty, Loaded, PartialNotice } from "../../components/States";
 import { numberColumn, Table } from "../../components/Table";
-import { byteRate, plural, rate } from "../../lib/format";
+import { byteRate, bytes, plural, rate } from "../../lib/format";
 import { unlistedRate, useRates } from "../../lib/metrics";
 import { usePoll } from "../../lib/poll";
 import { href } from "../../lib/route";
@@ -68,12 +68,17 @@ export function Topics() {
                 },
                 numberColumn("Partitions", (topic) => topic.partitions),
                 numberColumn("Messages", (topic) => topic.message_count),
+                numberColumn("Size on disk", (topic) => topic.size_bytes, bytes),
                 numberColumn(
                   "Published",
                   ({ name }) => rates.get(name)?.message_rate ?? idle,
                   rate,
                 ),
-                numberColumn("Bytes", ({ name }) => rates.get(name)?.byte_rate ?? idle, byteRate),
+                numberColumn(
+                  "Throughput",
+                  ({ name }) => rates.get(name)?.byte_rate ?? idle,
+                  byteRate,
+                ),
                 numberColumn("Subscriptions", (topic) => topic.subscriber_count),
                 {
                   title: "Tier",

@@ -1,19 +1,19 @@
 import type { Cluster, ClusterNode } from "../../api/broker";
-import type { Metrics } from "../../api/insight";
 import { Card } from "../../components/Card";
 import { byName, isUp, nodeState } from "../../lib/cluster";
-import { byteRate, count, rate } from "../../lib/format";
+import { byteRate, count, rate, words } from "../../lib/format";
+import type { VisibleMetrics } from "../../lib/metrics";
 import { href } from "../../lib/route";
 
 /** Only the busiest links are drawn, and only a few links have room for labels. */
 const LINKS_MAX = 60;
 const LABELED_LINKS_MAX = 6;
-const NODE = { width: 200, height: 68 };
+const NODE = { width: 200, height: 84 };
 const COLUMN = 310;
-const ROW = 84;
+const ROW = 100;
 const TOP = 40;
 const ARC = 46;
-const NAME_CHARS_MAX = 14;
+const NAME_CHARS_MAX = 18;
 
 interface Placed {
   node: ClusterNode;
@@ -26,9 +26,9 @@ function clip(name: string): string {
 }
 
 /** One link per pair of nodes, with the bytes per second of both directions. */
-function linksOf(placed: Placed[], metrics: Metrics | undefined) {
+function linksOf(placed: Placed[], metrics: VisibleMetrics | undefined) {
   const peers = new Map(
-    metrics?.nodes.map(({ node, peers }) => [
+    metrics?.nodes?.map(({ node, peers }) => [
       node,
       new Map(peers.map((peer) => [peer.node, peer])),
     ]),
@@ -71,7 +71,13 @@ function curve(from: Placed, to: Placed, floor: number) {
 }
 
 /** Draws a column of nodes for each zone, and links whose width shows their traffic. */
-export function ClusterMap({ status, metrics }: { status: Cluster; metrics: Metrics | undefined }) {
+export function ClusterMap({
+  status,
+  metrics,
+}: {
+  status: Cluster;
+  metrics: VisibleMetrics | undefined;
+}) {
   if (status.nodes.length === 0) return null;
   const nodes = status.nodes.toSorted((a, b) => byName(a.node_id, b.node_id));
   const zones = [...new Set(nodes.map(({ zone }) => zone))].sort(byName);
@@ -89,12 +95,16 @@ export function ClusterMap({ status, metrics }: { status: Cluster; metrics: Metr
     ...curve(link.from, link.to, bottom + ARC / 2),
   }));
   const busiest = links[0]?.bytes ?? 1;
-  const rates = new Map(metrics?.nodes.map((node) => [node.node, node]));
+  const rates = new Map(metrics?.nodes?.map((node) => [node.node, node]));
   return (
     <Card
       title="Zones and traffic"
       actions={
-        <small class="muted">Line width shows bytes per second; a dashed line is congested.</small>
+        <small class="muted">
+          {zones.length > 1 &&
+            `${byteRate(metrics?.cluster?.cross_zone_byte_rate)} between zones. `}
+          Line width shows bytes per second; a dashed line is congested.
+        </small>
       }
     >
       <div class="map scroll">
@@ -132,11 +142,9 @@ export function ClusterMap({ status, metrics }: { status: Cluster; metrics: Metr
                 <text class="name" x={30} y={28}>
                   {clip(node.node_id)}
                 </text>
-                {node.node_id === status.leader && (
-                  <text class="role" x={NODE.width - 12} y={27}>
-                    Controller
-                  </text>
-                )}
+                <text class={node.node_id === status.leader ? "role" : undefined} x={14} y={70}>
+                  {node.node_id === status.leader ? "Controller" : words(node.role)}
+                </text>
                 <text x={14} y={51}>
                   {isUp(node)
                     ? `Leads ${count(node.leads)} of ${count(node.partitions)} · ${rate(rates.get(node.node_id)?.message_rate)}`

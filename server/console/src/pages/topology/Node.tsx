@@ -2,6 +2,7 @@ import type { ClusterNode } from "../../api/broker";
 import type { NodeMetrics } from "../../api/insight";
 import { Badge } from "../../components/Badge";
 import { Card } from "../../components/Card";
+import { Facts } from "../../components/Facts";
 import { HistoryCharts } from "../../components/HistoryCharts";
 import { Meter } from "../../components/Meter";
 import { Page } from "../../components/Page";
@@ -10,13 +11,27 @@ import { Empty, Loaded, PartialNotice } from "../../components/States";
 import { Stats } from "../../components/Stats";
 import { numberColumn, Table } from "../../components/Table";
 import { cluster, nodeState } from "../../lib/cluster";
-import { byteRate, bytes, count, dateTime, millis, words } from "../../lib/format";
+import {
+  byteRate,
+  bytes,
+  compact,
+  count,
+  dateTime,
+  millis,
+  percent,
+  rate,
+  words,
+} from "../../lib/format";
 import { useHistory } from "../../lib/metrics";
 import { href } from "../../lib/route";
 import { openDecommission } from "./actions";
 
 function Host({ host }: { host: NodeMetrics }) {
   const none = <Empty title="None reported" />;
+  const packets = new Map(
+    host.packets?.map((one) => [one.interface, one.sent_rate + one.received_rate]),
+  );
+  const sockets = Object.entries(host.tcp?.states ?? {}).filter(([, number]) => number > 0);
   return (
     <div class="grid">
       <Card title="Peers">
@@ -31,7 +46,8 @@ function Host({ host }: { host: NodeMetrics }) {
               cell: (row) => (
                 <>
                   <a href={href("topology", row.node)}>{row.node}</a>{" "}
-                  {row.congested && <Badge tone="warn">Congested</Badge>}
+                  {row.congested && <Badge tone="warn">Congested</Badge>}{" "}
+                  {row.relay && <Badge tone="info">via {row.relay}</Badge>}
                 </>
               ),
             },
@@ -66,12 +82,42 @@ function Host({ host }: { host: NodeMetrics }) {
             { title: "Name", cell: (row) => row.name },
             numberColumn("Sent", (row) => row.sent_byte_rate, byteRate),
             numberColumn("Received", (row) => row.received_byte_rate, byteRate),
+            numberColumn("Packets", (row) => packets.get(row.name), rate),
             numberColumn("Errors", (row) => row.errors),
             numberColumn("Drops", (row) => row.drops),
           ]}
         />
       </Card>
-      <Card title="CPU cores">
+      <Card title="Host, with other programs">
+        <Facts
+          items={[
+            ["CPU", percent(host.host_cpu)],
+            ["Memory", `${bytes(host.memory_used_bytes)} of ${bytes(host.memory_total_bytes)}`],
+            ["Network", byteRate(host.host_network)],
+            [
+              "TCP sockets",
+              sockets.map(([state, number]) => `${count(number)} ${state}`).join(", ") || null,
+            ],
+            ["TCP retransmits", rate(host.tcp?.retransmit_rate)],
+          ]}
+        />
+      </Card>
+      <Card title="This node">
+        <Facts
+          items={[
+            [
+              "CPU cores",
+              `${compact(host.process?.cpu_used_cores)} of ${compact(host.process?.cpu_allowed_cores)}`,
+            ],
+            [
+              "Internal writes",
+              `${rate(host.internal_message_rate)}, ${byteRate(host.internal_byte_rate)}`,
+            ],
+            ["Sent to other zones", byteRate(host.cross_zone_byte_rate)],
+          ]}
+        />
+      </Card>
+      <Card title="CPU cores of the host">
         <div class="cores">
           {host.cpu_cores.map((value, core) => (
             <Meter key={core} value={value} />
@@ -84,7 +130,7 @@ function Host({ host }: { host: NodeMetrics }) {
 
 function Details({ node }: { node: ClusterNode }) {
   const metrics = useHistory({ node: node.node_id, limit: 1 });
-  const host = metrics.data?.nodes.find((one) => one.node === node.node_id);
+  const host = metrics.data?.nodes?.find((one) => one.node === node.node_id);
   return (
     <>
       <PartialNotice of={metrics.data} />
@@ -107,13 +153,19 @@ function Details({ node }: { node: ClusterNode }) {
               {node.kafka_address && <div>Kafka {node.kafka_address}</div>}
             </>,
           ],
-          ["Memory", bytes(host?.memory_used_bytes), `of ${bytes(host?.memory_total_bytes)}`],
+          [
+            "Memory",
+            bytes(host?.process?.memory_used_bytes),
+            `of ${bytes(host?.process?.memory_allowed_bytes)}`,
+          ],
         ]}
       />
       <HistoryCharts
         from={metrics}
         charts={{
           Messages: ["message_rate", "delivery_rate"],
+          Throughput: ["byte_rate"],
+          "Network, with clients and peers": ["network"],
           Resources: ["cpu", "memory", "disk"],
         }}
       />

@@ -1,5 +1,4 @@
 import type { Cluster, ClusterNode } from "../../api/broker";
-import type { Metrics } from "../../api/insight";
 import { Badge } from "../../components/Badge";
 import { Card } from "../../components/Card";
 import { Meter } from "../../components/Meter";
@@ -8,7 +7,7 @@ import { Empty, Loaded, Notice, PartialNotice } from "../../components/States";
 import { type Column, numberColumn, Table } from "../../components/Table";
 import { cluster, nodeState } from "../../lib/cluster";
 import { byteRate, plural, UNKNOWN } from "../../lib/format";
-import { useRates } from "../../lib/metrics";
+import { useRates, type VisibleMetrics } from "../../lib/metrics";
 import { href } from "../../lib/route";
 import { openDecommission, openRebalance } from "./actions";
 import { ClusterMap } from "./ClusterMap";
@@ -36,8 +35,8 @@ function Affected({ state, total, names }: { state: string; total: number; names
   );
 }
 
-function Nodes({ status, metrics }: { status: Cluster; metrics: Metrics | undefined }) {
-  const rates = new Map(metrics?.nodes.map((node) => [node.node, node]));
+function Nodes({ status, metrics }: { status: Cluster; metrics: VisibleMetrics | undefined }) {
+  const rates = new Map(metrics?.nodes?.map((node) => [node.node, node]));
   const usage = (title: string, metric: "cpu" | "memory" | "disk"): Column<ClusterNode> => {
     const value = (node: ClusterNode) => rates.get(node.node_id)?.[metric];
     return { title, value, cell: (node) => <Meter value={value(node)} />, isNumeric: true };
