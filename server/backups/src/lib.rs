@@ -4,6 +4,7 @@
 //! `cut`, and a `copy` of it goes into the `repository`. A `restore` changes the metadata, and then
 //! has each partition `load` its data. The `supervisor` starts schedules and resumes restores.
 
+mod absence;
 mod admin;
 mod backup;
 mod commands;

@@ -10,6 +10,7 @@ use sprawl_server_service::{Service, ServiceError};
 use tokio::time::sleep;
 
 use crate::Backups;
+use crate::absence::Absence;
 use crate::runner::change;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,15 +31,16 @@ impl Backups {
     }
 
     async fn supervise(&self) {
+        let mut absence = Absence::default();
         loop {
             sleep(CHECK_INTERVAL).await;
-            if let Err(error) = self.take_up_duty().await {
+            if let Err(error) = self.take_up_duty(&mut absence).await {
                 tracing::debug!(%error, "failed to start a backup operation; will retry");
             }
         }
     }
 
-    async fn take_up_duty(&self) -> Result<(), ServiceError> {
+    async fn take_up_duty(&self, absence: &mut Absence) -> Result<(), ServiceError> {
         let Ok(turn) = self.turn.clone().try_lock_owned() else { return Ok(()) };
         let (view, me) = (self.service.view(), self.service.identity());
         let (me, now) = ((me.disk, me.boot), self.service.now());
@@ -62,9 +64,13 @@ impl Backups {
                 }
             }
             Some(Duty::Abandon(operation)) => {
-                let stopped =
-                    ServiceError::Unavailable("the node that ran it has stopped".to_owned());
-                self.end(&operation, Err(stopped)).await;
+                let failure = match operation.runner == me {
+                    true => Some("the cluster did not confirm its start in time".to_owned()),
+                    false => absence.failure(&view, &operation),
+                };
+                if let Some(reason) = failure {
+                    self.end(&operation, Err(ServiceError::Unavailable(reason))).await;
+                }
             }
             Some(Duty::BackUp(schedule)) => {
                 drop(turn);
