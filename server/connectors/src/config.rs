@@ -81,25 +81,7 @@ impl ConnectorConfig {
         if let (Self::PostgresSource(old), Self::PostgresSource(new)) = (self, &edited) {
             old.check_edit(new)?;
         }
-        if matches!(self, Self::PostgresSink(old) if old.sets_on_delete()) {
-            return edited.with_defaults_of(CONNECTOR_OPTIONS_LEVEL);
-        }
         Ok(edited)
-    }
-
-    /// Adds the defaults that only the connectors created at this feature level get.
-    ///
-    /// # Errors
-    ///
-    /// [`ConfigError::Invalid`] if the options become too large.
-    pub fn with_defaults_of(mut self, level: u32) -> Result<Self, ConfigError> {
-        if let Self::PostgresSink(options) = &mut self
-            && level >= CONNECTOR_OPTIONS_LEVEL
-        {
-            options.restrict_by_default();
-        }
-        check_size(&self.to_json().to_string())?;
-        Ok(self)
     }
 
     /// Returns the lowest feature level at which every node can read these options.

@@ -62,6 +62,10 @@ pub trait Connector: Send {
     /// Tells a sink the typed columns that its topic has now. The node calls it before `write`.
     fn set_columns(&mut self, _columns: Option<RowType>) {}
 
+    /// Tells a sink whether its rows come from a job or a source, whose tombstones may stand for
+    /// changed keys.
+    fn set_derived(&mut self, _is_derived: bool) {}
+
     /// Returns the messages after `checkpoint`, without waiting for new ones.
     ///
     /// The checkpoint must be a committed one, because the source may discard everything before

@@ -77,10 +77,6 @@ impl ConnectorConfig {
         Self::parse(self.kind, changes)
     }
 
-    pub fn with_defaults_of(self, _: u32) -> Result<Self, ConfigError> {
-        Ok(self)
-    }
-
     pub fn level(&self) -> u32 {
         CONNECTOR_OPTIONS_LEVEL
     }

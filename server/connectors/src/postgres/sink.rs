@@ -49,7 +49,7 @@ pub struct PostgresSinkConfig {
     mode: Option<Mode>,
     #[serde(skip_serializing_if = "Option::is_none")]
     on_error: Option<OnError>,
-    /// Absent in a sink created below feature level 9, which cascades.
+    /// By default, only the tombstones of a job or a source are restricted.
     #[serde(skip_serializing_if = "Option::is_none")]
     on_delete: Option<OnDelete>,
 }
@@ -84,14 +84,6 @@ enum OnDelete {
 }
 
 impl PostgresSinkConfig {
-    pub(crate) fn sets_on_delete(&self) -> bool {
-        self.on_delete.is_some()
-    }
-
-    pub(crate) fn restrict_by_default(&mut self) {
-        self.on_delete.get_or_insert(OnDelete::Restrict);
-    }
-
     pub(crate) fn inserts(&self) -> bool {
         self.mode == Some(Mode::Insert)
     }
@@ -103,7 +95,7 @@ impl PostgresSinkConfig {
     pub(crate) fn needs_level_9(&self) -> bool {
         self.mode.is_some()
             || self.on_error.is_some()
-            || self.sets_on_delete()
+            || self.on_delete.is_some()
             || self.url.needs_level_9()
     }
 
@@ -135,6 +127,8 @@ pub(crate) struct PostgresSink {
     /// The number of messages that the latest `write` wrote, if a foreign key held back others.
     partial_write: Option<usize>,
     fields: Option<RowType>,
+    /// Whether the rows come from a job or a source.
+    is_derived: bool,
 }
 
 /// The messages of an unfinished batch that a repeated `write` leaves out.
@@ -269,7 +263,7 @@ impl PostgresSink {
 
     fn mapping<'a>(&'a self, table: &'a Table) -> RowMapping<'a> {
         let ignores_unknown_fields = self.config.ignore_unknown_fields;
-        let cascades = self.config.on_delete != Some(OnDelete::Restrict);
+        let cascades = self.config.on_delete.map_or(!self.is_derived, |it| it == OnDelete::Cascade);
         RowMapping { table, ignores_unknown_fields, cascades, fields: self.fields.as_ref() }
     }
 
@@ -320,6 +314,10 @@ impl Connector for PostgresSink {
 
     fn set_columns(&mut self, columns: Option<RowType>) {
         self.fields = columns;
+    }
+
+    fn set_derived(&mut self, is_derived: bool) {
+        self.is_derived = is_derived;
     }
 }
 

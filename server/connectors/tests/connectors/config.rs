@@ -156,16 +156,6 @@ fn numbers_and_booleans_may_be_written_as_text() {
 }
 
 #[test]
-fn only_sinks_created_from_level_9_restrict_deletions_by_default() {
-    let given = parse(PostgresSink, "table", json!("t")).expect("valid");
-    for (level, wanted, needed) in [(8, Value::Null, 6), (9, json!("restrict"), 9)] {
-        let created = given.clone().with_defaults_of(level).expect("valid");
-        let edited = created.edited(r#"{"table":"u","on_delete":null}"#).expect("valid");
-        assert_eq!((&edited.to_json()["on_delete"], edited.level()), (&wanted, needed));
-    }
-}
-
-#[test]
 fn edit_replaces_and_resets_options_but_never_renames_objects_in_place() {
     let old = parse(S3Sink, "region", json!("eu-west-1")).expect("valid");
     assert_eq!(old.edited(r#"{"region":null,"prefix":"a"}"#), parse(S3Sink, "prefix", json!("a")));

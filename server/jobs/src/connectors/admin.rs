@@ -61,17 +61,12 @@ impl Connectors {
     ) -> Result<ConnectorInfo, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
         let log = parse_name(&new.name)?;
-        let (mut settings, config) = parse_settings(new)?;
+        let (settings, config) = parse_settings(new)?;
         self.check_config(&config).await?;
         let start = match config.kind().is_source() {
             true => None,
             false => Some(self.start_positions(&settings).await?),
         };
-        // A repeat for a connector from before an upgrade must still match its settings.
-        if Definition::find(&self.service.view(), &log).is_none_or(|old| old.settings != settings) {
-            let config = config.with_defaults_of(self.service.view().level);
-            settings.config = config.map_err(invalid_config)?.to_json().to_string();
-        }
         let definition = Definition {
             log,
             id: self.service.random_number(),

@@ -27,6 +27,7 @@ use super::positions::{PendingBatch, SinkPositions};
 use super::redriven::RedriveCheck;
 use super::sink_input::{InputBatch, ReadFailure, ReadScope};
 use crate::Connectors;
+use crate::streams::former_writers::is_derived;
 use crate::streams::topic_columns;
 
 /// The time for which a read waits for a message.
@@ -340,6 +341,9 @@ impl<'a> Sink<'a> {
             let service = &connectors.service;
             let columns = topic_columns(service, &service.view(), self.topic());
             self.connector.set_columns(columns);
+            if input.batch.messages.iter().any(|message| message.payload.is_none()) {
+                self.connector.set_derived(is_derived(&service.view(), &definition.settings.topic));
+            }
         }
         if !input.is_checked {
             let (positions, effect) = (&self.positions, self.config.effect());

@@ -8,6 +8,18 @@ use sprawl_core::level::CHAINS_LEVEL;
 use sprawl_core::streams::RowType;
 use sprawl_core::tasks::connectors::SourceTable;
 
+use super::job::JobEntry;
+use crate::Connectors;
+
+/// Returns whether a topic's rows may come from a job or a source, now or earlier.
+pub(crate) fn is_derived(view: &View, topic: &TopicName) -> bool {
+    view.settings.contains_key(&key(topic))
+        || RowType::of_topic(view, topic).is_some()
+        || SourceTable::find(view, topic).is_some()
+        || Connectors::has_source(view, topic)
+        || JobEntry::all(view).any(|job| job.definition.output == *topic)
+}
+
 /// Says what became of the writer of a topic that has none now. A mirror's is in another cluster.
 pub(super) fn removal(view: &View, topic: &TopicName) -> Option<&'static str> {
     if matches!(view.write_mode(topic), WriteMode::Mirror(_)) {

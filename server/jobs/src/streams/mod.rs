@@ -14,7 +14,7 @@ mod columns;
 mod evaluator;
 #[cfg_attr(madsim, path = "simulated_extensions.rs")]
 mod extensions;
-mod former_writers;
+pub(crate) mod former_writers;
 mod functions;
 mod history;
 mod job;

@@ -237,14 +237,14 @@ def test_tombstone_cascades_only_on_request(node, shop):
         ALTER TABLE c ADD FOREIGN KEY (id) REFERENCES rest ON DELETE CASCADE""")
     node.call("PUT", f"/topics/{shop.name}", {})
     append(node, shop.name, [("1", None), ("1", {"id": 1})])
-    for _ in range(2):
-        assert shop.start_sink(shop.name)["config"]["on_delete"] == "restrict"
+    shop.start_sink(shop.name, on_delete="restrict")
     wait_until(node, f"{shop.name}-sink", messages=2, lag=0)
-    assert (edit("always"), edit(None)) == (422, 200)
+    assert edit("always") == 422
     append(node, shop.name, [("1", None)])
     assert "set on_delete" in wait_until(node, f"{shop.name}-sink", status="retrying")["error"]
     assert shop.sql("TABLE c") == "1"
-    assert edit("cascade") == 200
+    # By default, the tombstones of an application cascade.
+    assert edit(None) == 200
     wait_for("the cascade", lambda: shop.sql("TABLE b UNION TABLE c") == "")
 
 
