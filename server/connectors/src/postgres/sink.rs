@@ -158,7 +158,17 @@ impl PostgresSink {
         let lock_key = identity.id.cast_signed().to_string();
         let inserted = config.inserts().then(|| InsertProgress::new(&config.schema, identity.id));
         let (session, settled, partial_write, fields) = (None, BTreeMap::new(), None, None);
-        Self { config, database, lock_key, session, inserted, settled, partial_write, fields }
+        Self {
+            config,
+            database,
+            lock_key,
+            session,
+            inserted,
+            settled,
+            partial_write,
+            fields,
+            is_derived: false,
+        }
     }
 
     async fn take_over(&mut self) -> Result<(), ConnectorError> {

@@ -229,7 +229,7 @@ def test_unmarked_change_of_a_key_waits_for_the_referring_rows(node, shop, route
     wait_for("the deletion", lambda: shop.sql("TABLE b ORDER BY id") == "2\n9")
 
 
-def test_tombstone_cascades_only_on_request(node, shop):
+def test_on_delete_restricts_the_tombstones_of_an_application(node, shop):
     def edit(value):
         return node.request("PATCH", f"{shop.path}-sink", {"config": {"on_delete": value}})[0]
 
