@@ -6,6 +6,7 @@ from soak.checker import (
     check_growth,
     check_messages,
     check_progress,
+    check_recent,
     check_stored,
 )
 
@@ -30,6 +31,31 @@ def test_messages(received, redelivers, expected):
     ledger.acknowledged.update(ledger.next_batch(2))
     ledger.aborted.update(ledger.next_batch(2))
     assert [text.split(":")[0] for text in check_messages(ledger, received, redelivers)] == expected
+
+
+def test_only_the_numbers_of_one_key_are_ordered():
+    ledger = Ledger(keys=2)
+    ledger.acknowledged.update(ledger.next_batch(4))
+    assert not list(check_messages(ledger, [1, 3, 0, 2]))
+    assert list(check_messages(ledger, [2, 1, 0, 3])) == ["reordered: 1, starting with [0]"]
+    assert not list(check_messages(ledger, [2, 1, 0, 3], is_ordered=False))
+
+
+@pytest.mark.parametrize(
+    ("stored", "expected"),
+    [
+        ([1], []),
+        ([0, 1, 2], []),
+        ([0, 2], ["lost"]),
+        ([1, 2, 3], ["never sent"]),
+        ([-1, 1], ["never sent"]),
+    ],
+)
+def test_backup_holds_the_recent_messages_and_no_later_ones(stored, expected):
+    ledger = Ledger([range(n, n + 1) for n in range(3)], times=[10, 20, 30])
+    backup = ledger.since(15, due={0, 1})
+    ledger.next_batch(1)
+    assert [text.split(":")[0] for text in check_recent(backup, stored)] == expected
 
 
 def test_second_reading():

@@ -1,10 +1,7 @@
 """Administrative workloads. Like the clients, each yields whether a step made progress."""
 
-import re
-import subprocess
 import time
 
-from nodes import ADMIN_TOKEN
 from soak.protocols import encode
 
 
@@ -26,26 +23,3 @@ def expire(node, starts):
         node.call("POST", "/publish", {"topic": "brief", "payload": encode(0)})
         starts.append(node.get("/topics/brief/messages?max=1")["start_offset"])
         yield starts[-1] > starts[-2]
-
-
-def back_up(node, violations):
-    """Progress is a backup that passes verification."""
-    location = node.folder / "backups"
-    variables = {"SPRAWL_TOKEN": ADMIN_TOKEN, "HOME": str(node.folder)}
-
-    def backup(*arguments):
-        command = [node.binaries / "sprawlctl", "--nodes", node.url, "--ca-cert", node.certificate]
-        command += ["backup", *arguments, "--location", location]
-        done = subprocess.run(command, env=variables, capture_output=True, timeout=120, check=False)
-        output = (done.stdout + done.stderr).decode()
-        if done.returncode and arguments[0] == "verify" and re.search("damaged|missing", output):
-            violations.append(output)
-        assert done.returncode == 0, output
-
-    while True:
-        backup("--name", name := f"soak-{time.time_ns()}")
-        backup("verify", name)
-        yield 1
-        for old in node.get(f"/backups?location={location}")["backups"]:
-            if old["name"] != name:
-                backup("delete", old["name"])

@@ -35,7 +35,7 @@ class SoakNode(GrpcNode, MqttNode):
         }
 
 
-def create_nodes(folder):
+def create_nodes(folder, rate):
     request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365"
     authority = "-subj /CN=soak -keyout ca.key -out ca.pem"
     leaf = "-subj /CN=localhost -keyout node.key -out node.pem -CA ca.pem -CAkey ca.key"
@@ -47,5 +47,6 @@ def create_nodes(folder):
     for prefix in ("--tls", "--peer-tls"):
         flags += [f"{prefix}-cert", "node.pem", f"{prefix}-key", "node.key"]
     # A small cache and small files reach their steady size before the baseline is measured.
-    flags += ["--memory-max-size", "1MiB", "--disk-max-size", "1GiB"]
+    # A node sizes its files by its disk, so the disk follows the rate.
+    flags += ["--memory-max-size", "1MiB", "--disk-max-size", f"{max(128, 20 * rate)}MiB"]
     return [SoakNode(folder, flags, f"node-{n}", str(folder / "ca.pem")) for n in range(3)]

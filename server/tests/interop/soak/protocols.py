@@ -11,6 +11,7 @@ from calls import Client
 from confluent_kafka import TopicPartition
 from nodes import ADMIN_TOKEN
 from paho.mqtt import client as mqtt
+from soak.checker import RETURNED, check_messages, describe
 from soak.cluster import PASSWORD, USER
 
 from clients import consumer, producer
@@ -24,21 +25,42 @@ def encode(number):
     return json.dumps({"n": number, "padding": PADDING})
 
 
-class Reader:
-    """What the successive clients of one reader have received."""
+def decode(payload):
+    try:
+        row = json.loads(payload)
+        return int(row["n"]) if row["padding"] == PADDING else DAMAGED
+    except (ValueError, KeyError, TypeError):
+        return DAMAGED
 
-    def __init__(self, topic, ledger, redelivers=False):
-        self.topic, self.ledger, self.redelivers = topic, ledger, redelivers
+
+class Reader:
+    """What the clients of one reader have received."""
+
+    def __init__(self, topic, ledger, redelivers=False, is_ordered=True):
+        self.topic, self.ledger = topic, ledger
+        self.redelivers, self.is_ordered = redelivers, is_ordered
         self.offset, self.received = 0, []
+        # When each acknowledgement was confirmed, and the numbers that came again nevertheless.
+        self.settled, self.returned = {}, []
 
     def record(self, payloads):
-        for payload in payloads:
-            try:
-                row = json.loads(payload)
-                self.received.append(int(row["n"]) if row["padding"] == PADDING else DAMAGED)
-            except (ValueError, KeyError, TypeError):
-                self.received.append(DAMAGED)
+        self.received.extend(map(decode, payloads))
         return len(payloads)
+
+    def deliver(self, payload, asked):
+        """Records a message that was requested at the time `asked`, and returns its number."""
+        self.received.append(number := decode(payload))
+        if self.settled.get(number, asked) < asked:
+            self.returned.append(number)
+        return number
+
+    def settle(self, numbers):
+        for number in numbers:
+            self.settled.setdefault(number, time.monotonic())
+
+    def check(self):
+        yield from check_messages(self.ledger, self.received, self.redelivers, self.is_ordered)
+        yield from describe({RETURNED: self.returned})
 
 
 def write_in_sequence(ledger, publish):
@@ -64,6 +86,17 @@ def read_http(node, reader):
         page = node.get(f"/topics/{reader.topic}/messages?max=1000&offset={reader.offset}")
         reader.offset = page["next_offset"]
         yield reader.record([message.get("payload") for message in page["messages"]])
+
+
+def read_stored(node, topic):
+    """Returns the numbers that a topic holds, one partition after another."""
+    numbers = []
+    for partition in range(len(node.partitions(topic))):
+        path, offset = f"/topics/{topic}/messages?max=1000&partition={partition}", 0
+        while (page := node.get(f"{path}&offset={offset}"))["next_offset"] > offset:
+            numbers += [decode(message.get("payload")) for message in page["messages"]]
+            offset = page["next_offset"]
+    return numbers
 
 
 def write_grpc(node, ledger):

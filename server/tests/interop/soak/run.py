@@ -18,19 +18,27 @@ from random import Random
 from confluent_kafka import KafkaException
 from grpc import RpcError
 from nodes import running_cluster, wait_for
-from soak import checker, chores, cluster, faults, protocols
+from soak import checker, chores, cluster, consumers, faults, protocols
+from soak.backups import Backups
 from soak.link import spawn
 
 CLIENT_ERRORS = (OSError, AssertionError, RuntimeError, HTTPException, KafkaException, RpcError)
+CLIENT_ERRORS += (subprocess.TimeoutExpired,)
 FAULTS = [faults.kill, faults.pause, faults.break_link, faults.flip_bit]
 RECOVERY_SECONDS = 120
-# Half of the topics' retention.
-RETAINED_SECONDS = 300
+# A client makes up for this much lateness, so that the load does not depend on the latency.
+CATCH_UP_SECONDS = 20
 PROTOCOLS = {
     "http": (protocols.write_http, protocols.read_http),
     "grpc": (protocols.write_grpc, protocols.read_grpc),
     "kafka": (protocols.write_kafka, protocols.read_kafka),
     "mqtt": (protocols.write_mqtt, protocols.read_mqtt),
+}
+# Each has two clients at a time. Only a group keeps keys in order across them.
+CONSUMERS = {
+    "subscription": (consumers.pull, False),
+    "http group": (consumers.join_http, True),
+    "kafka group": (consumers.join_kafka, True),
 }
 
 
@@ -40,7 +48,13 @@ class Soak:
         self.writing_ended, self.reading_ended = threading.Event(), threading.Event()
         self.threads, self.samples = defaultdict(list), defaultdict(list)
         self.progress = {fault.__name__: [] for fault in FAULTS}
-        self.readers, self.violations = {}, []
+        self.ledgers = {topic: checker.Ledger() for topic in PROTOCOLS}
+        keyed = self.ledgers[consumers.TOPIC] = checker.Ledger(keys=consumers.KEYS)
+        self.readers = {
+            name: protocols.Reader(consumers.TOPIC, keyed, True, is_ordered)
+            for name, (_, is_ordered) in CONSUMERS.items()
+        }
+        self.backups, self.violations = Backups(self.ledgers, self.readers["subscription"]), []
         threading.excepthook = lambda failure: self.violations.append(repr(failure.exc_value))
 
     def now(self):
@@ -54,6 +68,7 @@ class Soak:
         random, times = Random(f"{self.options.seed} {name}"), self.progress.setdefault(name, [])
 
         def work():
+            due = self.now()
             while not ended.wait(0.2):
                 node, end = random.choice(self.nodes), self.now() + random.uniform(5, 30)
                 try:
@@ -61,9 +76,10 @@ class Soak:
                         for count in steps:
                             if count:
                                 times.append(self.now())
-                            if ended.wait(interval) or self.now() > end:
+                            due = max(due + interval, self.now() - CATCH_UP_SECONDS)
+                            if ended.wait(due - self.now()) or self.now() > end:
                                 break
-                except (*CLIENT_ERRORS, subprocess.TimeoutExpired) as error:
+                except CLIENT_ERRORS as error:
                     self.say(f"{name} at {node.name}: {error!r:.300}".replace("\n", " "))
 
         self.threads[ended].append(spawn(work))
@@ -73,15 +89,18 @@ class Soak:
             self.readers[name] = protocols.Reader(*arguments)
             self.start(name, client, self.readers[name], 0.5, self.reading_ended)
 
-        ledgers, ended = defaultdict(checker.Ledger), self.writing_ended
+        ledgers, interval, ended = self.ledgers, 1 / self.options.rate, self.writing_ended
         for name, (writer, reader) in PROTOCOLS.items():
-            self.start(f"{name} writer", writer, ledgers[name], 1 / self.options.rate, ended)
+            self.start(f"{name} writer", writer, ledgers[name], interval, ended)
             read(f"{name} reader", reader, name, ledgers[name], name == "mqtt")
         read("mqtt topic", protocols.read_http, "mqtt", ledgers["mqtt"])
         read("job", protocols.read_http, "copied", ledgers["kafka"])
+        self.start("keyed writer", consumers.write, ledgers[consumers.TOPIC], interval, ended)
+        for (name, (client, _)), number in itertools.product(CONSUMERS.items(), (1, 2)):
+            self.start(f"{name} {number}", client, self.readers[name], 0.5, self.reading_ended)
         self.start("topics", chores.churn_topics, self.violations, 3, ended)
         self.start("retention", chores.expire, [0], 1, ended)
-        self.start("backups", chores.back_up, self.violations, 10, ended)
+        self.start("backups", self.backups.back_up, self.violations, 10, ended)
 
     def inject_faults(self):
         random, duration = Random(self.options.seed), self.options.seconds
@@ -114,16 +133,13 @@ class Soak:
 
     def read_again(self, topic):
         """Finds what was lost or changed after a reader had passed it."""
-        first, node = self.readers[f"{topic} reader"], self.nodes[-1]
-        second = protocols.Reader(topic, first.ledger)
-        bounds = node.get(f"/topics/{topic}/messages?max=1")
-        second.offset, pages = bounds["start_offset"], protocols.read_http(node, second)
-        while next(pages):
-            pass
-        due = first.ledger.acknowledged
-        stored = [number for number in second.received if number in due]
-        recent = sum(at > self.now() - RETAINED_SECONDS for at in self.progress[f"{topic} writer"])
-        return checker.check_stored(sorted(due), stored, recent)
+        ledger, stored = self.ledgers[topic], protocols.read_stored(self.nodes[-1], topic)
+        due = ledger.acknowledged
+        recent = ledger.since(time.monotonic() - checker.RETAINED_SECONDS, due).acknowledged
+        for key in range(ledger.keys):
+            own = {number for number in due if number % ledger.keys == key}
+            found = [number for number in stored if number in own]
+            yield from checker.check_stored(sorted(own), found, len(own & recent))
 
     def run(self):
         self.start_workloads()
@@ -136,10 +152,13 @@ class Soak:
         checks, duration = [], self.options.seconds
         for name, one in self.readers.items():
             self.say(f"{name}: {len(one.received)} read, {len(one.ledger.acknowledged)} due")
-            checks.append((name, checker.check_messages(one.ledger, one.received, one.redelivers)))
-        checks += [(topic, self.read_again(topic)) for topic in PROTOCOLS]
+            checks.append((name, one.check()))
+        checks += [(topic, self.read_again(topic)) for topic in self.ledgers]
         self.say({name: len(times) for name, times in self.progress.items()})
         checks += [(n, checker.check_progress(t, duration)) for n, t in self.progress.items()]
+        if duration >= checker.HOUR:
+            for name, samples in self.samples.items():
+                self.say(f"{name}, early and late: {checker.window_means(samples, duration)}")
         checks += [(n, checker.check_growth(s, duration)) for n, s in self.samples.items()]
         return self.violations + [f"{name}: {text}" for name, found in checks for text in found]
 
@@ -152,22 +171,28 @@ def prepare(node):
     node.call("POST", "/sql", {"sql": "CREATE STREAM copied AS SELECT n, padding FROM kafka"})
     node.call("PATCH", "/topics/copied", {"retention": "10m"})
     protocols.subscribe_mqtt(node)
+    consumers.prepare(node)
 
 
 def main():
     parser = argparse.ArgumentParser(prog=".ci/soak", description=__doc__)
     parser.add_argument("--seconds", type=int, default=checker.HOUR, help="duration (3600)")
     parser.add_argument("--seed", type=int, default=1, help="chooses nodes and fault lengths (1)")
-    parser.add_argument("--rate", type=int, default=50, help="most writes/s per protocol (50)")
+    parser.add_argument("--rate", type=int, default=50, help="writes/s per protocol (50)")
     options = parser.parse_args()
     if min(options.seconds, options.rate) < 1:
         parser.error("--seconds and --rate must be at least 1")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     folder = Path(tempfile.mkdtemp(prefix="sprawl-soak-"))
     print(f"seed {options.seed}; data and logs are in {folder}", flush=True)
-    with running_cluster(cluster.create_nodes(folder)) as nodes:
+    with running_cluster(cluster.create_nodes(folder, options.rate)) as nodes:
         prepare(nodes[0])
-        violations = Soak(nodes, options).run()
+        soak = Soak(nodes, options)
+        violations = soak.run()
+    try:
+        violations.extend(f"restore: {text}" for text in soak.backups.check_restore(folder))
+    except CLIENT_ERRORS as error:
+        violations.append(f"restore: {error}")
     if violations:
         sys.exit("\n".join(["the soak failed:", *violations]))
     shutil.rmtree(folder)
