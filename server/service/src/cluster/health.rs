@@ -7,6 +7,7 @@ use futures_util::future::try_join3;
 use sprawl_core::broker::status::{LoadLevel, PartitionStatus, ShardStatus};
 use sprawl_core::cluster::gossip::MemberState;
 use sprawl_core::cluster::metadata::View;
+use sprawl_core::health::STUCK_AFTER;
 use sprawl_core::state_machine::DiskSpace;
 use sprawl_io::call::ExitReason;
 
@@ -184,11 +185,11 @@ impl Service {
         let me = self.identity();
         let has_leader = self.raft_status().await.leader.is_some();
         if !view.has_registered(me.disk, me.boot) {
-            return Some(warning(
-                HealthCode::NodeNotRegistered,
-                "cluster",
-                self.unregistered_reason(view, has_leader),
-            ));
+            let (code, detail) =
+                (HealthCode::NodeNotRegistered, self.unregistered_reason(view, has_leader));
+            let is_stuck = view.cluster.is_some() && !has_leader && self.uptime() >= STUCK_AFTER;
+            let finding = if is_stuck { critical } else { warning };
+            return Some(finding(code, "cluster", detail));
         }
         let detail = format!(
             "the cluster has no leader: partitions keep serving, but the metadata cannot change; \

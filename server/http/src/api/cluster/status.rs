@@ -47,6 +47,8 @@ pub(crate) struct Status<'a> {
     is_leader: bool,
     /// Metadata version that this node has applied.
     metadata_version: u64,
+    /// Feature level of the cluster.
+    feature_level: u32,
     /// Number of topics in the cluster.
     topics: usize,
     /// Number of subscriptions in the cluster.
@@ -139,6 +141,7 @@ pub(crate) async fn status(
         leader: leader.map(|(_, node)| node.name.clone()),
         is_leader: leader.is_some_and(|(disk, _)| *disk == identity.disk),
         metadata_version: view.version.0,
+        feature_level: view.level,
         topics: view.public_topic_count(),
         subscriptions: view.subscriptions.len(),
         shards: shards.len(),
