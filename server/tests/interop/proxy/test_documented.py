@@ -32,6 +32,12 @@ def nodes(tmp_path_factory):
     folder = tmp_path_factory.mktemp("documented")
     headers = {"n1": ["mqtt", "kafka"], "n2": [], "n3": []}
     nodes = [ProxiedNode(folder, ports, name=name) for name, ports in headers.items()]
+    hosts = [f"--node={name}={LOCAL}" for name in headers]
+    sprawlctl(nodes[0], "security", "init", "--dir", folder / "pki", *hosts)
+    for node in nodes:
+        own = f"pki/nodes/{node.name}/peer"
+        node.flags += [f"--peer-tls-cert={own}.crt", f"--peer-tls-key={own}.key"]
+        node.flags += ["--peer-tls-ca=pki/peer-ca.crt", "--cluster-key-file=pki/cluster.key"]
     with running_cluster(nodes), nginx(nodes[0], documented_configuration(nodes[0])):
         nodes[0].create_topic("orders")
         nodes[0].call("POST", "/subscribe", {"id": "workers", "topics": ["orders"]})
