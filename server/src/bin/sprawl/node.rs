@@ -47,6 +47,9 @@ const STARTUP_WAIT_MAX: Duration = Duration::from_secs(2);
 const RESOLVE_RETRY: Duration = Duration::from_secs(1);
 /// Maximum number of threads for blocking disk reads.
 const READERS_MAX: usize = 32;
+/// The idle time after which such a thread ends. They take work in turn, so with Tokio's 10 s a few
+/// reads per second keep every thread of a burst alive, each with megabytes of freed memory.
+const READER_IDLE_MAX: Duration = Duration::from_millis(100);
 /// The longest wait for blocking tasks after the node has stopped. One may hang on a failed disk.
 const EXIT_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The file descriptor limit to request if the system rejects an unlimited one, as macOS does.
@@ -91,6 +94,7 @@ fn start_runtime(config: Config, extras: ExtraConfig) -> anyhow::Result<()> {
     raise_descriptor_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .max_blocking_threads(READERS_MAX)
+        .thread_keep_alive(READER_IDLE_MAX)
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
