@@ -118,7 +118,7 @@ fn print(connections: &[Value], format: Format) -> anyhow::Result<()> {
             units::byte_rate(&one["received_bytes_per_second"]),
             units::byte_rate(&one["sent_bytes_per_second"]),
             units::known(&one["age"], units::span),
-            plain(&one["name"]),
+            output::cell(&plain(&one["name"])),
         ];
         rows.push(texts.into_iter().chain(rest).collect());
     }

@@ -61,16 +61,21 @@ function openClose({ id, address, protocol, node }: Client): void {
 
 const COLUMNS: Column<Client>[] = [
   {
-    title: "Address",
+    title: "Client",
     value: ({ address }) => address,
-    cell: ({ address, proxy }) => (
+    cell: ({ address, proxy, name }) => (
       <>
-        {address}
-        {proxy && <div class="muted">via {proxy}</div>}
+        <div>
+          {address} {proxy && <span class="muted">via {proxy}</span>}
+        </div>
+        {name && (
+          <span class="clip muted" title={name}>
+            {name}
+          </span>
+        )}
       </>
     ),
   },
-  textColumn("Name", ({ name }) => name ?? UNKNOWN),
   textColumn("Principal", ({ principal }) => principal ?? UNKNOWN),
   textColumn("Protocol", ({ protocol }) => PROTOCOLS[protocol]),
   textColumn("Node", ({ node }) => node),
@@ -100,7 +105,7 @@ function Connections({ search }: { search: string }) {
         <>
           <PartialNotice of={{ partial: missing_nodes.length > 0, missing_nodes }} />
           {total > clients.length && (
-            <p class="muted">
+            <p class="toolbar muted">
               The {count(clients.length)} busiest of {count(total)} connections.
             </p>
           )}
