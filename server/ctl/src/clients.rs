@@ -118,7 +118,8 @@ fn print(connections: &[Value], format: Format) -> anyhow::Result<()> {
             units::byte_rate(&one["received_bytes_per_second"]),
             units::byte_rate(&one["sent_bytes_per_second"]),
             units::known(&one["age"], units::span),
-            output::cell(&plain(&one["name"])),
+            // Anyone can choose a name, so even in a pipe it must not add a row.
+            plain(&one["name"]).replace(char::is_control, "?"),
         ];
         rows.push(texts.into_iter().chain(rest).collect());
     }
