@@ -1,6 +1,6 @@
 //! Adds alternative spellings to the whole command tree, so that all commands accept the same.
 
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgAction, ArgMatches, Command};
 
 /// The id of the positional argument that stands for `--topic`.
 pub(crate) const POSITIONAL_TOPIC: &str = "positional_topic";
@@ -18,7 +18,7 @@ pub(crate) fn with_aliases(program: Command) -> Command {
     })
 }
 
-/// Accepts a positional topic in every command that has `-t`.
+/// Accepts a positional topic for `-t`, unless that is an optional list in an object's settings.
 ///
 /// A line that has such topics is parsed again with them as `given`. They become the default of
 /// the flag, so a command reads only its flag.
@@ -33,6 +33,12 @@ pub(crate) fn with_positional_topic(command: Command, given: &[&'static str]) ->
     let has_positional = command.get_positionals().any(is_topic);
     let flag = command.get_arguments().find(is_flag).filter(|_| !has_positional).cloned();
     let Some(flag) = flag else { return command };
+    // In `quotas update q --principal a b`, the stray word must not replace the topics.
+    let is_optional_list =
+        !flag.is_required_set() && matches!(flag.get_action(), ArgAction::Append);
+    if is_optional_list && command.get_positionals().next().is_some() {
+        return command;
+    }
     let positional = Arg::new(POSITIONAL_TOPIC)
         .value_name("TOPIC")
         .help("The same as -t")

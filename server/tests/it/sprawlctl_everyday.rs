@@ -29,6 +29,7 @@ fn alternative_spellings_mean_the_same() {
     }
     assert_eq!(json_output(at, "groups show g")["topics"][1], "b");
     fails(at, "publish a -t b -p x", "cannot be used with");
+    fails(at, "groups update g stray", "unexpected argument");
 }
 
 #[test]

@@ -48,7 +48,7 @@ impl Profiles {
             anyhow!(
                 "invalid profile file {name}, line {line}, column {column}: expected TOML with \
                  [profiles.NAME], nodes = [\"URL\"], and optionally token, ca_cert, cert and key, \
-                 with values in straight quotes"
+                 with straight quotes, no non-breaking spaces and no Markdown fence"
             )
         })?;
         let is_public = path.metadata().is_ok_and(|it| it.permissions().mode() & 0o004 != 0);
