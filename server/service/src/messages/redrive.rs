@@ -93,6 +93,7 @@ impl Service {
             let reason = format!("{max} is not from 1 to {REDRIVE_MAX}");
             return Err(ServiceError::invalid("max", reason));
         }
+        let _shared = self.0.redrives.of(topic).await.read_owned().await;
         // A topic that another node has just created must not count as gone.
         self.catch_up_view().await;
         let mut total = RedriveOutcome::default();

@@ -51,6 +51,7 @@ impl Service {
             let reason = format!("there must be from 1 to {REDRIVE_MAX}");
             return Err(ServiceError::invalid("offsets", reason));
         }
+        let _exclusive = self.0.redrives.of(topic).await.write_owned().await;
         self.catch_up_view().await;
         let offsets = BTreeSet::from_iter(offsets);
         let choice = self.choose(caller, topic, partition, &offsets).await?;

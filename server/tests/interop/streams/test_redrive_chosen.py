@@ -1,5 +1,7 @@
 """Redrives of dead letters that are chosen by offset."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 from connector_calls import read
 from nodes import Node
@@ -40,6 +42,14 @@ def test_chosen_letters_are_redriven_once_and_the_others_stay_in_order(node):
     assert numbers(node, "failed") == [n for n in range(1010) if n not in (1, 1005)]
     node.call("POST", REDRIVE, {"max": 3})
     assert numbers(node, "t") == [1, 1005, 0, 2, 3]
+
+
+def test_simultaneous_choices_do_not_keep_a_redriven_letter(node):
+    append(node, range(50))
+    with ThreadPoolExecutor() as pool:
+        results = pool.map(lambda at: node.call("POST", REDRIVE, {"offsets": [at]}), [2, 4])
+    assert sorted(result["redriven"] for result in results) == [0, 1]
+    assert sorted(numbers(node, "t") + numbers(node, "failed")) == list(range(50))
 
 
 def test_rejected_choice_changes_nothing(node):
