@@ -22,7 +22,7 @@ use utoipa::ToSchema;
 
 use super::fetch::corrupt_entry;
 use crate::api::codec::query::{PathParam, Query};
-use crate::api::codec::schema;
+use crate::api::codec::{decode, schema};
 use crate::api::json;
 use crate::message::Message;
 use crate::problem::{Kind, Problem, ProblemDocument};
@@ -115,6 +115,9 @@ pub(crate) async fn search_messages(
         next.scanned += result.scanned;
         next.undecoded += result.undecoded;
         result = next;
+        if result.next_offset <= from.0 {
+            break;
+        }
     }
     Ok(json(StatusCode::OK, &result))
 }
@@ -173,12 +176,29 @@ impl Search {
     fn matches(&self, message: &ExtendedMessage, decoded: Option<&str>) -> bool {
         let has = |bytes: &[u8]| memmem::find(&lower_case(bytes), &self.needle).is_some();
         let mut headers = message.headers.iter();
-        has(decoded.map(str::as_bytes).or(message.payload.as_deref()).unwrap_or_default())
+        let payload = decoded.map(str::as_bytes).or(message.payload.as_deref()).unwrap_or_default();
+        has(payload)
+            || unescaped(payload).as_deref().is_some_and(has)
             || message.key.as_deref().is_some_and(has)
             || message.id.as_ref().is_some_and(|id| has(id.as_str().as_bytes()))
             || headers
                 .any(|(name, value)| has(name.as_bytes()) || value.as_deref().is_some_and(has))
     }
+}
+
+/// Decodes the escapes in the strings of JSON, if it has any. Many encoders escape all but ASCII.
+fn unescaped(json: &[u8]) -> Option<Vec<u8>> {
+    memchr::memchr(b'\\', json)?;
+    let (mut plain, mut rest) = (Vec::new(), json);
+    while let Some(quote) = memchr::memchr(b'"', rest) {
+        let Some((text, length)) = decode::leading_string(&rest[quote..]) else { break };
+        plain.extend_from_slice(&rest[..=quote]);
+        plain.extend_from_slice(text.as_bytes());
+        plain.push(b'"');
+        rest = &rest[quote + length..];
+    }
+    plain.extend_from_slice(rest);
+    Some(plain)
 }
 
 /// Converts the text within `bytes` to lower case, each character by itself.
@@ -187,5 +207,18 @@ fn lower_case(bytes: &[u8]) -> Vec<u8> {
         return bytes.to_ascii_lowercase();
     }
     let text = String::from_utf8_lossy(bytes);
-    text.chars().flat_map(char::to_lowercase).collect::<String>().into_bytes()
+    // Sigma has two lower-case forms.
+    text.chars().flat_map(char::to_lowercase).collect::<String>().replace('ς', "σ").into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spellings_of_a_text_are_equal() {
+        let plain = unescaped(br#"{"n":"M\u00fcller \"a\/b\"","cut":"\"#).expect("escapes");
+        assert_eq!(plain, r#"{"n":"Müller "a/b"","cut":"\"#.as_bytes());
+        assert_eq!(lower_case("ΟΔΟΣ".as_bytes()), lower_case("οδος".as_bytes()));
+    }
 }

@@ -59,6 +59,12 @@ pub fn string(value: &RawValue) -> Option<String> {
     value.get().starts_with('"').then(|| serde_json::from_str(value.get()).ok()).flatten()
 }
 
+/// Returns the content of the string at the start of `json`, and the length of its JSON text.
+pub(crate) fn leading_string(json: &[u8]) -> Option<(String, usize)> {
+    let mut strings = serde_json::Deserializer::from_slice(json).into_iter::<String>();
+    Some((strings.next()?.ok()?, strings.byte_offset()))
+}
+
 /// Returns a JSON string as a list of one, or the strings in a JSON array. Any other value, and an
 /// array with too many values, gives an empty list.
 #[cfg(not(madsim))]
