@@ -4,19 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::metadata::{View, WriteMode};
 use sprawl_core::cluster::subscription::Subscription;
-use sprawl_core::ids::{ChangeIndex, PartitionId, SubscriptionId, TopicName};
+use sprawl_core::ids::{ChangeIndex, Offset, PartitionId, SubscriptionId, TopicName};
 use sprawl_core::insight::warnings::{Progress, Stall};
-use sprawl_server_service::Service;
 use sprawl_server_service::cluster::node::StatsByPartition;
 use sprawl_server_service::groups::commands::CONCURRENT_COMMANDS_MAX;
-use tokio::time::Instant;
+use sprawl_server_service::{Service, response};
+use tokio::time::{Instant, timeout};
 
 use crate::warning::{Kind, Warning, roughly};
 
 /// The time that a coordinator has to list the members of a group.
 const MEMBERS_WAIT: Duration = Duration::from_secs(1);
+const READ_WAIT: Duration = Duration::from_secs(1);
+
+/// The number of a partition, and an offset in it.
+type Position = (u32, Offset);
 
 /// The cursors of each subscription, by its id and the change that created it.
 #[derive(Default)]
@@ -25,6 +30,8 @@ pub(crate) struct Consumers(BTreeMap<(SubscriptionId, ChangeIndex), BTreeMap<Par
 #[derive(Default)]
 struct Cursor {
     stall: Stall,
+    /// The next offset to read, if acknowledgements are in order.
+    next: Offset,
     waiting: u64,
     in_flight: u64,
 }
@@ -32,7 +39,7 @@ struct Cursor {
 /// The stalled cursors of one subscription in one topic.
 #[derive(Default)]
 struct Stalled {
-    partitions: Vec<u32>,
+    partitions: Vec<Position>,
     longest: Duration,
     waiting: u64,
     in_flight: u64,
@@ -41,12 +48,13 @@ struct Stalled {
 }
 
 impl Consumers {
+    /// Returns the warnings, each with the position of its first stalled cursor.
     pub(crate) fn check(
         &mut self,
         now: Duration,
         view: &View,
         stats: &StatsByPartition,
-    ) -> Vec<Warning> {
+    ) -> Vec<(Warning, Position)> {
         let (mut earlier, mut warnings) = (std::mem::take(&mut self.0), Vec::new());
         for subscription in view.subscriptions.values() {
             let key = (subscription.id.clone(), subscription.created);
@@ -59,20 +67,22 @@ impl Consumers {
                 if let Some((progress, held)) = position(stats, partition.id, &subscription.id) {
                     stalled.is_working |= cursor.stall.observe(now, progress);
                     (cursor.waiting, cursor.in_flight) = (progress.waiting(), held);
+                    cursor.next = Offset(stats[&partition.id].end.0.saturating_sub(cursor.waiting));
                 }
                 // An acknowledgement is not due before its lease ends.
                 if let Some(quiet) = cursor.stall.overdue()
                     && (cursor.in_flight == 0 || quiet > subscription.delivery.ack_wait)
                 {
-                    stalled.partitions.push(partition.number);
+                    stalled.partitions.push((partition.number, cursor.next));
                     stalled.longest = stalled.longest.max(quiet);
                     stalled.waiting += cursor.waiting;
                     stalled.in_flight += cursor.in_flight;
                 }
                 cursors.insert(partition.id, cursor);
             }
-            let found =
-                topics.iter().filter_map(|(name, one)| one.warning(view, subscription, name));
+            let found = topics.iter().filter_map(|(name, one)| {
+                Some((one.warning(view, subscription, name)?, one.partitions[0]))
+            });
             warnings.extend(found);
         }
         warnings
@@ -95,7 +105,7 @@ impl Stalled {
     fn warning(&self, view: &View, of: &Subscription, topic: &TopicName) -> Option<Warning> {
         let place = match self.partitions[..] {
             [] => return None,
-            [number] => format!("partition {number}"),
+            [(number, _)] => format!("partition {number}"),
             _ => format!("{} partitions", self.partitions.len()),
         };
         // After a split, a partition waits until the older messages of its keys are acknowledged.
@@ -140,8 +150,36 @@ pub(crate) fn consumer_name(view: &View, id: &SubscriptionId) -> String {
     format!("{} {id}", if view.is_group(id) { "group" } else { "subscription" })
 }
 
+/// Returns the warnings, with better causes where a partition or a coordinator knows them.
+pub(crate) async fn explain(service: &Service, stalled: Vec<(Warning, Position)>) -> Vec<Warning> {
+    let (mut warnings, positions): (Vec<Warning>, Vec<Position>) = stalled.into_iter().unzip();
+    explain_groups(service, &mut warnings).await;
+    let mut reads = Vec::new();
+    for (warning, position) in warnings.iter_mut().zip(positions).take(CONCURRENT_COMMANDS_MAX) {
+        reads.push(explain_transaction(service, warning, position));
+    }
+    join_all(reads).await;
+    warnings
+}
+
+/// Replaces the cause of a stall if the next message is not readable yet.
+async fn explain_transaction(service: &Service, warning: &mut Warning, position: Position) {
+    let Some(topic) = warning.topic.clone() else { return };
+    let ((partition, next), wait) = (position, Duration::ZERO);
+    let from = FetchFrom::Offset(next);
+    let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
+    if let Ok(answer) = timeout(READ_WAIT, service.request(request, wait)).await
+        && let Ok(page) = response::fetched(answer)
+        && page.next <= next
+        && next < page.end
+    {
+        warning.cause = format!("an open transaction holds back partition {partition}");
+        warning.remedy = String::from("check its producer, which must commit or abort it");
+    }
+}
+
 /// Replaces the cause of a stall where the group's coordinator knows a better one.
-pub(crate) async fn explain_groups(service: &Service, stalled: &mut [Warning]) {
+async fn explain_groups(service: &Service, stalled: &mut [Warning]) {
     let (view, deadline) = (service.view(), Instant::now() + MEMBERS_WAIT);
     let mut groups: BTreeSet<SubscriptionId> =
         stalled.iter().filter_map(|one| one.subscription.clone()).collect();

@@ -13,7 +13,7 @@ use sprawl_server_service::monitor::blocking;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::consumers::{Consumers, explain_groups};
+use crate::consumers::{Consumers, explain};
 use crate::hot_keys::HotKeys;
 use crate::node::NodeChecks;
 use crate::topics::Topics;
@@ -90,10 +90,10 @@ impl Watcher {
             let stalled = self.consumers.check(now, &view, &stats);
             (self, topics, stalled)
         };
-        let (mut watcher, (mut all, skewed), mut stalled) = blocking(judge).await?;
-        let (hot, (), reports) = join3(
+        let (mut watcher, (mut all, skewed), stalled) = blocking(judge).await?;
+        let (hot, stalled, reports) = join3(
             watcher.hot_keys.check(service, skewed),
-            explain_groups(service, &mut stalled),
+            explain(service, stalled),
             collect(service, up, Scope::Node),
         )
         .await;
