@@ -26,7 +26,7 @@ pub struct ClusterSample {
 pub struct NodeSample {
     /// The start of the second that the node's own rates cover.
     pub(crate) time: WallTime,
-    /// The used percentage of the allowed CPU. The percentages and `network` are zero without `host`.
+    /// The used percentage of the allowed CPU. Percentages and `network` are zero without `host`.
     pub cpu: f64,
     /// The used percentage of the allowed memory.
     pub memory: f64,
