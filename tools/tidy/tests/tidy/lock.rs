@@ -103,11 +103,15 @@ fn nondeterministic(lock: &str) -> Vec<String> {
 #[test]
 fn real_io_packages_are_excluded_from_the_simulated_build() {
     let mut used = BTreeSet::new();
-    for (member, _) in MEMBERS.iter().filter(|(member, _)| !UNSIMULATED_MEMBERS.contains(member)) {
+    for (member, _) in MEMBERS {
         let manifest: Table = read(&format!("{member}/Cargo.toml")).parse().expect("valid TOML");
         let target = |cfg: &str| manifest.get("target")?.get(cfg)?.get("dependencies");
         let lists = |table: Option<&Value>, name| table.is_some_and(|all| all.get(name).is_some());
         for name in REAL {
+            if UNSIMULATED_MEMBERS.contains(&member) {
+                used.extend(lists(manifest.get("dependencies"), name).then_some(name));
+                continue;
+            }
             let simulated = [manifest.get("dependencies"), target("cfg(madsim)")];
             assert!(!simulated.into_iter().any(|table| lists(table, name)), "{member}: {name}");
             used.extend(lists(target("cfg(not(madsim))"), name).then_some(name));
