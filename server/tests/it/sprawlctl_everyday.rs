@@ -79,6 +79,7 @@ fn member_does_not_consume_under_another_filter() {
     let member = "subscribe t -g g --from earliest --max 1 --filter";
     assert_eq!(succeeds(at, &format!(r#"{member} {{"key":"b"}}"#)), ["two"]);
     fails(at, &format!("{member} none"), "has another filter");
+    fails(at, &format!(r#"{member} {{"key":"a"}}"#), "has another filter");
 }
 
 #[test]

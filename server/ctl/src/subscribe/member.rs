@@ -42,7 +42,7 @@ impl Member {
                 node.request(Method::POST, "/subscribe", Some(&self.join), Duration::ZERO).await?;
             let id = joined["id"].as_str().context("the node's response has no member id")?;
             self.id = Some(id.to_owned());
-            if joined["ignored"].as_array().is_some_and(|names| names.contains(&"filter".into())) {
+            if self.has_other_filter(node, &joined).await? {
                 bail!("group '{}' has another filter; change it with `groups update`", self.group);
             }
             output::warn(&format!("joined group {} as {id}", self.group));
@@ -77,6 +77,20 @@ impl Member {
             Err(_) => "the request timed out".to_owned(),
         };
         output::warn(&format!("cannot leave, so {id} stays until its session expires: {why}"));
+    }
+
+    /// Whether the group's filter differs from the one that was asked for.
+    async fn has_other_filter(
+        &self,
+        node: &RetryingClient,
+        joined: &Value,
+    ) -> anyhow::Result<bool> {
+        // The node treats a null filter as an omitted one, and does not report it.
+        if self.join.get("filter").is_some_and(Value::is_null) {
+            let group = node.find(&groups::group_path(&self.group)).await?;
+            return Ok(group.is_some_and(|group| !group["filter"].is_null()));
+        }
+        Ok(joined["ignored"].as_array().is_some_and(|names| names.contains(&"filter".into())))
     }
 
     /// Fails if joining again would undo someone's decision: it would re-create a deleted group, or
