@@ -87,7 +87,7 @@ export function groupScenarios() {
 
       await ui.click("Remove member worker-a");
       await ui.submit();
-      await row(/Nonejobs\/0jobs\/1/).waitFor();
+      await row(/None127\.0\.0\.1jobs\/0jobs\/1/).waitFor();
       await lagRow(`jobs/${partition}`, /^[\da-f]{16}\|0\|/);
     },
   );

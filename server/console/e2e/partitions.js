@@ -102,7 +102,7 @@ export function partitionScenarios() {
     await cluster.call("POST", "/topics/table/partitions/0/split");
     await append(1, { payload: "after the split" });
     await row("after the split").waitFor();
-    await ui.page.getByLabel("Filter loaded messages").fill("/wak");
+    await ui.page.getByLabel("Filter or search messages").fill("/wak");
     await ui.see("1 of 2 messages loaded");
   });
 }

@@ -107,7 +107,8 @@ export class Search {
   }
 
   private advance(range: Range, { messages, scanned, undecoded, next_offset }: Scanned): void {
-    if (next_offset <= range.next) throw new Error(`offset ${range.next} is not readable yet`);
+    if (next_offset <= range.next)
+      throw new Error(`offset ${range.next} is not readable yet; a transaction may be open`);
     range.next = Math.min(next_offset, range.end);
     this.matches = [...this.matches, ...messages].sort(byTime);
     this.found += messages.length;
