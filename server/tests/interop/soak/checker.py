@@ -27,6 +27,8 @@ class Ledger:
     keys: int = 1
     # The time at which each batch began.
     times: list = field(default_factory=list)
+    # Multiplies the size of each message.
+    scale: int = 1
 
     def next_batch(self, size):
         first = self.batches[-1].stop if self.batches else 0

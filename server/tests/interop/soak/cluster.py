@@ -19,6 +19,11 @@ class SoakNode(GrpcNode, MqttNode):
         self.certificate, self.url = certificate, f"https://127.0.0.1:{self.http_port}"
         self.link = Link(self.peer_port)
         self.flags += ["--advertise-port", str(self.link.port)]
+        # Creating one for each request would cost more than the request.
+        self.context = super()._tls_context()
+
+    def _tls_context(self):
+        return self.context
 
     def files(self):
         return sorted(path for path in (self.folder / self.name).rglob("*") if path.is_file())
@@ -35,7 +40,7 @@ class SoakNode(GrpcNode, MqttNode):
         }
 
 
-def create_nodes(folder, rate):
+def create_nodes(folder, volume):
     request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365"
     authority = "-subj /CN=soak -keyout ca.key -out ca.pem"
     leaf = "-subj /CN=localhost -keyout node.key -out node.pem -CA ca.pem -CAkey ca.key"
@@ -47,6 +52,6 @@ def create_nodes(folder, rate):
     for prefix in ("--tls", "--peer-tls"):
         flags += [f"{prefix}-cert", "node.pem", f"{prefix}-key", "node.key"]
     # A small cache and small files reach their steady size before the baseline is measured.
-    # A node sizes its files by its disk, so the disk follows the rate.
-    flags += ["--memory-max-size", "1MiB", "--disk-max-size", f"{max(128, 20 * rate)}MiB"]
+    # A node sizes its files by its disk, so the disk follows the volume of the writes.
+    flags += ["--memory-max-size", "1MiB", "--disk-max-size", f"{max(128, 20 * volume)}MiB"]
     return [SoakNode(folder, flags, f"node-{n}", str(folder / "ca.pem")) for n in range(3)]

@@ -21,14 +21,14 @@ DAMAGED = -1
 TIMEOUT = 10
 
 
-def encode(number):
-    return json.dumps({"n": number, "padding": PADDING})
+def encode(number, scale=1):
+    return json.dumps({"n": number, "scale": scale, "padding": PADDING * scale})
 
 
 def decode(payload):
     try:
         row = json.loads(payload)
-        return int(row["n"]) if row["padding"] == PADDING else DAMAGED
+        return int(row["n"]) if row["padding"] == PADDING * int(row["scale"]) else DAMAGED
     except (ValueError, KeyError, TypeError):
         return DAMAGED
 
@@ -69,7 +69,7 @@ def write_in_sequence(ledger, publish):
         if len(ledger.batches) == len(ledger.acknowledged):
             ledger.next_batch(1)
         (number,) = ledger.batches[-1]
-        publish(encode(number), {"producer": "soak", "sequence": number})
+        publish(encode(number, ledger.scale), {"producer": "soak", "sequence": number})
         ledger.acknowledged.add(number)
         yield 1
 
@@ -128,7 +128,7 @@ def write_kafka(node, ledger):
         ledger.aborted.update(batch)
         client.begin_transaction()
         for number in batch:
-            client.produce("kafka", encode(number))
+            client.produce("kafka", encode(number, ledger.scale))
         client.flush(TIMEOUT)
         if len(ledger.batches) % 4 == 0:
             client.abort_transaction(TIMEOUT)
@@ -172,7 +172,7 @@ def write_mqtt(node, ledger):
         drive(client, client.is_connected)
         while True:
             (number,) = ledger.next_batch(1)
-            drive(client, client.publish("soak", encode(number), qos=2).is_published)
+            drive(client, client.publish("soak", encode(number, ledger.scale), qos=2).is_published)
             ledger.acknowledged.add(number)
             yield 1
 

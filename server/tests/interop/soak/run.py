@@ -48,8 +48,9 @@ class Soak:
         self.writing_ended, self.reading_ended = threading.Event(), threading.Event()
         self.threads, self.samples = defaultdict(list), defaultdict(list)
         self.progress = {fault.__name__: [] for fault in FAULTS}
-        self.ledgers = {topic: checker.Ledger() for topic in PROTOCOLS}
-        keyed = self.ledgers[consumers.TOPIC] = checker.Ledger(keys=consumers.KEYS)
+        self.ledgers = {topic: checker.Ledger(scale=options.scale) for topic in PROTOCOLS}
+        keyed = checker.Ledger(keys=consumers.KEYS, scale=options.scale)
+        self.ledgers[consumers.TOPIC] = keyed
         self.readers = {
             name: protocols.Reader(consumers.TOPIC, keyed, True, is_ordered)
             for name, (_, is_ordered) in CONSUMERS.items()
@@ -85,9 +86,11 @@ class Soak:
         self.threads[ended].append(spawn(work))
 
     def start_workloads(self):
+        poll = max(0.5, 3 / self.options.rate)
+
         def read(name, client, *arguments):
             self.readers[name] = protocols.Reader(*arguments)
-            self.start(name, client, self.readers[name], 0.5, self.reading_ended)
+            self.start(name, client, self.readers[name], poll, self.reading_ended)
 
         ledgers, interval, ended = self.ledgers, 1 / self.options.rate, self.writing_ended
         for name, (writer, reader) in PROTOCOLS.items():
@@ -97,10 +100,10 @@ class Soak:
         read("job", protocols.read_http, "copied", ledgers["kafka"])
         self.start("keyed writer", consumers.write, ledgers[consumers.TOPIC], interval, ended)
         for (name, (client, _)), number in itertools.product(CONSUMERS.items(), (1, 2)):
-            self.start(f"{name} {number}", client, self.readers[name], 0.5, self.reading_ended)
+            self.start(f"{name} {number}", client, self.readers[name], poll, self.reading_ended)
         self.start("topics", chores.churn_topics, self.violations, 3, ended)
         self.start("retention", chores.expire, [0], 1, ended)
-        self.start("backups", self.backups.back_up, self.violations, 10, ended)
+        self.start("backups", self.backups.back_up, self.violations, 20 * poll, ended)
 
     def inject_faults(self):
         random, duration = Random(self.options.seed), self.options.seconds
@@ -168,8 +171,11 @@ def prepare(node):
     for topic in PROTOCOLS:
         node.call("PUT", f"/topics/{topic}", {"partitions": 1, "retention": "10m"})
     node.call("PUT", "/topics/brief", {"partitions": 1, "retention": "2s"})
-    node.call("POST", "/sql", {"sql": "CREATE STREAM copied AS SELECT n, padding FROM kafka"})
-    node.call("PATCH", "/topics/copied", {"retention": "10m"})
+    job = "CREATE STREAM copied AS SELECT n, scale, padding FROM kafka"
+    node.call("POST", "/sql", {"sql": job})
+    wait_for("the audit log", lambda: node.request("GET", "/topics/_audit")[0] == 200)
+    for topic in ("copied", "_audit"):
+        node.call("PATCH", f"/topics/{topic}", {"retention": "10m"})
     protocols.subscribe_mqtt(node)
     consumers.prepare(node)
 
@@ -179,13 +185,14 @@ def main():
     parser.add_argument("--seconds", type=int, default=checker.HOUR, help="duration (3600)")
     parser.add_argument("--seed", type=int, default=1, help="chooses nodes and fault lengths (1)")
     parser.add_argument("--rate", type=int, default=50, help="writes/s per protocol (50)")
+    parser.add_argument("--scale", type=int, default=1, help="message size, in 500 bytes (1)")
     options = parser.parse_args()
-    if min(options.seconds, options.rate) < 1:
-        parser.error("--seconds and --rate must be at least 1")
+    if min(options.seconds, options.rate, options.scale) < 1:
+        parser.error("--seconds, --rate and --scale must be at least 1")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     folder = Path(tempfile.mkdtemp(prefix="sprawl-soak-"))
     print(f"seed {options.seed}; data and logs are in {folder}", flush=True)
-    with running_cluster(cluster.create_nodes(folder, options.rate)) as nodes:
+    with running_cluster(cluster.create_nodes(folder, options.rate * options.scale)) as nodes:
         prepare(nodes[0])
         soak = Soak(nodes, options)
         violations = soak.run()
