@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
 use sprawl_server::{
-    LONG_VERSION, auth, duration, mqtt, origins, settings, size, text, tls_options,
+    LONG_VERSION, auth, duration, mqtt, origins, proxy, settings, size, text, tls_options,
 };
 use tempfile::TempDir;
 
@@ -26,6 +26,8 @@ mod compat {
 
 /// Replaces the server's module, which reads cgroup files and is not in the simulated build.
 mod host {
+    pub(crate) use sprawl_server::host::CpuAllowance;
+
     pub(crate) fn default_cache_bytes() -> usize {
         sprawl_core::broker::ShardOptions::default().cache_bytes
     }
