@@ -253,7 +253,8 @@ impl DeadLetterQueue {
                 skipped_in_a_row = 0;
             }
             skipped_in_a_row += number("skipped");
-            if number("redriven") + number("skipped") == 0 || skipped_in_a_row >= left {
+            let has_moved = number("redriven") + number("skipped") > number("unverified");
+            if !has_moved || skipped_in_a_row >= left {
                 break;
             }
         }
@@ -265,8 +266,9 @@ impl DeadLetterQueue {
             result["outdated"] = json!(outdated);
         }
         if has_unverified {
-            text += "; kept those that may be older than their keys' last change in a compacted \
-                     topic: publish them again if they still apply, or purge them";
+            text += "; stopped at one that may be older than its key's last change in a compacted \
+                     topic: publish it again if it still applies, and purge it; --offsets redrives \
+                     later ones";
             result["has_unverified"] = json!(true);
         }
         if !missing.is_empty() {

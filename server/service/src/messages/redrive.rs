@@ -136,14 +136,19 @@ impl Service {
         let mut steps =
             self.plan_redrive(caller, (topic, partition), &page.records, max, choice).await?;
         let searches = self.start_searches(&mut steps).await?;
+        let held = if choice.is_none() { stop_at_unverified(&mut steps) } else { 0 };
         for (step, record) in steps.iter_mut().zip(&page.records) {
             if step.kept.is_some() {
                 step.request = Original::requeue(topic, partition, record)?;
             }
         }
         let kept: Vec<_> = steps.iter().map(|step| step.kept.clone()).collect();
-        let outcome =
-            |done: usize, outdated, left| RedriveOutcome::of(&kept[..done], outdated, left);
+        let outcome = |done: usize, outdated, left| {
+            let mut outcome = RedriveOutcome::of(&kept[..done], outdated, left);
+            outcome.skipped += held;
+            outcome.unverified += held;
+            outcome
+        };
         let is_whole_log = steps.len() == page.records.len() && page.next >= page.end;
         if steps.is_empty() || is_whole_log && kept.iter().all(Option::is_some) {
             // No dead letter waits behind these, so they stay where they are.
@@ -172,7 +177,7 @@ impl Service {
         let below = page.records.get(done).map_or(page.next, |next| next.header().offset);
         let start = self.trim(topic, partition, below).await?;
         let mut outcome = outcome(done, outdated, page.end.0.saturating_sub(start.0));
-        outcome.remaining += outcome.skipped as u64;
+        outcome.remaining += (outcome.skipped - held) as u64;
         Ok(outcome)
     }
 
@@ -365,6 +370,14 @@ impl Service {
         }
         Ok(())
     }
+}
+
+/// Ends a plan before its first unverified dead letter, and returns the number of such letters.
+/// Passing one means copying it, and a crash before the trim would leave both copies.
+fn stop_at_unverified(steps: &mut Vec<Step>) -> usize {
+    let is_unverified = |step: &Step| matches!(step.kept, Some(Kept::Unverified));
+    let first = steps.iter().position(is_unverified).unwrap_or(steps.len());
+    steps.drain(first..).filter(is_unverified).count()
 }
 
 /// The search of each compacted topic.
