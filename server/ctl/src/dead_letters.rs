@@ -267,8 +267,8 @@ impl DeadLetterQueue {
         }
         if has_unverified {
             text += "; stopped at one that may be older than its key's last change in a compacted \
-                     topic: publish it again if it still applies, and purge it; --offsets redrives \
-                     later ones";
+                     topic: publish it again if it still applies, redrive the later ones with \
+                     --offsets, and then purge";
             result["has_unverified"] = json!(true);
         }
         if !missing.is_empty() {

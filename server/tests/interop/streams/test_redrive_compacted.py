@@ -18,8 +18,9 @@ def reject_all(node, count):
     read(node, "_dead.t", count)
 
 
-def redrive(node):
-    return node.call("POST", "/topics/_dead.t/redrive", {})
+def redrive(node, offsets=None):
+    body = {"partition": 0, "offsets": list(offsets)} if offsets else {}
+    return node.call("POST", "/topics/_dead.t/redrive", body)
 
 
 def kept(count, redriven=0):
@@ -55,7 +56,7 @@ def test_redrive_keeps_a_letter_that_may_be_outdated(tmp_path, change):
             node.request("DELETE", "/topics/t")
             node.call("PUT", "/topics/t", config)
             publish("new")
-        assert redrive(node) == expected
+        assert redrive(node, range(8) if change == "grown" else None) == expected
         assert len(read(node, "_dead.t", 0)) == expected["left"]
 
 
@@ -75,11 +76,14 @@ def test_redrive_does_not_restore_a_key_whose_tombstone_is_gone(tmp_path, ttl):
         admin.create_topics([NewTopic("t", 1, config=config)])["t"].result()
         node.call("PATCH", "/topics/t", {"ttl": ttl})
         node.call("POST", "/subscribe", {"id": "s", "topics": ["t"]})
-        append(node, "t", [("deleted", "old"), ("kept", "old")])
-        reject_all(node, 2)
+        for count, key in enumerate(["deleted", "kept"], 1):
+            append(node, "t", [(key, "old")])
+            reject_all(node, count)
         append(node, "t", [("deleted", None)])
         wait_for("the removal of the tombstone", is_forgotten, 60)
-        assert redrive(node) == kept(1, redriven=1)
+        assert redrive(node) == kept(1) | {"left": 2}
+        assert [letter["offset"] for letter in read(node, "_dead.t", 2)] == [0, 1]
+        assert redrive(node, [1]) == {"redriven": 1, "left": 1}
         assert redrive(node) == kept(1)
         assert [letter["key"] for letter in read(node, "_dead.t", 1)] == ["deleted"]
         assert keys() == {"kept", "other"}
