@@ -1,7 +1,6 @@
 //! Read-only access to the archives of this and other clusters, for restore and verification.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::broker::log::Record;
@@ -143,11 +142,11 @@ impl ArchiveClient {
     ///
     /// Fails if the object store is unavailable, or if all backups are corrupt.
     pub async fn metadata(&self, cluster: ClusterId) -> Result<Option<View>, ArchiveReadError> {
-        let names = self.list_names(&metadata_backup::prefix(cluster)).await?;
-        let names = names.into_iter().rev().map(|name| (name, ()));
+        let prefix = metadata_backup::prefix(cluster);
+        let backups = |names: Vec<String>| names.into_iter().rev().map(|name| (name, ())).collect();
         let description = format!("the metadata backup of cluster {cluster}");
-        self.first_valid(names, METADATA_BYTES_MAX, &description, |(), bytes| View::restore(bytes))
-            .await
+        let read = |(), bytes: &[u8]| View::restore(bytes);
+        self.newest_valid(&prefix, backups, METADATA_BYTES_MAX, &description, read).await
     }
 
     /// Finds the archive of `topic` in the cluster whose metadata is `view`.
@@ -201,56 +200,24 @@ impl ArchiveClient {
     ) -> Result<Option<RestorePoint>, ArchiveReadError> {
         let origin = origin.filter(|origin| !origin.is_in_backup());
         for home in [Some(home), origin.map(|origin| origin.home)].into_iter().flatten() {
-            let mut names = self.list_names(&Origin::prefix(home)).await?;
-            if planted(Bug::OldestStateRestored) {
-                names.reverse();
-            }
-            let origins = names.iter().rev().filter_map(|name| Origin::named(home, name));
-            let origins = origins.map(|origin| (origin.name(), origin));
+            let origins = |mut names: Vec<String>| {
+                if planted(Bug::OldestStateRestored) {
+                    names.reverse();
+                }
+                let origins = names.iter().rev().filter_map(|name| Origin::named(home, name));
+                origins.map(|origin| (origin.name(), origin)).collect()
+            };
             let description =
                 "the partition's archived state; without it the partition starts empty";
-            let found =
-                self.first_valid(origins, STATE_BYTES_MAX, description, RestorePoint::read).await?;
+            let prefix = Origin::prefix(home);
+            let found = self
+                .newest_valid(&prefix, origins, STATE_BYTES_MAX, description, RestorePoint::read)
+                .await?;
             if found.is_some() {
                 return Ok(found);
             }
         }
         Ok(None)
-    }
-
-    async fn list_names(&self, prefix: &str) -> Result<Vec<String>, ArchiveReadError> {
-        let names = self.list_all(prefix).await;
-        names.map_err(|error| {
-            ArchiveReadError::Away(format!("object store request failed: {error}"))
-        })
-    }
-
-    /// Returns the first of `objects` that decodes, or `None` if `objects` is empty. If all are
-    /// corrupt, the error names the first object and includes `description`.
-    async fn first_valid<K, T, E: Display>(
-        &self,
-        objects: impl Iterator<Item = (String, K)>,
-        bytes_max: u64,
-        description: &str,
-        read: impl Fn(K, &[u8]) -> Result<T, E>,
-    ) -> Result<Option<T>, ArchiveReadError> {
-        let mut first_error = None;
-        for (name, key) in objects {
-            let failed = |error| {
-                ArchiveReadError::Away(format!("failed to read the object {name}: {error}"))
-            };
-            let bytes = self.download(&name, bytes_max).await.map_err(failed)?;
-            match read(key, &bytes) {
-                Ok(found) => return Ok(Some(found)),
-                Err(error) => {
-                    tracing::warn!(name, %error, "skipping corrupt object");
-                    let message =
-                        || format!("the object {name} ({description}) is corrupt: {error}");
-                    first_error.get_or_insert_with(message);
-                }
-            }
-        }
-        first_error.map_or(Ok(None), |first_error| Err(ArchiveReadError::Damaged(first_error)))
     }
 
     /// Checks that a segment exists and that its index is intact.

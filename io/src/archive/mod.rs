@@ -14,6 +14,7 @@ mod gc;
 mod health;
 mod metadata_backup;
 mod metered;
+mod newest;
 pub mod objects;
 mod point_in_time;
 mod probe_cache;
