@@ -11,15 +11,21 @@ use crate::process::{command, run};
 use crate::security::pki::Authority;
 
 /// Publishes a large message over a secure WebSocket, and receives it.
+///
+/// The library's threaded client reads and writes one TLS socket from two threads, which OpenSSL
+/// does not support: its handshake sometimes hangs.
 const WEBSOCKET_CLIENT: &str = r#"
-import json, ssl, sys
-from websockets.sync.client import connect
-context = ssl.create_default_context(cafile=sys.argv[2])
-with connect(f"wss://{sys.argv[1]}/subscriptions/s/ws", ssl=context, max_size=None) as ws:
-    ws.send(json.dumps({"type": "publish", "topic": "w", "payload": "x" * 2000000}))
-    assert json.loads(ws.recv(timeout=60))["type"] == "published"
-    ws.send(json.dumps({"type": "credit", "messages": 1}))
-    print(len(json.loads(ws.recv(timeout=60))["payload"]))
+import asyncio, json, ssl, sys
+from websockets.asyncio.client import connect
+async def main():
+    context = ssl.create_default_context(cafile=sys.argv[2])
+    url = f"wss://{sys.argv[1]}/subscriptions/s/ws"
+    async with connect(url, ssl=context, max_size=None) as ws:
+        await ws.send(json.dumps({"type": "publish", "topic": "w", "payload": "x" * 2000000}))
+        assert json.loads(await asyncio.wait_for(ws.recv(), 60))["type"] == "published"
+        await ws.send(json.dumps({"type": "credit", "messages": 1}))
+        print(len(json.loads(await asyncio.wait_for(ws.recv(), 60))["payload"]))
+asyncio.run(main())
 "#;
 
 fn curl(tls: &TlsNode, path: &str, arguments: &[&str]) -> Output {
