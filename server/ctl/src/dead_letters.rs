@@ -20,7 +20,7 @@ use crate::topics::TopicArgument;
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The extra time for a redrive of chosen messages, which moves all others.
+/// The extra time for a redrive of chosen messages, which reads each of them.
 const MOVE_WAIT: Duration = Duration::from_secs(300);
 /// The most messages that one redrive request takes.
 const REDRIVE_MAX: u64 = 1_000;
@@ -51,7 +51,7 @@ pub(crate) enum Command {
         /// Redrive at most this many messages, oldest first
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
         max: Option<u64>,
-        /// Redrive only the messages at these offsets; the others get new offsets
+        /// Redrive only the messages at these offsets
         #[arg(long, value_delimiter = ',', conflicts_with = "max")]
         offsets: Vec<u64>,
         /// The partition of --offsets [default: 0]
@@ -229,8 +229,7 @@ impl DeadLetterQueue {
         let (count, _) = self.scan(node).await?;
         let wanted = max.map_or(count, |max| max.min(count));
         let (path, mut redriven, mut left) = (format!("/topics/{}/redrive", self.topic), 0, count);
-        // Skipped messages move to the end of the topic, so a full pass over them ends the loop.
-        let (mut missing, mut skipped_in_a_row, mut outdated) = (BTreeSet::new(), 0, 0);
+        let (mut missing, mut outdated) = (BTreeSet::new(), 0);
         let (mut has_unverified, mut not_found) = (false, Value::Null);
         while chosen.is_some() || (redriven < wanted && left > 0) {
             let oldest = || json!({ "max": (wanted - redriven).min(REDRIVE_MAX) });
@@ -249,12 +248,7 @@ impl DeadLetterQueue {
                 not_found = response["not_found"].clone();
                 break;
             }
-            if number("redriven") > 0 {
-                skipped_in_a_row = 0;
-            }
-            skipped_in_a_row += number("skipped");
-            let has_moved = number("redriven") + number("skipped") > number("unverified");
-            if !has_moved || skipped_in_a_row >= left {
+            if number("redriven") == 0 {
                 break;
             }
         }

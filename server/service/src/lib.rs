@@ -102,7 +102,6 @@ struct Shared {
     security: SecuritySettings,
     authorization: authorization::AuthorizationCounters,
     access_edits: tokio::sync::Mutex<()>,
-    redrives: messages::redrive_locks::RedriveLocks,
     audit: audit::AuditLog,
     kafka: statistics::kafka::KafkaStatistics,
     /// The address at which clients reach the Kafka listener; unset if it is off.
@@ -151,7 +150,6 @@ impl Service {
             security,
             authorization: authorization::AuthorizationCounters::default(),
             access_edits: tokio::sync::Mutex::new(()),
-            redrives: messages::redrive_locks::RedriveLocks::default(),
             audit: audit::AuditLog::default(),
             kafka: statistics::kafka::KafkaStatistics::default(),
             kafka_listeners: OnceLock::new(),

@@ -79,8 +79,7 @@ export function openRedriveChosen(name: string, chosen: Chosen[]): void {
     <Form submit="Redrive" action={() => redrive(name, requests)}>
       <p>
         Publishes the selected dead letters to their original topic again, and removes them here.
-        Every subscription of that topic receives them. The other dead letters stay, and may get new
-        offsets and ids.
+        Every subscription of that topic receives them. The other dead letters stay.
       </p>
     </Form>,
   );

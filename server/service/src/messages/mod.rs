@@ -10,7 +10,7 @@ mod prefetch;
 pub mod publish;
 pub mod redrive;
 mod redrive_chosen;
-pub(crate) mod redrive_locks;
+pub(crate) mod redrive_marks;
 pub mod settle;
 pub mod start_position;
 pub mod subscriptions;

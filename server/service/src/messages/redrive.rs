@@ -21,16 +21,19 @@ use sprawl_server_formats::duration;
 
 use super::origin::{Recency, RecencySearch};
 use super::redrive_chosen::Choice;
+use super::redrive_marks::Marks;
 use crate::authorization::Need;
 use crate::quotas::Write;
 use crate::schemas::Incoming;
 use crate::topics::topic_settings::is_dead_letter_topic;
-use crate::{Caller, Service, ServiceError, response};
+use crate::{Caller, Page, Service, ServiceError, response};
 
 /// The maximum number of messages that one request redrives.
 pub const REDRIVE_MAX: usize = 1_000;
 /// The maximum number of times that a redrive catches up with a compacted topic for one message.
 const CATCH_UPS_MAX: usize = 16;
+/// The number of offsets of a partition in which a redrive of the oldest looks for one to move.
+const PASSED_MAX: u64 = 100_000;
 
 /// The result of a redrive.
 #[derive(Debug, Default)]
@@ -53,17 +56,15 @@ pub struct RedriveOutcome {
 }
 
 impl RedriveOutcome {
-    /// Counts dead letters by the reasons, if any, for which they were kept.
-    fn of(kept: &[Option<Kept>], outdated: usize, remaining: u64) -> Self {
-        let mut outcome = Self { outdated, remaining, ..Self::default() };
-        for reason in kept {
+    /// Counts the dead letters that a plan keeps, and `held` further unverified ones.
+    fn of(steps: &[Step], held: usize) -> Self {
+        let mut outcome = Self { skipped: held, unverified: held, ..Self::default() };
+        for reason in steps.iter().filter_map(|step| step.kept.as_ref()) {
             match reason {
-                None => outcome.redriven += 1,
-                Some(Kept::Unchosen) => continue,
-                Some(Kept::Unverified) => outcome.unverified += 1,
-                Some(Kept::Missing(topic)) => outcome.missing_topics.extend([topic.clone()]),
+                Kept::Unverified => outcome.unverified += 1,
+                Kept::Missing(topic) => outcome.missing_topics.extend([topic.clone()]),
             }
-            outcome.skipped += usize::from(reason.is_some());
+            outcome.skipped += 1;
         }
         outcome
     }
@@ -93,12 +94,11 @@ impl Service {
             let reason = format!("{max} is not from 1 to {REDRIVE_MAX}");
             return Err(ServiceError::invalid("max", reason));
         }
-        let _shared = self.0.redrives.of(topic).await.read_owned().await;
         // A topic that another node has just created must not count as gone.
         self.catch_up_view().await;
         let mut total = RedriveOutcome::default();
         for partition in 0..self.partition_count(topic) {
-            let redrive = |max| self.redrive_partition(caller, topic, partition, max, None);
+            let redrive = |max| self.redrive_partition(caller, topic, partition, max);
             let done = match redrive(max - total.redriven).await {
                 // A rejection would claim that nothing was moved, so only count the rest.
                 Err(ServiceError::QuotaExceeded { .. }) if total.redriven > 0 => redrive(0).await?,
@@ -115,70 +115,95 @@ impl Service {
         Ok(total)
     }
 
-    /// Handles the first page of a partition.
-    pub(super) async fn redrive_partition(
+    /// Handles the pages of a partition up to the first that has something to redrive.
+    async fn redrive_partition(
         &self,
         caller: &Caller,
         topic: &TopicName,
         partition: u32,
         max: usize,
-        choice: Option<&Choice>,
     ) -> Result<RedriveOutcome, ServiceError> {
-        let count_max = if max == 0 { 1 } else { REDRIVE_MAX };
-        let (wait, from) = (Duration::ZERO, FetchFrom::Offset(Offset(0)));
-        let request = Request::Fetch { topic: topic.clone(), partition, from, count_max, wait };
-        let partition_id = || self.view().partition_number(topic, partition).map(|one| one.id);
-        let read_from = partition_id();
-        let mut page = response::fetched(self.read_from_leader(request, wait).await)?;
-        if let Some(choice) = choice {
-            choice.limit(&mut page);
-        }
-        let mut steps =
-            self.plan_redrive(caller, (topic, partition), &page.records, max, choice).await?;
-        let searches = self.start_searches(&mut steps).await?;
-        let held = if choice.is_none() { stop_at_unverified(&mut steps) } else { 0 };
-        for (step, record) in steps.iter_mut().zip(&page.records) {
-            if step.kept.is_some() {
-                step.request = Original::requeue(topic, partition, record)?;
+        let (mut total, mut from) = (RedriveOutcome::default(), Offset(0));
+        loop {
+            let (done, page) =
+                self.redrive_page(caller, (topic, partition), from, max, None).await?;
+            total.remaining = 0;
+            total.include(done);
+            let has_more = |page: &Page| page.next.0 < page.end.0.min(page.start.0 + PASSED_MAX);
+            match page.filter(has_more) {
+                Some(page) if max > 0 && total.redriven == 0 => from = page.next,
+                _ => return Ok(total),
             }
         }
-        let kept: Vec<_> = steps.iter().map(|step| step.kept.clone()).collect();
-        let outcome = |done: usize, outdated, left| {
-            let mut outcome = RedriveOutcome::of(&kept[..done], outdated, left);
-            outcome.skipped += held;
-            outcome.unverified += held;
-            outcome
-        };
-        let is_whole_log = steps.len() == page.records.len() && page.next >= page.end;
-        if steps.is_empty() || is_whole_log && kept.iter().all(Option::is_some) {
-            // No dead letter waits behind these, so they stay where they are.
-            return Ok(outcome(steps.len(), 0, page.end.0.saturating_sub(page.start.0)));
+    }
+
+    /// Handles the page at `from`. Also returns it, if it has messages and all were handled.
+    pub(super) async fn redrive_page(
+        &self,
+        caller: &Caller,
+        (topic, partition): (&TopicName, u32),
+        from: Offset,
+        max: usize,
+        choice: Option<&Choice>,
+    ) -> Result<(RedriveOutcome, Option<Page>), ServiceError> {
+        let (count_max, wait) = (if max == 0 { 1 } else { REDRIVE_MAX }, Duration::ZERO);
+        let at = FetchFrom::Offset(from);
+        let request = Request::Fetch { topic: topic.clone(), partition, from: at, count_max, wait };
+        let partition_id = || self.view().partition_number(topic, partition).map(|one| one.id);
+        // Marks are forgotten after a trim, so they must be read before the page.
+        let (read_from, marks) = (partition_id(), Marks::of(&self.view(), topic, partition));
+        let mut page = response::fetched(self.read_from_leader(request, wait).await)?;
+        let (records, is_oldest) = (std::mem::take(&mut page.records), from <= page.start);
+        let mut letters = records.clone();
+        letters.retain(|it| !marks.covers(it) && choice.is_none_or(|all| all.has(&page, it)));
+        let mut steps = self.plan_redrive(caller, (topic, partition), &letters, max).await?;
+        let searches = self.start_searches(&mut steps).await?;
+        let held = if choice.is_none() { stop_at_unverified(&mut steps) } else { 0 };
+        let mut outcome = RedriveOutcome::of(&steps, held);
+        steps.retain(|step| step.kept.is_none());
+        let offsets: Vec<_> = steps.iter().map(|step| step.offset).collect();
+        let (trimmed, marked) = split_finished(&records, &marks, &offsets, is_oldest);
+        if marked.iter().any(|record| !marks.covers(record))
+            && let Err(error) = self.check_marks(topic, &page, &marked).await
+        {
+            // Those before the first kept letter need no marks.
+            steps.retain(|step| step.offset < records[trimmed].header().offset);
+            if steps.is_empty() || choice.is_some() {
+                return Err(error);
+            }
         }
-        if !is_whole_log && kept.iter().any(Option::is_some) && self.is_compacted(topic) {
-            let detail = format!("'{topic}' is compacted, so a kept message could replace another");
-            return Err(ServiceError::Conflict(format!("{detail}; turn compaction off")));
-        }
-        // The grant may have been revoked during the read.
-        self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
-        let originals = steps.iter().filter(|step| step.kept.is_none());
-        let charge = self.charge_writes(caller, originals.map(|step| step.request.write()))?;
-        // Count only the stored prefix, so that every trimmed message has been stored again.
-        let (mut done, mut outdated) = (0, 0);
-        let result = self.store_originals(steps, searches, &mut done, &mut outdated).await;
-        let charged = (0..kept.len()).filter(|at| kept[*at].is_none());
-        self.settle_writes(charge, charged.map(|at| result.as_ref().err().filter(|_| at >= done)));
-        if done == 0 {
-            result?;
+        if !steps.is_empty() {
+            // The grant may have been revoked during the read.
+            self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
+            let charge =
+                self.charge_writes(caller, steps.iter().map(|step| step.request.write()))?;
+            // Count only the stored prefix, so that every removed message has been stored again.
+            let (all, mut done) = (0..steps.len(), 0);
+            let result =
+                self.store_originals(steps, searches, &mut done, &mut outcome.outdated).await;
+            self.settle_writes(charge, all.map(|at| result.as_ref().err().filter(|_| at >= done)));
+            if done == 0 {
+                result?;
+            }
+            outcome.redriven = done;
         }
         if partition_id() != read_from {
             // The topic was re-created, and these offsets now belong to other dead letters.
-            return Ok(outcome(done, outdated, 0));
+            return Ok((outcome, None));
         }
-        let below = page.records.get(done).map_or(page.next, |next| next.header().offset);
-        let start = self.trim(topic, partition, below).await?;
-        let mut outcome = outcome(done, outdated, page.end.0.saturating_sub(start.0));
-        outcome.remaining += (outcome.skipped - held) as u64;
-        Ok(outcome)
+        let stored = &offsets[..outcome.redriven];
+        let (trimmed, marked) = split_finished(&records, &marks, stored, is_oldest);
+        if trimmed > 0 {
+            let below = records.get(trimmed).map_or(page.next, |next| next.header().offset);
+            page.start = self.trim(topic, partition, below).await?;
+        }
+        let updated = marks.clone().with(&marked, page.start);
+        if updated != marks {
+            self.store_marks(topic, &page, &marked).await?;
+        }
+        outcome.remaining = updated.remaining(page.start, page.end);
+        let is_handled = held == 0 && outcome.redriven + outcome.skipped == letters.len();
+        Ok((outcome, (is_handled && !records.is_empty()).then_some(page)))
     }
 
     /// Plans the redrive of up to `max` of `records`. Stops before the first that is rejected, and
@@ -189,13 +214,9 @@ impl Service {
         (topic, partition): (&TopicName, u32),
         records: &[Record],
         max: usize,
-        choice: Option<&Choice>,
     ) -> Result<Vec<Step>, ServiceError> {
         let plan = |record: &Record| {
-            if choice.is_some_and(|choice| !choice.offsets.contains(&record.header().offset)) {
-                let request = Original::requeue(topic, partition, record)?;
-                return Ok(Step { request, kept: Some(Kept::Unchosen), search: None });
-            }
+            let offset = record.header().offset;
             let mut request = restore_original(caller.source, topic, partition, record)?;
             // The target comes from a header, which any publisher can write.
             let target = request.topic().clone();
@@ -209,9 +230,14 @@ impl Service {
             if self.view().topics.contains_key(&target) {
                 authorize()?;
             } else if !is_created || authorize().is_err() {
-                return Ok(Step { request, kept: Some(Kept::Missing(target)), search: None });
+                return Ok(Step {
+                    offset,
+                    request,
+                    kept: Some(Kept::Missing(target)),
+                    search: None,
+                });
             }
-            Ok::<_, ServiceError>(Step { request, kept: None, search: None })
+            Ok::<_, ServiceError>(Step { offset, request, kept: None, search: None })
         };
         let (mut steps, mut left, mut rejection) = (Vec::new(), max, None);
         for record in records.iter().filter(|_| max > 0) {
@@ -372,8 +398,21 @@ impl Service {
     }
 }
 
+/// Divides the records that are marked or `stored`: returns the number that a trim can remove, and
+/// the others. `is_oldest` says whether `records` begin their log.
+fn split_finished<'a>(
+    records: &'a [Record],
+    marks: &Marks,
+    stored: &[Offset],
+    is_oldest: bool,
+) -> (usize, Vec<&'a Record>) {
+    let is_finished =
+        |it: &Record| stored.binary_search(&it.header().offset).is_ok() || marks.covers(it);
+    let trimmed = records.iter().take_while(|it| is_oldest && is_finished(it)).count();
+    (trimmed, records[trimmed..].iter().filter(|it| is_finished(it)).collect())
+}
+
 /// Ends a plan before its first unverified dead letter, and returns the number of such letters.
-/// Passing one means copying it, and a crash before the trim would leave both copies.
 fn stop_at_unverified(steps: &mut Vec<Step>) -> usize {
     let is_unverified = |step: &Step| matches!(step.kept, Some(Kept::Unverified));
     let first = steps.iter().position(is_unverified).unwrap_or(steps.len());
@@ -383,25 +422,22 @@ fn stop_at_unverified(steps: &mut Vec<Step>) -> usize {
 /// The search of each compacted topic.
 type Searches = BTreeMap<TopicName, RecencySearch>;
 
-/// The handling of one dead letter, which is trimmed once `request` is stored.
+/// The handling of one dead letter, which is trimmed or marked once `request` is stored.
 pub(super) struct Step {
+    offset: Offset,
     request: Original,
-    /// Why the dead letter stays. A log loses only its oldest messages, so `request` then appends
-    /// it to its own topic again.
+    /// Why the dead letter stays.
     kept: Option<Kept>,
     /// The index of the message in the search of its topic, if that is compacted.
     search: Option<usize>,
 }
 
 /// The reason for which a dead letter is not redriven.
-#[derive(Clone)]
 enum Kept {
     /// Its original topic is gone.
     Missing(TopicName),
     /// Its compacted topic cannot show that it is the newest of its key.
     Unverified,
-    /// The request names other offsets.
-    Unchosen,
 }
 
 /// The request that stores the original of a dead letter again.
@@ -413,24 +449,6 @@ enum Original {
 }
 
 impl Original {
-    /// Returns the request that stores the dead letter itself at the end of its topic.
-    fn requeue(topic: &TopicName, partition: u32, record: &Record) -> Result<Self, ServiceError> {
-        // Like every dead letter, it is exempt from the topic's `max_message_bytes`.
-        let (source, topic) = (Source::NODE, topic.clone());
-        let id = derived_id("dead", &topic, partition, record);
-        if let Body::Message(mut draft) = record.body()? {
-            (draft.envelope.id, draft.envelope.sequence) = (id, None);
-            let priority = record.header().timing.priority;
-            let terms = PublishOptions { priority, ..PublishOptions::default() };
-            return Ok(Self::Published(PublishRequest { source, topic, draft, terms }));
-        }
-        let message = record.message()?.expect("a fetch returns only messages");
-        let messages = vec![ExtendedMessage { id: Some(id), ..message }];
-        let (writer, expected_offset, leader_epoch) = (None, None, None);
-        let batch = AppendBatch { source, messages, writer, expected_offset, leader_epoch };
-        Ok(Self::Appended(topic, partition, batch))
-    }
-
     /// Returns the key and the origin of a keyed message. An unknown origin is in no partition.
     fn origin(&self) -> Option<(Bytes, Origin)> {
         let message = self.message();
@@ -485,7 +503,7 @@ fn restore_original(
     let origin = origin.filter(|topic| !topic.is_system() || is_dead_letter_topic(topic));
     let origin = origin.ok_or_else(not_dead)?;
     let from = first_position(&message, &origin);
-    let id = derived_id("redriven", topic, partition, record);
+    let id = derived_id(topic, partition, record);
     let Body::Message(Draft { mut envelope, payload }) = record.body()? else {
         let number = header(&message, ORIGIN_PARTITION).and_then(|number| number.parse().ok());
         let number = number.ok_or_else(not_dead)?;
@@ -507,10 +525,10 @@ fn restore_original(
 }
 
 /// Derives an id from a dead letter's position, so that a retried redrive is deduplicated.
-fn derived_id(prefix: &str, topic: &TopicName, partition: u32, record: &Record) -> MessageId {
+fn derived_id(topic: &TopicName, partition: u32, record: &Record) -> MessageId {
     let header = record.header();
     let position = format!("{topic} {partition} {} {}", header.offset, header.time.0);
-    let id = format!("{prefix}-{:032x}", IdHash::of(position.as_bytes()).0);
+    let id = format!("redriven-{:032x}", IdHash::of(position.as_bytes()).0);
     id.parse().expect("hexadecimal digits form a valid message id")
 }
 

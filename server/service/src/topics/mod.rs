@@ -21,6 +21,7 @@ use sprawl_io::partition_stats::PartitionStats;
 
 use crate::authorization::{Need, Visibility};
 use crate::cluster::node::StatsByPartition;
+use crate::messages::redrive_marks::Marks;
 use crate::schemas::missing_subject_warning;
 use crate::topics::topic_change::TopicChange;
 use crate::topics::topic_settings::{PartitioningSettings, TopicSettings, is_dead_letter_topic};
@@ -275,8 +276,12 @@ impl TopicInfo {
     /// Returns the number of retained messages, or `None` if a leader did not report. A follower's
     /// count is not used: it may lack messages, or still hold removed ones.
     pub fn message_count(&self) -> Option<u64> {
-        let stats = self.partitions.iter().map(|one| one.stats.as_ref());
-        stats.map(|stats| stats.filter(|one| one.serving).map(|one| one.messages)).sum()
+        let count = |partition: &PartitionInfo| {
+            let stats = partition.stats.as_ref().filter(|one| one.serving)?;
+            let marks = Marks::of(&self.view, &self.topic.name, partition.metadata.number);
+            Some(stats.messages.saturating_sub(marks.count(stats.start, stats.end)))
+        };
+        self.partitions.iter().map(count).sum()
     }
 
     /// Returns the size of the smallest in-sync replica set.

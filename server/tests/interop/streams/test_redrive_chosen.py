@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from connector_calls import read
-from nodes import Node
+from nodes import Node, wait_for
 
 HEADERS = {"Sprawl-Dead-Topic": "t", "Sprawl-Dead-Partition": "0"}
 REDRIVE = "/topics/failed/redrive"
@@ -48,7 +48,7 @@ def test_simultaneous_choices_do_not_keep_a_redriven_letter(node):
     append(node, range(50))
     with ThreadPoolExecutor() as pool:
         results = pool.map(lambda at: node.call("POST", REDRIVE, {"offsets": [at]}), [2, 4])
-    assert sorted(result["redriven"] for result in results) == [0, 1]
+    assert sorted(result["redriven"] for result in results) == [1, 1]
     assert sorted(numbers(node, "t") + numbers(node, "failed")) == list(range(50))
 
 
@@ -60,9 +60,29 @@ def test_rejected_choice_changes_nothing(node):
     assert (numbers(node, "t"), numbers(node, "failed")) == ([2], [0, 1])
 
 
-def test_only_the_oldest_can_be_chosen_in_a_long_partition(node):
-    for _ in range(11):
-        append(node, range(1000))
-    assert node.request("POST", REDRIVE, {"offsets": [1]})[0] == 409
-    assert node.call("POST", REDRIVE, {"offsets": [0, 1]})["redriven"] == 2
-    assert node.get("/topics/failed/messages?offset=0")["start_offset"] == 2
+def test_redriven_letters_stay_hidden_after_a_crash_until_they_are_trimmed(node):
+    append(node, range(5))
+    node.call("POST", REDRIVE, {"offsets": [1, 2]})
+    node.kill()
+    node.start()
+    node.wait_until_ready()
+    assert node.call("POST", REDRIVE, {"offsets": [2]})["not_found"] == [2]
+    page = node.get("/topics/failed/messages?offset=1&max=1")
+    assert ([one["offset"] for one in page["messages"]], page["next_offset"]) == ([3], 4)
+    wait_for("the count", lambda: node.get("/topics/failed").get("message_count") == 3)
+    assert node.call("POST", REDRIVE, {"max": 1}) == {"redriven": 1, "left": 2}
+    assert node.get("/topics/failed/messages?offset=0")["start_offset"] == 3
+    assert numbers(node, "t") == [1, 2, 0]
+
+
+def test_another_choice_after_an_interrupted_redrive_doubles_nothing(node):
+    append(node, range(300))
+    with ThreadPoolExecutor() as pool:
+        pool.submit(node.request, "POST", REDRIVE, {"offsets": list(range(1, 300, 2))})
+        wait_for("the first message", lambda: node.payloads("t"))
+        node.kill()
+    node.start()
+    node.wait_until_ready()
+    node.call("POST", REDRIVE, {"offsets": [0, 2]})
+    wait_for("the rest", lambda: node.call("POST", REDRIVE, {"max": 1000})["left"] == 0)
+    assert (sorted(numbers(node, "t")), numbers(node, "failed")) == (list(range(300)), [])

@@ -228,6 +228,17 @@ mod tests {
     use super::*;
     use crate::worlds::on_new_thread;
 
+    #[test]
+    fn chosen_dead_letters_are_redriven_once_under_faults() {
+        for seed in 1..=3 {
+            let calm = ClusterPlan::of_seed(seed, Some(3), true);
+            let mut plan = calm.healed_after(Duration::from_secs(10)).with_connectors();
+            plan.connectors.as_mut().expect("the plan has connectors").chosen_redrives = true;
+            let outcome = on_new_thread(|| run(&plan, RunOptions::quiet()));
+            assert_eq!(outcome.violations, BTreeMap::new(), "seed {seed}");
+        }
+    }
+
     /// If the wiped node was the metadata leader, its seeds forward its first registration to its
     /// previous, dead identity.
     #[test]

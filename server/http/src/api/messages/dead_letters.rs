@@ -23,8 +23,7 @@ pub(crate) struct Redrive {
     #[serde(default, deserialize_with = "integer::optional")]
     #[schema(minimum = 1, maximum = 1000)]
     max: Option<usize>,
-    /// Redrive only the messages at these offsets, instead of `max`. The other messages of the
-    /// partition move to its end, under new offsets and ids.
+    /// Redrive only the messages at these offsets, instead of `max`.
     #[schema(value_type = Option<Vec<u64>>, min_items = 1, max_items = 1000)]
     offsets: Option<BoundedList<integer::JsonInteger, REDRIVE_MAX>>,
     /// The partition of `offsets`. Defaults to 0.

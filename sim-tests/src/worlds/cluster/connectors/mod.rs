@@ -4,6 +4,7 @@
 mod database;
 mod database_operator;
 mod operator;
+mod redrive_chosen;
 mod redrive_race;
 mod systems;
 
