@@ -7,7 +7,7 @@ use std::sync::Arc;
 use sprawl_io::handle::NodeHandle;
 use sprawl_server_backups::Backups;
 use sprawl_server_http::api;
-use sprawl_server_http::api::{ApiState, ClientListener, ListenerProtocol};
+use sprawl_server_http::api::{ApiState, ClientListener, ListenerProtocol, StartOption};
 use sprawl_server_http::net::connection::{ConnectionContext, PING_INTERVAL, serve_connection};
 use sprawl_server_jobs::{Connectors, Jobs};
 use sprawl_server_kafka::Kafka;
@@ -110,15 +110,17 @@ pub async fn serve_protocols(
     features: Features,
     stop: impl Future<Output = ()>,
 ) {
-    let options = (KafkaOptions::default(), MqttOptions::default(), TrustedProxies::default());
+    let options =
+        (KafkaOptions::default(), MqttOptions::default(), TrustedProxies::default(), Vec::new());
     serve_with_options(listeners, protocols, options, node, settings, features, stop).await;
 }
 
-/// Like [`serve_protocols`], with further listeners and settings for Kafka, MQTT and proxies.
+/// Like [`serve_protocols`], with further listeners and settings for Kafka, MQTT and proxies, and
+/// the options that `GET /status/config` shows.
 pub async fn serve_with_options(
     listeners: Listeners,
     protocols: ProtocolListeners,
-    (kafka, mqtt, proxies): (KafkaOptions, MqttOptions, TrustedProxies),
+    (kafka, mqtt, proxies, shown): (KafkaOptions, MqttOptions, TrustedProxies, Vec<StartOption>),
     node: NodeHandle,
     settings: Settings,
     features: Features,
@@ -128,8 +130,8 @@ pub async fn serve_with_options(
     let (limits, origins) = (settings.limits, features.origins.clone());
     let shutdown = CancellationToken::new();
     let service = Service::new(node, settings, features, shutdown.clone());
-    let state =
-        start_features(&service, describe(&listeners.api, &protocols, (&kafka, &mqtt), &security));
+    let ports = describe(&listeners.api, &protocols, (&kafka, &mqtt), &security);
+    let state = start_features(&service, ports, shown);
     #[cfg(not(madsim))]
     let metric_export = api::start_metric_export(&state);
     let proxies = &Arc::new(proxies);
@@ -178,7 +180,11 @@ pub async fn serve_with_options(
 }
 
 /// Starts the background work of a node, and returns the state of its HTTP API.
-fn start_features(service: &Service, ports: Vec<ClientListener>) -> ApiState {
+fn start_features(
+    service: &Service,
+    ports: Vec<ClientListener>,
+    shown: Vec<StartOption>,
+) -> ApiState {
     let jobs = Jobs::start(service.clone());
     service.register_actors(Arc::new(Service::dead_letter_actors));
     service.start_monitor();
@@ -186,9 +192,10 @@ fn start_features(service: &Service, ports: Vec<ClientListener>) -> ApiState {
     service.start_insight();
     let connectors = Connectors::start(service.clone());
     let mirrors = Mirrors::start(service.clone());
+    let readers = (jobs.clone(), connectors.clone(), mirrors.clone());
     let features = (jobs, connectors, mirrors, Backups::start(service.clone()));
-    let warnings = Warnings::start(service.clone());
-    let state = ApiState::new(service.clone(), features, warnings, ports, crate::COMMIT);
+    let warnings = Warnings::start(service.clone(), readers);
+    let state = ApiState::new(service.clone(), features, warnings, ports, shown, crate::COMMIT);
     service.log_credentials();
     state
 }

@@ -32,13 +32,16 @@ pub(crate) fn share(value: &Value) -> String {
 
 /// Formats bytes per second in the largest binary unit that fits.
 pub(crate) fn byte_rate(value: &Value) -> String {
-    known(value, |rate| {
-        let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-        match units.into_iter().find(|(_, size)| rate.abs() >= f64::from(*size)) {
-            Some((unit, size)) => format!("{:.1} {unit}/s", rate / f64::from(size)),
-            None => format!("{rate:.0} B/s"),
-        }
-    })
+    known(value, |rate| format!("{}/s", size(rate)))
+}
+
+/// Formats bytes in the largest binary unit that fits.
+pub(crate) fn size(bytes: f64) -> String {
+    let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+    match units.into_iter().find(|(_, size)| bytes.abs() >= f64::from(*size)) {
+        Some((unit, size)) => format!("{:.1} {unit}", bytes / f64::from(size)),
+        None => format!("{bytes:.0} B"),
+    }
 }
 
 /// Formats a number of seconds in the largest unit that fits.

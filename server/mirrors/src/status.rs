@@ -110,6 +110,12 @@ impl Mirrors {
         Ok(join_all(all.into_iter().map(|mirror| self.fresh_mirror_info(mirror))).await)
     }
 
+    /// Returns the mirrors that follow a source, as it last reported. Checks no permission.
+    pub async fn following_mirrors(&self) -> Vec<MirrorInfo> {
+        let all: Vec<Mirror> = Mirror::all(&self.service.view()).filter(Mirror::follows).collect();
+        join_all(all.into_iter().map(|mirror| self.mirror_info(mirror))).await
+    }
+
     /// Returns one mirror with its progress.
     pub async fn describe_mirror(
         &self,

@@ -254,6 +254,8 @@ pub struct ExtraConfig {
     pub mqtt_limits: crate::mqtt::MqttLimits,
     /// The proxies that may report a client's address.
     pub proxies: crate::proxy::TrustedProxies,
+    /// The options that are set, without secrets.
+    pub shown: Vec<sprawl_server_http::api::StartOption>,
 }
 
 /// Like [`from_process`], and also returns all other options.
@@ -368,6 +370,7 @@ fn validate_all(
         Box::new(Config { warnings, ..config }),
         ExtraConfig {
             to_check: None,
+            shown: raw.start_options(),
             protocols,
             scrub_rate,
             dedup_max_bytes,

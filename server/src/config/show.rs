@@ -1,5 +1,7 @@
 //! `--show-config`: the merged options as a configuration file, without secrets.
 
+use sprawl_server_http::api::StartOption;
+
 use super::options::{OptionId, OptionSpec};
 use super::{RawOptions, all_options, help};
 
@@ -16,6 +18,16 @@ impl RawOptions {
         sections.collect::<Vec<_>>().join("\n")
     }
 
+    /// Lists the options that are set.
+    pub(super) fn start_options(&self) -> Vec<StartOption> {
+        let set = all_options().filter_map(|option| {
+            let (source, value) = self.0.get(&option.key)?;
+            let value = (!is_hidden(option, value)).then(|| value.clone());
+            Some(StartOption::new(option.key_name.to_owned(), value, source.to_string()))
+        });
+        set.collect()
+    }
+
     fn line(&self, option: &OptionSpec) -> String {
         let key = option.key_name;
         let Some((source, value)) = self.0.get(&option.key) else {
@@ -25,7 +37,7 @@ impl RawOptions {
                 None => format!("# {key}: not set"),
             };
         };
-        if option.key.is_secret() || option.key == OptionId::S3AccessKey || has_secret_url(value) {
+        if is_hidden(option, value) {
             return format!("# {key}: hidden, from {source}");
         }
         // A file cannot name another file.
@@ -34,6 +46,10 @@ impl RawOptions {
         }
         format!("{key} = {}  # {source}", toml::Value::from(value.as_str()))
     }
+}
+
+fn is_hidden(option: &OptionSpec, value: &str) -> bool {
+    option.key.is_secret() || option.key == OptionId::S3AccessKey || has_secret_url(value)
 }
 
 /// Whether a value has a URL with a user, or a web URL with a query.

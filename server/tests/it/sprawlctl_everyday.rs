@@ -108,6 +108,21 @@ fn profile_supplies_its_token_only_to_its_own_nodes() {
 }
 
 #[test]
+fn support_bundle_has_the_options_without_secrets() {
+    const TOKEN: &str = "s3cret-0123456789abcdef0123456789abcdef";
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let flags = ["--admin-token", TOKEN, "--zone", "east"];
+    let node = Node::start_with(&folder.path().join("data"), &flags);
+    let output = run(ctl(&node.address).args(["support-bundle", "-", "--token", TOKEN]));
+    let bundle: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    assert!(!bundle.to_string().contains("s3cret"), "{bundle}");
+    let config = &bundle["nodes"][format!("http://{}", node.address)]["/status/config"];
+    let options = config["options"].as_array().expect("the options");
+    let value = |name: &str| &options.iter().find(|it| it["name"] == name).expect(name)["value"];
+    assert_eq!((value("zone").as_str(), value("admin_token")), (Some("east"), &Value::Null));
+}
+
+#[test]
 fn support_bundle_has_no_secret_and_names_what_is_missing() {
     let (folder, node) = start();
     let at = &node.address;

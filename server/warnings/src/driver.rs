@@ -1,21 +1,27 @@
 //! The loop that runs the checks, exchanges their results between nodes, and logs the changes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, join3};
-use sprawl_core::ids::DiskId;
+use futures_util::future::{join, join_all, join4};
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::{DiskId, TopicName};
 use sprawl_core::insight::warnings::SAMPLE_INTERVAL;
 use sprawl_core::wire;
 use sprawl_server_service::Service;
+use sprawl_server_service::cluster::node::StatsByPartition;
 use sprawl_server_service::insight::warnings::Scope;
 use sprawl_server_service::monitor::blocking;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::consumers::{Consumers, explain};
+use crate::held::Held;
 use crate::hot_keys::HotKeys;
 use crate::node::NodeChecks;
+use crate::positions::{self, Features};
+use crate::readers::Readers;
 use crate::topics::Topics;
 use crate::warning::{Report, Warning};
 
@@ -32,10 +38,12 @@ struct Watcher {
     began: Option<Duration>,
     topics: Topics,
     consumers: Consumers,
+    readers: Readers,
+    held: Held,
     hot_keys: HotKeys,
 }
 
-pub(crate) async fn run(service: &Service, copy: watch::Sender<Arc<Report>>) {
+pub(crate) async fn run(service: &Service, features: &Features, copy: watch::Sender<Arc<Report>>) {
     let (started, me) = (Instant::now(), service.identity().disk);
     let (mut checks, mut watcher) = (NodeChecks::default(), Watcher::default());
     let (mut round, mut copied, mut source) = (started, started, None::<DiskId>);
@@ -52,7 +60,7 @@ pub(crate) async fn run(service: &Service, copy: watch::Sender<Arc<Report>>) {
         let up: Vec<DiskId> = view.nodes.keys().copied().filter(|disk| view.is_up(*disk)).collect();
         let watchers = &up[..up.len().min(WATCHERS)];
         watcher = match watchers.contains(&me) {
-            true => watcher.check(service, now, &up, &earlier).await.unwrap_or_default(),
+            true => watcher.check(service, features, now, &up, &earlier).await.unwrap_or_default(),
             false => Watcher::default(),
         };
         let reports = collect(service, watchers, Scope::Cluster).await;
@@ -76,34 +84,68 @@ impl Watcher {
     async fn check(
         mut self,
         service: &Service,
+        features: &Features,
         now: Duration,
         up: &[DiskId],
         earlier: &Report,
     ) -> Option<Self> {
         let view = service.view();
         let (ids, nodes) = (view.partitions.keys().copied().collect(), view.nodes.len());
-        let Ok(mut stats) = service.partition_stats(ids).await else { return Some(self) };
+        let (stats, readers) =
+            join(service.partition_stats(ids), positions::collect(features, &view)).await;
+        let Ok(mut stats) = stats else { return Some(self) };
         let watched = now - *self.began.get_or_insert(now);
+        let time = service.now();
         let judge = move || {
             stats.retain(|_, one| one.serving);
             let topics = self.topics.check(now, &view, &stats);
             let stalled = self.consumers.check(now, &view, &stats);
-            (self, topics, stalled)
+            let behind = self.readers.check((now, time), &view, &stats, &readers);
+            (self, topics, (stalled, behind), (view, stats))
         };
-        let (mut watcher, (mut all, skewed), stalled) = blocking(judge).await?;
-        let (hot, stalled, reports) = join3(
+        let (mut watcher, (mut all, skewed), (stalled, behind), (view, stats)) =
+            blocking(judge).await?;
+        let (hot, stalled, reports, ()) = join4(
             watcher.hot_keys.check(service, skewed),
             explain(service, stalled),
             collect(service, up, Scope::Node),
+            watcher.readers.read_times(service, now),
         )
         .await;
         let is_partial = reports.len() < nodes || reports.iter().any(|(_, one)| one.is_partial);
-        all.extend(hot.into_iter().chain(stalled));
+        all.extend(hot.into_iter().chain(stalled).chain(behind));
+        let reporters: Vec<DiskId> = reports.iter().map(|(disk, _)| *disk).collect();
         all.extend(reports.into_iter().flat_map(|(_, one)| one.warnings));
+        watcher.hold(now, (&*view, &stats, &reporters[..]), earlier, &mut all);
         let report = Report::new(all, earlier);
         let report = Report { is_partial: is_partial || report.is_partial, watched, ..report };
         service.offer_warnings(Scope::Cluster, wire::encode(&report));
         Some(watcher)
+    }
+
+    /// Adds the earlier warnings that may be absent only because a leader changed or is silent.
+    fn hold(
+        &mut self,
+        now: Duration,
+        (view, stats, reporters): (&View, &StatsByPartition, &[DiskId]),
+        earlier: &Report,
+        all: &mut Vec<Warning>,
+    ) {
+        let mut held = self.held.check(now, &earlier.warnings, |topic: &TopicName| {
+            let ranges = view.topics.get(topic).into_iter().flat_map(|one| &one.partitions);
+            let leaders = ranges.map(|range| {
+                let leader = view.partitions.get(&range.partition)?.leader;
+                (stats.contains_key(&range.partition) && reporters.contains(&leader))
+                    .then_some(leader)
+            });
+            leaders.collect()
+        });
+        let current: BTreeSet<_> = all.iter().map(Warning::key).collect();
+        held.retain(|one| {
+            one.subscription.as_ref().is_some_and(|id| view.subscriptions.contains_key(id))
+                && !current.contains(&one.key())
+        });
+        all.extend(held.into_iter().cloned());
     }
 }
 

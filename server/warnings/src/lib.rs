@@ -8,14 +8,19 @@
 
 use std::sync::Arc;
 
+use sprawl_server_jobs::{Connectors, Jobs};
+use sprawl_server_mirrors::Mirrors;
 use sprawl_server_service::cluster::health::{HealthFinding, Severity};
 use sprawl_server_service::{Caller, Service, ServiceError};
 use tokio::sync::watch;
 
 mod consumers;
 mod driver;
+mod held;
 mod hot_keys;
 mod node;
+mod positions;
+mod readers;
 mod retention;
 mod topics;
 mod warning;
@@ -31,7 +36,7 @@ pub struct Warnings {
 
 impl Warnings {
     /// Starts the checks, unless the node runs without prediction. They end at shutdown.
-    pub fn start(service: Service) -> Self {
+    pub fn start(service: Service, features: (Jobs, Connectors, Mirrors)) -> Self {
         let (sender, report) = watch::channel(Arc::default());
         if service.insight_metrics().is_some() {
             let service = service.clone();
@@ -39,7 +44,7 @@ impl Warnings {
                 tokio::select! {
                     biased;
                     () = service.shutting_down() => {}
-                    () = driver::run(&service, sender) => {}
+                    () = driver::run(&service, &features, sender) => {}
                 }
             });
         }
@@ -53,6 +58,7 @@ impl Warnings {
         let shown = all.warnings.iter().filter(|one| {
             one.topic.as_ref().map_or(visible.is_complete(), |topic| visible.has_topic(topic))
                 && one.subscription.as_ref().is_none_or(|id| visible.has_group(id))
+                && (one.reader.is_none() || visible.is_complete())
         });
         Ok(Report { warnings: shown.cloned().collect(), ..*all })
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use sprawl_core::broker::command::CursorAction;
 use sprawl_core::broker::status::{Backlog, PartitionStatus, ShardStatus};
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::{PartitionId, SubscriptionId};
+use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
 use sprawl_core::insight::warnings::{Progress, RetentionRisk};
 use sprawl_core::time::WallTime;
 use sprawl_server_service::Service;
@@ -117,23 +117,36 @@ impl Candidate {
     fn warning(&self, view: &View, left: Duration) -> Warning {
         let CursorKey { subscription, topic, partition } = &self.key;
         let name = consumer_name(view, &subscription.id);
-        let what = format!("messages of topic {topic} that {name} has not read");
-        let summary = match left.is_zero() {
-            true => format!("retention is deleting {what}"),
-            false => format!("in about {}, retention will delete {what}", roughly(left)),
-        };
-        let limit = if self.by_size > self.by_age { "size" } else { "time" };
-        let cause = format!(
-            "its backlog of {} in partition {partition} is at {:.0} % of the retention {limit}",
-            self.progress.waiting(),
-            self.share().min(1.0) * 100.0,
-        );
-        let remedy = format!("raise the topic's retention {limit}, and start or add consumers");
-        Warning {
-            topic: Some(topic.clone()),
-            subscription: Some(subscription.id.clone()),
-            time_left: Some(left),
-            ..Warning::new(Kind::UnreadExpiring, summary, (cause.as_str(), remedy.as_str()))
-        }
+        let (consumer, shares) =
+            ((name.as_str(), "start or add consumers"), (self.by_age, self.by_size));
+        let warning = expiring(consumer, (topic, *partition), self.progress, shares, left);
+        Warning { subscription: Some(subscription.id.clone()), ..warning }
+    }
+}
+
+/// Describes a backlog that has reached these shares of the two retention limits.
+pub(crate) fn expiring(
+    (name, action): (&str, &str),
+    (topic, partition): (&TopicName, u32),
+    progress: Progress,
+    (by_age, by_size): (f64, f64),
+    left: Duration,
+) -> Warning {
+    let what = format!("messages of topic {topic} that {name} has not read");
+    let summary = match left.is_zero() {
+        true => format!("retention is deleting {what}"),
+        false => format!("in about {}, retention will delete {what}", roughly(left)),
+    };
+    let limit = if by_size > by_age { "size" } else { "time" };
+    let cause = format!(
+        "its backlog of {} in partition {partition} is at {:.0} % of the retention {limit}",
+        progress.waiting(),
+        by_age.max(by_size).min(1.0) * 100.0,
+    );
+    let remedy = format!("raise the topic's retention {limit}, and {action}");
+    Warning {
+        topic: Some(topic.clone()),
+        time_left: Some(left),
+        ..Warning::new(Kind::UnreadExpiring, summary, (cause.as_str(), remedy.as_str()))
     }
 }

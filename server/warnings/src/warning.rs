@@ -43,6 +43,8 @@ pub struct Warning {
     pub topic: Option<TopicName>,
     /// The affected subscription or consumer group.
     pub subscription: Option<SubscriptionId>,
+    /// The affected job, connector or mirror, such as `job totals`. Only monitors see these.
+    pub reader: Option<String>,
     /// The affected node.
     pub node: Option<String>,
     /// The time at which the warning was raised.
@@ -70,7 +72,8 @@ pub struct Report {
 }
 
 /// Identifies a warning from one list to the next.
-pub(crate) type Key = (Kind, Option<TopicName>, Option<SubscriptionId>, Option<String>);
+pub(crate) type Key =
+    (Kind, Option<TopicName>, Option<SubscriptionId>, Option<String>, Option<String>);
 
 impl Kind {
     /// All kinds.
@@ -108,6 +111,7 @@ impl Warning {
             kind,
             topic: None,
             subscription: None,
+            reader: None,
             node: None,
             since: wall_now(),
             time_left: None,
@@ -117,8 +121,14 @@ impl Warning {
         }
     }
 
-    fn key(&self) -> Key {
-        (self.kind, self.topic.clone(), self.subscription.clone(), self.node.clone())
+    pub(crate) fn key(&self) -> Key {
+        (
+            self.kind,
+            self.topic.clone(),
+            self.subscription.clone(),
+            self.reader.clone(),
+            self.node.clone(),
+        )
     }
 }
 

@@ -19,6 +19,7 @@ use crate::security::files::{self, NewFile};
 /// The endpoints on which nodes can differ. None returns messages, credentials or audit events.
 const NODE_PATHS: &[&str] = &[
     "/status",
+    "/status/config",
     "/health",
     "/health/membership",
     "/cluster/status",

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::output::{self, plain};
-use crate::units::{amount, byte_rate, percent, share};
+use crate::units::{amount, byte_rate, known, percent, share, size};
 
 /// The title of a column, its field, and the format of its values.
 type Column = (&'static str, &'static str, fn(&Value) -> String);
@@ -19,6 +19,8 @@ const NODES: &[Column] = &[
     ("DISK", "disk", percent),
     ("NETWORK", "network", byte_rate),
     ("CONNS", "connections", amount),
+    ("CORES", "process", cores),
+    ("MEMORY", "process", memory),
 ];
 const TOPICS: &[Column] = &[
     ("TOPIC", "topic", plain),
@@ -83,6 +85,16 @@ pub(super) fn render(metrics: &Value, height: usize) -> Vec<Line> {
     lines
 }
 
+fn cores(process: &Value) -> String {
+    let allowed = amount(&process["cpu_allowed_cores"]);
+    known(&process["cpu_used_cores"], |used| format!("{used:.2} of {allowed}"))
+}
+
+fn memory(process: &Value) -> String {
+    let allowed = known(&process["memory_allowed_bytes"], size);
+    known(&process["memory_used_bytes"], |used| format!("{} of {allowed}", size(used)))
+}
+
 fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
@@ -133,6 +145,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn node_shows_its_use_and_its_allowance() {
+        let process = json!({
+            "cpu_used_cores": 0.251,
+            "cpu_allowed_cores": 1.5,
+            "memory_used_bytes": 3 << 20,
+            "memory_allowed_bytes": 1 << 30,
+        });
+        let lines = table(&[json!({"process": process})], 1, NODES);
+        assert!(lines[1].text.contains("0.25 of 1.5  3.0 MiB of 1.0 GiB"), "{lines:?}");
+        assert_eq!(cores(&Value::Null), "-");
+    }
 
     #[test]
     fn longest_table_is_shortened_to_fit() {

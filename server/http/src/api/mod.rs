@@ -21,6 +21,7 @@ use sprawl_server_service::{Caller, Protocol, Service};
 use sprawl_server_warnings::Warnings;
 
 use crate::problem::{Kind, Problem};
+pub use cluster::config::StartOption;
 pub use cluster::status::{ClientListener, ListenerProtocol};
 use monitoring::http_metrics::HttpMetrics;
 #[cfg(not(madsim))]
@@ -75,6 +76,7 @@ pub struct ApiParts {
     backups: Backups,
     warnings: Warnings,
     listeners: Vec<ClientListener>,
+    options: Vec<StartOption>,
     commit: &'static str,
     sessions: sse::session::Sessions,
     http_metrics: HttpMetrics,
@@ -87,6 +89,7 @@ impl ApiState {
         (jobs, connectors, mirrors, backups): (Jobs, Connectors, Mirrors, Backups),
         warnings: Warnings,
         listeners: Vec<ClientListener>,
+        options: Vec<StartOption>,
         commit: &'static str,
     ) -> Self {
         let (sessions, http_metrics) = (sse::session::Sessions::default(), HttpMetrics::default());
@@ -98,6 +101,7 @@ impl ApiState {
             backups,
             warnings,
             listeners,
+            options,
             commit,
             sessions,
             http_metrics,
@@ -220,6 +224,7 @@ pub fn router(state: ApiState, origins: AllowedOrigins) -> Router {
                 .delete(topics::config::purge),
         )
         .route("/status", get(cluster::status::status))
+        .route("/status/config", get(cluster::config::start_options))
         .route("/cluster/status", get(cluster::status))
         .route("/cluster/leave", post(cluster::admin::leave))
         .route("/cluster/nodes/{id}/decommission", post(cluster::admin::decommission))

@@ -30,7 +30,7 @@ use sprawl_server_service::Service;
 
 pub use admin::{ConnectorChanges, NewConnector};
 pub use metrics::ConnectorMetrics;
-pub use status::{ConnectorInfo, ConnectorStatus};
+pub use status::{ConnectorInfo, ConnectorStatus, SinkProgress};
 use supervisor::ConnectorWorkers;
 
 /// The connector operations and workers of one node. Clones share their state.

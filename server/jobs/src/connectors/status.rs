@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future;
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::TopicName;
+use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::tasks::connectors::ConnectorState;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::authorization::Visibility;
@@ -71,6 +71,20 @@ pub struct ConnectorInfo {
     pub ownership: ActorStatus,
 }
 
+/// The positions of a sink.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct SinkProgress {
+    /// The name of the connector.
+    pub name: String,
+    /// The state of its worker.
+    pub status: ConnectorStatus,
+    /// The time for which it may wait for a full batch.
+    pub linger: Duration,
+    /// The first unwritten offset of each partition. Empty if the task did not answer.
+    pub positions: Vec<(PartitionId, Offset)>,
+}
+
 impl ConnectorInfo {
     /// Hides the configuration and the errors, which name outside systems, from all but monitors.
     pub(super) fn seen_with(mut self, visible: &Visibility) -> Self {
@@ -99,6 +113,30 @@ impl Connectors {
         definitions.retain(|one| one.topics().iter().any(|topic| visible.has_topic(topic)));
         let infos = future::join_all(definitions.into_iter().map(|one| self.connector_info(one)));
         Ok(infos.await.into_iter().map(|info| info.seen_with(&visible)).collect())
+    }
+
+    /// Returns the positions of all sinks. Checks no permission.
+    pub async fn all_sinks(&self) -> Vec<SinkProgress> {
+        let mut sinks: Vec<Definition> = Definition::all(&self.service.view()).collect();
+        sinks.retain(|one| one.start.is_some());
+        future::join_all(sinks.into_iter().map(|one| self.sink_progress(one))).await
+    }
+
+    async fn sink_progress(&self, definition: Definition) -> SinkProgress {
+        let state = self.await_connector_state(&definition.log).await;
+        let ownership = self.service.actor_status(definition.actor(), definition.is_paused);
+        let known = definition.start.as_ref().zip(state.as_ref());
+        let mut positions = Vec::new();
+        if let Some(mut all) = known.and_then(|(start, state)| committed(start, state)) {
+            all.add_partitions(&self.service.view(), &definition.settings.topic);
+            positions.extend(all.partitions.iter().map(|one| (one.id, one.next)));
+        }
+        SinkProgress {
+            name: definition.name().to_owned(),
+            status: status_of(&definition, state.as_ref(), &ownership),
+            linger: definition.config().map_or(Duration::ZERO, |config| config.batching().linger),
+            positions,
+        }
     }
 
     /// Returns whether a source is configured to write a topic.
@@ -145,14 +183,7 @@ impl Connectors {
         // A suspended connector continues by itself, which a failed one does not.
         let has_failed = failure.is_some_and(|failure| failure.is_fatal);
         let suspension = ownership.obstacle().filter(|_| !has_failed).map(ToString::to_string);
-        let status = match (&state, failure) {
-            _ if definition.is_paused => ConnectorStatus::Paused,
-            _ if suspension.is_some() => ConnectorStatus::Suspended,
-            (None, _) => ConnectorStatus::Unavailable,
-            (Some(_), None) => ConnectorStatus::Running,
-            (Some(_), Some(_)) if has_failed => ConnectorStatus::Failed,
-            (Some(_), Some(_)) => ConnectorStatus::Retrying,
-        };
+        let status = status_of(&definition, state.as_ref(), &ownership);
         let lag = match (&state, &definition.start) {
             (Some(state), Some(start)) => {
                 self.sink_lag(&definition.settings.topic, start, state).await
@@ -200,15 +231,34 @@ impl Connectors {
         start: &SinkPositions,
         state: &ConnectorState,
     ) -> Option<u64> {
-        let positions = match state.checkpoint.is_empty() {
-            true => start.clone(),
-            false => SinkPositions::decode(&state.checkpoint).ok()?,
-        };
+        let positions = committed(start, state)?;
         let view = self.service.view();
         let ranges = view.topics.get(topic)?.partitions.iter();
         let ids: Vec<_> = ranges.map(|range| range.partition).collect();
         let stats = self.service.partition_stats(ids.clone()).await.ok()?;
         let ends = ids.iter().map(|id| Some((*id, stats.get(id)?.end)));
         Some(positions.lag(ends.collect::<Option<Vec<_>>>()?))
+    }
+}
+
+fn status_of(
+    definition: &Definition,
+    state: Option<&ConnectorState>,
+    ownership: &ActorStatus,
+) -> ConnectorStatus {
+    match state.map(|state| definition.failure(state)) {
+        _ if definition.is_paused => ConnectorStatus::Paused,
+        Some(Some(failure)) if failure.is_fatal => ConnectorStatus::Failed,
+        _ if ownership.obstacle().is_some() => ConnectorStatus::Suspended,
+        None => ConnectorStatus::Unavailable,
+        Some(None) => ConnectorStatus::Running,
+        Some(Some(_)) => ConnectorStatus::Retrying,
+    }
+}
+
+fn committed(start: &SinkPositions, state: &ConnectorState) -> Option<SinkPositions> {
+    match state.checkpoint.is_empty() {
+        true => Some(start.clone()),
+        false => SinkPositions::decode(&state.checkpoint).ok(),
     }
 }

@@ -110,6 +110,12 @@ impl Jobs {
         Ok(self.inspect_jobs(jobs, REPORT_WAIT).await)
     }
 
+    /// Describes all jobs. Checks no permission.
+    pub async fn all_jobs(&self) -> Vec<JobInfo> {
+        let jobs = JobEntry::all(&self.service.view()).map(with_all_tasks).collect();
+        self.inspect_jobs(jobs, REPORT_WAIT).await
+    }
+
     /// Describes one job.
     pub async fn describe_job(&self, caller: &Caller, name: &str) -> Result<JobInfo, ServiceError> {
         self.service.catch_up_view().await;

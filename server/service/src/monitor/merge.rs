@@ -11,6 +11,9 @@ use sprawl_core::time::WallTime;
 /// in milliseconds.
 const LAG_MILLIS_MAX: u64 = 3_000;
 
+/// The time within which others take over from a node that has stopped, in milliseconds.
+const TAKEOVER_MILLIS_MAX: u64 = 30_000;
+
 /// A request for some series.
 #[derive(Clone, Debug)]
 pub(crate) struct HistoryQuery {
@@ -64,6 +67,22 @@ impl ClusterHistory {
             let samples = steps.iter().map(|step| step.samples).fold(1.0, f32::max);
             steps.iter().map(|step| f64::from(step.sum)).sum::<f64>() / f64::from(samples)
         })
+    }
+
+    /// Like [`Self::sum`], for an amount that remains while its node takes no sample, such as a
+    /// backlog. Leaves out the times at which such a share is unknown.
+    pub(super) fn known_sum(&self, key: &SeriesKey) -> Vec<Point> {
+        let mut points = self.sum(key);
+        for share in self.nodes.values().filter_map(|node| node.series.get(key)) {
+            points.retain(|point| {
+                let sampled = share.steps.partition_point(|step| step.time <= point.time);
+                share.steps[..sampled].last().is_none_or(|last| {
+                    last.sum == 0.0
+                        || !(1..=TAKEOVER_MILLIS_MAX).contains(&(point.time.0 - last.time.0))
+                })
+            });
+        }
+        points
     }
 
     /// The mean over the nodes that have a point.
@@ -121,6 +140,15 @@ mod tests {
         let history = merge(vec![share(60..=60, 300.0, 30.0), share(60..=60, 300.0, 60.0)]);
         assert_eq!(values(history.sum(&KEY)), [10.0]);
         assert_eq!(values(history.mean(&KEY)), [7.5]);
+    }
+
+    #[test]
+    fn backlog_is_unknown_in_a_second_that_its_node_skipped() {
+        let mut leader = share(10..=12, 500.0, 1.0);
+        leader.series.get_mut(&KEY).expect("a series").steps.remove(1);
+        let history = merge(vec![leader, share(10..=12, 0.0, 1.0), share(2..=2, 0.0, 1.0)]);
+        assert_eq!(values(history.sum(&KEY)), [0.0, 500.0, 0.0, 500.0]);
+        assert_eq!(values(history.known_sum(&KEY)), [0.0, 500.0, 500.0]);
     }
 
     #[test]

@@ -171,7 +171,7 @@ impl Service {
             subscriptions: busiest_subscriptions(&selected, &view, visible, &query),
             usage: BTreeMap::new(),
             start: since,
-            series: aligned_series(&history, &keys, since, query.resolution),
+            series: aligned_series(&history, &view, &keys, since, query.resolution),
             sample,
             view,
         })
@@ -287,6 +287,7 @@ fn check_host_part(query: &MetricsQuery, node: &NodeSample) -> Result<(), Servic
 /// Combines the nodes' series, with one value per step from `start` to the last known point.
 fn aligned_series(
     history: &ClusterHistory,
+    view: &View,
     keys: &[SeriesKey],
     start: WallTime,
     resolution: Resolution,
@@ -299,6 +300,8 @@ fn aligned_series(
     for key in keys {
         let points = match key.metric {
             Metric::Disk => history.max(key),
+            Metric::Backlog if lacks_leader(history, view, &key.subject) => Vec::new(),
+            Metric::Backlog => history.known_sum(key),
             metric if metric.is_percent() => history.mean(key),
             _summed => history.sum(key),
         };
@@ -314,6 +317,14 @@ fn aligned_series(
     let length = series.iter().map(|(_, values)| values.len()).max().unwrap_or(0);
     series.iter_mut().for_each(|(_, values)| values.resize(length, None));
     series
+}
+
+/// Returns whether a node that holds part of a subscription's backlog sent no history.
+fn lacks_leader(history: &ClusterHistory, view: &View, subject: &Subject) -> bool {
+    let Subject::Subscription(id) = subject else { return false };
+    view.subscriptions.get(id).is_some_and(|subscription| {
+        view.partitions_of(subscription).any(|one| history.missing.contains(&one.leader))
+    })
 }
 
 /// Returns up to `limit` topics, or `only` one. Only those get a list of their partitions.

@@ -169,7 +169,7 @@ async fn run_node(
         security,
     };
     let stop = wait_for_stop(signals, node.clone(), memory.as_ref().map(|memory| memory.0.clone()));
-    let options = (options.0, options.1, extras.proxies.clone());
+    let options = (options.0, options.1, extras.proxies.clone(), extras.shown.clone());
     serve_with_options(listeners, protocols, options, node.clone(), settings, features, stop).await;
     let ended = node.shutdown().await;
     drop(memory);

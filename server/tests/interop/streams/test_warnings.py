@@ -8,7 +8,15 @@ from contextlib import closing
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
-from nodes import ADMIN_TOKEN, AUTHENTICATION, BINARIES, Node, running_cluster, wait_for
+from nodes import (
+    ADMIN_TOKEN,
+    AUTHENTICATION,
+    BINARIES,
+    Node,
+    reserve_port,
+    running_cluster,
+    wait_for,
+)
 from test_teams import Team
 
 # The time for which `red.stops` has traffic, so that more is expected.
@@ -107,6 +115,45 @@ def check_reports(node):
         ("red.flows", "red.absent"),
         ("red.stops", None),
     ]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_jobs_sinks_and_mirrors_are_watched(tmp_path):
+    closed = f"127.0.0.1:{reserve_port()}"
+    (tmp_path / "secrets").mkdir()
+    (tmp_path / "secrets/key").write_text("k" * 32)
+    flags = ["--connector-allow", closed, "--connector-secrets-dir", "secrets"]
+    with Node(tmp_path, AUTHENTICATION + flags) as node, Node(tmp_path, name="far") as far:
+        node.call("PUT", "/topics/red.in", {"partitions": 1, "retention": "3m"})
+        for name in ["works", "rests"]:
+            node.call("POST", "/sql", {"sql": f'CREATE STREAM {name} AS SELECT a FROM "red.in"'})
+        node.call("POST", "/jobs/rests/pause")
+        config = {"url": f"http://{closed}/", "signing_secret": "key"}
+        sink = {"name": "hook", "type": "webhook_sink", "topic": "red.in", "config": config}
+        node.call("POST", "/connectors", sink)
+        far.create_topic("far")
+        node.call("POST", "/quotas", {"name": "far", "topics": ["far"], "max_stored_bytes": 1})
+        node.call("POST", "/mirrors", {"name": "dr", "source": [far.url], "topics": ["far"]})
+        expected = {
+            ("consumer_stalled", "connector hook"),
+            ("consumer_stalled", "mirror dr"),
+            ("unread_expiring", "connector hook"),
+            ("unread_expiring", "job rests"),
+        }
+
+        def found():
+            node.call("POST", "/publish", {"topic": "red.in", "payload": '{"a": 1}'})
+            far.call("POST", "/publish", {"topic": "far", "payload": "x"})
+            time.sleep(1)
+            listed = node.get("/warnings")["warnings"]
+            return {(w["kind"], w["reader"]) for w in listed if w["reader"]}
+
+        wait_for("all warnings", lambda: found() == expected, 170)
+        print(sprawlctl(node, "warnings"))
+        assert json.loads(Team(node, "red").send("GET", "/warnings")[1])["warnings"] == []
+        node.call("POST", "/jobs/rests/resume")
+        wait_for("one to clear", lambda: ("unread_expiring", "job rests") not in found(), 60)
 
 
 @pytest.mark.long

@@ -85,7 +85,10 @@ pub(super) const MEMBERS: [(&str, &[&str]); 27] = [
     ),
     ("server/sql", &["core", "server-formats"]),
     ("server/telemetry", &["io", "server-formats"]),
-    ("server/warnings", &["core", "io", "server-formats", "server-service"]),
+    (
+        "server/warnings",
+        &["core", "io", "server-formats", "server-jobs", "server-mirrors", "server-service"],
+    ),
     ("sim-tests", &["connectors", "core", "io", "server"]),
     ("tools/bench", &["core", "io", "launcher", "server"]),
     ("tools/launcher", &[]),

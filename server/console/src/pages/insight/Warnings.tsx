@@ -11,6 +11,7 @@ interface Warning {
   kind: string;
   topic: string | null;
   subscription: string | null;
+  reader: string | null;
   node: string | null;
   since: string;
   seconds_left: number | null;
@@ -52,7 +53,7 @@ export function Warnings() {
             <Table<Warning>
               label="warnings"
               rows={warnings}
-              id={(row) => [row.kind, row.topic, row.subscription, row.node].join(" ")}
+              id={(row) => [row.kind, row.topic, row.subscription, row.reader, row.node].join(" ")}
               filter={({ kind, summary }) => `${words(kind)} ${summary}`}
               empty={
                 <Empty title="No warnings">

@@ -2,6 +2,7 @@
 //! it. Submodules cover node status, membership, the routing table and administration.
 
 pub(crate) mod admin;
+pub(crate) mod config;
 pub(crate) mod dht;
 pub(crate) mod membership;
 pub(crate) mod nodes;

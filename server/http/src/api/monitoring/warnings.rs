@@ -22,6 +22,8 @@ struct ActiveWarning {
     topic: Option<String>,
     /// The affected subscription or consumer group, or `null`.
     subscription: Option<String>,
+    /// The affected job, connector or mirror, such as `job totals`, or `null`.
+    reader: Option<String>,
     /// The affected node, or `null`.
     node: Option<String>,
     /// The time at which the warning was raised (RFC 3339).
@@ -63,6 +65,7 @@ pub(crate) async fn list_warnings(
         kind: one.kind.name(),
         topic: one.topic.map(|topic| topic.to_string()),
         subscription: one.subscription.map(|id| id.to_string()),
+        reader: one.reader,
         node: one.node,
         since: rfc3339(one.since),
         seconds_left: one.time_left.map(|left| left.as_secs()),

@@ -150,6 +150,7 @@ const OPTIONAL_BODIES: [&str; 7] = [
         health::ready,
         membership::membership,
         status::status,
+        super::cluster::config::start_options,
         cluster::status,
         admin::leave,
         admin::decommission,

@@ -144,6 +144,7 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("GET", "/metrics", Monitor),
     // Cluster
     ("GET", "/status", Monitor),
+    ("GET", "/status/config", Monitor),
     ("GET", "/dht", Monitor),
     ("GET", "/cluster/status", Monitor),
     ("POST", "/cluster/leave", Admin),
