@@ -60,8 +60,7 @@ fn unreadable(name: &str, error: &ObjectError) -> ArchiveReadError {
     ArchiveReadError::Away(format!("failed to read the object {name}: {error}"))
 }
 
-#[cfg(test)]
-#[cfg(not(madsim))]
+#[cfg(all(test, not(madsim)))]
 mod tests {
     use std::cell::RefCell;
     use std::fs;
