@@ -26,6 +26,11 @@ install_once() (
   printf '%s\n' "$requirements" >"$folder/.installed"
 )
 
+# The version that the librocksdb-sys bindings are generated for.
+rocksdb_version() {
+  sed -n '/^name = "librocksdb-sys"/{n;s/.*+\(.*\)"/\1/p;}' "$ROOT/Cargo.lock"
+}
+
 find_conda() { command -v micromamba || command -v conda; }
 has_conda() { find_conda >/dev/null; }
 
