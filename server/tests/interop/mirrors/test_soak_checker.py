@@ -1,6 +1,7 @@
 """The checker of `make soak` detects each kind of violation."""
 
 import pytest
+from soak.acks import Ack, Election, Fault, Leader, Redelivery, unexcused
 from soak.checker import (
     Ledger,
     check_growth,
@@ -56,6 +57,41 @@ def test_backup_holds_the_recent_messages_and_no_later_ones(stored, expected):
     backup = ledger.since(15, due={0, 1})
     ledger.next_batch(1)
     assert [text.split(":")[0] for text in check_recent(backup, stored)] == expected
+
+
+def fault(kind):
+    """Strikes node a from second 100 to 105."""
+    moves = {0: "ab", 2: "bc", 3: "ba"}
+    found = {n: Election(Leader(old, 1), Leader(new, 2), 106) for n, (old, new) in moves.items()}
+    return Fault(kind, "a", 100, 105, found)
+
+
+@pytest.mark.parametrize(
+    ("kind", "acked", "partition", "delivered", "is_excused"),
+    [
+        pytest.param("kill", 99.9, 0, 107, True, id="just before the leader dies"),
+        pytest.param("pause", 105.1, 0, 107, True, id="at a replaced leader that resumes"),
+        pytest.param("break_link", 101, 0, 107, True, id="at an isolated leader"),
+        pytest.param("break_link", 101, 3, 107, True, id="at a leader cut off from its successor"),
+        pytest.param("kill", 98, 0, 107, False, id="long before the fault"),
+        pytest.param("pause", 106.5, 0, 107, False, id="after the leader knows"),
+        pytest.param("kill", 103, 0, 107, False, id="at the next leader"),
+        pytest.param("kill", 99.5, 0, 99.9, False, id="delivered before the fault"),
+        pytest.param("pause", 99.9, 1, 107, False, id="the leader stays"),
+        pytest.param("break_link", 101, 2, 107, False, id="a handover between other nodes"),
+        pytest.param("kill", 99.9, 3, 107, False, id="a follower dies"),
+        pytest.param("flip_bit", 99.9, 0, 107, False, id="no node fails"),
+        pytest.param("kill", 99.9, None, 107, False, id="a Kafka commit"),
+    ],
+)
+def test_only_a_failover_excuses_a_lost_ack(kind, acked, partition, delivered, is_excused):
+    again = Redelivery(7, delivered, Ack(acked - 0.01, acked, partition))
+    assert list(unexcused([again], [fault(kind)])) == ([] if is_excused else [7])
+
+
+def test_a_failover_does_not_excuse_losing_the_second_ack():
+    again = [Redelivery(7, time + 2, Ack(time, time, 0)) for time in (100, 103)]
+    assert list(unexcused(again, [fault("pause")])) == [7]
 
 
 def test_second_reading():

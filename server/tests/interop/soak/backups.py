@@ -6,7 +6,7 @@ import time
 from dataclasses import dataclass
 
 from nodes import ADMIN_TOKEN, AUTHENTICATION, Node
-from soak import checker, consumers, protocols
+from soak import acks, checker, consumers, protocols
 
 
 def control(node, *arguments):
@@ -29,8 +29,9 @@ class Backup:
 
 
 class Backups:
-    def __init__(self, ledgers, subscription):
+    def __init__(self, ledgers, subscription, faults):
         self.ledgers, self.subscription, self.newest = ledgers, subscription, None
+        self.faults = faults
 
     def back_up(self, node, violations):
         """Progress is a backup that passes verification."""
@@ -72,11 +73,15 @@ class Backups:
     def check_position(self, node, backup):
         ledger = backup.ledgers[consumers.TOPIC]
         reader = protocols.Reader(consumers.TOPIC, ledger)
-        reader.settled = {n: at for n, at in self.subscription.settled.items() if at < backup.began}
+        for number, confirmed in self.subscription.settled.items():
+            reader.settled[number] = [ack for ack in confirmed if ack.confirmed < backup.began]
         # Messages that were in flight return when their leases end.
         deadline = time.monotonic() + 2 * consumers.LEASE_SECONDS
         for count in consumers.pull(node, reader):
             if not count and time.monotonic() > deadline:
                 break
         lost = ledger.acknowledged.difference(backup.received, reader.received)
-        return checker.describe({"lost": lost, checker.RETURNED: reader.returned})
+        for one in reader.returned:
+            print(f"restored subscription: {one.evidence(self.faults)}")
+        returned = list(acks.unexcused(reader.returned, self.faults))
+        return checker.describe({"lost": lost, checker.RETURNED: returned})

@@ -2,6 +2,7 @@
 
 import time
 
+from soak.acks import Ack, Leader
 from soak.protocols import kafka_settings, write_in_sequence
 
 from clients import consumer
@@ -19,6 +20,10 @@ def prepare(node):
     node.call("POST", "/consumer-groups", {"id": "members", "session_timeout": "10s", **settings})
 
 
+def leaders(node):
+    return [Leader(one["leader"], one["epoch"]) for one in node.partitions(TOPIC)]
+
+
 def write(node, ledger):
     def publish(payload, fields):
         key = str(fields["sequence"] % ledger.keys)
@@ -33,8 +38,11 @@ def pull(node, reader, name="shared"):
         messages = node.get(f"/subscriptions/{name}/messages?max={BATCH}&wait=1s")["messages"]
         numbers = {one["ack_token"]: reader.deliver(one.get("payload"), asked) for one in messages}
         if numbers:
+            sent = time.monotonic()
             answer = node.call("POST", f"/subscriptions/{name}/ack", {"tokens": list(numbers)})
-            reader.settle(numbers[token] for token in numbers.keys() - set(answer["expired"]))
+            for one in messages:
+                if (token := one["ack_token"]) not in answer["expired"]:
+                    reader.settle(numbers[token], Ack(sent, time.monotonic(), one["partition"]))
         yield len(numbers)
 
 
@@ -58,7 +66,10 @@ def join_kafka(node, reader):
                 if not one.error():
                     numbers[one.partition(), one.offset()] = reader.deliver(one.value(), joined)
             if numbers:
+                sent = time.monotonic()
                 commits = client.commit(asynchronous=False)
                 ends = {one.partition: one.offset for one in commits if not one.error}
-                reader.settle(n for (part, at), n in numbers.items() if at < ends.get(part, 0))
+                for (partition, offset), number in numbers.items():
+                    if offset < ends.get(partition, 0):
+                        reader.settle(number, Ack(sent, time.monotonic()))
             yield len(numbers)

@@ -11,6 +11,7 @@ from calls import Client
 from confluent_kafka import TopicPartition
 from nodes import ADMIN_TOKEN
 from paho.mqtt import client as mqtt
+from soak.acks import Redelivery, unexcused
 from soak.checker import RETURNED, check_messages, describe
 from soak.cluster import PASSWORD, USER
 
@@ -40,7 +41,7 @@ class Reader:
         self.topic, self.ledger = topic, ledger
         self.redelivers, self.is_ordered = redelivers, is_ordered
         self.offset, self.received = 0, []
-        # When each acknowledgement was confirmed, and the numbers that came again nevertheless.
+        # The confirmed acknowledgements of each number, and the deliveries that followed one.
         self.settled, self.returned = {}, []
 
     def record(self, payloads):
@@ -50,17 +51,16 @@ class Reader:
     def deliver(self, payload, asked):
         """Records a message that was requested at the time `asked`, and returns its number."""
         self.received.append(number := decode(payload))
-        if self.settled.get(number, asked) < asked:
-            self.returned.append(number)
+        if earlier := [ack for ack in self.settled.get(number, []) if ack.confirmed < asked]:
+            self.returned.append(Redelivery(number, time.monotonic(), earlier[-1]))
         return number
 
-    def settle(self, numbers):
-        for number in numbers:
-            self.settled.setdefault(number, time.monotonic())
+    def settle(self, number, ack):
+        self.settled.setdefault(number, []).append(ack)
 
-    def check(self):
+    def check(self, faults):
         yield from check_messages(self.ledger, self.received, self.redelivers, self.is_ordered)
-        yield from describe({RETURNED: self.returned})
+        yield from describe({RETURNED: list(unexcused(self.returned, faults))})
 
 
 def write_in_sequence(ledger, publish):

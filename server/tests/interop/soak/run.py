@@ -18,7 +18,7 @@ from random import Random
 from confluent_kafka import KafkaException
 from grpc import RpcError
 from nodes import running_cluster, wait_for
-from soak import checker, chores, cluster, consumers, faults, protocols
+from soak import acks, checker, chores, cluster, consumers, faults, protocols
 from soak.backups import Backups
 from soak.link import spawn
 
@@ -26,6 +26,8 @@ CLIENT_ERRORS = (OSError, AssertionError, RuntimeError, HTTPException, KafkaExce
 CLIENT_ERRORS += (subprocess.TimeoutExpired,)
 FAULTS = [faults.kill, faults.pause, faults.break_link, faults.flip_bit]
 RECOVERY_SECONDS = 120
+# The time after a fault within which its failovers begin.
+FAILOVER_SECONDS = 3
 # A client makes up for this much lateness, so that the load does not depend on the latency.
 CATCH_UP_SECONDS = 20
 PROTOCOLS = {
@@ -55,7 +57,8 @@ class Soak:
             name: protocols.Reader(consumers.TOPIC, keyed, True, is_ordered)
             for name, (_, is_ordered) in CONSUMERS.items()
         }
-        self.backups, self.violations = Backups(self.ledgers, self.readers["subscription"]), []
+        self.faults, self.violations = [], []
+        self.backups = Backups(self.ledgers, self.readers["subscription"], self.faults)
         threading.excepthook = lambda failure: self.violations.append(repr(failure.exc_value))
 
     def now(self):
@@ -103,12 +106,13 @@ class Soak:
             self.start(f"{name} {number}", client, self.readers[name], poll, self.reading_ended)
         self.start("topics", chores.churn_topics, self.violations, 3, ended)
         self.start("retention", chores.expire, [0], 1, ended)
-        self.start("backups", self.backups.back_up, self.violations, 20 * poll, ended)
+        interval = min(20 * poll, self.options.seconds / 4)
+        self.start("backups", self.backups.back_up, self.violations, interval, ended)
 
     def inject_faults(self):
         random, duration = Random(self.options.seed), self.options.seconds
         for fault in itertools.cycle(FAULTS):
-            time.sleep(min(20, duration / 12))
+            time.sleep(min(20 - FAILOVER_SECONDS, duration / 12))
             for node in self.nodes:
                 node.wait_until_ready()
             if (began := self.now()) > duration:
@@ -119,10 +123,51 @@ class Soak:
             # The first node is never killed, so its leaks add up. Only the last is damaged, so
             # every message keeps an intact copy.
             victims = {faults.kill: self.nodes[1:], faults.flip_bit: self.nodes[2:]}
-            node = random.choice(victims.get(fault, self.nodes))
-            self.say(f"{fault.__name__} {node.name}")
-            if fault(node, random):
+            if self.inject(fault, random.choice(victims.get(fault, self.nodes)), random):
                 self.progress[fault.__name__].append(began)
+
+    def inject(self, fault, node, random):
+        """Runs one fault, and records the elections that follow it."""
+        before = self.leaders(node)
+        self.say(f"{fault.__name__} {node.name}")
+        began, took_effect, ended = time.monotonic(), fault(node, random), time.monotonic()
+        node.wait_until_ready()
+        elections = self.watch_elections(before)
+        self.faults.append(acks.Fault(fault.__name__, node.name, began, ended, elections))
+        return took_effect
+
+    def watch_elections(self, before):
+        """Asks the nodes until they agree, and notes when each finds that it was replaced."""
+        elections, end = {}, time.monotonic() + FAILOVER_SECONDS
+
+        def agree():
+            views = set()
+            for node in self.nodes:
+                views.add(view := tuple(self.leaders(node)))
+                for partition, (old, new) in enumerate(zip(before, view, strict=True)):
+                    if old.node == node.name and new.epoch > old.epoch:
+                        elections.setdefault(partition, acks.Election(old, new, time.monotonic()))
+                time.sleep(0.1)
+            return len(views) == 1 and time.monotonic() > end
+
+        wait_for("agreement on the leaders", agree, RECOVERY_SECONDS)
+        return elections
+
+    def leaders(self, node):
+        def ask():
+            with contextlib.suppress(*CLIENT_ERRORS):
+                return consumers.leaders(node)
+            return None
+
+        return wait_for("the leaders", ask, RECOVERY_SECONDS)
+
+    def report(self, name, reader):
+        self.say(f"{name}: {len(reader.received)} read, {len(reader.ledger.acknowledged)} due")
+        for one in reader.returned:
+            self.say(f"{name}: {one.evidence(self.faults)}")
+        if total := len(reader.returned):
+            excused = total - len(list(acks.unexcused(reader.returned, self.faults)))
+            self.say(f"{name}: failovers explain {excused} of {total} deliveries after an ack")
 
     def stop(self, ended):
         ended.set()
@@ -154,8 +199,8 @@ class Soak:
         self.stop(self.reading_ended)
         checks, duration = [], self.options.seconds
         for name, one in self.readers.items():
-            self.say(f"{name}: {len(one.received)} read, {len(one.ledger.acknowledged)} due")
-            checks.append((name, one.check()))
+            self.report(name, one)
+            checks.append((name, one.check(self.faults)))
         checks += [(topic, self.read_again(topic)) for topic in self.ledgers]
         self.say({name: len(times) for name, times in self.progress.items()})
         checks += [(n, checker.check_progress(t, duration)) for n, t in self.progress.items()]
