@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all, join4};
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::{DiskId, TopicName};
+use sprawl_core::ids::DiskId;
 use sprawl_core::insight::warnings::SAMPLE_INTERVAL;
 use sprawl_core::wire;
 use sprawl_server_service::Service;
@@ -23,7 +23,7 @@ use crate::node::NodeChecks;
 use crate::positions::{self, Features};
 use crate::readers::Readers;
 use crate::topics::Topics;
-use crate::warning::{Report, Warning};
+use crate::warning::{Kind, Report, Warning};
 
 /// The number of nodes that follow all topics and consumers.
 const WATCHERS: usize = 3;
@@ -131,21 +131,23 @@ impl Watcher {
         earlier: &Report,
         all: &mut Vec<Warning>,
     ) {
-        let mut held = self.held.check(now, &earlier.warnings, |topic: &TopicName| {
-            let ranges = view.topics.get(topic).into_iter().flat_map(|one| &one.partitions);
-            let leaders = ranges.map(|range| {
+        let topics = view.topics.iter().map(|(name, topic)| {
+            let leaders = topic.partitions.iter().map(|range| {
                 let leader = view.partitions.get(&range.partition)?.leader;
                 (stats.contains_key(&range.partition) && reporters.contains(&leader))
                     .then_some(leader)
             });
-            leaders.collect()
+            (name.clone(), leaders.collect::<Vec<_>>())
         });
+        self.held.observe(now, topics.collect());
         let current: BTreeSet<_> = all.iter().map(Warning::key).collect();
-        held.retain(|one| {
-            one.subscription.as_ref().is_some_and(|id| view.subscriptions.contains_key(id))
+        let held = earlier.warnings.iter().filter(|one| {
+            one.kind == Kind::UnreadExpiring
+                && one.topic.as_ref().is_some_and(|topic| self.held.contains(now, topic))
+                && one.subscription.as_ref().is_some_and(|id| view.subscriptions.contains_key(id))
                 && !current.contains(&one.key())
         });
-        all.extend(held.into_iter().cloned());
+        all.extend(held.cloned());
     }
 }
 

@@ -5,42 +5,33 @@ use std::time::Duration;
 
 use sprawl_core::ids::{DiskId, TopicName};
 
-use crate::warning::{Kind, Warning};
-
 /// The time in which a new leader finds a trend again.
 const HOLD_TIME: Duration = Duration::from_secs(120);
 
 /// The leader of each partition of a topic, or `None` where it did not report.
 pub(crate) type Leaders = Vec<Option<DiskId>>;
 
-/// The leaders of each topic that has a warning, and the time until which it is kept.
+/// The leaders of each topic, and the time until which its warnings are kept.
 #[derive(Default)]
 pub(crate) struct Held(BTreeMap<TopicName, (Leaders, Duration)>);
 
 impl Held {
-    /// Returns those of the `earlier` warnings whose absence would prove nothing.
-    pub(crate) fn check<'a>(
-        &mut self,
-        now: Duration,
-        earlier: &'a [Warning],
-        leaders_of: impl Fn(&TopicName) -> Leaders,
-    ) -> Vec<&'a Warning> {
-        let (mut before, mut held) = (std::mem::take(&mut self.0), Vec::new());
-        for warning in earlier.iter().filter(|one| one.kind == Kind::UnreadExpiring) {
-            let Some(topic) = &warning.topic else { continue };
-            let (leaders, until) = self.0.entry(topic.clone()).or_insert_with(|| {
-                let leaders = leaders_of(topic);
-                match before.remove(topic) {
-                    Some((known, until)) if known == leaders => (leaders, until),
-                    None if !leaders.contains(&None) => (leaders, now),
-                    Some(_) | None => (leaders, now + HOLD_TIME),
-                }
-            });
-            if now < *until && !leaders.is_empty() {
-                held.push(warning);
-            }
+    /// Records the leaders of all topics, because a warning can arrive after its author has failed.
+    pub(crate) fn observe(&mut self, now: Duration, topics: Vec<(TopicName, Leaders)>) {
+        let mut before = std::mem::take(&mut self.0);
+        for (topic, leaders) in topics {
+            let until = match before.remove(&topic) {
+                Some((known, until)) if known == leaders => until,
+                Some(_) => now + HOLD_TIME,
+                None => now,
+            };
+            self.0.insert(topic, (leaders, until));
         }
-        held
+    }
+
+    /// Returns whether the absence of a warning about this topic would prove nothing.
+    pub(crate) fn contains(&self, now: Duration, topic: &TopicName) -> bool {
+        self.0.get(topic).is_some_and(|(_, until)| now < *until)
     }
 }
 
@@ -50,13 +41,13 @@ mod tests {
 
     #[test]
     fn warning_is_held_until_a_new_leader_has_a_trend() {
-        let warning = Warning::new(Kind::UnreadExpiring, String::new(), ("", ""));
-        let (earlier, mut held) =
-            ([Warning { topic: "t".parse().ok(), ..warning }], Held::default());
+        let (topic, mut held) = ("t".parse::<TopicName>().expect("a name"), Held::default());
         let rounds = [(0, Some(1)), (10, None), (20, Some(2)), (130, Some(2)), (140, Some(2))];
-        let counts = rounds.map(|(now, leader)| {
-            held.check(Duration::from_secs(now), &earlier, |_| vec![leader.map(DiskId)]).len()
+        let found = rounds.map(|(seconds, leader)| {
+            let now = Duration::from_secs(seconds);
+            held.observe(now, vec![(topic.clone(), vec![leader.map(DiskId)])]);
+            held.contains(now, &topic)
         });
-        assert_eq!(counts, [0, 1, 1, 1, 0]);
+        assert_eq!(found, [false, true, true, true, false]);
     }
 }
