@@ -54,4 +54,6 @@ def create_nodes(folder, volume):
     # A small cache and small files reach their steady size before the baseline is measured.
     # A node sizes its files by its disk, so the disk follows the volume of the writes.
     flags += ["--memory-max-size", "1MiB", "--disk-max-size", f"{max(128, 20 * volume)}MiB"]
+    # The default history of metrics is still growing after an hour.
+    flags += ["--metrics-history-size", "1MiB"]
     return [SoakNode(folder, flags, f"node-{n}", str(folder / "ca.pem")) for n in range(3)]
