@@ -20,6 +20,8 @@ from clients import consumer, producer
 PADDING = "soak-padding" * 40
 DAMAGED = -1
 TIMEOUT = 10
+# The messages in a step of the Kafka writer, on average: it commits three, and aborts one.
+KAFKA_STEP = 4
 
 
 def encode(number, scale=1):

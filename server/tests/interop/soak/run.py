@@ -97,7 +97,8 @@ class Soak:
 
         ledgers, interval, ended = self.ledgers, 1 / self.options.rate, self.writing_ended
         for name, (writer, reader) in PROTOCOLS.items():
-            self.start(f"{name} writer", writer, ledgers[name], interval, ended)
+            step = protocols.KAFKA_STEP if name == "kafka" else 1
+            self.start(f"{name} writer", writer, ledgers[name], step * interval, ended)
             read(f"{name} reader", reader, name, ledgers[name], name == "mqtt")
         read("mqtt topic", protocols.read_http, "mqtt", ledgers["mqtt"])
         read("job", protocols.read_http, "copied", ledgers["kafka"])
@@ -229,7 +230,7 @@ def main():
     parser = argparse.ArgumentParser(prog=".ci/soak", description=__doc__)
     parser.add_argument("--seconds", type=int, default=checker.HOUR, help="duration (3600)")
     parser.add_argument("--seed", type=int, default=1, help="chooses nodes and fault lengths (1)")
-    parser.add_argument("--rate", type=int, default=50, help="writes/s per protocol (50)")
+    parser.add_argument("--rate", type=int, default=50, help="messages/s per protocol (50)")
     parser.add_argument("--scale", type=int, default=1, help="message size, in 500 bytes (1)")
     options = parser.parse_args()
     if min(options.seconds, options.rate, options.scale) < 1:
