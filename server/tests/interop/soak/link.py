@@ -56,6 +56,8 @@ class Link:
 
     def _forward(self, datagram, sender):
         with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as upstream:
+            # On the nodes' address, this socket could take the port of one that is restarting.
+            upstream.bind(("127.0.0.2", 0))
             upstream.connect(self.target)
             upstream.send(datagram)
             while select.select([upstream], [], [], REPLY_SECONDS)[0]:

@@ -131,13 +131,24 @@ class Soak:
         """Runs one fault, and records the elections that follow it."""
         before = self.leaders(node)
         self.say(f"{fault.__name__} {node.name}")
+        successors, is_over = {}, threading.Event()
+        watcher = spawn(self.watch_successors, node, before, successors, is_over)
         began, took_effect, ended = time.monotonic(), fault(node, random), time.monotonic()
+        is_over.set()
         node.wait_until_ready()
-        elections = self.watch_elections(before)
+        watcher.join()
+        elections = self.watch_elections(before, successors)
         self.faults.append(acks.Fault(fault.__name__, node.name, began, ended, elections))
         return took_effect
 
-    def watch_elections(self, before):
+    def watch_successors(self, node, before, successors, is_over):
+        """Notes each partition's next leader during a fault, before a second election hides it."""
+        while not is_over.wait(0.1):
+            for partition, new in enumerate(self.leaders(node)):
+                if new.epoch > before[partition].epoch:
+                    successors.setdefault(partition, new)
+
+    def watch_elections(self, before, successors):
         """Asks the nodes until they agree, and notes when each finds that it was replaced."""
         elections, end = {}, time.monotonic() + FAILOVER_SECONDS
 
@@ -147,7 +158,8 @@ class Soak:
                 views.add(view := tuple(self.leaders(node)))
                 for partition, (old, new) in enumerate(zip(before, view, strict=True)):
                     if old.node == node.name and new.epoch > old.epoch:
-                        elections.setdefault(partition, acks.Election(old, new, time.monotonic()))
+                        first = successors.get(partition, new)
+                        elections.setdefault(partition, acks.Election(old, first, time.monotonic()))
                 time.sleep(0.1)
             return len(views) == 1 and time.monotonic() > end
 
