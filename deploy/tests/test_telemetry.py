@@ -475,9 +475,9 @@ def test_hanging_collector_delays_neither_publishes_nor_shutdown(tmp_path):
         ("OTEL_LOGS_EXPORTER", "otlp", "use none"),
     ],
 )
-def test_invalid_setting_only_causes_a_clear_warning(tmp_path, traces, name, value, reason):
-    value = value.replace("RECEIVER", traces.url.removeprefix("http://"))
-    node = TracedNode(tmp_path, traces.url, {"OTEL_TRACES_SAMPLER": "traceidratio", name: value})
+def test_invalid_setting_only_causes_a_clear_warning(tmp_path, receiver, name, value, reason):
+    value = value.replace("RECEIVER", receiver.url.removeprefix("http://"))
+    node = TracedNode(tmp_path, receiver.url, {"OTEL_TRACES_SAMPLER": "traceidratio", name: value})
     with node:
         node.publish("orders")
     log = node.log.read_text()
