@@ -18,6 +18,7 @@ mod consumers;
 mod driver;
 mod held;
 mod hot_keys;
+mod mqtt;
 mod node;
 mod positions;
 mod readers;

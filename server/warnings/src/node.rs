@@ -12,6 +12,7 @@ use sprawl_server_service::cluster::node_name;
 use sprawl_server_service::host::Reading;
 use sprawl_server_service::monitor::blocking;
 
+use crate::mqtt::SessionLosses;
 use crate::retention::Retention;
 use crate::warning::{Kind, Warning, roughly};
 
@@ -23,6 +24,7 @@ const CHANGE_WEIGHT: f64 = 0.1;
 #[derive(Default)]
 pub(crate) struct NodeChecks {
     retention: Retention,
+    sessions: SessionLosses,
     space: Space,
     disk: SlowDisk,
     /// The sum of each shard's durable entries, which changes with every write.
@@ -55,6 +57,7 @@ impl NodeChecks {
         if let Some(shards) = &shards {
             warnings.extend(self.retention.check(service, now, shards).await);
         }
+        warnings.extend(self.sessions.check(service, now).await);
         warnings
     }
 

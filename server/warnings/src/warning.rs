@@ -43,7 +43,8 @@ pub struct Warning {
     pub topic: Option<TopicName>,
     /// The affected subscription or consumer group.
     pub subscription: Option<SubscriptionId>,
-    /// The affected job, connector or mirror, such as `job totals`. Only monitors see these.
+    /// The affected job, connector or mirror, such as `job totals`, or `MQTT sessions`. Only
+    /// monitors see these.
     pub reader: Option<String>,
     /// The affected node.
     pub node: Option<String>,

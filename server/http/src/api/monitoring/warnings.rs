@@ -22,7 +22,7 @@ struct ActiveWarning {
     topic: Option<String>,
     /// The affected subscription or consumer group, or `null`.
     subscription: Option<String>,
-    /// The affected job, connector or mirror, such as `job totals`, or `null`.
+    /// The affected job, connector or mirror, such as `job totals`; `MQTT sessions`; or `null`.
     reader: Option<String>,
     /// The affected node, or `null`.
     node: Option<String>,
