@@ -31,6 +31,7 @@ mod secrets;
 mod simulated;
 #[cfg(not(madsim))]
 mod tls;
+mod traffic;
 #[cfg(not(madsim))]
 mod webhook;
 #[cfg(not(madsim))]
@@ -60,5 +61,6 @@ pub use secrets::Secrets;
 pub use simulated::{ConnectorConfig, Environment, has_outside_systems, open, set_outside_systems};
 #[cfg(not(madsim))]
 pub use tls::{check_ca_pem, tls_client_config};
+pub use traffic::{count_outside_bytes, outside_bytes};
 #[cfg(not(madsim))]
 pub use webhook::WebhookSinkConfig;

@@ -23,6 +23,7 @@ use crate::error::{ConfigError, ConnectorError, check_range, one_line, root_caus
 use crate::http_url::HttpUrl;
 use crate::secrets::{SecretName, Secrets};
 use crate::tls::CaPem;
+use crate::traffic::count_outside_bytes;
 use crate::webhook_headers::AddedHeaders;
 use crate::{envelope, tls};
 
@@ -322,6 +323,7 @@ impl WebhookRequest {
         {
             received += chunk.len();
         }
+        count_outside_bytes(self.body.len() + received);
         check_status(&response)
     }
 

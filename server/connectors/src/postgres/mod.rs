@@ -3,6 +3,7 @@
 mod cascade;
 mod change;
 mod checkpoint;
+mod counted;
 mod cursor;
 mod fingerprint;
 mod log_reader;

@@ -17,6 +17,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
+use super::counted::CountedStream;
 use super::url::SslMode;
 use crate::allow_list::Destination;
 use crate::error::{ConfigError, ConnectorError};
@@ -28,7 +29,7 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIME: Duration = Duration::from_secs(30);
 
 /// A connection with or without TLS.
-pub(super) type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+pub(super) type Socket = CountedStream<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
 
 /// A server, and a way to connect to it.
 #[derive(Clone)]
@@ -84,7 +85,7 @@ impl Endpoint {
         self.address = Some(socket.peer_addr()?);
         socket.set_nodelay(true)?;
         SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_TIME))?;
-        let Some(config) = self.tls.clone() else { return Ok(Either::Left(socket)) };
+        let Some(config) = self.tls.clone() else { return Ok(CountedStream(Either::Left(socket))) };
         let mut request = BytesMut::new();
         frontend::ssl_request(&mut request);
         socket.write_all(&request).await?;
@@ -94,6 +95,6 @@ impl Endpoint {
         }
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let stream = TlsConnector::from(config).connect(name, socket).await?;
-        Ok(Either::Right(Box::new(stream)))
+        Ok(CountedStream(Either::Right(Box::new(stream))))
     }
 }

@@ -37,6 +37,7 @@ use crate::error::{ConfigError, ConnectorError, check_range, root_cause};
 use crate::http_url::HttpUrl;
 use crate::secrets::{Secret, SecretName, Secrets};
 use crate::tls::{self, CaPem};
+use crate::traffic::count_outside_bytes;
 use parquet_column::DeclaredType;
 use parquet_file::ParquetLayout;
 use time_path::TimePath;
@@ -242,6 +243,7 @@ impl S3Sink {
         let encoded = tokio::task::spawn_blocking(move || encode(&batch, &config, fields.as_ref()));
         let objects =
             encoded.await.map_err(|error| ConnectorError::retryable(error.to_string()))??;
+        let bytes: usize = objects.iter().map(|object| object.body.len()).sum();
         let upload = |Object { period, body, digest }| {
             // Query engines expect the files directly in the folder of their period.
             let separator = if period.is_empty() { '/' } else { '-' };
@@ -253,6 +255,7 @@ impl S3Sink {
         };
         let mut uploads = stream::iter(objects).map(upload).buffer_unordered(UPLOADS_MAX);
         while uploads.try_next().await.map_err(|error| upload_error(&error))?.is_some() {}
+        count_outside_bytes(bytes);
         Ok(Vec::new())
     }
 }

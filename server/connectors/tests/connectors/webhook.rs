@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, KeyInit, Mac as _};
 use serde_json::{Value, json};
 use sha2::Sha256;
-use sprawl_connectors::{Connector, ConnectorError, ConnectorKind};
+use sprawl_connectors::{Connector, ConnectorError, ConnectorKind, outside_bytes};
 
 use crate::endpoint::{Endpoint, Request, SILENCE};
 use crate::fixture::{Fixture, SIGNING_KEY, batch};
@@ -70,6 +70,15 @@ async fn repeated_write_continues_at_the_failed_message_and_keeps_rejections() {
     let rejections = sink.write(&batch).await.expect("delivered");
     assert_eq!(rejections.iter().map(|one| one.offset).collect::<Vec<_>>(), [11]);
     assert_eq!(offsets(&endpoint), [10, 11, 12, 12, 13]);
+}
+
+#[tokio::test]
+async fn request_body_counts_as_outside_bytes() {
+    let (endpoint, _fixture, mut sink) = start(&[], json!({})).await;
+    let before = outside_bytes();
+    assert_eq!(sink.write(&batch(&[b"1"])).await, Ok(vec![]));
+    // Other tests share the total.
+    assert!(outside_bytes() - before >= endpoint.requests()[0].body.len() as u64);
 }
 
 #[tokio::test]

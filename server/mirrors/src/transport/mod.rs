@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use reqwest::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
 use reqwest::{Client, Url, redirect};
-use sprawl_connectors::Secrets;
+use sprawl_connectors::{Secrets, count_outside_bytes};
 use sprawl_core::wire::FRAME_BYTES_MAX;
 use sprawl_server_formats::text::root_cause;
 use sprawl_server_service::Service;
@@ -56,6 +56,7 @@ impl Transport {
     ) -> Result<HttpReply, LinkError> {
         let unreachable = |error: reqwest::Error| LinkError::Unreachable(root_cause(&error));
         let client = self.client.get_or_try_init(|| build_client(connection)).await?;
+        let sent_bytes = body.len();
         let mut request = client.post(url).header(CONTENT_TYPE, "application/json").body(body);
         if let Some(name) = &connection.token_secret {
             // It is read for each request, so that a new token needs no restart.
@@ -67,9 +68,11 @@ impl Transport {
             request = request.header(ACCEPT_ENCODING, "zstd");
         }
         let mut response = request.send().await.map_err(unreachable)?;
+        count_outside_bytes(sent_bytes);
         let (status, mut body) = (response.status().as_u16(), Vec::new());
         let is_compressed = response.headers().contains_key(CONTENT_ENCODING);
         while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
+            count_outside_bytes(chunk.len());
             if body.len() + chunk.len() > FRAME_BYTES_MAX {
                 return Err(LinkError::malformed());
             }

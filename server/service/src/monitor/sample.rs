@@ -32,7 +32,7 @@ pub struct NodeSample {
     pub memory: f64,
     /// Disk usage in percent.
     pub disk: f64,
-    /// Bytes per second to and from clients and peers.
+    /// Bytes per second to and from clients, peers and outside systems.
     pub network: f64,
     pub(crate) disk_free_bytes: u64,
     /// Messages published per second, without system topics.

@@ -10,6 +10,7 @@ use sprawl_core::ids::{DiskId, TopicName};
 use sprawl_core::insight::history::History;
 use sprawl_core::insight::series::{Metric, Subject};
 use sprawl_core::time::WallTime;
+use sprawl_io::archive::RequestCounts;
 use sprawl_server_formats::duration::wall_now;
 use tokio::time::Instant;
 
@@ -33,8 +34,8 @@ struct Sampler {
     window: TrafficWindow,
     /// The bytes sent to and received from each peer, up to the previous sample.
     peer_bytes: BTreeMap<DiskId, (u64, u64)>,
-    /// The bytes to and from all clients, up to the previous sample.
-    client_bytes: u64,
+    /// The bytes to and from everything but peers, up to the previous sample.
+    other_bytes: u64,
 }
 
 /// Loads the saved history, then samples until the node stops.
@@ -68,8 +69,8 @@ impl Sampler {
         if let Some(saved) = directory.and_then(load) {
             *lock(&monitor.history) = saved;
         }
-        let client_bytes = service.client_bytes();
-        Self { service, monitor, host, window: TrafficWindow::default(), peer_bytes, client_bytes }
+        let other_bytes = non_peer_bytes(&service);
+        Self { service, monitor, host, window: TrafficWindow::default(), peer_bytes, other_bytes }
     }
 
     /// Records the `seconds` that ended with the second at `time`.
@@ -111,8 +112,8 @@ impl Sampler {
         let details = self.host.as_ref().and_then(|host| host.details());
         let own = details.as_ref().map(|details| details.process);
         let peers = self.peers(view, seconds);
-        let before = std::mem::replace(&mut self.client_bytes, self.service.client_bytes());
-        let network = self.client_bytes.saturating_sub(before) as f64 / seconds
+        let before = std::mem::replace(&mut self.other_bytes, non_peer_bytes(&self.service));
+        let network = self.other_bytes.saturating_sub(before) as f64 / seconds
             + peers.iter().map(|peer| peer.sent_byte_rate + peer.received_byte_rate).sum::<f64>();
         let mut usage = lock(&self.monitor.usage);
         usage.details = details;
@@ -160,6 +161,17 @@ impl Sampler {
         };
         peers.map(sample).collect()
     }
+}
+
+/// Returns the bytes exchanged with clients, the object store, and by mirrors and connectors.
+fn non_peer_bytes(service: &Service) -> u64 {
+    let store = service.0.node.archive().map_or(0, |one| store_bytes(one.kind(), one.requests()));
+    service.client_bytes() + store + sprawl_connectors::outside_bytes()
+}
+
+/// Returns the network traffic of an object store. That of a folder is file I/O.
+fn store_bytes(kind: &str, counts: RequestCounts) -> u64 {
+    if kind == "folder" { 0 } else { counts.bytes_sent + counts.bytes_read }
 }
 
 fn record_node(history: &mut History, sample: &NodeSample) {
@@ -224,5 +236,16 @@ fn record_traffic(
     }
     for (&id, traffic) in &activity.partitions {
         history.record(&Subject::Partition(id), &rates(traffic));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_remote_store_counts_as_network_traffic() {
+        let counts = RequestCounts { bytes_sent: 30, bytes_read: 4, ..RequestCounts::default() };
+        assert_eq!((store_bytes("s3", counts), store_bytes("folder", counts)), (34, 0));
     }
 }

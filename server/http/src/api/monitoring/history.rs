@@ -98,7 +98,7 @@ struct NodeMetrics {
     memory: Option<f64>,
     /// Usage of the data directory's file system or size limit in percent.
     disk: Option<f64>,
-    /// Bytes to and from clients and other nodes.
+    /// Bytes to and from clients, other nodes and outside systems.
     network: Option<f64>,
     /// Open client connections.
     connections: u64,
