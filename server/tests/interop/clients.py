@@ -8,6 +8,7 @@ from confluent_kafka import (
     OFFSET_BEGINNING,
     Consumer,
     KafkaError,
+    KafkaException,
     Producer,
     TopicPartition,
 )
@@ -45,6 +46,19 @@ def deliver(client, topic, records):
         client.produce(topic, on_delivery=lambda _, report: reports.append(report), **arguments)
     assert client.flush(TIMEOUT) == 0, "some records got no response"
     return reports
+
+
+def produce_error(client, topic, record=b"value"):
+    """Sends one record, and returns its error code or None.
+
+    librdkafka raises the error of a topic if the metadata arrives before the record is queued.
+    Otherwise the error is in the delivery report.
+    """
+    try:
+        (report,) = deliver(client, topic, [record])
+    except KafkaException as exception:
+        return exception.args[0].code()
+    return report.error() and report.error().code()
 
 
 def send(client, topic, records):

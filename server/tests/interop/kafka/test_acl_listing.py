@@ -6,7 +6,7 @@ from confluent_kafka import KafkaError
 from confluent_kafka.admin import AclBinding, AclBindingFilter
 from nodes import ADMIN_TOKEN, AUTHENTICATION, BINARIES, Node
 
-from clients import TIMEOUT, admin, deliver, producer, result, send
+from clients import TIMEOUT, admin, produce_error, producer, result, send
 
 PASSWORD = "correct horse battery"
 ALLOW = ("TOPIC", "shop", "PREFIXED", "User:ann", "*", "WRITE", "ALLOW")
@@ -63,5 +63,5 @@ def test_acls_are_restored_unless_their_principal_has_others(tmp_path):
         assert new.get("/auth/acls") == LISTED
         ann = producer(new, login("ann", PASSWORD))
         send(ann, new.create_topic("shop.cart"), [b"allowed"])
-        (report,) = deliver(ann, new.create_topic("shop.pay"), [b"denied"])
-        assert report.error().code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
+        error = produce_error(ann, new.create_topic("shop.pay"), b"denied")
+        assert error == KafkaError.TOPIC_AUTHORIZATION_FAILED

@@ -14,7 +14,7 @@ from nodes import (
     wait_for,
 )
 
-from clients import TIMEOUT, consumer, deliver, numbered, receive, send, values
+from clients import TIMEOUT, consumer, numbered, produce_error, receive, send, values
 
 PASSWORD = "correct horse battery"
 
@@ -111,12 +111,16 @@ def test_listener_accepts_only_its_mechanisms(node, ports):
 
 
 def test_clients_without_authentication_act_as_the_user_anonymous(node, ports):
-    assert_refused(ports["open"])
-    wait_for("a warning", lambda: "create the user ANONYMOUS" in node.log.read_text())
+    def is_warned():
+        # On a busy machine, a client may give up before the node has seen it.
+        assert_refused(ports["open"])
+        return "create the user ANONYMOUS" in node.log.read_text()
+
+    wait_for("a warning", is_warned)
     node.create_user("ANONYMOUS", PASSWORD, ["shop"])
     assert_served(ports["open"])
-    (report,) = deliver(connect(ports["open"]), node.create_topic("salaries"), [b"value"])
-    assert report.error().code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
+    error = produce_error(connect(ports["open"]), node.create_topic("salaries"))
+    assert error == KafkaError.TOPIC_AUTHORIZATION_FAILED
     assert_refused(ports["scram"])
 
 

@@ -25,9 +25,9 @@ from clients import (
     TIMEOUT,
     admin,
     consumer,
-    deliver,
     kcat,
     numbered,
+    produce_error,
     producer,
     read_all,
     receive,
@@ -88,11 +88,6 @@ def assert_authentication_fails(node, settings):
     wait_for("an authentication error", has_failed)
 
 
-def produce_error(node, topic, settings):
-    (report,) = deliver(producer(node, settings), topic, [b"value"])
-    return report.error() and report.error().code()
-
-
 def test_tls_works_without_authentication(tmp_path):
     with Node(tmp_path, tls=True) as node:
         assert_round_trip(node, node.create_topic("orders"), tls(node, "SSL"))
@@ -149,7 +144,7 @@ def test_denied_topic_is_neither_listed_nor_written_nor_read(node, topic):
     node.call("POST", "/publish", {"topic": secret, "payload": "salary"})
     listed = producer(node, ann).list_topics(timeout=TIMEOUT).topics
     assert topic in listed and secret not in listed
-    assert produce_error(node, secret, ann) == KafkaError.TOPIC_AUTHORIZATION_FAILED
+    assert produce_error(producer(node, ann), secret) == KafkaError.TOPIC_AUTHORIZATION_FAILED
     with consumer(node, topic, ann) as client:
         client.subscribe([secret])
         assert client.poll(TIMEOUT).error().code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
@@ -171,17 +166,17 @@ def test_acl_takes_effect_until_it_is_deleted(node, topic):
     bob, client = login(node, "bob"), admin(node, login(node, "root"))
     resource = (ResourceType.TOPIC, topic, ResourcePatternType.LITERAL)
     rule = (*resource, "User:bob", "*", AclOperation.WRITE, AclPermissionType.ALLOW)
-    assert produce_error(node, topic, bob) == KafkaError.TOPIC_AUTHORIZATION_FAILED
+    assert produce_error(producer(node, bob), topic) == KafkaError.TOPIC_AUTHORIZATION_FAILED
 
     result(client.create_acls([AclBinding(*rule)]))
     assert client.describe_acls(AclBindingFilter(*rule)).result(TIMEOUT) == [AclBinding(*rule)]
-    assert produce_error(node, topic, bob) is None
+    assert produce_error(producer(node, bob), topic) is None
     with consumer(node, topic, bob) as reader:
         reader.assign([TopicPartition(topic, 0, 0)])
         assert reader.poll(TIMEOUT).error() is not None, "the ACL allows only writes"
 
     assert result(client.delete_acls([AclBindingFilter(*rule)])) == [AclBinding(*rule)]
-    assert produce_error(node, topic, bob) == KafkaError.TOPIC_AUTHORIZATION_FAILED
+    assert produce_error(producer(node, bob), topic) == KafkaError.TOPIC_AUTHORIZATION_FAILED
     assert node.payloads(topic) == ["value"]
 
 
