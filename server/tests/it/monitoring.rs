@@ -269,6 +269,8 @@ fn metrics_count_bytes_between_zones_and_the_log_tells_a_failover() {
             && node["cross_zone_byte_rate"].as_f64() == sent[1]
     });
 
+    // Only the start of under-replication is logged, and a slow follower may have caused it.
+    nodes.wait_for("full ISRs", |status| status["partitions"]["under_replicated"] == 0);
     let name = nodes.owners()["orders"].clone();
     let leader = nodes.index_of(&json!(name));
     let other = (leader + 1) % 3;

@@ -17,6 +17,8 @@ def test_replica_outside_the_isr_takes_over_without_reusing_offsets(tmp_path):
         client, config = admin(nodes["node-1"]), {"unclean.leader.election.enable": "true"}
         result(client.create_topics([NewTopic(TOPIC, 1, 2, config=config)]))
         assert send(producer(nodes["node-1"]), TOPIC, [b"kept"]) == [0]
+        # A follower that is slow to store the first record leaves the ISR for a while.
+        wait_for("an ISR of two", lambda: len(nodes["node-1"].partitions(TOPIC)[0]["in_sync"]) == 2)
         (before,) = nodes["node-1"].partitions(TOPIC)
         leader = nodes[before["leader"]]
         (follower,) = (nodes[name] for name in before["in_sync"] if name != leader.name)
