@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after } from "node:test";
+import { eventually } from "./cluster.js";
 import { IdentityProvider, newKey } from "./provider.js";
 import { cluster, scenario, setUp, ui } from "./session.js";
 
@@ -76,8 +77,9 @@ scenario("a user signs in, gets the group's role and returns to the page", async
   assert.equal(await sessions(), 1);
   await signOut("oidc:ann");
   assert.equal(await sessions(), 0);
-  const { events } = await cluster.call("GET", "/audit?action=login&outcome=success");
-  assert.equal(events[0].principal, "oidc:ann");
+  const logins = () => cluster.call("GET", "/audit?action=login&outcome=success");
+  await eventually("the audit event", async () => (await logins()).events.length);
+  assert.equal((await logins()).events[0].principal, "oidc:ann");
 });
 
 scenario("named providers work with a secret in the form, and without one", async () => {

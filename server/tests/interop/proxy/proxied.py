@@ -47,6 +47,16 @@ class ProxiedNode(Node):
             lambda: client["id"] not in [one["id"] for one in self.clients()],
         )
 
+    def member_host(self, group):
+        """Waits for the host of a group's only member. A node omits it if the lookup is slow."""
+
+        def host():
+            members = self.get(f"/consumer-groups/{group}")["assignments"]
+            assert len(members) <= 1, members
+            return members and members[0].get("host")
+
+        return wait_for(f"the host of the member of {group}", host)
+
     def wait_for_refusal(self, protocol, address, reason):
         line = f"refused a client protocol={protocol} address={address} reason={reason}"
         wait_for(line, lambda: line in self.log.read_text())

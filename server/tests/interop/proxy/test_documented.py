@@ -137,8 +137,7 @@ def test_client_cannot_choose_its_address(nodes):
             headers = BEARER | {"X-Forwarded-For": "192.0.2.1"}
             join = {"group": group, "topics": ["orders"]}
             assert request(stream, "POST", "/subscribe", join, headers).status < 300
-        [member] = other.get(f"/consumer-groups/{group}")["assignments"]
-        assert member["host"] == CLIENT
+        assert other.member_host(group) == CLIENT
 
 
 def test_login_limit_and_audit_log_separate_the_clients_of_a_proxy(nodes):

@@ -67,8 +67,7 @@ def test_kafka_member_has_its_own_host_and_is_closed(node, protocol):
         wait_for(
             "an assignment", lambda: not consumer.poll(0.05) and consumer.assignment()
         )
-        [member] = node.get(f"/consumer-groups/{protocol}")["assignments"]
-        assert member["host"] == LOCAL
+        assert node.member_host(protocol) == LOCAL
         client = node.client(protocol="kafka", name=protocol)
         assert client["proxy"] == PROXY
         node.close(client)
