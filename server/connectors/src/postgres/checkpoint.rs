@@ -53,6 +53,9 @@ pub(super) struct TableProgress {
     /// The signature of the table's primary key when the table was added.
     pub(super) key: Vec<String>,
     pub(super) identity: Option<TableIdentity>,
+    /// The publication at the last check. Absent until the first one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) publication: Option<PublicationVersion>,
     /// The table as the published rows reflect it. Absent until the first check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) fingerprint: Option<Fingerprint>,
@@ -62,6 +65,21 @@ pub(super) struct TableProgress {
     /// Whether a source without snapshots has yet to report that published rows are outdated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) needs_report: bool,
+}
+
+/// The version of a publication's catalog row. Freezing, failovers and added tables preserve it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct PublicationVersion {
+    pub(super) xmin: u32,
+    pub(super) owner: u32,
+}
+
+impl PublicationVersion {
+    /// Returns whether the row was written, and no change of owner explains it. The options may
+    /// then have omitted changes for a while, which leaves no trace in the stream.
+    pub(super) fn was_altered_since(self, earlier: Self) -> bool {
+        self.xmin != earlier.xmin && self.owner == earlier.owner
+    }
 }
 
 /// The object ids of a table, and of the catalog entry that includes it in the publication.

@@ -11,7 +11,7 @@ use super::checkpoint::Checkpoint;
 use super::fingerprint::Fingerprint;
 use super::log_reader::{LogProgress, LogReader};
 use super::publication::Publication;
-use super::published_table::{PublishedTable, catalog_version, identify};
+use super::published_table::{PublishedTable, catalog_version, identify, publication_version};
 use super::reload;
 use super::replication::{Replication, unexpected};
 use super::session::{Database, Session, timed_for};
@@ -178,10 +178,15 @@ impl Cursor {
     /// there is one. It enters the checkpoint with the new fingerprint, so no crash can skip it.
     /// A source without snapshots schedules a report instead.
     async fn reload_outdated(&mut self, origin: &Origin) -> Result<bool, ConnectorError> {
+        let publication = publication_version(&self.control, origin.slot.publication()).await?;
         let mut has_started = false;
         for PublishedTable { id, table, .. } in &self.tables {
             let progress = self.position.table_mut(id);
-            if !Fingerprint::refresh(&mut progress.fingerprint, &self.control, table).await? {
+            let earlier = progress.publication.replace(publication);
+            let may_have_gap = earlier.is_some_and(|one| publication.was_altered_since(one));
+            let has_changed =
+                Fingerprint::refresh(&mut progress.fingerprint, &self.control, table).await?;
+            if !has_changed && !may_have_gap {
                 continue;
             }
             if origin.takes_snapshots {
@@ -205,8 +210,9 @@ impl Cursor {
         for (index, PublishedTable { id, table, .. }) in self.tables.iter().enumerate() {
             let progress = self.position.table_mut(id);
             if progress.needs_report {
-                let reason = "the table's columns, types or partitions changed, so the topic may \
-                    differ from it; it is not reloaded, because snapshot is false";
+                let reason = "the table's columns, types or partitions changed, or its replica \
+                    identity or publication, so the topic may differ from it; it is not \
+                    reloaded, because snapshot is false";
                 let context = ChangeContext { table, operation: "alter", lsn };
                 let mut letters = vec![context.dead_letter(None, reason.to_owned())];
                 progress.needs_report = !batch.try_append(index, &mut letters);

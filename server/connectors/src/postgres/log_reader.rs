@@ -35,6 +35,8 @@ pub(super) struct LogReader {
     pub(super) stream: ChangeStream,
     pub(super) started_at: Instant,
     relations: BTreeMap<u32, Relation>,
+    /// The columns of each described relation's replica identity, until they are checked.
+    replica_identities: BTreeMap<u32, Vec<String>>,
     /// The last relation described since the last change. A partition is described after its
     /// table, before its first change.
     described: Option<u32>,
@@ -64,7 +66,8 @@ pub(super) enum LogProgress {
     /// A truncation is next. Its sweep needs the earlier rows in the topic, and commits tombstones
     /// under this batch's checkpoint, which must therefore be committed (rule F6c).
     TruncationAhead,
-    /// The next change has a partition or a column name that the table with this index has lost.
+    /// The next change has a partition or a column name that the table with this index has lost,
+    /// or a replica identity without its key.
     ChangeOutdated(usize),
     /// The server has sent nothing more.
     CaughtUp,
@@ -84,6 +87,7 @@ impl LogReader {
             stream,
             started_at: Instant::now(),
             relations: BTreeMap::new(),
+            replica_identities: BTreeMap::new(),
             described: None,
             transaction: PartialTransaction::new(0, 0),
             xid: None,
@@ -132,6 +136,8 @@ impl LogReader {
                     checkpoint.advance(end_lsn);
                 }
                 Record::Relation { relation, columns } => {
+                    let identity = pgoutput::replica_identity(&bytes).map_err(malformed)?;
+                    self.replica_identities.insert(relation, identity);
                     self.described = Some(relation);
                     if tables.iter().any(|one| one.table.oid == relation) {
                         let columns = columns.into_iter().map(|(name, oid)| (name.to_owned(), oid));
@@ -152,19 +158,29 @@ impl LogReader {
         tables: &[PublishedTable],
         checkpoint: &mut Checkpoint,
     ) -> Result<Option<LogProgress>, ConnectorError> {
-        let (index, partition) = match (&self.pending, self.described.take()) {
+        let (index, described) = match (&self.pending, self.described.take()) {
             (Some(Pending::Truncation(_)), _) => {
                 checkpoint.log.depend_on(self.transaction.commit_lsn.saturating_add(1));
                 return Ok(Some(LogProgress::TruncationAhead));
             }
-            (Some(Pending::Messages { table, .. }), Some(partition)) => (*table, partition),
-            _ => return Ok(None),
+            (Some(Pending::Messages { table, .. }), described) => (*table, described),
+            (None, _) => return Ok(None),
         };
         let PublishedTable { id, table, .. } = &tables[index];
         let progress = &checkpoint.tables[id];
+        let identity = self.replica_identities.remove(&described.unwrap_or(table.oid));
         if progress.reload.is_some() {
             return Ok(None);
         }
+        // An update logs the old key only as a part of the replica identity. Having none is
+        // harmless, because PostgreSQL then rejects updates.
+        if let Some(identity) = identity
+            && !identity.is_empty()
+            && table.key_columns().any(|column| !identity.contains(&column.name))
+        {
+            return Ok(Some(LogProgress::ChangeOutdated(index)));
+        }
+        let Some(partition) = described else { return Ok(None) };
         // A name or a partition that came and went between two fingerprints is in neither of them.
         if let Some(logged) = self.relations.get(&table.oid)
             && let Some(fingerprint) = &progress.fingerprint

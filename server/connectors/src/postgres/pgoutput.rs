@@ -78,7 +78,7 @@ pub fn parse(bytes: &[u8]) -> Result<Record<'_>, MalformedRecord> {
             let _time = input.take(8)?;
             Record::Commit { end_lsn }
         }
-        b'R' => input.relation()?,
+        b'R' => input.relation()?.0,
         tag @ (b'I' | b'U' | b'D') => input.change(tag)?,
         b'T' => return Ok(Record::Truncate),
         b'Y' | b'O' => return Ok(Record::Annotation),
@@ -98,20 +98,31 @@ pub(super) fn changed_relations(bytes: &[u8]) -> Result<Vec<u32>, MalformedRecor
     (0..count).map(|_| input.u32()).collect()
 }
 
+/// Returns the columns of the replica identity in the bytes of a [`Record::Relation`].
+pub(super) fn replica_identity(bytes: &[u8]) -> Result<Vec<String>, MalformedRecord> {
+    let mut input = Input(bytes);
+    let _tag = input.byte()?;
+    Ok(input.relation()?.1.into_iter().map(str::to_owned).collect())
+}
+
 /// The bytes that are still to be parsed.
 struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
-    fn relation(&mut self) -> Result<Record<'a>, MalformedRecord> {
+    /// Returns the record, and the columns of the replica identity.
+    fn relation(&mut self) -> Result<(Record<'a>, Vec<&'a str>), MalformedRecord> {
         let relation = self.u32()?;
         let (_schema, _table, _replica_identity) = (self.name()?, self.name()?, self.byte()?);
-        let mut columns = Vec::new();
+        let (mut columns, mut identity) = (Vec::new(), Vec::new());
         for _ in 0..self.column_count()? {
-            let _flags = self.byte()?;
-            columns.push((self.name()?, self.u32()?));
+            let (flags, name) = (self.byte()?, self.name()?);
+            if flags & 1 != 0 {
+                identity.push(name);
+            }
+            columns.push((name, self.u32()?));
             let _type_modifier = self.u32()?;
         }
-        Ok(Record::Relation { relation, columns })
+        Ok((Record::Relation { relation, columns }, identity))
     }
 
     fn change(&mut self, tag: u8) -> Result<Record<'a>, MalformedRecord> {

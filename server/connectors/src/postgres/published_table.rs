@@ -2,7 +2,7 @@
 
 use sprawl_core::tasks::connectors::SourceTable;
 
-use super::checkpoint::{TableIdentity, TableProgress};
+use super::checkpoint::{PublicationVersion, TableIdentity, TableProgress};
 use super::fingerprint::types_version;
 use super::session::Session;
 use super::source_config::WantedTable;
@@ -39,6 +39,8 @@ const CATALOG_VERSION: &str = "SELECT coalesce(sum(hashtextextended(entry, 0)), 
         SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = id) SELECT id FROM tree)) \
     UNION ALL SELECT concat_ws(' ', attrelid, attnum, xmin) FROM pg_attribute \
         WHERE attrelid = ANY ($2::oid[]) AND attnum > 0 \
+    UNION ALL SELECT concat_ws(' ', indrelid, indexrelid) FROM pg_index WHERE indisreplident \
+        AND ARRAY(SELECT relid::oid FROM pg_partition_ancestors(indrelid)) && $2::oid[] \
     UNION ALL SELECT indexrelid::text FROM pg_index \
         WHERE indrelid = ANY ($2::oid[]) AND indisprimary) entries (entry)";
 
@@ -47,6 +49,17 @@ const UNLOGGED: &str = "WITH RECURSIVE tree (id) AS (SELECT $1::oid UNION ALL \
     SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = id) \
     SELECT oid::regclass::text FROM pg_class WHERE oid = ANY (ARRAY(TABLE tree)) \
     AND (relispartition OR oid = $1::oid) AND relkind = 'r' AND relpersistence = 'u' LIMIT 1";
+
+/// A partition of table `$1` whose replica identity is an index that lacks a key column.
+const UNKEYED: &str = "SELECT c.oid::regclass::text FROM pg_index i \
+    JOIN pg_class c ON c.oid = i.indrelid AND c.relkind = 'r' AND c.relreplident = 'i' \
+    JOIN pg_index k ON k.indrelid = c.oid AND k.indisprimary \
+    WHERE i.indisreplident AND $1::oid IN (SELECT relid FROM pg_partition_ancestors(c.oid)) \
+    AND NOT (i.indkey::int2[])[0:i.indnkeyatts - 1] @> (k.indkey::int2[])[0:k.indnkeyatts - 1] \
+    LIMIT 1";
+
+const PUBLICATION_VERSION: &str =
+    "SELECT xmin::text::oid, pubowner FROM pg_publication WHERE pubname = $1::name";
 
 const REMEDY: &str = "remove the table from the connector and add it again, or delete the \
     connector and create it again";
@@ -80,6 +93,13 @@ impl PublishedTable {
                 "{name} is UNLOGGED, so the log lacks changes of table {}; run ALTER TABLE {name} \
                  SET LOGGED, and resume the connector",
                 table.quoted
+            )));
+        }
+        if let Some(row) = session.query(UNKEYED, &[&oid]).await?.pop() {
+            let name: String = row.try_get(0)?;
+            return Err(ConnectorError::fatal(format!(
+                "the replica identity of table {name} is not its primary key; it needs REPLICA \
+                 IDENTITY DEFAULT or FULL"
             )));
         }
         let mut columns: Vec<(String, String)> = Vec::new();
@@ -152,6 +172,14 @@ pub(super) async fn catalog_version(
     let version: String = session.query_value(CATALOG_VERSION, &[publication, &oids]).await?;
     let types = types_version(session, &oids).await?;
     Ok(format!("{version} {types}"))
+}
+
+pub(super) async fn publication_version(
+    session: &Session,
+    publication: &str,
+) -> Result<PublicationVersion, ConnectorError> {
+    let row = session.query_one(PUBLICATION_VERSION, &[publication]).await?;
+    Ok(PublicationVersion { xmin: row.try_get(0)?, owner: row.try_get(1)? })
 }
 
 fn oid_array(tables: &[PublishedTable]) -> String {

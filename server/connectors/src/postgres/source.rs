@@ -140,6 +140,7 @@ impl PostgresSource {
                 overlap: None,
                 key: table.key_signature(),
                 identity,
+                publication: None,
                 fingerprint: None,
                 reload: None,
                 needs_report: false,

@@ -49,6 +49,14 @@ class Source:
     def rows(self, count: int) -> list[dict[str, int] | None]:
         return [json.loads(one["payload"] or "null") for one in read(self.node, self.name, count)]
 
+    def wait_for_keys(self, *keys: str) -> None:
+        def live_keys() -> set[str]:
+            messages = self.node.get(f"/topics/{self.name}/messages")["messages"]
+            newest = {one["key"]: one["payload"] for one in messages}
+            return {key for key, payload in newest.items() if payload}
+
+        wait_for(f"the keys {keys}", lambda: live_keys() == set(keys))
+
     def error(self) -> str:
         return wait_until(self.node, self.name, status="failed")["error"].replace(self.name, "@")
 
@@ -133,7 +141,54 @@ def test_publication_of_an_earlier_release_is_repaired(node, servers):
     source.sql(f"ALTER PUBLICATION {publication} SET (publish_generated_columns = none)")
     wait_for("the repair", lambda: source.sql(PUBLICATIONS + " AND pubgencols = 's'"))
     source.sql(WRITES)
-    assert source.rows(3)[1:] == [{"id": 1, "v": 2}, None]
+    # Setting an option causes a reload, which may replace the update.
+    source.sql("INSERT INTO @ VALUES (2, 2)")
+    source.wait_for_keys("2")
+    assert all("twice" not in row for row in source.rows(3) if row)
+
+
+@pytest.mark.parametrize("version", [13, 18])
+@pytest.mark.parametrize(("definition", "table"), [(PLAIN, "@"), (NESTED, "@_leaf")])
+def test_key_changed_under_a_restored_identity_is_deleted(
+    node, servers, version, definition, table
+):
+    source = Source(node, servers[version], f"{definition} CREATE UNIQUE INDEX @_v ON {table} (v)")
+    source.rows(1)
+    alter = f"ALTER TABLE {table} REPLICA IDENTITY"
+    source.sql(f"BEGIN; {alter} USING INDEX @_v; UPDATE @ SET id = 2; {alter} DEFAULT; COMMIT")
+    source.wait_for_keys("2")
+
+
+@pytest.mark.parametrize("version", [13, 18])
+def test_later_identity_index_of_a_partition_fails_the_source(node, servers, version):
+    source = Source(node, servers[version], NESTED + LEAF + "USING INDEX @_leaf_pkey")
+    source.rows(1)
+    source.sql(OTHER_INDEX)
+    assert "@_leaf is not its primary key" in source.error()
+    source.sql(f"UPDATE @ SET id = 2; {LEAF} DEFAULT")
+    node.call("POST", f"/connectors/{source.name}/resume")
+    source.wait_for_keys("2")
+
+
+@pytest.mark.parametrize("version", [13, 18])
+def test_changes_omitted_by_a_restored_publication_are_reloaded(node, servers, version):
+    source = Source(node, servers[version], PLAIN)
+    source.rows(1)
+    alter = f"ALTER PUBLICATION {source.sql(PUBLICATIONS)} SET"
+    source.sql(f"""BEGIN; {alter} (publish = 'insert'); UPDATE @ SET id = 2;
+        {alter} (publish = 'insert, update, delete, truncate'); COMMIT""")
+    source.wait_for_keys("2")
+
+
+@pytest.mark.parametrize("version", [13, 18])
+def test_routine_operations_cause_no_reload(node, servers, version):
+    source = Source(node, servers[version], PLAIN)
+    source.rows(1)
+    source.sql("CREATE TABLE @_other (id int PRIMARY KEY)")
+    source.sql(f"ALTER PUBLICATION {source.sql(PUBLICATIONS)} ADD TABLE @_other")
+    source.sql("VACUUM FREEZE @, pg_publication")
+    source.sql(FULL + "INSERT INTO @ VALUES (2, 2)")
+    assert source.rows(2) == [{"id": 1, "v": 1}, {"id": 2, "v": 2}]
 
 
 @pytest.mark.long
