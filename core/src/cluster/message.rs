@@ -96,6 +96,7 @@ pub const START_QUERY_PARTITIONS_MAX: usize = 1_000;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// The send time on the sender's monotonic clock, in microseconds. Echoed in the response.
+    /// The top bit is set while no voter answers the sender.
     pub sent: u64,
     /// The sender's wall clock.
     pub wall: WallTime,
@@ -104,6 +105,9 @@ pub struct Heartbeat {
     /// Whether the sender's disk is full.
     pub is_full: bool,
 }
+
+/// The bit of [`Heartbeat::sent`] that marks an unreachable sender. Older releases only echo it.
+pub(super) const UNREACHABLE_BIT: u64 = 1 << 63;
 
 /// A problem that a replica reports to the controller.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod resubscribe;
+mod unreachable;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -5,7 +5,9 @@ use std::time::Duration;
 use super::Control;
 use crate::cluster::controller::TICK;
 use crate::cluster::event::{ControlEffect, Halt};
-use crate::cluster::message::{ControlMessage, Heartbeat, HeartbeatResponse, RegistrationStatus};
+use crate::cluster::message::{
+    ControlMessage, Heartbeat, HeartbeatResponse, RegistrationStatus, UNREACHABLE_BIT,
+};
 use crate::ids::{Boot, DiskId};
 use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time};
@@ -54,9 +56,14 @@ impl Control {
             return;
         }
         self.heartbeat_at = now.since_start + HEARTBEAT_INTERVAL;
-        let (sent, applied) = (now.since_start.0, self.view.version);
+        let mut voters = self.voters();
+        voters.retain(|voter| *voter != self.registration.disk);
+        let reachability = self.controller.reachability();
+        reachability.on_round(voters.len());
+        let mark = if reachability.is_unreachable() { UNREACHABLE_BIT } else { 0 };
+        let (sent, applied) = (now.since_start.0 | mark, self.view.version);
         let is_full = self.space == DiskSpace::Full;
-        for to in self.voters().into_iter().filter(|voter| *voter != self.registration.disk) {
+        for to in voters {
             let heartbeat = Heartbeat { sent, wall: now.wall, applied, is_full };
             let message = ControlMessage::Heartbeat(heartbeat);
             effects.push(ControlEffect::Send { to, run: None, message });
@@ -108,7 +115,8 @@ impl Control {
             }
             RegistrationStatus::Run(_) | RegistrationStatus::Unknown => {}
         }
-        let sent = Time(response.sent);
+        self.controller.reachability().on_answer();
+        let sent = Time(response.sent & !UNREACHABLE_BIT);
         let is_invalid = sent > now.since_start || now.since_start.since(sent) > RESPONSE_AGE_MAX;
         if is_invalid || !self.voters().contains(&from) {
             self.ignored += 1;

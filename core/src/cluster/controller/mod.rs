@@ -7,6 +7,7 @@
 
 mod failover;
 mod joining;
+mod reachability;
 mod sessions;
 mod voters;
 
@@ -37,6 +38,7 @@ use crate::ids::{Boot, ChangeIndex, DiskId, NodeId};
 use crate::time::{Now, Time, WallTime};
 use crate::zoo::{Bug, planted};
 use joining::PendingJoins;
+use reachability::Reachability;
 use sessions::Sessions;
 use voters::Peer;
 
@@ -77,6 +79,7 @@ pub(super) struct Controller {
     me: DiskId,
     status: RaftStatus,
     sessions: Sessions,
+    reachability: Reachability,
     joins: PendingJoins,
     /// Whether this node is a voter, and so receives heartbeats.
     is_voter: bool,
@@ -96,6 +99,7 @@ impl Controller {
             me,
             status: RaftStatus::default(),
             sessions: Sessions::default(),
+            reachability: Reachability::default(),
             joins: PendingJoins::default(),
             is_voter: false,
             is_full: false,
@@ -107,6 +111,10 @@ impl Controller {
 
     pub(super) fn failover(&mut self) -> &mut Failover {
         &mut self.failover
+    }
+
+    pub(super) fn reachability(&mut self) -> &mut Reachability {
+        &mut self.reachability
     }
 
     pub(super) fn status(&self) -> &RaftStatus {
@@ -234,10 +242,16 @@ impl Controller {
     ) {
         self.pending.retain(|_, retry_at| *retry_at > now.since_start);
         self.joins.expire(now.since_start);
-        if !self.is_active(view, now) || !view.nodes.contains_key(&self.me) {
+        let is_active = self.is_active(view, now) && view.nodes.contains_key(&self.me);
+        if self.reachability.should_hand_over(is_active, now.since_start) {
+            effects.push(ControlEffect::Reconfigure(RaftChange::HandOver));
+        }
+        if !is_active || self.reachability.is_unreachable() {
             return;
         }
-        self.detect_failures(view, now);
+        if self.reachability.has_settled(now.since_start) {
+            self.detect_failures(view, now);
+        }
         self.update_full_disks(view, now, effects);
         self.fail_over(view, now, time, effects);
         self.revive(view, now, effects);
@@ -260,7 +274,7 @@ impl Controller {
         let up = view.nodes.iter().filter(|(disk, node)| node.down.is_none() && **disk != self.me);
         let aged = up.filter_map(|(disk, node)| {
             let decision = Decision::Fail(*disk, node.boot);
-            let age = self.sessions.age(*disk, now)?;
+            let age = self.sessions.absence(*disk, now)?;
             (!self.pending.contains_key(&decision)).then_some((*disk, node.boot, age))
         });
         let unresponsive: Vec<(DiskId, Boot, Duration)> =
@@ -427,7 +441,7 @@ impl Controller {
         let end = self.status.applied.0;
         let nodes = view.nodes.iter().map(|(disk, node)| {
             let is_me = *disk == self.me;
-            let age = self.sessions.age(*disk, now).unwrap_or_default();
+            let age = self.sessions.absence(*disk, now).unwrap_or_default();
             let matched = self.status.learners.get(&node.id);
             Peer {
                 id: node.id,

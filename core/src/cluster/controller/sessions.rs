@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::cluster::message::Heartbeat;
+use crate::cluster::message::{Heartbeat, UNREACHABLE_BIT};
 use crate::cluster::metadata::View;
 use crate::ids::{Boot, ChangeIndex, DiskId};
 use crate::time::{Now, Time, WallTime};
@@ -31,6 +31,8 @@ pub(super) struct Session {
     /// The start of the current unbroken run of heartbeats; `None` until the first heartbeat after
     /// the session's creation or after a controller stall.
     since: Option<Time>,
+    /// The start of the current run of heartbeats which say that no voter answers them.
+    unreachable_since: Option<Time>,
     /// The last metadata change that the node has applied.
     pub(super) applied: ChangeIndex,
     /// The node's wall clock, and the local monotonic time at which it was received.
@@ -72,6 +74,7 @@ impl Sessions {
                     boot,
                     last_heartbeat: heard,
                     since,
+                    unreachable_since: None,
                     applied,
                     wall,
                     shutting_down,
@@ -96,6 +99,7 @@ impl Sessions {
             session.last_heartbeat =
                 (session.last_heartbeat + late).min(clock(now)).max(session.last_heartbeat);
             session.since = None;
+            session.unreachable_since = session.unreachable_since.map(|_| session.last_heartbeat);
         }
     }
 
@@ -113,6 +117,9 @@ impl Sessions {
         };
         let has_gap = at.since(session.last_heartbeat) >= SILENCE_MAX;
         let since = session.since.filter(|_| !has_gap).unwrap_or(at);
+        let is_unbroken = at.since(session.last_heartbeat) < FRESH_MAX;
+        let unreachable_since = (heartbeat.sent & UNREACHABLE_BIT != 0)
+            .then(|| session.unreachable_since.filter(|_| is_unbroken).unwrap_or(at));
         let wall = Some((heartbeat.wall, now.since_start));
         let (applied, is_full, shutting_down) =
             (heartbeat.applied, heartbeat.is_full, session.shutting_down);
@@ -120,6 +127,7 @@ impl Sessions {
             boot,
             last_heartbeat: at,
             since: Some(since),
+            unreachable_since,
             applied,
             wall,
             shutting_down,
@@ -144,6 +152,13 @@ impl Sessions {
         self.sessions.get(&disk).map(|session| clock(now).since(session.last_heartbeat))
     }
 
+    /// Returns for how long the node has been silent, or has reported that it is unreachable.
+    pub(super) fn absence(&self, disk: DiskId, now: Now) -> Option<Duration> {
+        let session = self.sessions.get(&disk)?;
+        let unreachable = session.unreachable_since.map(|at| session.last_heartbeat.since(at));
+        self.age(disk, now).max(unreachable)
+    }
+
     /// Returns whether the node's session has not expired.
     pub(super) fn is_live(&self, disk: DiskId, now: Now) -> bool {
         self.age(disk, now).is_some_and(|age| age < SILENCE_MAX)
@@ -160,7 +175,8 @@ impl Sessions {
     /// does.
     pub(super) fn is_steady(&self, disk: DiskId, boot: Boot, now: Now) -> bool {
         let session = self.sessions.get(&disk).filter(|session| session.boot == boot);
-        let session = session.filter(|session| !session.shutting_down);
+        let session =
+            session.filter(|session| !session.shutting_down && session.unreachable_since.is_none());
         // A single heartbeat, or bursts with gaps between them, do not count.
         let heard = session.and_then(|session| Some(session.last_heartbeat.since(session.since?)));
         self.is_fresh(disk, now) && heard.is_some_and(|duration| duration >= STEADY_MIN)
@@ -191,8 +207,16 @@ mod tests {
         let at = |ms: u64| Now { since_start: Time(ms * 1_000), wall: WallTime(0) };
         let (heard, applied) = (Time(0), ChangeIndex::default());
         let (since, wall, shutting_down, is_full) = (Some(heard), None, false, false);
-        let session =
-            Session { boot, last_heartbeat: heard, since, applied, wall, shutting_down, is_full };
+        let session = Session {
+            boot,
+            last_heartbeat: heard,
+            since,
+            unreachable_since: None,
+            applied,
+            wall,
+            shutting_down,
+            is_full,
+        };
         let mut sessions = Sessions { sessions: [(disk, session)].into() };
         assert!(sessions.is_fresh(disk, at(500)) && !sessions.is_fresh(disk, at(600)));
         sessions.extend(Duration::from_secs(5), at(5_100));

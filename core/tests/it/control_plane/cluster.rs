@@ -59,6 +59,8 @@ pub(super) struct Cluster {
     /// The index of the process that is the Raft leader.
     pub(super) leader: Option<usize>,
     pub(super) term: u64,
+    /// The index of a process that accepts no connections.
+    pub(super) unreachable: Option<usize>,
     /// The latest timestamp on the disks of processes started from now on.
     pub(super) newest: WallTime,
     pub(super) in_flight: VecDeque<(u64, usize, DiskId, ControlMessage)>,
@@ -78,6 +80,7 @@ impl Cluster {
             learners: BTreeSet::new(),
             leader: None,
             term: 0,
+            unreachable: None,
             newest: WallTime(0),
             in_flight: VecDeque::new(),
             voter_changes: Vec::new(),
@@ -247,7 +250,8 @@ impl Cluster {
     /// Applies the missing log entries to a process, if it is a voter or a learner.
     pub(super) fn replicate(&mut self, at: usize) {
         let receives = |id: &NodeId| self.voters.contains(id) || self.learners.contains(id);
-        if !self.processes[at].node.as_ref().is_some_and(receives) {
+        let is_cut_off = self.unreachable == Some(at) && self.leader != Some(at);
+        if is_cut_off || !self.processes[at].node.as_ref().is_some_and(receives) {
             return;
         }
         while self.is_running(at) && self.processes[at].applied < self.log.len() {
@@ -319,7 +323,8 @@ impl Cluster {
         let info = &self.processes[from].registration;
         let sender = (info.disk, info.boot);
         for at in 0..self.processes.len() {
-            if self.processes[at].registration.disk == to && at != from {
+            let is_reached = at != from && self.unreachable != Some(at);
+            if self.processes[at].registration.disk == to && is_reached {
                 self.feed(at, ControlInput::Heard { from: sender, message: message.clone() });
             }
         }

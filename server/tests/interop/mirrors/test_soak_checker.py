@@ -72,7 +72,7 @@ def fault(kind):
         pytest.param("kill", 99.9, 0, 107, True, id="just before the leader dies"),
         pytest.param("pause", 105.1, 0, 107, True, id="at a replaced leader that resumes"),
         pytest.param("break_link", 101, 0, 107, True, id="at an isolated leader"),
-        pytest.param("break_link", 101, 3, 107, True, id="at a leader cut off from its successor"),
+        pytest.param("break_link", 101, 3, 107, False, id="a follower is cut off"),
         pytest.param("kill", 98, 0, 107, False, id="long before the fault"),
         pytest.param("pause", 106.5, 0, 107, False, id="after the leader knows"),
         pytest.param("kill", 103, 0, 107, False, id="at the next leader"),

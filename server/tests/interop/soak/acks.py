@@ -45,12 +45,10 @@ class Fault:
     def may_have_lost(self, ack):
         if not (election := self.elections.get(ack.partition)):
             return False
-        old, new = election.old.node, election.new.node
-        # A controller that nobody can reach fails the other nodes, and takes their partitions.
-        victims = {"kill": [old], "pause": [old], "break_link": [old, new]}.get(self.kind, [])
+        hit_leader = self.kind in ("kill", "pause", "break_link") and self.node == election.old.node
         last = self.began + SIGNAL_SECONDS if self.kind == "kill" else election.noticed
         is_near = self.began - GRACE_SECONDS <= ack.confirmed and ack.sent <= last
-        return is_near and self.node in victims
+        return is_near and hit_leader
 
 
 @dataclass(frozen=True)
