@@ -3,7 +3,7 @@
 //! Sizes scale with the disk, so that a node also works on a small one.
 
 use rocksdb::{
-    BlockBasedOptions, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
+    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
     DEFAULT_COLUMN_FAMILY_NAME, Options,
 };
 use rustix::process::{Resource, getrlimit};
@@ -31,6 +31,8 @@ const BUFFER_SHARE: u64 = 16;
 const BUFFER_BYTES_MIN: u64 = 1 << 20;
 /// Number of write buffers of each column family.
 const BUFFERS: u64 = 2;
+/// The size of the block cache, in write buffers. By default, each family would have 32 MiB.
+const CACHE_BUFFERS: u64 = 4;
 /// Number of WAL files kept for reuse. Only `PointInTime` recovery allows it (ADR 0003).
 const RECYCLED_LOGS: usize = 2;
 /// Maximum number of open tables during the read-only check.
@@ -97,11 +99,13 @@ impl Sizes {
     pub(super) fn families(self, is_legacy: bool) -> Vec<ColumnFamilyDescriptor> {
         let names = [DEFAULT_COLUMN_FAMILY_NAME].into_iter().chain(FAMILIES);
         let names = names.chain(is_legacy.then_some(LEGACY_LOG));
-        names.map(|name| ColumnFamilyDescriptor::new(name, self.family(name))).collect()
+        let cache = Cache::new_lru_cache((CACHE_BUFFERS * self.buffer) as usize);
+        names.map(|name| ColumnFamilyDescriptor::new(name, self.family(name, &cache))).collect()
     }
 
-    fn family(self, name: &str) -> Options {
+    fn family(self, name: &str, cache: &Cache) -> Options {
         let mut blocks = BlockBasedOptions::default();
+        blocks.set_block_cache(cache);
         blocks.set_block_size(16 << 10);
         blocks.set_format_version(5);
         // The C API has no setter for this option.
