@@ -140,11 +140,14 @@ def test_publication_of_an_earlier_release_is_repaired(node, servers):
     publication = source.sql(PUBLICATIONS)
     source.sql(f"ALTER PUBLICATION {publication} SET (publish_generated_columns = none)")
     wait_for("the repair", lambda: source.sql(PUBLICATIONS + " AND pubgencols = 's'"))
-    source.sql(WRITES)
-    # Setting an option causes a reload, which may replace the update.
-    source.sql("INSERT INTO @ VALUES (2, 2)")
+    # Setting an option causes a reload, which would replace an update made meanwhile.
+    source.sql("INSERT INTO @ VALUES (2, 2); DELETE FROM @ WHERE id = 1")
     source.wait_for_keys("2")
-    assert all("twice" not in row for row in source.rows(3) if row)
+    source.sql("UPDATE @ SET id = 3, v = 3")
+    source.wait_for_keys("3")
+    messages = node.get(f"/topics/{source.name}/messages")["messages"]
+    rows = [json.loads(one["payload"]) for one in messages if one["key"] == "3"]
+    assert rows[-1] == {"id": 3, "v": 3}
 
 
 @pytest.mark.parametrize("version", [13, 18])
