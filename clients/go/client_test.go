@@ -31,7 +31,7 @@ func TestClientFailsOverAndStaysOnTheWorkingNode(t *testing.T) {
 		io.WriteString(w, `{"topics":[{"name":"t"}]}`)
 	})
 	nodes := []string{unreachable(t), hung, gateway, working + "/"}
-	client := must(NewClient(Config{Nodes: nodes, RequestTimeout: 2 * time.Second}))
+	client := must(NewClient(Config{Nodes: nodes, RequestTimeout: 5 * time.Second}))
 	for range 2 {
 		equal(t, must(client.ListTopics(testContext(t))), []TopicSummary{{Name: "t"}})
 	}

@@ -167,21 +167,56 @@ func TestOtherPrioritiesAndDelayedMessagesAreNotRevoked(t *testing.T) {
 	}
 }
 
+// ageLeases makes the consumer's leases older, as if time had passed.
+func ageLeases(c *Consumer, by time.Duration) {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	for d := range c.leases {
+		d.received, d.deadline = d.received.Add(-by), d.deadline.Add(-by)
+	}
+}
+
+// checkLeasesUntil makes the consumer check its leases until each has the given time left.
+func checkLeasesUntil(t *testing.T, c *Consumer, left time.Duration) {
+	t.Helper()
+	eventually(t, "the check of the leases", func() bool {
+		c.mutex.Lock()
+		defer c.mutex.Unlock()
+		c.adopted.broadcast()
+		for d := range c.leases {
+			if time.Until(d.deadline) < left {
+				return false
+			}
+		}
+		return true
+	})
+}
+
 func TestLeasesAreExtendedUntilMaxLease(t *testing.T) {
-	g := mockGroup{ackWait: 2}
-	config := ConsumerConfig{MaxLease: 2 * time.Second, MaxUnsettled: 2}
+	g := mockGroup{ackWait: 600}
+	config := ConsumerConfig{MaxLease: 10 * time.Minute, MaxUnsettled: 2}
 	c, ctx := g.start(t, config, keyed("ab"), []item{{id: "later"}}), testContext(t)
 	must(c.Next(ctx))
-	eventually(t, "the extension of held and buffered messages", g.called("extend[0 1]"))
+	ageLeases(c, 6*time.Minute)
+	checkLeasesUntil(t, c, 9*time.Minute)
 	must(c.Next(ctx))
-	// MaxUnsettled holds the next pull back until both leases have ended.
-	start := time.Now()
+
+	// Past MaxLease, MaxUnsettled holds the next pull back until both leases have ended.
+	ageLeases(c, 6*time.Minute)
+	checkLeasesUntil(t, c, 0)
+	short, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	_, err := c.Next(short)
+	matches(t, err, context.DeadlineExceeded)
+
+	ageLeases(c, 6*time.Minute)
+	checkLeasesUntil(t, c, 0)
 	equal(t, must(c.Next(ctx)).token, "later")
-	equal(t, time.Since(start) > time.Second, true)
+	equal(t, g.calls.all(), []string{"extend[0 1]"})
 }
 
 func TestRejectedExtensionReleasesBufferedMessage(t *testing.T) {
-	g := mockGroup{ackWait: 2, expired: []string{"0", "1"}}
+	g := mockGroup{ackWait: 6, expired: []string{"0", "1"}}
 	c, ctx := g.start(t, ConsumerConfig{}, keyed("abc")), testContext(t)
 	held := must(c.Next(ctx))
 	eventually(t, "the release", g.called("release[1]"))

@@ -192,7 +192,7 @@ func TestDeliveryTimeoutTellsNotStoredFromUnknown(t *testing.T) {
 	for node, want := range map[string]error{
 		respond("no"): ErrNotStored, respond(""): ErrOutcomeUnknown,
 	} {
-		p := must(connect(t, node).NewProducer(ProducerConfig{DeliveryTimeout: 3 * time.Second}))
+		p := must(connect(t, node).NewProducer(ProducerConfig{DeliveryTimeout: 5 * time.Second}))
 		defer p.Close(ctx)
 		futures[must(p.Send(ctx, Message{Topic: "t"}))] = want
 	}

@@ -6,8 +6,8 @@ import ssl
 import subprocess
 
 import pytest
-from drivers import Driver, stored_messages
-from nodes import ADMIN_TOKEN, AUTHENTICATION, Node
+from drivers import DRIVER_SECONDS_MAX, LANGUAGES, Driver, stored_messages
+from nodes import ADMIN_TOKEN, AUTHENTICATION, Node, wait_for
 
 TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
@@ -44,19 +44,28 @@ def assert_certificate_error_ends_a_send(driver):
         assert "certificate" in refused.log()
 
 
-def test_lease_is_extended_while_a_message_is_held(driver, node, topic):
-    node.call("POST", "/publish", {"topic": topic, "payload": "slow"})
-    with driver.start("consume", subscription=topic, count=1, ack_wait=2, hold=5) as consumer:
-        consumer.wait_until("the delivery", consumer.lines)
-        assert node.get(f"/subscriptions/{topic}")["ack_wait"] == 2
+def test_lease_is_extended_while_a_message_is_held(node):
+    """The SDKs wait together, because a lease that outlasts a scheduling pause is long."""
+    with contextlib.ExitStack() as stack:
+        consumers = {}
+        for language in LANGUAGES:
+            topic = node.create_topic(f"held-{language}")
+            node.call("POST", "/publish", {"topic": topic, "payload": "slow"})
+            driver = Driver(language, [node], topic)
+            consumer = driver.start("consume", subscription=topic, count=1, ack_wait=6, hold=15)
+            consumers[f"/subscriptions/{topic}"] = stack.enter_context(consumer)
 
-        def has_exited_without_redelivery():
-            assert node.get(f"/subscriptions/{topic}/messages?wait=500ms")["messages"] == []
-            return not consumer.is_running()
+        def have_exited_without_redelivery():
+            for path, consumer in consumers.items():
+                if consumer.lines():
+                    assert node.get(f"{path}/messages?wait=100ms")["messages"] == [], path
+            return not any(consumer.is_running() for consumer in consumers.values())
 
-        consumer.wait_until("the ack", has_exited_without_redelivery)
-        assert [line["attempt"] for line in consumer.finish()] == [1]
-    assert node.get(f"/subscriptions/{topic}")["pending"] == 0
+        wait_for("the acks", have_exited_without_redelivery, DRIVER_SECONDS_MAX)
+        for path, consumer in consumers.items():
+            assert [line["attempt"] for line in consumer.finish()] == [1], path
+            subscription = node.get(path)
+            assert (subscription["ack_wait"], subscription["pending"]) == (6, 0), path
 
 
 def test_close_sends_acks_returns_the_rest_and_leaves_the_group(driver, node, topic):

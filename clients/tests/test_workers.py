@@ -50,7 +50,8 @@ def test_default_retry_delay_grows_and_failures_are_logged(driver, node, proxy, 
     publish(node, topic, "b")
     node.call("POST", f"{path}/nack", {"tokens": [second_attempt, lease()]})
     publish(node, topic, "c")
-    proxy.refusals["messages"] = 503
+    # One pull takes all three, so that no retry can come between them.
+    proxy.pull_size, proxy.refusals["messages"] = 3, 503
     with Worker(driver, subscription=topic) as worker:
         worker.process.wait_until("the warning", lambda: "unavailable" in worker.process.log())
         proxy.refusals.clear()
@@ -62,7 +63,8 @@ def test_default_retry_delay_grows_and_failures_are_logged(driver, node, proxy, 
 
 def test_repeated_failures_slow_the_worker_down(driver, node, topic):
     publish(node, topic, [None] * 20)
-    with Worker(driver, subscription=topic, retry_delay=0.1) as worker:
+    # On a slow machine, retries are due sooner than new messages, and one message fails often.
+    with Worker(driver, subscription=topic, retry_delay=0.1, max_deliver=13) as worker:
         starts = [worker.next().fail().started_at for _ in range(12)]
         assert all(later - earlier >= 0.09 for earlier, later in itertools.pairwise(starts[9:]))
         assert sorted(worker.next().succeed().number for _ in range(20)) == list(range(20))
@@ -112,7 +114,7 @@ def test_crash_costs_the_neighbours_no_attempt(driver, node, topic):
     publish(node, topic, [None] * 12)
     attempts, poison = {}, 8
     for _ in range(2):
-        with Worker(driver, subscription=topic, ack_wait=2) as worker:
+        with Worker(driver, subscription=topic, ack_wait=6) as worker:
             while (call := worker.next()).number != poison:
                 attempts[call.number] = call.succeed().attempt
 

@@ -67,7 +67,9 @@ export class Lane {
     const wasFull = this.#isFull();
     this.#queue.push(message);
     this.#bytes += message.item.length;
-    if (this.#queue.length === 1 || (!wasFull && this.#isFull())) this.#schedule();
+    if (this.#queue.length === 1 || (!wasFull && this.#isFull())) {
+      this.#schedule({ isInSend: true });
+    }
   }
 
   /** Resolves when every message that is queued now has its result. */
@@ -95,7 +97,7 @@ export class Lane {
   }
 
   /** Sends the next batch if it is due, or sets the timer. */
-  #schedule(): void {
+  #schedule({ isInSend = false } = {}): void {
     if (this.#inFlight.length > 0) return;
     clearTimeout(this.#timer);
     const now = performance.now();
@@ -112,8 +114,8 @@ export class Lane {
     const deadline = oldest.acceptedAt + deliveryTimeoutMs;
     const isUrgent = this.#isFull() || this.#flushes.length > 0;
     const dueAt = Math.max(this.#retryAt, isUrgent ? 0 : oldest.acceptedAt + lingerMs);
-    // A new message waits for the timer even without linger, to batch the sends of one tick.
-    if (dueAt <= now && (isUrgent || now - oldest.acceptedAt >= 1)) {
+    // The sends of one tick share a batch, even without linger or if a pause has used it up.
+    if (dueAt <= now && (isUrgent || !isInSend)) {
       void this.#send(Math.ceil(deadline - now));
     } else {
       this.#timer = setTimeout(

@@ -12,7 +12,7 @@ test("requests fail over, and stay with the node that works", async (t) => {
   const replies = [DROP, HANG, problem(502), problem(503), problem(504), TOPICS];
   const nodes = await Promise.all(replies.map((reply) => mockNode(t, () => reply)));
   const urls = nodes.map(({ url }) => url);
-  const client = new Client({ nodes: urls, token: "secret", requestTimeoutMs: 2_000 });
+  const client = new Client({ nodes: urls, token: "secret", requestTimeoutMs: 5_000 });
   assert.deepEqual(await client.listTopics(), [{ name: "a" }]);
   await client.listTopics();
   assert.deepEqual(

@@ -8,15 +8,19 @@ import { DROP, HANG, mockNode, problem, pulled, until } from "./mock.js";
 
 const range = (count) => Array.from({ length: count }, (_, offset) => ({ offset }));
 
-/** Opens a consumer. Pulls get `pulls` and then hang; `replies` overrides others by verb. */
-async function open(t, pulls, { replies = {}, ...options } = {}) {
+/**
+ * Opens a consumer. Pulls get `pulls` and then hang; `replies` overrides others by verb. A short
+ * `ackWait` or `session`, in seconds, starts renewals, which a pause can make time out.
+ */
+async function open(t, pulls, { replies = {}, ackWait = 600, session = 600, ...options } = {}) {
   let joins = 0;
   const verb = ({ url }) => url.split("?")[0].split("/").at(-1);
   const { client, requests } = await mockNode(t, (request) => {
     if (replies[verb(request)]) return replies[verb(request)];
     if (verb(request) === "messages") return pulls.shift() ?? HANG;
-    if (verb(request) !== "subscribe") return { body: { ack_wait: 0.3, expired: [] } };
-    return { body: request.json.group ? { id: `m${++joins}`, session_timeout: 1 } : { id: "s" } };
+    if (verb(request) !== "subscribe") return { body: { ack_wait: ackWait, expired: [] } };
+    if (!request.json.group) return { body: { id: "s" } };
+    return { body: { id: `m${++joins}`, session_timeout: session } };
   });
   const errors = [];
   const group = options.subscription ? undefined : "g";
@@ -62,7 +66,8 @@ test("close reports acks that could not be sent", async (t) => {
 });
 
 test("leases of held and buffered messages are extended, with heartbeats", async (t) => {
-  const { consumer, sent, tokens } = await open(t, [pulled(range(3))]);
+  const options = { ackWait: 0.3, session: 1 };
+  const { consumer, sent, tokens } = await open(t, [pulled(range(3))], options);
   await (await consumer.receive()).ack();
   await consumer.receive();
   await until(() => tokens("extend").includes("t1,t2") && sent("heartbeat").length > 0);
@@ -75,11 +80,8 @@ for (const [name, options] of [
   ["have expired", { replies: { extend: { body: { expired: ["t0", "t1"] } } } }],
 ]) {
   test(`buffered messages are not handed out when their leases ${name}`, async (t) => {
-    const { consumer, tokens } = await open(
-      t,
-      [pulled(range(2)), pulled([{ offset: 9 }])],
-      options,
-    );
+    const pulls = [pulled(range(2)), pulled([{ offset: 9 }])];
+    const { consumer, tokens } = await open(t, pulls, { ackWait: 0.3, ...options });
     await consumer.receive();
     await until(() => tokens("release").includes("t1"));
     assert.equal((await consumer.receive()).offset, 9);
@@ -107,11 +109,12 @@ test("nack and dead letter drop the revoked messages without a nack", async (t) 
 for (const verb of ["ack", "heartbeat"]) {
   test(`member drops its buffer when its ${verb} gets 404`, async (t) => {
     const pulls = [pulled(range(2)), problem(404), pulled([{ offset: 9 }])];
-    const { consumer, sent } = await open(t, pulls, { replies: { [verb]: problem(404) } });
+    const replies = { [verb]: problem(404) };
+    const { consumer, errors, sent } = await open(t, pulls, { replies, session: 1 });
     await (await consumer.receive()).ack();
-    // A heartbeat starts only after the previous one has ended.
+    // A heartbeat starts only after the previous one has got its 404, or reported a timeout.
     const before = sent("heartbeat").length;
-    await until(() => verb === "ack" || sent("heartbeat").length >= before + 2);
+    await until(() => verb === "ack" || sent("heartbeat").length >= before + errors.length + 2);
     assert.equal((await consumer.receive()).offset, 9);
     await consumer.close();
   });
@@ -140,7 +143,7 @@ test("member survives failures and joins again; a deleted subscription is an err
 });
 
 test("run acks on return and nacks on throw, and close waits for the handler", async (t) => {
-  const { consumer, errors, tokens } = await open(t, [pulled(range(3))]);
+  const { consumer, errors, tokens } = await open(t, [pulled(range(3))], { ackWait: 0.3 });
   await consumer.run(async ({ offset }) => {
     if (offset === 0) throw new Error("handler failed");
     consumer.close();
@@ -152,7 +155,7 @@ test("run acks on return and nacks on throw, and close waits for the handler", a
 
 test("pulling pauses at maxUnsettled", async (t) => {
   const pulls = [pulled(range(1)), pulled([{ offset: 1 }])];
-  const { consumer, sent } = await open(t, pulls, { maxUnsettled: 1 });
+  const { consumer, sent } = await open(t, pulls, { ackWait: 0.3, maxUnsettled: 1 });
   const [first, second] = [await consumer.receive(), consumer.receive()];
   await until(() => sent("extend").length > 0);
   assert.equal(sent("messages").length, 1);

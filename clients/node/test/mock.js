@@ -103,6 +103,14 @@ export async function refusingUrl(t) {
   return `http://${address}:${holder.localPort}`;
 }
 
+/** Returns a function that moves `performance.now()` forward. Running timers are unaffected. */
+export function skippingClock(t) {
+  const now = performance.now.bind(performance);
+  let skippedMs = 0;
+  t.mock.method(performance, "now", () => now() + skippedMs);
+  return (ms) => (skippedMs += ms);
+}
+
 export async function until(condition) {
   const deadline = performance.now() + WAIT_MS_MAX;
   while (!condition()) {

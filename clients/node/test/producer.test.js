@@ -10,6 +10,7 @@ import {
   problem,
   refusingUrl,
   results,
+  skippingClock,
   storeAll,
   stored,
   until,
@@ -31,6 +32,17 @@ test("retry on the next node repeats the ids, order and ciphertext", async (t) =
   assert.deepEqual(published[2], { id: messages[2].id, partition: 0, offset: 2, duplicate: false });
   assert.equal(new Set(messages.map(({ id }) => id)).size, 3);
 });
+
+for (const lingerMs of [0, 5]) {
+  test(`sends of one tick share a batch despite pauses, lingerMs ${lingerMs}`, async (t) => {
+    const { client, requests } = await mockNode(t, storeAll);
+    let now = 0;
+    // The process seems to be descheduled between any two readings of the clock.
+    t.mock.method(performance, "now", () => (now += 100));
+    await Promise.all(sendAll(client.producer({ lingerMs }), "abc", "key"));
+    assert.deepEqual(requests.map(payloads), ["abc"]);
+  });
+}
 
 test("Retry-After is honoured in a header and in a result", async (t) => {
   const replies = [
@@ -77,8 +89,12 @@ test("failure is unknown after any ambiguous attempt", async (t) => {
 });
 
 test("delivery timeout ends retries, and cuts a long Retry-After short", async (t) => {
-  const node = await mockNode(t, () => problem(503, { stored: "no" }, { "retry-after": "3600" }));
-  const producer = node.client.producer({ deliveryTimeoutMs: 2_000 });
+  const skip = skippingClock(t);
+  const node = await mockNode(t, () => {
+    skip(29_000);
+    return problem(503, { stored: "no" }, { "retry-after": "3600" });
+  });
+  const producer = node.client.producer({ deliveryTimeoutMs: 30_000 });
   await assert.rejects(producer.send("t", "a"), { name: "NotStoredError", status: 503 });
   const nodes = [await refusingUrl(t)];
   const unreachable = new Client({ nodes }).producer({ deliveryTimeoutMs: 300 });

@@ -1,11 +1,23 @@
 """Fixtures of the unit tests."""
 
 import contextlib
+import time
 
 import pytest
 from mock_node import MockNode
 
 import sprawl
+
+
+@pytest.fixture
+def skip_time(monkeypatch):
+    """Moves `time.monotonic` forward. Waits that have begun are unaffected."""
+
+    def skip(seconds):
+        monotonic = time.monotonic
+        monkeypatch.setattr(time, "monotonic", lambda: monotonic() + seconds)
+
+    return skip
 
 
 @pytest.fixture

@@ -42,11 +42,12 @@ def test_held_and_buffered_leases_are_extended_until_settled(node, client):
     wait_for(lambda: node.seen("extend")[-1].body["tokens"] == ["t1"])
 
 
-def test_extension_stops_at_max_lease_and_heartbeats_continue(node, client):
+def test_extension_stops_at_max_lease_and_heartbeats_continue(node, client, skip_time):
     node.ack_wait = 0.15
     node.deliver(*messages("a"))
-    client.join("g", "t", ConsumerOptions(max_lease=1)).receive()
+    client.join("g", "t", ConsumerOptions(max_lease=600)).receive()
     wait_for(lambda: node.seen("extend"))
+    skip_time(600)
     wait_for(lambda: any(r.time > node.seen("extend")[-1].time for r in node.seen("heartbeat")))
 
 

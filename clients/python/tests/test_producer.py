@@ -74,9 +74,15 @@ def test_refusal_after_an_ambiguous_attempt_is_unknown(node, client):
     ("status", "stored", "expected"),
     [(503, "no", NotStored), (503, None, OutcomeUnknown), (303, None, OutcomeUnknown)],
 )
-def test_only_a_refusal_proves_that_nothing_was_stored(node, client, status, stored, expected):
-    node.script("batch", problem(status, {"Retry-After": 60}, stored=stored))
-    future = client.producer(ProducerOptions(delivery_timeout=1)).send("t", "x")
+def test_only_a_refusal_proves_that_nothing_was_stored(
+    node, client, skip_time, status, stored, expected
+):
+    def respond_near_the_timeout(_):
+        skip_time(29)
+        return problem(status, {"Retry-After": 60}, stored=stored)
+
+    node.script("batch", respond_near_the_timeout)
+    future = client.producer(ProducerOptions(delivery_timeout=30)).send("t", "x")
     assert isinstance(future.exception(), expected)
     assert len(node.requests) == 1
 

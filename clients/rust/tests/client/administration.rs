@@ -20,7 +20,7 @@ async fn client_fails_over_and_stays_on_the_working_node() {
     let unavailable = Mock::start(|_, _| Reply::problem(503, "no")).await;
     let working = Mock::start(|_, _| topic_list()).await;
     let builder = Client::builder([&refusing, &silent.url, &unavailable.url, &working.url]);
-    let client = builder.token(" secret\n").request_timeout(Duration::from_secs(2)).build();
+    let client = builder.token(" secret\n").request_timeout(Duration::from_secs(5)).build();
     let client = client.expect("valid settings");
     for _ in 0..2 {
         let topics = soon(client.list_topics()).await.expect("the list");

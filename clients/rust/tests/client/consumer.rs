@@ -214,24 +214,26 @@ async fn nack_and_dead_letter_drop_only_the_revoked_messages() {
 
 #[tokio::test]
 async fn held_and_buffered_leases_are_extended() {
-    let node = node_with((3.0, LONG), vec![keyed(&["a", "b", "c"])], |_| None).await;
+    let node = node_with((6.0, LONG), vec![keyed(&["a", "b", "c"])], |_| None).await;
     let consumer = start(node.client().subscription("s")).await;
     next(&consumer, 0).await.ack().expect("queued");
     let _held = next(&consumer, 1).await;
     let extensions = node.wait_for("/extend", 3).await;
-    assert_eq!(extensions[2].json(), json!({"tokens": ["t1", "t2"], "by": "3000ms"}));
+    assert_eq!(extensions[2].json(), json!({"tokens": ["t1", "t2"], "by": "6000ms"}));
     drop(next(&consumer, 2).await);
 }
 
 #[tokio::test]
 async fn leases_end_after_max_lease_and_free_their_slots() {
     let pulls = vec![keyed(&["a", "b"]), pull(&[message(2, "c")])];
-    let node = node_with((2.0, LONG), pulls, |_| None).await;
-    let builder = node.client().subscription("s").max_unsettled(2).max_lease(Duration::ZERO);
+    let node = node_with((9.0, LONG), pulls, |_| None).await;
+    // Ends when the first extension is due. Messages that are not taken by then are released.
+    let max_lease = Duration::from_secs(3);
+    let builder = node.client().subscription("s").max_unsettled(2).max_lease(max_lease);
     let consumer = start(builder).await;
     let _held = [next(&consumer, 0).await, next(&consumer, 1).await, next(&consumer, 2).await];
     let pulls = node.wait_for("/messages?", 2).await;
-    assert!(pulls[1].time - pulls[0].time >= Duration::from_secs(2));
+    assert!(pulls[1].time - pulls[0].time >= Duration::from_secs(9));
     assert!(node.wait_for("/extend", 0).await.is_empty());
 }
 
@@ -241,7 +243,7 @@ async fn rejected_extension_releases_only_buffered_messages() {
         let is_rejected = it.line.ends_with("/extend") || it.line.ends_with("/ack");
         is_rejected.then(|| Reply::json(json!({"expired": it.json()["tokens"]})))
     };
-    let node = node_with((3.0, LONG), vec![keyed(&["a", "b"])], reject).await;
+    let node = node_with((6.0, LONG), vec![keyed(&["a", "b"])], reject).await;
     let (builder, errors) = with_log(node.client().group("g"));
     let consumer = start(builder).await;
     let held = next(&consumer, 0).await;

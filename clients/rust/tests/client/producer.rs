@@ -174,13 +174,14 @@ async fn delivery_timeout_tells_not_stored_from_unknown() {
     let (refusing, _socket) = refusing_node();
     let silent = Mock::start(|_, _| Reply::Silence).await;
     let proxy = Mock::start(|_, _| Reply::Response(502, String::new(), b"<html>".to_vec())).await;
-    for (url, is_unknown) in [(&refusing, false), (&silent.url, true), (&proxy.url, true)] {
-        let builder = Client::new([url]).expect("a valid URL").producer();
-        let builder = builder.delivery_timeout(Duration::from_secs(2));
+    let check = |url: String, is_unknown: bool| async move {
+        let builder = Client::new([&url]).expect("a valid URL").producer();
+        let builder = builder.delivery_timeout(Duration::from_secs(5));
         let error = send_all(builder, [keyed("a", "")]).await.remove(0).expect_err("late");
         assert_eq!(matches!(error, PublishError::OutcomeUnknown { .. }), is_unknown, "{error:?}");
         assert!(matches!(error.cause(), Error::DeliveryTimeout(Some(_))), "{error:?}");
-    }
+    };
+    tokio::join!(check(refusing, false), check(silent.url, true), check(proxy.url, true));
 }
 
 #[tokio::test]

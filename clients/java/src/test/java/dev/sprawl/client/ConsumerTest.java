@@ -32,6 +32,7 @@ class ConsumerTest {
   private final MockNode node;
   private final SprawlClient client;
   private volatile double deadline = 600;
+  private volatile MockNode.Reply defaultPull = MockNode.pulled(List.of());
   private volatile int ackStatus = 200;
   private volatile CompletableFuture<Void> ackGate = CompletableFuture.completedFuture(null);
 
@@ -54,7 +55,7 @@ class ConsumerTest {
     }
     if (call.path().endsWith("/messages")) {
       Threads.sleep(10_000_000);
-      return Objects.requireNonNullElse(pulls.poll(), MockNode.pulled(List.of()));
+      return Objects.requireNonNullElse(pulls.poll(), defaultPull);
     }
     if ("PATCH".equals(call.method())) {
       return MockNode.json(200, Map.of("ack_wait", deadline, "backoff", List.of(1)));
@@ -154,8 +155,8 @@ class ConsumerTest {
   @Test
   void maximumLeaseFreesCapacity() {
     deadline = 0.3;
-    deliver("a");
-    deliver("b");
+    // After a pause, the consumer releases a message before it is taken, and needs another.
+    defaultPull = MockNode.pulled(List.of(new MockNode.Item("a", "a", Map.of(), null)));
     Consumer consumer =
         client.subscription("s", "t").maxUnsettled(1).maxLease(Duration.ofMillis(500)).build();
     Message first = next(consumer);

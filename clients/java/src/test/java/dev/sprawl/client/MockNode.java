@@ -7,6 +7,7 @@ import com.sun.net.httpserver.HttpServer;
 import com.sun.net.httpserver.HttpsServer;
 import java.io.IOException;
 import java.net.InetSocketAddress;
+import java.net.Socket;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.util.ArrayList;
@@ -65,6 +66,8 @@ final class MockNode implements AutoCloseable {
   }
 
   static final Reply HANG_UP = new Reply(0, null, null);
+  /** Stays bound without listening, so that no other server can get its port. */
+  private static final Socket RESERVED = new Socket();
 
   final List<Call> calls = new CopyOnWriteArrayList<>();
   private final HttpServer server;
@@ -101,11 +104,12 @@ final class MockNode implements AutoCloseable {
     return new MockNode(call -> Objects.requireNonNullElseGet(script.poll(), () -> stored(call)));
   }
 
-  /** Returns the URL of a node that has stopped. */
-  static String stopped() throws IOException {
-    try (MockNode node = storingAfter()) {
-      return node.url();
+  /** Returns a URL that refuses connections, like a node that has stopped. */
+  static synchronized String stopped() throws IOException {
+    if (!RESERVED.isBound()) {
+      RESERVED.bind(new InetSocketAddress("127.0.0.1", 0));
     }
+    return "http://127.0.0.1:" + RESERVED.getLocalPort();
   }
 
   String url() {

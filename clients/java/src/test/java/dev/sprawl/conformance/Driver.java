@@ -30,6 +30,7 @@ import java.util.Set;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorCompletionService;
 import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
@@ -128,10 +129,12 @@ public final class Driver {
     int keys = options.path("keys").asInt(1);
     double rate = options.path("rate").asDouble();
     AtomicInteger failures = new AtomicInteger();
+    Semaphore printed = new Semaphore(0);
+    int sent = 0;
     try (Producer producer = producer()) {
       long start = System.nanoTime();
-      for (int next = 0; next < options.get("count").asInt(); next++) {
-        int index = next;
+      for (; sent < options.get("count").asInt(); sent++) {
+        int index = sent;
         if (rate > 0) {
           TimeUnit.NANOSECONDS.sleep(start + (long) (index * 1e9 / rate) - System.nanoTime());
         }
@@ -146,8 +149,13 @@ public final class Driver {
                 print("index", index,
                     "error", error instanceof NotStoredException ? "not_stored" : "unknown");
               }
+              printed.release();
             });
       }
+    } catch (CloseException e) {
+      // Past its deadline, close waits only a second for callbacks, which a pause can use up.
+      printed.acquire(sent);
+      throw e;
     }
     require(failures.get() == 0, failures + " messages failed");
   }
