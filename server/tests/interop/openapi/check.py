@@ -8,6 +8,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from integers import check_integers
 from nodes import Node
 
 # Quotas and read-only topics come last, because they would block the other operations.
@@ -16,6 +17,9 @@ LAST = "^/(quotas|mirror-source/seal)"
 EXCLUDED = ["--exclude-name", "POST /mirrors", "--exclude-name", "POST /mirrors/{name}/failback"]
 # These make it write to any folder that their bodies name.
 EXCLUDED += ["--exclude-name", "POST /backups", "--exclude-name", "PUT /backup-schedules/{name}"]
+
+with tempfile.TemporaryDirectory() as folder, Node(folder, kafka=False) as node:
+    check_integers(node)
 
 with tempfile.TemporaryDirectory() as folder, Node(folder, kafka=False) as node:
     shutil.copy(Path(__file__).with_name("schemathesis.toml"), folder)

@@ -15,7 +15,7 @@ use utoipa::ToSchema;
 use super::fields::{invalid, parse, parse_all, secret_json, texts};
 use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::schema::Deleted;
-use crate::api::codec::{body, decode, schema};
+use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
 use crate::problem::{Problem, ProblemDocument};
 
@@ -148,6 +148,7 @@ struct TokenRotation {
     #[schema(value_type = Option<String>)]
     expires_at: Option<Option<String>>,
     /// Rotates only if the token's `rotations` has this value.
+    #[serde(default, deserialize_with = "integer::optional")]
     if_rotations: Option<u64>,
 }
 
