@@ -31,6 +31,10 @@ const WATCHERS: usize = 3;
 const COPY_AGE_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of raised warnings, and of cleared ones, that one round logs singly.
 const LOGGED_MAX: usize = 10;
+/// The time in which a new watcher finds a stall or a trend by itself.
+const LEARNING_TIME: Duration = Duration::from_secs(100);
+/// The time for which a new watcher keeps a silent topic, whose pattern it cannot learn.
+const SILENCE_HOLD_TIME: Duration = Duration::from_secs(15 * 60);
 
 /// The detectors of a watcher.
 #[derive(Default)]
@@ -123,7 +127,8 @@ impl Watcher {
         Some(watcher)
     }
 
-    /// Adds the earlier warnings that may be absent only because a leader changed or is silent.
+    /// Adds the earlier warnings that may be absent only because a leader changed or is silent, or
+    /// because this watcher is new.
     fn hold(
         &mut self,
         now: Duration,
@@ -133,18 +138,27 @@ impl Watcher {
     ) {
         let topics = view.topics.iter().map(|(name, topic)| {
             let leaders = topic.partitions.iter().map(|range| {
-                let leader = view.partitions.get(&range.partition)?.leader;
-                (stats.contains_key(&range.partition) && reporters.contains(&leader))
-                    .then_some(leader)
+                let one = view.partitions.get(&range.partition)?;
+                (stats.contains_key(&one.id) && reporters.contains(&one.leader))
+                    .then_some(one.epoch)
             });
             (name.clone(), leaders.collect::<Vec<_>>())
         });
         self.held.observe(now, topics.collect());
         let current: BTreeSet<_> = all.iter().map(Warning::key).collect();
+        let watched = now - self.began.unwrap_or(now);
         let held = earlier.warnings.iter().filter(|one| {
-            one.kind == Kind::UnreadExpiring
-                && one.topic.as_ref().is_some_and(|topic| self.held.contains(now, topic))
-                && one.subscription.as_ref().is_some_and(|id| view.subscriptions.contains_key(id))
+            let topic = one.topic.as_ref().and_then(|name| view.topics.get(name));
+            let is_unknown = topic.is_some_and(|topic| match one.kind {
+                Kind::ConsumerStalled | Kind::UnreadExpiring if watched < LEARNING_TIME => true,
+                Kind::UnreadExpiring => {
+                    one.subscription.is_some() && self.held.contains(now, &topic.name)
+                }
+                Kind::TopicSilent => watched < SILENCE_HOLD_TIME && !self.topics.has_grown(topic),
+                _ => false,
+            });
+            is_unknown
+                && one.subscription.as_ref().is_none_or(|id| view.subscriptions.contains_key(id))
                 && !current.contains(&one.key())
         });
         all.extend(held.cloned());

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use sprawl_core::ids::{DiskId, TopicName};
+use sprawl_core::ids::{Epoch, TopicName};
 
 /// The time in which a new leader finds a trend again.
 const HOLD_TIME: Duration = Duration::from_secs(120);
 
-/// The leader of each partition of a topic, or `None` where it did not report.
-pub(crate) type Leaders = Vec<Option<DiskId>>;
+/// The leader epoch of each partition of a topic, or `None` where the leader did not report.
+pub(crate) type Leaders = Vec<Option<Epoch>>;
 
 /// The leaders of each topic, and the time until which its warnings are kept.
 #[derive(Default)]
@@ -45,7 +45,7 @@ mod tests {
         let rounds = [(0, Some(1)), (10, None), (20, Some(2)), (130, Some(2)), (140, Some(2))];
         let found = rounds.map(|(seconds, leader)| {
             let now = Duration::from_secs(seconds);
-            held.observe(now, vec![(topic.clone(), vec![leader.map(DiskId)])]);
+            held.observe(now, vec![(topic.clone(), vec![leader.map(Epoch)])]);
             held.contains(now, &topic)
         });
         assert_eq!(found, [false, true, true, true, false]);

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 mod consumers;
 mod driver;
+mod expiry;
 mod held;
 mod hot_keys;
 mod mqtt;
@@ -61,7 +62,10 @@ impl Warnings {
                 && one.subscription.as_ref().is_none_or(|id| visible.has_group(id))
                 && (one.reader.is_none() || visible.is_complete())
         });
-        Ok(Report { warnings: shown.cloned().collect(), ..*all })
+        // The other nodes may have warnings that a starting node has not copied yet.
+        let is_starting = all.watched.is_zero() && self.service.insight_metrics().is_some();
+        let is_partial = all.is_partial || is_starting && self.service.view().nodes.len() > 1;
+        Ok(Report { warnings: shown.cloned().collect(), is_partial, ..*all })
     }
 
     /// Returns one health finding for each kind of warning that is active.

@@ -9,13 +9,12 @@ use sprawl_core::tasks::mqtt::{RETAINED_PARTITION, SessionReply, SessionRequest,
 use sprawl_server_service::Service;
 use tokio::time::timeout;
 
+use crate::expiry::LOSS_HOLD_TIME;
 use crate::warning::{Kind, Warning};
 
 /// The time between reads. It spans several rounds, because a read makes the task count backlogs.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
 const READ_WAIT: Duration = Duration::from_secs(1);
-/// The time for which a loss is reported. Losses are counted in bursts, so a short one would flap.
-const HOLD_TIME: Duration = Duration::from_secs(15 * 60);
 
 /// Follows the session partitions that this node leads.
 #[derive(Default)]
@@ -44,7 +43,7 @@ impl SessionLosses {
     fn observe(&mut self, now: Duration, number: u32, total: u64) {
         // Totals survive restarts, so the first one says nothing about the present.
         if self.totals.insert(number, total).is_some_and(|before| before < total) {
-            self.raised_until = now + HOLD_TIME;
+            self.raised_until = now + LOSS_HOLD_TIME;
         }
     }
 
@@ -101,8 +100,8 @@ mod tests {
     fn new_loss_is_reported_for_the_hold_time() {
         let mut losses = after(&[(0, 7), (0, 8)]);
         losses.observe(READ_INTERVAL, 0, 8);
-        assert!(losses.warning(HOLD_TIME / 2).is_some());
-        assert!(losses.warning(HOLD_TIME).is_none());
+        assert!(losses.warning(LOSS_HOLD_TIME / 2).is_some());
+        assert!(losses.warning(LOSS_HOLD_TIME).is_none());
     }
 
     #[test]

@@ -6,13 +6,14 @@ use std::time::Duration;
 use sprawl_core::broker::command::CursorAction;
 use sprawl_core::broker::status::{Backlog, PartitionStatus, ShardStatus};
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
-use sprawl_core::insight::warnings::{Progress, RetentionRisk};
+use sprawl_core::ids::{Offset, PartitionId, SubscriptionId, TopicName};
+use sprawl_core::insight::warnings::{Progress, RetentionRisk, SAMPLE_INTERVAL};
 use sprawl_core::time::WallTime;
 use sprawl_server_service::Service;
 use sprawl_server_service::groups::offsets::{CursorKey, lag_time};
 
 use crate::consumers::consumer_name;
+use crate::expiry::Expiry;
 use crate::warning::{Kind, Warning, roughly};
 
 /// The share of a retention limit from which a cursor is followed.
@@ -22,13 +23,15 @@ const CURSORS_MAX: usize = 2_000;
 const READ_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(crate) struct Retention(BTreeMap<(PartitionId, SubscriptionId), RetentionRisk>);
+pub(crate) struct Retention(BTreeMap<(PartitionId, SubscriptionId), (RetentionRisk, Expiry)>);
 
 /// A cursor that may be near a retention limit.
 struct Candidate {
     key: CursorKey,
     partition: PartitionId,
     progress: Progress,
+    /// The start of the log, and the next offset to read if acknowledgements are in order.
+    offsets: (Offset, Offset),
     /// The shares of the two limits that its backlog takes, if messages are evenly spread.
     by_age: f64,
     by_size: f64,
@@ -44,38 +47,47 @@ impl Retention {
         shards: &[ShardStatus],
     ) -> Vec<Warning> {
         let view = service.view();
-        let all = candidates(&view, shards, service.now());
+        let all = self.candidates(&view, shards, service.now());
         let keys: Vec<CursorKey> =
             all.iter().filter(|one| one.age_max.is_some()).map(|one| one.key.clone()).collect();
         let reports = service.read_cursors(keys, CursorAction::Report, READ_WAIT).await;
         let (mut earlier, mut warnings) = (std::mem::take(&mut self.0), Vec::new());
         for mut one in all {
+            let mut expires_in = None;
             if let Some(max) = one.age_max
                 && let Ok(at) = reports.binary_search_by(|it| it.key.order().cmp(&one.key.order()))
                 && let Ok(position) = &reports[at].position
             {
-                one.by_age = lag_time(position).div_duration_f64(max);
+                let age = lag_time(position);
+                one.by_age = age.div_duration_f64(max);
+                // A working consumer may read a younger message before the next round.
+                expires_in = (age >= SAMPLE_INTERVAL).then(|| max.saturating_sub(age));
             }
             let key = (one.partition, one.key.subscription.id.clone());
-            let mut risk = earlier.remove(&key).unwrap_or_default();
+            let (mut risk, mut expiry) = earlier.remove(&key).unwrap_or_default();
             let left = risk.observe(now, one.progress, one.share());
             warnings.extend(left.map(|left| one.warning(&view, left)));
-            self.0.insert(key, risk);
+            if expiry.observe(now, one.offsets, expires_in) && left != Some(Duration::ZERO) {
+                warnings.push(one.loss(&view));
+            }
+            self.0.insert(key, (risk, expiry));
         }
         warnings
     }
-}
 
-fn candidates(view: &View, shards: &[ShardStatus], time: WallTime) -> Vec<Candidate> {
-    let mut all: Vec<Candidate> = Vec::new();
-    for status in shards.iter().flat_map(|shard| &shard.partitions).filter(|one| one.serving) {
-        all.extend(
-            status.backlogs.iter().filter_map(|one| Candidate::new(view, status, one, time)),
-        );
+    fn candidates(&self, view: &View, shards: &[ShardStatus], time: WallTime) -> Vec<Candidate> {
+        let mut all: Vec<Candidate> = Vec::new();
+        for status in shards.iter().flat_map(|shard| &shard.partitions).filter(|one| one.serving) {
+            all.extend(status.backlogs.iter().filter_map(|one| {
+                let known = self.0.get(&(status.partition, one.subscription.clone()));
+                let is_pending = known.is_some_and(|(_, expiry)| expiry.is_pending());
+                Candidate::new(view, status, one, time, is_pending)
+            }));
+        }
+        all.sort_by(|one, other| other.share().total_cmp(&one.share()));
+        all.truncate(CURSORS_MAX);
+        all
     }
-    all.sort_by(|one, other| other.share().total_cmp(&one.share()));
-    all.truncate(CURSORS_MAX);
-    all
 }
 
 impl Candidate {
@@ -84,6 +96,7 @@ impl Candidate {
         status: &PartitionStatus,
         backlog: &Backlog,
         time: WallTime,
+        is_pending: bool,
     ) -> Option<Self> {
         let progress = Progress::new(status.start.0..status.end.0, backlog.pending, status.delayed);
         let config = &view.partitions.get(&status.partition)?.config;
@@ -97,7 +110,7 @@ impl Candidate {
         let age = age_max.map_or(0.0, |max| span.div_duration_f64(max));
         // The disk may still hold messages that retention has deleted.
         let (by_age, by_size) = (unread * age.min(1.0), unread * size.min(1.0));
-        if progress.waiting() == 0 || age.max(by_size) < FOLLOWED_SHARE {
+        if !is_pending && (progress.waiting() == 0 || age.max(by_size) < FOLLOWED_SHARE) {
             return None;
         }
         let key = CursorKey {
@@ -107,7 +120,8 @@ impl Candidate {
         };
         // The oldest unread message may be a delayed one, which retention keeps.
         let age_max = age_max.filter(|_| age >= FOLLOWED_SHARE && status.delayed == 0);
-        Some(Self { key, partition: status.partition, progress, by_age, by_size, age_max })
+        let offsets = (status.start, Offset(status.end.0.saturating_sub(backlog.pending)));
+        Some(Self { key, partition: status.partition, progress, offsets, by_age, by_size, age_max })
     }
 
     fn share(&self) -> f64 {
@@ -121,6 +135,19 @@ impl Candidate {
             ((name.as_str(), "start or add consumers"), (self.by_age, self.by_size));
         let warning = expiring(consumer, (topic, *partition), self.progress, shares, left);
         Warning { subscription: Some(subscription.id.clone()), ..warning }
+    }
+
+    fn loss(&self, view: &View) -> Warning {
+        let CursorKey { subscription, topic, partition } = &self.key;
+        let name = consumer_name(view, &subscription.id);
+        Warning {
+            summary: format!(
+                "retention deleted messages of topic {topic} that {name} had not read"
+            ),
+            cause: format!("they waited in partition {partition} for the whole retention time"),
+            remedy: String::from("raise the topic's retention time, and start or add consumers"),
+            ..self.warning(view, Duration::ZERO)
+        }
     }
 }
 

@@ -48,6 +48,9 @@ impl Topics {
             let grown: Vec<Growth> =
                 partitions(view, topic).filter_map(|one| self.growth(now, one, stats)).collect();
             let messages: u64 = grown.iter().map(|one| one.messages).sum();
+            if messages == 0 && !self.has_grown(topic) {
+                continue;
+            }
             let pattern = self.patterns.entry(first.partition).or_default();
             // A leader that did not report may have received messages.
             let is_known = partitions(view, topic)
@@ -65,6 +68,11 @@ impl Topics {
             skewed.extend(grown.into_iter().filter(|one| is_skewed(one.rate, total, count)));
         }
         (warnings, skewed)
+    }
+
+    /// Returns whether the topic has received a message since the first check.
+    pub(crate) fn has_grown(&self, topic: &Topic) -> bool {
+        topic.partitions.first().is_some_and(|first| self.patterns.contains_key(&first.partition))
     }
 
     fn growth(

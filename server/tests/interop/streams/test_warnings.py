@@ -173,3 +173,55 @@ def test_warnings_are_raised_survive_a_failure_and_clear(tmp_path):
         mended = {key for key in EXPECTED if "red.stops" in key or "red.absent" in key}
         assert mended <= keys(node.get("/warnings"))
         wait_for("two to clear", lambda: not mended & work(node, ["red.stops"], ["red.absent"]), 60)
+
+
+def test_loss_of_a_whole_backlog_is_reported(tmp_path):
+    with Node(tmp_path) as node:
+        node.call("PUT", "/topics/once", {"partitions": 1, "retention": "35s"})
+        for name in ["absent", "works"]:
+            node.call("POST", "/subscribe", {"id": name, "topics": ["once"]})
+        node.call("POST", "/publish", {"topic": "once", "payload": "x"})
+        [message] = node.get("/subscriptions/works/messages?wait=10s")["messages"]
+        node.call("POST", "/subscriptions/works/ack", {"tokens": [message["ack_token"]]})
+
+        def losses():
+            listed = node.get("/warnings")["warnings"]
+            return [w["subscription"] for w in listed if "retention deleted" in w["summary"]]
+
+        assert wait_for("the loss", losses, 100) == ["absent"]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_warnings_survive_a_rolling_restart(tmp_path):
+    expected = {("topic_silent", "stops", None), ("consumer_stalled", "stops", "absent")}
+
+    def publish():
+        nodes[0].request("POST", "/publish", {"topic": "stops", "payload": "x"})
+
+    def check():
+        for listing in [one.get("/warnings") for one in nodes]:
+            assert listing["partial"] or keys(listing) == expected
+
+    def repeat(action, seconds):
+        for _ in range(seconds):
+            action()
+            time.sleep(1)
+
+    def all_list(wanted):
+        return all(keys(one.get("/warnings")) == wanted for one in nodes)
+
+    with running_cluster([Node(tmp_path, name=f"n{at}") for at in range(3)]) as nodes:
+        nodes[0].create_topic("stops")
+        nodes[0].call("POST", "/subscribe", {"id": "absent", "topics": ["stops"]})
+        repeat(publish, STEADY_SECONDS)
+        wait_for("both warnings", lambda: all_list(expected), 120)
+        for node in nodes:
+            node.kill()
+            node.start()
+            node.wait_until_ready()
+            repeat(check, 15)
+        repeat(check, 110)
+        assert all_list(expected)
+        publish()
+        wait_for("one to clear", lambda: all_list({("consumer_stalled", "stops", "absent")}), 60)
