@@ -174,6 +174,7 @@ impl Client {
         let has_https_node = names.iter().any(|name| name.starts_with("https://"));
         let http = reqwest::Client::builder()
             .connect_timeout(CONNECT_TIMEOUT)
+            .user_agent(concat!("sprawlctl/", env!("CARGO_PKG_VERSION")))
             .no_proxy()
             .default_headers(credentials.headers()?)
             .tls_backend_preconfigured(credentials.tls_config(has_https_node)?)

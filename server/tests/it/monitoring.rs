@@ -286,3 +286,18 @@ fn metrics_count_bytes_between_zones_and_the_log_tells_a_failover() {
     assert!(request(&nodes.node(other).address, "DELETE", "/topics/orders", "").status < 300);
     await_line(&nodes, "deleted topics", "orders");
 }
+
+#[test]
+fn change_of_controller_is_logged() {
+    let mut nodes = Nodes::new(3);
+    nodes.start_all(&[0, 1, 2]);
+    nodes.wait_for_voter_change(3);
+    let logged = |nodes: &Nodes, at: usize| {
+        let log = nodes.node(at).log();
+        let line = log.lines().rfind(|line| line.contains("the controller changed"))?;
+        (0..3).find(|one| line.contains(&format!("controller={} ", nodes.name(*one))))
+    };
+    let first = eventually("the first controller", || logged(&nodes, 0));
+    nodes.kill(first);
+    eventually("its successor", || logged(&nodes, (first + 1) % 3).filter(|one| *one != first));
+}

@@ -112,8 +112,20 @@ impl Resource {
     pub(super) fn format(self, value: f64) -> String {
         match self {
             Self::Cpu | Self::Memory | Self::Disk => format!("{value:.0} %"),
+            Self::Network | Self::ByteRate if value < 1e6 => format!("{:.0} kB/s", value / 1e3),
             Self::Network | Self::ByteRate => format!("{:.1} MB/s", value / 1e6),
             Self::MessageRate => format!("{value:.0} messages/s"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn low_byte_rate_is_not_rounded_to_zero() {
+        let texts = [12_300.0, 2_340_000.0].map(|rate| Resource::ByteRate.format(rate));
+        assert_eq!(texts, ["12 kB/s", "2.3 MB/s"]);
     }
 }

@@ -5,6 +5,8 @@ mod audit;
 #[cfg(not(madsim))]
 mod check;
 #[cfg(not(madsim))]
+mod controller_log;
+#[cfg(not(madsim))]
 mod exit_code;
 #[cfg(not(madsim))]
 mod identity_providers;

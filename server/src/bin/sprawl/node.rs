@@ -37,6 +37,7 @@ use sprawl_server::settings::{Features, Limits, MonitorSettings, Settings};
 use sprawl_server::telemetry::{self, Telemetry};
 use sprawl_server::{VERSION, config};
 
+use crate::controller_log::log_controller;
 use crate::listeners::{self, BoundProtocols, ConnectionLimits, bind_hint, listen};
 use crate::signals::{StopSignals, reload_on_hangup};
 
@@ -179,6 +180,7 @@ async fn run_node(
 /// Starts the tasks that follow the cluster's changes and the latency of its links.
 fn start_observers(node: &NodeHandle, config: &Config) {
     tokio::spawn(node.clone().log_changes());
+    tokio::spawn(log_controller(node.clone()));
     if config.adaptive.near_source_lag.is_some() {
         tokio::spawn(node.clone().bypass_congested_links());
     }

@@ -70,6 +70,7 @@ def test_mqtt_client_is_listed_closed_and_audited(nodes):
         assert client["received_bytes"] == len(mqtt_connect("pump"))
         assert client["id"] in sprawlctl(other, "clients", "list", "--all").stdout
         assert other.clients(name="pump", node="n2") == []
+        assert "sprawlctl/" in sprawlctl(other, "clients", "list", "--all").stdout
         sprawlctl(other, "clients", "close", client["id"])
         disconnect = stream.makefile("rb").read()
         assert (disconnect[0], disconnect[2]) == (0xE0, 0x98)
