@@ -57,6 +57,13 @@ fn idle(node: &mut Node, step: Duration, steps: u32) {
 }
 
 #[test]
+fn subscribing_again_with_another_filter_names_the_filter() {
+    let mut node = subscribed(DeliveryPatch::default());
+    let [error] = errors(&mut node, [subscribe(with_key_only())]);
+    assert!(error.expect("a refusal").to_string().contains("another filter"));
+}
+
+#[test]
 fn subscribing_again_without_the_filter_is_refused() {
     let mut node = subscribed(with_key_only());
     let requests = [subscribe(with_key_only()), subscribe(DeliveryPatch::default())];

@@ -13,6 +13,7 @@ use sprawl_server_service::net::metered::MeteredStream;
 use sprawl_server_service::origins::AllowedOrigins;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Error;
 use tokio_tungstenite::tungstenite::handshake::server::{
     Callback, ErrorResponse, Request, Response,
 };
@@ -71,7 +72,11 @@ impl<S: Socket> Link<S> {
         let upgrade = Upgrade(origins, permit);
         let accepted =
             tokio_tungstenite::accept_hdr_async_with_config(stream, upgrade, Some(config));
-        let socket = Box::new(Box::pin(accepted).await.map_err(io::Error::other)?);
+        let accepted = Box::pin(accepted).await;
+        if let Err(Error::Protocol(error)) = &accepted {
+            permit.connection.refuse(Refusal::Protocol, error);
+        }
+        let socket = Box::new(accepted.map_err(io::Error::other)?);
         Ok(Self::WebSocket { socket, owes_pong: false })
     }
 

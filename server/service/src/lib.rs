@@ -107,6 +107,8 @@ struct Shared {
     /// The address at which clients reach the Kafka listener; unset if it is off.
     kafka_listeners: OnceLock<Vec<(String, AdvertisedAddress)>>,
     mqtt: statistics::mqtt::MqttStatistics,
+    /// Unset if the MQTT listener is off.
+    mqtt_mapping: OnceLock<Box<dyn mqtt::TopicMapping>>,
     schemas: schemas::SchemaState,
     #[cfg(not(madsim))]
     grpc: statistics::grpc::GrpcStatistics,
@@ -154,6 +156,7 @@ impl Service {
             kafka: statistics::kafka::KafkaStatistics::default(),
             kafka_listeners: OnceLock::new(),
             mqtt: statistics::mqtt::MqttStatistics::default(),
+            mqtt_mapping: OnceLock::new(),
             schemas: schemas::SchemaState::default(),
             #[cfg(not(madsim))]
             grpc: statistics::grpc::GrpcStatistics::default(),

@@ -65,6 +65,8 @@ impl PendingSubscribe {
             // Other omitted settings keep their values, but an unexpected filter would drop
             // messages.
             Some("delivery settings: it has a filter, and this request has none")
+        } else if self.delivery.filter.as_ref().is_some_and(|it| *it != found.delivery.filter) {
+            Some("delivery settings: it has another filter")
         } else if self.delivery.over(&found.delivery) != found.delivery {
             Some("delivery settings")
         } else {

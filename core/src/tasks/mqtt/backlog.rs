@@ -1,6 +1,6 @@
 //! A session with cursors, as the task sees it: its start, and the messages that wait (rule H11).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -23,6 +23,11 @@ use crate::tasks::runtime::TaskContext;
 const FORGOTTEN_MAX: usize = 8;
 /// The maximum number of offsets in the page of one partition.
 const PAGE_OFFSETS_MAX: usize = 1_024;
+/// The maximum number of offsets in the pages of one reply.
+const REPLY_OFFSETS_MAX: usize = 65_536;
+
+/// The subscriptions of a session that have marks in each partition.
+type Readers<'a> = BTreeMap<PartitionId, Vec<&'a MqttSubscription>>;
 
 impl Session {
     /// Gives a persistent session cursors, unless it has them. They start where the task's inputs
@@ -99,9 +104,8 @@ impl Session {
         index: &mut SubscriptionIndex,
         ctx: &mut TaskContext<'_>,
     ) {
-        let cursor = |id| self.cursors.iter().flatten().find(|it| it.0 == id).map(|it| it.1);
         let is_passed =
-            |start: &LogPosition| start.offset <= cursor(start.partition).unwrap_or_default();
+            |start: &LogPosition| start.offset <= self.cursor(start.partition).unwrap_or_default();
         let successors = self.replaced.keys().filter_map(|filter| self.subscriptions.get(filter));
         let passed = successors.filter(|one| one.from.iter().all(is_passed)).take(FORGOTTEN_MAX);
         for filter in passed.map(|one| one.filter.clone()).collect::<Vec<_>>() {
@@ -129,13 +133,13 @@ impl Session {
         subscription: &MqttSubscription,
         partition: &Partition,
     ) -> Option<Offset> {
-        let cursor = self.cursors.as_ref()?.iter().find(|(id, _)| *id == partition.id);
-        Some(subscription.start_in(partition)?.max(cursor.map(|it| it.1).unwrap_or_default()))
+        self.cursors.as_ref()?;
+        Some(subscription.start_in(partition)?.max(self.cursor(partition.id).unwrap_or_default()))
     }
 
     /// Like [`Self::wanted_from`], for a partition that has been deleted.
     pub(super) fn lost_from(&self, one: &MqttSubscription, id: PartitionId) -> Option<Offset> {
-        let cursor = self.cursors.as_ref()?.iter().find(|it| it.0 == id).map(|it| it.1);
+        let cursor = self.cursors.as_ref().map(|_| self.cursor(id))?;
         cursor.max(one.from.iter().find(|start| start.partition == id).map(|start| start.offset))
     }
 
@@ -147,10 +151,11 @@ impl Session {
     ) -> Result<Vec<BacklogPage>, SessionError> {
         let starts: Vec<LogPosition> = ranges.iter().map(|range| range.from.clone()).collect();
         sources::require(&starts, ctx)?;
+        let readers = self.readers(&starts.iter().map(|start| start.partition).collect(), ctx);
         let page = |BacklogRange { from, until }: &BacklogRange| {
             let read = sources::read_below(from, ctx).min(*until);
             let (mut offsets, mut next) = match ctx.view.partitions.get(&from.partition) {
-                Some(partition) => self.marked(partition, from.offset..read, ctx),
+                Some(partition) => self.marked(partition, &readers, from.offset..read, ctx),
                 // The view is behind, unless a newer partition has taken its place.
                 None if read == *until
                     && ctx.view.partitions.range(from.partition..).next().is_some() =>
@@ -159,7 +164,8 @@ impl Session {
                 }
                 None => (Vec::new(), from.offset),
             };
-            let count_max = Limit::MqttBacklogPage.applied_to(offsets.len(), PAGE_OFFSETS_MAX);
+            let share = (REPLY_OFFSETS_MAX / ranges.len()).clamp(1, PAGE_OFFSETS_MAX);
+            let count_max = Limit::MqttBacklogPage.applied_to(offsets.len(), share);
             next = offsets.get(count_max).copied().unwrap_or(next);
             offsets.truncate(count_max);
             BacklogPage { partition: from.partition, offsets, next }
@@ -169,15 +175,20 @@ impl Session {
 
     /// Counts the messages behind the cursors, from at most `pages_max` pages of each partition.
     pub(super) fn backlog_len(&self, pages_max: usize, ctx: &TaskContext<'_>) -> u32 {
+        if self.cursors.is_none() || self.subscriptions.is_empty() {
+            return 0;
+        }
         let mut count = 0;
-        for (_, (id, end)) in ctx.input_positions().filter(|_| self.cursors.is_some()) {
+        let readers = self.readers(&ctx.input_positions().map(|(_, (id, _))| id).collect(), ctx);
+        let positions = ctx.input_positions().map(|(_, position)| position);
+        for (id, end) in positions.filter(|(id, _)| readers.contains_key(id)) {
             let (Some(partition), mut from) =
                 (ctx.view.partitions.get(&id), ctx.input_start(id).unwrap_or_default())
             else {
                 continue;
             };
             for _ in 0..pages_max {
-                let (offsets, next) = self.marked(partition, from..end, ctx);
+                let (offsets, next) = self.marked(partition, &readers, from..end, ctx);
                 (count, from) = (count + offsets.len() as u32, next);
                 if from >= end {
                     break;
@@ -187,15 +198,30 @@ impl Session {
         count
     }
 
-    fn marked(
-        &self,
-        partition: &Partition,
-        range: Range<Offset>,
-        ctx: &TaskContext<'_>,
-    ) -> (Vec<Offset>, Offset) {
+    /// Finds the subscriptions that have marks in these partitions. Most have them in few.
+    fn readers(&self, ids: &BTreeSet<PartitionId>, ctx: &TaskContext<'_>) -> Readers<'_> {
         let is_marked = |one: &&MqttSubscription| {
             one.options.qos > Qos::AtMostOnce && one.filter.share_name().is_none()
         };
+        let all = self.subscriptions.values().chain(self.replaced.values()).map(|one| &**one);
+        let (all, mut readers): (Vec<_>, _) = (all.filter(is_marked).collect(), Readers::new());
+        for &one in &all {
+            for id in marks::partitions(FilterId::of(&one.filter), ids, ctx) {
+                readers.entry(id).or_default().push(one);
+            }
+        }
+        let coarse = marks::partitions(FilterId::ANY, ids, ctx);
+        readers.extend(coarse.into_iter().map(|id| (id, all.clone())));
+        readers
+    }
+
+    fn marked(
+        &self,
+        partition: &Partition,
+        readers: &Readers<'_>,
+        range: Range<Offset>,
+        ctx: &TaskContext<'_>,
+    ) -> (Vec<Offset>, Offset) {
         let wanted = |one: &MqttSubscription| {
             let is_replaced = self.replaced.contains_key(&one.filter);
             let successor = self.subscriptions.get(&one.filter).filter(|_| is_replaced);
@@ -205,8 +231,8 @@ impl Session {
                 self.wanted_from(one, partition)?.max(range.start)..end,
             ))
         };
-        let all = self.subscriptions.values().chain(self.replaced.values()).map(|one| &**one);
-        let filters: Vec<_> = all.filter(is_marked).filter_map(wanted).collect();
+        let all = readers.get(&partition.id).into_iter().flatten().copied();
+        let filters: Vec<_> = all.filter_map(wanted).collect();
         marks::list(partition.id, &filters, range.end, ctx)
     }
 }

@@ -48,6 +48,8 @@ impl Task for SessionCoordinator {
     fn handle(&mut self, event: TaskEvent<'_>, ctx: &mut TaskContext<'_>) {
         match event {
             TaskEvent::Loaded => {
+                let limit = if self.holds_retained { usize::MAX } else { sources::PARTITIONS_MAX };
+                ctx.limit_inputs(limit);
                 sources::consume_all(ctx);
                 self.sessions.load(ctx);
                 self.retained.load(ctx);
@@ -91,8 +93,15 @@ impl Task for SessionCoordinator {
     fn occupancy(&self, ctx: &TaskContext<'_>) -> Vec<Occupancy> {
         let (bytes, limit) = rows::usage(rows::OFFLINE_TABLE_BYTES_MAX, ctx);
         if self.holds_retained {
-            let limit = self.retained.limit(ctx);
-            return vec![Occupancy::new("bytes of retained messages", bytes, limit)];
+            let (limit, inputs) = (self.retained.limit(ctx), sources::partitions(ctx).len());
+            return vec![
+                Occupancy::new("bytes of retained messages", bytes, limit),
+                Occupancy::new(
+                    "partitions of the topics for MQTT",
+                    inputs,
+                    sources::PARTITIONS_MAX,
+                ),
+            ];
         }
         // From feature level 9, the limit is known once a client has connected.
         let count_max = self.sessions.limit.or((!ctx.is_table_large()).then_some(SESSIONS_MAX));
@@ -139,8 +148,10 @@ impl SessionCoordinator {
 
     fn on_view(&mut self, ctx: &mut TaskContext<'_>) {
         sources::consume_all(ctx);
+        // These find deleted topics by their inputs, so those are dropped last.
         self.sessions.on_view(ctx);
         self.retained.on_view(ctx);
+        sources::drop_deleted(ctx);
     }
 
     fn on_call(&mut self, call: CallId, request: SessionRequest, ctx: &mut TaskContext<'_>) {

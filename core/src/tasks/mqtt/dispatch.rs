@@ -12,7 +12,7 @@ use super::rows::{
 use super::sessions::Sessions;
 use super::subscription::LogPosition;
 use crate::small_limits::Limit;
-use crate::tasks::runtime::TaskContext;
+use crate::tasks::runtime::{INPUTS_MAX, TaskContext};
 
 /// The pages of each partition's backlog that are counted for one session.
 pub(super) const COUNTED_PAGES: usize = 128;
@@ -23,15 +23,16 @@ const SUBSCRIPTION_WORK: usize = 100;
 impl Sessions {
     /// Counts the backlogs of some sessions again. Successive calls take them in turn.
     pub(super) fn count_backlogs(&mut self, ctx: &TaskContext<'_>) {
-        let mut work = 0;
+        // A subscription may have marks in every partition.
+        let width = ctx.input_positions().count().div_ceil(INPUTS_MAX).max(1);
+        let (mut work, each) = (0, SUBSCRIPTION_WORK * width);
         for (id, session) in self.by_id.range_mut(std::mem::take(&mut self.uncounted)..) {
             if work >= COUNT_WORK_MAX {
                 self.uncounted = *id;
                 return;
             }
             session.counted_backlog = session.backlog_len(COUNTED_PAGES, ctx);
-            work +=
-                session.counted_backlog as usize + session.subscriptions.len() * SUBSCRIPTION_WORK;
+            work += session.counted_backlog as usize + session.subscriptions.len() * each;
         }
     }
 

@@ -4,7 +4,7 @@
 //! A row is a bitmap of one block of offsets. Its key is a stored form: the filter's id, the
 //! partition's id and the block's number. Sessions with the same filter share its rows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -51,6 +51,20 @@ pub(super) fn mark(filters: &[FilterId], message: &LogPosition, ctx: &mut TaskCo
         bitmap[bit as usize / 8] |= 1 << (bit % 8);
         ctx.put(&key, bitmap.to_vec()).expect("marks have their own limit");
     }
+}
+
+/// Returns the partitions among `wanted` in which a filter has marks.
+pub(super) fn partitions(
+    filter: FilterId,
+    wanted: &BTreeSet<PartitionId>,
+    ctx: &TaskContext<'_>,
+) -> Vec<PartitionId> {
+    let seek = |from: u64| {
+        let first = key_of(filter, *wanted.range(PartitionId(from)..).next()?, 0);
+        let (key, _) = ctx.scan_paged(&first[..first.len() - 16], &first).next()?;
+        Some(parse_key(&key)?.1)
+    };
+    std::iter::successors(seek(0), |id| seek(id.0 + 1)).filter(|id| wanted.contains(id)).collect()
 }
 
 /// Lists the offsets below `until` that are marked for any of the filters, each in its own range.

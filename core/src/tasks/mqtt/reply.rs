@@ -112,7 +112,7 @@ pub enum SessionError {
     #[error("the session has the maximum number of unreleased QoS 2 messages")]
     TooManyUnreleased,
     /// The Sprawl topics for MQTT have more partitions than a task can consume.
-    #[error("the topics for MQTT have too many partitions")]
+    #[error("the topics for MQTT have more than {} partitions", super::sources::PARTITIONS_MAX)]
     TooManyPartitions,
     /// The partition has no space for further sessions, subscriptions or messages.
     #[error("the session store is full")]

@@ -58,7 +58,7 @@ pub(super) struct Session {
     /// The subscriptions that one of QoS 0 has replaced. Their marks count up to its start.
     pub(super) replaced: BTreeMap<TopicFilter, Arc<MqttSubscription>>,
     pub(super) queue: Queue,
-    /// The stored cursors, unless all messages go through the queue.
+    /// The stored cursors, sorted by partition, unless all messages go through the queue.
     pub(super) cursors: Option<Vec<(PartitionId, Offset)>>,
     /// The number of messages in the stored window.
     pub(super) in_window: u32,
@@ -227,7 +227,7 @@ impl Session {
         new: MqttSubscription,
         index: &mut SubscriptionIndex,
     ) {
-        let new = Arc::new(new);
+        let new = Arc::new(new.sorted());
         self.remove_subscription(&new.filter, index);
         index.insert(self.row.id, self.feed(), &new);
         self.subscriptions.insert(new.filter.clone(), new);
@@ -243,7 +243,7 @@ impl Session {
     }
 
     pub(super) fn add_replaced(&mut self, old: MqttSubscription, index: &mut SubscriptionIndex) {
-        let old = Arc::new(old);
+        let old = Arc::new(old.sorted());
         index.insert(self.row.id, self.feed(), &old);
         self.replaced.insert(old.filter.clone(), old);
     }
@@ -270,8 +270,14 @@ impl Session {
         self.on_progress(progress);
     }
 
+    pub(super) fn cursor(&self, id: PartitionId) -> Option<Offset> {
+        let all = self.cursors.as_ref()?;
+        all.binary_search_by_key(&id, |cursor| cursor.0).ok().map(|at| all[at].1)
+    }
+
     fn on_progress(&mut self, progress: &Progress) {
         self.cursors = Some(progress.cursors.iter().map(|it| (it.partition, it.offset)).collect());
+        self.cursors.iter_mut().for_each(|all| all.sort_unstable());
         self.in_window = progress.window.len() as u32;
     }
 

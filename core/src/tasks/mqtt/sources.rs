@@ -6,19 +6,42 @@ use super::reply::SessionError;
 use super::rows;
 use super::subscription::LogPosition;
 use crate::ids::{Offset, PartitionId, TopicName};
-use crate::tasks::runtime::{INPUTS_MAX, TaskContext, TopicPartition};
+use crate::tasks::runtime::{TaskContext, TopicPartition};
 
-/// Consumes every partition of the stored topics, as far as the limit on inputs allows.
+/// The maximum number of partitions that a task with sessions reads. A session's cursors fit in one
+/// request. The task of the retained messages reads all, because any protocol can publish those.
+pub(super) const PARTITIONS_MAX: usize = 2_048;
+/// The maximum number of stored topics.
+const TOPICS_MAX: usize = 64;
+
+/// Consumes the partitions of the stored topics, as far as the limit on inputs allows.
 pub(super) fn consume_all(ctx: &mut TaskContext<'_>) {
-    for topic in stored(ctx) {
-        let count = ctx.view.topics.get(&topic).map_or(0, |found| found.partitions.len());
-        for number in 0..count as u32 {
-            // `require` reports the limit to the subscribers that it affects.
-            if ctx.consume(TopicPartition { topic: topic.clone(), number }).is_err() {
-                return;
-            }
-        }
+    // `require` reports the limit to the subscribers that it affects.
+    _ = partitions(ctx).into_iter().try_for_each(|input| ctx.consume(input));
+}
+
+/// Drops the inputs of deleted partitions, whose fetches would fail forever.
+pub(super) fn drop_deleted(ctx: &mut TaskContext<'_>) {
+    let all = partitions(ctx);
+    let in_use = all.iter().filter(|input| ctx.input(input).is_some()).count();
+    let has_deleted = ctx.input_positions().any(|(input, (id, _))| {
+        is_deleted(id, ctx) && ctx.view.partition_number(&input.topic, input.number).is_none()
+    });
+    // An input that was never fetched has no position, but counts towards the limit.
+    if has_deleted || in_use < all.len().min(PARTITIONS_MAX) {
+        // The others continue at their stored positions, as on a new leader.
+        ctx.reset_inputs(true);
+        consume_all(ctx);
     }
+}
+
+/// Returns the partitions of the stored topics.
+pub(super) fn partitions(ctx: &TaskContext<'_>) -> Vec<TopicPartition> {
+    let of_topic = |topic: TopicName| {
+        let count = ctx.view.topics.get(&topic).map_or(0, |found| found.partitions.len());
+        (0..count as u32).map(move |number| TopicPartition { topic: topic.clone(), number })
+    };
+    stored(ctx).into_iter().flat_map(of_topic).collect()
 }
 
 /// Stores topics, so that every later leader consumes them too. Returns whether all of them fit.
@@ -32,11 +55,11 @@ pub(super) fn add<'a>(
     if new.is_empty() {
         return true;
     }
-    if all.len() + new.len() > INPUTS_MAX {
+    if all.len() + new.len() > TOPICS_MAX {
         all.retain(|topic| ctx.view.topics.contains_key(topic));
     }
     all.extend(new);
-    let fits = all.len() <= INPUTS_MAX;
+    let fits = all.len() <= TOPICS_MAX;
     if fits {
         rows::write(rows::SOURCES, &all, ctx);
         consume_all(ctx);

@@ -72,18 +72,28 @@ impl MqttSubscription {
     /// Takes the start of the subscription that this one replaces, so that no message is skipped.
     pub(super) fn after(mut self, old: &Self) -> Self {
         for end in &mut self.from {
-            if old.from.iter().any(|start| start.topic == end.topic) {
-                let start = old.from.iter().find(|start| start.partition == end.partition);
-                end.offset = start.map(|start| start.offset).unwrap_or_default();
-            }
+            end.offset = old.start((&end.topic, end.number), end.partition).unwrap_or(end.offset);
         }
         self
     }
 
     /// Returns the first offset of a partition that the subscription covers, if it reads it.
     pub(super) fn start_in(&self, partition: &Partition) -> Option<Offset> {
-        let own = self.from.iter().filter(|end| end.topic == partition.topic);
-        own.map(|end| if end.partition == partition.id { end.offset } else { Offset(0) }).max()
+        self.start((&partition.topic, partition.number), partition.id)
+    }
+
+    /// Puts the starts in the order in which a session keeps and searches them.
+    pub(super) fn sorted(mut self) -> Self {
+        self.from.sort_by(|one, other| (&one.topic, one.number).cmp(&(&other.topic, other.number)));
+        self
+    }
+
+    fn start(&self, place: (&TopicName, u32), id: PartitionId) -> Option<Offset> {
+        let at = self.from.partition_point(|end| (&end.topic, end.number) < place);
+        // A partition that was added later has no start, but follows one of its topic.
+        let nearest = self.from[at.saturating_sub(1)..].iter().take(2);
+        let own = nearest.filter(|end| end.topic == *place.0);
+        own.map(|end| if end.partition == id { end.offset } else { Offset(0) }).max()
     }
 }
 
@@ -107,5 +117,30 @@ impl DeliveryOptions {
             }
         }
         combined
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a subscription with these topics, partition numbers, partition ids and offsets.
+    fn starting(starts: &[(&str, u32, u64, u64)]) -> MqttSubscription {
+        let position = |&(topic, number, id, offset): &(&str, u32, u64, u64)| {
+            let topic = topic.parse().expect("a name");
+            LogPosition { topic, number, partition: PartitionId(id), offset: Offset(offset) }
+        };
+        let (filter, options) = ("#".parse().expect("a filter"), SubscriptionOptions::default());
+        MqttSubscription { filter, options, from: starts.iter().map(position).collect() }
+    }
+
+    #[test]
+    fn replacement_keeps_starts_and_reads_newer_partitions_from_their_first_message() {
+        let old = starting(&[("d", 0, 1, 5), ("b", 0, 2, 6), ("b", 1, 3, 7)]).sorted();
+        let start = |topic, number, id| starting(&[(topic, number, id, 9)]).after(&old).from;
+        let start = |topic, number, id| start(topic, number, id)[0].offset.0;
+        assert_eq!([start("d", 0, 1), start("b", 0, 2), start("b", 1, 3)], [5, 6, 7]);
+        assert_eq!([start("b", 2, 4), start("d", 7, 4), start("d", 0, 4)], [0; 3]);
+        assert_eq!([start("a", 0, 4), start("c", 0, 4), start("e", 0, 4)], [9; 3]);
     }
 }

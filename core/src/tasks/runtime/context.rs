@@ -245,6 +245,11 @@ impl TaskContext<'_> {
         self.state.inputs.add(input, start, &self.state.journal)
     }
 
+    /// Sets the maximum number of inputs. The more there are, the smaller their pages get.
+    pub(in crate::tasks) fn limit_inputs(&mut self, limit: usize) {
+        self.state.inputs.limit = Some(limit);
+    }
+
     /// Lets the leaders of the inputs leave out the messages that pass none of the filters. The
     /// version must change whenever they get wider. Needs feature level 9.
     pub(in crate::tasks) fn filter_inputs(&mut self, version: u64, filters: &Arc<[Filter]>) {
@@ -335,7 +340,7 @@ impl TaskContext<'_> {
 
     /// Returns the first retained offset of a consumed partition, as of the latest fetch.
     pub(in crate::tasks) fn input_start(&self, partition: PartitionId) -> Option<Offset> {
-        self.state.inputs.start_of(partition)
+        self.state.inputs.start_of(self.view.partitions.get(&partition)?)
     }
 
     /// Puts a message in the outbox. If the step commits, the partition stores the message exactly

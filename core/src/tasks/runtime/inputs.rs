@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::input_order::InputOrder;
+use super::input_share::InputShare;
 use super::journal::{Journal, LimitExceeded};
 use super::port::{Outgoing, Purpose, Retry, TopicPartition};
 use super::table::Section;
 use crate::broker::log::Record;
 use crate::broker::request::{FetchFrom, Response};
-use crate::cluster::metadata::View;
+use crate::cluster::metadata::{Partition, View};
 use crate::cluster::subscription::Filter;
 use crate::ids::{Offset, PartitionId};
 use crate::key_order::KeyOrder;
@@ -19,10 +20,8 @@ use crate::time::{Time, WallTime};
 use crate::wire;
 use crate::zoo::{Bug, planted};
 
-/// The maximum number of partitions that a task consumes. Each buffers one page.
+/// The maximum number of partitions that a task consumes by default. Each buffers one page.
 pub const INPUTS_MAX: usize = 64;
-/// The maximum number of messages per fetch.
-const PAGE_MESSAGES_MAX: usize = 1_024;
 /// The time for which a fetch waits for a message.
 const FETCH_WAIT: Duration = Duration::from_secs(10);
 /// The same for a task that reads in bulk. Each empty response shows that the input is quiet.
@@ -34,6 +33,10 @@ const SKIP_STORE_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(super) struct Inputs {
     all: BTreeMap<TopicPartition, Input>,
+    /// The limit that the task has set in place of [`INPUTS_MAX`].
+    pub(super) limit: Option<usize>,
+    /// A partition that did not fit within that limit.
+    left_out: Option<TopicPartition>,
     /// The filters for all fetches, with their version.
     filters: Option<(u64, Arc<[Filter]>)>,
     pub(super) order: InputOrder,
@@ -59,6 +62,7 @@ struct Input {
     /// The number of offsets that were trimmed before the first message of `page`.
     lost: u64,
     retry: Retry,
+    share: InputShare,
     /// Whether the stored position belongs to an earlier partition of the same name.
     is_recreated: bool,
     /// The partition's first retained offset and its end at the latest fetch.
@@ -106,7 +110,8 @@ impl Inputs {
         if self.all.contains_key(&name) {
             return Ok(());
         }
-        if self.all.len() >= INPUTS_MAX {
+        if self.all.len() >= self.limit.unwrap_or(INPUTS_MAX) {
+            self.left_out = self.limit.map(|_| name);
             return Err(LimitExceeded::Inputs);
         }
         let row = journal.staged.get(&Section::Input.key(&name.encode()));
@@ -121,6 +126,7 @@ impl Inputs {
     pub(super) fn reset(&mut self, keeps_positions: bool, journal: &mut Journal) {
         self.all.clear();
         self.foreign.clear();
+        self.left_out = None;
         self.resets += 1;
         let rows = journal.staged.scan(Section::Input.key(&[])).filter(|_| !keeps_positions);
         let keys: Vec<_> = rows.map(|(key, _)| key.clone()).collect();
@@ -185,8 +191,9 @@ impl Inputs {
         self.all.keys().filter_map(|name| Some((name, self.position(name)?)))
     }
 
-    pub(super) fn start_of(&self, partition: PartitionId) -> Option<Offset> {
-        self.all.values().find(|input| input.partition == Some(partition)).map(|input| input.start)
+    pub(super) fn start_of(&self, partition: &Partition) -> Option<Offset> {
+        let name = TopicPartition { topic: partition.topic.clone(), number: partition.number };
+        self.all.get(&name).filter(|it| it.partition == Some(partition.id)).map(|it| it.start)
     }
 
     pub(super) fn status(&self, name: &TopicPartition, now: Time) -> Option<InputStatus<'_>> {
@@ -245,6 +252,7 @@ impl Inputs {
     /// Fetches the next page of each input whose buffer is empty.
     pub(super) fn poll(&mut self, view: &View, now: Time, is_bulk: bool, outgoing: &mut Outgoing) {
         self.order.poll(now, outgoing);
+        let inputs = self.all.len();
         for (name, input) in &mut self.all {
             if input.is_empty() && input.retry.try_begin(now) {
                 // The position in a replaced partition may be the end of the new one.
@@ -263,7 +271,8 @@ impl Inputs {
                     None => FetchFrom::Offset(input.next),
                 };
                 let from = KeyOrder::guard(view, &name.topic, from);
-                let request = name.fetch(from, Limit::TaskInputPage.get(PAGE_MESSAGES_MAX), wait);
+                let count_max = Limit::TaskInputPage.get(input.share.messages(inputs));
+                let request = name.fetch(from, count_max, wait);
                 outgoing.push((Purpose::Input(name.clone(), self.resets), request));
             }
         }
@@ -276,6 +285,7 @@ impl Inputs {
         (view, now): (&View, Time),
         journal: &mut Journal,
     ) {
+        let inputs = self.all.len();
         let Some(input) = self.all.get_mut(name) else { return };
         let Response::Fetched { of, records, next, start, end, .. } = response else {
             (input.quiet, input.fetched_at) = (None, None);
@@ -306,6 +316,7 @@ impl Inputs {
         input.is_drained = next >= end || records.is_empty() && next == input.next;
         let is_quiet = records.is_empty() && next >= end;
         input.quiet = is_quiet.then(|| (input.quiet.map_or(now, |(first, _)| first), now));
+        input.share.on_page((records.len(), records.iter().map(Record::len).sum()), inputs);
         (input.next, input.start, input.end, input.held) = (next, start, end, records.into());
         input.fetched_at = Some(now);
         input.retry.on_success();
@@ -315,11 +326,13 @@ impl Inputs {
         }
     }
 
-    /// An existing input whose fetches keep failing.
+    /// An existing input whose fetches keep failing, or that was left out.
     pub(super) fn stuck(&self, view: &View, now: Time) -> Option<&TopicPartition> {
         let fetches = self.all.iter().map(|(name, input)| (name, &input.retry));
         let stuck = fetches.chain(self.order.retries()).filter(|(_, retry)| retry.is_stuck(now));
-        stuck.map(|(name, _)| name).find(|name| view.topics.contains_key(&name.topic))
+        let exists = |it: &&TopicPartition| view.partition_number(&it.topic, it.number).is_some();
+        let mut names = stuck.map(|(name, _)| name).chain(self.left_out.iter().filter(exists));
+        names.find(|name| view.topics.contains_key(&name.topic))
     }
 
     /// The time of the next fetch.

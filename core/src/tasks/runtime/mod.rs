@@ -7,6 +7,7 @@ mod context;
 mod fold;
 mod host;
 mod input_order;
+mod input_share;
 mod inputs;
 mod journal;
 mod layout;

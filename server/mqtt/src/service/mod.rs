@@ -55,6 +55,7 @@ struct MqttState {
 impl Mqtt {
     /// Creates the state that all listeners of a node share.
     pub fn new(service: Service, settings: MqttSettings, limits: MqttLimits) -> Self {
+        service.map_mqtt_topics(Box::new(settings.clone()));
         let (lent_role, system) = (Arc::new(access::lent_role(&settings)), SystemTopics::new());
         let (clock, hub, pauses, pending, retained_allowance) = Default::default();
         let state = MqttState {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::mqtt::{MqttTopic, TopicFilter};
 use sprawl_server_service::messages::publish;
+use sprawl_server_service::mqtt::TopicMapping;
 
 /// The first level of the topics that only the broker publishes.
 const SYSTEM_LEVEL: &str = "$SYS";
@@ -123,6 +124,12 @@ impl MqttSettings {
         }
         add(&mut topics, &self.topic);
         topics
+    }
+}
+
+impl TopicMapping for MqttSettings {
+    fn reached_by(&self, filter: &TopicFilter) -> Vec<TopicName> {
+        self.topics_of(filter)
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::broker::request::FetchFrom;
-use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::key_order::KeyOrder;
 use sprawl_core::tasks::mqtt::LogPosition;
 use sprawl_core::time::WallTime;
@@ -53,9 +53,9 @@ impl Mqtt {
     /// Reads a partition until its topic has been created again.
     async fn tail(&self, mut next: LogPosition) {
         let (mut delayed, mut is_refetching) = (Delayed::new(), false);
-        let mut order = KeyOrder::default();
+        let (mut order, mut newest) = (KeyOrder::default(), None);
         loop {
-            let current = self.first_positions(&next.topic);
+            let current = self.first_positions(&next.topic, &mut newest);
             self.ensure_tails(&current);
             // Partition ids rise.
             if !current.is_empty() && current.iter().all(|one| one.partition > next.partition) {
@@ -163,9 +163,17 @@ impl Mqtt {
         }
     }
 
-    /// Returns offset 0 of each partition of a topic.
-    fn first_positions(&self, topic: &TopicName) -> Vec<LogPosition> {
+    /// Returns offset 0 of each partition of a topic, unless its last one is still `newest`.
+    fn first_positions(
+        &self,
+        topic: &TopicName,
+        newest: &mut Option<PartitionId>,
+    ) -> Vec<LogPosition> {
         let view = self.service.view();
+        let last = view.topics.get(topic).and_then(|it| Some(it.partitions.last()?.partition));
+        if std::mem::replace(newest, last) == last {
+            return Vec::new();
+        }
         let position = |number| {
             let partition = view.partition_number(topic, number)?.id;
             Some(LogPosition { topic: topic.clone(), number, partition, offset: Offset(0) })

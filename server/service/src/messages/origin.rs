@@ -204,7 +204,7 @@ async fn settled_offsets(
 }
 
 /// Reads at most one message, without waiting.
-pub(super) async fn peek(
+pub(crate) async fn peek(
     service: &Service,
     topic: &TopicName,
     partition: u32,

@@ -128,6 +128,7 @@ impl Service {
         let filter = filter.parse::<TopicFilter>();
         let filter = filter.map_err(|error| ServiceError::invalid("filter", error))?;
         let mut next = after.map(|after| parse_name("after", after)).transpose()?;
+        self.await_retained(&filter).await?;
         let (mut items, deadline) = (Vec::new(), Instant::now() + REPORT_WAIT);
         loop {
             let request = SessionRequest::ReadRetained(ReadRetained {
@@ -155,6 +156,10 @@ impl Service {
     ) -> Result<(), ServiceError> {
         self.authorize(caller, Need::ADMIN)?;
         let request = SessionRequest::DeleteRetained(parse_name("name", name)?);
+        // Some names below `$share` are not filters.
+        if let Ok(filter) = name.parse() {
+            self.await_retained(&filter).await?;
+        }
         let reply = self.administer_sessions(request).await?;
         let missing = || format!("retained message '{name}' does not exist");
         reply.map(drop).ok_or_else(|| ServiceError::NotFound(missing()))
@@ -244,7 +249,7 @@ impl Service {
 
     /// Sends a request, and repeats it while it is rejected because its partition does not serve.
     /// Returns `None` if its target does not exist, or no MQTT client has ever connected.
-    async fn administer_sessions(
+    pub(super) async fn administer_sessions(
         &self,
         request: SessionRequest,
     ) -> Result<Option<SessionReply>, ServiceError> {
@@ -256,6 +261,9 @@ impl Service {
         loop {
             let error = match self.call_session_task(&request).await {
                 Ok(SessionReply::Refused(SessionError::NotFound)) => return Ok(None),
+                Ok(SessionReply::Refused(error @ SessionError::Lagging)) => {
+                    ServiceError::Unavailable(error.to_string())
+                }
                 Ok(SessionReply::Refused(error)) => {
                     return Err(ServiceError::Unavailable(error.to_string()));
                 }

@@ -1,12 +1,14 @@
 //! Calls to the task that stores MQTT sessions. They work on a node without an MQTT listener too.
 
 pub mod admin;
+mod catch_up;
 
 use std::time::Duration;
 
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::tasks::mqtt::{SessionReply, SessionRequest};
 
+pub use self::catch_up::TopicMapping;
 use crate::{Service, ServiceError, response};
 
 impl Service {

@@ -41,7 +41,7 @@ def test_retained_messages_are_listed_and_deleted(node, connect):
     client, topics = connect(), ["doors/1", "lamps/1", "lamps/2"]
     for topic in topics:
         client.publish(topic, b"on", retain=True)
-    wait_for("three retained messages", lambda: node.retained("#") == topics)
+    assert node.retained("#") == topics
     page = node.get("/mqtt/retained?filter=lamps/%2B&limit=1")
     (message,) = page["messages"]
     assert (message["name"], message["topic"], message["qos"]) == ("lamps/1", "mqtt", 1)
@@ -54,6 +54,21 @@ def test_retained_messages_are_listed_and_deleted(node, connect):
     client.assert_nothing_waits("lamps/1")
 
 
+def test_list_and_deletion_follow_every_acknowledged_publish(node, connect):
+    client = connect()
+
+    def retain_behind_backlog():
+        node.call("POST", "/publish/batch", [{"topic": "mqtt", "key": "a", "payload": "x"}] * 1000)
+        client.publish("a", b"on", retain=True)
+
+    for _ in range(20):
+        retain_behind_backlog()
+        assert node.retained("#") == ["a"]
+        retain_behind_backlog()
+        node.call("DELETE", "/mqtt/retained?name=a")
+        assert node.retained("#") == []
+
+
 def test_sprawlctl_manages_sessions_and_retained_messages(node, connect):
     client = connect("meter-7", persistent=True)
     client.subscribe("commands/#")
@@ -61,7 +76,7 @@ def test_sprawlctl_manages_sessions_and_retained_messages(node, connect):
     assert "meter-7" in node.sprawlctl("mqtt", "sessions")
     assert "commands/#" in node.sprawlctl("mqtt", "session", "meter-7")
     assert json.loads(node.sprawlctl("--output", "json", "mqtt", "session", "meter-7"))["connected"]
-    wait_for("the retained message", lambda: "meters/7" in node.sprawlctl("mqtt", "retained"))
+    assert "meters/7" in node.sprawlctl("mqtt", "retained")
 
     node.sprawlctl("mqtt", "delete-retained", "meters/7")
     node.sprawlctl("mqtt", "delete-session", "meter-7")

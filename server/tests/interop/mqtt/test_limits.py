@@ -2,6 +2,7 @@
 
 import pytest
 from mqtt_nodes import MqttNode
+from nodes import wait_for
 from wire import PUBLISH, QUOTA_EXCEEDED, SUBACK, SUBSCRIBE, V3, frame, string, u16
 
 LIMITS = {"subscriptions": "600", "retained-size": "1MiB", "packet-size": "2MiB"}
@@ -48,3 +49,65 @@ def test_sessions_are_limited(tmp_path, dial):
     with MqttNode(tmp_path, ["--mqtt-max-sessions=4"]) as small:
         codes = [dial(small).connect(f"c{number}").code for number in range(30)]
     assert sorted(codes) == [0] * 4 + [QUOTA_EXCEEDED] * 26
+
+
+def test_backlog_and_retained_messages_cover_more_than_64_partitions(tmp_path, dial):
+    with MqttNode(tmp_path, ["--mqtt-rules=big/#=big"]) as wide:
+        wide.call("PUT", "/topics/big", {"partitions": 64})
+        wide.call("PUT", "/topics/mqtt", {"partitions": 1})
+        absent, client = dial(wide), dial(wide)
+        absent.connect("absent", clean=False, SessionExpiryInterval=600)
+        assert absent.subscribe("#") == 1
+        absent.disconnect()
+        wide.call("POST", "/topics/mqtt/partitions/0/split")
+
+        client.connect("c")
+        lamps = [f"lamps/{number:02}" for number in range(20)]
+        for topic in ["big/1", *lamps[:10]]:
+            client.publish(topic, b"on", retain=True)
+        message = {"topic": "mqtt", "payload": "on", "headers": {"mqtt-retain": "1"}}
+        for topic in lamps[10:]:
+            wide.call("POST", "/publish", {**message, "key": topic})
+        assert wide.retained("lamps/+") == lamps
+        assert wide.retained("big/+") == ["big/1"]
+        returned = dial(wide)
+        returned.connect("absent", clean=False, SessionExpiryInterval=600)
+        assert sorted(returned.receive().topic for _ in range(21)) == ["big/1", *lamps]
+        returned.assert_nothing_waits("last")
+
+        wide.call("DELETE", "/topics/big")
+        client.publish(lamps[0], b"", retain=True)
+        assert wide.retained("lamps/+") == lamps[1:]
+        wait_for("the sweep", lambda: wide.retained("big/+") == [])
+
+
+def test_backlog_of_many_filters_is_found_in_many_partitions(tmp_path, connect, name):
+    with MqttNode(tmp_path) as wide:
+        wide.create_topic("mqtt", 70)
+        absent, client = connect(name, persistent=True, to=wide), connect(to=wide)
+        assert [absent.subscribe(f"{number}/+") for number in range(10)] == [1] * 10
+        absent.disconnect()
+        topics = [f"{number}/{leaf}" for number in range(12) for leaf in "abc"]
+        for topic in topics:
+            client.publish(topic, b"on")
+        wait_for("the count", lambda: wide.metric("sprawl_mqtt_queued_messages") == 30)
+        returned = connect(name, persistent=True, to=wide)
+        assert sorted(returned.receive().topic for _ in range(30)) == topics[:30]
+        returned.assert_nothing_waits("0/a")
+
+
+@pytest.mark.long
+def test_partition_beyond_the_limit_refuses_sessions_but_retains(tmp_path, connect, name):
+    with MqttNode(tmp_path, ["--mqtt-rules=a/#=a,b/#=b"]) as wide:
+        for topic, partitions in [("a", 1024), ("b", 1024), ("mqtt", 1)]:
+            wide.create_topic(topic, partitions)
+        client = connect(name, persistent=True, to=wide)
+        assert [client.subscribe(one) for one in ("a/1", "b/1", "c")] == [1, 1, QUOTA_EXCEEDED]
+        wait_for("the finding", lambda: "cannot read mqtt/0" in str(wide.get("/health")))
+        client.publish("c", b"on", retain=True)
+        assert wide.retained("c") == ["c"]
+
+        wide.call("DELETE", "/topics/a")
+        wait_for("its end", lambda: "cannot read" not in str(wide.get("/health")))
+        assert client.subscribe("c") == 1
+        assert client.payloads(1) == [b"on"]

@@ -8,7 +8,7 @@ use sprawl_core::tasks::mqtt::{
     MqttMessage, RETAINED_PARTITION, ReadRetained, RetainedWrite, SESSIONS_TOPIC, SessionReply,
     SessionRequest, Watch,
 };
-use sprawl_core::tasks::{TABLE_BYTES_MAX, builtin_task};
+use sprawl_core::tasks::{INPUTS_MAX, TABLE_BYTES_MAX, builtin_task};
 use sprawl_core::testing::MemoryPages;
 
 use super::{Cluster, Fixture, MOMENT, NODE, message, name};
@@ -88,4 +88,24 @@ fn retained_messages_are_deleted_with_their_topic() {
     fixture.cluster.commit(super::Change::DeleteTopic { name: name("t"), first, asked: None });
     fixture.cluster.advance(Duration::from_secs(2));
     assert_eq!(count(&fixture), 0);
+}
+
+#[test]
+fn partition_beyond_64_is_read_before_and_after_a_topic_is_deleted() {
+    let mut fixture = Fixture::on(Cluster::new(1, builtin_task));
+    fixture.cluster.create_topic("big", INPUTS_MAX as u32);
+    let (partition, topics) = (RETAINED_PARTITION, vec![name("big"), name("t")]);
+    let watch = Watch { partition, node: NODE, cursor: None, topics, gone: Vec::new() };
+    fixture.ask(SessionRequest::Watch(watch));
+    let assert_is_retained = |fixture: &mut Fixture, number: usize| {
+        fixture.publish(&value(number, 1));
+        fixture.cluster.advance(Duration::from_secs(2));
+        let reply = fixture.ask(read(&format!("a/{number}")));
+        assert!(matches!(reply, SessionReply::Retained(page) if page.messages.len() == 1));
+    };
+    assert_is_retained(&mut fixture, 0);
+
+    let first = fixture.cluster.partition("big", 0).id;
+    fixture.cluster.commit(super::Change::DeleteTopic { name: name("big"), first, asked: None });
+    assert_is_retained(&mut fixture, 1);
 }

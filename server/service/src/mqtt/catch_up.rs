@@ -1,0 +1,64 @@
+//! Lets the table of retained messages catch up with the acknowledged publishes (rule H8).
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+
+use futures_util::future::try_join_all;
+use sprawl_core::broker::request::FetchFrom;
+use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
+use sprawl_core::tasks::mqtt::{
+    LogPosition, PAGE_ITEMS_MAX, ReadRetained, SessionReply, SessionRequest, TopicFilter,
+};
+
+use crate::messages::origin::peek;
+use crate::{Service, ServiceError};
+
+/// The rules by which a listener stores MQTT messages in topics.
+pub trait TopicMapping: Debug + Send + Sync {
+    /// Returns the topics that a filter can reach.
+    fn reached_by(&self, filter: &TopicFilter) -> Vec<TopicName>;
+}
+
+impl Service {
+    /// Sets the rules of the node's MQTT listeners. Only the first call counts.
+    pub fn map_mqtt_topics(&self, mapping: Box<dyn TopicMapping>) {
+        self.0.mqtt_mapping.get_or_init(|| mapping);
+    }
+
+    /// Waits until the table reflects the messages that match `filter` and are stored now.
+    pub(super) async fn await_retained(&self, filter: &TopicFilter) -> Result<(), ServiceError> {
+        let read = |ends, count_max| {
+            let read = ReadRetained { filter: Some(filter.clone()), after: None, ends, count_max };
+            self.administer_sessions(SessionRequest::ReadRetained(read))
+        };
+        let mapping = self.0.mqtt_mapping.get();
+        let Some(SessionReply::Retained(page)) =
+            read(Vec::new(), mapping.map_or(PAGE_ITEMS_MAX, |_| 1)).await?
+        else {
+            return Ok(());
+        };
+        // A node without a listener has no rules, and goes by the earlier messages.
+        let mut topics: BTreeSet<_> =
+            page.messages.into_iter().map(|one| one.position.topic).collect();
+        topics.extend(mapping.into_iter().flat_map(|mapping| mapping.reached_by(filter)));
+        let mut ends = Vec::new();
+        for topic in topics.iter().filter(|topic| self.view().topics.contains_key(*topic)) {
+            ends.extend((0..self.partition_count(topic)).map(|it| self.mqtt_log_end(topic, it)));
+        }
+        read(try_join_all(ends).await?, 1).await.map(drop)
+    }
+
+    /// A read beyond the end needs proof of leadership (rule R9), so the end is not stale.
+    async fn mqtt_log_end(
+        &self,
+        topic: &TopicName,
+        number: u32,
+    ) -> Result<LogPosition, ServiceError> {
+        let page = peek(self, topic, number, FetchFrom::Offset(Offset(NUMBER_MAX))).await;
+        let page = page.map_err(|error| {
+            ServiceError::Unavailable(format!("cannot read the end of {topic}/{number}: {error}"))
+        })?;
+        let (topic, partition, offset) = (topic.clone(), page.partition_id, page.end);
+        Ok(LogPosition { topic, number, partition, offset })
+    }
+}
