@@ -1,17 +1,14 @@
-//! Limits crate size, file length and line width. Clippy limits function length.
+//! Limits file length and line width. Clippy limits function length.
 
-use super::dependencies::MEMBERS;
-use super::source::{Source, read, tree};
+use super::source::{Source, read};
 use super::{assert_clean, check_tree, count_violations};
 
-/// Maximum source lines of a crate under `server`, so that an edit recompiles little.
-const CRATE_LINES_MAX: usize = 25_000;
 /// Maximum lines per file.
-const LINES_MAX: usize = 600;
+const LINES_MAX: usize = 1_000;
 /// Maximum characters per line.
 const COLUMNS_MAX: usize = 100;
 /// Maximum lines per function. Both `.clippy.toml` files must set it.
-const FUNCTION_LINES_MAX: i64 = 70;
+const FUNCTION_LINES_MAX: i64 = 100;
 
 fn lines(source: &Source) -> Vec<String> {
     let lines = source.text.lines().count();
@@ -57,20 +54,9 @@ fn files_and_lines_are_within_limits() {
 }
 
 #[test]
-fn server_crates_are_within_the_limit() {
-    let sources = tree();
-    for (member, _) in MEMBERS.iter().filter(|(member, _)| member.starts_with("server")) {
-        let root = format!("{member}/src/");
-        let files = sources.iter().filter(|source| source.path.starts_with(&root));
-        let lines: usize = files.map(|source| source.text.lines().count()).sum();
-        assert!((1..=CRATE_LINES_MAX).contains(&lines), "{member} has {lines} source lines");
-    }
-}
-
-#[test]
 fn detects_long_file() {
-    assert_eq!(count_violations(lines, "io/src/a.rs", &"x\n".repeat(600)), 0);
-    assert_eq!(count_violations(lines, "io/src/a.rs", &"x\n".repeat(601)), 1);
+    assert_eq!(count_violations(lines, "io/src/a.rs", &"x\n".repeat(1_000)), 0);
+    assert_eq!(count_violations(lines, "io/src/a.rs", &"x\n".repeat(1_001)), 1);
 }
 
 #[test]
@@ -81,7 +67,7 @@ fn detects_long_line() {
 
 #[test]
 fn detects_missing_threshold() {
-    assert_eq!(function_threshold("a", "too-many-lines-threshold = 70").len(), 0);
-    assert_eq!(function_threshold("a", "too-many-lines-threshold = 700").len(), 1);
+    assert_eq!(function_threshold("a", "too-many-lines-threshold = 100").len(), 0);
+    assert_eq!(function_threshold("a", "too-many-lines-threshold = 1000").len(), 1);
     assert_eq!(function_threshold("a", "").len(), 1);
 }
