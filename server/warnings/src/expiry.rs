@@ -21,7 +21,8 @@ impl Expiry {
     pub(crate) fn observe(
         &mut self,
         now: Duration,
-        (start, next): (Offset, Offset),
+        start: Offset,
+        next: Offset,
         left: Option<Duration>,
     ) -> bool {
         // A message that went before its time was purged.
@@ -46,9 +47,9 @@ mod tests {
     /// Observes each time, start and position, after one at which offset 0 had `left` seconds.
     fn reports<const N: usize>(left: u64, rounds: [(u64, u64, u64); N]) -> [bool; N] {
         let mut expiry = Expiry::default();
-        expiry.observe(Duration::ZERO, (Offset(0), Offset(0)), Some(Duration::from_secs(left)));
+        expiry.observe(Duration::ZERO, Offset(0), Offset(0), Some(Duration::from_secs(left)));
         rounds.map(|(now, start, next)| {
-            expiry.observe(Duration::from_secs(now), (Offset(start), Offset(next)), None)
+            expiry.observe(Duration::from_secs(now), Offset(start), Offset(next), None)
         })
     }
 

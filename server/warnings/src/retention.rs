@@ -30,8 +30,10 @@ struct Candidate {
     key: CursorKey,
     partition: PartitionId,
     progress: Progress,
-    /// The start of the log, and the next offset to read if acknowledgements are in order.
-    offsets: (Offset, Offset),
+    /// The start of the log.
+    start: Offset,
+    /// The next offset to read, if acknowledgements are in order.
+    next: Offset,
     /// The shares of the two limits that its backlog takes, if messages are evenly spread.
     by_age: f64,
     by_size: f64,
@@ -67,7 +69,8 @@ impl Retention {
             let (mut risk, mut expiry) = earlier.remove(&key).unwrap_or_default();
             let left = risk.observe(now, one.progress, one.share());
             warnings.extend(left.map(|left| one.warning(&view, left)));
-            if expiry.observe(now, one.offsets, expires_in) && left != Some(Duration::ZERO) {
+            if expiry.observe(now, one.start, one.next, expires_in) && left != Some(Duration::ZERO)
+            {
                 warnings.push(one.loss(&view));
             }
             self.0.insert(key, (risk, expiry));
@@ -120,8 +123,17 @@ impl Candidate {
         };
         // The oldest unread message may be a delayed one, which retention keeps.
         let age_max = age_max.filter(|_| age >= FOLLOWED_SHARE && status.delayed == 0);
-        let offsets = (status.start, Offset(status.end.0.saturating_sub(backlog.pending)));
-        Some(Self { key, partition: status.partition, progress, offsets, by_age, by_size, age_max })
+        let next = Offset(status.end.0.saturating_sub(backlog.pending));
+        Some(Self {
+            key,
+            partition: status.partition,
+            progress,
+            start: status.start,
+            next,
+            by_age,
+            by_size,
+            age_max,
+        })
     }
 
     fn share(&self) -> f64 {

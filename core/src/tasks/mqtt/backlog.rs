@@ -139,7 +139,8 @@ impl Session {
 
     /// Like [`Self::wanted_from`], for a partition that has been deleted.
     pub(super) fn lost_from(&self, one: &MqttSubscription, id: PartitionId) -> Option<Offset> {
-        let cursor = self.cursors.as_ref().map(|_| self.cursor(id))?;
+        self.cursors.as_ref()?;
+        let cursor = self.cursor(id);
         cursor.max(one.from.iter().find(|start| start.partition == id).map(|start| start.offset))
     }
 
@@ -204,7 +205,8 @@ impl Session {
             one.options.qos > Qos::AtMostOnce && one.filter.share_name().is_none()
         };
         let all = self.subscriptions.values().chain(self.replaced.values()).map(|one| &**one);
-        let (all, mut readers): (Vec<_>, _) = (all.filter(is_marked).collect(), Readers::new());
+        let all: Vec<_> = all.filter(is_marked).collect();
+        let mut readers = Readers::new();
         for &one in &all {
             for id in marks::partitions(FilterId::of(&one.filter), ids, ctx) {
                 readers.entry(id).or_default().push(one);

@@ -25,14 +25,16 @@ impl Sessions {
     pub(super) fn count_backlogs(&mut self, ctx: &TaskContext<'_>) {
         // A subscription may have marks in every partition.
         let width = ctx.input_positions().count().div_ceil(INPUTS_MAX).max(1);
-        let (mut work, each) = (0, SUBSCRIPTION_WORK * width);
+        let work_per_subscription = SUBSCRIPTION_WORK * width;
+        let mut work = 0;
         for (id, session) in self.by_id.range_mut(std::mem::take(&mut self.uncounted)..) {
             if work >= COUNT_WORK_MAX {
                 self.uncounted = *id;
                 return;
             }
             session.counted_backlog = session.backlog_len(COUNTED_PAGES, ctx);
-            work += session.counted_backlog as usize + session.subscriptions.len() * each;
+            work += session.counted_backlog as usize;
+            work += session.subscriptions.len() * work_per_subscription;
         }
     }
 

@@ -130,7 +130,8 @@ mod tests {
             let topic = topic.parse().expect("a name");
             LogPosition { topic, number, partition: PartitionId(id), offset: Offset(offset) }
         };
-        let (filter, options) = ("#".parse().expect("a filter"), SubscriptionOptions::default());
+        let filter = "#".parse().expect("a filter");
+        let options = SubscriptionOptions::default();
         MqttSubscription { filter, options, from: starts.iter().map(position).collect() }
     }
 

@@ -22,7 +22,7 @@ impl InputShare {
         self.messages.min(PAGE_MESSAGES_MAX * INPUTS_MAX / inputs).max(1)
     }
 
-    pub(super) fn on_page(&mut self, (messages, bytes): (usize, usize), inputs: usize) {
+    pub(super) fn on_page(&mut self, messages: usize, bytes: usize, inputs: usize) {
         let fitting = (DELIVERY_BYTES_MAX * INPUTS_MAX / inputs * messages).checked_div(bytes);
         self.messages = fitting.unwrap_or(usize::MAX).min(2 * self.messages(inputs));
     }
@@ -36,7 +36,7 @@ mod tests {
         let mut share = InputShare::default();
         std::array::from_fn(|_| {
             let count = share.messages(inputs);
-            share.on_page((count, count * message_bytes), inputs);
+            share.on_page(count, count * message_bytes, inputs);
             count
         })
     }

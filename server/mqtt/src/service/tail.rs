@@ -53,7 +53,8 @@ impl Mqtt {
     /// Reads a partition until its topic has been created again.
     async fn tail(&self, mut next: LogPosition) {
         let (mut delayed, mut is_refetching) = (Delayed::new(), false);
-        let (mut order, mut newest) = (KeyOrder::default(), None);
+        let mut order = KeyOrder::default();
+        let mut newest = None;
         loop {
             let current = self.first_positions(&next.topic, &mut newest);
             self.ensure_tails(&current);

@@ -14,6 +14,7 @@ use crate::messages::origin::peek;
 use crate::{Service, ServiceError};
 
 /// The rules by which a listener stores MQTT messages in topics.
+#[doc(hidden)]
 pub trait TopicMapping: Debug + Send + Sync {
     /// Returns the topics that a filter can reach.
     fn reached_by(&self, filter: &TopicFilter) -> Vec<TopicName>;
@@ -21,6 +22,7 @@ pub trait TopicMapping: Debug + Send + Sync {
 
 impl Service {
     /// Sets the rules of the node's MQTT listeners. Only the first call counts.
+    #[doc(hidden)]
     pub fn map_mqtt_topics(&self, mapping: Box<dyn TopicMapping>) {
         self.0.mqtt_mapping.get_or_init(|| mapping);
     }
@@ -58,7 +60,7 @@ impl Service {
         let page = page.map_err(|error| {
             ServiceError::Unavailable(format!("cannot read the end of {topic}/{number}: {error}"))
         })?;
-        let (topic, partition, offset) = (topic.clone(), page.partition_id, page.end);
-        Ok(LogPosition { topic, number, partition, offset })
+        let partition = page.partition_id;
+        Ok(LogPosition { topic: topic.clone(), number, partition, offset: page.end })
     }
 }

@@ -12,7 +12,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn log_controller(node: NodeHandle) {
     let mut logged = None;
     while timeout(LOG_INTERVAL, node.ended()).await.is_err() {
-        let (raft, view) = (node.group(), node.view());
+        let raft = node.group();
+        let view = node.view();
         if raft.leader == logged {
             continue;
         }

@@ -94,7 +94,8 @@ fn retained_messages_are_deleted_with_their_topic() {
 fn partition_beyond_64_is_read_before_and_after_a_topic_is_deleted() {
     let mut fixture = Fixture::on(Cluster::new(1, builtin_task));
     fixture.cluster.create_topic("big", INPUTS_MAX as u32);
-    let (partition, topics) = (RETAINED_PARTITION, vec![name("big"), name("t")]);
+    let partition = RETAINED_PARTITION;
+    let topics = vec![name("big"), name("t")];
     let watch = Watch { partition, node: NODE, cursor: None, topics, gone: Vec::new() };
     fixture.ask(SessionRequest::Watch(watch));
     let assert_is_retained = |fixture: &mut Fixture, number: usize| {
