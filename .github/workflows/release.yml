@@ -72,6 +72,9 @@ jobs:
         run: |
           cd /
           sprawl-sim verify --nodes 9 --zones 3 --replication 3 --seeds 1
+      - name: Seeds have their recorded hashes on this architecture
+        if: github.event_name == 'push'
+        run: sprawl-sim check-determinism --seeds 8 --golden
       - uses: actions/upload-artifact@v4
         with:
           name: release-${{ matrix.runner }}

@@ -1,7 +1,7 @@
 //! `check-determinism`: runs each seed twice in separate processes, and compares the chain hashes.
 //!
 //! The second run of a single-node seed follows another seed in the same process, as it would under
-//! `run`. The first seeds are also compared with their golden hashes.
+//! `run`. With `--golden`, the first seeds are also compared with the hashes of a release.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -34,7 +34,10 @@ pub(super) struct DeterminismArgs {
     /// Use another build of the simulator, such as another profile, for one run of each pair
     #[arg(long, value_name = "PROGRAM")]
     with: Option<PathBuf>,
-    /// Write the hashes of the first seeds to sim-tests/golden.txt, after an intended change
+    /// Also compare the first seeds with sim-tests/golden.txt, which matches a release's commit
+    #[arg(long, conflicts_with_all = ["bless", "short"])]
+    golden: bool,
+    /// Write the hashes of the first seeds to sim-tests/golden.txt, before a release
     #[arg(long, conflicts_with = "with")]
     bless: bool,
     /// Compare short plans, which have no golden hashes
@@ -113,8 +116,8 @@ impl DeterminismArgs {
         Ok(runs)
     }
 
-    /// Returns whether the first seeds match their golden hashes. With `--bless`, writes the hashes
-    /// instead.
+    /// With `--golden`, returns whether the first seeds match their golden hashes. With `--bless`,
+    /// writes the hashes instead.
     fn check_golden(&self, golden: &GoldenHashes) -> std::io::Result<bool> {
         if self.bless {
             if self.from > 0 || self.seeds < SEEDS {
@@ -126,14 +129,17 @@ impl DeterminismArgs {
             println!("wrote {}", golden.write()?.display());
             return Ok(true);
         }
+        if !self.golden {
+            return Ok(true);
+        }
         for line in golden.mismatches() {
             println!("golden: {line}");
         }
         if !golden.mismatches().is_empty() {
             println!(
-                "if a code change explains this, run `cargo sim check-determinism --seeds \
-                 {SEEDS} --bless`; otherwise the toolchain, the profile or a dependency changed \
-                 the runs, and recorded seeds no longer reproduce"
+                "before a release, record the hashes with `cargo sim check-determinism --seeds \
+                 {SEEDS} --bless`; on the commit that recorded them, a difference means that seeds \
+                 do not reproduce across machines, toolchains or profiles"
             );
         }
         Ok(golden.mismatches().is_empty())

@@ -1,5 +1,5 @@
-//! Golden chain hashes of the first seeds. Every toolchain, build profile and machine must
-//! reproduce them.
+//! Golden chain hashes of the first seeds, recorded for a release. Every toolchain, build profile
+//! and machine must reproduce them on that commit. Later commits need not.
 
 use std::path::Path;
 
