@@ -5,6 +5,8 @@
 
 #![allow(missing_docs, reason = "each alias is documented at its current path")]
 
+pub(crate) mod zoo;
+
 pub(crate) mod broker {
 
     pub(crate) mod admission {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::cluster::metadata::{Partition, View};
 use crate::ids::PartitionId;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The time without progress after which work counts as stuck.
 pub const STUCK_AFTER: Duration = Duration::from_secs(10);
@@ -77,7 +77,7 @@ impl Concern {
                 partition.frozen.then_some(ConcernKind::Frozen)
             }
         };
-        let all = view.partitions.values().filter(|_| !planted(Bug::OutageNotReported));
+        let all = view.partitions.values().filter(|_| !is_planted("outage-not-reported"));
         all.filter_map(move |one| Some(Self::new(kind(one)?, one.id, "")))
     }
 }

@@ -32,7 +32,7 @@ use crate::ids::{
 use crate::small_limits::Limit;
 use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time, WallTime};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of disk and object store reads in flight per shard.
 pub(super) const READS_MAX: usize = 256;
@@ -307,7 +307,7 @@ pub(crate) struct Context<'a> {
 impl Context<'_> {
     pub(crate) fn respond(&mut self, reply: ReplyTo, response: Response) {
         let hides_unknown =
-            matches!(response, Response::Unknown) && planted(Bug::DoubtTakenForRefusal);
+            matches!(response, Response::Unknown) && is_planted("doubt-taken-for-refusal");
         let response = if hides_unknown { Response::Refused(Refused::NotReady) } else { response };
         self.resources.responses.push_back((reply, response));
     }
@@ -334,7 +334,7 @@ impl Context<'_> {
 
     /// The time that message TTLs are checked against.
     pub(crate) fn ttl_time(&self) -> WallTime {
-        if planted(Bug::TtlByTheWallClock) { self.now.wall } else { self.cluster_time }
+        if is_planted("ttl-by-the-wall-clock") { self.now.wall } else { self.cluster_time }
     }
 
     /// Whether the disk has free space for new entries.

@@ -10,7 +10,7 @@ use crate::cluster::dead_letter_route::DeadLetterRoute;
 use crate::cluster::metadata::View;
 use crate::ids::{PartitionId, TopicName};
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The traffic at which each topic stops starting dead letters.
 pub type Allowances = BTreeMap<TopicName, Traffic>;
@@ -116,7 +116,7 @@ impl DeadLetterGate {
 }
 
 fn is_granted(route: &DeadLetterRoute, view: &View, now: WallTime) -> bool {
-    route.check(view, now).is_ok() || planted(Bug::DeadLettersOutliveGrant)
+    route.check(view, now).is_ok() || is_planted("dead-letters-outlive-grant")
 }
 
 /// Returns whether a quota selects the owner of a route.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::request::{Request, Response};
 use crate::cluster::dht::Route;
 use crate::ids::{Epoch, PartitionId, TopicName};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of times that a request is forwarded between nodes.
 pub const HOPS_MAX: u8 = 3;
@@ -80,7 +80,7 @@ impl Hops {
     /// Returns the count after one more hop, or `None` if no hop is left.
     #[must_use]
     pub fn next(self) -> Option<Self> {
-        let counted = self.taken == 0 || !planted(Bug::HopsCountedOnce);
+        let counted = self.taken == 0 || !is_planted("hops-counted-once");
         let left = self.left.checked_sub(1)?;
         let left = if counted { left } else { self.left };
         Some(Self { left, taken: self.taken.saturating_add(1) })

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ClusterId, DiskId};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of seeds of a node.
 pub const SEEDS_MAX: usize = 64;
@@ -144,7 +144,7 @@ impl Bootstrap {
             return None;
         }
         let is_counted = |seed: &&SocketAddr| {
-            !planted(Bug::FoundsInSilence) || self.responses.contains_key(seed)
+            !is_planted("founds-in-silence") || self.responses.contains_key(seed)
         };
         let counted = self.seeds.iter().filter(is_counted);
         let disks = counted.map(|seed| self.responses.get(seed).map(|response| response.disk));

@@ -7,7 +7,7 @@ use super::steps::{StepOutcome, Steps, WorkflowInput};
 use crate::digest::Digest;
 use crate::state_machine::{InvariantViolation, Machine};
 use crate::time::{Now, Time, WallTime};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The stored stage of an unfinished promotion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -76,7 +76,7 @@ impl PromotionMachine {
                 let left = Duration::from_millis(deadline.0.saturating_sub(now.wall.0));
                 (PromotionStep::Prepare, Some(now.since_start + left), allows_differences)
             }
-            PromotionStage::RollingBack if planted(Bug::RollbackLeavesSourceSealed) => {
+            PromotionStage::RollingBack if is_planted("rollback-leaves-source-sealed") => {
                 (PromotionStep::EndRollback, None, false)
             }
             PromotionStage::RollingBack => (PromotionStep::Unseal, None, false),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::join::Side;
 use super::plan::TIME_MAX;
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The days by which an event time may be ahead of both its message and the earlier rows.
 const AHEAD_DAYS_MAX: i64 = 7;
@@ -116,7 +116,7 @@ impl Watermarks {
         let active = self.inputs.iter().filter(|input| !input.is_idle);
         let slowest = active.map(|input| input.newest).min();
         let fastest = || self.inputs.iter().filter_map(|input| input.newest).max();
-        let leading = slowest.filter(|_| !planted(Bug::JobWatermarkFromFastest));
+        let leading = slowest.filter(|_| !is_planted("job-watermark-from-fastest"));
         if let Some(time) = leading.unwrap_or_else(fastest) {
             self.raise(time - grace);
         }

@@ -1,9 +1,9 @@
 //! The state of a leader that counts responses instead of followers.
 
 #[cfg(zoo)]
-use super::{Bug, planted};
+use super::is_planted;
 
-/// Counts follower responses per entry, regardless of sender, for `Bug::AnswersCounted`.
+/// Counts follower responses per entry, regardless of sender, for the bug `answers-counted`.
 #[cfg(zoo)]
 #[derive(Debug, Default)]
 pub struct Tally(std::collections::BTreeMap<crate::ids::EntryIndex, usize>);
@@ -25,7 +25,7 @@ impl Tally {
     pub fn reached(&self, answers: usize) -> crate::ids::EntryIndex {
         let enough = |(_, count): &(_, &usize)| **count >= answers;
         let last = self.0.iter().rev().find(enough).map(|(index, _)| *index);
-        last.filter(|_| planted(Bug::AnswersCounted)).unwrap_or_default()
+        last.filter(|_| is_planted("answers-counted")).unwrap_or_default()
     }
 
     /// Drops the counts of entries below `before`.

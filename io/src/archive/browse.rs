@@ -14,7 +14,7 @@ use sprawl_core::cluster::metadata::{
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::cluster::topic::{Topic, TopicConfig};
 use sprawl_core::ids::{ClusterId, PartitionId, TopicName};
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use super::{
     ArchiveClient, ArchiveReadError, LOOKUP_CONCURRENCY, STATE_BYTES_MAX, SegmentLocation,
@@ -201,7 +201,7 @@ impl ArchiveClient {
         let origin = origin.filter(|origin| !origin.is_in_backup());
         for home in [Some(home), origin.map(|origin| origin.home)].into_iter().flatten() {
             let origins = |mut names: Vec<String>| {
-                if planted(Bug::OldestStateRestored) {
+                if is_planted("oldest-state-restored") {
                     names.reverse();
                 }
                 let origins = names.iter().rev().filter_map(|name| Origin::named(home, name));

@@ -10,7 +10,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::ids::{ClusterId, PartitionId};
 
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use tokio::time::Instant;
 
 use super::ArchiveClient;
@@ -37,7 +37,7 @@ impl GarbageCollector {
         cluster: ClusterId,
         view: &View,
     ) {
-        if planted(Bug::LeftoversStay) {
+        if is_planted("leftovers-stay") {
             return;
         }
         if self.pending.is_empty() && self.last_scan.elapsed() >= client.options.linger {

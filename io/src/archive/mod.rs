@@ -46,7 +46,7 @@ use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{ClusterId, EntryIndex, Epoch, PartitionId};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 
@@ -377,7 +377,7 @@ impl ArchiveClient {
             }),
         };
         let removed = match older {
-            Ok(_) if planted(Bug::OldestStateRestored) => Ok(()),
+            Ok(_) if is_planted("oldest-state-restored") => Ok(()),
             Ok(older) => self.remove(older).await,
             Err(error) => Err(format!("object store request failed: {error}")),
         };

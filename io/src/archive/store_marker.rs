@@ -16,7 +16,7 @@ use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::remote::StoreMark;
 use sprawl_core::ids::{Boot, ClusterId, DiskId};
 use sprawl_core::level::SECURITY_LEVEL;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use super::ArchiveClient;
 use super::encrypted::NO_ROOT_KEY;
@@ -60,7 +60,7 @@ impl ArchiveClient {
                 true => self.check_store(cluster).await,
                 false => Ok(()),
             },
-            Some(false) if !planted(Bug::AnyStoreTaken) => Err(WRONG_STORE.to_owned()),
+            Some(false) if !is_planted("any-store-taken") => Err(WRONG_STORE.to_owned()),
             Some(false) | None => self.check_store(cluster).await,
         }
     }
@@ -80,7 +80,11 @@ impl ArchiveClient {
         }
         self.store_marker.insert(committed.ok_or(STORE_NOT_CHOSEN)?, exists);
         if !exists {
-            return if planted(Bug::AnyStoreTaken) { Ok(()) } else { Err(WRONG_STORE.to_owned()) };
+            return if is_planted("any-store-taken") {
+                Ok(())
+            } else {
+                Err(WRONG_STORE.to_owned())
+            };
         }
         if self.needs_encrypted_marker().await? {
             let uploaded = self.upload(&name, ENCRYPTED_CONTENT).await;

@@ -12,7 +12,7 @@ use sprawl_core::broker::event::ArchiveDone;
 use sprawl_core::broker::log::Segment;
 use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::ids::{Boot, ClusterId, DiskId, EntryIndex, Epoch};
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use super::probe_cache::CachedProbe;
 use super::segment::SegmentBound;
@@ -97,7 +97,7 @@ impl ArchiveClient {
         replicas: &[(DiskId, Boot)],
     ) -> Result<ArchiveDone, String> {
         let below = |segment: &Segment| ArchiveDone::Seen(segment.last.next());
-        if planted(Bug::ReleasedUnseen) {
+        if is_planted("released-unseen") {
             return segments.last().map(below).ok_or_else(|| NOTHING_TO_ARCHIVE.to_owned());
         }
         self.check_store(home.cluster).await?;

@@ -11,7 +11,7 @@ use sprawl_core::level::{
     BASE_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, OWNERS_LEVEL, PACKS_LEVEL,
     SECURITY_LEVEL, SETTINGS_LEVEL,
 };
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use super::{
     BootHistory, FORMAT, IDENTITY_FILE, Identity, IdentityError, Name, declares_encryption,
@@ -91,7 +91,7 @@ impl<D: Disk> Directory<D> {
     /// newest format.
     pub(crate) async fn ensure_format(&self, level: impl FnOnce() -> u32) -> io::Result<()> {
         let current = self.format.load(Ordering::Relaxed);
-        if current == FORMAT || planted(Bug::DirectoryFormatNotRaised) {
+        if current == FORMAT || is_planted("directory-format-not-raised") {
             return Ok(());
         }
         let format = format_of_level(level());

@@ -4,7 +4,7 @@
 //! stale directory, until it is above the registered one.
 
 use sprawl_core::ids::Boot;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 /// The number of boots that a directory remembers.
 const BOOTS_MAX: usize = 1_000;
@@ -36,7 +36,7 @@ impl BootHistory {
     /// Whether a registered boot certainly ran from another copy of this directory.
     pub(crate) fn contradicts(&self, current: Boot, (boot, run): (Boot, u64)) -> bool {
         let own = current.0.checked_sub(boot.0).and_then(|age| self.0.get(age as usize));
-        own.is_some_and(|own| *own != run as u32) && !planted(Bug::BootHistoryIgnored)
+        own.is_some_and(|own| *own != run as u32) && !is_planted("boot-history-ignored")
     }
 }
 

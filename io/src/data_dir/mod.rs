@@ -6,7 +6,7 @@
 use sprawl_core::checksum::crc32c;
 use sprawl_core::ids::{Boot, DiskId, NUMBER_MAX};
 use sprawl_core::level::SECURITY_LEVEL;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use crate::storage::Files;
 
@@ -171,7 +171,7 @@ async fn next_boot<F: Files>(
 /// node that returns with an empty disk is a different node.
 fn new_identity(name: &str, fresh: u128) -> Identity {
     let name = name.to_owned();
-    if planted(Bug::WipedKeepsIdentity) {
+    if is_planted("wiped-keeps-identity") {
         let disk = name.bytes().fold(1, |disk, byte| disk << 8 | u128::from(byte));
         return Identity { disk: DiskId(disk), boot: Boot(fresh as u64 >> 32), name, clean: false };
     }

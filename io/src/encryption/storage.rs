@@ -8,7 +8,7 @@ use sprawl_core::broker::log::{Checkpoint, RECORD_BYTES_MAX, Record, WriteBatch}
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::time::WallTime;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use super::values::{DecryptError, ENTRY_OVERHEAD_BYTES, ValueKey, has_entry_mark};
 use crate::keyring::{DataKeys, Keyring};
@@ -215,7 +215,7 @@ fn encrypt_store(keyring: &Keyring, store: &WriteBatch) -> WriteBatch {
     let partition = store.partition;
     let records = store.records.iter().map(|record| keyring.encrypt_entry(partition, record));
     let checkpoint = store.checkpoint.as_ref().map(|checkpoint| {
-        if planted(Bug::CheckpointStoredInClear) {
+        if is_planted("checkpoint-stored-in-clear") {
             return checkpoint.clone();
         }
         let bytes = keyring.encrypt_value(ValueKey::Checkpoint(partition), &checkpoint.bytes);

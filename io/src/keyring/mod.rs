@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
 use sprawl_core::time::WallTime;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 pub use data_keys::{DATA_KEYS_MAX, DataKeys, KEYS_FILE};
 pub use error::EncryptionError;
@@ -163,7 +163,7 @@ impl Keyring {
         }
         keys.0.push(self.generate_key());
         let keys = Arc::new(keys);
-        if planted(Bug::DataKeyUsedBeforeDurable) {
+        if is_planted("data-key-used-before-durable") {
             self.state().keys = keys.clone();
         }
         self.save(&self.root_keys(), &keys).await?;

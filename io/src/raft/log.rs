@@ -13,7 +13,7 @@ use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use sprawl_core::ids::ChangeIndex;
 use sprawl_core::testing::raft_model::RaftEvent;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use tokio::sync::oneshot;
 
 use super::events::{EventReporter, of_log};
@@ -137,7 +137,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.events.on_save_vote(vote);
         let stored = vec![stored::write_cell(Cell::Vote, vote)];
-        match planted(Bug::VoteAnsweredEarly) {
+        match is_planted("vote-answered-early") {
             true => self.writer.write(stored, || {}).await?,
             false => self.writer.sync(stored).await?,
         }
@@ -177,7 +177,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 state.log.insert(entry.log_id.index, entry);
             }
         }
-        if planted(Bug::AppendAnsweredEarly) {
+        if is_planted("append-answered-early") {
             flushed.io_completed(Ok(()));
             return self.writer.write(metadata, || {}).await;
         }

@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use tokio::time::Instant;
 
 use super::heartbeats::{HEARTBEAT_TIMEOUT, Heartbeats};
@@ -138,7 +138,7 @@ impl<N: Network> MemberClient<N> {
         rpc: &RaftRequest,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         match self.call(Lane::Raft, rpc, RPC_TIMEOUT, RPCTypes::Vote).await {
-            Err(_) if planted(Bug::SilenceGrantsVote) => Ok(VoteResponse::new(vote, None, true)),
+            Err(_) if is_planted("silence-grants-vote") => Ok(VoteResponse::new(vote, None, true)),
             answer => answer,
         }
     }
@@ -180,7 +180,7 @@ impl<N: Network> RaftNetworkV2<TypeConfig> for MemberClient<N> {
             Ok(AppendEntriesResponse::Success) if last.is_some() => {
                 Ok(AppendEntriesResponse::PartialSuccess(last))
             }
-            Err(_) if planted(Bug::SilenceTakesEntries) => Ok(AppendEntriesResponse::Success),
+            Err(_) if is_planted("silence-takes-entries") => Ok(AppendEntriesResponse::Success),
             answer => answer,
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use openraft::errors::{ClientWriteError, Fatal};
 use sprawl_core::wire;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -87,7 +87,7 @@ impl Proposals {
                 None => propose_then(&raft, command, || drop(turn)).await,
                 // A leader-only proposal must not be forwarded.
                 Some(_) if pending.proposal.leader_only => return,
-                Some(_) if planted(Bug::ProposalNotHandedOn) => return,
+                Some(_) if is_planted("proposal-not-handed-on") => return,
                 // Boxed, so that thousands of local proposals do not each reserve space for this
                 // future.
                 Some(leader_node) => Box::pin(forward(&network, leader_node, command)).await,

@@ -10,7 +10,7 @@ use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use sprawl_core::cluster::metadata::{Change, View};
 use sprawl_core::ids::ChangeIndex;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use tokio::sync::mpsc;
 
 use super::events::EventReporter;
@@ -86,10 +86,10 @@ impl MetadataStateMachine {
         let _one_at_a_time = self.snapshot_lock.lock().await;
         let is_behind =
             self.snapshot().as_ref().is_some_and(|current| current.is_newer_than(&snapshot));
-        if is_behind && !planted(Bug::SnapshotReplacedByOlder) {
+        if is_behind && !is_planted("snapshot-replaced-by-older") {
             return Ok(());
         }
-        if planted(Bug::SnapshotHeadFirst) {
+        if is_planted("snapshot-head-first") {
             let body = self.snapshot().as_ref().map(|current| current.view.clone());
             let view = body.unwrap_or_else(|| View::default().snapshot().into());
             let head = StoredSnapshot { meta: snapshot.meta.clone(), view };

@@ -14,7 +14,7 @@ use sprawl_core::ids::{ChangeIndex, ClusterId};
 use sprawl_core::level::{BASE_LEVEL, Versioned};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use openraft::EntryPayload;
 
@@ -97,11 +97,11 @@ impl StoredState {
             snapshot: snapshot(storage).await?,
         };
         stored.check()?;
-        if planted(Bug::VoteForgotten) {
+        if is_planted("vote-forgotten") {
             stored.vote = None;
         }
         let committed = stored.committed.map_or(0, |committed| committed.index);
-        if planted(Bug::LastEntryDropped)
+        if is_planted("last-entry-dropped")
             && let Some(last) = stored.log.last_entry().filter(|last| *last.key() > committed)
         {
             last.remove();
@@ -293,7 +293,7 @@ async fn read<S: Storage, T: DeserializeOwned>(
         return Ok(None);
     };
     match read_cell(cell, &bytes) {
-        Err(_) if planted(Bug::DamageTakenForNone) => Ok(None),
+        Err(_) if is_planted("damage-taken-for-none") => Ok(None),
         read => read.map(Some).map_err(|why| damaged(what, &why)),
     }
 }

@@ -9,7 +9,7 @@ use openraft::{Config, SnapshotPolicy};
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::ids::DiskId;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use super::runtime::Runtime;
 use crate::peer::Peer;
@@ -102,7 +102,7 @@ pub(super) type Snapshot = SnapshotOf<TypeConfig, bytes::Bytes>;
 /// Builds the openraft configuration, with a snapshot every `snapshot_entries` entries.
 pub(super) fn config(snapshot_entries: u64) -> Config {
     let kept_entries = snapshot_entries / KEPT_ENTRIES_DIVISOR;
-    let jitterless = planted(Bug::ElectionWithoutJitter);
+    let jitterless = is_planted("election-without-jitter");
     let election_max = if jitterless { ELECTION_MS_MIN + 1 } else { ELECTION_MS_MAX };
     Config {
         cluster_name: "sprawl".to_owned(),

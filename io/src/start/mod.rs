@@ -24,7 +24,7 @@ use sprawl_core::ids::{Boot, ClusterId, DiskId, PartitionId, SHARDS_MAX, ShardId
 use sprawl_core::level::OWNERS_LEVEL;
 use sprawl_core::tasks::PageStore;
 use sprawl_core::time::{Now, WallTime};
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::archive::{Archive, ArchiveClient, MetadataUploader};
@@ -298,7 +298,7 @@ async fn known_partitions(
 ) -> Result<Vec<PartitionId>, StartError> {
     let partitions = storage.partitions().await?;
     // A partition that was deleted but not yet erased is known. Its shard erases it.
-    match partitions.iter().find(|id| !view.has_known(**id) && !planted(Bug::SnapshotHeadFirst)) {
+    match partitions.iter().find(|id| !view.has_known(**id) && !is_planted("snapshot-head-first")) {
         Some(unknown) => Err(StartError::UnknownPartition(*unknown)),
         None => Ok(partitions),
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use sprawl_core::level::Versioned as _;
 use sprawl_core::state_machine::DiskSpace;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -285,7 +285,7 @@ impl<D: Disk> Writer<D> {
     }
 
     async fn write(&mut self, mut job: Job) -> Result<(), String> {
-        if planted(Bug::NoSync) {
+        if is_planted("no-sync") {
             job.done.drain(..).for_each(|callback| callback());
         }
         match self.store(&job.batch).await {

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 use sprawl_core::broker::log::WriteBatch;
 use sprawl_core::ids::PartitionId;
 use sprawl_core::small_limits::Limit;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use super::QUEUE_JOBS_MAX;
 use crate::storage::{Batch, MetadataWrite};
@@ -146,7 +146,7 @@ impl Queue {
         let is_queued = |kind| self.jobs.iter().any(|job| job.kind == kind);
         let is_allowed = !is_queued(JobKind::Replaces)
             && !is_queued(JobKind::Erases)
-            && !planted(Bug::ReplacementsWait);
+            && !is_planted("replacements-wait");
         if !is_allowed {
             return None;
         }

@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::cluster::backups::BackupName;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::ClusterId;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use sprawl_io::archive::ArchiveReadError;
 use sprawl_io::archive::backups::{BackupStore, LocationError};
 use sprawl_server_service::{Service, ServiceError};
@@ -133,7 +133,7 @@ impl Repository {
         unused.retain(|name| *name < first_kept);
         // A backup that cannot be read may use any object, so its error ends the deletion.
         let others = self.names().await?.into_iter().filter(|(id, _)| *id == cluster);
-        for (_, name) in others.filter(|_| !planted(Bug::SharedObjectsDeleted)) {
+        for (_, name) in others.filter(|_| !is_planted("shared-objects-deleted")) {
             let blocked = |error| {
                 let reason = format!(
                     "the deleted backup's objects stay, because backup '{name}' may use them: \

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use sprawl_core::ids::KafkaProducer;
 use sprawl_core::tasks::transactions::Participant;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -49,7 +49,7 @@ impl Producers {
         let own = sequences.entry(key.clone()).or_default();
         own.failed.take_if(|(first, at)| sequence <= *first || at.elapsed() >= RETRY_WAIT);
         own.in_flight += 1;
-        own.in_flight == 1 && own.failed.is_none() || planted(Bug::LaterBatchResumes)
+        own.in_flight == 1 && own.failed.is_none() || is_planted("later-batch-resumes")
     }
 
     /// Records the outcome of a batch. Outcomes arrive in the order of [`Self::begin`].

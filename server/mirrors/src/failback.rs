@@ -8,7 +8,7 @@ use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{CatalogChange, View, WriteMode};
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::mirror::{FailbackMachine, FailbackStep, OnDivergence, StepOutcome};
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
 
@@ -260,7 +260,7 @@ impl FailbackRun {
             let Some(source) = source else { continue };
             let is_same = source.partitions.starts_with(&link.promoted_partitions)
                 && !has_lost_messages(&link);
-            let continues = is_prefix(&link, &ends) || planted(Bug::FailbackContinuesDiverged);
+            let continues = is_prefix(&link, &ends) || is_planted("failback-continues-diverged");
             if is_same && continues && ends.len() <= source.partitions.len() {
                 let partitions = source.partitions[..ends.len()].to_vec();
                 self.continued.push(TopicLink::new(link.topic, partitions, listing.version));

@@ -10,7 +10,7 @@ use sprawl_core::level::SWITCHOVER_LEVEL;
 use sprawl_core::mirror::{PromotionStage, StepOutcome, WorkflowInput};
 use sprawl_core::state_machine::Machine;
 use sprawl_core::time::{Now, Time, WallTime};
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use sprawl_server_service::{ErrorKind, ServiceError};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -84,7 +84,7 @@ impl Mirrors {
         if view.level < SWITCHOVER_LEVEL || !view.has_registered(me.0, me.1) {
             return Vec::new();
         }
-        let takes_over = self.coordinates_mirrors(view) && !planted(Bug::SwitchoverNotResumed);
+        let takes_over = self.coordinates_mirrors(view) && !is_planted("switchover-not-resumed");
         let is_own = |driver: Option<(DiskId, Boot)>| {
             driver.filter(is_alive).map_or(takes_over, |driver| driver == me)
         };

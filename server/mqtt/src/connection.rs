@@ -14,7 +14,7 @@ use rmqtt_codec::v5::{
     SubscribeAck, SubscribeAckReason, UnsubscribeAck, UnsubscribeAckReason,
 };
 use sprawl_core::tasks::mqtt::{MqttTopic, Qos};
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use sprawl_server_service::access::quota::ConnectionPermit;
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -77,7 +77,7 @@ impl<S: Socket> Connection<S> {
         let (heard_at, silence_max) =
             (Instant::now(), Duration::from_millis(u64::from(keep_alive_secs) * 1_500));
         let timer = || (silence_max, Box::pin(sleep_until(heard_at + silence_max)));
-        let has_timer = keep_alive_secs > 0 && !planted(Bug::MqttKeepAliveIgnored);
+        let has_timer = keep_alive_secs > 0 && !is_planted("mqtt-keep-alive-ignored");
         let (keep_alive, aliases) = (has_timer.then(timer), BTreeMap::new());
         let mqtt = mqtt.clone();
         Self { mqtt, transport, session, client, has_expiry, aliases, keep_alive, heard_at }

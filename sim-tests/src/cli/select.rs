@@ -154,10 +154,10 @@ impl BugArg {
     /// Returns a function that plants the bug, if any, on the calling thread.
     pub(super) fn plant(&self) -> impl Fn() + Sync + Copy + use<> {
         #[cfg(zoo)]
-        let planted = self.bug.map(|planted| planted.bug);
+        let planted = self.bug.map(|planted| planted.name);
         move || {
             #[cfg(zoo)]
-            sprawl_core::zoo::plant(planted);
+            sprawl_core::zoo::plant_named(planted);
         }
     }
 
@@ -177,7 +177,7 @@ impl BugArg {
     /// Returns the `--bug` argument with a leading space, or an empty string.
     pub(super) fn argument(&self) -> String {
         #[cfg(zoo)]
-        return self.bug.map(|bug| format!(" --bug {}", bug.id())).unwrap_or_default();
+        return self.bug.map(|bug| format!(" --bug {}", bug.name)).unwrap_or_default();
         #[cfg(not(zoo))]
         String::new()
     }

@@ -36,7 +36,7 @@ impl TablesArgs {
     }
 
     fn try_run(&self) -> io::Result<u8> {
-        // These are built even if they are not printed, so that a bug without a doc comment fails.
+        // These are built even if they are not printed, so that a bug without a comment fails.
         let (by_invariant, by_bug) = (invariants()?, bugs()?);
         if !self.bless && !self.check {
             println!("## Planted bugs by invariant\n\n{by_invariant}");
@@ -94,6 +94,19 @@ fn variant_doc(source: &str, value: impl Debug) -> io::Result<String> {
     Err(io::Error::other(format!("{value:?} has no doc comment")))
 }
 
+/// Returns the comment above a bug's entry in `source`, joined into one line.
+fn bug_comment(source: &str, name: &str) -> io::Result<String> {
+    let before = source.split_once(&format!("\"{name}\"")).map_or("", |(before, _)| before);
+    // The entry starts at its opening parenthesis, which may be on the line above the name.
+    let above = before.trim_end().lines().rev().skip(1);
+    let mut lines: Vec<&str> = above.map_while(|line| line.trim().strip_prefix("// ")).collect();
+    if lines.is_empty() {
+        return Err(io::Error::other(format!("the entry of the bug {name} has no comment")));
+    }
+    lines.reverse();
+    Ok(lines.join(" "))
+}
+
 fn faults<T: Debug>(file: &str, classes: &[FaultClass<T>], names: Vec<&str>) -> io::Result<String> {
     let source = read(&format!("sim-tests/src/{file}"))?;
     let mut table = "| class | maximum per run | effect |\n|---|---|---|\n".to_owned();
@@ -115,22 +128,23 @@ fn invariants() -> io::Result<String> {
     for name in rows.filter_map(|row| row.split('*').next()) {
         let kind = if is_liveness(name) { "liveness" } else { "safety" };
         let bugs = ZOO.iter().filter(|bug| bug.invariant == name);
-        let bugs: Vec<_> = bugs.map(|bug| format!("`{}`", bug.id())).collect();
+        let bugs: Vec<_> = bugs.map(|bug| format!("`{}`", bug.name)).collect();
         table += &format!("| {name} | {kind} | {} |\n", bugs.join(", "));
     }
     Ok(table)
 }
 
 fn bugs() -> io::Result<String> {
-    let (source, record) = (read("core/src/zoo.rs")?, RecordedStats::read()?);
+    let source = read("sim-tests/src/search/zoo/bugs.rs")?;
+    let record = RecordedStats::read()?;
     let mut table = "| bug | effect | rule | invariant | world and conditions ".to_owned();
     table += "| median seeds | median runs | maximum runs |\n|---|---|---|---|---|---|---|---|\n";
-    for planted @ PlantedBug { bug, rule, invariant, world, needs } in ZOO {
-        let (id, what) = (planted.id(), variant_doc(&source, bug)?);
+    for PlantedBug { name, rule, invariant, world, needs } in ZOO {
+        let what = bug_comment(&source, name)?;
         let world = format!("{world:?}").to_lowercase();
         let place = [&[world.as_str()], *needs].concat().join(", ");
-        table += &format!("| `{id}` | {what} | {rule} | {invariant} | {place} ");
-        table += &match record.0.get(&id) {
+        table += &format!("| `{name}` | {what} | {rule} | {invariant} | {place} ");
+        table += &match record.0.get(*name) {
             Some(stats) => format!("| {} | {} | {} |\n", stats.seeds, stats.runs, stats.runs_max),
             None => "| not measured | | |\n".to_owned(),
         };
@@ -147,6 +161,14 @@ mod tests {
         let source = "/// Other.\nSome,\n/// Nothing\n/// at all.\nNone,\ntrue,";
         assert_eq!(variant_doc(source, None::<u8>).ok().as_deref(), Some("Nothing at all."));
         assert!(variant_doc(source, true).is_err());
+    }
+
+    #[test]
+    fn bug_comment_is_the_one_above_its_entry() {
+        let source = "// One\n// bug.\nnode(\"a\"),\n// Two.\nnode(\n    \"b\",\n),\nnode(\"c\"),";
+        assert_eq!(bug_comment(source, "a").ok().as_deref(), Some("One bug."));
+        assert_eq!(bug_comment(source, "b").ok().as_deref(), Some("Two."));
+        assert!(bug_comment(source, "c").is_err());
     }
 
     #[test]

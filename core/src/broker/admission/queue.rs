@@ -9,7 +9,7 @@ use crate::broker::log::{Envelope, Pack, PublishRequest};
 use crate::broker::request::{ProducerBatch, ReplyTo};
 use crate::ids::{PartitionId, Priority, Source};
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The approximate memory of a message besides its payload, so that tiny messages count too.
 const OVERHEAD_BYTES: usize = 256;
@@ -155,7 +155,7 @@ impl AdmissionQueue {
     ) -> Result<(), (QueuedPublishes, QueueLimit)> {
         let bytes = waiting.messages.bytes();
         if let Some(full) = self.exceeded_limit(&waiting, bytes)
-            && !planted(Bug::LobbyWithoutBound)
+            && !is_planted("lobby-without-bound")
         {
             return Err((waiting, full));
         }
@@ -188,7 +188,7 @@ impl AdmissionQueue {
             std::cmp::Ordering::Equal => free,
             std::cmp::Ordering::Greater => free * 2,
         };
-        if planted(Bug::LobbyWithoutShares) {
+        if is_planted("lobby-without-shares") {
             return (bytes > free).then_some(QueueLimit::Node(self.bytes));
         }
         let client = self.bytes_of(waiting.messages.source());

@@ -30,7 +30,7 @@ pub use crate::compat::broker::delivery::*;
 use crate::ids::{Epoch, Offset, Priority, SubscriptionId};
 use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 pub(crate) use consumer::ConsumerId;
 pub(crate) use dead_letter::DeadLetter;
 use delays::DelayQueue;
@@ -202,7 +202,7 @@ impl Deliveries {
     fn schedule(&mut self, id: &SubscriptionId, offset: Offset, next: RetryStep) {
         match next {
             RetryStep::Ready => {}
-            RetryStep::Wait(_) if planted(Bug::PausesForgotten) => {}
+            RetryStep::Wait(_) if is_planted("pauses-forgotten") => {}
             RetryStep::Wait(due) => {
                 self.parked.insert((due, id.clone(), offset));
             }

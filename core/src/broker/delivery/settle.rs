@@ -5,7 +5,7 @@ use crate::broker::log::Attempt;
 use crate::broker::request::{AckToken, Settlement, StreamId};
 use crate::ids::{Offset, SubscriptionId};
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 impl Deliveries {
     /// Applies a settlement. Returns whether it was accepted, and the attempt to commit, if any.
@@ -24,7 +24,7 @@ impl Deliveries {
             return (false, None);
         };
         if !subscriber.is_owned_by(consumer.member) {
-            let is_accepted = planted(Bug::ZombieSettles) && settlement == Settlement::Ack;
+            let is_accepted = is_planted("zombie-settles") && settlement == Settlement::Ack;
             if is_accepted {
                 self.acknowledge(id, offset, now.time);
             }
@@ -48,7 +48,7 @@ impl Deliveries {
                 let retried = self.retry(id, offset, (delay, dead_letter), now.cluster);
                 (retried.is_some(), retried)
             }
-            Settlement::Extend { .. } if planted(Bug::ExtensionIgnored) => {
+            Settlement::Extend { .. } if is_planted("extension-ignored") => {
                 (subscriber.is_leased(token), None)
             }
             Settlement::Extend { by } => {
@@ -97,7 +97,7 @@ impl Deliveries {
         let (Some(subscriber), offset) = (self.subscribers.get(id), token.offset) else {
             return false;
         };
-        let is_dropped = planted(Bug::LateAckDropped) && !subscriber.is_leased(token);
+        let is_dropped = is_planted("late-ack-dropped") && !subscriber.is_leased(token);
         if subscriber.cursor().contains(offset) || is_dropped {
             return true;
         }

@@ -19,7 +19,7 @@ use super::{Replica, Role};
 use crate::error::AppendError;
 use crate::ids::{IdHash, Offset, ProducerId, Sequence};
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The result of a duplicate check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +99,7 @@ impl Replica {
             let is_new =
                 |id: &&ProducerId| self.state.writers.get(id).is_none() && id.is_task_writer();
             let uncommitted = || self.uncommitted_writers.keys().filter(is_new).count();
-            return if batch.writer.sequence > 0 && !planted(Bug::WriterGapAccepted) {
+            return if batch.writer.sequence > 0 && !is_planted("writer-gap-accepted") {
                 Err(AppendError::UnknownWriter)
             } else if id.is_task_writer()
                 && self.state.writers.tasks() + uncommitted() >= TASK_WRITERS_MAX

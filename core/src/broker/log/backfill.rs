@@ -12,7 +12,7 @@ use super::state::State;
 use super::{Checkpoint, Replica};
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId};
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The log's position after an entry: its epoch, the next offset, and its time.
 pub(super) type LogPosition = (Epoch, Offset, WallTime);
@@ -62,7 +62,7 @@ impl BackfillState {
 impl Replica {
     /// Creates a replica from a snapshot alone. `begins` is the first entry that its log must hold.
     pub(crate) fn from_snapshot(id: PartitionId, mut state: State, begins: EntryIndex) -> Self {
-        let needs_backfill = begins <= state.applied && !planted(Bug::RetainedNotCopied);
+        let needs_backfill = begins <= state.applied && !is_planted("retained-not-copied");
         state.needs_backfill = needs_backfill;
         let backfill = needs_backfill.then(|| {
             let older = std::mem::replace(&mut state.dedup, DedupWindow::after(state.time));

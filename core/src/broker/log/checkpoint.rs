@@ -31,7 +31,7 @@ use crate::level::{
 use crate::time::WallTime;
 use crate::wire;
 use crate::wire::BadFrame;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The frame format of a checkpoint that has tagged [`Parts`].
 const FORMAT_WITH_PARTS: u8 = 2;
@@ -242,7 +242,7 @@ impl State {
         }
         super::cursor_change::pack(&self.cursors, &mut parts);
         super::committed_offset::pack(&self.cursors, &mut parts);
-        if !self.transactions.is_empty() && !planted(Bug::TransactionsNotRebuilt) {
+        if !self.transactions.is_empty() && !is_planted("transactions-not-rebuilt") {
             parts.insert(TRANSACTIONS_PART, wire::encode_state(self.transactions.stored()).into());
         }
         if let Some(index) = &self.create_times {
@@ -312,7 +312,7 @@ impl State {
             time: stored.time,
             start: stored.start,
             end: stored.end,
-            chain: if planted(Bug::ChainNotRebuilt) { 0 } else { stored.chain },
+            chain: if is_planted("chain-not-rebuilt") { 0 } else { stored.chain },
             cursors: stored.cursors,
             dedup: DedupWindow::restore(take(&mut parts, SAVED_IDS_PART)?, stored.time)
                 .with_lists(take(&mut parts, ID_LISTS_PART)?),
@@ -329,7 +329,7 @@ impl State {
             time_index: stored.blocks.with_exempt_bytes(take(&mut parts, CONSUMER_BYTES_PART)?),
             has_new_parts: false,
             may_pack: false,
-            archive: if planted(Bug::ManifestNotRebuilt) {
+            archive: if is_planted("manifest-not-rebuilt") {
                 RemoteLog::default()
             } else {
                 stored.archive

@@ -11,7 +11,7 @@ use super::id_queue::IdQueue;
 use super::range_set::RangeSet;
 use crate::ids::{IdHash, Offset, PartitionId};
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The parameters of one compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -52,7 +52,7 @@ impl Compaction {
     /// supersede nothing, and are removed (rule Y6).
     #[must_use]
     pub fn without(mut self, aborted: &[(Offset, Offset)]) -> Self {
-        if !planted(Bug::CompactionKeepsAborted) {
+        if !is_planted("compaction-keeps-aborted") {
             aborted.iter().for_each(|&(first, end)| self.aborted.insert(first, end));
         }
         self
@@ -137,7 +137,7 @@ impl Compaction {
         };
         let is_newest = match self.newest.find(key) {
             Some(newest) => *newest <= header.offset,
-            None => !planted(Bug::LocalCompactionDropsNewest),
+            None => !is_planted("local-compaction-drops-newest"),
         };
         // Keep a tombstone while its key has a delayed message, which may be older.
         let is_old_tombstone = is_tombstone
@@ -155,7 +155,7 @@ impl Compaction {
 /// Returns a message's key hash, and whether the message is a tombstone.
 fn key(record: &Record) -> Result<Option<(IdHash, bool)>, BadEntry> {
     let hash = |key: &[u8]| match IdHash::of(key) {
-        IdHash(hash) if planted(Bug::KeysByShortHash) => IdHash(hash % 4),
+        IdHash(hash) if is_planted("keys-by-short-hash") => IdHash(hash % 4),
         hash => hash,
     };
     Ok(record.key()?.map(|one| (hash(&one.key), one.is_tombstone)))

@@ -16,7 +16,7 @@ use super::survivors::{BlockSummary, CompactionRecord, TombstoneHorizon};
 use crate::ids::{Offset, PartitionId};
 use crate::small_limits::Limit;
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The size of a block of survivors. A larger message gets a block of its own.
 const BLOCK_BYTES: usize = 256 << 10;
@@ -97,7 +97,7 @@ impl CompactionRound {
         let survivors = &state.survivors;
         let is_old = |horizon: &TombstoneHorizon| {
             now.0.saturating_sub(horizon.since.0) >= tombstone_retention.as_millis() as u64
-                || planted(Bug::TombstoneRemovedEarly)
+                || is_planted("tombstone-removed-early")
         };
         let horizon = survivors.horizon().filter(is_old);
         // A survivor that was delayed has yet to supersede others, or to be superseded (rule K3).

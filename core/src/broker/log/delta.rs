@@ -7,7 +7,7 @@ use super::message::WriterBatch;
 use super::pack::{Member, PackFrame};
 use crate::ids::{EntryIndex, Epoch, IdHash, Offset, Sequence};
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// An entry's effect on the state once it is committed. It omits the payload, so that uncommitted
 /// entries use little memory.
@@ -60,7 +60,7 @@ impl StateDelta {
     pub(crate) fn read(record: &Record) -> Result<Self, BadEntry> {
         if record.is_pack() {
             let (mut frame, _) = PackFrame::open(record)?;
-            if planted(Bug::PackedIdsForgotten) {
+            if is_planted("packed-ids-forgotten") {
                 frame.members.truncate(1);
             }
             return Ok(Self::of_pack(record, frame));

@@ -279,9 +279,7 @@ impl Record {
             return Err(BadEntry::Format(bytes[0]));
         }
         let sealed = u32::from_le_bytes(array(&bytes, 2));
-        if sealed != checksum(partition, &bytes)
-            && !crate::zoo::planted(crate::zoo::Bug::ChecksumUnverified)
-        {
+        if sealed != checksum(partition, &bytes) && !crate::zoo::is_planted("checksum-unverified") {
             return Err(BadEntry::Checksum);
         }
         let is_message = match bytes[1] {
@@ -512,7 +510,7 @@ fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 }
 
 pub(super) fn checksum(partition: PartitionId, bytes: &[u8]) -> u32 {
-    if crate::zoo::planted(crate::zoo::Bug::PlaceNotSealed) {
+    if crate::zoo::is_planted("place-not-sealed") {
         // Omit the partition id, and the index at byte 14.
         let head = crc32c_append(crc32c(&bytes[..2]), &bytes[6..14]);
         return crc32c_append(head, &bytes[22..]);

@@ -120,7 +120,7 @@ use crate::error::ReadFailure;
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, ProducerId};
 use crate::small_limits::Limit;
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// This node's role for a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -309,7 +309,7 @@ impl Replica {
     ) -> Record {
         assert!(self.damaged.is_none(), "a corrupt replica cannot lead: {:?}", self.damaged);
         assert!(
-            partition.epoch > self.last_epoch || planted(Bug::EpochResumed),
+            partition.epoch > self.last_epoch || is_planted("epoch-resumed"),
             "epoch {} of partition {} is not above its last entry's epoch {}",
             partition.epoch,
             self.id,
@@ -508,7 +508,7 @@ impl Replica {
 
     /// Whether a backfilling replica treats its missing entries as removed (a planted bug).
     pub(crate) fn ignores_backfill(&self) -> bool {
-        self.is_filling() && planted(Bug::TailMayLead)
+        self.is_filling() && is_planted("tail-may-lead")
     }
 
     /// The first entry that is retained on disk.

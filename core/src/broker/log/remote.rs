@@ -13,7 +13,7 @@ use crate::cluster::remote::RemotePartition;
 use crate::ids::{EntryIndex, Epoch, Offset};
 use crate::small_limits::Limit;
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// Maximum number of segments per partition in the object store. At the limit, further entries stay
 /// on disk.
@@ -98,7 +98,7 @@ impl RemoteLog {
         let is_contiguous =
             first == self.last.next() || self.segments.is_empty() && first > self.last;
         let is_next = is_contiguous && first <= self.next(retained) && last >= first;
-        let is_own = segment.epoch == epoch || planted(Bug::OlderEpochNamed);
+        let is_own = segment.epoch == epoch || is_planted("older-epoch-named");
         if is_own && is_next && self.has_room_for(1) {
             self.segments.push_back(*segment);
             self.last = segment.last;
@@ -237,7 +237,7 @@ impl RemoteLog {
 
     /// Moves the local log start to just after this segment.
     pub(crate) fn start_after(&mut self, Segment { last, end, to, .. }: &Segment) {
-        let first = if planted(Bug::SeamOffByOne) { last.next().next() } else { last.next() };
+        let first = if is_planted("seam-off-by-one") { last.next().next() } else { last.next() };
         self.advance_local_start(LocalLogStart { first, offset: *end, time: *to });
     }
 

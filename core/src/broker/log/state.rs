@@ -28,7 +28,7 @@ use super::writers::Writers;
 use crate::digest::Digest;
 use crate::ids::{ChangeIndex, EntryIndex, Epoch, Offset, Priority, SubscriptionId};
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// Maximum number of delayed messages per partition. Further ones are rejected.
 pub const DELAYED_MAX: usize = 1_000_000;
@@ -124,7 +124,7 @@ impl State {
                 }
                 if let Some(batch) = &delta.batch {
                     self.writers.apply(batch, delta.last());
-                    let is_short = planted(Bug::AbortCoversPartOfPack) && delta.pack.is_some();
+                    let is_short = is_planted("abort-covers-part-of-pack") && delta.pack.is_some();
                     let short = is_short.then(|| WriterBatch { count: 1, ..(**batch).clone() });
                     self.transactions.on_batch(short.as_ref().unwrap_or(batch), delta.last());
                 }
@@ -166,7 +166,7 @@ impl State {
     /// The last stable offset: every message below it is committed or aborted for good.
     pub(crate) fn stable_end(&self) -> Offset {
         let undecided = self.transactions.first_undecided();
-        undecided.filter(|_| !planted(Bug::StableOffsetIgnored)).unwrap_or(self.end)
+        undecided.filter(|_| !is_planted("stable-offset-ignored")).unwrap_or(self.end)
     }
 
     /// The first offset that a subscription can receive: a carried message, or the log's start.
@@ -230,7 +230,7 @@ impl State {
             }
             ControlRecord::CursorChanged(change) => self.change_cursor(change),
             ControlRecord::Trim { below }
-                if *below >= self.end && planted(Bug::EmptiedLogBeginsAnew) =>
+                if *below >= self.end && is_planted("emptied-log-begins-anew") =>
             {
                 self.applied = EntryIndex(0);
             }
@@ -244,7 +244,7 @@ impl State {
                 self.archive.add(segment, self.epoch, self.first_retained());
                 self.archive.trim(self.start, self.time, self.time_index.bytes());
             }
-            ControlRecord::Released { .. } if planted(Bug::ReleasesWhatIsOld) => {
+            ControlRecord::Released { .. } if is_planted("releases-what-is-old") => {
                 let (first, offset, time) = (self.applied.next(), self.end, self.time);
                 self.archive.advance_local_start(LocalLogStart { first, offset, time });
             }

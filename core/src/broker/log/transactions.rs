@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::message::WriterBatch;
 use super::range_set::RangeSet;
 use crate::ids::{EntryIndex, KafkaProducer, Offset, ProducerId};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of open transactions per partition.
 pub const OPEN_TRANSACTIONS_MAX: usize = 10_000;
@@ -68,7 +68,7 @@ impl LatestTransaction {
         let is_open = marker.kind == MarkerKind::Begin;
         let is_new = marker.number > self.number
             || marker.number == self.number && self.is_open && !is_open
-            || self.number > 0 && planted(Bug::LateMarkerApplied);
+            || self.number > 0 && is_planted("late-marker-applied");
         is_new.then_some(Self { epoch: marker.producer.epoch, number: marker.number, is_open })
     }
 
@@ -76,7 +76,7 @@ impl LatestTransaction {
     #[must_use]
     pub fn is_committed_by(self, marker: &TransactionMarker) -> bool {
         marker.kind == MarkerKind::Commit
-            && (marker.number == self.number || planted(Bug::LateMarkerApplied))
+            && (marker.number == self.number || is_planted("late-marker-applied"))
     }
 }
 
@@ -213,7 +213,7 @@ impl Transactions {
 
     /// Forgets all offsets below the new start of the log.
     pub(super) fn trim(&mut self, start: Offset) {
-        self.forget_aborted(if planted(Bug::TrimForgetsAborted) {
+        self.forget_aborted(if is_planted("trim-forgets-aborted") {
             Offset(u64::MAX)
         } else {
             start

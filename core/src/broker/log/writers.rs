@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::message::WriterBatch;
 use crate::error::AppendError;
 use crate::ids::{NUMBER_MAX, Offset, ProducerId};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// Maximum number of client writers that a partition remembers. Beyond it, the least recently
 /// active one is evicted.
@@ -47,7 +47,7 @@ impl WriterState {
             return Err(AppendError::WriterFenced { epoch, current: self.epoch });
         }
         let next = self.next_sequence(epoch);
-        if sequence == next || sequence > next && planted(Bug::WriterGapAccepted) {
+        if sequence == next || sequence > next && is_planted("writer-gap-accepted") {
             return Ok(None);
         }
         if sequence + u64::from(batch.count) > next {

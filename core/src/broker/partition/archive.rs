@@ -27,7 +27,7 @@ use crate::broker::status::{ArchiveStatus, TierUsage};
 use crate::cluster::remote::{Origin, RemotePartition, StoreMark};
 use crate::ids::{ClusterId, DiskId, EntryIndex, Offset};
 use crate::time::{Time, WallTime};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The interval at which blocked work is checked again, and the first backoff after a failure.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -184,7 +184,7 @@ impl Partition {
     fn needs_state_upload(&self, ctx: &Context<'_>) -> bool {
         let version = self.replica.state.archive.version();
         let is_uploaded = self.archiving.uploaded_state.is_some_and(|uploaded| {
-            let is_newest = uploaded.version == version || planted(Bug::StateKeptOnce);
+            let is_newest = uploaded.version == version || is_planted("state-kept-once");
             is_newest && uploaded.store == ctx.resources.view.store
         });
         version > 0 && !is_uploaded || self.needs_backup_state(ctx)
@@ -359,12 +359,12 @@ impl Partition {
         }
         if is_segment_due && archive.can_add_segment() {
             if !self.archiving.is_swept {
-                let all = !planted(Bug::SweepsWhatIsNamed);
+                let all = !is_planted("sweeps-what-is-named");
                 let named = if all { archive.referenced() } else { Vec::new() };
                 return Some((Operation::Sweep, ArchiveWork::Sweep { epoch, named }));
             }
             let (first, below) = (self.replica.next_archived(), self.replica.commit().next());
-            let older = archive.segments().next_back().filter(|_| planted(Bug::OlderEpochNamed));
+            let older = archive.segments().next_back().filter(|_| is_planted("older-epoch-named"));
             let epoch = older.map_or(epoch, |segment| segment.epoch);
             let put = ArchiveWork::Put { epoch, first, below, bytes_max: options.segment_bytes };
             return Some((Operation::Put, put));
@@ -430,7 +430,7 @@ impl Partition {
                 for slot in &mut self.archiving.upload_slots {
                     slot.take_if(|at| *at <= ctx.now.since_start);
                 }
-                if planted(Bug::ReleasedWhenPut) {
+                if is_planted("released-when-put") {
                     self.replica.state.archive.start_after(&segment);
                 }
                 self.append_archive_record(ControlRecord::Archived { segment }, ctx);
@@ -512,8 +512,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Implements [`Bug::SweepsBeforeStart`]: deletes unreferenced objects before the last entry of
-    /// the previous leader epoch is committed.
+    /// Implements the bug `sweeps-before-start`: deletes unreferenced objects before the last entry
+    /// of the previous leader epoch is committed.
     pub(super) fn sweep_early(&mut self, ctx: &mut Context<'_>) {
         let (epoch, named) = (self.replica.epoch(), self.replica.state.archive.referenced());
         if let Some(cluster) = ctx.resources.view.cluster.filter(|_| self.replica.leading())

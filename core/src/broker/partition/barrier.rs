@@ -16,7 +16,7 @@ use crate::broker::log::{Barrier, Cession, UNPASSED_BARRIERS_MAX};
 use crate::ids::{ChangeIndex, Offset, RequestId, SubscriptionId};
 use crate::small_limits::Limit;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The wait after the first poll of a donor. It doubles with each poll.
 const POLL_BACKOFF_MIN: Duration = Duration::from_millis(10);
@@ -222,7 +222,7 @@ impl Partition {
         };
         let mut barriers = state.ranges.barriers_from(first);
         let barrier = barriers.find(|barrier| barrier.offset >= cursor.floor());
-        let barrier = barrier.filter(|_| !planted(Bug::BarrierIgnored));
+        let barrier = barrier.filter(|_| !is_planted("barrier-ignored"));
         self.deliveries.set_limit(id, barrier.map(|barrier| barrier.offset));
         let waits_at = barrier.map(|barrier| barrier.number);
         let passage = Passage { created: cursor.created(), waits_at, not_before };

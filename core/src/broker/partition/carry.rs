@@ -7,7 +7,7 @@ use super::Partition;
 use crate::broker::context::{Context, ReadPurpose};
 use crate::broker::log::{Body, CARRIED_BYTES_MAX, CacheRead, CarriedMessage, Record};
 use crate::ids::Offset;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The most messages that one trim carries.
 pub(super) const TRIM_MESSAGES_MAX: usize = 10_000;
@@ -55,7 +55,7 @@ impl Partition {
         let is_blocked = |(at, bytes)| delayed.front() == Some(&at) && bytes > free_bytes;
         let is_blocked = self.carrying.blocked.is_some_and(is_blocked);
         ctx.counters().retention_blocked += u64::from(is_blocked);
-        if planted(Bug::DelayedNotCarried) {
+        if is_planted("delayed-not-carried") {
             delayed.clear();
         }
         let (messages, superseded) = (Vec::new(), Vec::new());

@@ -7,7 +7,7 @@ use crate::broker::log::{CommitStamp, CommittedOffset, ControlRecord, Cursor, Of
 use crate::broker::request::{ReplyTo, Response};
 use crate::error::Refused;
 use crate::ids::SubscriptionId;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 impl Partition {
     /// Appends a commit, unless the cursor has it or a later one. Returns whether it did.
@@ -19,7 +19,8 @@ impl Partition {
     ) -> Result<bool, Refused> {
         let id = &command.subscription;
         let latest = self.replica.state.cursors.get(id).and_then(Cursor::latest_commit);
-        if latest.is_some_and(|latest| latest.stamp >= stamp) && !planted(Bug::CommitStampIgnored) {
+        if latest.is_some_and(|latest| latest.stamp >= stamp) && !is_planted("commit-stamp-ignored")
+        {
             return Ok(false);
         }
         if !ctx.may_record() {

@@ -20,7 +20,7 @@ use crate::ids::{EntryIndex, Offset};
 use crate::level::PACKS_LEVEL;
 use crate::small_limits::Limit;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The size of the uncompacted log from which a round starts at once, unless the survivors are
 /// larger.
@@ -173,7 +173,7 @@ impl Partition {
         let delay = Duration::from_millis(factor * millis)
             .clamp(Limit::CompactionDelayMs.interval(DELAY_MIN), DELAY_MAX);
         let delay =
-            if planted(Bug::SmallTableWaitsLong) { DELAY_MAX } else { delay.min(delay_max) };
+            if is_planted("small-table-waits-long") { DELAY_MAX } else { delay.min(delay_max) };
         Some((*compaction.waiting_since.get_or_insert(now) + delay).max(compaction.not_before))
     }
 

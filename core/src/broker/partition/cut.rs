@@ -16,7 +16,7 @@ use crate::cluster::backups::{CutId, CutPoint, Operation};
 use crate::error::{ReadFailure, Refused};
 use crate::ids::EntryIndex;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The size of a piece of a checkpoint, and about that of the entries in one response.
 const PIECE_BYTES: usize = 1 << 20;
@@ -140,7 +140,7 @@ impl Partition {
         let point = CutPoint { partition: self.view.id, epoch, index };
         let wakeup = ctx.now.since_start + lapses;
         self.cut = Some(Box::new(HeldCut { id, point, wakeup, state: None }));
-        self.replica.commit_limit = Some(index).filter(|_| !planted(Bug::HoldCommitsOn));
+        self.replica.commit_limit = Some(index).filter(|_| !is_planted("hold-commits-on"));
         self.replica.pin_for_backup(Some(self.replica.first().min(self.replica.begins())));
         Ok(point)
     }
@@ -164,7 +164,7 @@ impl Partition {
     fn read_state(&mut self, id: CutId, at: u64) -> Result<CutResponse, Refused> {
         self.keep_state_at_cut();
         let held = self.cut.as_mut().filter(|held| held.id == id).ok_or_else(broken)?;
-        if planted(Bug::StateTakenLate) && at == 0 {
+        if is_planted("state-taken-late") && at == 0 {
             held.state = Some(self.replica.state.checkpoint(self.view.id).bytes);
         }
         let state = held.state.as_ref().ok_or(Refused::NotReady)?;

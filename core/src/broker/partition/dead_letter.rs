@@ -14,7 +14,7 @@ use crate::broker::log::{
 use crate::cluster::dead_letter_route::DeadLetterRoute;
 use crate::cluster::topic::dead_letters;
 use crate::ids::{IdHash, MessageId, Sequence, Source, TopicName};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum dead letters in flight per shard. Further ones wait.
 pub(in crate::broker) const DEAD_LETTERS_MAX: usize = 1_024;
@@ -96,7 +96,7 @@ impl Partition {
         else {
             return self.deliveries.on_dead_letter_done(&dead_letter, false, now);
         };
-        if planted(Bug::BuriedAfterDone) {
+        if is_planted("buried-after-done") {
             self.deliveries.on_dead_letter_done(&dead_letter, true, now);
         }
         let origin = DeadLetterSource { partition: self.view.id, dead_letter };
@@ -202,7 +202,7 @@ impl Partition {
             // A message that fails again after a rewind is a new dead letter.
             origin += &format!(" {}", dead_letter.restarts);
         }
-        if planted(Bug::DeadLettersRenamed) {
+        if is_planted("dead-letters-renamed") {
             origin += &self.replica.last().to_string();
         }
         let hash = IdHash::of(origin.as_bytes());

@@ -10,7 +10,7 @@ use crate::cluster::message::LogEnd;
 use crate::error::{ReadFailure, Refused};
 use crate::ids::{EntryIndex, Epoch};
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 impl Partition {
     /// Starts the repair of an unreadable entry, and returns the error for the client.
@@ -20,7 +20,7 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) -> Refused {
         ctx.counters().unreadable += 1;
-        if planted(Bug::DamageKeptToItself) {
+        if is_planted("damage-kept-to-itself") {
             return Refused::Damaged(failure);
         }
         self.replica.report_hole(failure.clone());
@@ -58,7 +58,7 @@ impl Partition {
             return Some(LogEnd::default());
         }
         let end = self.replication.log_end(&self.replica);
-        let is_unverified = !planted(Bug::ErasedBeforeVerified)
+        let is_unverified = !is_planted("erased-before-verified")
             && self.replication.needs_surplus(&self.view, view, &mut self.replica);
         Some(if is_unverified { LogEnd { epoch: Epoch(0), ..end } } else { end })
     }

@@ -11,7 +11,7 @@ use crate::cluster::topic::Tier;
 use crate::ids::DiskId;
 use crate::state_machine::DiskSpace;
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The local retention of archived entries of a topic that is pinned to memory or disk.
 const FOREVER: Duration = Duration::from_secs(1_000 * 365 * 86_400);
@@ -22,7 +22,7 @@ impl Partition {
     pub(super) fn needs_space(&self, ctx: &Context<'_>) -> bool {
         let is_full = |disk: &DiskId| ctx.resources.view.is_full(*disk);
         ctx.resources.disk == DiskSpace::Full
-            || !planted(Bug::FullFollowersForgotten) && self.view.replicas.iter().any(is_full)
+            || !is_planted("full-followers-forgotten") && self.view.replicas.iter().any(is_full)
     }
 
     /// Whether reads determine the local retention.

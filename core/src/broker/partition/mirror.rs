@@ -9,7 +9,7 @@ use crate::cluster::metadata::WriteMode;
 use crate::error::{AppendError, Refused};
 use crate::ids::{NUMBER_MAX, Offset, Source};
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 impl Partition {
     pub(in crate::broker) fn on_mirror_command(
@@ -107,10 +107,11 @@ impl Partition {
 
     /// Checks that this mirror may write, and that the log ends at `from` (rules F10, F11).
     fn check_mirror(&self, token: u64, from: Offset, ctx: &Context<'_>) -> Result<(), Refused> {
-        if self.write_mode(ctx) != WriteMode::Mirror(token) && !planted(Bug::PromotedTopicCopies) {
+        if self.write_mode(ctx) != WriteMode::Mirror(token) && !is_planted("promoted-topic-copies")
+        {
             return Err(Refused::Append(AppendError::NotMirrored));
         }
-        let is_repeat = from < self.replica.log_end() && planted(Bug::MirrorCopyRepeated);
+        let is_repeat = from < self.replica.log_end() && is_planted("mirror-copy-repeated");
         let options = PublishOptions {
             expected: Some(from).filter(|_| !is_repeat),
             ..PublishOptions::default()

@@ -68,7 +68,7 @@ use crate::ids::{Boot, DiskId, EntryIndex, Offset, SubscriptionId};
 use crate::level::SETTINGS_LEVEL;
 use crate::state_machine::DiskSpace;
 use crate::time::{Time, WallTime};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// A partition that has a replica on this shard.
 #[derive(Debug)]
@@ -181,7 +181,7 @@ impl Partition {
             // A partition created after the subscription is read from its first message, regardless
             // of the requested start.
             _ if is_later => Offset(0),
-            StartFrom::Latest if planted(Bug::LatestAtFirstPull) => {
+            StartFrom::Latest if is_planted("latest-at-first-pull") => {
                 return self.report_cursor_created(subscription, ctx);
             }
             StartFrom::Latest => self.replica.log_end(),
@@ -209,7 +209,7 @@ impl Partition {
         cursor.is_some_and(|cursor| cursor.created() == subscription.created)
     }
 
-    /// Creates a missing cursor at the first pull. Only `Bug::LatestAtFirstPull` needs this.
+    /// Creates a missing cursor at the first pull. Only the bug `latest-at-first-pull` needs this.
     pub(crate) fn create_cursor_on_pull(
         &mut self,
         subscription: &Subscription,

@@ -16,7 +16,7 @@ use crate::error::{AppendError, Refused};
 use crate::ids::{EntryIndex, KafkaProducer, ProducerId};
 use crate::small_limits::Limit;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The modulus of the sequence numbers of Kafka producers.
 const SEQUENCE_MODULUS: u64 = 1 << 31;
@@ -81,7 +81,7 @@ impl Partition {
         {
             self.write_control_records(vec![ControlRecord::IndexCreateTimes], ctx);
         }
-        let producer = producer.filter(|_| is_transactional || !planted(Bug::ProducerIdIgnored));
+        let producer = producer.filter(|_| is_transactional || !is_planted("producer-id-ignored"));
         let writer = producer.map(|(producer, sequence)| self.writer_of(producer, sequence));
         let is_leader_only = self.view.config.durability == Durability::Leader;
         let options = BatchOptions {
@@ -155,7 +155,7 @@ impl Partition {
     ) -> Option<Refused> {
         let latest = self.latest_transaction(&writer.id);
         let (epoch, current) = (writer.epoch, u64::from(latest.epoch));
-        let error = if planted(Bug::WriteOutsideTransaction) {
+        let error = if is_planted("write-outside-transaction") {
             return None;
         } else if epoch < current {
             AppendError::WriterFenced { epoch, current }

@@ -21,7 +21,7 @@ use crate::cluster::topic::Durability;
 use crate::error::{AppendError, Refused};
 use crate::ids::{EntryIndex, IdHash, Offset, Source};
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The longest wait for a commit. After it, the client is told that the outcome is unknown.
 pub(in crate::broker) const PUBLISH_WAIT: Duration = Duration::from_secs(10);
@@ -150,11 +150,11 @@ impl Partition {
         let origin =
             filter.and_then(|_| origin_of(&ctx.resources.view, &self.view.topic, &draft.envelope));
         match self.find_duplicate(id, &draft, origin)? {
-            DedupStatus::Committed(_) if planted(Bug::RepeatAnsweredWithLast) => {
+            DedupStatus::Committed(_) if is_planted("repeat-answered-with-last") => {
                 ctx.respond(reply, self.published(Offset(self.replica.state.end.0 - 1), true));
                 Ok(())
             }
-            DedupStatus::Uncommitted(offset) if planted(Bug::RepeatAnsweredEarly) => {
+            DedupStatus::Uncommitted(offset) if is_planted("repeat-answered-early") => {
                 ctx.respond(reply, self.published(offset, true));
                 Ok(())
             }
@@ -285,7 +285,7 @@ impl Partition {
         options: &PublishOptions,
         ctx: &Context<'_>,
     ) -> Result<(), Refused> {
-        if self.write_mode(ctx) != WriteMode::Writable && !planted(Bug::MirrorAcceptsPublish) {
+        if self.write_mode(ctx) != WriteMode::Writable && !is_planted("mirror-accepts-publish") {
             return Err(Refused::Append(AppendError::ReadOnly));
         }
         self.validate_append(source, bytes, options, ctx)
@@ -307,7 +307,7 @@ impl Partition {
         {
             return Err(Refused::PayloadTooLarge(self.view.topic.clone(), max));
         }
-        let end = match planted(Bug::ExpectedByCommit) {
+        let end = match is_planted("expected-by-commit") {
             true => self.replica.state.end,
             false => self.replica.log_end(),
         };
@@ -371,7 +371,7 @@ impl Partition {
         let originals = &mut self.publishes.originals;
         while let Some((entry, first)) = originals.pop_front_if(|(entry, _)| entry.index <= to) {
             match self.replica.epoch_at(entry.index) {
-                Some(epoch) if epoch == entry.epoch || planted(Bug::DeposedAcknowledges) => {
+                Some(epoch) if epoch == entry.epoch || is_planted("deposed-acknowledges") => {
                     first.complete(self.view.number, ctx);
                 }
                 Some(_) => ctx.refuse(first.reply, Refused::NotReady),

@@ -15,7 +15,7 @@ use crate::error::{ReadFailure, Refused};
 use crate::ids::{Offset, ReadId};
 use crate::small_limits::Limit;
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The backoff after a failed seek for the start of a subscription.
 const SEEK_BACKOFF: Duration = Duration::from_secs(1);
@@ -74,7 +74,7 @@ impl Partition {
                     self.fetch_now(fetch(at, 1, Some(id)), ctx);
                 }
                 // The uncommitted end of the log may still hold the id.
-                None if !self.replica.serving() && !planted(Bug::UnservedKnowsNone) => {
+                None if !self.replica.serving() && !is_planted("unserved-knows-none") => {
                     ctx.refuse(reply, self.not_serving());
                 }
                 None => match self.replica.hole_in_dedup_window() {
@@ -132,7 +132,7 @@ impl Partition {
     /// Handles a fetch at the end of the log: parks it, or responds with an empty page.
     fn fetch_at_end(&mut self, fetch: Fetch, ctx: &mut Context<'_>) {
         let is_beyond_log = fetch.from > self.replica.log_end();
-        if is_beyond_log && fetch.accepts_follower && planted(Bug::FollowerReportsItsEnd) {
+        if is_beyond_log && fetch.accepts_follower && is_planted("follower-reports-its-end") {
             return ctx.respond(fetch.reply, self.page(&fetch, Vec::new()));
         }
         if !self.serves_reads(fetch.accepts_follower && !is_beyond_log) {
@@ -181,7 +181,7 @@ impl Partition {
         records.retain(|one| {
             self.skip_aborted(one.header().offset, fetch.isolation) == one.header().offset
         });
-        fetch.from = match before > 1 && planted(Bug::LastReadAgain) {
+        fetch.from = match before > 1 && is_planted("last-read-again") {
             true => Offset(next.0 - 1),
             false => next,
         };

@@ -7,7 +7,7 @@ use super::Partition;
 use crate::broker::log::{CacheRead, Record};
 use crate::error::Refused;
 use crate::ids::{EntryIndex, Offset};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The request header that limits an expected offset to the message's key. Its value is the number
 /// of the searched partition. The leader does not store it.
@@ -33,7 +33,7 @@ impl Partition {
             // The key has moved, and the offset belongs to another log.
             return Err(Refused::NotReady);
         }
-        if self.lacks_key(key, *expected) || planted(Bug::RedriveMissesLateMessage) {
+        if self.lacks_key(key, *expected) || is_planted("redrive-misses-late-message") {
             *expected = self.replica.log_end();
         }
         Ok(())

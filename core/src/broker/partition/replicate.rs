@@ -13,7 +13,7 @@ use crate::error::{ReadFailure, Refused};
 use crate::ids::{Boot, DiskId, EntryIndex};
 use crate::small_limits::Limit;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum uncommitted bytes per partition. Further publishes are rejected.
 const UNCOMMITTED_BYTES_MAX: usize = 8 << 20;
@@ -138,14 +138,14 @@ impl Partition {
         self.replicate(ctx, |replication, repl_ctx| replication.adopt(time, repl_ctx));
         let is_led_here = self.view.led_by() == Some(me) && self.view.replicas.len() > 1;
         let is_backfilling =
-            self.replica.is_filling() && !self.is_loading() && !planted(Bug::TailMayLead);
+            self.replica.is_filling() && !self.is_loading() && !is_planted("tail-may-lead");
         let is_corrupt = self.replica.damaged.is_some() && !self.replica.is_suspended();
         if is_led_here && (is_corrupt || is_backfilling) {
             let (partition, epoch) = (self.view.id, self.view.epoch);
             let report = ReplicaReport::Damaged { partition, epoch, member: me };
             ctx.effects.push(ShardEffect::Report(Report::Complaint(report)));
         }
-        if planted(Bug::SweepsBeforeStart) {
+        if is_planted("sweeps-before-start") {
             self.sweep_early(ctx);
         }
         self.advance(ctx);

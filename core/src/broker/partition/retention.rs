@@ -15,7 +15,7 @@ use crate::error::Refused;
 use crate::ids::{EntryIndex, Offset};
 use crate::level::SETTINGS_LEVEL;
 use crate::time::{Time, WallTime};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum trim requests per partition that wait for their commit.
 const TRIMS_MAX: usize = 1_024;
@@ -150,7 +150,7 @@ impl Partition {
     /// Trims the log as far as the topic's limits and its delayed messages allow.
     fn start_trim(&mut self, ctx: &mut Context<'_>) {
         let (state, config) = (&self.replica.state, &self.view.config);
-        let time = match planted(Bug::RetentionByTheWallClock) {
+        let time = match is_planted("retention-by-the-wall-clock") {
             true => ctx.now.wall,
             false => ctx.cluster_time,
         };
@@ -201,7 +201,7 @@ impl Partition {
         }
         let since = WallTime(time.0.saturating_sub(self.due_kept_millis(ctx)));
         let due = self.replica.state.due_between(since, time);
-        let due = due.filter(|_| !planted(Bug::RemovedWhenDue));
+        let due = due.filter(|_| !is_planted("removed-when-due"));
         let waiting = self.deliveries.delayed_from(range.start).take(TRIM_MESSAGES_MAX + 1);
         let mut offsets: Vec<Offset> = waiting.chain(due).filter(|at| range.contains(at)).collect();
         offsets.sort_unstable();
@@ -289,7 +289,7 @@ impl Partition {
                 ),
             );
         }
-        let rest = if planted(Bug::PurgedByBlocks) { below.0 % 8 } else { 0 };
+        let rest = if is_planted("purged-by-blocks") { below.0 % 8 } else { 0 };
         let State { start, end, .. } = self.replica.state;
         let (is_beyond_end, below) = (below > end, Offset(below.0 - rest).min(end));
         if below <= self.replica.state.first_deliverable() {

@@ -26,7 +26,7 @@ use crate::error::{AppendError, Refused};
 use crate::ids::{EntryIndex, IdHash, RequestId};
 use crate::small_limits::Limit;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of ids that move with a range; the newest are chosen. The other half of the
 /// receiver's dedup window remains for its own newest ids.
@@ -369,7 +369,7 @@ impl Partition {
         let ids = state.dedup.newest_in(range.first..=range.last, number);
         let mut ids: Vec<MovedId> = ids.take(MOVED_IDS_MAX).collect();
         ids.reverse();
-        if planted(Bug::MovedIdsForgotten) {
+        if is_planted("moved-ids-forgotten") {
             ids.clear();
         }
         // A producer may use any key, so all of them are sent. The receiver keeps the last ones.

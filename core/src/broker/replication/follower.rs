@@ -14,7 +14,7 @@ use crate::cluster::message::ReplicaReport;
 use crate::cluster::metadata::IsrState;
 use crate::cluster::topic::Durability;
 use crate::ids::{DiskId, EntryIndex, Epoch};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The state of a follower's log relative to its leader's.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ pub(super) fn match_response(
 /// Builds an `AppendAnswer` that reports the follower's progress.
 pub(super) fn append_response(follower: &Follower, gap: bool, replica: &Replica) -> ReplicaMessage {
     let (mut durable, last) = (replica.persisted(), replica.last());
-    if planted(Bug::ReplicaAnsweredEarly) {
+    if is_planted("replica-answered-early") {
         durable = last;
     }
     let (Follower { epoch, round, commit, .. }, lacks) = (follower, replica.lacks());
@@ -154,7 +154,7 @@ impl Replication {
         let (replica, commit) = (&*ctx.replica, ctx.replica.commit());
         let divergence = match replica.damaged() {
             Some(_) => Divergence::Unknown,
-            None if planted(Bug::EarlierReignCounts) => Divergence::After(replica.last()),
+            None if is_planted("earlier-reign-counts") => Divergence::After(replica.last()),
             None => match find_divergence(&replica.epochs(), replica.last(), starts) {
                 // Committed entries cannot be truncated, so a snapshot replaces the log.
                 Divergence::After(at) if at < commit && is_overruled => Divergence::Unknown,
@@ -381,7 +381,7 @@ impl Replication {
         if let ReplicationRole::Follower(follower) = &self.role
             && (responds_now
                 || !is_empty && acks_on_receipt()
-                || planted(Bug::ReplicaAnsweredEarly))
+                || is_planted("replica-answered-early"))
         {
             let message = append_response(follower, false, ctx.replica);
             ctx.duties.push(Action::Send { partition, to: from, message });
@@ -400,7 +400,7 @@ impl Replication {
         let count = records.len();
         let open = |bytes| Record::open(self.id, bytes).ok();
         let mut records: Vec<Record> = records.into_iter().map_while(open).collect();
-        if !planted(Bug::BatchCutByReplication) {
+        if !is_planted("batch-cut-by-replication") {
             drop_partial_batch(&mut records);
         }
         let (mut fresh, mut is_valid) = (Vec::new(), records.len() == count);

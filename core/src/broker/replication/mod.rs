@@ -32,7 +32,7 @@ use crate::cluster::topic::Durability;
 use crate::error::ReadFailure;
 use crate::ids::{Boot, DiskId, EntryIndex, Epoch, PartitionId};
 use crate::time::{Time, WallTime};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 pub use action::{Action, ReplicationContext, Thresholds};
 use backfill::BackfillFetcher;
 use follower::{Follower, FollowerStage, append_response, match_response};
@@ -102,7 +102,7 @@ pub struct Replication {
 /// Whether the log has no entry of `epoch`. If it has one, an earlier boot of this node led in that
 /// epoch, and the metadata does not show the restart yet.
 fn is_unused_epoch(epoch: Epoch, replica: &Replica) -> bool {
-    epoch > replica.last_epoch() || planted(Bug::EpochResumed)
+    epoch > replica.last_epoch() || is_planted("epoch-resumed")
 }
 
 impl Replication {
@@ -182,7 +182,7 @@ impl Replication {
     pub fn log_end(&self, replica: &Replica) -> LogEnd {
         let (last, commit) = (replica.persisted(), replica.commit());
         let epoch = replica.epoch_at(last).unwrap_or_default();
-        if replica.is_filling() && !planted(Bug::TailMayLead) {
+        if replica.is_filling() && !is_planted("tail-may-lead") {
             // The log has a gap, so its last entry would overstate what it holds.
             return LogEnd { commit, damaged: true, ..LogEnd::default() };
         }
@@ -248,7 +248,7 @@ impl Replication {
             && view.has_registered(self.me.0, self.me.1)
             && replica.damaged().is_none()
             && !needs_restore(partition, replica)
-            && (!replica.is_filling() || planted(Bug::TailMayLead))
+            && (!replica.is_filling() || is_planted("tail-may-lead"))
     }
 
     fn become_leader(
@@ -258,7 +258,7 @@ impl Replication {
         ctx: &mut ReplicationContext<'_>,
     ) {
         self.accepted = partition.epoch;
-        let cut_after = planted(Bug::LeaderCutsItsTail).then_some(ctx.replica.commit());
+        let cut_after = is_planted("leader-cuts-its-tail").then_some(ctx.replica.commit());
         cut_after.into_iter().for_each(|last| self.truncate_after(last, ctx));
         let (leader, boot) = self.me;
         let record = ctx.replica.lead(partition, ControlRecord::Start { leader, boot }, time);
@@ -266,7 +266,7 @@ impl Replication {
         let mut records = vec![record];
         // Lost messages may have had these offsets, and their readers would skip new ones (P4h).
         if let Some(floor) = ctx.view.offset_floor(partition)
-            && !planted(Bug::UncleanLeaderReusesOffsets)
+            && !is_planted("unclean-leader-reuses-offsets")
         {
             let (lost, packing) =
                 ((ctx.replica.log_end(), floor), Packing::of_copies(ctx.view, partition));

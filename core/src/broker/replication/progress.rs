@@ -8,7 +8,7 @@ use crate::backoff::Backoff;
 use crate::ids::{Boot, EntryIndex};
 use crate::small_limits::Limit;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// Maximum bytes of entries in flight to one follower of a partition. The last `Append` may exceed
 /// it.
@@ -437,7 +437,7 @@ impl Progress {
             && self.reading.is_none()
             && (!Limit::AppendsInFlight.is_reached(self.in_flight.len(), IN_FLIGHT_MAX)
                 && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX
-                || planted(Bug::FlightWithoutBound))
+                || is_planted("flight-without-bound"))
     }
 
     /// Whether no entries are in flight or being read for the follower.

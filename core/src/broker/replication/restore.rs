@@ -14,7 +14,7 @@ use crate::cluster::metadata::{Partition, View};
 use crate::cluster::remote::{Origin, RemotePartition};
 use crate::ids::{ChangeIndex, EntryIndex, Offset, SubscriptionId};
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// Whether the replica has yet to load the checkpoint that its partition is restored from.
 pub(crate) fn needs_restore(partition: &Partition, replica: &Replica) -> bool {
@@ -34,7 +34,7 @@ impl State {
     ) {
         let newest = self.archive.segments().next_back().copied();
         match newest {
-            Some(_) if planted(Bug::RestoredBeyondArchive) => {}
+            Some(_) if is_planted("restored-beyond-archive") => {}
             Some(Segment { last, end, to, .. }) => {
                 (self.applied, self.end, self.time) = (last, end, to);
                 self.epochs.truncate_after(last);

@@ -10,7 +10,7 @@ use crate::backoff::Backoff;
 use crate::cluster::metadata::NODES_MAX;
 use crate::ids::DiskId;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The number of consecutive undelivered calls that opens a breaker.
 pub(crate) const FAILURES_MAX: u32 = 5;
@@ -73,7 +73,7 @@ impl Breakers {
 
     /// Closes the breaker, because the peer responded.
     pub(crate) fn on_response(&mut self, peer: DiskId) {
-        if planted(Bug::BreakerNeverCloses) {
+        if is_planted("breaker-never-closes") {
             self.0.get_mut(&peer).into_iter().for_each(Breaker::end_probe);
             return;
         }

@@ -15,7 +15,7 @@ use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::Source;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The wait for a topic that this node will not create. Another node may have just created it.
 const VIEW_LAG_WAIT: Duration = Duration::from_millis(500);
@@ -56,7 +56,7 @@ impl Shard {
         let mut ready = self.topic_waiters.take(created).into_iter().peekable();
         while let Some(AwaitingTopic { reply, submission: message, .. }) = ready.next() {
             let (ReplyTo::BatchItem(batch, position), false) =
-                (reply, planted(Bug::BatchFallsApart))
+                (reply, is_planted("batch-falls-apart"))
             else {
                 self.publish(reply, message, ctx);
                 continue;

@@ -57,7 +57,7 @@ use crate::digest::Digest;
 use crate::ids::{Boot, DiskId, Epoch, PartitionId, RequestId, ShardId};
 use crate::state_machine::{InvariantViolation, Machine};
 use crate::time::{Now, Time, WallTime};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 use batch::Batches;
 use client_traffic::ClientMeter;
 use dedup_budget::DedupBudget;
@@ -332,7 +332,7 @@ impl Shard {
             self.complete_watches(ctx);
             self.deliver_responses(ctx);
             // Planted bug: dead letters are batched while their originals are already settled.
-            if !planted(Bug::BuriedAfterDone) || self.resources.dead_letters.queued() >= 4 {
+            if !is_planted("buried-after-done") || self.resources.dead_letters.queued() >= 4 {
                 self.publish_dead_letters(ctx);
             }
             let has_sent = self.send_range_calls(ctx);

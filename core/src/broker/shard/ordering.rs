@@ -14,7 +14,7 @@ use crate::broker::routing::sequencer::{QUEUE_FULL, QueuedMessage};
 use crate::broker::routing::{ROUTE_WAIT, TOPIC_WAIT, is_ordered};
 use crate::error::Refused;
 use crate::ids::{DiskId, PartitionId, RequestId};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 impl Shard {
     /// Routes a client's message, after earlier messages of its key and producer.
@@ -137,5 +137,5 @@ impl Shard {
 }
 
 fn needs_order(message: &PublishRequest) -> bool {
-    is_ordered(message) && !planted(Bug::RetriesReordered)
+    is_ordered(message) && !is_planted("retries-reordered")
 }

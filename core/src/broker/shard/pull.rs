@@ -22,7 +22,7 @@ use crate::error::{GroupError, Refused};
 use crate::ids::{RequestId, ShardId, SubscriptionId, TopicName, shard_of};
 use crate::level::OWNERS_LEVEL;
 use crate::small_limits::Limit;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The timeout for polling another node.
 const REMOTE_POLL_WAIT: Duration = Duration::from_secs(5);
@@ -163,7 +163,7 @@ impl Shard {
     /// Ends the polls that wait for failed nodes, so that their pulls go on to other sources
     /// without waiting for the connections to time out.
     pub(super) fn abandon_stranded_polls(&mut self, ctx: &mut InputContext<'_>) {
-        if self.pulls.is_empty() || planted(Bug::PullAwaitsFailedNodes) {
+        if self.pulls.is_empty() || is_planted("pull-awaits-failed-nodes") {
             return;
         }
         let deadline_max = ctx.now.since_start + (REMOTE_POLL_WAIT - STRANDED_POLL_AGE);
@@ -195,7 +195,7 @@ impl Shard {
         if let Err(refused) = self.check_consumer(&consumer) {
             return self.reject(reply, refused, ctx);
         }
-        if planted(Bug::LatestAtFirstPull) {
+        if is_planted("latest-at-first-pull") {
             self.init_cursors_late(&consumer.subscription, ctx);
         }
         for id in self.watchers.poll_order(subscription) {

@@ -17,7 +17,7 @@ use crate::error::Refused;
 use crate::ids::{DiskId, RequestId, ShardId, SubscriptionId};
 use crate::small_limits::Limit;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The longest time in which further sources are polled; at most a tenth of the lease.
 const FILL_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -156,7 +156,7 @@ impl ActivePull {
         let (count, last_ready) = (self.sources.len(), self.last_ready);
         self.sources.retain(|source| {
             let is_down = matches!(source, PullSource::Node(node) if !view.is_up(*node));
-            !is_down || Some(*source) == last_ready || planted(Bug::PullAwaitsFailedNodes)
+            !is_down || Some(*source) == last_ready || is_planted("pull-awaits-failed-nodes")
         });
         self.saw_not_ready |= self.sources.len() < count;
     }

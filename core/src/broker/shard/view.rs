@@ -75,7 +75,7 @@ impl Shard {
         }
     }
 
-    /// Creates the cursors that the planted bug `LatestAtFirstPull` delays until the first pull.
+    /// Creates the cursors that the bug `latest-at-first-pull` delays until the first pull.
     pub(super) fn init_cursors_late(&mut self, id: &SubscriptionId, ctx: &mut InputContext<'_>) {
         let view = self.view.clone();
         let Some(subscription) = view.subscriptions.get(id) else { return };

@@ -6,7 +6,7 @@ use super::change::AccessRecord;
 use super::credential::{ClientIdentity, Credential, SecretHash, Token, TokenId, TokenKind};
 use super::policy::AccessPolicy;
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of replaced secrets of one token that are valid at once.
 pub const PREVIOUS_SECRETS_MAX: usize = 16;
@@ -76,7 +76,8 @@ impl AccessPolicy {
             return Err(RotationError::Expired);
         }
         let earlier = self.rotations(token.id);
-        let kept = earlier.filter(|_| now < overlap_end && !planted(Bug::RotationDropsSecretInUse));
+        let kept =
+            earlier.filter(|_| now < overlap_end && !is_planted("rotation-drops-secret-in-use"));
         let previous: Vec<_> = (kept.into_iter().flat_map(|kept| kept.previous.iter().copied()))
             .chain([(token.hash, overlap_end)])
             // The new expiry must not extend or revive an old secret.

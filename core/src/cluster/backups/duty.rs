@@ -5,7 +5,7 @@ use super::schedule::Schedule;
 use crate::cluster::metadata::View;
 use crate::ids::{Boot, DiskId};
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// Work that a node takes up by itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl Duty {
             Some(running) if is_running(running.runner) => None,
             Some(running) if matches!(running.kind, OperationKind::Restore(_)) => {
                 let resumed = Self::Resume(Operation { runner: me, ..running });
-                (!planted(Bug::RestoreNotResumed)).then_some(resumed)
+                (!is_planted("restore-not-resumed")).then_some(resumed)
             }
             Some(running) => Some(Self::Abandon(running)),
             None => {

@@ -20,7 +20,7 @@ use crate::level::{OWNERS_LEVEL, Versioned as _};
 use crate::small_limits::Limit;
 use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// How long a subscribe request waits for its start offsets to commit before its outcome is
 /// reported as unknown.
@@ -360,7 +360,7 @@ impl Control {
             return Some(Refused::Overloaded("too many metadata changes are waiting to commit"));
         }
         effects.push(ControlEffect::Propose(change.clone()));
-        if planted(Bug::ChangeAnsweredEarly) {
+        if is_planted("change-answered-early") {
             effects.push(ControlEffect::Reply { id, response: ControlResponse::Done });
             return None;
         }

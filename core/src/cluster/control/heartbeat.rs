@@ -11,7 +11,7 @@ use crate::cluster::message::{
 use crate::ids::{Boot, DiskId};
 use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The interval between a node's heartbeats to every voter.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
@@ -110,7 +110,7 @@ impl Control {
                 return self.halt(Halt::Outdated { mine, known }, effects);
             }
             RegistrationStatus::Retired => return self.halt(Halt::Retired, effects),
-            RegistrationStatus::Unknown if planted(Bug::UnknownTakenForRetired) => {
+            RegistrationStatus::Unknown if is_planted("unknown-taken-for-retired") => {
                 return self.halt(Halt::Retired, effects);
             }
             RegistrationStatus::Run(_) | RegistrationStatus::Unknown => {}

@@ -10,7 +10,7 @@ use crate::cluster::message::{JoinError, Joined, MemberAddress};
 use crate::cluster::metadata::{Change, Registration, RegistrationError, View};
 use crate::ids::{Boot, ClusterId, DiskId};
 use crate::time::{Now, Time};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of pending registrations.
 pub const JOINS_MAX: usize = 1_000;
@@ -175,7 +175,7 @@ impl Controller {
         let node = view.nodes.get(&registration.disk)?;
         let is_alive = registration.disk != self.me && self.is_alive(registration.disk, now);
         let is_copied =
-            is_alive && node.address != registration.address && !planted(Bug::CopiesTakenIn);
+            is_alive && node.address != registration.address && !is_planted("copies-taken-in");
         is_copied.then_some(JoinError::Copied(node.address))
     }
 

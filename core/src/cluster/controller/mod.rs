@@ -36,7 +36,7 @@ use super::message::{ControlMessage, Heartbeat};
 use super::metadata::{Change, FEATURE_LEVEL, Leaving, NODES_MAX, View};
 use crate::ids::{Boot, ChangeIndex, DiskId, NodeId};
 use crate::time::{Now, Time, WallTime};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 use joining::PendingJoins;
 use reachability::Reachability;
 use sessions::Sessions;
@@ -199,7 +199,7 @@ impl Controller {
     /// Handles a controlled shutdown: declares the boot failed without waiting for its session to
     /// expire.
     pub(super) fn on_shutdown_announced(&mut self, (disk, boot): (DiskId, Boot), now: Now) {
-        if planted(Bug::FarewellUnheard) {
+        if is_planted("farewell-unheard") {
             return;
         }
         let is_known = self.sessions.mark_shutting_down(disk, boot);
@@ -290,7 +290,7 @@ impl Controller {
         {
             return;
         }
-        if planted(Bug::FailsWhenReplaced) && oldest < REPLACE_AFTER {
+        if is_planted("fails-when-replaced") && oldest < REPLACE_AFTER {
             return;
         }
         for &(disk, boot) in &due {

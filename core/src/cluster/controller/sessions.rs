@@ -7,7 +7,7 @@ use crate::cluster::message::{Heartbeat, UNREACHABLE_BIT};
 use crate::cluster::metadata::View;
 use crate::ids::{Boot, ChangeIndex, DiskId};
 use crate::time::{Now, Time, WallTime};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The session timeout: the time without heartbeats after which a node counts as failed.
 pub const SILENCE_MAX: Duration = Duration::from_millis(1_500);
@@ -54,7 +54,7 @@ pub(super) struct Sessions {
 /// Returns the time by which sessions are measured. It is monotonic, so that a wall clock jump
 /// cannot fail nodes.
 pub(super) fn clock(now: Now) -> Time {
-    if planted(Bug::SessionsByTheWallClock) {
+    if is_planted("sessions-by-the-wall-clock") {
         return Time(now.wall.0.saturating_mul(1_000));
     }
     now.since_start

@@ -24,7 +24,7 @@ use super::counters::DropReason;
 use super::security::{GossipSecurity, PeerTlsMode};
 use crate::cipher::{CipherKey, NONCE_BYTES, OVERHEAD_BYTES};
 use crate::wire;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The gossip protocol version of this build.
 pub const GOSSIP_VERSION: u8 = 1;
@@ -91,7 +91,7 @@ impl Envelope {
         if self.keys.is_empty() {
             self.keys.push(None);
         }
-        let encrypts = security.may_encrypt() && !planted(Bug::GossipSentInClear);
+        let encrypts = security.may_encrypt() && !is_planted("gossip-sent-in-clear");
         self.nonce_prefix = encrypts.then_some(security.nonce_prefix);
         self.requires_encryption = security.tls == Some(PeerTlsMode::Required);
     }

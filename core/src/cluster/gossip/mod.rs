@@ -38,7 +38,7 @@ use crate::ids::{Boot, ClusterId, DiskId};
 use crate::rng::SeededRng;
 use crate::state_machine::{InvariantViolation, Machine};
 use crate::time::{Now, Time};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 use datagram::{Datagram, DatagramKind, Header};
 use dissemination::{Dissemination, Urgency};
 use envelope::Envelope;
@@ -401,7 +401,7 @@ impl Gossip {
         }
         self.changed = true;
         self.exchanges.view_changed();
-        let once = planted(Bug::JoinToldOnce) && kind == MemberEventKind::Joined;
+        let once = is_planted("join-told-once") && kind == MemberEventKind::Joined;
         self.spread(disk, if once && urgency == Urgency::Eager { Urgency::Once } else { urgency });
         effects.push(GossipEffect::Event(MemberEvent { member: disk, incarnation, kind }));
     }
@@ -417,7 +417,7 @@ impl Gossip {
         if leaves || !ours || update.incarnation < incarnation || good {
             return;
         }
-        let counter = match planted(Bug::RefutesWithoutRaise) {
+        let counter = match is_planted("refutes-without-raise") {
             true => incarnation.counter,
             false => update.incarnation.counter + 1,
         };

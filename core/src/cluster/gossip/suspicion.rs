@@ -14,7 +14,7 @@ use super::update::{ACCUSERS_MAX, MemberUpdate};
 use crate::ids::DiskId;
 use crate::state_machine::InvariantViolation;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// A suspicion that a member has failed, neither refuted nor timed out yet.
 #[derive(Debug)]
@@ -172,7 +172,7 @@ impl Gossip {
             let incarnation = open.incarnation;
             if open.ping_at.is_some_and(|ping_at| ping_at < open.fail_at) {
                 open.ping_at = None;
-                if planted(Bug::PleaPutsVerdictOff) {
+                if is_planted("plea-puts-verdict-off") {
                     open.ping_at = Some(open.fail_at);
                     open.fail_at = open.fail_at + open.fail_at.since(open.since);
                 }

@@ -12,7 +12,7 @@ use super::update::MemberUpdate;
 use crate::ids::DiskId;
 use crate::state_machine::InvariantViolation;
 use crate::time::{Now, Time};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of members in the table.
 pub const MEMBERS_MAX: usize = 2_048;
@@ -155,8 +155,8 @@ impl MemberTable {
         let (state, known) = (update.reported.state(), (member.incarnation(), member.state()));
         let newer = (update.incarnation, state) > known;
         let overridden =
-            planted(Bug::OldFailedOverrides) && state == MemberState::Failed && known.1.is_live();
-        if planted(Bug::OlderIncarnationTaken) && update.incarnation < known.0 {
+            is_planted("old-failed-overrides") && state == MemberState::Failed && known.1.is_live();
+        if is_planted("older-incarnation-taken") && update.incarnation < known.0 {
             self.set(update.disk, known.1, update.incarnation, now);
             return UpdateOutcome::Changed(MemberEventKind::Refuted);
         }

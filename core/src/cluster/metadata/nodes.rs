@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Leaving, Registration, View};
 use crate::ids::{Boot, ChangeIndex, DiskId, NAME_BYTES_MAX, NodeId};
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted, seat};
+use crate::zoo::{is_planted, node_salt_if_planted};
 
 /// The maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1_000;
@@ -196,7 +196,7 @@ impl View {
         };
         self.nodes.insert(disk, Arc::new(node));
         self.by_id.insert(id, disk);
-        if planted(Bug::EpochResumed) {
+        if is_planted("epoch-resumed") {
             self.unfreeze(disk);
         } else {
             self.on_node_boot(disk, registration.clean);
@@ -264,7 +264,7 @@ impl View {
 
     /// Marks each node as down, if the given boot is still its registered boot.
     pub(super) fn fail(&mut self, nodes: &[(DiskId, Boot)], at: WallTime) {
-        let at = WallTime(at.0 ^ seat(Bug::DownByOwnClock) as u64);
+        let at = WallTime(at.0 ^ node_salt_if_planted("down-by-own-clock") as u64);
         for &(disk, boot) in nodes {
             if self.has_registered(disk, boot) {
                 self.update_node(disk, |node| node.down = node.down.or(Some(at)));

@@ -18,7 +18,7 @@ use crate::cluster::placement::OWNERS_MAX;
 use crate::cluster::remote::Origin;
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{Boot, ChangeIndex, DiskId, Epoch, PartitionId, TopicName};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The feature level from which partitions have more than one replica.
 pub const REPLICATION_LEVEL: u32 = 2;
@@ -63,7 +63,7 @@ impl IsrMember {
     #[must_use]
     pub fn is_electable(&self) -> bool {
         self.standing == IsrState::Whole
-            || self.standing == IsrState::Tail && planted(Bug::TailMayLead)
+            || self.standing == IsrState::Tail && is_planted("tail-may-lead")
     }
 
     /// Returns whether the member's acknowledgements count towards commits while its node is up.
@@ -171,7 +171,7 @@ impl View {
     #[must_use]
     pub fn is_enough(&self, set: &[IsrMember], min_in_sync: u32) -> bool {
         let live = || set.iter().filter(|member| self.is_live(member));
-        let is_large = live().count() >= min_in_sync as usize || planted(Bug::SetBelowMin);
+        let is_large = live().count() >= min_in_sync as usize || is_planted("set-below-min");
         is_large && live().any(IsrMember::is_electable)
     }
 
@@ -257,7 +257,7 @@ impl View {
                 return None;
             }
             next.replicas.push(*disk);
-            if planted(Bug::MovedBeforeInSync) {
+            if is_planted("moved-before-in-sync") {
                 next.in_sync.push(IsrMember::whole(*disk));
             }
         }
@@ -278,7 +278,7 @@ impl View {
         }
         // A new epoch fences the deposed leader from members that do not know of the change yet.
         let is_new_leader = leader.is_some() || next.led_by() != before.led_by();
-        if is_new_leader && !planted(Bug::EpochInherited) {
+        if is_new_leader && !is_planted("epoch-inherited") {
             next.epoch = next.epoch.next();
         }
         let fits = next.members().all(|disk| next.replicas.contains(&disk))
@@ -354,7 +354,7 @@ impl View {
         if wanted < next.min_in_sync || live >= wanted as usize {
             next.min_in_sync = wanted;
         }
-        next.frozen = live < next.in_sync.len() || next.frozen && planted(Bug::FrozenForGood);
+        next.frozen = live < next.in_sync.len() || next.frozen && is_planted("frozen-for-good");
     }
 
     /// Recomputes the minimum ISR size of the partitions in `ids` after the node count or their
@@ -406,7 +406,7 @@ impl View {
                 // those.
                 Some(IsrState::Tail | IsrState::Lost | IsrState::Unsure) | None => None,
             };
-            let may_lack_entries = next.early && !clean && !planted(Bug::UncleanRunCounts);
+            let may_lack_entries = next.early && !clean && !is_planted("unclean-run-counts");
             standing
                 .filter(|_| may_lack_entries)
                 .into_iter()

@@ -24,7 +24,7 @@ use crate::small_limits::Limit;
 use crate::time::WallTime;
 use crate::wire;
 use crate::wire::BadFrame;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of nodes, topics or partitions in one chunk.
 const CHUNK_ITEMS_MAX: usize = 1_024;
@@ -164,7 +164,7 @@ impl View {
         push_all(&mut bytes, stored, CHUNK_SUBSCRIPTIONS_MAX, Chunk::Subscriptions);
         let settings = self.settings.iter().map(|(key, value)| (key.clone(), (**value).clone()));
         push_all(&mut bytes, settings, CHUNK_SETTINGS_MAX, Chunk::Settings);
-        let last = if level >= SETTINGS_LEVEL || planted(Bug::SnapshotAheadOfLevel) {
+        let last = if level >= SETTINGS_LEVEL || is_planted("snapshot-ahead-of-level") {
             Chunk::Checksum { crc: crc32c(&bytes) }
         } else {
             Chunk::End { digest: legacy_digest::of(self) }

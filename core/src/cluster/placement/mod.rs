@@ -17,7 +17,7 @@ pub use crate::compat::cluster::placement::*;
 pub use moves::{Move, moves};
 
 use crate::ids::DiskId;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum load of a node, as a percentage of its fair share.
 pub const LOAD_PERCENT_MAX: u64 = 105;
@@ -184,7 +184,7 @@ impl Candidates {
         let cost = |node: &Candidate| {
             let zone_replicas = owning.iter().filter(|owner| owner.zone == node.zone).count();
             let excess = (node.held + 1).saturating_sub(self.load_max(node.weight, total));
-            (zone_replicas, if planted(Bug::LoadIgnored) { 0 } else { excess })
+            (zone_replicas, if is_planted("load-ignored") { 0 } else { excess })
         };
         let mut costs: Vec<_> = self.nodes.iter().map(cost).collect();
         let mut chosen: Vec<usize> = Vec::new();
@@ -197,7 +197,7 @@ impl Candidates {
             let Some(best) = best else { break };
             chosen.push(best);
             for (node, (zone_replicas, _)) in self.nodes.iter().zip(&mut costs) {
-                if node.zone == self.nodes[best].zone && !planted(Bug::ZoneIgnored) {
+                if node.zone == self.nodes[best].zone && !is_planted("zone-ignored") {
                     *zone_replicas += 1;
                 }
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Candidate, Candidates, WeightedLoad, rank};
 use crate::ids::{DiskId, PartitionId};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The move of one replica to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,7 +55,7 @@ pub fn moves(
     let mut plan = MovePlanner { nodes, held, owners, moves: Vec::new(), is_movable, limit };
     if !plan.nodes.is_empty() {
         plan.evacuate();
-        if !planted(Bug::CrowdedZonesStay) {
+        if !is_planted("crowded-zones-stay") {
             plan.spread_zones();
         }
         plan.balance_load();

@@ -11,7 +11,7 @@ use super::{Probe, ROUND_RELAYS_MAX, Route};
 use crate::backoff::Backoff;
 use crate::cluster::gossip::PeerLatency;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The number of consecutive rounds that a relay must win to be used, or lose to be given up.
 const DECIDING_ROUNDS: u32 = 3;
@@ -175,7 +175,7 @@ impl Comparison {
         let fastest = self.results.iter().filter_map(|(relay, time)| time.zip(*relay)).min();
         let winner = fastest.filter(|(time, _)| is_faster(*time, direct, self.relay().is_some()));
         self.phase = match (self.phase, winner) {
-            _ if planted(Bug::CongestedLinkNotBypassed) => return self.give_up(now),
+            _ if is_planted("congested-link-not-bypassed") => return self.give_up(now),
             (Phase::Trial { wins }, Some((_, relay))) if wins + 1 < DECIDING_ROUNDS => {
                 self.relays = vec![relay];
                 Phase::Trial { wins: wins + 1 }

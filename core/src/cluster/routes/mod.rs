@@ -21,7 +21,7 @@ use std::time::Duration;
 use crate::backoff::Backoff;
 use crate::cluster::gossip::PeerLatency;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 use congestion::Bypasses;
 
 /// The number of relays that one round of a search probes at once.
@@ -223,7 +223,7 @@ impl Routes {
         if self.bypasses.on_failed(Route { to, relay }, now) && !self.detours.contains_key(&to) {
             return;
         }
-        if !self.members.contains(&to) || planted(Bug::BrokenLinkNotBypassed) {
+        if !self.members.contains(&to) || is_planted("broken-link-not-bypassed") {
             return;
         }
         let detour = self.detours.entry(to).or_insert(Detour {
@@ -260,7 +260,7 @@ impl Routes {
             (Phase::Confirming { relay } | Phase::Relayed { relay, .. }, false) => {
                 detour.use_relay(relay, 0, now);
             }
-            (Phase::Relayed { relay, .. }, true) if planted(Bug::RelayKeptAfterRepair) => {
+            (Phase::Relayed { relay, .. }, true) if is_planted("relay-kept-after-repair") => {
                 detour.use_relay(relay, 0, now);
             }
             (Phase::Relayed { relay, successes }, true) if successes + 1 < RETURN_PROBES => {

@@ -21,7 +21,7 @@ use crate::streams::results::ResultRow;
 use crate::streams::state::{Section, short_key, successor};
 use crate::streams::value::{Value, sort_key};
 use crate::wire;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The current version of an input key. A plan uses one of the three kinds of effects. This is a
 /// stored form: add no fields.
@@ -189,7 +189,7 @@ impl Step<'_> {
         new: Vec<Evaluated>,
     ) -> Result<(), Rejection> {
         let mut old = std::mem::take(&mut version.contributions);
-        if planted(Bug::JobRetractionSkipped) {
+        if is_planted("job-retraction-skipped") {
             old.clear();
         }
         let mut outcome = Ok(());

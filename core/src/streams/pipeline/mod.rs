@@ -37,7 +37,7 @@ use super::state::{Changes, Section, State, StoredRows};
 use super::watermark::Watermarks;
 use crate::digest::Digest;
 use crate::wire;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The kind of results that a pipeline produces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,7 +134,7 @@ impl Pipeline {
         let stored = rows.get(&Section::Progress.key(&[]));
         let mut progress: Progress =
             stored.and_then(|row| wire::decode(&row).ok()).unwrap_or_default();
-        if planted(Bug::JobWatermarkForgotten) {
+        if is_planted("job-watermark-forgotten") {
             progress.watermarks = Watermarks::default();
         }
         Self {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::ids::IdHash;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The translation between the offsets of one batch and its stored record.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl InsertRecord {
     /// Returns the offsets of the batch that earlier attempts have inserted.
     #[must_use]
     pub fn inserted(&self, stored: &[i64]) -> BTreeSet<u64> {
-        if planted(Bug::SinkRepeatsInserts) {
+        if is_planted("sink-repeats-inserts") {
             return BTreeSet::new();
         }
         let stored: BTreeSet<i64> = stored.iter().copied().collect();

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// How much of a database's log a source has published. It is stored as JSON.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,10 +114,10 @@ impl LogPosition {
         let &(_, fork) = ancestors
             .iter()
             .find(|(number, _)| Timeline::new(new.system, *number) == old)
-            .filter(|(_, fork)| *fork >= self.horizon || planted(Bug::SourceIgnoresLostCommits))
+            .filter(|(_, fork)| *fork >= self.horizon || is_planted("source-ignores-lost-commits"))
             .ok_or(FailoverError::LostTransactions)?;
         self.timeline = Some(new);
-        if !planted(Bug::SourceStaysBeyondFork) {
+        if !is_planted("source-stays-beyond-fork") {
             self.lsn = self.lsn.min(fork);
         }
         Ok(Some(fork))

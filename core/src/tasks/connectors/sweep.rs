@@ -10,7 +10,7 @@ use super::protocol::{COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX};
 use crate::broker::log::ExtendedMessage;
 use crate::cluster::topic::TopicConfig;
 use crate::ids::Offset;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The header that tells apart the sources that write one topic.
 pub const CONNECTOR_HEADER: &str = "postgres-connector";
@@ -105,7 +105,7 @@ impl TopicSweep {
             unchecked: Spans::new(),
             keys: BTreeSet::new(),
             collected_bytes: 0,
-            has_undelivered: !planted(Bug::SweepIgnoresOutbox),
+            has_undelivered: !is_planted("sweep-ignores-outbox"),
             keeps_rows: false,
             is_complete: true,
         }

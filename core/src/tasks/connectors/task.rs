@@ -22,7 +22,7 @@ use crate::tasks::runtime::{
 };
 use crate::time::Time;
 use crate::wire;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 const PROGRESS_KEY: &[u8] = b"progress";
 const HEALTH_KEY: &[u8] = b"health";
@@ -147,7 +147,8 @@ impl ConnectorTask {
         if self.is_at(partition, next_version, ctx) && self.progress.commit == id {
             return Ok(ConnectorReply::Done);
         }
-        if !self.is_at(partition, expected_version, ctx) && !planted(Bug::ConnectorCommitUnchecked)
+        if !self.is_at(partition, expected_version, ctx)
+            && !is_planted("connector-commit-unchecked")
         {
             return Ok(ConnectorReply::Conflict);
         }

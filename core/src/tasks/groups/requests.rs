@@ -14,7 +14,7 @@ use crate::error::{GroupError, Refused};
 use crate::ids::{ChangeIndex, Generation, MemberId, SubscriptionId};
 use crate::level::OWNERS_LEVEL;
 use crate::tasks::runtime::{CallId, TaskContext};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 impl Groups {
     /// Executes a request. Returns `None` if the call is answered separately.
@@ -207,7 +207,7 @@ impl Groups {
     ) -> GroupReply {
         let current = self.by_id.get(id).map_or(Generation(0), |group| group.generation);
         let is_accepted = |given: Generation| {
-            given == current || given < current && planted(Bug::StaleGenerationCommits)
+            given == current || given < current && is_planted("stale-generation-commits")
         };
         if let Some(given) = generation.filter(|&given| !is_accepted(given)) {
             return GroupReply::Refused(GroupError::StaleGeneration { given, current });

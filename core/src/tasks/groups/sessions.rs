@@ -7,7 +7,7 @@ use crate::broker::command::Handoff;
 use crate::ids::{MemberId, SubscriptionId};
 use crate::small_limits::Limit;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of ended sessions that are remembered.
 const ENDED_MAX: usize = 16_384;
@@ -116,7 +116,7 @@ impl Sessions {
                 return Some(key.0);
             }
             session.timer = session.deadline();
-            if planted(Bug::RenewedSessionLingers) {
+            if is_planted("renewed-session-lingers") {
                 session.timer = now + session.timeout * 5;
             }
             self.timers.pop_first();

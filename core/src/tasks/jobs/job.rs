@@ -18,7 +18,7 @@ use crate::streams::{Environment, Mode, Pipeline, Share};
 use crate::tasks::runtime::{TaskContext, TopicPartition};
 use crate::time::{Time, WallTime};
 use crate::wire;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The interval at which the task retries work that no event announces.
 const TICK: Duration = Duration::from_millis(500);
@@ -146,7 +146,7 @@ impl Job {
         }
         let is_timed = |one: &&Upstream| self.pipeline.wanted_watermark(&one.topic).is_some();
         let ceiling = self.upstreams.iter().filter(is_timed).map(|one| one.ceiling).min();
-        ceiling.filter(|_| !planted(Bug::JobOutrunsUpstream))
+        ceiling.filter(|_| !is_planted("job-outruns-upstream"))
     }
 
     /// Whether a stream's row that was stored at this time must wait for the table (rule F4b).
@@ -159,7 +159,7 @@ impl Job {
         let mut replayed = self.replacement.replay().into_iter().flat_map(|replay| &replay.inputs);
         stored.max(self.definition.created) > upstream.complete_until
             && !replayed.any(|input| input.topic == upstream.topic)
-            && !planted(Bug::JoinOutrunsTable)
+            && !is_planted("join-outruns-table")
     }
 
     fn update_inputs(&mut self, ctx: &mut TaskContext<'_>) {

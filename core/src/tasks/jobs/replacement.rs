@@ -16,7 +16,7 @@ use crate::ids::{IdHash, Offset};
 use crate::key_order::end_request;
 use crate::streams::{Division, Section};
 use crate::tasks::runtime::{BulkStep, TaskContext};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of rows that one step deletes, lists or sweeps.
 const STEP_ROWS: usize = 500;
@@ -95,7 +95,7 @@ impl Job {
             (has_state && !new.is_table).then_some(Replay { inputs, watermark })
         };
         let starts_again = has_state || replay.is_some();
-        let replay = replay.filter(|_| !planted(Bug::ReplacedJobRepeats));
+        let replay = replay.filter(|_| !is_planted("replaced-job-repeats"));
         let mut writes = vec![
             rows::write(rows::INSTALLED, successor),
             rows::write(rows::STAGE, &Stage::Clearing(replay)),
@@ -123,7 +123,7 @@ impl Job {
                     return commit(deletions, ctx);
                 }
                 self.reload_pipeline(ctx);
-                match self.definition.is_table && !planted(Bug::ReplacedTableKeepsKeys) {
+                match self.definition.is_table && !is_planted("replaced-table-keeps-keys") {
                     true if self.own.number == 0 => Some(Stage::Listing),
                     true => Some(Stage::Waiting),
                     false => replay.map(Stage::Replaying),

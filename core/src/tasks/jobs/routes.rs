@@ -14,7 +14,7 @@ use crate::key_order::{barriers_in, end_request, range_request};
 use crate::level::CHAINS_LEVEL;
 use crate::tasks::runtime::TaskContext;
 use crate::wire;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The routes to an output topic of a job or a connector.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ impl Routes {
     }
 
     pub(in crate::tasks) fn on_view(&mut self, topic: &TopicName, ctx: &TaskContext<'_>) {
-        let is_kept = ctx.view.level >= CHAINS_LEVEL && !planted(Bug::JobOutputIgnoresMove);
+        let is_kept = ctx.view.level >= CHAINS_LEVEL && !is_planted("job-output-ignores-move");
         let wanted = ctx.view.slot_owners(topic).filter(|_| is_kept);
         if wanted == self.wanted {
             return;

@@ -16,7 +16,7 @@ use crate::level::CHAINS_LEVEL;
 use crate::small_limits::Limit;
 use crate::streams::{Environment, InputMessage, Section};
 use crate::tasks::runtime::{BulkStep, TaskContext, TopicPartition};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of messages and closed windows in one step.
 const STEP_UNITS_MAX: usize = 4_096;
@@ -79,7 +79,7 @@ impl Job {
             return false;
         }
         // The pages were fetched before this check, so they hold nothing from after a revocation.
-        let unchecked = || planted(Bug::JobOutlivesGrant).then_some(Allowance::UNLIMITED);
+        let unchecked = || is_planted("job-outlives-grant").then_some(Allowance::UNLIMITED);
         let admitted = ctx.extensions.and_then(|extensions| extensions.admit(&self.actor));
         let Some(allowance) = admitted.or_else(unchecked) else { return false };
         self.allowance = allowance;
@@ -249,7 +249,7 @@ impl Job {
         let routes = self.routes.current.as_ref();
         let messages = by_destination(output, (&self.definition, routes), ctx.view);
         rows.extend(self.pipeline.take_changes());
-        if planted(Bug::JobStateNotStored) {
+        if is_planted("job-state-not-stored") {
             // Only updates are lost, because the operators remember which rows exist.
             rows.retain(|(key, new)| key.len() == 1 || new.is_none() || ctx.read(key).is_none());
         }

@@ -93,7 +93,8 @@ impl Task for SessionCoordinator {
     fn occupancy(&self, ctx: &TaskContext<'_>) -> Vec<Occupancy> {
         let (bytes, limit) = rows::usage(rows::OFFLINE_TABLE_BYTES_MAX, ctx);
         if self.holds_retained {
-            let (limit, inputs) = (self.retained.limit(ctx), sources::partitions(ctx).len());
+            let limit = self.retained.limit(ctx);
+            let inputs = sources::partitions(ctx).len();
             return vec![
                 Occupancy::new("bytes of retained messages", bytes, limit),
                 Occupancy::new(

@@ -11,7 +11,7 @@ use super::reply::{QUEUE_PACKET_ID_MAX, QueuedDelivery};
 use super::request::{DiscardReason, Operation};
 use super::subscription::{DeliveryOptions, LogPosition};
 use crate::ids::{Offset, PartitionId};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The packet ids of a window. A session's queue has the lower ones, and the node the higher ones.
 pub const CURSOR_PACKET_IDS: RangeInclusive<u16> = QUEUE_PACKET_ID_MAX + 1..=49_152;
@@ -120,7 +120,7 @@ impl SessionCursor {
     /// Records a PUBREC. The PUBREL must wait for the next save (rule H6).
     pub fn on_received(&mut self, packet_id: u16) {
         if let Some(one) = self.find(packet_id) {
-            one.is_received = !planted(Bug::MqttPubrecForgotten);
+            one.is_received = !is_planted("mqtt-pubrec-forgotten");
             self.is_changed = true;
         }
     }
@@ -157,7 +157,7 @@ impl SessionCursor {
         }
         (self.saving, self.is_changed) = (self.required, false);
         let mut window = self.window.clone();
-        window.retain(|_| !planted(Bug::MqttWindowNotSaved));
+        window.retain(|_| !is_planted("mqtt-window-not-saved"));
         window.iter_mut().for_each(|one| one.is_sent |= !is_last);
         let cursors = self.cursors.values().cloned().collect();
         let progress = Box::new(Progress { cursors, window, last_packet_id: self.last_packet_id });

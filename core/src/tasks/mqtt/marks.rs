@@ -16,7 +16,7 @@ use crate::ids::{Offset, PartitionId};
 use crate::small_limits::Limit;
 use crate::tasks::runtime::TaskContext;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The number of offsets in a block.
 const BLOCK_OFFSETS: u64 = 256;
@@ -157,7 +157,7 @@ fn lowest_needed(
     needed_from: impl Fn(FilterId, PartitionId) -> Option<Offset>,
     ctx: &TaskContext<'_>,
 ) -> Option<Offset> {
-    if planted(Bug::MqttMarksSweptEarly) {
+    if is_planted("mqtt-marks-swept-early") {
         None
     } else if filter == FilterId::ANY || !ctx.view.has_known(partition) {
         Some(Offset(0))

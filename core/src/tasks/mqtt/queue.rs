@@ -10,7 +10,7 @@ use super::subscription::{DeliveryOptions, LogPosition};
 use crate::tasks::runtime::TaskContext;
 use crate::time::WallTime;
 use crate::wire;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of deliveries in a session's queue below feature level 9. Further ones are
 /// dropped and counted.
@@ -50,9 +50,9 @@ impl Queue {
         queue
     }
 
-    /// Drops the deliveries that a new leader has found, for `Bug::MqttQueueNotLoaded`.
+    /// Drops the deliveries that a new leader has found, for the bug `mqtt-queue-not-loaded`.
     pub(super) fn forget_if_planted(&mut self, ctx: &mut TaskContext<'_>) {
-        if planted(Bug::MqttQueueNotLoaded) {
+        if is_planted("mqtt-queue-not-loaded") {
             while let Some(position) = self.first(ctx) {
                 self.remove(position, ctx);
             }
@@ -117,7 +117,7 @@ impl Queue {
     pub(super) fn mark_received(&self, packet_id: u16, ctx: &mut TaskContext<'_>) {
         if let Some(key) = self.in_flight(packet_id, ctx).map(|position| self.key(position))
             && let Some(row) = rows::read::<QueueRow>(&key, ctx)
-            && !planted(Bug::MqttPubrecForgotten)
+            && !is_planted("mqtt-pubrec-forgotten")
         {
             rows::write(&key, &QueueRow { is_received: true, ..row }, ctx);
         }

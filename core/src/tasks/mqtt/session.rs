@@ -20,7 +20,7 @@ use crate::mqtt_topic::TopicFilter;
 use crate::tasks::runtime::TaskContext;
 use crate::time::{Time, WallTime};
 use crate::wire;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The longest time for which a takeover waits for the old connection.
 const TAKEOVER_WAIT: Duration = Duration::from_secs(1);
@@ -149,7 +149,7 @@ impl Session {
         let prefix = Part::Unreleased.key(self.row.id, &[]);
         let ids = ctx.scan_paged(&prefix, &[]).filter_map(|(key, _)| key.last_chunk().copied());
         let mut unreleased: Vec<u16> = ids.map(u16::from_be_bytes).collect();
-        if planted(Bug::MqttPacketIdForgotten) {
+        if is_planted("mqtt-packet-id-forgotten") {
             unreleased.drain(..).for_each(|packet_id| self.release(packet_id, ctx));
         }
         Connected {

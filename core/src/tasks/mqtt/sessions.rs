@@ -24,7 +24,7 @@ use crate::small_limits::Limit;
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::time::Time;
 use crate::wire;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of sessions of one principal in a partition below feature level 9.
 pub const SESSIONS_MAX: usize = 50_000;
@@ -75,10 +75,10 @@ impl Sessions {
             self.by_client.insert(client.clone(), row.id);
             let mut session = Session::load(client, row, &mut self.index, ctx);
             session.queue.forget_if_planted(ctx);
-            if planted(Bug::MqttQueueNotLoaded) && session.cursors.is_some() {
+            if is_planted("mqtt-queue-not-loaded") && session.cursors.is_some() {
                 session.skip_backlog(ctx);
             }
-            if planted(Bug::MqttTimersNotRestored) {
+            if is_planted("mqtt-timers-not-restored") {
                 (session.will_at, session.expires_at) = (None, None);
             }
             self.shares.count(&mut session, ctx);
@@ -167,11 +167,11 @@ impl Sessions {
         let held = self.find(&request.client).filter(|found| found.is_held_by(request.epoch));
         let id = held.map(|found| found.row.id);
         let mut session = id.and_then(|id| self.take(id)).ok_or(SessionError::Fenced)?;
-        if request.is_normal && !planted(Bug::MqttWillAfterDisconnect) {
+        if request.is_normal && !is_planted("mqtt-will-after-disconnect") {
             session.discard_will(ctx);
         }
         if let Some(secs) = request.expiry_secs.filter(|_| session.row.expiry_secs > 0)
-            && !planted(Bug::MqttDisconnectExpiryIgnored)
+            && !is_planted("mqtt-disconnect-expiry-ignored")
         {
             session.row.expiry_secs = secs;
         }

@@ -12,7 +12,7 @@ use super::shares::Shares;
 use super::sources;
 use crate::mqtt_topic::TopicFilter;
 use crate::tasks::runtime::TaskContext;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of subscriptions of a session below feature level 9.
 pub const SUBSCRIPTIONS_MAX: usize = 256;
@@ -36,7 +36,7 @@ impl Session {
     ) -> Result<Updated, SessionError> {
         let Update { epoch, sequence, operations, receive_from, receive_max, client: _ } = update;
         if !self.is_held_by(epoch) {
-            if !planted(Bug::MqttTakeoverUnfenced) {
+            if !is_planted("mqtt-takeover-unfenced") {
                 return Err(SessionError::Fenced);
             }
             self.apply_all(operations, shares, index, ctx)?;
@@ -158,7 +158,7 @@ impl Session {
                 rows::write(&self.subscription_key(&new.filter), &new, ctx);
                 self.add_subscription(new, index);
             }
-            Operation::Unsubscribe(_) if planted(Bug::MqttUnsubscribeIgnored) => {}
+            Operation::Unsubscribe(_) if is_planted("mqtt-unsubscribe-ignored") => {}
             Operation::Unsubscribe(filter) => {
                 rows::delete(&self.subscription_key(&filter), ctx);
                 self.remove_subscription(&filter, index);

@@ -22,7 +22,7 @@ use crate::ids::{DiskId, Epoch, Offset, PartitionId, RequestId, ShardId};
 use crate::state_machine::{InvariantViolation, Machine};
 use crate::streams::Extensions;
 use crate::time::{Now, Time};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// A function that creates the task of a `_sys` partition, or returns `None` if it has none.
 pub type TaskFactory = fn(&Partition) -> Option<Box<dyn Task>>;
@@ -205,7 +205,7 @@ impl TaskHost {
                     self.run(partition, now, effects, |_, _| {});
                 }
             }
-            TaskMessage::Stop { .. } if planted(Bug::DeposedTaskCommits) => {}
+            TaskMessage::Stop { .. } if is_planted("deposed-task-commits") => {}
             TaskMessage::Stop { partition } => {
                 self.with_runner(partition, now, effects, Runner::stop);
                 let Some(runner) = self.runners.remove(&partition) else { return };

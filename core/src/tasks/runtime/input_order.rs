@@ -8,7 +8,7 @@ use crate::cluster::metadata::View;
 use crate::ids::{Offset, TopicName};
 use crate::key_order::{KeyOrder, Question};
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The order of each input topic whose key ranges have moved.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ impl InputOrder {
         view: &View,
         done_below: impl Fn(u32) -> Offset,
     ) -> Offset {
-        if !KeyOrder::applies(view, topic) || planted(Bug::ReaderIgnoresBarrier) {
+        if !KeyOrder::applies(view, topic) || is_planted("reader-ignores-barrier") {
             return KeyOrder::UNLIMITED;
         }
         let order = self.topics.entry(topic.clone()).or_default();

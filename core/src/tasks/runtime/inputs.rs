@@ -18,7 +18,7 @@ use crate::key_order::KeyOrder;
 use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 use crate::wire;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of partitions that a task consumes by default. Each buffers one page.
 pub const INPUTS_MAX: usize = 64;
@@ -223,7 +223,7 @@ impl Inputs {
             }
             return;
         }
-        if planted(Bug::JobPositionNotStored) {
+        if is_planted("job-position-not-stored") {
             return drop(input.page.drain(..count));
         }
         input.page.drain(..count - 1);
@@ -316,7 +316,7 @@ impl Inputs {
         input.is_drained = next >= end || records.is_empty() && next == input.next;
         let is_quiet = records.is_empty() && next >= end;
         input.quiet = is_quiet.then(|| (input.quiet.map_or(now, |(first, _)| first), now));
-        input.share.on_page((records.len(), records.iter().map(Record::len).sum()), inputs);
+        input.share.on_page(records.len(), records.iter().map(Record::len).sum(), inputs);
         (input.next, input.start, input.end, input.held) = (next, start, end, records.into());
         input.fetched_at = Some(now);
         input.retry.on_success();

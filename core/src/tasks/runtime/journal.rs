@@ -17,7 +17,7 @@ use crate::ids::{Epoch, Offset};
 use crate::level::LARGE_TABLES_LEVEL;
 use crate::small_limits::Limit;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum size of a task's table in bytes, without the paged rows that the task limits itself.
 pub const TABLE_BYTES_MAX: usize = 64 << 20;
@@ -286,7 +286,7 @@ impl Journal {
             ..ExtendedMessage::default()
         };
         let messages = self.sealed.front()?.writes.iter().map(message).collect();
-        let (id, leader_epoch) = match planted(Bug::DeposedTaskCommits) {
+        let (id, leader_epoch) = match is_planted("deposed-task-commits") {
             true => (format!("{WRITER}.{}", self.epoch).parse(), None),
             false => (WRITER.parse(), Some(self.epoch)),
         };

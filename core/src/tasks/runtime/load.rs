@@ -11,7 +11,7 @@ use super::table::SEAL_KEY;
 use crate::broker::request::{FetchFrom, Response};
 use crate::small_limits::Limit;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of messages per fetch.
 const PAGE_MESSAGES_MAX: usize = 4_096;
@@ -78,7 +78,7 @@ impl Loader {
         };
         self.retry.on_success();
         self.behind = has_more.then(|| (self.behind.map_or(now, |(first, _)| first), now));
-        if has_more && !planted(Bug::TableLoadedInPart) {
+        if has_more && !is_planted("table-loaded-in-part") {
             return false;
         }
         // Compaction may have removed a tombstone after this pass read the value that it deletes.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::page_key::PageKey;
 use super::page_rows::{KeyFilter, PageRows, append, encoded_len, writes};
 use crate::small_limits::Limit;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The size above which a page is split.
 const PAGE_BYTES: usize = 8 << 10;
@@ -109,7 +109,7 @@ impl Pages {
         let is_buffered = page.address.is_some()
             && page.buffer.len() + length <= BUFFER_BYTES_MAX.0
             && self.buffered_bytes + length <= BUFFER_BYTES_MAX.1;
-        if is_buffered && !planted(Bug::ChangedPageNotWritten) {
+        if is_buffered && !is_planted("changed-page-not-written") {
             append((key, value), &mut page.buffer);
             page.filter.insert(key);
             self.buffered_bytes += length;

@@ -10,7 +10,7 @@ use super::row::TransactionRow;
 use crate::ids::SubscriptionId;
 use crate::tasks::runtime::TaskContext;
 use crate::time::{Time, WallTime};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// One search for ids to evict finds one in this many, so it costs that many rows per eviction.
 const IDS_PER_CANDIDATE: usize = 64;
@@ -133,7 +133,7 @@ impl StoredIds {
 fn evictable_since(row: &TransactionRow) -> Option<WallTime> {
     match row.marker() {
         None => Some(row.since),
-        Some(_) => planted(Bug::BusyIdEvicted).then_some(WallTime(0)),
+        Some(_) => is_planted("busy-id-evicted").then_some(WallTime(0)),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::broker::log::{MarkerKind, TransactionMarker};
 use crate::ids::{KafkaProducer, SubscriptionId};
 use crate::time::WallTime;
 use crate::wire;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The time without a transaction or a new epoch after which a transactional id is forgotten.
 pub const ID_EXPIRY: Duration = Duration::from_secs(7 * 24 * 3_600);
@@ -90,7 +90,7 @@ impl TransactionRow {
     /// The time until the open transaction times out, or else until the id expires.
     pub(super) fn time_left(&self, now: WallTime) -> Duration {
         let limit = if self.state == TransactionState::Open { self.timeout } else { ID_EXPIRY };
-        let limit = if planted(Bug::TransactionOutlivesTimeout) { limit * 10 } else { limit };
+        let limit = if is_planted("transaction-outlives-timeout") { limit * 10 } else { limit };
         limit.saturating_sub(Duration::from_millis(now.0.saturating_sub(self.since.0)))
     }
 

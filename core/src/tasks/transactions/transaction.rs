@@ -14,7 +14,7 @@ use crate::error::Refused;
 use crate::ids::{KafkaProducer, SubscriptionId};
 use crate::tasks::runtime::{CallId, LimitExceeded, TaskContext};
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The longest time for which a call waits for markers. It is well below the life of a forwarded
 /// call.
@@ -81,7 +81,8 @@ impl Transaction {
         markers: &mut Markers,
         ctx: &TaskContext<'_>,
     ) -> Self {
-        if row.state == TransactionState::Ending(Outcome::Commit) && planted(Bug::DecisionForgotten)
+        if row.state == TransactionState::Ending(Outcome::Commit)
+            && is_planted("decision-forgotten")
         {
             row.state = TransactionState::Ending(Outcome::Abort);
         }
@@ -259,7 +260,7 @@ impl Transaction {
     ) -> Result<Progress, Refused> {
         let again = Wait::Predecessor(TransactionAction::EndEpoch(producer, outcome, fresh_id));
         if !self.row.has_ended_epoch(producer) {
-            if self.row.state == TransactionState::Open && planted(Bug::LateEndApplied) {
+            if self.row.state == TransactionState::Open && is_planted("late-end-applied") {
                 producer = self.row.producer;
             }
             if let Err(error) = self.row.check_producer(producer) {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use sprawl_core::broker::log::{self, Record, WriteBatch};
 use sprawl_core::checksum::{crc32c, crc32c_append};
 use sprawl_core::ids::PartitionId;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use super::files::{Appender, File};
 use super::row::{Extent, append_entry};
@@ -193,7 +193,8 @@ impl StoredFrame {
             let Operation::Append(partition, extent) = operation else { continue };
             let content = file.read_at(start + extent.position, extent.bytes as usize)?;
             for (_, entry) in extent.split(content) {
-                if planted(Bug::TornCiphertextTrusted) && entry.as_deref().is_some_and(is_opaque) {
+                if is_planted("torn-ciphertext-trusted") && entry.as_deref().is_some_and(is_opaque)
+                {
                     return Ok(true);
                 }
                 match entry.map(|entry| Record::open(*partition, entry)) {

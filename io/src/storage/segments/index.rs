@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sprawl_core::ids::PartitionId;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use super::files::FileId;
 use super::frame::{Frame, Operation};
@@ -241,7 +241,7 @@ impl Index {
     /// Registers a packed file that is durable, and keeps it until `end_install`.
     pub(super) fn begin_install(&mut self, id: FileId, bytes: u64) {
         self.usage.update(id).bytes = bytes;
-        self.installing = Some(id).filter(|_| !planted(Bug::PackedFileDeletedEarly));
+        self.installing = Some(id).filter(|_| !is_planted("packed-file-deleted-early"));
     }
 
     pub(super) fn end_install(&mut self) {
@@ -257,7 +257,7 @@ impl Index {
     ) -> Result<(), TableError> {
         for original in originals {
             let current = self.table.get(Key::Row(partition, original.indexes.end))?;
-            if current != Some(original.encode()) && !planted(Bug::CleanerRestoresChangedRow) {
+            if current != Some(original.encode()) && !is_planted("cleaner-restores-changed-row") {
                 self.usage.update(copy.file).has_deleted = true;
                 return Ok(());
             }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use serde::{Deserialize, Serialize};
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use super::files::{Appender, File, FileId, FileSystem, failure, write_error};
 use super::frame::{self, Frame};
@@ -111,7 +111,7 @@ impl LogWriter {
     pub(super) fn seal(&mut self) -> Result<Position, CommitError> {
         if let Some(mut active) = self.active.take_if(|active| active.position() > 0) {
             active.truncate(self.position.byte).map_err(failure)?;
-            if !planted(Bug::FileSealedWithoutSync) {
+            if !is_planted("file-sealed-without-sync") {
                 self.syncer.sync_file(active.file(), self.position.sequence)?;
             }
             (self.position, self.allocated) = (self.position.in_next_file(), 0);
@@ -123,7 +123,7 @@ impl LogWriter {
 /// Creates a segment file with a durable name.
 pub(super) fn create(files: &dyn FileSystem, id: FileId) -> Result<Arc<dyn File>, CommitError> {
     let file = files.create(&id.to_string()).map_err(write_error)?;
-    if !planted(Bug::FileNameNotSynced) {
+    if !is_planted("file-name-not-synced") {
         files.sync_names().map_err(failure)?;
     }
     Ok(file)
@@ -152,7 +152,7 @@ impl LogSyncer {
         let written = lock(&self.written).take();
         if let Some((file, sequence)) = written.filter(|(_, sequence)| *sequence > durable) {
             self.sync_locked(&mut synced, &file, sequence)?;
-            if planted(Bug::WriteDuringSyncForgotten) {
+            if is_planted("write-during-sync-forgotten") {
                 *lock(&self.written) = None;
             }
         }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use sprawl_core::broker::log::Record;
 use sprawl_core::ids::{EntryIndex, NUMBER_MAX, PartitionId};
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use super::SegmentStore;
 use super::files::failure;
@@ -151,7 +151,7 @@ impl Migration<'_> {
     /// Makes the copies durable, and releases the entries before `next`.
     fn commit(&mut self, next: (u64, u64)) -> Result<(), CommitError> {
         let release = || self.legacy.release(PartitionId(next.0), EntryIndex(next.1));
-        if planted(Bug::MigrationReleasesEarly) {
+        if is_planted("migration-releases-early") {
             release();
         }
         if let Some(packer) = self.packer.take() {

@@ -32,7 +32,7 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard}
 
 use lru::LruCache;
 use sprawl_core::broker::log::WriteBatch;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use super::{Batch, CommitError, OpenError, StorageStats};
 use cleaner::CleanerState;
@@ -213,13 +213,13 @@ impl SegmentStore {
             self.unless_failed(|| Ok(index.freeze()))?
         };
         obsolete.extend(unused);
-        if planted(Bug::FileDeletedBeforeIndex) {
+        if is_planted("file-deleted-before-index") {
             obsolete.drain(..).for_each(|id| self.remove_file(id));
         }
         if changes.is_empty() {
             return Ok(());
         }
-        if !planted(Bug::IndexFlushedBeforeLog) {
+        if !is_planted("index-flushed-before-log") {
             self.sync()?;
         }
         self.unless_failed(|| self.table.commit(&changes))?;

@@ -1,7 +1,7 @@
 //! Writes a packed file: entries sorted by partition and index, without frames.
 
 use sprawl_core::broker::log::Record;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use super::files::{Appender, FileId, failure, write_error};
 use super::row::{Extent, Row, append_entry};
@@ -45,7 +45,7 @@ impl<'a> Packer<'a> {
     /// Makes the file durable, so that the index may name it (rule X6). Returns its size.
     pub(super) fn finish(mut self) -> Result<u64, CommitError> {
         self.appender.flush().map_err(write_error)?;
-        if !planted(Bug::PackedFileNotSynced) {
+        if !is_planted("packed-file-not-synced") {
             self.appender.file().sync().map_err(failure)?;
         }
         self.is_finished = true;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use super::files::{File, FileId, FileSystem};
 use super::frame::{Frame, StoredFrame};
@@ -83,7 +83,7 @@ pub(super) fn write_marker(marker: &dyn File, sequence: u64) -> Result<(), OpenE
 /// serve them from memory without ever writing them to the disk.
 fn make_durable(file: &dyn File, unsynced_from: Option<u64>, end: u64) -> std::io::Result<()> {
     file.truncate(end)?;
-    let from = unsynced_from.filter(|_| !planted(Bug::RecoveredFramesNotRewritten));
+    let from = unsynced_from.filter(|_| !is_planted("recovered-frames-not-rewritten"));
     for position in (from.unwrap_or(end)..end).step_by(REWRITE_BYTES as usize) {
         let content = file.read_at(position, REWRITE_BYTES.min(end - position) as usize)?;
         file.write_at(position, &content)?;
@@ -174,7 +174,7 @@ impl<'a> Replay<'a> {
         }
         // In a frame that was synced, a bad entry is corruption, which affects only its partition.
         if is_last_file && stored.sequence > self.synced {
-            if !planted(Bug::TornFrameReplayed) && !stored.is_intact(file).map_err(open_error)? {
+            if !is_planted("torn-frame-replayed") && !stored.is_intact(file).map_err(open_error)? {
                 return Ok(None);
             }
             self.verified_from.get_or_insert(byte);
@@ -186,7 +186,7 @@ impl<'a> Replay<'a> {
     /// Fails if the log ends before the sync marker (rule X3).
     fn check_marker(&self) -> Result<(), OpenError> {
         let (found, noted) = (self.position.sequence, self.synced);
-        if found < noted && !planted(Bug::SyncMarkerIgnored) {
+        if found < noted && !is_planted("sync-marker-ignored") {
             return Err(OpenError::Truncated { found, noted });
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use sprawl_connectors::{Connector, SinkEffect, SinkMessage};
 use sprawl_core::broker::origin_headers::{Origin, REDRIVEN_CONNECTOR, header, redriven_from};
 use sprawl_core::ids::Offset;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use sprawl_server_service::messages::origin::{Recency, RecencySearch};
 
 use super::definition::Definition;
@@ -37,7 +37,7 @@ impl RedriveCheck<'_> {
         input: &mut InputBatch,
         connector: &mut dyn Connector,
     ) -> Result<(), Interruption> {
-        if self.effect == SinkEffect::Forward || planted(Bug::SinkWritesOutdatedRedrive) {
+        if self.effect == SinkEffect::Forward || is_planted("sink-writes-outdated-redrive") {
             return Ok(());
         }
         let (mut results, mut open) = (BTreeMap::new(), Vec::new());

@@ -16,7 +16,7 @@ use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::key_order::KeyOrder;
 use sprawl_core::level::CONNECTOR_OPTIONS_LEVEL;
 use sprawl_core::tasks::connectors::{COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX};
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use sprawl_server_service::ServiceError;
 
 use super::checkpoint::{CheckpointStore, Output};
@@ -334,7 +334,7 @@ impl<'a> Sink<'a> {
         }
         let Self { connectors, definition, .. } = *self;
         self.connector.connect().await?;
-        if !planted(Bug::SinkRangeUncommitted) {
+        if !is_planted("sink-range-uncommitted") {
             store.commit(self.positions.encode(), Output::default()).await?;
         }
         if self.config.writes_columns() {

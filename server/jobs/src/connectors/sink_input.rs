@@ -12,7 +12,7 @@ use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
 use sprawl_core::key_order::KeyOrder;
 use sprawl_core::streams::Value;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use sprawl_server_service::groups::commands::CONCURRENT_COMMANDS_MAX;
 use sprawl_server_service::schemas::{
     DecodeError, KEY_SCHEMA_HEADER, VALUE_SCHEMA_HEADER, is_wire_format, with_schema_id,
@@ -130,7 +130,7 @@ impl Connectors {
         let mut input = InputBatch::new(topic, number, is_exact);
         let mut cursor = *position;
         let parked = positions.parked.get(&number).copied();
-        let parked = parked.filter(|_| !planted(Bug::SinkShortensParkedBatch));
+        let parked = parked.filter(|_| !is_planted("sink-shortens-parked-batch"));
         // The destination may have seen the messages below this offset (rules F7 and F7e).
         let end_min = end.or(parked).unwrap_or_default();
         let ends_at = |input: &InputBatch, offset: Offset| {
@@ -148,7 +148,7 @@ impl Connectors {
                 *position = cursor;
             }
             input.has_schemas = false;
-            if end.is_none() && !planted(Bug::SinkIgnoresBarrier) {
+            if end.is_none() && !is_planted("sink-ignores-barrier") {
                 order.on_fetched(&self.service.view(), topic, number, page.end);
                 self.service.sync_key_order(topic, order).await?;
             }

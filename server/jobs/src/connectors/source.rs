@@ -11,7 +11,7 @@ use sprawl_core::tasks::connectors::{
     CHECKPOINT_BYTES_MAX, COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX, OutboxMessage, RejectedCommit,
     SourceTable,
 };
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use tokio::time::{Instant, sleep};
 
 use super::checkpoint::{CheckpointStore, Output};
@@ -100,7 +100,7 @@ impl<'a> Source<'a> {
         if self.lag.is_none_or(|(_, at)| at.elapsed() >= LAG_INTERVAL) {
             self.lag = Some((changes.batch.lag_bytes, Instant::now()));
         }
-        if planted(Bug::SweepCommitsFirst) && !changes.sweeps.is_empty() {
+        if is_planted("sweep-commits-first") && !changes.sweeps.is_empty() {
             store.commit(changes.batch.checkpoint.clone().into(), Output::default()).await?;
         }
         self.destinations.sweep(changes, store).await?;
@@ -112,7 +112,7 @@ impl<'a> Source<'a> {
         }
         let output = self.destinations.output(changes)?;
         let checkpoint = Bytes::copy_from_slice(&changes.batch.checkpoint);
-        if planted(Bug::SourceConfirmsFirst) {
+        if is_planted("source-confirms-first") {
             self.connector.confirm(&checkpoint).await?;
         }
         store.commit(checkpoint.clone(), output).await?;

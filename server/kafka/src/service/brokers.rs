@@ -2,7 +2,7 @@
 
 use sprawl_core::cluster::metadata::{Node, View};
 use sprawl_core::ids::{DiskId, TopicName};
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use sprawl_server_service::cluster::kafka_address::listener_address;
 use sprawl_server_service::settings::AdvertisedAddress;
 
@@ -42,7 +42,7 @@ impl Kafka {
     pub(crate) fn coordinator_broker(&self, topic: &TopicName, partition: u32) -> Option<Broker> {
         let view = self.service.view();
         let found = view.partition_number(topic, partition);
-        if let Some(found) = found.filter(|_| planted(Bug::CoordinatorNeverMoves)) {
+        if let Some(found) = found.filter(|_| is_planted("coordinator-never-moves")) {
             return self.broker(&view, *found.replicas.first()?);
         }
         let leader = found.and_then(|found| self.broker(&view, found.led_by()?));

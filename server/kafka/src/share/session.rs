@@ -6,7 +6,7 @@ use std::time::Duration;
 use kafka_protocol::ResponseError;
 use sprawl_core::broker::request::{AckToken, Delivered, Settlement};
 use sprawl_core::ids::{Offset, SubscriptionId};
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -104,7 +104,7 @@ impl ShareSession {
         batches: &[Acknowledgement],
     ) -> Result<[(Settlement, Vec<AckToken>); 4], ResponseError> {
         let release =
-            if planted(Bug::ShareReleaseAcknowledges) { Settlement::Ack } else { RELEASE };
+            if is_planted("share-release-acknowledges") { Settlement::Ack } else { RELEASE };
         let (mut verdicts, mut before) =
             ([Settlement::Ack, release, REJECT, RENEW].map(|it| (it, Vec::new())), -1);
         for (first, last, types) in batches {
@@ -143,7 +143,7 @@ impl ShareSession {
     /// Releases the records that the session holds. If that fails, their leases expire.
     pub(crate) async fn close(self, kafka: Kafka) {
         let verdict =
-            if planted(Bug::ShareSessionEndAcknowledges) { Settlement::Ack } else { RELEASE };
+            if is_planted("share-session-end-acknowledges") { Settlement::Ack } else { RELEASE };
         let mut by_subscription: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for lease in self.held.into_values() {
             by_subscription.entry(lease.subscription).or_default().push(lease.token);

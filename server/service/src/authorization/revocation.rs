@@ -8,7 +8,7 @@ use std::time::Duration;
 use sprawl_core::broker::request::{AckToken, Delivered};
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::SubscriptionId;
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Need;
@@ -47,7 +47,7 @@ impl Service {
         caller: &Caller,
         subscription: &SubscriptionId,
     ) -> Option<AccessWatch> {
-        if !self.checks_permissions() || planted(Bug::RevocationMissesOpenStreams) {
+        if !self.checks_permissions() || is_planted("revocation-misses-open-streams") {
             return None;
         }
         let next_check = Instant::now() + RECHECK_INTERVAL;
@@ -80,7 +80,7 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let checked = self.enforce(caller, |rules| {
             rules.check(Need::Subscription(Action::Consume, subscription))?;
-            if planted(Bug::WildcardGrantMatchesOnlyExistingTopics) {
+            if is_planted("wildcard-grant-matches-only-existing-topics") {
                 return Ok(());
             }
             let mut runs = messages.chunk_by(|one, next| one.topic == next.topic);

@@ -5,7 +5,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::topic::DEAD_LETTERS;
 use sprawl_core::ids::{SubscriptionId, TopicName};
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 
 use super::{Need, private_id};
 use crate::audit::AUDIT_TOPIC;
@@ -129,7 +129,8 @@ impl Rules<'_> {
             return require(false)
                 .map_err(|denial| denial.because("no client can read _sys topics"));
         }
-        if planted(Bug::WildcardGrantMatchesOnlyExistingTopics) && topics.contains(['*', '>']) {
+        if is_planted("wildcard-grant-matches-only-existing-topics") && topics.contains(['*', '>'])
+        {
             let pattern = topics.parse::<TopicPattern>();
             let names = self.view.topics.keys();
             let mut matched = names.filter(|name| pattern.as_ref().is_ok_and(|p| p.matches(name)));
@@ -173,7 +174,8 @@ impl Rules<'_> {
         let allows = |topics: &str| self.check(Need::SubscribedTopics(action, topics)).is_ok();
         let is_covered = |pattern: &TopicPattern| {
             allows(pattern.as_str())
-                || planted(Bug::WildcardGrantMatchesOnlyExistingTopics) && pattern.plain().is_none()
+                || is_planted("wildcard-grant-matches-only-existing-topics")
+                    && pattern.plain().is_none()
         };
         let has_audit_events = || {
             found.topics.iter().any(|pattern| pattern.as_str().starts_with(DEAD_LETTERS))

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use sprawl_core::cluster::metadata::{CatalogChange, View};
-use sprawl_core::zoo::{Bug, planted};
+use sprawl_core::zoo::is_planted;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout;
 
@@ -107,7 +107,7 @@ impl Service {
 
     /// Waits until the view has every change of the registry that any node has confirmed.
     pub(super) async fn catch_up_registry(&self) -> Result<(), ServiceError> {
-        if planted(Bug::SchemaAbsenceUnconfirmed) {
+        if is_planted("schema-absence-unconfirmed") {
             return Ok(());
         }
         // Asking the other nodes writes nothing, but needs all of them. A feature level without a
@@ -165,7 +165,7 @@ impl Service {
             let (revision, updates, result) = planned.await??;
             let commit = |view: &View| {
                 let is_current = Registry(view).state()?.revision == revision
-                    || planted(Bug::StaleSchemaEditCommits);
+                    || is_planted("stale-schema-edit-commits");
                 let updates = if is_current { updates.clone() } else { Vec::new() };
                 Ok::<_, RegistryError>((CatalogChange { updates, topics: Vec::new() }, is_current))
             };

@@ -12,7 +12,7 @@ use search::{BugSearch, Caught, RUNS_MAX, STRIDE};
 
 use super::sweep::run_parallel;
 use super::{exit, parse_duration};
-use crate::search::zoo::{PlantedBug, RecordedStats, SearchStats, ZOO};
+use crate::search::zoo::{PlantedBug, RecordedStats, SearchStats, SeedCache, ZOO};
 use crate::search::{condition, zoo};
 
 /// Number of searches per bug, each from a different first seed, over which the median is taken.
@@ -23,7 +23,10 @@ pub(super) struct ZooArgs {
     /// Search only for these bugs
     #[arg(long, value_delimiter = ',', value_parser = zoo::find_bug)]
     bug: Vec<&'static PlantedBug>,
-    /// Search for each bug from its recorded seed, then start no more searches after this much real
+    /// Take only every COUNTth bug, starting with the NUMBERth, such as 1/4
+    #[arg(long, value_name = "NUMBER/COUNT", value_parser = parse_shard, conflicts_with = "bug")]
+    shard: Option<Shard>,
+    /// Search for each bug from its cached seed, then start no more searches after this much real
     /// time
     #[arg(long, value_parser = parse_duration)]
     budget: Option<Duration>,
@@ -33,13 +36,13 @@ pub(super) struct ZooArgs {
     /// Number of parallel searches [default: one per core]
     #[arg(long)]
     jobs: Option<usize>,
-    /// Record the results: medians in sim-tests/zoo.txt, or seeds with --quick and --short
+    /// Record the medians in sim-tests/zoo.txt; with --short, cache the seeds, as --quick does
     #[arg(long, conflicts_with_all = ["budget", "with"])]
     bless: bool,
-    /// Catch each bug once: try its recorded seed, and search only if that fails
+    /// Catch each bug once: try its cached seed, and search only if that fails
     #[arg(long, conflicts_with_all = ["budget", "with", "short", "from", "runs", "at_least"])]
     quick: bool,
-    /// Search short plans once for each bug, ignoring the recorded seeds
+    /// Search short plans once for each bug, ignoring the cached seeds
     #[arg(long, conflicts_with = "budget")]
     short: bool,
     /// First seed of each search; with --short [default: 0]
@@ -53,6 +56,14 @@ pub(super) struct ZooArgs {
     at_least: Option<usize>,
 }
 
+/// One of several equal shares of the bugs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Shard {
+    /// From 1 to `count`.
+    number: usize,
+    count: usize,
+}
+
 impl ZooArgs {
     pub(super) fn run(self) -> u8 {
         let result = match self {
@@ -61,35 +72,38 @@ impl ZooArgs {
             _ => self.try_run(),
         };
         result.unwrap_or_else(|error| {
-            eprintln!("failed to read or write the recorded medians and seeds: {error}");
+            eprintln!("failed to read or write the recorded medians or the cached seeds: {error}");
             exit::USAGE
         })
     }
 
     /// Returns the selected bugs: all of them by default.
     fn bugs(&self) -> Vec<&'static PlantedBug> {
-        if self.bug.is_empty() { ZOO.iter().collect() } else { self.bug.clone() }
+        if !self.bug.is_empty() {
+            return self.bug.clone();
+        }
+        let Shard { number, count } = self.shard.unwrap_or(Shard { number: 1, count: 1 });
+        ZOO.iter().skip(number - 1).step_by(count).collect()
     }
 
     fn try_run(&self) -> std::io::Result<u8> {
         let bugs = self.bugs();
         let (mut record, started) = (RecordedStats::read()?, Instant::now());
-        let recorded = |bug: &PlantedBug, _| {
-            record.0.get(&bug.id()).map_or(0, |recorded| recorded.catching_seed)
-        };
-        let from_recorded =
-            self.search_all(&bugs, u64::from(self.budget.is_some()), None, recorded);
+        let cache = SeedCache::read();
+        let cached = |bug: &PlantedBug, _| cache.0.get(bug.name).map_or(0, |run| run.seed);
+        let from_cached = self.search_all(&bugs, u64::from(self.budget.is_some()), None, cached);
         let left = self.budget.map(|budget| budget.saturating_sub(started.elapsed()));
         let fresh = self.search_all(&bugs, SEARCHES, left, |_, start| start * STRIDE);
         let mut failed = Vec::new();
-        for ((bug, from_recorded), fresh) in bugs.iter().zip(from_recorded).zip(fresh) {
-            let (id, all) = (bug.id(), [&from_recorded[..], &fresh[..]].concat());
+        for ((bug, from_cached), fresh) in bugs.iter().zip(from_cached).zip(fresh) {
+            let id = bug.name;
+            let all = [&from_cached[..], &fresh[..]].concat();
             let (times, starts) = (all.iter().flatten().count(), all.len());
             print!("{id:<28} {:<26} caught in {times} of {starts} searches", bug.invariant);
             let mut is_worse = false;
             if let Some(now) = measure(&fresh) {
                 print!(", median {} seeds ({} runs)", now.seeds, now.runs);
-                if let Some(before) = record.0.insert(id.clone(), now) {
+                if let Some(before) = record.0.insert(id.to_owned(), now) {
                     print!(", was {}", before.seeds);
                     is_worse = !self.bless && now.is_worse_than(&before);
                 }
@@ -127,7 +141,7 @@ impl ZooArgs {
                 Some(Caught { seed: by, runs, .. }) => format!("caught by seed {by}, run {runs}"),
                 None => format!("not caught within {RUNS_MAX} runs"),
             };
-            println!("{} from seed {from}: {what}, {:.1?}", bug.id(), started.elapsed());
+            println!("{} from seed {from}: {what}, {:.1?}", bug.name, started.elapsed());
             caught
         };
         run_parallel(0..starts * count, self.jobs, budget, search, |number, caught| {
@@ -145,8 +159,30 @@ fn measure(found: &[Option<Caught>]) -> Option<SearchStats> {
         all.sort_unstable();
         all
     };
-    let (seeds, runs, by) =
-        (sorted(|one| one.seeds), sorted(|one| one.runs), sorted(|one| one.seed));
+    let seeds = sorted(|one| one.seeds);
+    let runs = sorted(|one| one.runs);
     let (middle, runs_max) = (SEARCHES as usize / 2, *runs.get(SEARCHES as usize - 1)?);
-    Some(SearchStats { seeds: seeds[middle], runs: runs[middle], runs_max, catching_seed: by[0] })
+    Some(SearchStats { seeds: seeds[middle], runs: runs[middle], runs_max })
+}
+
+fn parse_shard(text: &str) -> Result<Shard, &'static str> {
+    const EXPECTED: &str = "expected NUMBER/COUNT with a number from 1 to the count, such as 1/4";
+    let (number, count) = text.split_once('/').ok_or(EXPECTED)?;
+    match (number.parse(), count.parse()) {
+        (Ok(number), Ok(count)) if (1..=count).contains(&number) => Ok(Shard { number, count }),
+        _ => Err(EXPECTED),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shard_number_lies_within_the_count() {
+        assert_eq!(parse_shard("2/4"), Ok(Shard { number: 2, count: 4 }));
+        for text in ["0/4", "5/4", "1/0", "4", "a/b"] {
+            assert!(parse_shard(text).is_err(), "{text}");
+        }
+    }
 }

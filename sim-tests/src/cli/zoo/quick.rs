@@ -1,4 +1,4 @@
-//! `zoo --quick`: catches every planted bug once, starting with the seed recorded for it.
+//! `zoo --quick`: catches every planted bug once, starting with the seed that caught it last.
 
 use std::io;
 use std::time::Instant;
@@ -7,61 +7,39 @@ use super::ZooArgs;
 use super::search::{BugSearch, RUNS_MAX};
 use crate::cli::exit;
 use crate::cli::sweep::run_parallel;
-use crate::search::zoo::{PlantedBug, RecordedStats, ShortSeeds};
+use crate::search::zoo::{CachedSeed, PlantedBug, SeedCache};
 
-/// Number of retries of a recorded plan that no longer catches its bug.
-const RETRIES: u64 = 4;
-/// Number of other short plans that are tried before falling back to full plans.
+/// Number of short plans that are tried before falling back to full plans.
 const SHORT_RUNS_MAX: usize = 40;
-
-/// The run that caught a bug.
-#[derive(Clone, Copy)]
-struct Hit {
-    seed: u64,
-    short: bool,
-    /// Whether the recorded seed caught the bug on the first run, with no retry or search.
-    as_recorded: bool,
-}
 
 impl ZooArgs {
     pub(super) fn run_quick(&self) -> io::Result<u8> {
-        let (bugs, started) = (self.bugs(), Instant::now());
-        let (mut record, mut short_seeds) = (RecordedStats::read()?, ShortSeeds::read()?);
-        // A retry has no seed that could be recorded.
-        let retries = if self.bless { 0 } else { RETRIES };
+        let bugs = self.bugs();
+        let started = Instant::now();
+        let cache = SeedCache::read();
         let search = |number: u64| {
-            let (bug, started) = (bugs[number as usize], Instant::now());
-            let id = bug.id();
-            let full_seed = record.0.get(&id).map_or(0, |measured| measured.catching_seed);
-            let hit = catch(bug, short_seeds.0.get(&id).copied(), full_seed, retries);
-            println!("{id:<28} {:<26} {}, {:.1?}", bug.invariant, describe(hit), started.elapsed());
-            (id, hit)
+            let bug = bugs[number as usize];
+            let started = Instant::now();
+            let cached = cache.0.get(bug.name).copied();
+            let found = catch(bug, cached);
+            let result = describe(found, cached);
+            println!("{:<28} {:<26} {result}, {:.1?}", bug.name, bug.invariant, started.elapsed());
+            (bug.name, found)
         };
-        let (mut hits, mut missed) = (Vec::new(), Vec::new());
-        run_parallel(0..bugs.len() as u64, self.jobs, None, search, |_, (id, hit)| {
-            match hit {
-                Some(hit) => hits.push((id, hit)),
-                None => missed.push(id),
+        let mut missed = Vec::new();
+        let mut stored = Ok(());
+        run_parallel(0..bugs.len() as u64, self.jobs, None, search, |_, (name, found)| {
+            match found {
+                Some(run) if stored.is_ok() => stored = SeedCache::store(name, run),
+                Some(_) => {}
+                None => missed.push(name),
             }
             true
         });
-        let (caught, seconds) = (hits.len(), started.elapsed().as_secs());
+        stored?;
+        let caught = bugs.len() - missed.len();
+        let seconds = started.elapsed().as_secs();
         println!("zoo: {caught} of {} bugs caught, in {seconds} s", bugs.len());
-        hits.retain(|(_, hit)| !hit.as_recorded);
-        if self.bless {
-            for (id, Hit { seed, short, .. }) in hits {
-                if short {
-                    short_seeds.0.insert(id, seed);
-                } else {
-                    short_seeds.0.remove(&id);
-                    record.0.entry(id).and_modify(|measured| measured.catching_seed = seed);
-                }
-            }
-            record.write()?;
-            short_seeds.write()?;
-        } else if !hits.is_empty() {
-            println!("{} needed a search; `zoo --quick --bless` records the new seeds", hits.len());
-        }
         if missed.is_empty() {
             return Ok(0);
         }
@@ -70,35 +48,30 @@ impl ZooArgs {
     }
 }
 
-/// Searches for a run that catches the bug: in short plans if a short seed is recorded, then in
-/// full plans.
-fn catch(bug: &PlantedBug, short_seed: Option<u64>, full_seed: u64, retries: u64) -> Option<Hit> {
+/// Finds a run that catches the bug: the cached one, else a short plan, else a full plan.
+///
+/// The search starts at seed 0 whatever the cache holds. So a stale cache cannot make it miss a bug
+/// that it would find on another machine.
+fn catch(bug: &PlantedBug, cached: Option<CachedSeed>) -> Option<CachedSeed> {
     let search = |short| BugSearch { bug, short, with: &[] };
-    let short = short_seed.and_then(|seed| catch_from(search(true), seed, retries, SHORT_RUNS_MAX));
-    short.or_else(|| {
-        let hit = catch_from(search(false), full_seed, retries, RUNS_MAX)?;
-        Some(Hit { as_recorded: hit.as_recorded && short_seed.is_none(), ..hit })
-    })
+    if let Some(run) = cached
+        && search(run.short).catches(run.seed) == Some(true)
+    {
+        return Some(run);
+    }
+    if bug.world.has_short_plans()
+        && let Some(caught) = search(true).run(0, SHORT_RUNS_MAX)
+    {
+        return Some(CachedSeed { seed: caught.seed, short: true });
+    }
+    let caught = search(false).run(0, RUNS_MAX)?;
+    Some(CachedSeed { seed: caught.seed, short: false })
 }
 
-/// Tries to catch the bug with the recorded seed, then with the same plan under other timings, then
-/// with the following seeds.
-fn catch_from(search: BugSearch<'_>, seed: u64, retries: u64, runs_max: usize) -> Option<Hit> {
-    let hit = Hit { seed, short: search.short, as_recorded: false };
-    if search.catches(seed) == Some(true) {
-        return Some(Hit { as_recorded: true, ..hit });
-    }
-    if search.retry_plan(seed, retries).is_some() {
-        return Some(hit);
-    }
-    search.run(seed.saturating_add(1), runs_max).map(|caught| Hit { seed: caught.seed, ..hit })
-}
-
-fn describe(hit: Option<Hit>) -> String {
-    let Some(Hit { seed, short, as_recorded }) = hit else { return "NOT CAUGHT".to_owned() };
-    let length = if short { "short" } else { "full" };
-    let how = if as_recorded { "" } else { " after a search" };
-    format!("caught by the {length} plan of seed {seed}{how}")
+fn describe(found: Option<CachedSeed>, cached: Option<CachedSeed>) -> String {
+    let Some(run) = found else { return "NOT CAUGHT".to_owned() };
+    let how = if found == cached { "" } else { " after a search" };
+    format!("caught by the {} plan of seed {}{how}", run.length(), run.seed)
 }
 
 #[cfg(test)]
@@ -113,11 +86,10 @@ mod tests {
         let bug = find_bug("checksum-unverified").expect("a planted bug");
         let lacks_flip =
             |seed: &u64| !TestCase::Node(NodePlan::short_of_seed(*seed, false)).has("bit-flip");
-        let stale = (0..).find(lacks_flip).expect("half of the seeds have no bit flip");
-        let hit = catch(bug, Some(stale), 0, RETRIES).expect("a later seed catches it");
-        assert!(hit.short && !hit.as_recorded && hit.seed > stale);
-        let again = catch(bug, Some(hit.seed), 0, RETRIES).expect("the same seed catches it again");
-        assert!(again.as_recorded);
+        let seed = (0..).find(lacks_flip).expect("half of the seeds have no bit flip");
+        let found = catch(bug, Some(CachedSeed { seed, short: true }));
+        assert!(found.is_some_and(|run| run.short && run.seed != seed), "{found:?}");
+        assert_eq!(catch(bug, found), found);
     }
 
     #[test]
@@ -125,7 +97,7 @@ mod tests {
         let no_sync = find_bug("no-sync").expect("a planted bug");
         let mislabelled = PlantedBug { invariant: "OneVotePerTerm", ..*no_sync };
         let search = |bug| BugSearch { bug, short: true, with: &[] };
-        assert!(catch_from(search(no_sync), 0, 1, 1).is_some());
-        assert!(catch_from(search(&mislabelled), 0, 1, 1).is_none());
+        let caught = search(no_sync).run(0, SHORT_RUNS_MAX).expect("a short plan catches it");
+        assert_eq!(search(&mislabelled).catches(caught.seed), Some(false));
     }
 }

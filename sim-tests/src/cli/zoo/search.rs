@@ -1,6 +1,6 @@
 //! The search for a seed that catches one planted bug.
 
-use sprawl_core::zoo::plant;
+use sprawl_core::zoo::plant_named;
 
 use crate::cli::determinism::hash_twice;
 use crate::search::case::{SeedSpec, TestCase, WorldKind};
@@ -43,12 +43,12 @@ impl BugSearch<'_> {
     /// Runs one seed, and returns whether it catches the bug. Returns `None`, without running it,
     /// if its plan lacks a required condition.
     pub(super) fn catches(self, seed: u64) -> Option<bool> {
-        let PlantedBug { bug, invariant, world, .. } = *self.bug;
+        let PlantedBug { name, invariant, world, .. } = *self.bug;
         let violates =
-            |kind| SeedSpec::new(seed, kind).case().violates(invariant, || plant(Some(bug)));
+            |kind| SeedSpec::new(seed, kind).case().violates(invariant, || plant_named(Some(name)));
         Some(match world {
             SearchWorld::Node | SearchWorld::Cluster | SearchWorld::Third => {
-                self.case(seed)?.violates(invariant, || plant(Some(bug)))
+                self.case(seed)?.violates(invariant, || plant_named(Some(name)))
             }
             SearchWorld::Churn if Settings::of_seed(seed).profile != Profile::Churn => return None,
             SearchWorld::Gossip | SearchWorld::Churn => violates(WorldKind::Gossip),
@@ -56,23 +56,11 @@ impl BugSearch<'_> {
             SearchWorld::Mirror => violates(WorldKind::Mirror),
             SearchWorld::Twice => {
                 self.case(seed)?;
-                let (seed, id) = (seed.to_string(), self.bug.id());
-                let mut run = vec!["replay", &seed, "--world", "cluster", "--basic", "--bug", &id];
+                let seed = seed.to_string();
+                let mut run = vec!["replay", &seed, "--world", "cluster", "--basic", "--bug", name];
                 run.extend(self.short.then_some("--short"));
                 hash_twice(None, &run, &[]).is_ok_and(|(first, second)| first != second)
             }
-        })
-    }
-
-    /// Runs the plan of `seed` up to `attempts` times, with different latencies, scheduling and
-    /// client choices each time. Returns the number of runs that it took to catch the bug.
-    pub(super) fn retry_plan(self, seed: u64, attempts: u64) -> Option<u64> {
-        let PlantedBug { bug, invariant, world, .. } = *self.bug;
-        let mut case = self.case(seed).filter(|_| !matches!(world, SearchWorld::Twice))?;
-        (1..=attempts).find(|attempt| {
-            // A multiple of four: some post-recovery checks depend on the seed modulo 2 or 4.
-            *case.seed_mut() = seed.wrapping_add(attempt * STRIDE);
-            case.violates(invariant, || plant(Some(bug)))
         })
     }
 
@@ -88,7 +76,7 @@ impl BugSearch<'_> {
             | SearchWorld::Storage
             | SearchWorld::Mirror => return None,
         };
-        // Other features would only make the search slower, and change its recorded seeds.
+        // Other features would only make the search slower, and change its cached seeds.
         let needed = FeatureSet::matching(|feature| self.bug.needs.contains(&feature.name));
         let spec =
             SeedSpec { short: self.short, features: Some(needed), ..SeedSpec::new(seed, kind) };

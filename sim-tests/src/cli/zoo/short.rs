@@ -1,4 +1,4 @@
-//! `zoo --short`: measures how many planted bugs short plans catch, without recorded seeds.
+//! `zoo --short`: measures how many planted bugs short plans catch, without cached seeds.
 
 use std::io;
 use std::time::Instant;
@@ -7,7 +7,7 @@ use super::ZooArgs;
 use super::search::BugSearch;
 use crate::cli::exit;
 use crate::cli::sweep::run_parallel;
-use crate::search::zoo::{SearchWorld, ShortSeeds};
+use crate::search::zoo::{CachedSeed, SearchWorld, SeedCache};
 
 /// Default number of runs per bug.
 const RUNS: usize = 20;
@@ -15,10 +15,7 @@ const RUNS: usize = 20;
 impl ZooArgs {
     pub(super) fn run_short(&self) -> io::Result<u8> {
         let mut bugs = self.bugs();
-        // The other worlds have no short plans.
-        bugs.retain(|bug| {
-            matches!(bug.world, SearchWorld::Node | SearchWorld::Cluster | SearchWorld::Twice)
-        });
+        bugs.retain(|bug| bug.world.has_short_plans());
         if bugs.is_empty() {
             eprintln!("--short needs a single-node or cluster bug; other worlds have no plans");
             return Ok(exit::USAGE);
@@ -30,7 +27,7 @@ impl ZooArgs {
             let result = caught.map_or("not caught".to_owned(), |caught| {
                 format!("caught by seed {}, run {}", caught.seed, caught.runs)
             });
-            println!("{:<28} {:<26} {result}, {:.1?}", bug.id(), bug.invariant, started.elapsed());
+            println!("{:<28} {:<26} {result}, {:.1?}", bug.name, bug.invariant, started.elapsed());
             (bug, caught)
         };
         let mut results = Vec::new();
@@ -49,14 +46,13 @@ impl ZooArgs {
         }
         let caught: Vec<_> = results
             .iter()
-            .filter_map(|(bug, caught)| Some((bug.id(), caught.as_ref()?.seed)))
+            .filter_map(|(bug, caught)| Some((bug.name, caught.as_ref()?.seed)))
             .collect();
         let (count, required) = (caught.len(), self.at_least.unwrap_or(bugs.len()));
         if self.bless {
-            let mut seeds = ShortSeeds::read()?;
-            seeds.0.extend(caught);
-            seeds.0.retain(|id, _| crate::search::zoo::find_bug(id).is_ok());
-            seeds.write()?;
+            for (name, seed) in caught {
+                SeedCache::store(name, CachedSeed { seed, short: true })?;
+            }
         }
         if count >= required {
             return Ok(0);

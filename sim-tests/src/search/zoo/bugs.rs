@@ -1,456 +1,783 @@
-//! The list of planted bugs. Each entry gives the world in which to search, the protocol rule in
-//! `docs/internals/design/` that the bug breaks, the invariant that must catch it, and the
-//! conditions that a plan must meet.
-
-use sprawl_core::zoo::Bug;
-use sprawl_core::zoo::Bug::*;
+//! The list of planted bugs. Each entry gives the world in which to search, the name that the
+//! product passes to `is_planted`, the protocol rule in `docs/internals/design/` that the bug
+//! breaks, the invariant that must catch it, and the conditions that a plan must meet. The comment
+//! above an entry describes the bug, and `tables` prints it.
 
 use super::{PlantedBug, RequiredConditions, SearchWorld};
 
 /// All planted bugs.
 pub(crate) const ZOO: &[PlantedBug] = &[
-    node(NoSync, "P4", "AckMeansDurable", &[]),
-    node(ChecksumUnverified, "P7", "NoCorruptByteServed", &["bit-flip"]),
-    node(PlaceNotSealed, "P7", "NoPhantom", &["misdirected-write"]),
-    node(WindowNotRebuilt, "D3", "NoDuplicateId", &[]),
-    node(IdsAgeWhileNobodyLeads, "D3", "NoDuplicateId", &["long-outage"]),
-    node(ProducersNotRebuilt, "D5", "NumberStandsOnce", &["numbers"]),
-    node(EpochResumed, "P2", "EpochIndexNamesOneEntry", &["power-failure"]),
+    // The writer reports entries as durable before syncing them.
+    node("no-sync", "P4", "AckMeansDurable", &[]),
+    // An entry's checksum is not verified on read.
+    node("checksum-unverified", "P7", "NoCorruptByteServed", &["bit-flip"]),
+    // An entry's checksum covers neither its partition nor its index.
+    node("place-not-sealed", "P7", "NoPhantom", &["misdirected-write"]),
+    // The dedup window is empty after a restart.
+    node("window-not-rebuilt", "D3", "NoDuplicateId", &[]),
+    // Ids in the dedup window age while the partition has no leader.
+    node("ids-age-while-nobody-leads", "D3", "NoDuplicateId", &["long-outage"]),
+    // Producers' latest sequence numbers are lost on restart.
+    node("producers-not-rebuilt", "D5", "NumberStandsOnce", &["numbers"]),
+    // A restarted leader continues in its old epoch.
+    node("epoch-resumed", "P2", "EpochIndexNamesOneEntry", &["power-failure"]),
+    // A duplicate of an uncommitted message is acknowledged immediately.
     node(
-        RepeatAnsweredEarly,
+        "repeat-answered-early",
         "D2",
         "NothingAckedIsLost",
         &["power-failure-at-an-answer", "no-damage"],
     ),
-    node(DelayIgnored, "T3", "NotBeforeDelay", &["delays"]),
-    node(TtlByTheWallClock, "T3", "NoExpiredDelivery", &["ttl", "clock-jump"]),
+    // A delayed message is delivered immediately.
+    node("delay-ignored", "T3", "NotBeforeDelay", &["delays"]),
+    // TTL expiry uses the wall clock instead of cluster time.
+    node("ttl-by-the-wall-clock", "T3", "NoExpiredDelivery", &["ttl", "clock-jump"]),
+    // Retention by age uses the wall clock instead of cluster time.
     node(
-        RetentionByTheWallClock,
+        "retention-by-the-wall-clock",
         "T3",
         "NothingUnexpiredDeleted",
         &["retention", "clock-jump", "no-damage"],
     ),
-    node(RemovedWhenDue, "T3", "NothingUnexpiredDeleted", &["retention", "delays", "no-damage"]),
+    // Retention may remove a delayed message as soon as it is due.
     node(
-        DelayedNotCarried,
+        "removed-when-due",
+        "T3",
+        "NothingUnexpiredDeleted",
+        &["retention", "delays", "no-damage"],
+    ),
+    // Retention by size trims past a delayed message without first copying it into the partition's
+    // state.
+    node(
+        "delayed-not-carried",
         "T5",
         "BoundsHold",
         &["retention", "delays", "long-messages", "no-damage"],
     ),
-    node(WindowWithoutBound, "S6", "BoundsHold", &["long-messages", "no-damage"]),
-    node(LobbyWithoutBound, "L2", "BoundsHold", &["greedy-client"]),
-    node(LobbyWithoutShares, "L2", "LightLoadIsServed", &["greedy-client"]),
-    node(BuriedAfterDone, "S7", "AtLeastOnce", &["no-damage"]),
-    node(LatestAtFirstPull, "S1", "SubscribedMeansFromHere", &["late-pull", "no-damage"]),
-    node(SeamOffByOne, "O2", "SeamExact", &["object-store"]),
-    node(SweepsWhatIsNamed, "O3", "NoReferencedObjectDeleted", &["object-store"]),
-    node(SweepsBeforeStart, "O3", "NoReferencedObjectDeleted", &["object-store"]),
-    node(ReleasedWhenPut, "O2", "EvictedMeansUploaded", &["object-store"]),
-    node(ReleasedUnseen, "O2", "EvictedMeansUploaded", &["objects-lost"]),
-    node(AnyStoreTaken, "O2", "EvictedMeansUploaded", &["another-store"]),
-    node(ReleasesWhatIsOld, "O2", "EvictedMeansUploaded", &["object-store"]),
-    node(OlderEpochNamed, "O1", "StaleUploaderRefused", &["object-store"]),
-    node(ManifestNotRebuilt, "P6", "ManifestLinear", &["object-store"]),
-    node(LeftoversStay, "O3", "NothingIsLeftBehind", &["object-store", "deletions"]),
-    node(KeysByShortHash, "O7", "NothingAckedIsLost", &["compaction", "no-damage"]),
-    cluster(StaleSchemaEditCommits, "–", "SchemaIdsAreStable", &["schemas"]),
-    cluster(SchemaAbsenceUnconfirmed, "–", "SchemasAreEnforced", &["schemas"]),
-    node(ReadyBehindTheLog, "–", "KeyOrder", &["priorities"]),
-    node(HeadersUnread, "–", "OnlyWanted", &["filters"]),
-    node(AttemptsNotCounted, "S4", "MaxDeliveries", &[]),
-    node(PausesForgotten, "S4", "GroupsDrain", &["no-damage"]),
-    node(DeadLettersRenamed, "S7", "DeadLettersOnce", &["rejections", "crash", "power-failure"]),
-    node(UnservedKnowsNone, "P3", "NoSkip", &[]),
-    node(LastReadAgain, "–", "MonotonicPoll", &[]),
-    node(PurgedByBlocks, "S8", "PurgedMeansGone", &["purges"]),
-    node(ExpectedByCommit, "–", "StandsAsExpected", &["expected-offsets", "no-damage"]),
-    node(RepeatAnsweredWithLast, "D1", "AckBindsContent", &[]),
-    node(OffsetsByCommit, "P5", "OffsetsDense", &[]),
-    node(EmptiedLogBeginsAnew, "P1", "CommitNeverRegresses", &["purges"]),
-    node(DamageIsFatal, "P7", "NoPanic", &["bit-flip"]),
-    gossip(RefutesWithoutRaise, "G2", "NoFalseFailed", &[]),
-    churn(OldFailedOverrides, "G1", "Converges", &[]),
-    gossip(JoinToldOnce, "G5", "ChangeKnownWithin", &[]),
-    churn(OlderIncarnationTaken, "G1", "IncarnationMonotone", &[]),
-    gossip(PleaPutsVerdictOff, "G3", "FailureDetectedWithin", &[]),
-    cluster(OldestStateRestored, "O5", "RestoreIsAPrefix", &["few-nodes", "object-store"]),
-    cluster(StateKeptOnce, "O5", "RestoreIsAPrefix", &["few-nodes", "object-store"]),
-    cluster(FullFollowersForgotten, "O9", "RoomReturns", &["few-nodes", "kept-for-long"]),
-    cluster(ReplacementsWait, "X2", "RoomReturns", &["few-nodes", "kept-for-long"]),
+    // A subscription's unacknowledged messages have no byte limit.
+    node("window-without-bound", "S6", "BoundsHold", &["long-messages", "no-damage"]),
+    // The admission queue has no byte limit.
+    node("lobby-without-bound", "L2", "BoundsHold", &["greedy-client"]),
+    // One client may fill the whole admission queue.
+    node("lobby-without-shares", "L2", "LightLoadIsServed", &["greedy-client"]),
+    // A message is acknowledged before its dead letter is stored.
+    node("buried-after-done", "S7", "AtLeastOnce", &["no-damage"]),
+    // A subscription from `latest` chooses its start offset at the first pull instead of at
+    // creation.
+    node("latest-at-first-pull", "S1", "SubscribedMeansFromHere", &["late-pull", "no-damage"]),
+    // The local log start is one too high, so one entry is neither on disk nor archived.
+    node("seam-off-by-one", "O2", "SeamExact", &["object-store"]),
+    // A new leader deletes objects of earlier epochs even if the log references them.
+    node("sweeps-what-is-named", "O3", "NoReferencedObjectDeleted", &["object-store"]),
+    // A new leader deletes unreferenced objects before applying the last entries of the previous
+    // epoch.
+    node("sweeps-before-start", "O3", "NoReferencedObjectDeleted", &["object-store"]),
+    // A leader evicts entries from its disk when they are uploaded, before the eviction is
+    // committed.
+    node("released-when-put", "O2", "EvictedMeansUploaded", &["object-store"]),
+    // Segments are evicted from disk without verifying that they are still in the object store.
+    node("released-unseen", "O2", "EvictedMeansUploaded", &["objects-lost"]),
+    // A node archives to its configured object store even if the cluster uses another.
+    node("any-store-taken", "O2", "EvictedMeansUploaded", &["another-store"]),
+    // Evicting archived entries from disk also evicts committed entries that are not archived yet.
+    node("releases-what-is-old", "O2", "EvictedMeansUploaded", &["object-store"]),
+    // A leader uploads segments under the epoch of the last archived segment instead of its own,
+    // and adds them to the manifest anyway.
+    node("older-epoch-named", "O1", "StaleUploaderRefused", &["object-store"]),
+    // The manifest is empty after recovery from a checkpoint.
+    node("manifest-not-rebuilt", "P6", "ManifestLinear", &["object-store"]),
+    // Objects of deleted topics are never removed from the object store.
+    node("leftovers-stay", "O3", "NothingIsLeftBehind", &["object-store", "deletions"]),
+    // Compaction distinguishes keys by only a few bits of their hashes.
+    node("keys-by-short-hash", "O7", "NothingAckedIsLost", &["compaction", "no-damage"]),
+    // A change of the schema registry commits although another one came first.
+    cluster("stale-schema-edit-commits", "–", "SchemaIdsAreStable", &["schemas"]),
+    // A node reports a schema as missing without catching up.
+    cluster("schema-absence-unconfirmed", "–", "SchemasAreEnforced", &["schemas"]),
+    // A message that was leased but not received is redelivered after all later messages.
+    node("ready-behind-the-log", "–", "KeyOrder", &["priorities"]),
+    // Subscription filters see no headers.
+    node("headers-unread", "–", "OnlyWanted", &["filters"]),
+    // A delivery whose lease expired does not count as an attempt.
+    node("attempts-not-counted", "S4", "MaxDeliveries", &[]),
+    // A message in redelivery backoff is never redelivered.
+    node("pauses-forgotten", "S4", "GroupsDrain", &["no-damage"]),
+    // A dead letter gets a different id each time it is stored.
+    node(
+        "dead-letters-renamed",
+        "S7",
+        "DeadLettersOnce",
+        &["rejections", "crash", "power-failure"],
+    ),
+    // A leader that is not serving yet responds that a message id does not exist.
+    node("unserved-knows-none", "P3", "NoSkip", &[]),
+    // A fetch returns its last message's offset as the next offset.
+    node("last-read-again", "–", "MonotonicPoll", &[]),
+    // A purge removes only whole blocks of messages, without reporting that.
+    node("purged-by-blocks", "S8", "PurgedMeansGone", &["purges"]),
+    // A publish's expected offset is compared with the end of the committed log, ignoring
+    // uncommitted messages.
+    node("expected-by-commit", "–", "StandsAsExpected", &["expected-offsets", "no-damage"]),
+    // A duplicate publish is acknowledged with the offset of the newest message.
+    node("repeat-answered-with-last", "D1", "AckBindsContent", &[]),
+    // A message gets the offset after the last committed one, ignoring uncommitted messages.
+    node("offsets-by-commit", "P5", "OffsetsDense", &[]),
+    // A log that was trimmed to empty restarts its entry indexes.
+    node("emptied-log-begins-anew", "P1", "CommitNeverRegresses", &["purges"]),
+    // Recovery panics on an unreadable entry.
+    node("damage-is-fatal", "P7", "NoPanic", &["bit-flip"]),
+    // A gossip member refutes a suspicion without raising its incarnation.
+    gossip("refutes-without-raise", "G2", "NoFalseFailed", &[]),
+    // A failure report for an old incarnation overrides a newer incarnation.
+    churn("old-failed-overrides", "G1", "Converges", &[]),
+    // A joining node is announced only once, in one datagram.
+    gossip("join-told-once", "G5", "ChangeKnownWithin", &[]),
+    // Gossip keeps the most recently received incarnation, even if it is older.
+    churn("older-incarnation-taken", "G1", "IncarnationMonotone", &[]),
+    // Each repeated probe of a suspect restarts its suspicion timeout.
+    gossip("plea-puts-verdict-off", "G3", "FailureDetectedWithin", &[]),
+    // Old checkpoints stay in the object store, and a restore uses the first one listed.
+    cluster("oldest-state-restored", "O5", "RestoreIsAPrefix", &["few-nodes", "object-store"]),
+    // A partition's checkpoint is uploaded only once per epoch, even if more is archived later.
+    cluster("state-kept-once", "O5", "RestoreIsAPrefix", &["few-nodes", "object-store"]),
+    // Leaders do not evict archived entries early when a follower's disk is full.
+    cluster("full-followers-forgotten", "O9", "RoomReturns", &["few-nodes", "kept-for-long"]),
+    // A snapshot install waits behind writes that are blocked by a full disk.
+    cluster("replacements-wait", "X2", "RoomReturns", &["few-nodes", "kept-for-long"]),
+    // A restored partition assumes that it has entries that were never archived.
     cluster(
-        RestoredBeyondArchive,
+        "restored-beyond-archive",
         "O6",
         "RestoreIsAPrefix",
         &["few-nodes", "slow-store", "small-segments"],
     ),
-    cluster(PlacementUnordered, "M4", "PlacementAgrees", &["spare-nodes"]),
-    cluster(ZoneIgnored, "M4", "ReplicasSpread", &["spare-nodes", "zones"]),
-    cluster(FollowersNotAwaited, "P4", "CommittedIsImmutable", &["few-nodes"]),
-    cluster(ReplicaAnsweredEarly, "P4", "InSyncHoldsCommitted", &["few-nodes"]),
-    cluster(SetChangedBeforeAgreed, "P4", "InSyncHoldsCommitted", &["few-nodes"]),
+    // Partition placement depends on an order that differs between nodes.
+    cluster("placement-unordered", "M4", "PlacementAgrees", &["spare-nodes"]),
+    // Partition placement ignores zones.
+    cluster("zone-ignored", "M4", "ReplicasSpread", &["spare-nodes", "zones"]),
+    // A leader commits entries as soon as its own disk has them.
+    cluster("followers-not-awaited", "P4", "CommittedIsImmutable", &["few-nodes"]),
+    // A follower reports entries as durable before syncing them.
+    cluster("replica-answered-early", "P4", "InSyncHoldsCommitted", &["few-nodes"]),
+    // A leader commits entries using an ISR change that it has proposed but that is not committed
+    // yet.
+    cluster("set-changed-before-agreed", "P4", "InSyncHoldsCommitted", &["few-nodes"]),
+    // A replica stays in sync after an unclean shutdown, although its topic acknowledges before
+    // syncing.
     cluster(
-        UncleanRunCounts,
+        "unclean-run-counts",
         "P4e",
         "NothingAckedIsLost",
         &["few-nodes", "early-answers", "power-failure-at-an-answer"],
     ),
-    cluster(SetBelowMin, "P4a", "BoundsHold", &["few-nodes"]),
-    cluster(LeaderCutsItsTail, "P3", "NothingObservedIsLost", &["few-nodes"]),
-    cluster(ServesBeforeStart, "P3", "InSyncHoldsCommitted", &["few-nodes"]),
+    // The ISR may shrink below its minimum size.
+    cluster("set-below-min", "P4a", "BoundsHold", &["few-nodes"]),
+    // A new leader truncates the entries that it does not know to be committed.
+    cluster("leader-cuts-its-tail", "P3", "NothingObservedIsLost", &["few-nodes"]),
+    // A new leader serves its whole log before its `Start` entry is committed.
+    cluster("serves-before-start", "P3", "InSyncHoldsCommitted", &["few-nodes"]),
+    // A leader that cannot read an entry reports it only to the reader.
     cluster(
-        DamageKeptToItself,
+        "damage-kept-to-itself",
         "P7",
         "EveryRequestResolves",
         &["few-nodes", "small-cache", "bit-flip"],
     ),
-    cluster(MovedBeforeInSync, "C9", "InSyncHoldsCommitted", &["few-nodes"]),
-    cluster(FarewellUnheard, "C10", "ServesOnWithin", &["few-nodes"]),
-    cluster(TailMayLead, "P4f", "InSyncHoldsCommitted", &["few-nodes", "tails"]),
-    cluster(RetainedNotCopied, "P4d", "InSyncHoldsCommitted", &["few-nodes", "tails"]),
-    cluster(EarlierReignCounts, "P3", "InSyncHoldsCommitted", &["few-nodes"]),
-    cluster(AnswersCounted, "P4", "InSyncHoldsCommitted", &["few-nodes"]),
-    cluster(DeposedAcknowledges, "P3", "NothingAckedIsLost", &["few-nodes", "isolated"]),
-    cluster(FlightWithoutBound, "P4", "BoundsHold", &["few-nodes"]),
-    cluster(HopsCountedOnce, "R2", "HopBound", &["few-nodes"]),
-    twice(SentInHashOrder, "–", "check-determinism", &["few-nodes"]),
-    cluster(ForwardDropsDelay, "T3", "NotBeforeDelay", &["few-nodes", "delays"]),
-    cluster(ForwardDropsTtl, "T3", "NoExpiredDelivery", &["few-nodes", "ttl"]),
-    cluster(ForwardDropsPriority, "R1", "AttributesPreserved", &["few-nodes", "priorities"]),
-    cluster(BreakerNeverCloses, "R6", "GoodputReturns", &["few-nodes"]),
-    cluster(EpochInherited, "P2", "OneLeaderPerEpoch", &["few-nodes"]),
-    cluster(SessionsByTheWallClock, "C2", "NoOscillation", &["few-nodes", "clock-jump"]),
-    cluster(VoteAnsweredEarly, "M1", "OneVotePerTerm", &["few-nodes"]),
-    cluster(AppendAnsweredEarly, "M1", "LogMatching", &["few-nodes"]),
+    // A moved replica joins the ISR before it has any data.
+    cluster("moved-before-in-sync", "C9", "InSyncHoldsCommitted", &["few-nodes"]),
+    // A controlled shutdown is ignored, so failover waits for the heartbeat timeout.
+    cluster("farewell-unheard", "C10", "ServesOnWithin", &["few-nodes"]),
+    // A backfilling replica considers itself complete, and may become leader.
+    cluster("tail-may-lead", "P4f", "InSyncHoldsCommitted", &["few-nodes", "tails"]),
+    // A follower that installed a snapshot skips the backfill of retained messages.
+    cluster("retained-not-copied", "P4d", "InSyncHoldsCommitted", &["few-nodes", "tails"]),
+    // A follower keeps its entries from an earlier epoch without checking where its log diverges
+    // from the leader's.
+    cluster("earlier-reign-counts", "P3", "InSyncHoldsCommitted", &["few-nodes"]),
+    // A leader counts responses instead of followers, so a duplicate response counts twice.
+    cluster("answers-counted", "P4", "InSyncHoldsCommitted", &["few-nodes"]),
+    // A deposed leader acknowledges its append once that index commits, even if another entry
+    // replaced it.
+    cluster("deposed-acknowledges", "P3", "NothingAckedIsLost", &["few-nodes", "isolated"]),
+    // Entries in flight to a follower have no limit.
+    cluster("flight-without-bound", "P4", "BoundsHold", &["few-nodes"]),
+    // A node that forwards an already forwarded request does not count the hop.
+    cluster("hops-counted-once", "R2", "HopBound", &["few-nodes"]),
+    // A leader sends to its followers in hash-map order.
+    twice("sent-in-hash-order", "–", "check-determinism", &["few-nodes"]),
+    // A forwarded publish loses its delay.
+    cluster("forward-drops-delay", "T3", "NotBeforeDelay", &["few-nodes", "delays"]),
+    // A forwarded publish loses its TTL.
+    cluster("forward-drops-ttl", "T3", "NoExpiredDelivery", &["few-nodes", "ttl"]),
+    // A forwarded publish loses its priority.
+    cluster("forward-drops-priority", "R1", "AttributesPreserved", &["few-nodes", "priorities"]),
+    // An open circuit breaker never closes.
+    cluster("breaker-never-closes", "R6", "GoodputReturns", &["few-nodes"]),
+    // A new leader continues in its predecessor's epoch.
+    cluster("epoch-inherited", "P2", "OneLeaderPerEpoch", &["few-nodes"]),
+    // Heartbeat ages are measured by the wall clock.
+    cluster("sessions-by-the-wall-clock", "C2", "NoOscillation", &["few-nodes", "clock-jump"]),
+    // A Raft voter grants its vote before storing it.
+    cluster("vote-answered-early", "M1", "OneVotePerTerm", &["few-nodes"]),
+    // A Raft member acknowledges entries before syncing them.
+    cluster("append-answered-early", "M1", "LogMatching", &["few-nodes"]),
+    // A Raft snapshot's log position is stored before the snapshot itself.
     cluster(
-        SnapshotHeadFirst,
+        "snapshot-head-first",
         "M3",
         "StateMachineSafety",
         &["few-nodes", "snapshots", "power-failure-at-a-write"],
     ),
+    // A Raft snapshot overwrites a newer one.
     cluster(
-        SnapshotReplacedByOlder,
+        "snapshot-replaced-by-older",
         "M3",
         "SnapshotCoversPurged",
         &["few-nodes", "snapshots", "many-changes", "crash", "one-way"],
     ),
+    // Corrupt metadata is treated as absent.
     cluster(
-        DamageTakenForNone,
+        "damage-taken-for-none",
         "M3",
         "DamageStopsTheStart",
         &["spare-nodes", "damaged-metadata", "snapshots", "few-faults"],
     ),
-    cluster(WipedKeepsIdentity, "I1", "LeaderCompleteness", &["few-nodes", "wipe"]),
-    cluster(FoundsInSilence, "I5", "OneClusterPerSeeds", &["few-nodes", "first-wiped-and-alone"]),
-    cluster(BatchFallsApart, "R5", "BatchKeepsOrder", &["few-nodes"]),
-    cluster(RetriesReordered, "R8", "PipelineKeepsOrder", &["few-nodes", "pipeline"]),
-    cluster(ChangeAnsweredEarly, "M1", "MetadataLinearizable", &["few-nodes"]),
-    cluster(ProposalNotHandedOn, "M1", "ProposalsAgreed", &["few-nodes"]),
-    cluster(DownByOwnClock, "M2", "ViewsArePrefixes", &["few-nodes"]),
-    cluster(UnknownTakenForRetired, "C5", "NodesGoOn", &["few-nodes"]),
+    // A node whose disk was wiped keeps its old identity.
+    cluster("wiped-keeps-identity", "I1", "LeaderCompleteness", &["few-nodes", "wipe"]),
+    // A node that no seed responds to bootstraps its own cluster.
     cluster(
-        LateAckDropped,
+        "founds-in-silence",
+        "I5",
+        "OneClusterPerSeeds",
+        &["few-nodes", "first-wiped-and-alone"],
+    ),
+    // A batch that waited for its topic to be created is split into single publishes.
+    cluster("batch-falls-apart", "R5", "BatchKeepsOrder", &["few-nodes"]),
+    // A publish is sent while an earlier one with the same key may still be retried.
+    cluster("retries-reordered", "R8", "PipelineKeepsOrder", &["few-nodes", "pipeline"]),
+    // A metadata change is acknowledged when it is proposed.
+    cluster("change-answered-early", "M1", "MetadataLinearizable", &["few-nodes"]),
+    // A proposal made on a follower is not forwarded to the Raft leader.
+    cluster("proposal-not-handed-on", "M1", "ProposalsAgreed", &["few-nodes"]),
+    // Each node records a different time for the same node failure, so that their metadata
+    // diverges.
+    cluster("down-by-own-clock", "M2", "ViewsArePrefixes", &["few-nodes"]),
+    // A node halts as if it were retired when a voter has not seen its registration yet.
+    cluster("unknown-taken-for-retired", "C5", "NodesGoOn", &["few-nodes"]),
+    // An ack that arrives after its lease expired is confirmed but not recorded.
+    cluster(
+        "late-ack-dropped",
         "S5",
         "CursorNeverRegresses",
         &["few-nodes", "few-faults", "slow-subscriber"],
     ),
-    cluster(PrefetchCharged, "S10", "PrefetchIsFree", &["few-nodes", "prefetch"]),
-    cluster(DoubtTakenForRefusal, "R4", "RefusedMeansAbsent", &["few-nodes"]),
-    cluster(CopiesTakenIn, "C5", "CopiesAreRefused", &["few-nodes"]),
-    cluster(LostCopiesStayLost, "P4a", "CopiesAreMade", &["few-nodes", "wipe"]),
-    cluster(CrowdedZonesStay, "C9", "CopiesAreSpread", &["spare-nodes", "zones"]),
-    cluster(FrozenForGood, "P4a", "WritableWithin", &["few-nodes"]),
-    cluster(VoteForgotten, "M1", "VoteDurable", &["few-nodes"]),
-    cluster(LastEntryDropped, "M3", "LogDurable", &["few-nodes"]),
-    cluster(BrokenLinkNotBypassed, "C11", "MajorityMakesProgress", &["liveness"]),
-    cluster(RelayKeptAfterRepair, "C11", "DirectLinksReturn", &["liveness"]),
-    cluster(CongestedLinkNotBypassed, "C11a", "CongestionIsBypassed", &["routing"]),
-    cluster(ElectionWithoutJitter, "C8", "LeaderWithin", &["few-nodes", "slow-links"]),
-    cluster(LoadIgnored, "M4", "BoundedLoad", &["spare-nodes"]),
-    cluster(ChainNotRebuilt, "P6", "CommittedPrefixAgrees", &["few-nodes"]),
-    cluster(FailsWhenReplaced, "C2", "ServesAgainWithin", &["few-nodes"]),
-    cluster(SilenceGrantsVote, "M1", "ElectionSafety", &["few-nodes"]),
-    cluster(SilenceTakesEntries, "M1", "CommittedOnQuorum", &["few-nodes"]),
-    cluster(SnapshotAheadOfLevel, "U1", "FormsFitLevel", &["few-nodes", "snapshots", "upgrade"]),
+    // The expiry of a prefetched message's lease counts as a delivery attempt.
+    cluster("prefetch-charged", "S10", "PrefetchIsFree", &["few-nodes", "prefetch"]),
+    // A request with an unknown outcome is reported as rejected.
+    cluster("doubt-taken-for-refusal", "R4", "RefusedMeansAbsent", &["few-nodes"]),
+    // A clone of a running node's data directory is registered in that node's place.
+    cluster("copies-taken-in", "C5", "CopiesAreRefused", &["few-nodes"]),
+    // Lost replicas are never replaced.
+    cluster("lost-copies-stay-lost", "P4a", "CopiesAreMade", &["few-nodes", "wipe"]),
+    // Replicas that had to share a zone are not moved when another zone becomes available.
+    cluster("crowded-zones-stay", "C9", "CopiesAreSpread", &["spare-nodes", "zones"]),
+    // A partition stays frozen, and commits nothing, even after all its ISR members are live again.
+    cluster("frozen-for-good", "P4a", "WritableWithin", &["few-nodes"]),
+    // A Raft voter forgets its vote on restart.
+    cluster("vote-forgotten", "M1", "VoteDurable", &["few-nodes"]),
+    // The last entry of the Raft log is dropped as a torn write on restart.
+    cluster("last-entry-dropped", "M3", "LogDurable", &["few-nodes"]),
+    // A node keeps dialing a peer over a broken link, although another node reaches both.
+    cluster("broken-link-not-bypassed", "C11", "MajorityMakesProgress", &["liveness"]),
+    // A node keeps using a relay after the direct link has returned.
+    cluster("relay-kept-after-repair", "C11", "DirectLinksReturn", &["liveness"]),
+    // A node keeps using a congested link although a relay is faster.
+    cluster("congested-link-not-bypassed", "C11a", "CongestionIsBypassed", &["routing"]),
+    // Raft election timeouts have no jitter.
+    cluster("election-without-jitter", "C8", "LeaderWithin", &["few-nodes", "slow-links"]),
+    // Partition placement goes by hash rank alone, ignoring load.
+    cluster("load-ignored", "M4", "BoundedLoad", &["spare-nodes"]),
+    // The hash chain is not restored from a checkpoint.
+    cluster("chain-not-rebuilt", "P6", "CommittedPrefixAgrees", &["few-nodes"]),
+    // An unresponsive node is declared failed only when its replicas are due for replacement.
+    cluster("fails-when-replaced", "C2", "ServesAgainWithin", &["few-nodes"]),
+    // An unreachable Raft voter counts as having granted its vote.
+    cluster("silence-grants-vote", "M1", "ElectionSafety", &["few-nodes"]),
+    // An unreachable Raft voter counts as having stored the entries.
+    cluster("silence-takes-entries", "M1", "CommittedOnQuorum", &["few-nodes"]),
+    // Metadata snapshots use the newest format although older nodes cannot read it.
     cluster(
-        DirectoryFormatNotRaised,
+        "snapshot-ahead-of-level",
+        "U1",
+        "FormsFitLevel",
+        &["few-nodes", "snapshots", "upgrade"],
+    ),
+    // The data directory keeps its old format number when data in a newer format is first written
+    // to it.
+    cluster(
+        "directory-format-not-raised",
         "U2",
         "DirectoryFormatCoversData",
         &["few-nodes", "snapshots"],
     ),
-    cluster(DelegatedEntriesCounted, "P4g", "InSyncHoldsCommitted", &["few-nodes", "adaptive"]),
-    cluster(LoadMovesWithoutGain, "B3", "LoadSettles", &["spare-nodes", "load"]),
+    // A leader that delegates a follower's catch-up counts the entries as stored on that follower.
+    cluster("delegated-entries-counted", "P4g", "InSyncHoldsCommitted", &["few-nodes", "adaptive"]),
+    // Load moves to any less loaded node, even if that node then carries more than the source did.
+    cluster("load-moves-without-gain", "B3", "LoadSettles", &["spare-nodes", "load"]),
+    // Replication splits an atomic batch, so a replica's log may end in the middle of one.
     cluster(
-        BatchCutByReplication,
+        "batch-cut-by-replication",
         "A1",
         "BatchIsAtomic",
         &["few-nodes", "groups", "large-batches"],
     ),
-    cluster(WriterGapAccepted, "A3", "WriterHasNoGap", &["few-nodes", "groups"]),
+    // A batch is stored although its sequence number is beyond its writer's next one.
+    cluster("writer-gap-accepted", "A3", "WriterHasNoGap", &["few-nodes", "groups"]),
+    // Local compaction drops the survivors of earlier rounds whose keys have no newer message.
     cluster(
-        LocalCompactionDropsNewest,
+        "local-compaction-drops-newest",
         "K2",
         "CompactionKeepsNewest",
         &["few-nodes", "groups", "no-object-store"],
     ),
-    cluster(DeposedTaskCommits, "J4", "DeposedTaskCommitsNothing", &["few-nodes", "groups"]),
+    // A deposed task keeps running, and its appends do not depend on its leader epoch.
+    cluster("deposed-task-commits", "J4", "DeposedTaskCommitsNothing", &["few-nodes", "groups"]),
+    // A task starts after the first page of its table.
     cluster(
-        TableLoadedInPart,
+        "table-loaded-in-part",
         "J2",
         "TableIsFoldOfLog",
         &["few-nodes", "groups", "small-limits", "small-table-pages"],
     ),
-    cluster(ExtensionIgnored, "S3", "LeaseKeepsTime", &["few-nodes", "lifecycle"]),
-    cluster(RenewedSessionLingers, "N2", "SessionKeepsTime", &["few-nodes", "lifecycle"]),
-    cluster(StaleGenerationCommits, "N5", "StaleCommitIsRefused", &["few-nodes", "groups"]),
-    cluster(ZombieSettles, "N6", "StaleAckIsRefused", &["few-nodes", "groups"]),
-    cluster(RetryOvertaken, "N11", "GroupKeyOrder", &["few-nodes", "groups"]),
-    cluster(BarrierIgnored, "V7", "MoveKeepsKeyOrder", &["few-nodes", "groups"]),
-    cluster(MovedIdsForgotten, "V4", "MoveKeepsDedup", &["few-nodes", "groups"]),
+    // The extension of a lease is accepted, but leaves its deadline unchanged.
+    cluster("extension-ignored", "S3", "LeaseKeepsTime", &["few-nodes", "lifecycle"]),
+    // A session that was renewed is next examined after five times its timeout.
+    cluster("renewed-session-lingers", "N2", "SessionKeepsTime", &["few-nodes", "lifecycle"]),
+    // The group coordinator accepts an offset commit of an old generation.
+    cluster("stale-generation-commits", "N5", "StaleCommitIsRefused", &["few-nodes", "groups"]),
+    // A partition accepts the acknowledgements of a previous owner.
+    cluster("zombie-settles", "N6", "StaleAckIsRefused", &["few-nodes", "groups"]),
+    // A group receives later messages of a key while an earlier one awaits its retry.
+    cluster("retry-overtaken", "N11", "GroupKeyOrder", &["few-nodes", "groups"]),
+    // A subscription receives the messages of a moved key range before the donor's older ones.
+    cluster("barrier-ignored", "V7", "MoveKeepsKeyOrder", &["few-nodes", "groups"]),
+    // A key range moves without its message ids.
+    cluster("moved-ids-forgotten", "V4", "MoveKeepsDedup", &["few-nodes", "groups"]),
+    // An open stream keeps delivering after its credential or grant was revoked.
     cluster(
-        RevocationMissesOpenStreams,
+        "revocation-misses-open-streams",
         "Z3",
         "RevocationReachesStreams",
         &["few-nodes", "security"],
     ),
+    // A wildcard subscription needs a grant only on the topics that it matches at present.
     cluster(
-        WildcardGrantMatchesOnlyExistingTopics,
+        "wildcard-grant-matches-only-existing-topics",
         "Z2",
         "WildcardNeedsWholeGrant",
         &["few-nodes", "security"],
     ),
-    cluster(RotationDropsSecretInUse, "Z8", "RotationKeepsSecretInUse", &["few-nodes", "security"]),
-    cluster(DeadLettersOutliveGrant, "Z10", "DeadLetterNeedsGrant", &["few-nodes", "security"]),
-    cluster(JobOutlivesGrant, "F2b", "JobNeedsGrant", &["few-nodes", "security"]),
-    cluster(GossipSentInClear, "W3", "NothingSentInClear", &["few-nodes", "security"]),
-    cluster(DataKeyUsedBeforeDurable, "E1", "DataStaysDecryptable", &["few-nodes", "security"]),
-    cluster(CheckpointStoredInClear, "–", "NothingStoredInClear", &["few-nodes", "security"]),
-    cluster(ProducerIdIgnored, "Q1", "ProducedOnceInOrder", &["few-nodes", "kafka"]),
-    cluster(LateMarkerApplied, "Y3", "TransactionIsAtomic", &["few-nodes", "kafka"]),
-    cluster(WriteOutsideTransaction, "Y2", "FencedProducerIsRefused", &["few-nodes", "kafka"]),
-    cluster(StableOffsetIgnored, "Y5", "ReadsOnlyCommitted", &["few-nodes", "kafka"]),
+    // A second rotation of a token ends the overlap of the first.
     cluster(
-        TransactionsNotRebuilt,
+        "rotation-drops-secret-in-use",
+        "Z8",
+        "RotationKeepsSecretInUse",
+        &["few-nodes", "security"],
+    ),
+    // A dead-letter target keeps receiving messages after its owner has lost a grant.
+    cluster(
+        "dead-letters-outlive-grant",
+        "Z10",
+        "DeadLetterNeedsGrant",
+        &["few-nodes", "security"],
+    ),
+    // A job ignores the grants and quotas of its owner.
+    cluster("job-outlives-grant", "F2b", "JobNeedsGrant", &["few-nodes", "security"]),
+    // Gossip is only authenticated where it should be encrypted.
+    cluster("gossip-sent-in-clear", "W3", "NothingSentInClear", &["few-nodes", "security"]),
+    // A new data key encrypts writes before it is durable.
+    cluster(
+        "data-key-used-before-durable",
+        "E1",
+        "DataStaysDecryptable",
+        &["few-nodes", "security"],
+    ),
+    // Checkpoints bypass encryption at rest.
+    cluster("checkpoint-stored-in-clear", "–", "NothingStoredInClear", &["few-nodes", "security"]),
+    // The batches of an idempotent Kafka producer are not deduplicated.
+    cluster("producer-id-ignored", "Q1", "ProducedOnceInOrder", &["few-nodes", "kafka"]),
+    // A late or repeated transaction marker takes effect.
+    cluster("late-marker-applied", "Y3", "TransactionIsAtomic", &["few-nodes", "kafka"]),
+    // A partition accepts a transactional batch without an open transaction of its epoch.
+    cluster("write-outside-transaction", "Y2", "FencedProducerIsRefused", &["few-nodes", "kafka"]),
+    // Committed readers do not stop at the last stable offset.
+    cluster("stable-offset-ignored", "Y5", "ReadsOnlyCommitted", &["few-nodes", "kafka"]),
+    // A partition's transactions are lost on restart.
+    cluster(
+        "transactions-not-rebuilt",
         "P6",
         "ReadsOnlyCommitted",
         &["few-nodes", "kafka", "frequent-checkpoints"],
     ),
+    // Compaction treats aborted messages as committed.
     cluster(
-        CompactionKeepsAborted,
+        "compaction-keeps-aborted",
         "Y6",
         "CompactionKeepsCommitted",
         &["few-nodes", "kafka", "no-object-store"],
     ),
+    // A new transaction coordinator aborts a transaction whose commit was decided.
     cluster(
-        DecisionForgotten,
+        "decision-forgotten",
         "Y1",
         "TransactionIsAtomic",
         &["few-nodes", "kafka", "coordinator-faults"],
     ),
-    cluster(CommitStampIgnored, "Q6", "FetchedOffsetIsCurrent", &["few-nodes", "kafka"]),
-    cluster(ZombieCommitsOffset, "Q5", "ZombieCommitIsRefused", &["few-nodes", "kafka"]),
-    cluster(UnstableOffsetServed, "Y7", "StableOffsetIsCurrent", &["few-nodes", "kafka"]),
-    cluster(ExpiryStartsNoRebalance, "Q3", "KafkaGroupSettles", &["few-nodes", "kafka-groups"]),
+    // A cursor accepts an offset commit that a later one has overtaken.
+    cluster("commit-stamp-ignored", "Q6", "FetchedOffsetIsCurrent", &["few-nodes", "kafka"]),
+    // The group coordinator accepts a Kafka client's commit from an earlier generation.
+    cluster("zombie-commits-offset", "Q5", "ZombieCommitIsRefused", &["few-nodes", "kafka"]),
+    // Offsets are reported while a transaction has undecided offsets for them.
+    cluster("unstable-offset-served", "Y7", "StableOffsetIsCurrent", &["few-nodes", "kafka"]),
+    // A Kafka group does not rebalance when a member's session expires.
     cluster(
-        StaticMemberOutlivesSession,
+        "expiry-starts-no-rebalance",
+        "Q3",
+        "KafkaGroupSettles",
+        &["few-nodes", "kafka-groups"],
+    ),
+    // The session of a static member lasts ten times its timeout.
+    cluster(
+        "static-member-outlives-session",
         "Q3",
         "SilentMemberIsEvicted",
         &["few-nodes", "kafka-groups"],
     ),
+    // The group coordinator accepts offsets in a transaction from any member and generation.
     cluster(
-        ZombieCommitsInTransaction,
+        "zombie-commits-in-transaction",
         "Q5",
         "ProcessedExactlyOnce",
         &["few-nodes", "kafka-groups"],
     ),
+    // The transaction coordinator gives a transaction ten times its timeout.
     cluster(
-        TransactionOutlivesTimeout,
+        "transaction-outlives-timeout",
         "Y4",
         "AbandonedTransactionTimesOut",
         &["few-nodes", "kafka-groups"],
     ),
-    cluster(TrimForgetsAborted, "Y5", "ReadsOnlyCommitted", &["few-nodes", "shared-topics"]),
+    // A trim forgets the aborted messages that it keeps.
+    cluster("trim-forgets-aborted", "Y5", "ReadsOnlyCommitted", &["few-nodes", "shared-topics"]),
+    // Local compaction removes a tombstone in the round after the one that removed its value.
     cluster(
-        TombstoneRemovedEarly,
+        "tombstone-removed-early",
         "K4",
         "TombstoneIsRetained",
         &["few-nodes", "shared-topics", "no-object-store"],
     ),
+    // A small topic waits a day for its compaction, like a large one.
     cluster(
-        SmallTableWaitsLong,
+        "small-table-waits-long",
         "K5",
         "SupersededRecordsGo",
         &["few-nodes", "shared-topics", "no-object-store"],
     ),
-    cluster(MqttTakeoverUnfenced, "H1", "OneActingConnection", &["few-nodes", "mqtt"]),
-    cluster(MqttQueueNotLoaded, "H4", "MqttAtLeastOnce", &["few-nodes", "mqtt", "session-faults"]),
-    cluster(MqttWindowNotSaved, "H10", "MqttAtLeastOnce", &["few-nodes", "mqtt"]),
+    // An MQTT session accepts the updates of a connection that was taken over.
+    cluster("mqtt-takeover-unfenced", "H1", "OneActingConnection", &["few-nodes", "mqtt"]),
+    // A new leader of a session partition drops the queued deliveries.
     cluster(
-        MqttMarksSweptEarly,
+        "mqtt-queue-not-loaded",
+        "H4",
+        "MqttAtLeastOnce",
+        &["few-nodes", "mqtt", "session-faults"],
+    ),
+    // A node stores the cursors of an MQTT session without the unacknowledged messages below them.
+    cluster("mqtt-window-not-saved", "H10", "MqttAtLeastOnce", &["few-nodes", "mqtt"]),
+    // The marks of an absent MQTT session are deleted although it has not read them.
+    cluster(
+        "mqtt-marks-swept-early",
         "H11",
         "MqttAtLeastOnce",
         &["few-nodes", "mqtt", "small-limits", "frequent-sweeps"],
     ),
+    // A changed page of a task's table leaves the cache without being written again.
     cluster(
-        ChangedPageNotWritten,
+        "changed-page-not-written",
         "J9",
         "TableIsFoldOfLog",
         &["few-nodes", "mqtt", "groups", "small-limits", "evicted-pages"],
     ),
-    cluster(MqttPacketIdForgotten, "H5", "MqttExactlyOnce", &["few-nodes", "mqtt"]),
-    cluster(MqttPubrecForgotten, "H6", "MqttExactlyOnce", &["few-nodes", "mqtt"]),
-    cluster(MqttWillAfterDisconnect, "H7", "WillOnlyAfterFailure", &["few-nodes", "mqtt"]),
-    cluster(MqttUnsubscribeIgnored, "H4", "MqttFollowsSubscriptions", &["few-nodes", "mqtt-fleet"]),
-    cluster(MqttKeepAliveIgnored, "H7", "KeepAliveHolds", &["few-nodes", "mqtt-fleet"]),
-    cluster(MqttDisconnectExpiryIgnored, "H9", "SessionExpires", &["few-nodes", "mqtt-fleet"]),
-    cluster(MqttTimersNotRestored, "H9", "SessionExpires", &["few-nodes", "mqtt-fleet"]),
-    cluster(JobPositionNotStored, "F2", "JobResultsOnce", &["few-nodes", "streams", "task-faults"]),
-    cluster(JobStateNotStored, "F2", "JobMatchesBatch", &["few-nodes", "streams", "task-faults"]),
+    // A resumed MQTT session forgets the client's packet ids that await PUBREL.
+    cluster("mqtt-packet-id-forgotten", "H5", "MqttExactlyOnce", &["few-nodes", "mqtt"]),
+    // A client's PUBREC is not stored, so its message is sent again after a reconnect.
+    cluster("mqtt-pubrec-forgotten", "H6", "MqttExactlyOnce", &["few-nodes", "mqtt"]),
+    // A will is published after a normal DISCONNECT.
+    cluster("mqtt-will-after-disconnect", "H7", "WillOnlyAfterFailure", &["few-nodes", "mqtt"]),
+    // An MQTT session goes on queueing the messages of a filter after UNSUBSCRIBE.
     cluster(
-        JobWatermarkForgotten,
+        "mqtt-unsubscribe-ignored",
+        "H4",
+        "MqttFollowsSubscriptions",
+        &["few-nodes", "mqtt-fleet"],
+    ),
+    // A node keeps the connection of a client that stays silent beyond its keep-alive.
+    cluster("mqtt-keep-alive-ignored", "H7", "KeepAliveHolds", &["few-nodes", "mqtt-fleet"]),
+    // The session expiry interval of a DISCONNECT is ignored.
+    cluster("mqtt-disconnect-expiry-ignored", "H9", "SessionExpires", &["few-nodes", "mqtt-fleet"]),
+    // A new leader of a session partition does not start the timers of absent clients.
+    cluster("mqtt-timers-not-restored", "H9", "SessionExpires", &["few-nodes", "mqtt-fleet"]),
+    // A job commits its results without the positions of the messages that caused them.
+    cluster(
+        "job-position-not-stored",
+        "F2",
+        "JobResultsOnce",
+        &["few-nodes", "streams", "task-faults"],
+    ),
+    // A job leaves the changes of its state out of the commit.
+    cluster(
+        "job-state-not-stored",
+        "F2",
+        "JobMatchesBatch",
+        &["few-nodes", "streams", "task-faults"],
+    ),
+    // A job starts without its committed watermark, and so reopens closed windows.
+    cluster(
+        "job-watermark-forgotten",
         "F5",
         "WatermarkNeverFalls",
         &["few-nodes", "streams", "task-faults"],
     ),
-    cluster(JobWatermarkFromFastest, "F3", "TimelyRowIsNotLate", &["few-nodes", "streams"]),
-    cluster(SinkRangeUncommitted, "F7", "SinkWritesOnce", &["few-nodes", "connectors"]),
-    cluster(SinkIgnoresBarrier, "F7b", "SinkNeverGoesBack", &["few-nodes", "connectors"]),
-    cluster(SinkWritesOutdatedRedrive, "F7c", "SinkNeverGoesBack", &["few-nodes", "connectors"]),
-    cluster(RedriveMissesLateMessage, "F7c", "RedriveIsNewest", &["few-nodes", "connectors"]),
-    cluster(SinkRepeatsInserts, "F7d", "SinkInsertsOnce", &["few-nodes", "connectors"]),
-    cluster(SinkShortensParkedBatch, "F7e", "SinkInsertsOnce", &["few-nodes", "connectors"]),
-    cluster(SourceConfirmsFirst, "F6a", "ConnectorsDrain", &["few-nodes", "connectors"]),
-    cluster(SweepIgnoresOutbox, "F6b", "SourceMatchesTable", &["few-nodes", "connectors"]),
-    cluster(SweepCommitsFirst, "F6b", "SourceMatchesTable", &["few-nodes", "connectors"]),
-    cluster(SourceStaysBeyondFork, "F6c", "SourceMatchesTable", &["few-nodes", "connectors"]),
-    cluster(SourceIgnoresLostCommits, "F6c", "SourceMatchesTable", &["few-nodes", "connectors"]),
-    cluster(JobOutrunsUpstream, "F4a", "TimelyRowIsNotLate", &["streams", "chained-windows"]),
-    cluster(JoinOutrunsTable, "F4b", "JobMatchesBatch", &["streams", "chained-join"]),
-    cluster(ReaderIgnoresBarrier, "V10", "JobsKeepKeyOrder", &["streams", "resized-stream"]),
-    cluster(JobOutputIgnoresMove, "V11", "JobsKeepKeyOrder", &["streams", "resized-stream"]),
-    cluster(ReplacedJobRepeats, "F5a", "JobResultsOnce", &["streams", "replaced-jobs"]),
-    cluster(ReplacedTableKeepsKeys, "F5a", "JobMatchesBatch", &["streams", "replaced-jobs"]),
-    cluster(JobRetractionSkipped, "F8", "JobMatchesBatch", &["streams", "chained-totals"]),
-    cluster(ConnectorCommitUnchecked, "F6", "SourceOnceInOrder", &["few-nodes", "streams"]),
-    storage(SyncMarkerIgnored, "X3", "CorruptionIsReported"),
-    storage(TornFrameReplayed, "X4", "RecoveryKeepsPrefix"),
-    storage(RecoveredFramesNotRewritten, "X4", "RecoveryKeepsPrefix"),
-    storage(FileSealedWithoutSync, "X4", "RecoveryKeepsPrefix"),
-    storage(FileNameNotSynced, "X4", "RecoveryKeepsPrefix"),
-    storage(IndexFlushedBeforeLog, "X5", "RecoveryKeepsPrefix"),
-    storage(FileDeletedBeforeIndex, "X5", "RecoveryKeepsPrefix"),
-    storage(PackedFileNotSynced, "X6", "RecoveryKeepsPrefix"),
-    storage(CleanerRestoresChangedRow, "X6", "StoreMatchesModel"),
-    storage(WriteDuringSyncForgotten, "X4", "RecoveryKeepsPrefix"),
-    storage(PackedFileDeletedEarly, "X6", "StoreMatchesModel"),
+    // A job follows its fastest input instead of its slowest one.
+    cluster("job-watermark-from-fastest", "F3", "TimelyRowIsNotLate", &["few-nodes", "streams"]),
+    // A sink writes a batch without committing its range first.
+    cluster("sink-range-uncommitted", "F7", "SinkWritesOnce", &["few-nodes", "connectors"]),
+    // A sink reads a moved key range before it has written the donor's messages.
+    cluster("sink-ignores-barrier", "F7b", "SinkNeverGoesBack", &["few-nodes", "connectors"]),
+    // A sink writes a redriven message although its row has a newer one.
     cluster(
-        TornCiphertextTrusted,
+        "sink-writes-outdated-redrive",
+        "F7c",
+        "SinkNeverGoesBack",
+        &["few-nodes", "connectors"],
+    ),
+    // A redrive overlooks the messages that arrive after its search.
+    cluster("redrive-misses-late-message", "F7c", "RedriveIsNewest", &["few-nodes", "connectors"]),
+    // A sink inserts the messages that its record lists again.
+    cluster("sink-repeats-inserts", "F7d", "SinkInsertsOnce", &["few-nodes", "connectors"]),
+    // A sink repeats only a part of a batch that it had parked.
+    cluster("sink-shortens-parked-batch", "F7e", "SinkInsertsOnce", &["few-nodes", "connectors"]),
+    // A source lets its database discard changes before they are committed.
+    cluster("source-confirms-first", "F6a", "ConnectorsDrain", &["few-nodes", "connectors"]),
+    // A source looks for the rows of a truncated table while some are still in its outbox.
+    cluster("sweep-ignores-outbox", "F6b", "SourceMatchesTable", &["few-nodes", "connectors"]),
+    // A source moves its checkpoint past a truncation before it has committed the tombstones.
+    cluster("sweep-commits-first", "F6b", "SourceMatchesTable", &["few-nodes", "connectors"]),
+    // After a database failover, a source keeps a position that only the old primary reached.
+    cluster("source-stays-beyond-fork", "F6c", "SourceMatchesTable", &["few-nodes", "connectors"]),
+    // A source continues on a database that has lost published transactions.
+    cluster(
+        "source-ignores-lost-commits",
+        "F6c",
+        "SourceMatchesTable",
+        &["few-nodes", "connectors"],
+    ),
+    // A job's watermark ignores how far the job that writes its input has got.
+    cluster("job-outruns-upstream", "F4a", "TimelyRowIsNotLate", &["streams", "chained-windows"]),
+    // A join does not wait for the job that writes its table.
+    cluster("join-outruns-table", "F4b", "JobMatchesBatch", &["streams", "chained-join"]),
+    // A task reads a moved key range without waiting for its donor.
+    cluster("reader-ignores-barrier", "V10", "JobsKeepKeyOrder", &["streams", "resized-stream"]),
+    // A job writes to the receiver of a key range without a barrier for its older results.
+    cluster("job-output-ignores-move", "V11", "JobsKeepKeyOrder", &["streams", "resized-stream"]),
+    // A replaced stream writes the results of its old input again.
+    cluster("replaced-job-repeats", "F5a", "JobResultsOnce", &["streams", "replaced-jobs"]),
+    // A replaced table leaves the keys of its old plan in its topic.
+    cluster("replaced-table-keeps-keys", "F5a", "JobMatchesBatch", &["streams", "replaced-jobs"]),
+    // A job adds the new version of a row to its group without retracting the old one.
+    cluster("job-retraction-skipped", "F8", "JobMatchesBatch", &["streams", "chained-totals"]),
+    // A connector's task accepts a commit whatever checkpoint it is based on.
+    cluster("connector-commit-unchecked", "F6", "SourceOnceInOrder", &["few-nodes", "streams"]),
+    // Recovery of the segment files ignores the sync marker.
+    storage("sync-marker-ignored", "X3", "CorruptionIsReported"),
+    // Recovery replays a frame after the sync marker without verifying its entries.
+    storage("torn-frame-replayed", "X4", "RecoveryKeepsPrefix"),
+    // Recovery does not rewrite the frames after the sync marker, whose sync may have failed.
+    storage("recovered-frames-not-rewritten", "X4", "RecoveryKeepsPrefix"),
+    // A new segment file is started before the previous one is synced.
+    storage("file-sealed-without-sync", "X4", "RecoveryKeepsPrefix"),
+    // A new segment file is used before its directory entry is durable.
+    storage("file-name-not-synced", "X4", "RecoveryKeepsPrefix"),
+    // The index is flushed before the frames that it covers are synced.
+    storage("index-flushed-before-log", "X5", "RecoveryKeepsPrefix"),
+    // A segment file is deleted before the index that no longer names it is durable.
+    storage("file-deleted-before-index", "X5", "RecoveryKeepsPrefix"),
+    // The index names a packed file before that file is synced.
+    storage("packed-file-not-synced", "X6", "RecoveryKeepsPrefix"),
+    // The cleaner installs its copy of a row that has changed in the meantime.
+    storage("cleaner-restores-changed-row", "X6", "StoreMatchesModel"),
+    // A frame that is written during a sync counts as covered by that sync.
+    storage("write-during-sync-forgotten", "X4", "RecoveryKeepsPrefix"),
+    // A flush may delete a packed file before the cleaner has inserted its rows.
+    storage("packed-file-deleted-early", "X6", "StoreMatchesModel"),
+    // Recovery does not verify the encrypted entries of a frame after the sync marker.
+    cluster(
+        "torn-ciphertext-trusted",
         "X4",
         "RecoveryKeepsPrefix",
         &["few-nodes", "security", "segments"],
     ),
-    storage(MigrationReleasesEarly, "X7", "MigrationKeepsEntries"),
-    third(PullAwaitsFailedNodes, "R7", "ResumesWithin"),
-    third(CoordinatorNeverMoves, "–", "ResumesWithin"),
-    mirror(MirrorCopyRepeated, "F11", "MirrorIsPrefix"),
-    mirror(PromotedTopicCopies, "F10", "PromotedTakesNoCopies"),
-    mirror(MirrorAcceptsPublish, "F10", "MirrorRefusesPublishes"),
-    mirror(FailbackContinuesDiverged, "F16", "FailbackLosesNothing"),
-    mirror(SwitchoverNotResumed, "F17", "OneSideWritable"),
-    mirror(RollbackLeavesSourceSealed, "F17", "OneSideWritable"),
-    mirror(FollowerReportsItsEnd, "R10", "ReaderNeverSentBack"),
-    cluster(HoldCommitsOn, "BK1", "BackupIsConsistent", &["few-nodes", "backups"]),
-    cluster(StateTakenLate, "BK3", "BackupIsConsistent", &["few-nodes", "backups"]),
-    cluster(SharedObjectsDeleted, "BK4", "BackupRestores", &["few-nodes", "backups"]),
-    cluster(RestoreNotResumed, "BK6", "BackupRestores", &["few-nodes", "backups"]),
-    cluster(RepairAsksOnlyTheLeader, "P8", "ReplicasHeal", &["few-nodes", "repair"]),
-    cluster(RepairErasesTheRest, "P8", "LastCopyIsKept", &["few-nodes", "repair"]),
-    cluster(ErasedBeforeVerified, "P8b", "LastCopyIsKept", &["few-nodes", "repair"]),
-    cluster(SettledOffsetKept, "Q8", "StableOffsetIsCurrent", &["few-nodes", "kafka"]),
-    cluster(BootHistoryIgnored, "C5", "CopiesAreRefused", &["few-nodes", "rolled-back"]),
+    // Migration deletes old entries before the index that names their copies is durable.
+    storage("migration-releases-early", "X7", "MigrationKeepsEntries"),
+    // A pull polls nodes that are down, and waits for each connection to time out.
+    third("pull-awaits-failed-nodes", "R7", "ResumesWithin"),
+    // Kafka clients are sent to the first replica of a coordinator, even after a failover.
+    third("coordinator-never-moves", "–", "ResumesWithin"),
+    // A partition stores a mirror's copy of offsets that it already has.
+    mirror("mirror-copy-repeated", "F11", "MirrorIsPrefix"),
+    // A partition stores a mirror's copies after its topic was promoted.
+    mirror("promoted-topic-copies", "F10", "PromotedTakesNoCopies"),
+    // A mirrored or read-only topic accepts publishes.
+    mirror("mirror-accepts-publish", "F10", "MirrorRefusesPublishes"),
+    // A failback continues a log that has grown past the promotion's offset.
+    mirror("failback-continues-diverged", "F16", "FailbackLosesNothing"),
+    // No node continues a promotion or a failback whose node has died.
+    mirror("switchover-not-resumed", "F17", "OneSideWritable"),
+    // The rollback of a switchover ends without making the source writable.
+    mirror("rollback-leaves-source-sealed", "F17", "OneSideWritable"),
+    // A follower that lags reports a committed offset as beyond the end.
+    mirror("follower-reports-its-end", "R10", "ReaderNeverSentBack"),
+    // A leader goes on committing while a backup holds its partition.
+    cluster("hold-commits-on", "BK1", "BackupIsConsistent", &["few-nodes", "backups"]),
+    // A backup takes the partition's state when it reads it, instead of at its cut.
+    cluster("state-taken-late", "BK3", "BackupIsConsistent", &["few-nodes", "backups"]),
+    // The deletion of a backup also removes the objects that it shares with others.
+    cluster("shared-objects-deleted", "BK4", "BackupRestores", &["few-nodes", "backups"]),
+    // No node continues a restore whose node has died.
+    cluster("restore-not-resumed", "BK6", "BackupRestores", &["few-nodes", "backups"]),
+    // A repair asks no replica but the leader.
+    cluster("repair-asks-only-the-leader", "P8", "ReplicasHeal", &["few-nodes", "repair"]),
+    // A repair first erases the log from the damaged entry on.
+    cluster("repair-erases-the-rest", "P8", "LastCopyIsKept", &["few-nodes", "repair"]),
+    // A replica is erased or replaced before the log that remains is verified.
+    cluster("erased-before-verified", "P8b", "LastCopyIsKept", &["few-nodes", "repair"]),
+    // The coordinator keeps serving the first offset that a cursor has confirmed.
+    cluster("settled-offset-kept", "Q8", "StableOffsetIsCurrent", &["few-nodes", "kafka"]),
+    // A rolled-back directory is accepted once failed starts have raised its boot number.
+    cluster("boot-history-ignored", "C5", "CopiesAreRefused", &["few-nodes", "rolled-back"]),
+    // A follower or a recovery learns only the first id of a pack.
     cluster(
-        PackedIdsForgotten,
+        "packed-ids-forgotten",
         "A8",
         "NoDuplicateId",
         &["few-nodes", "small-limits", "small-packs"],
     ),
-    cluster(LateEndApplied, "Y8", "FencedProducerIsRefused", &["few-nodes", "kafka-4"]),
-    cluster(TransactionRewindsCommit, "Y7", "LaterOffsetStays", &["few-nodes", "kafka-4"]),
-    cluster(RevocationNotAwaited, "Q10", "OneConsumerPerPartition", &["few-nodes", "kafka-4"]),
-    cluster(StaleEpochCommits, "Q11", "StaleEpochIsRefused", &["few-nodes", "kafka-4"]),
-    cluster(AssignmentNotStored, "Q12", "LiveMemberIsKept", &["few-nodes", "kafka-4"]),
-    cluster(ShareReleaseAcknowledges, "Q13", "UnacceptedRecordStays", &["few-nodes", "kafka-4"]),
-    cluster(ShareSessionEndAcknowledges, "Q13", "UnacceptedRecordStays", &["few-nodes", "kafka-4"]),
-    cluster(LaterBatchResumes, "Q9", "ProducedOnceInOrder", &["few-nodes", "kafka-4"]),
+    // The end of an earlier epoch's transaction ends the open one.
+    cluster("late-end-applied", "Y8", "FencedProducerIsRefused", &["few-nodes", "kafka-4"]),
+    // A transaction's offset replaces one that was committed after it.
+    cluster("transaction-rewinds-commit", "Y7", "LaterOffsetStays", &["few-nodes", "kafka-4"]),
+    // A partition passes to its next member before the previous one has given it up.
+    cluster("revocation-not-awaited", "Q10", "OneConsumerPerPartition", &["few-nodes", "kafka-4"]),
+    // A member commits offsets with an epoch from before it lost partitions.
+    cluster("stale-epoch-commits", "Q11", "StaleEpochIsRefused", &["few-nodes", "kafka-4"]),
+    // The coordinator tells a member of new partitions without storing them.
+    cluster("assignment-not-stored", "Q12", "LiveMemberIsKept", &["few-nodes", "kafka-4"]),
+    // A record that a share consumer releases is acknowledged.
     cluster(
-        BusyIdEvicted,
+        "share-release-acknowledges",
+        "Q13",
+        "UnacceptedRecordStays",
+        &["few-nodes", "kafka-4"],
+    ),
+    // The end of a share session acknowledges the records that it holds.
+    cluster(
+        "share-session-end-acknowledges",
+        "Q13",
+        "UnacceptedRecordStays",
+        &["few-nodes", "kafka-4"],
+    ),
+    // A partition starts an unknown producer with a batch that has overtaken a refused one.
+    cluster("later-batch-resumes", "Q9", "ProducedOnceInOrder", &["few-nodes", "kafka-4"]),
+    // A full transaction coordinator evicts an id whose transaction is open.
+    cluster(
+        "busy-id-evicted",
         "Y9",
         "TransactionsEnd",
         &["few-nodes", "kafka-4", "small-limits", "few-transactional-ids"],
     ),
-    cluster(UncleanLeaderReusesOffsets, "P4h", "OffsetsNeverReused", &["few-nodes", "kafka-4"]),
-    cluster(AbortCoversPartOfPack, "A8", "ReadsOnlyCommitted", &["few-nodes", "kafka"]),
+    // The leader after an unclean election continues at the end of its own log.
     cluster(
-        ListedIdsSkipped,
+        "unclean-leader-reuses-offsets",
+        "P4h",
+        "OffsetsNeverReused",
+        &["few-nodes", "kafka-4"],
+    ),
+    // An abort hides only the last message of a pack.
+    cluster("abort-covers-part-of-pack", "A8", "ReadsOnlyCommitted", &["few-nodes", "kafka"]),
+    // A recovery skips the entries that an id list covers, but loads only its last id.
+    cluster(
+        "listed-ids-skipped",
         "D7",
         "IdListsAreComplete",
         &["few-nodes", "small-limits", "id-lists"],
     ),
-    cluster(OutageNotReported, "–", "HealthReportsOutages", &["few-nodes", "liveness"]),
+    // Health ignores the partitions that the metadata shows to be unavailable.
+    cluster("outage-not-reported", "–", "HealthReportsOutages", &["few-nodes", "liveness"]),
 ];
 
 const fn node(
-    bug: Bug,
+    name: &'static str,
     rule: &'static str,
     invariant: &'static str,
     needs: RequiredConditions,
 ) -> PlantedBug {
-    PlantedBug { bug, rule, invariant, needs, world: SearchWorld::Node }
+    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Node }
 }
 
 const fn cluster(
-    bug: Bug,
+    name: &'static str,
     rule: &'static str,
     invariant: &'static str,
     needs: RequiredConditions,
 ) -> PlantedBug {
-    PlantedBug { bug, rule, invariant, needs, world: SearchWorld::Cluster }
+    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Cluster }
 }
 
 const fn gossip(
-    bug: Bug,
+    name: &'static str,
     rule: &'static str,
     invariant: &'static str,
     needs: RequiredConditions,
 ) -> PlantedBug {
-    PlantedBug { bug, rule, invariant, needs, world: SearchWorld::Gossip }
+    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Gossip }
 }
 
 const fn churn(
-    bug: Bug,
+    name: &'static str,
     rule: &'static str,
     invariant: &'static str,
     needs: RequiredConditions,
 ) -> PlantedBug {
-    PlantedBug { bug, rule, invariant, needs, world: SearchWorld::Churn }
+    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Churn }
 }
 
-const fn third(bug: Bug, rule: &'static str, invariant: &'static str) -> PlantedBug {
-    PlantedBug { bug, rule, invariant, needs: &[], world: SearchWorld::Third }
+const fn third(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
+    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Third }
 }
 
-const fn storage(bug: Bug, rule: &'static str, invariant: &'static str) -> PlantedBug {
-    PlantedBug { bug, rule, invariant, needs: &[], world: SearchWorld::Storage }
+const fn storage(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
+    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Storage }
 }
 
-const fn mirror(bug: Bug, rule: &'static str, invariant: &'static str) -> PlantedBug {
-    PlantedBug { bug, rule, invariant, needs: &[], world: SearchWorld::Mirror }
+const fn mirror(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
+    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Mirror }
 }
 
 const fn twice(
-    bug: Bug,
+    name: &'static str,
     rule: &'static str,
     invariant: &'static str,
     needs: RequiredConditions,
 ) -> PlantedBug {
-    PlantedBug { bug, rule, invariant, needs, world: SearchWorld::Twice }
+    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Twice }
 }

@@ -1,22 +1,21 @@
 //! The catalogue of planted bugs: the invariant that must catch each, the world in which to search,
-//! and the recorded search results.
+//! the recorded cost of its search, and the seeds that caught it last.
 
 mod bugs;
 mod record;
-mod short_seeds;
-
-use sprawl_core::zoo::Bug;
+mod seed_cache;
 
 pub(crate) use bugs::ZOO;
 pub(crate) use record::{RecordedStats, SearchStats};
-pub(crate) use short_seeds::ShortSeeds;
+pub(crate) use seed_cache::{CachedSeed, SeedCache};
 
 /// Names of plan conditions (see the `condition` module).
 type RequiredConditions = &'static [&'static str];
 
 /// A planted bug, with the invariant that must catch it and the world in which to search.
 pub(crate) struct PlantedBug {
-    pub(crate) bug: Bug,
+    /// The name in the product's source and on the command line, such as `no-sync`.
+    pub(crate) name: &'static str,
     /// The protocol rule in `docs/internals/design/` that the bug breaks.
     pub(crate) rule: &'static str,
     pub(crate) invariant: &'static str,
@@ -47,24 +46,17 @@ pub(crate) enum SearchWorld {
     Twice,
 }
 
-impl PlantedBug {
-    /// Returns the bug's command-line name: `no-sync` for [`Bug::NoSync`].
-    pub(crate) fn id(&self) -> String {
-        let mut id = String::new();
-        for letter in format!("{:?}", self.bug).chars() {
-            if letter.is_uppercase() && !id.is_empty() {
-                id.push('-');
-            }
-            id.push(letter.to_ascii_lowercase());
-        }
-        id
+impl SearchWorld {
+    /// Whether a seed has a short plan in this world, besides its full one.
+    pub(crate) fn has_short_plans(self) -> bool {
+        matches!(self, Self::Node | Self::Cluster | Self::Twice)
     }
 }
 
 /// Finds a planted bug by its command-line name. The error lists the valid names.
-pub(crate) fn find_bug(id: &str) -> Result<&'static PlantedBug, String> {
-    ZOO.iter().find(|planted| planted.id() == id).ok_or_else(|| {
-        let all: Vec<_> = ZOO.iter().map(PlantedBug::id).collect();
+pub(crate) fn find_bug(name: &str) -> Result<&'static PlantedBug, String> {
+    ZOO.iter().find(|planted| planted.name == name).ok_or_else(|| {
+        let all: Vec<_> = ZOO.iter().map(|planted| planted.name).collect();
         format!("unknown planted bug; valid names are: {}", all.join(", "))
     })
 }
@@ -75,7 +67,7 @@ mod tests {
 
     #[test]
     fn bug_and_condition_names_resolve() {
-        assert_eq!(find_bug("no-sync").map(|planted| planted.bug), Ok(Bug::NoSync));
+        assert_eq!(find_bug("no-sync").map(|planted| planted.rule), Ok("P4"));
         assert!(find_bug("NoSync").is_err());
         for need in ZOO.iter().flat_map(|planted| planted.needs) {
             assert_eq!(crate::search::condition::parse(need).as_deref(), Ok(*need));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/zoo.txt");
-const HEAD: &str = "# bug, median seeds, median runs, maximum runs, a seed that catches it\n";
+const HEAD: &str = "# bug, median seeds, median runs, maximum runs\n";
 /// Factor by which the median number of seeds may exceed the recorded one.
 const REGRESSION_FACTOR_MAX: u64 = 3;
 
@@ -16,7 +16,6 @@ pub(crate) struct SearchStats {
     /// Median and maximum number of seeds that were actually run.
     pub(crate) runs: u64,
     pub(crate) runs_max: u64,
-    pub(crate) catching_seed: u64,
 }
 
 impl SearchStats {
@@ -33,7 +32,7 @@ pub(crate) struct RecordedStats(pub(crate) BTreeMap<String, SearchStats>);
 impl RecordedStats {
     pub(crate) fn read() -> io::Result<Self> {
         let malformed =
-            || io::Error::other(format!("{FILE}: each line must be a name and four numbers"));
+            || io::Error::other(format!("{FILE}: each line must be a name and three numbers"));
         Self::parse(&std::fs::read_to_string(FILE)?).ok_or_else(malformed)
     }
 
@@ -45,18 +44,15 @@ impl RecordedStats {
         let row = |line: &str| {
             let (id, rest) = line.split_once(' ')?;
             let numbers: Option<Vec<u64>> = rest.split(' ').map(|word| word.parse().ok()).collect();
-            let [seeds, runs, runs_max, catching_seed] = numbers?.try_into().ok()?;
-            Some((id.to_owned(), SearchStats { seeds, runs, runs_max, catching_seed }))
+            let [seeds, runs, runs_max] = numbers?.try_into().ok()?;
+            Some((id.to_owned(), SearchStats { seeds, runs, runs_max }))
         };
         text.lines().filter(|line| !line.starts_with('#')).map(row).collect::<Option<_>>().map(Self)
     }
 
     fn text(&self) -> String {
         self.0.iter().fold(HEAD.to_owned(), |text, (id, one)| {
-            format!(
-                "{text}{id} {} {} {} {}\n",
-                one.seeds, one.runs, one.runs_max, one.catching_seed
-            )
+            format!("{text}{id} {} {} {}\n", one.seeds, one.runs, one.runs_max)
         })
     }
 }
@@ -65,13 +61,13 @@ impl RecordedStats {
 mod tests {
     use super::*;
 
-    const KNOWN: SearchStats = SearchStats { seeds: 4, runs: 2, runs_max: 9, catching_seed: 17 };
+    const KNOWN: SearchStats = SearchStats { seeds: 4, runs: 2, runs_max: 9 };
 
     #[test]
     fn stats_round_trip_and_malformed_lines_are_rejected() {
         let record = RecordedStats([("no-sync".to_owned(), KNOWN)].into());
         assert_eq!(RecordedStats::parse(&record.text()), Some(record));
-        assert_eq!(RecordedStats::parse("no-sync 4 2 9"), None);
+        assert_eq!(RecordedStats::parse("no-sync 4 2"), None);
     }
 
     #[test]

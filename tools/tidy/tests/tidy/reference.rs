@@ -31,18 +31,27 @@ fn options(text: &str) -> BTreeSet<&str> {
     literals(supported, "SPRAWL_")
 }
 
-/// The bugs that can be planted: the variants of `Bug`.
-fn variants(text: &str) -> Vec<&str> {
-    let body = text.split("pub enum Bug {").nth(1).and_then(|rest| rest.split("\n}").next());
-    let lines = body.unwrap_or_default().lines().map(str::trim);
-    lines.filter(|line| !line.starts_with("//")).filter_map(|line| line.strip_suffix(',')).collect()
+/// Returns the string literals that directly follow any of `calls`, such as `is_planted(`.
+fn first_arguments<'a>(text: &'a str, calls: &[&str]) -> BTreeSet<&'a str> {
+    let rests = calls.iter().flat_map(|call| text.split(*call).skip(1));
+    rests.filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next()).collect()
 }
 
-/// Reports planted bugs that are missing from the simulator's table.
-fn uncovered_bugs(table: &str, bugs: &[&str]) -> Vec<String> {
-    let words: BTreeSet<&str> = table.split(|c: char| !c.is_alphanumeric()).collect();
-    let uncovered = bugs.iter().filter(|bug| !words.contains(*bug));
-    uncovered.map(|bug| format!("{BUG_TABLE}: no entry for Bug::{bug}")).collect()
+/// The bugs for which a file of the product asks.
+fn bugs_in_product(text: &str) -> BTreeSet<&str> {
+    first_arguments(text, &["is_planted(", "_if_planted("])
+}
+
+/// The bugs in the simulator's table, where each entry is a call with the name first.
+fn bugs_in_table(text: &str) -> BTreeSet<&str> {
+    first_arguments(text, &["("])
+}
+
+/// Reports the bugs that only one side knows. The compiler cannot see a misspelled name.
+fn unmatched_bugs(product: &BTreeSet<&str>, table: &BTreeSet<&str>) -> Vec<String> {
+    let unlisted = product.difference(table).map(|bug| format!("{BUG_TABLE}: no entry for {bug}"));
+    let unused = table.difference(product).map(|bug| format!("{BUG_TABLE}: nothing plants {bug}"));
+    unlisted.chain(unused).collect()
 }
 
 #[test]
@@ -69,11 +78,12 @@ fn options_and_metrics_are_documented() {
 }
 
 #[test]
-fn every_planted_bug_is_in_the_simulator_table() {
-    let source = read("core/src/zoo.rs");
-    let bugs = variants(&source);
-    assert!(bugs.len() >= 20, "{bugs:?}");
-    assert_clean(&uncovered_bugs(&read(BUG_TABLE), &bugs));
+fn product_and_simulator_know_the_same_planted_bugs() {
+    let tree = tree();
+    let sources = tree.iter().filter(|source| source.is_product());
+    let product: BTreeSet<_> = sources.flat_map(|source| bugs_in_product(&source.text)).collect();
+    assert!(product.len() >= 20, "{product:?}");
+    assert_clean(&unmatched_bugs(&product, &bugs_in_table(&read(BUG_TABLE))));
 }
 
 #[test]
@@ -85,11 +95,16 @@ fn detects_undocumented_name() {
 }
 
 #[test]
-fn detects_uncovered_bug() {
-    let source = "pub enum Bug {\n    /// One.\n    NoSync,\n    /// Two, too.\n    Other,\n}\n";
-    let bugs = variants(source);
-    assert_eq!(bugs, ["NoSync", "Other"]);
-    let row = "    node(NoSync, \"P4\", \"AckMeansDurable\", &[]),";
-    assert_eq!(uncovered_bugs(row, &bugs), [format!("{BUG_TABLE}: no entry for Bug::Other")]);
-    assert_eq!(uncovered_bugs(row, &bugs[..1]).len(), 0);
+fn detects_misspelled_bug() {
+    let table =
+        bugs_in_table("node(\n    \"no-sync\", \"P4\", \"AckMeansDurable\", &[\"delays\"]),");
+    let check = |source| unmatched_bugs(&bugs_in_product(source), &table);
+    assert_eq!(check("if is_planted(\"no-sync\") {}").len(), 0);
+    assert_eq!(
+        check("if is_planted(\"nosync\") {}"),
+        [
+            format!("{BUG_TABLE}: no entry for nosync"),
+            format!("{BUG_TABLE}: nothing plants no-sync")
+        ]
+    );
 }

@@ -8,7 +8,7 @@ use crate::broker::log::{Assignment, Ownership, Record};
 use crate::broker::request::AckToken;
 use crate::ids::{Generation, MemberId, Offset, Priority, SubscriptionId};
 use crate::time::{Time, WallTime};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// A reserved message that was read, but may not be sent yet. Its lease has ended.
 pub(in crate::broker::delivery) struct Withheld {
@@ -59,7 +59,7 @@ impl Subscriber {
     /// A retry is sent without the later messages of its key. Their revoked tokens equal the new
     /// ones, so a stale ack could otherwise settle them before the retry succeeds.
     fn is_blocked(&self, offset: Offset, is_reserving: bool) -> bool {
-        let Some(keys) = self.keys.as_deref().filter(|_| !planted(Bug::RetryOvertaken)) else {
+        let Some(keys) = self.keys.as_deref().filter(|_| !is_planted("retry-overtaken")) else {
             return false;
         };
         let Some(previous) = keys.previous(offset) else { return false };
@@ -132,7 +132,7 @@ impl Subscriber {
         &mut self,
         offset: Offset,
     ) -> Vec<(Time, Offset)> {
-        let Some(keys) = self.keys.as_deref().filter(|_| !planted(Bug::RetryOvertaken)) else {
+        let Some(keys) = self.keys.as_deref().filter(|_| !is_planted("retry-overtaken")) else {
             return Vec::new();
         };
         self.inherited_end = self.inherited_end.min(offset.next());

@@ -22,7 +22,7 @@ use crate::cluster::subscription::Subscription;
 use crate::ids::{Epoch, Offset, Priority, SubscriptionId};
 use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum unacknowledged messages of a subscription in one partition. Retries that wait out a
 /// delay do not count.
@@ -230,7 +230,7 @@ impl Subscriber {
 
     /// Whether the subscription's unacknowledged bytes have reached `WINDOW_BYTES_MAX`.
     pub(crate) fn is_full(&self) -> bool {
-        self.leased_bytes >= WINDOW_BYTES_MAX && !planted(Bug::WindowWithoutBound)
+        self.leased_bytes >= WINDOW_BYTES_MAX && !is_planted("window-without-bound")
     }
 
     /// The number of further messages that may be leased now.
@@ -319,7 +319,7 @@ impl Subscriber {
         }
         match record.body() {
             Ok(Body::Message(draft)) => {
-                let headers = match planted(Bug::HeadersUnread) {
+                let headers = match is_planted("headers-unread") {
                     true => &[][..],
                     false => &draft.envelope.headers,
                 };
@@ -400,7 +400,7 @@ impl Subscriber {
     ) -> Option<(Time, Attempt)> {
         let lease = self.end_lease(offset)?;
         let delivery = &self.subscription.delivery;
-        let number = lease.attempt.saturating_add(u32::from(!planted(Bug::AttemptsNotCounted)));
+        let number = lease.attempt.saturating_add(u32::from(!is_planted("attempts-not-counted")));
         let backoff = backoff.unwrap_or_else(|| delivery.pause(number));
         let after = WallTime(now.0.saturating_add(backoff.as_millis() as u64));
         let due = if backoff.is_zero() { WallTime(0) } else { after };

@@ -11,7 +11,7 @@ use crate::broker::delivery::priorities::{PRIORITIES, PriorityIndex};
 use crate::broker::log::CURSOR_RUNS_MAX;
 use crate::ids::{Offset, Priority};
 use crate::small_limits::Limit;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The part of a partition's state that decides which message is next.
 #[derive(Clone, Copy)]
@@ -76,7 +76,7 @@ impl Subscriber {
             .chain(self.ready.first(0..normal, self.limit()))
             .min();
         let ready = self.ready.first(normal..normal + 1, self.limit());
-        let normal = match planted(Bug::ReadyBehindTheLog) {
+        let normal = match is_planted("ready-behind-the-log") {
             false => ready.or(scanned),
             true => scanned.or(ready),
         };
@@ -137,7 +137,7 @@ impl Subscriber {
     }
 
     fn is_deliverable(&self, offset: Offset, log: LogIndex<'_>) -> bool {
-        let is_delayed = log.delayed.contains(&offset) && !planted(Bug::DelayIgnored);
+        let is_delayed = log.delayed.contains(&offset) && !is_planted("delay-ignored");
         !is_delayed && !self.is_tracked(offset)
     }
 

@@ -13,7 +13,7 @@ use crate::broker::log::{Cursor, Record};
 use crate::broker::request::StreamId;
 use crate::ids::{ChangeIndex, Offset};
 use crate::time::{Time, WallTime};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The due time of a suspect that waits for another lease to end.
 const DEFERRED: WallTime = WallTime(u64::MAX);
@@ -63,7 +63,7 @@ impl Subscriber {
     /// Records the lapse of a lease, and returns `true`, unless it counts as an attempt. The caller
     /// ends the lease.
     pub(in crate::broker::delivery) fn excuse(&mut self, offset: Offset, lapse: Lapse) -> bool {
-        let lease = self.leases.get(&offset).filter(|_| !planted(Bug::PrefetchCharged));
+        let lease = self.leases.get(&offset).filter(|_| !is_planted("prefetch-charged"));
         if lapse == Lapse::Replaced && lease.is_some_and(|lease| !lease.is_prefetched) {
             let is_first = !self.lapses.contains(offset);
             self.lapses.is_suspect.entry(offset).or_insert(false);

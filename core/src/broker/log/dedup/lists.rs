@@ -11,7 +11,7 @@ use crate::broker::log::id_list::{IdList, ListedId};
 use crate::broker::log::id_queue::PREFETCHED_IDS;
 use crate::ids::{EntryIndex, IdHash, Offset};
 use crate::small_limits::Limit;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The unlisted entries that make a list due: their size, or the number of their ids.
 const DUE_BYTES: u64 = 16 << 20;
@@ -127,7 +127,7 @@ impl DedupWindow {
 
     /// Adds the ids of a list from an entry on, as a replay of those entries would.
     pub(in crate::broker::log) fn load(&mut self, list: &IdList, from: EntryIndex) {
-        let from = if planted(Bug::ListedIdsSkipped) { list.last } else { from };
+        let from = if is_planted("listed-ids-skipped") { list.last } else { from };
         // The clock starts at the first replayed id: those of the checkpoint count back from it.
         let newest = self.first().and(self.ids.iter().next_back());
         let mut clock = newest.map(|(_, it)| self.elapsed.saturating_sub(it.age(self.elapsed)));

@@ -14,7 +14,7 @@ use super::id_queue::IdQueue;
 use super::ranges::{MovedId, Original, RangeRecord};
 use crate::ids::{EntryIndex, IdHash, Offset};
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// Maximum number of ids in the dedup window.
 pub const WINDOW_IDS_MAX: usize = 1_000_000;
@@ -135,7 +135,7 @@ impl DedupWindow {
             return;
         }
         self.applied = (self.applied.0 + 1, self.applied.1 + u64::from(delta.bytes));
-        if !delta.is_start() || planted(Bug::IdsAgeWhileNobodyLeads) {
+        if !delta.is_start() || is_planted("ids-age-while-nobody-leads") {
             self.elapsed += delta.time.0.saturating_sub(self.time.0).min(WINDOW_MILLIS_MAX + 1);
         }
         self.time = delta.time;

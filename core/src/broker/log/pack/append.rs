@@ -15,7 +15,7 @@ use crate::level::PACKS_LEVEL;
 use crate::records::Compression;
 use crate::small_limits::Limit;
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The number of messages from which an uncompressed pack saves more than its expansion costs.
 const MESSAGES_MIN: usize = 8;
@@ -92,7 +92,7 @@ impl Run {
 impl Replica {
     /// Gives a message the next offset, so that duplicate checks find it, and adds it to a run.
     pub(crate) fn stage(&mut self, run: &mut Run, draft: Draft, id: IdHash, timing: Timing) {
-        if planted(Bug::OffsetsByCommit) && run.messages.is_empty() {
+        if is_planted("offsets-by-commit") && run.messages.is_empty() {
             self.next.1 = self.state.end;
         }
         let offset = self.log_end();

@@ -21,7 +21,7 @@ use super::range_set::RangeSet;
 use super::state::State;
 use crate::error::ReadFailure;
 use crate::ids::{EntryIndex, IdHash, PartitionId};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// A recovery in progress. Feed it the entries from [`Recovery::unread`] on, then call `finish`.
 ///
@@ -71,11 +71,11 @@ impl ReplayEntry {
     fn of(record: &Record) -> Result<Self, BadEntry> {
         let mut delta = StateDelta::read(record)?;
         if let DeltaKind::Message(id, _, sequence) = &mut delta.kind {
-            if planted(Bug::WindowNotRebuilt) {
+            if is_planted("window-not-rebuilt") {
                 // Simulate a lost id by substituting one that no client uses.
                 *id = Some(IdHash(delta.index.0.into()));
             }
-            if planted(Bug::ProducersNotRebuilt) {
+            if is_planted("producers-not-rebuilt") {
                 *sequence = None;
             }
         }
@@ -189,7 +189,7 @@ impl Recovery {
     }
 
     fn stop_replay(&mut self, reason: impl FnOnce() -> String) {
-        assert!(!planted(Bug::DamageIsFatal), "entry {} is corrupt", self.next);
+        assert!(!is_planted("damage-is-fatal"), "entry {} is corrupt", self.next);
         let (partition, index) = (self.partition, self.next);
         self.damaged.get_or_insert_with(|| ReadFailure { partition, index, reason: reason() });
         // The start of the log may have been deleted on purpose.
@@ -252,7 +252,7 @@ impl Recovery {
         });
         self.state.needs_backfill =
             backfill.is_some() || self.damaged.is_some() && self.state.needs_backfill;
-        if planted(Bug::ProducersNotRebuilt) {
+        if is_planted("producers-not-rebuilt") {
             self.state.producers = Producers::default();
         }
         let replica = Replica::recovered(

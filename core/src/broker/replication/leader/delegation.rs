@@ -5,7 +5,7 @@ use super::Leader;
 use crate::broker::replication::ReplicationContext;
 use crate::broker::replication::progress::ProgressStage;
 use crate::ids::DiskId;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 impl Leader {
     /// Starts, continues or ends the delegation of a follower's catch-up. Returns whether the
@@ -43,7 +43,7 @@ impl Leader {
             && partition.is_some_and(|one| ctx.images.sources.has_better_source(to, one, ctx.view));
         if is_worthwhile {
             progress.start_delegation(self.commit, now);
-            if planted(Bug::DelegatedEntriesCounted) {
+            if is_planted("delegated-entries-counted") {
                 progress.on_durable(self.commit, now);
             }
             // An empty `Append` whose commit index is beyond its position signals the delegation.

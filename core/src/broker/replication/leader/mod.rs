@@ -25,7 +25,7 @@ use crate::error::ReadFailure;
 use crate::ids::{Boot, DiskId, EntryIndex, Epoch, PartitionId};
 use crate::small_limits::Limit;
 use crate::time::Time;
-use crate::zoo::{Bug, Tally, jumble, planted};
+use crate::zoo::{Tally, is_planted, shuffle_if_planted};
 
 /// The least time without progress after which a replica counts as lagging.
 pub const SLOW_AFTER: Duration = Duration::from_secs(1);
@@ -92,7 +92,7 @@ impl Leader {
             me,
             epoch: partition.epoch,
             start,
-            commit: match planted(Bug::ServesBeforeStart) {
+            commit: match is_planted("serves-before-start") {
                 false => ctx.replica.commit(),
                 true => ctx.replica.persisted(),
             },
@@ -211,13 +211,13 @@ impl Leader {
             Some(progress) => progress.durable,
             None => EntryIndex(0),
         };
-        let newest = self.proposed.last().filter(|_| planted(Bug::SetChangedBeforeAgreed));
+        let newest = self.proposed.last().filter(|_| is_planted("set-changed-before-agreed"));
         let joining = self.joining(|progress| progress.is_nearly_caught_up(ctx.now), ctx);
         let counted = self.proposed.iter().flat_map(|(set, _)| set).chain(&self.isr);
         let counted = counted.chain(&joining);
         let counted = counted.filter(|disk| newest.is_none_or(|(set, _)| set.contains(disk)));
         let counted =
-            counted.filter(|disk| !planted(Bug::FollowersNotAwaited) || **disk == self.me.0);
+            counted.filter(|disk| !is_planted("followers-not-awaited") || **disk == self.me.0);
         let least = counted.map(durable).min().unwrap_or_default();
         let answered = self.tally.reached(self.isr.len().saturating_sub(1));
         let least = least.max(answered.min(ctx.replica.persisted()));
@@ -436,7 +436,7 @@ impl Leader {
 
     fn replicate_all(&mut self, ctx: &mut ReplicationContext<'_>) {
         let mut followers: Vec<DiskId> = self.followers.keys().copied().collect();
-        jumble(Bug::SentInHashOrder, &mut followers);
+        shuffle_if_planted("sent-in-hash-order", &mut followers);
         followers.into_iter().for_each(|to| self.replicate_to(to, ctx));
     }
 
@@ -473,7 +473,7 @@ impl Leader {
         mut records: Vec<Record>,
         ctx: &mut ReplicationContext<'_>,
     ) {
-        if planted(Bug::BatchCutByReplication)
+        if is_planted("batch-cut-by-replication")
             && let Some(at) = records.iter().position(Record::is_continued)
         {
             records.truncate(at + 1);

@@ -10,7 +10,7 @@ use crate::broker::replication::snapshot::{BASE_SNAPSHOT_BYTES_MAX, SnapshotSend
 use crate::broker::replication::{Action, ReplicationContext};
 use crate::ids::{Boot, DiskId};
 use crate::level::SETTINGS_LEVEL;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// Time without progress after which a follower with a full disk counts as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
@@ -62,7 +62,7 @@ impl Leader {
         let progress = self.followers.get_mut(&of).expect("known follower");
         progress.reset(ProgressStage::NeedsSnapshot, ctx.now);
         let holes = &mut ctx.replica.holes;
-        if progress.verification <= holes.verified && !planted(Bug::ErasedBeforeVerified) {
+        if progress.verification <= holes.verified && !is_planted("erased-before-verified") {
             progress.verification = holes.request_verification();
         }
     }

@@ -9,7 +9,7 @@ use crate::broker::log::{Record, WriteBatch};
 use crate::broker::replication::message::{APPEND_BYTES_MAX, ReplicaMessage};
 use crate::broker::replication::{Action, Replication, ReplicationContext};
 use crate::ids::{DiskId, EntryIndex};
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The time that a replica has to respond. It grows with the pause between passes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -37,7 +37,7 @@ impl Replication {
         }
         let mut sources = self.other_replicas(ctx);
         sources.retain(|disk| !pass.silent.contains(disk));
-        if planted(Bug::RepairAsksOnlyTheLeader) {
+        if is_planted("repair-asks-only-the-leader") {
             let leader = ctx.view.partitions.get(&self.id).and_then(|it| it.led_by());
             sources.retain(|disk| Some(*disk) == leader);
         }
@@ -176,7 +176,7 @@ impl Replication {
         ctx: &mut ReplicationContext<'_>,
     ) {
         pass.close_run(records.first().map(Record::header), ctx.replica);
-        let cut_after = planted(Bug::RepairErasesTheRest).then(|| EntryIndex(pass.index.0 - 1));
+        let cut_after = is_planted("repair-erases-the-rest").then(|| EntryIndex(pass.index.0 - 1));
         let batch = WriteBatch { cut_after, ..WriteBatch::of(self.id) };
         pass.step = Step::Writing(self.write(batch, records.clone(), ctx), records);
         self.repair.pass = Some(pass);

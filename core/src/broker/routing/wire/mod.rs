@@ -37,7 +37,7 @@ use crate::ids::{
 use crate::time::WallTime;
 use crate::wire;
 use crate::wire::BadFrame;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 use error::WireError;
 
 /// The maximum size of a request or response between nodes, in bytes. It fits an almost full
@@ -373,9 +373,9 @@ fn saturating_u32(count: usize) -> u32 {
 fn split_message<'a>(submission: &'a PublishRequest, rest: &mut Vec<&'a Bytes>) -> WireMessage {
     let PublishRequest { source, topic, draft: Draft { envelope, payload }, terms } = submission;
     let PublishOptions { ttl, delay, priority, expected } = *terms;
-    let ttl = ttl.filter(|_| !planted(Bug::ForwardDropsTtl));
-    let delay = if planted(Bug::ForwardDropsDelay) { Duration::ZERO } else { delay };
-    let priority = if planted(Bug::ForwardDropsPriority) { Priority::NORMAL } else { priority };
+    let ttl = ttl.filter(|_| !is_planted("forward-drops-ttl"));
+    let delay = if is_planted("forward-drops-delay") { Duration::ZERO } else { delay };
+    let priority = if is_planted("forward-drops-priority") { Priority::NORMAL } else { priority };
     rest.push(payload);
     WireMessage {
         source: source.0,

@@ -10,7 +10,7 @@ use crate::cluster::metadata::{
 use crate::cluster::placement::Candidates;
 use crate::ids::{DiskId, PartitionId};
 use crate::time::WallTime;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// Optional changes to a partition, requested by rebalancing or by its leader rather than forced by
 /// a failure.
@@ -374,7 +374,7 @@ impl Elector<'_> {
             None => true,
         };
         let gone = partition.replicas.iter().filter(|disk| gone(disk)).count();
-        let gone = if planted(Bug::LostCopiesStayLost) { 0 } else { gone };
+        let gone = if is_planted("lost-copies-stay-lost") { 0 } else { gone };
         let unassigned = wanted.saturating_sub(partition.replicas.len());
         wanted.saturating_sub(staying).min(gone + unassigned)
     }

@@ -9,7 +9,7 @@ use crate::cluster::metadata::Partition;
 use crate::cluster::placement::{Candidates, Move};
 use crate::ids::DiskId;
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The level of a node that carries exactly the share of the load that its weight calls for.
 const FAIR: u64 = 10_000;
@@ -201,7 +201,7 @@ impl NodeLoads {
             let possible = options(partition, from).into_iter();
             possible.filter(|to| targets.contains(to)).filter_map(move |to| {
                 let (before, moved) = (self.level(to), self.level_of(to, bytes));
-                let is_gain = match planted(Bug::LoadMovesWithoutGain) {
+                let is_gain = match is_planted("load-moves-without-gain") {
                     true => before < source,
                     false => before + moved + GAIN_MIN.max(moved / GAIN_MIN_OF_MOVED) <= source,
                 };

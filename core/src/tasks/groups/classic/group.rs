@@ -17,7 +17,7 @@ use crate::tasks::groups::classic_protocol::{
 use crate::tasks::groups::group::MEMBERS_MAX;
 use crate::tasks::groups::protocol::{GroupDescription, MemberDescription};
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of removed members that a group remembers.
 const DEPARTED_MAX: usize = 64;
@@ -210,8 +210,8 @@ impl ClassicGroup {
         is_transactional: bool,
         now: Time,
     ) -> Result<(), ClassicError> {
-        if from.generation < self.row.generation && planted(Bug::ZombieCommitsOffset)
-            || is_transactional && planted(Bug::ZombieCommitsInTransaction)
+        if from.generation < self.row.generation && is_planted("zombie-commits-offset")
+            || is_transactional && is_planted("zombie-commits-in-transaction")
         {
             return Ok(());
         }
@@ -250,7 +250,7 @@ impl ClassicGroup {
     pub(super) fn renew(&mut self, id: &str, now: Time) {
         if let Some((session, member)) = self.sessions.get_mut(id).zip(self.row.members.get(id)) {
             let mut timeout = member.profile.session_timeout;
-            if member.profile.instance.is_some() && planted(Bug::StaticMemberOutlivesSession) {
+            if member.profile.instance.is_some() && is_planted("static-member-outlives-session") {
                 timeout *= 10;
             }
             (session.heartbeat, session.expires) = (now, now + timeout);
@@ -281,7 +281,7 @@ impl ClassicGroup {
         }
         let is_ignored = self.row.state == ClassicState::Stable
             && !self.sessions.is_empty()
-            && planted(Bug::ExpiryStartsNoRebalance);
+            && is_planted("expiry-starts-no-rebalance");
         if is_over || !gone.is_empty() && !is_ignored {
             self.prepare_rebalance(now);
             self.try_complete_join(now);

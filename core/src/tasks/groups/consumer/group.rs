@@ -16,7 +16,7 @@ use crate::tasks::groups::group::MEMBERS_MAX;
 use crate::tasks::groups::protocol::{GroupDescription, MemberDescription};
 use crate::time::Time;
 use crate::wire;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// A group whose latest members used the consumer protocol.
 #[derive(Debug, Default)]
@@ -122,7 +122,7 @@ impl ConsumerGroup {
     pub(super) fn check_commit(&self, from: &Committer) -> Result<(), ClassicError> {
         let member = self.members.get(&from.member).ok_or(ClassicError::UnknownMember)?;
         let is_current = (member.commit_epoch..=member.epoch).contains(&from.generation)
-            || planted(Bug::StaleEpochCommits);
+            || is_planted("stale-epoch-commits");
         if is_current { Ok(()) } else { Err(ClassicError::StaleEpoch) }
     }
 
@@ -225,7 +225,7 @@ impl ConsumerGroup {
         let is_released = |partitions: &PartitionSet| {
             partitions.is_empty()
                 || owned.is_some_and(|owned| owned.is_disjoint(partitions))
-                || planted(Bug::RevocationNotAwaited)
+                || is_planted("revocation-not-awaited")
         };
         if self.is_reconciled(id, member) || !is_released(&member.revoking) {
             return;

@@ -18,7 +18,7 @@ use crate::tasks::groups::protocol::{GroupDescription, GroupReply};
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::time::Time;
 use crate::wire;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The interval at which a write that exceeded a limit is retried.
 const WRITE_RETRY: Duration = Duration::from_millis(200);
@@ -208,7 +208,7 @@ impl ConsumerGroups {
         while let Some(member) = group.dirty.first() {
             let key = rows::key(id, member);
             let written = match group.members.get(member) {
-                Some(_) if planted(Bug::AssignmentNotStored) => Ok(()),
+                Some(_) if is_planted("assignment-not-stored") => Ok(()),
                 Some(row) => ctx.put(&key, wire::encode(&Value::Member(Box::new(row.clone())))),
                 None if member.is_empty() => {
                     ctx.put(&key, wire::encode(&Value::Group(group.row.clone())))

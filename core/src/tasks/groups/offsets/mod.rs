@@ -32,7 +32,7 @@ use crate::error::Refused;
 use crate::ids::{ChangeIndex, KafkaProducer, PartitionId, RequestId, SubscriptionId};
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::time::Time;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The longest time that the reply to a commit waits for the cursors, so that `/offsets` shows it.
 const APPLY_WAIT: Duration = Duration::from_secs(2);
@@ -224,7 +224,7 @@ impl Offsets {
             if known.is_none() && ctx.check_writable().is_ok() {
                 self.settled.import(key, vacancy);
             }
-            let is_unstable = unstable.contains(id) && !planted(Bug::UnstableOffsetServed);
+            let is_unstable = unstable.contains(id) && !is_planted("unstable-offset-served");
             PendingOffset { unapplied: known, is_unstable }
         });
         OffsetsReply::Pending(pending.collect())
@@ -258,7 +258,7 @@ impl Offsets {
         rows: Vec<(PartitionId, CommitRow)>,
         ctx: &mut TaskContext<'_>,
     ) -> Written {
-        if !planted(Bug::TransactionRewindsCommit) {
+        if !is_planted("transaction-rewinds-commit") {
             let rank = |partition| rows.iter().any(|(id, _)| *id == partition).then_some(u64::MAX);
             self.transactions.supersede(group.0, rank, ctx);
         }

@@ -14,7 +14,7 @@ use crate::ids::{Generation, PartitionId, RequestId, SubscriptionId};
 use crate::tasks::runtime::{TABLE_BYTES_MAX, TaskContext};
 use crate::time::Time;
 use crate::wire;
-use crate::zoo::{Bug, planted};
+use crate::zoo::is_planted;
 
 /// The size of the rows from which none is added. Further offsets are read from their cursors.
 const BYTES_MAX: usize = 2 << 30;
@@ -71,7 +71,7 @@ impl Settled {
     ) -> bool {
         let name = row_key(key);
         let old_bytes = ctx.read(&name).map(|old| old.len());
-        if old_bytes.is_some() && planted(Bug::SettledOffsetKept) {
+        if old_bytes.is_some() && is_planted("settled-offset-kept") {
             return true;
         }
         let has_room = match ctx.is_table_large() {
