@@ -1,6 +1,6 @@
 """Measures backups of three nodes into MinIO. See docs/reference/benchmarks.md.
 
-Usage: SPRAWL_BINARIES=target/release python3 -B tools/bench/backup.py [MEGABYTES]
+Usage: SPRAWL_BINARIES=target/fast python3 -B tools/bench/backup.py [MEGABYTES]
 
 It needs `minio` on the PATH, and the package `confluent-kafka`.
 """

@@ -1,6 +1,6 @@
 """Measures a GROUP BY over many keys, and its failover. See docs/reference/benchmarks.md.
 
-Usage: SPRAWL_BINARIES=target/release python3 -B tools/bench/group_by.py [KEYS]
+Usage: SPRAWL_BINARIES=target/fast python3 -B tools/bench/group_by.py [KEYS]
 """
 
 import contextlib

@@ -1,6 +1,6 @@
 """Measures a mirror's lag between two clusters of three nodes. See docs/reference/benchmarks.md.
 
-Usage: SPRAWL_BINARIES=target/release python3 -B tools/bench/mirror_lag.py [RATE]
+Usage: SPRAWL_BINARIES=target/fast python3 -B tools/bench/mirror_lag.py [RATE]
 """
 
 import statistics

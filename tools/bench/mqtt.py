@@ -1,6 +1,6 @@
 """Measures MQTT beside mosquitto, and a fleet on three nodes. See docs/reference/benchmarks.md.
 
-Usage: SPRAWL_BINARIES=target/release python3 -B tools/bench/mqtt.py rates|fleet [SCALE]
+Usage: SPRAWL_BINARIES=target/fast python3 -B tools/bench/mqtt.py rates|fleet [SCALE]
 
 `rates` needs `mosquitto` on the PATH. SCALE, such as 0.1, shrinks the fleet.
 """

@@ -1,6 +1,6 @@
 """Measures SQL jobs on auction bids, after the Nexmark benchmark. See docs/reference/benchmarks.md.
 
-Usage: SPRAWL_BINARIES=target/release python3 -B tools/bench/nexmark.py [BIDS]
+Usage: SPRAWL_BINARIES=target/fast python3 -B tools/bench/nexmark.py [BIDS]
 """
 
 import http.client

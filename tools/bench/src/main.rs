@@ -1,6 +1,6 @@
 //! Benchmarks a node against baselines measured in the same run.
 //!
-//! `cargo run --release -p sprawl-bench -- [DIRECTORY [SUITE]]`
+//! `target/fast/sprawl-bench [DIRECTORY [SUITE]]`
 //!
 //! The directory selects the disk. The suite is one of `batches` (the default; a number runs that
 //! batch size only), `sustained [CASE…]`, `sizes`, `latency`, `delays`, `overload`, `archive`,

@@ -45,7 +45,7 @@ impl Node {
     pub(crate) fn start_with(folder: &Path, flags: &[&str]) -> anyhow::Result<Self> {
         let mut command = Command::new(program()?);
         let node = NodeProcess::launch(command.args(flags).arg("--data-dir").arg(folder));
-        node.map(Self).context("failed to start a node; is it built with cargo build --release?")
+        node.map(Self).context("failed to start a node; build it with `make fast`")
     }
 
     /// Starts `count` nodes and waits until they form a cluster.

@@ -1,7 +1,7 @@
 //! Measures the metadata at 100 000 partitions: memory use, and the time to apply a change that
 //! affects 1 000 of them.
 //!
-//! `cargo run --release -p sprawl-bench --bin metadata-cost`
+//! `target/fast/metadata-cost`
 
 use std::net::SocketAddr;
 use std::time::Instant;

@@ -1,6 +1,6 @@
 //! Benchmarks peer RPC against a plain TCP echo of the same bytes.
 //!
-//! `cargo run --release -p sprawl-bench --bin peer-echo [SECONDS]`. Client and server run on the
+//! `target/fast/peer-echo [SECONDS]`. Client and server run on the
 //! same machine, each on its own thread.
 
 use std::net::SocketAddr;

@@ -1,6 +1,6 @@
 //! Benchmarks each RocksDB WAL recovery mode against plain append + fdatasync.
 //!
-//! `cargo run --release -p sprawl-bench --bin recovery-modes [FOLDER [ROUNDS]]`
+//! `target/fast/recovery-modes [FOLDER [ROUNDS]]`
 //!
 //! Every write method keeps its files for the whole run and is measured once per round, so that
 //! disk and background noise affect all alike. The result for a method is the median, over the
