@@ -20,10 +20,11 @@ from nodes import Node, reserve_port
 
 # The directory format of the current binaries, without Kafka clients.
 FORMAT = 5
-# The format after a ROTATION and a pack, which no release supports.
+# The format after a ROTATION and a pack, which no release before a9504302 supports.
 NEWEST_FORMAT = 8
+ROTATION_LEVEL = 7
 ROTATION = ("POST", "/auth/tokens/app/rotate", {})
-# The format of release 0f7b3ea, which lacks NEW_FEATURES. Release f0cfa51 has them, and FORMAT.
+# The format of release 0f7b3ea, which lacks NEW_FEATURES. Later releases have them, and FORMAT.
 FIRST_FORMAT = 1
 # Only fixtures need fixed ports.
 PORTS.update({name: reserve_port() for name in NODES})
@@ -139,6 +140,8 @@ def main():
         cluster.settle()
 
         old_format = directory_format(cluster, NODES[0])
+        # The releases before a9504302 do not report their level, which is at most 6.
+        old_level = cluster.get("/status").get("feature_level", 6)
         for upgraded, node in enumerate(NODES[:2], 1):
             restart(node)
             if old_format == FIRST_FORMAT:
@@ -148,7 +151,9 @@ def main():
             assert formats == [FORMAT] * upgraded + [old_format] * (3 - upgraded)
         if old_format == FORMAT:
             cluster.call("POST", "/auth/tokens", {"name": "app"})
-            assert status(cluster, NODES[0], *ROTATION) == 409, "a rotation beside the release"
+            # A rotation that succeeds would raise the format, so it waits until the end.
+            if old_level < ROTATION_LEVEL:
+                assert status(cluster, NODES[0], *ROTATION) == 409, "a rotation beside the release"
             # A node can go back while its format is unchanged.
             restart(NODES[0], released)
         restart(NODES[0])

@@ -18,8 +18,9 @@ from paho.mqtt import client as mqtt
 
 PATIENCE_SECONDS = 120
 KEYS = 12
-# The feature level of release f0cfa51, the first with these clients.
-RELEASED_LEVEL = 6
+# The feature level of the current binaries. Release f0cfa51, the first with these clients, has
+# level 6, and release a9504302 has level 9.
+CURRENT_LEVEL = 9
 
 
 class Orders:
@@ -150,7 +151,7 @@ def upgrade(nodes, mqtt_ports, current):
         node.wait_until_ready()
         wait_for("replicas in sync", lambda n=node: is_in_sync(n), PATIENCE_SECONDS)
         if node is nodes[-1]:
-            wait_for("a new feature level", lambda: level() > RELEASED_LEVEL, PATIENCE_SECONDS)
+            wait_for("the current level", lambda: level() == CURRENT_LEVEL, PATIENCE_SECONDS)
         orders.check()
         sessions.check()
     print("Kafka clients, MQTT sessions and SQL jobs continued after each restart")
