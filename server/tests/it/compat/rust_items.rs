@@ -13,3 +13,4 @@ macro_rules! members {
 
 include!("../../fixtures/rust-items-0.1.0.txt");
 include!("../../fixtures/rust-items-f0cfa51.txt");
+include!("../../fixtures/rust-items-a9504302.txt");
