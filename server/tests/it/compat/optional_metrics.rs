@@ -22,7 +22,8 @@ use crate::security::{ADMIN_TOKEN, request_as};
 use crate::tiering::create_store_dir;
 
 /// The starts of the samples that appear only once a background task has run.
-const LATE_SAMPLES: [&str; 14] = [
+const LATE_SAMPLES: [&str; 16] = [
+    "sprawl_clients_refused_total{",
     "sprawl_data_limit_bytes ",
     "sprawl_encryption_archive_current ",
     "sprawl_group_lag_messages{",
@@ -33,6 +34,7 @@ const LATE_SAMPLES: [&str; 14] = [
     "sprawl_mirror_lag_seconds{",
     "sprawl_mirror_received_bytes_total{",
     "sprawl_mqtt_sessions{",
+    "sprawl_process_cpu_seconds_total ",
     "sprawl_quota_stored_bytes{",
     "sprawl_recommended_nodes ",
     "sprawl_sql_job_failed{",
@@ -64,6 +66,8 @@ pub(super) fn offered() -> BTreeSet<String> {
         assert!(reply.status < 300, "{path}: {}", reply.json());
     }
     call_other_protocols(&node);
+    // The counter of refused clients has no sample before the first refusal.
+    assert_eq!(request_as(&node.address, "wrong-token", "GET", "/topics", "").status, 401);
     eventually(&format!("samples of {LATE_SAMPLES:?}"), || {
         let text = String::from_utf8(send("GET", "/metrics", "").body).expect("metrics are text");
         let has = |start: &&str| text.lines().any(|line| line.starts_with(start));
