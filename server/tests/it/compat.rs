@@ -11,6 +11,7 @@ mod optional_metrics;
 mod rust_items;
 mod secured;
 mod stored;
+mod tasks;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -50,18 +50,22 @@ fn replay(address: &str, exchange: &Exchange) {
     });
 }
 
+/// Replays a recorded list of exchanges, in order.
+pub(super) fn replay_all(address: &str, recorded: &Value) {
+    let exchanges = Vec::<Exchange>::deserialize(recorded).expect("a valid recording");
+    assert!(!exchanges.is_empty());
+    for exchange in &exchanges {
+        replay(address, exchange);
+    }
+}
+
 #[test]
 fn catalog_and_task_state_reopen_and_jobs_continue() {
     let _ports = lock_fixture_ports();
     for path in fixtures("catalog-") {
         let fixture = Fixture::unpack(&path);
-        let exchanges = Vec::<Exchange>::deserialize(&fixture.recording["exchanges"]);
-        let exchanges = exchanges.expect("a valid recording");
-        assert!(!exchanges.is_empty());
         let node = fixture.launch("node-1", "7101");
         node.wait_until_ready();
-        for exchange in &exchanges {
-            replay(&node.address, exchange);
-        }
+        replay_all(&node.address, &fixture.recording["exchanges"]);
     }
 }
