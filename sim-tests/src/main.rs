@@ -25,6 +25,8 @@ mod invariants;
 mod panics;
 #[cfg(madsim)]
 mod plan;
+#[cfg(all(madsim, test))]
+mod scripted;
 #[cfg(madsim)]
 mod search;
 #[cfg(madsim)]

@@ -35,6 +35,8 @@ mod protocol_process;
 mod replicas;
 mod schemas;
 mod schemas_plan;
+#[cfg(test)]
+pub(crate) mod scripted_world;
 mod secure_process;
 mod security;
 mod security_plan;

@@ -28,8 +28,9 @@ pub(super) async fn serve(
     plan: &ClusterPlan,
     host: IpAddr,
     entropy: [u8; 32],
+    features: Features,
 ) -> ExitReason {
-    let clients = serve_clients(node.clone(), plan, host, entropy, Features::default());
+    let clients = serve_clients(node.clone(), plan, host, entropy, features);
     tokio::select! {
         biased;
         reason = node.ended() => reason,

@@ -13,6 +13,8 @@ use sprawl_core::broker::log::Replica;
 use sprawl_core::ids::{Boot, DiskId, EntryIndex, PartitionId};
 use sprawl_io::data_dir::{self, IDENTITY_FILE};
 use sprawl_io::handle::NodeHandle;
+use sprawl_io::start::Options;
+use sprawl_server::settings::Features;
 
 use super::observer::{ClusterObserver, NodeTrace};
 use super::plan::ClusterPlan;
@@ -26,6 +28,8 @@ use crate::event_log::MachineStatus;
 use crate::invariants::{DiskDefect, ExitCause, ProcessExit};
 use crate::plan::SimRng;
 
+/// The port on which a node listens to other nodes.
+pub(super) const PEER_PORT: u16 = 7_946;
 /// Wall clock error beyond which a dedup window may drop ids too early.
 const FAR_OFF_MS: u64 = 60_000;
 
@@ -34,6 +38,14 @@ const FAR_OFF_MS: u64 = 60_000;
 enum RngStream {
     Machine = 20_000,
     Drift = 21_000,
+}
+
+/// The settings of a process that a scripted test starts. Such a process always serves HTTP.
+#[derive(Clone)]
+pub(super) struct Overrides {
+    /// Changes the options that the plan gives.
+    pub(super) configure: Arc<dyn Fn(&mut Options) + Send + Sync>,
+    pub(super) features: Features,
 }
 
 /// The state of a machine, which decides whether a fault may target it.
@@ -107,6 +119,7 @@ struct Inner {
     old: (bool, bool),
     /// Number of starts, kills, exits, pauses and resumes.
     disruptions: u64,
+    overrides: Option<Overrides>,
 }
 
 impl Machine {
@@ -135,6 +148,7 @@ impl Machine {
             shutting_down: false,
             old: (false, plan.upgrades_ms.len() > number),
             disruptions: 0,
+            overrides: None,
         };
         Self {
             number,
@@ -272,6 +286,13 @@ impl Machine {
             .init(move || process.clone().run_process())
             .build();
         self.lock().id = Some(node.id());
+    }
+
+    /// Starts or restarts the process with the settings of a scripted test.
+    #[cfg(test)]
+    pub(super) fn start_with(&self, overrides: Overrides) {
+        self.lock().overrides = Some(overrides);
+        self.start();
     }
 
     /// Kills the process. With `power`, the machine also loses power.

@@ -15,7 +15,7 @@ use sprawl_io::data_dir::Name;
 use sprawl_io::encryption::EncryptedDisk;
 use sprawl_io::start::{Cluster, Options, start};
 
-use super::{Machine, RngStream, ip};
+use super::{Machine, PEER_PORT, RngStream, ip};
 use crate::env::clock::SimClock;
 use crate::event_log::MachineStatus;
 use crate::invariants::ExitCause;
@@ -23,9 +23,6 @@ use crate::plan::{RETENTION_AFTER_DUE, SimRng};
 use crate::trace::SharedObserver;
 use crate::worlds::cluster::protocol_process;
 use crate::worlds::cluster::secure_process::{HTTP_PORT, SecureProcess};
-
-/// The peer port.
-const PORT: u16 = 7_946;
 
 impl Machine {
     /// Returns the drift of the machine's clocks in parts per million; positive means fast.
@@ -39,7 +36,7 @@ impl Machine {
     fn seeds(&self) -> BTreeSet<SocketAddr> {
         let initial = (self.first_peer.unwrap_or(0)..).take(self.plan.starts_ms.len());
         let initial = initial.map(|seed| self.net.address_of(ip(seed)));
-        initial.chain(self.net.changed_addresses()).map(|seed| (seed, PORT).into()).collect()
+        initial.chain(self.net.changed_addresses()).map(|seed| (seed, PEER_PORT).into()).collect()
     }
 
     pub(super) async fn run_process(self) {
@@ -95,9 +92,13 @@ impl Machine {
 
     async fn serve(&self) -> (ExitCause, String) {
         let clock = SimClock::start(self.began, self.wall_error.clone()).with_drift(self.drift());
-        let address: SocketAddr = (self.address(), PORT).into();
+        let address: SocketAddr = (self.address(), PEER_PORT).into();
         let (disk, mut options) = (self.disk(), self.options(address));
         self.deployment.iter().for_each(|deployment| deployment.configure(&mut options));
+        let overrides = self.lock().overrides.clone();
+        if let Some(overrides) = &overrides {
+            (overrides.configure)(&mut options);
+        }
         // The old version has only the cluster key.
         let secure = self.deployment.as_ref().filter(|_| !self.is_old()).map(|deployment| {
             let trace = self.observer.for_machine(self.number);
@@ -128,12 +129,15 @@ impl Machine {
         if self.plan.routing && !self.is_old() {
             tokio::spawn(node.clone().bypass_congested_links());
         }
-        let has_clients = protocol_process::is_needed(&self.plan) || self.first_peer.is_some();
+        let has_clients = protocol_process::is_needed(&self.plan)
+            || self.first_peer.is_some()
+            || overrides.is_some();
+        let features = overrides.map(|overrides| overrides.features).unwrap_or_default();
         let ended = match &secure {
-            Some(secure) => secure.serve(&node, &self.plan).await,
+            Some(secure) => secure.serve(&node, &self.plan, features).await,
             None if has_clients && !self.is_old() => {
                 let entropy = self.lock().rng.entropy();
-                protocol_process::serve(&node, &self.plan, ip(self.number), entropy).await
+                protocol_process::serve(&node, &self.plan, ip(self.number), entropy, features).await
             }
             None => node.ended().await,
         };

@@ -157,23 +157,33 @@ impl SecureProcess {
     }
 
     /// Serves clients and follows the deployed keys until the node exits.
-    pub(super) async fn serve(&self, node: &NodeHandle, plan: &ClusterPlan) -> ExitReason {
+    pub(super) async fn serve(
+        &self,
+        node: &NodeHandle,
+        plan: &ClusterPlan,
+        features: Features,
+    ) -> ExitReason {
         self.trace.on_first_view(&node.view());
         tokio::select! {
             biased;
             reason = node.ended() => reason,
             never = self.follow_cluster_keys(node) => match never {},
             never = self.follow_root_keys(node) => match never {},
-            never = self.serve_clients(node.clone(), plan) => match never {},
+            never = self.serve_clients(node.clone(), plan, features) => match never {},
         }
     }
 
-    async fn serve_clients(&self, node: NodeHandle, plan: &ClusterPlan) -> Infallible {
+    async fn serve_clients(
+        &self,
+        node: NodeHandle,
+        plan: &ClusterPlan,
+        features: Features,
+    ) -> Infallible {
         let entropy = SimRng::new(self.seed, RngStream::Server as u64).entropy();
         let admin_token = Some(SecretHash::of(ADMIN_TOKEN.as_bytes()));
         let audit = AuditSettings { has_topic: true, ..AuditSettings::default() };
         let security = SecuritySettings { admin_token, audit, ..SecuritySettings::default() };
-        let features = Features { security, ..Features::default() };
+        let features = Features { security, ..features };
         serve_clients(node, plan, ip(self.trace.machine), entropy, features).await
     }
 

@@ -1,0 +1,18 @@
+//! Scripted tests: ordinary tests that start simulated nodes, send them HTTP requests, inject
+//! faults and advance time. `docs/simulation/scripted-tests.md` explains how to write one.
+
+mod appends;
+mod authorization;
+mod auto_split;
+mod bootstrap;
+mod delivery;
+mod failover;
+mod forwarding;
+mod group_failover;
+mod groups;
+mod harness;
+mod health;
+mod membership;
+mod placement;
+mod quotas;
+mod under_load;
