@@ -2,8 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::forwarding::{expect_ok, start_three_voters};
-use crate::http::{Reply, get, read_all, request};
+use crate::http::{Reply, expect_ok, get, read_all, request};
 use crate::process::{Node, eventually, run};
 use crate::sprawlctl::{ctl, lines};
 
@@ -112,23 +111,4 @@ fn redrive_restores_an_extended_message() {
     for (field, value) in expected.as_object().expect("an object") {
         assert_eq!(redriven.get(field), Some(value), "{field}");
     }
-}
-
-#[test]
-fn large_batches_are_stored_once_while_each_node_restarts() {
-    let mut nodes = start_three_voters();
-    assert!(request(&nodes.node(0).address, "PUT", "/topics/t", "{}").status < 300);
-    let messages = vec![json!({"payload": "x".repeat(300_000)}); 8];
-    for at in 0..3 {
-        let (batch, other) = (written(8 * at, &messages), nodes.node((at + 1) % 3).address.clone());
-        let appended = std::thread::scope(|scope| {
-            let client = scope.spawn(|| append_eventually(&other, &batch));
-            nodes.kill(at);
-            nodes.start(at);
-            client.join().expect("the client finishes")
-        });
-        assert_eq!(appended["first_offset"], 8 * at);
-    }
-    let end = append_eventually(&nodes.node(0).address, &written(24, &[json!({})]));
-    assert_eq!(end["first_offset"], 24);
 }

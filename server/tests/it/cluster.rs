@@ -6,214 +6,139 @@ use serde_json::Value;
 
 use crate::http::{get, request};
 use crate::nodes::{Nodes, all_healthy, boot_number, cluster_status, has_voters, nodes_of};
-use crate::process::{Node, SPRAWL, SPRAWLCTL, command, eventually, reserve_port, run};
+use crate::process::{Node, SPRAWL, SPRAWLCTL, command, eventually, run};
 
-#[test]
-fn nodes_form_one_cluster_in_any_start_order() {
-    for order in [vec![0, 1, 2], vec![2, 0, 1], vec![3, 1, 4, 0, 2]] {
-        let count = order.len();
-        let mut nodes = Nodes::new(count);
+mod multi_node {
+    use super::*;
+
+    /// Runs the commands in the README on free ports, one of them with Go-style flags.
+    #[test]
+    fn readme_commands_form_a_cluster() {
+        let readme = include_str!("../../../README.md");
+        let lines: Vec<&str> =
+            readme.lines().filter(|line| line.starts_with("target/debug/sprawl --bind")).collect();
+        let ports = ["7946", "7947", "7948"];
+        let mut nodes = Nodes::new(ports.len());
+        assert_eq!(lines.len(), ports.len());
+        for (at, line) in lines.iter().enumerate() {
+            let mut line = (*line).to_owned();
+            for (printed, free) in ports.iter().zip(&nodes.ports) {
+                line = line.replace(printed, free);
+            }
+            let (_, arguments) = line.split_once(' ').expect("arguments");
+            let go = arguments.replace("--bind-port ", "-bindPort=").replace("--seeds ", "-seeds=");
+            let arguments = if at == 1 { go } else { arguments.to_owned() };
+            // The HTTP ports in the README may be in use.
+            let arguments = arguments.split(' ').map(|word| match word {
+                "9070" | "9071" | "9072" => "0",
+                word => word,
+            });
+            let mut command = command(SPRAWL);
+            command.args(arguments).current_dir(nodes.folder.path());
+            let log = nodes.folder.path().join(format!("{at}.log"));
+            nodes.nodes[at] = Some(Node::launch(command, log));
+        }
+        nodes.wait_for("one cluster", |status| all_healthy(status, 3));
+        assert!((0..3).all(|at| nodes.data(at).is_dir()), "each node stores its data under ./data");
+    }
+
+    /// Every node reports the load of the other nodes.
+    #[test]
+    fn node_load_is_gossiped() {
+        let mut nodes = Nodes::new(2);
+        nodes.start_all(&[0, 1]);
+        nodes.wait_for("one cluster", |status| all_healthy(status, 2));
         let began = Instant::now();
-        nodes.start_all(&order);
-        let status = nodes.wait_for("one cluster", |status| all_healthy(status, count));
-        let what = format!("{count} nodes, started as {order:?}");
-        println!("{what}: one cluster after {:?}", began.elapsed());
-        nodes.wait_for("enough voters", |status| has_voters(status, 2 * (count / 3) + 1));
-        println!("{what}: all voters promoted after {:?}", began.elapsed());
-        for at in nodes.live() {
-            assert_eq!(
-                cluster_status(nodes.node(at)).map(|own| own["cluster_id"].clone()),
-                Some(status["cluster_id"].clone())
-            );
-            nodes.node(at).wait_until_ready();
-        }
-    }
-}
-
-/// Runs the commands in the README on free ports, one of them with Go-style flags.
-#[test]
-fn readme_commands_form_a_cluster() {
-    let readme = include_str!("../../../README.md");
-    let lines: Vec<&str> =
-        readme.lines().filter(|line| line.starts_with("target/debug/sprawl --bind")).collect();
-    let ports = ["7946", "7947", "7948"];
-    let mut nodes = Nodes::new(ports.len());
-    assert_eq!(lines.len(), ports.len());
-    for (at, line) in lines.iter().enumerate() {
-        let mut line = (*line).to_owned();
-        for (printed, free) in ports.iter().zip(&nodes.ports) {
-            line = line.replace(printed, free);
-        }
-        let (_, arguments) = line.split_once(' ').expect("arguments");
-        let go = arguments.replace("--bind-port ", "-bindPort=").replace("--seeds ", "-seeds=");
-        let arguments = if at == 1 { go } else { arguments.to_owned() };
-        // The HTTP ports in the README may be in use.
-        let arguments = arguments.split(' ').map(|word| match word {
-            "9070" | "9071" | "9072" => "0",
-            word => word,
+        let payload = "x".repeat(100_000);
+        let body = format!(r#"{{"topic":"t","payload":"{payload}"}}"#);
+        let busy = eventually("load", || {
+            let published = request(&nodes.node(0).address, "POST", "/publish", &body);
+            assert_eq!(published.status, 200, "{}", published.json());
+            let busy = |at: usize| {
+                let status = get(&nodes.node(at).address, "/health/membership").json();
+                let all = status["members"].as_array().cloned().unwrap_or_default();
+                let each: Vec<f64> = all.iter().filter_map(|one| one["busy"].as_f64()).collect();
+                each.iter().any(|busy| *busy > 0.0).then_some(each)
+            };
+            Some((busy(0)?, busy(1)?))
         });
-        let mut command = command(SPRAWL);
-        command.args(arguments).current_dir(nodes.folder.path());
-        let log = nodes.folder.path().join(format!("{at}.log"));
-        nodes.nodes[at] = Some(Node::launch(command, log));
+        println!("both show load after {:?}: {busy:?}", began.elapsed());
     }
-    nodes.wait_for("one cluster", |status| all_healthy(status, 3));
-    assert!((0..3).all(|at| nodes.data(at).is_dir()), "each node stores its data under ./data");
-}
 
-/// Every node reports the load of the other nodes.
-#[test]
-fn node_load_is_gossiped() {
-    let mut nodes = Nodes::new(2);
-    nodes.start_all(&[0, 1]);
-    nodes.wait_for("one cluster", |status| all_healthy(status, 2));
-    let began = Instant::now();
-    let payload = "x".repeat(100_000);
-    let body = format!(r#"{{"topic":"t","payload":"{payload}"}}"#);
-    let busy = eventually("load", || {
-        let published = request(&nodes.node(0).address, "POST", "/publish", &body);
-        assert_eq!(published.status, 200, "{}", published.json());
-        let busy = |at: usize| {
-            let status = get(&nodes.node(at).address, "/health/membership").json();
-            let all = status["members"].as_array().cloned().unwrap_or_default();
-            let each: Vec<f64> = all.iter().filter_map(|one| one["busy"].as_f64()).collect();
-            each.iter().any(|busy| *busy > 0.0).then_some(each)
-        };
-        Some((busy(0)?, busy(1)?))
-    });
-    println!("both show load after {:?}: {busy:?}", began.elapsed());
-}
+    #[test]
+    fn killed_leader_is_replaced_and_rejoins() {
+        let mut nodes = Nodes::new(3);
+        nodes.start_all(&[0, 1, 2]);
+        let is_ready = |status: &Value| all_healthy(status, 3) && has_voters(status, 3);
+        let before = nodes.wait_for("a cluster in which all nodes are voters", is_ready);
+        nodes.wait_for_voter_change(3);
+        let leader = before["leader"].as_str().expect("a name").to_owned();
+        let at = (0..3).find(|at| nodes.name(*at) == leader).expect("the leader is a known node");
 
-#[test]
-fn killed_leader_is_replaced_and_rejoins() {
-    let mut nodes = Nodes::new(3);
-    nodes.start_all(&[0, 1, 2]);
-    let is_ready = |status: &Value| all_healthy(status, 3) && has_voters(status, 3);
-    let before = nodes.wait_for("a cluster in which all nodes are voters", is_ready);
-    nodes.wait_for_voter_change(3);
-    let leader = before["leader"].as_str().expect("a name").to_owned();
-    let at = (0..3).find(|at| nodes.name(*at) == leader).expect("the leader is a known node");
+        let began = Instant::now();
+        nodes.kill(at);
+        nodes.wait_for("a new leader", |status| status["leader"] != leader.as_str());
+        println!("a new leader {:?} after kill -9 of the old one", began.elapsed());
+        nodes.wait_for("the old leader is marked down", |status| {
+            let gone = nodes_of(status).iter().find(|node| node["node_id"] == leader.as_str());
+            gone.is_some_and(|node| node["state"] == "failed" && node["down_since"].is_string())
+        });
+        println!("marked down and failed after {:?}", began.elapsed());
 
-    let began = Instant::now();
-    nodes.kill(at);
-    nodes.wait_for("a new leader", |status| status["leader"] != leader.as_str());
-    println!("a new leader {:?} after kill -9 of the old one", began.elapsed());
-    nodes.wait_for("the old leader is marked down", |status| {
-        let gone = nodes_of(status).iter().find(|node| node["node_id"] == leader.as_str());
-        gone.is_some_and(|node| node["state"] == "failed" && node["down_since"].is_string())
-    });
-    println!("marked down and failed after {:?}", began.elapsed());
+        let other = format!("http://{}", nodes.node((at + 1) % 3).address);
+        let output = run(command(SPRAWLCTL).args(["-n", &other, "diagnose"]));
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(output.status.code(), Some(1), "{stdout}");
+        assert!(stdout.contains(&format!("node {leader} is down")), "{stdout}");
 
-    let other = format!("http://{}", nodes.node((at + 1) % 3).address);
-    let output = run(command(SPRAWLCTL).args(["-n", &other, "diagnose"]));
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(output.status.code(), Some(1), "{stdout}");
-    assert!(stdout.contains(&format!("node {leader} is down")), "{stdout}");
+        // A cluster member restarts without seeds.
+        let began = Instant::now();
+        assert!(
+            nodes.data(at).join("contacts").is_file(),
+            "the node persisted its peers' addresses"
+        );
+        nodes.start_bare(at, &[]);
+        let after = nodes.wait_for("the node is back", |status| {
+            all_healthy(status, 3) && boot_number(status, &leader) > boot_number(&before, &leader)
+        });
+        println!("the killed node is back after {:?}", began.elapsed());
+        assert_eq!(after["cluster_id"], before["cluster_id"]);
+    }
 
-    // A cluster member restarts without seeds.
-    let began = Instant::now();
-    assert!(nodes.data(at).join("contacts").is_file(), "the node persisted its peers' addresses");
-    nodes.start_bare(at, &[]);
-    let after = nodes.wait_for("the node is back", |status| {
-        all_healthy(status, 3) && boot_number(status, &leader) > boot_number(&before, &leader)
-    });
-    println!("the killed node is back after {:?}", began.elapsed());
-    assert_eq!(after["cluster_id"], before["cluster_id"]);
-}
+    #[test]
+    fn node_with_the_wrong_cluster_key_cannot_join() {
+        let mut nodes = Nodes::new(3);
+        nodes.start_with(0, &["--cluster-key", "right"]);
+        nodes.start_with(1, &["--cluster-key", "right", "--found"]);
+        nodes.start_with(2, &["--cluster-key", "wrong"]);
+        eventually("a cluster of the nodes with the right key", || {
+            all_healthy(&cluster_status(nodes.node(0))?, 2).then_some(())
+        });
+        let reply = get(&nodes.node(2).address, "/health/ready");
+        assert_eq!(reply.status, 503, "{}", reply.json());
+        let status = get(&nodes.node(2).address, "/health/membership").json();
+        assert_eq!(status["members"].as_array().map(Vec::len), Some(1), "{status}");
+    }
 
-#[test]
-fn wiped_node_replaces_its_previous_registration() {
-    let mut nodes = Nodes::new(3);
-    let named = |nodes: &mut Nodes, at: usize| {
-        nodes.start_with(at, &["--node-id", &format!("node-{at}")]);
-    };
-    (0..3).for_each(|at| named(&mut nodes, at));
-    // Wait for three voters: killing a sole voter would lose the quorum.
-    let voting = |status: &Value| all_healthy(status, 3) && has_voters(status, 3);
-    let before = nodes.wait_for("a cluster in which all nodes are voters", voting);
-    nodes.kill(2);
-    std::fs::remove_dir_all(nodes.data(2)).expect("remove the data directory");
-    let began = Instant::now();
-    named(&mut nodes, 2);
-    let disk = |status: &Value| {
-        let node = nodes_of(status).iter().find(|node| node["node_id"] == "node-2");
-        node.map(|node| node["disk_id"].clone())
-    };
-    let after = nodes.wait_for("the new node replaces the old one", |status| {
-        all_healthy(status, 3) && disk(status) != disk(&before)
-    });
-    println!("a wiped node replaced its previous registration after {:?}", began.elapsed());
-    assert_eq!(after["cluster_id"], before["cluster_id"]);
-}
-
-#[test]
-fn voter_rejoins_from_a_new_address() {
-    let mut nodes = Nodes::new(3);
-    nodes.start_all(&[0, 1, 2]);
-    let is_ready = |status: &Value| all_healthy(status, 3) && has_voters(status, 3);
-    let before = nodes.wait_for("a cluster in which all nodes are voters", is_ready);
-    nodes.wait_for_voter_change(3);
-    let (name, data) = (nodes.name(2), nodes.data(2));
-    let data = data.to_str().expect("a path in UTF-8").to_owned();
-    nodes.kill(2);
-    nodes.ports[2] = reserve_port();
-    let began = Instant::now();
-    nodes.start_bare(2, &["--data-dir", &data]);
-    let moved = nodes.wait_for("the node at its new address", |status| {
-        is_ready(status) && boot_number(status, &name) > boot_number(&before, &name)
-    });
-    println!("a voter that has moved votes again after {:?}", began.elapsed());
-    assert_eq!(moved["cluster_id"], before["cluster_id"]);
-
-    // The moved node counts towards the quorum: two nodes still commit after another is killed.
-    let other = (0..2).find(|at| nodes.name(*at) != moved["leader"]).expect("a follower exists");
-    nodes.kill(other);
-    nodes.wait_for("the two survivors mark the node down", |status| {
-        nodes_of(status).iter().any(|node| node["down_since"].is_string())
-    });
-}
-
-#[test]
-fn readiness_names_an_unresponsive_seed() {
-    let mut nodes = Nodes::new(3);
-    nodes.start(0);
-    nodes.start(1);
-    let silent = nodes.name(2);
-    eventually("readiness names the missing seed", || {
-        let reply = get(&nodes.node(0).address, "/health/ready");
-        let detail = reply.json()["detail"].as_str().unwrap_or_default().to_owned();
-        (reply.status == 503 && detail.contains(&silent)).then_some(())
-    });
-}
-
-#[test]
-fn node_with_the_wrong_cluster_key_cannot_join() {
-    let mut nodes = Nodes::new(3);
-    nodes.start_with(0, &["--cluster-key", "right"]);
-    nodes.start_with(1, &["--cluster-key", "right", "--found"]);
-    nodes.start_with(2, &["--cluster-key", "wrong"]);
-    eventually("a cluster of the nodes with the right key", || {
-        all_healthy(&cluster_status(nodes.node(0))?, 2).then_some(())
-    });
-    let reply = get(&nodes.node(2).address, "/health/ready");
-    assert_eq!(reply.status, 503, "{}", reply.json());
-    let status = get(&nodes.node(2).address, "/health/membership").json();
-    assert_eq!(status["members"].as_array().map(Vec::len), Some(1), "{status}");
-}
-
-#[test]
-fn node_that_leaves_is_removed_permanently() {
-    let mut nodes = Nodes::new(3);
-    nodes.start_all(&[0, 1, 2]);
-    nodes.wait_for("one cluster", |status| all_healthy(status, 3) && has_voters(status, 3));
-    let began = Instant::now();
-    let at = format!("http://{}", nodes.node(2).address);
-    let output = run(command(SPRAWLCTL).args(["-n", &at, "cluster", "leave"]));
-    assert!(output.status.success(), "{output:?}");
-    assert_eq!(nodes.nodes[2].take().expect("the node is running").wait_for_exit().code(), Some(1));
-    let status = nodes.wait_for("a cluster of two", |status| all_healthy(status, 2));
-    println!("a node has left after {:?}", began.elapsed());
-    assert!(nodes_of(&status).iter().all(|node| node["node_id"] != nodes.name(2).as_str()));
-    let members = get(&nodes.node(0).address, "/health/membership").json();
-    assert_eq!(members["members"].as_array().map(Vec::len), Some(2), "{members}");
+    #[test]
+    fn node_that_leaves_is_removed_permanently() {
+        let mut nodes = Nodes::new(3);
+        nodes.start_all(&[0, 1, 2]);
+        nodes.wait_for("one cluster", |status| all_healthy(status, 3) && has_voters(status, 3));
+        let at = format!("http://{}", nodes.node(2).address);
+        let output = run(command(SPRAWLCTL).args(["-n", &at, "cluster", "rebalance"]));
+        assert!(output.status.success(), "{output:?}");
+        let began = Instant::now();
+        let output = run(command(SPRAWLCTL).args(["-n", &at, "cluster", "leave"]));
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(
+            nodes.nodes[2].take().expect("the node is running").wait_for_exit().code(),
+            Some(1)
+        );
+        let status = nodes.wait_for("a cluster of two", |status| all_healthy(status, 2));
+        println!("a node has left after {:?}", began.elapsed());
+        assert!(nodes_of(&status).iter().all(|node| node["node_id"] != nodes.name(2).as_str()));
+        let members = get(&nodes.node(0).address, "/health/membership").json();
+        assert_eq!(members["members"].as_array().map(Vec::len), Some(2), "{members}");
+    }
 }

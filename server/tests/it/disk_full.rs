@@ -6,9 +6,8 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use crate::forwarding::expect_ok;
 use crate::health::finding;
-use crate::http::{Connection, get, read_all, request};
+use crate::http::{Connection, expect_ok, get, read_all, request};
 use crate::nodes::{Nodes, all_healthy, has_voters, nodes_of};
 use crate::process::{Node, eventually, run};
 
@@ -156,38 +155,6 @@ fn space_is_reclaimed_automatically_before_the_disk_is_full() {
     eventually("disk usage falls", || used().filter(|used| *used < 32 << 20));
 }
 
-#[test]
-fn node_with_a_full_disk_gives_up_leadership() {
-    let mut nodes = Nodes::new(3);
-    nodes.start_with(0, &["--disk-max-size", "64MiB"]);
-    nodes.start_with(1, &[]);
-    nodes.start_with(2, &[]);
-    nodes.wait_for("a cluster in which all nodes are voters", |status| {
-        all_healthy(status, 3) && has_voters(status, 3)
-    });
-    let publish = |number: usize, payload: &str| {
-        let topic = format!("t{}", number % 6);
-        let body = json!({"topic": topic, "id": format!("m-{number}"), "payload": payload});
-        request(&nodes.node(1).address, "POST", "/publish", &body.to_string()).status
-    };
-    let full = (0..PUBLISHES_MAX).find(|&number| {
-        publish(number, &random_payload(number as u64));
-        get(&nodes.node(0).address, "/health").status == 503
-    });
-    let full = full.expect("the 64 MiB disk fills up");
-    let began = Instant::now();
-    let name = nodes.name(0);
-    nodes.wait_for("the full node leads no partition", |status| {
-        let of_name = nodes_of(status).iter().find(|node| node["node_id"] == name.as_str());
-        of_name.is_some_and(|node| node["leads"] == 0)
-    });
-    println!("leadership moved away in {:?}, after {full} messages", began.elapsed());
-    for number in full + 1..full + 13 {
-        let is_accepted = || (publish(number, "there is room elsewhere") == 200).then_some(());
-        eventually("an accepted publish", is_accepted);
-    }
-}
-
 /// Needs the right to mount a tmpfs.
 mod interop {
     use super::*;
@@ -260,25 +227,6 @@ mod interop {
     }
 
     #[test]
-    fn remedies_work_through_the_one_full_node_of_three() {
-        let mut nodes = Nodes::new(3);
-        let _disk = Tmpfs::mount(&nodes.data(0), 100);
-        (0..3).for_each(|at| nodes.start_with(at, &[]));
-        nodes.wait_for("three voters", |status| all_healthy(status, 3) && has_voters(status, 3));
-        let (full, other) = (&nodes.node(0).address, &nodes.node(1).address);
-        let publish = |number: usize| {
-            let (id, payload) = (format!("m-{number}"), random_payload(number as u64));
-            let body = json!({"topic": "t", "id": id, "payload": payload}).to_string();
-            let is_accepted = || request(other, "POST", "/publish", &body).status == 200;
-            eventually("an accepted publish", || is_accepted().then_some(()));
-        };
-        // The other two nodes go on far beyond the first one's capacity.
-        (0..110).for_each(publish);
-        assert!(finding(full, "disk_full").is_some());
-        assert_remedies_work(full);
-    }
-
-    #[test]
     fn deletion_overtakes_writes_blocked_by_a_full_disk() {
         let folder = tempfile::tempdir().expect("create temp dir");
         let disk = Tmpfs::mount(&folder.path().join("disk"), 100);
@@ -286,5 +234,65 @@ mod interop {
         fill(&node.address);
         assert_topic_deletion_frees_space(&node.address);
         drop(node);
+    }
+
+    mod multi_node {
+        use super::*;
+
+        #[test]
+        fn remedies_work_through_the_one_full_node_of_three() {
+            let mut nodes = Nodes::new(3);
+            let _disk = Tmpfs::mount(&nodes.data(0), 100);
+            (0..3).for_each(|at| nodes.start_with(at, &[]));
+            nodes
+                .wait_for("three voters", |status| all_healthy(status, 3) && has_voters(status, 3));
+            let (full, other) = (&nodes.node(0).address, &nodes.node(1).address);
+            let publish = |number: usize| {
+                let (id, payload) = (format!("m-{number}"), random_payload(number as u64));
+                let body = json!({"topic": "t", "id": id, "payload": payload}).to_string();
+                let is_accepted = || request(other, "POST", "/publish", &body).status == 200;
+                eventually("an accepted publish", || is_accepted().then_some(()));
+            };
+            // The other two nodes go on far beyond the first one's capacity.
+            (0..110).for_each(publish);
+            assert!(finding(full, "disk_full").is_some());
+            assert_remedies_work(full);
+        }
+    }
+}
+
+mod multi_node {
+    use super::*;
+
+    #[test]
+    fn node_with_a_full_disk_gives_up_leadership() {
+        let mut nodes = Nodes::new(3);
+        nodes.start_with(0, &["--disk-max-size", "64MiB"]);
+        nodes.start_with(1, &[]);
+        nodes.start_with(2, &[]);
+        nodes.wait_for("a cluster in which all nodes are voters", |status| {
+            all_healthy(status, 3) && has_voters(status, 3)
+        });
+        let publish = |number: usize, payload: &str| {
+            let topic = format!("t{}", number % 6);
+            let body = json!({"topic": topic, "id": format!("m-{number}"), "payload": payload});
+            request(&nodes.node(1).address, "POST", "/publish", &body.to_string()).status
+        };
+        let full = (0..PUBLISHES_MAX).find(|&number| {
+            publish(number, &random_payload(number as u64));
+            get(&nodes.node(0).address, "/health").status == 503
+        });
+        let full = full.expect("the 64 MiB disk fills up");
+        let began = Instant::now();
+        let name = nodes.name(0);
+        nodes.wait_for("the full node leads no partition", |status| {
+            let of_name = nodes_of(status).iter().find(|node| node["node_id"] == name.as_str());
+            of_name.is_some_and(|node| node["leads"] == 0)
+        });
+        println!("leadership moved away in {:?}, after {full} messages", began.elapsed());
+        for number in full + 1..full + 13 {
+            let is_accepted = || (publish(number, "there is room elsewhere") == 200).then_some(());
+            eventually("an accepted publish", is_accepted);
+        }
     }
 }

@@ -1,7 +1,6 @@
-//! Consumer groups over HTTP, on one node and on three. This file has the client that they share.
+//! Consumer groups over HTTP, on one node. This file has the client that the tests share.
 
 mod admin;
-mod cluster;
 mod members;
 mod offsets;
 mod streams;
@@ -9,8 +8,7 @@ mod streams;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::forwarding::expect_ok;
-use crate::http::{Reply, get, request};
+use crate::http::{Reply, expect_ok, get, request};
 use crate::process::{Node, eventually};
 
 /// A member of group `g`, and the node through which it sends its requests.

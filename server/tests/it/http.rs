@@ -151,6 +151,13 @@ pub(crate) fn get(address: &str, path: &str) -> Reply {
     request(address, "GET", path, "")
 }
 
+/// Asserts that the status is 200, and returns the body.
+#[track_caller]
+pub(crate) fn expect_ok(reply: &Reply) -> Value {
+    assert_eq!(reply.status, 200, "{}", reply.json());
+    reply.json()
+}
+
 /// Reads all messages of a topic's first partition, in order, page by page.
 #[track_caller]
 pub(crate) fn read_all(address: &str, topic: &str) -> Vec<Value> {

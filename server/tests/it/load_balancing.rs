@@ -61,7 +61,7 @@ fn skew(nodes: &Nodes, bytes_of: impl Fn(u64) -> u64) -> f64 {
 }
 
 /// Stops the publishers when dropped, so that a failed assertion does not wait for them forever.
-pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
@@ -69,32 +69,37 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-#[test]
-fn zipf_load_is_spread_evenly_over_six_nodes() {
-    let nodes = start_cluster(NODES);
-    nodes.create_topics((1..=TOPICS).map(topic));
-    assert!(nodes.owners().len() >= TOPICS as usize);
-    let before = skew(&nodes, |rank| HOTTEST / rank);
-    assert!(before > TARGET, "equal counts give a max/mean of only {before:.3}");
+mod multi_node {
+    use super::*;
 
-    let stored: Vec<AtomicU64> = (0..TOPICS).map(|_| AtomicU64::new(0)).collect();
-    let (stop, began) = (AtomicBool::new(false), Instant::now());
-    let address = &nodes.node(0).address;
-    std::thread::scope(|scope| {
-        let _stop = StopOnDrop(&stop);
-        scope.spawn(|| publish(address, &stored, &stop));
-        loop {
-            std::thread::park_timeout(2 * PAUSE);
-            let measured = skew(&nodes, |rank| stored[rank as usize - 1].load(Ordering::Relaxed));
-            let (offered, elapsed) = (skew(&nodes, |rank| HOTTEST / rank), began.elapsed());
-            if (1.0..TARGET).contains(&measured) && offered < TARGET {
-                println!("max/mean fell from {before:.3} to {measured:.3} in {elapsed:.0?}");
-                return;
+    #[test]
+    fn zipf_load_is_spread_evenly_over_six_nodes() {
+        let nodes = start_cluster(NODES);
+        nodes.create_topics((1..=TOPICS).map(topic));
+        assert!(nodes.owners().len() >= TOPICS as usize);
+        let before = skew(&nodes, |rank| HOTTEST / rank);
+        assert!(before > TARGET, "equal counts give a max/mean of only {before:.3}");
+
+        let stored: Vec<AtomicU64> = (0..TOPICS).map(|_| AtomicU64::new(0)).collect();
+        let (stop, began) = (AtomicBool::new(false), Instant::now());
+        let address = &nodes.node(0).address;
+        std::thread::scope(|scope| {
+            let _stop = StopOnDrop(&stop);
+            scope.spawn(|| publish(address, &stored, &stop));
+            loop {
+                std::thread::park_timeout(2 * PAUSE);
+                let measured =
+                    skew(&nodes, |rank| stored[rank as usize - 1].load(Ordering::Relaxed));
+                let (offered, elapsed) = (skew(&nodes, |rank| HOTTEST / rank), began.elapsed());
+                if (1.0..TARGET).contains(&measured) && offered < TARGET {
+                    println!("max/mean fell from {before:.3} to {measured:.3} in {elapsed:.0?}");
+                    return;
+                }
+                assert!(
+                    elapsed < TIMEOUT,
+                    "max/mean is {measured:.3} of stored and {offered:.3} of offered bytes"
+                );
             }
-            assert!(
-                elapsed < TIMEOUT,
-                "max/mean is {measured:.3} of stored and {offered:.3} of offered bytes"
-            );
-        }
-    });
+        });
+    }
 }

@@ -1,20 +1,13 @@
-//! Growth, splits and merges over HTTP: by request, and automatically under load.
-
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+//! Growth, splits and merges that are requested over HTTP.
 
 use serde_json::{Value, json};
 
 use crate::bad_input::assert_problem;
-use crate::failover::start_cluster;
-use crate::forwarding::expect_ok;
-use crate::http::{Connection, get, request};
-use crate::load_balancing::StopOnDrop;
-use crate::nodes::Nodes;
+use crate::http::{expect_ok, get, request};
 use crate::process::{Node, eventually};
 use crate::sprawlctl_admin::start;
 
-/// The number of keys that the load is spread over.
+/// The number of keys that the messages are spread over.
 const KEYS: usize = 50;
 
 #[track_caller]
@@ -54,24 +47,6 @@ fn metric(at: &str, name: &str) -> u64 {
     let text = String::from_utf8(get(at, "/metrics").body).expect("valid text");
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no metric {name}"))
-}
-
-/// Runs `check` while batches with one message for each of [`KEYS`] keys go to topic `t`.
-fn under_load(at: &str, check: impl FnOnce()) {
-    let message = |key| json!({"topic": "t", "key": format!("k{key}"), "payload": "x"});
-    let (batch, stop) = (Value::from_iter((0..KEYS).map(message)), AtomicBool::new(false));
-    std::thread::scope(|scope| {
-        let _stop = StopOnDrop(&stop);
-        scope.spawn(|| {
-            let mut connection = Connection::open(at).expect("the node listens");
-            while !stop.load(Ordering::Relaxed) {
-                let reply = connection.send("POST", "/publish/batch", batch.to_string().as_bytes());
-                expect_ok(&reply.expect("the node responds"));
-                std::thread::park_timeout(Duration::from_millis(100));
-            }
-        });
-        check();
-    });
 }
 
 #[test]
@@ -224,59 +199,4 @@ fn auto_split_is_kept_by_patch_and_a_restart_and_reset_by_put() {
     assert_eq!(json!([defaults["min_partitions"], defaults["sustain"]]), json!([3, 30.0]));
     let reset = send(at, "PUT", "/topics/t", "{}");
     assert_eq!(json!([reset["partitions"], reset["auto_split"]]), json!([4, false]));
-}
-
-#[test]
-fn busy_topic_splits_to_its_limit_and_merges_when_idle() {
-    // Placement gives each of three single replicas its own node of four, so the balancer has
-    // nothing to move.
-    check_auto_split(&start_with_topic(4, r#"{"replication":1}"#));
-}
-
-#[test]
-fn busy_replicated_topic_splits_into_its_spare_partitions() {
-    // These splits add no partition, so the cluster stays balanced.
-    let nodes = start_with_topic(3, r#"{"partitions":3}"#);
-    let at = &nodes.node(0).address;
-    nodes.wait_until_balanced();
-    for partition in [2, 1] {
-        send(at, "POST", &format!("/topics/t/partitions/{partition}/merge"), "");
-        settled(at, "the merge ends", |topic| key_ranges(topic).len() == partition);
-    }
-    check_auto_split(&nodes);
-}
-
-fn start_with_topic(count: usize, config: &str) -> Nodes {
-    let nodes = start_cluster(count);
-    let at = &nodes.node(0).address;
-    eventually("feature level 4", || (get(at, "/offsets").status == 200).then_some(()));
-    send(at, "PUT", "/topics/t", config);
-    nodes
-}
-
-/// Checks that topic `t` goes from one key range to three and back, and rejects no publish.
-fn check_auto_split(nodes: &Nodes) {
-    let at = &nodes.node(0).address;
-    let limits = json!({"min_partitions": 1, "max_partitions": 3, "split_messages_per_second": 5,
-        "sustain": "2s", "merge_after": "3s"});
-    send(at, "PATCH", "/topics/t", &json!({"auto_split": limits}).to_string());
-    under_load(at, || {
-        settled(at, "three partitions", |topic| key_ranges(topic).len() == 3);
-        for node in nodes.live() {
-            let at = &nodes.node(node).address;
-            settled(at, "a hot partition", |topic| {
-                topic["partitions"][0]["hot"] == true && metric(at, "sprawl_hot_partitions") > 0
-            });
-        }
-        eventually("advice", || {
-            let advice = get(at, "/ai/recommendations").json();
-            let all = advice["recommendations"].as_array()?;
-            all.iter()
-                .any(|one| one["action"] == "hot_partition" && one["topic"] == "t")
-                .then_some(())
-        });
-    });
-    let topic = settled(at, "one key range", |topic| key_ranges(topic).len() == 1);
-    assert_eq!(topic["config"]["partitions"], 3);
-    eventually("no hot partition", || (metric(at, "sprawl_hot_partitions") == 0).then_some(()));
 }

@@ -4,8 +4,7 @@ use serde_json::json;
 
 use super::{Member, column, fields, list, publish, send, settled_group, start};
 use crate::bad_input::assert_problem;
-use crate::forwarding::expect_ok;
-use crate::http::{before_polls_expire, get, request};
+use crate::http::{before_polls_expire, expect_ok, get, request};
 use crate::process::{Node, eventually};
 
 #[test]

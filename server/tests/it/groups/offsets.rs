@@ -4,8 +4,7 @@ use serde_json::{Value, json};
 
 use super::{Member, column, fields, list, publish, samples, send, settled_group, start};
 use crate::bad_input::assert_problem;
-use crate::forwarding::expect_ok;
-use crate::http::get;
+use crate::http::{expect_ok, get};
 use crate::process::eventually;
 
 #[track_caller]

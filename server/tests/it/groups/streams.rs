@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{Member, column, publish, settled_group, start};
 use crate::bad_input::assert_problem;
-use crate::forwarding::expect_ok;
+use crate::http::expect_ok;
 use crate::process::eventually;
 use crate::sse::{Event, Stream};
 

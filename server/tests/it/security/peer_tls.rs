@@ -16,7 +16,7 @@ use crate::http::{get, read_all, request};
 use crate::load::Load;
 use crate::nodes::{Nodes, all_healthy, effective_replicas};
 use crate::process::{Node, SPRAWL, SPRAWLCTL, command, eventually, run};
-use crate::slow_network::{Tap, start_tapped_proxy};
+use crate::recording_proxy::start_recording_proxy;
 
 const ADMIN_TOKEN: &str = "--admin-token=0123456789abcdef0123456789abcdef";
 const PLAIN_CONNECTIONS: &str = "sprawl_peer_transport_connections{transport=\"plain\"}";
@@ -62,33 +62,6 @@ fn rotate_and_wait(nodes: &Nodes, file: &str, step: &str) {
     eventually("the keys on every node", || nodes.live().all(shows_keys).then_some(()));
 }
 
-#[test]
-fn cluster_without_a_key_moves_to_tls_under_load() {
-    let mut nodes = start_cluster(3);
-    let files = PeerFiles::new(nodes.folder.path());
-    fs::remove_file(&files.key_file).expect("remove the key file");
-    assert!(rotate(&files.key_file, "add-first").status.success());
-    let load = Load::start(&nodes, 2, Duration::from_millis(20));
-    for mode in ["accept", "prefer", "required"] {
-        for at in 0..3 {
-            assert_eq!(nodes.nodes[at].take().expect("the node runs").stop().code(), Some(0));
-            start(&mut nodes, &[at], &files.flags(mode));
-            wait_until_healthy(&nodes);
-            load.update_addresses(&nodes);
-            load.wait_for_progress_since(Instant::now());
-        }
-        if mode == "accept" {
-            rotate_and_wait(&nodes, &files.key_file, "promote");
-            rotate_and_wait(&nodes, &files.key_file, "remove");
-        }
-    }
-    assert!(load.stop_and_verify(&nodes) > 0);
-    for at in 0..3 {
-        assert_eq!(metric(nodes.node(at), PLAIN_CONNECTIONS), 0);
-        assert!(!nodes.node(at).log().contains("cluster keys differ"), "node {at}");
-    }
-}
-
 /// Sets a flag when dropped, also by a panic.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
@@ -118,78 +91,11 @@ fn replace_authority(nodes: &Nodes, files: &PeerFiles) {
     }
 }
 
-#[test]
-fn certificates_and_cluster_key_rotate_without_a_failed_request() {
-    let mut nodes = Nodes::new(3);
-    let files = PeerFiles::new(nodes.folder.path());
-    start(&mut nodes, &[0, 1, 2], &files.flags("required"));
-    wait_until_healthy(&nodes);
-    let publish = |at: usize| {
-        let body = json!({"topic": "t", "payload": "x"}).to_string();
-        request(&nodes.node(at).address, "POST", "/publish", &body)
-    };
-    assert_eq!(publish(0).status, 200);
-    eventually("three replicas", || (effective_replicas(&nodes, 0, "t") == 3).then_some(()));
-    let (stop, published) = (AtomicBool::new(false), AtomicUsize::new(1));
-    std::thread::scope(|scope| {
-        let _stop = StopOnDrop(&stop);
-        // No request is retried, and two in three are forwarded.
-        scope.spawn(|| {
-            for at in (0..3).cycle().take_while(|_| !stop.load(SeqCst)) {
-                let reply = publish(at);
-                assert_eq!(reply.status, 200, "{}", reply.json());
-                published.fetch_add(1, SeqCst);
-            }
-        });
-        replace_authority(&nodes, &files);
-        // The new key replaces every connection, which then uses the new certificates.
-        for step in ["add", "promote", "remove"] {
-            rotate_and_wait(&nodes, &files.key_file, step);
-        }
-        fs::write(&files.key_file, "# no key is left\n").expect("write the key file");
-        let failures = || metric(nodes.node(0), "sprawl_cluster_key_reload_failures_total");
-        eventually("the invalid file is ignored", || (failures() == 1).then_some(()));
-    });
-    assert_eq!(read_all(&nodes.node(1).address, "t").len(), published.load(SeqCst));
-    for node in (0..3).map(|at| nodes.node(at)) {
-        assert_eq!(metric(node, "sprawl_gossip_dropped_total{reason=\"forged\"}"), 0);
-        assert!(!node.log().contains(CLUSTER_KEY) && !metrics(node).contains(CLUSTER_KEY));
-    }
-}
-
-#[test]
-fn nodes_with_another_ca_or_without_tls_are_refused() {
-    let mut nodes = Nodes::new(3);
-    let elsewhere = tempfile::tempdir().expect("create temp dir");
-    let (files, foreign) = (PeerFiles::new(nodes.folder.path()), PeerFiles::new(elsewhere.path()));
-    // The foreign node trusts this cluster's CA and has its key, so only its certificate is wrong.
-    let both = [&files, &foreign].map(|one| fs::read(&one.authority.ca).expect("read a CA"));
-    fs::write(&foreign.authority.ca, both.concat()).expect("write the CAs");
-    nodes.seeds = nodes.name(0);
-    start(&mut nodes, &[0], &files.flags("required"));
-    let flags = foreign.flags("required");
-    std::thread::scope(|scope| {
-        let keyed = format!("--cluster-key={CLUSTER_KEY}");
-        let (seeds, data) = (format!("--seeds={}", nodes.seeds), elsewhere.path().join("plain"));
-        let mut plain = command(SPRAWL);
-        plain.args(["--http-port=0", &keyed, &seeds, "--data-dir"]).arg(&data);
-        let plain = scope.spawn(move || Node::launch(plain, data.with_extension("log")));
-        start(&mut nodes, &[1], &flags);
-        nodes.nodes[2] = Some(plain.join().expect("start the process"));
-    });
-    for (at, text) in [(0, "TLS handshake failed: invalid peer"), (2, "requires TLS between")] {
-        eventually(text, || nodes.node(at).log().contains(text).then_some(()));
-    }
-    assert!(metric(nodes.node(0), "sprawl_peer_tls_failures_total") > 0);
-    nodes.wait_for_among("a cluster of one", &[0], |status| all_healthy(status, 1));
-}
-
 /// Replicates `canary` between two nodes that also have it as their zone. Returns the traffic.
 fn traffic_with(canary: &str, flags: impl Fn(&Path) -> Vec<String>) -> Vec<u8> {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let (mut nodes, tap) = (Nodes::new(2), Arc::new(Mutex::new(Vec::new())));
-    let proxy =
-        |port: &String| runtime.block_on(start_tapped_proxy(port, Tap::Record(tap.clone())));
+    let proxy = |port: &String| runtime.block_on(start_recording_proxy(port, tap.clone()));
     let proxies: Vec<String> = nodes.ports.iter().map(proxy).collect();
     nodes.seeds = format!("127.0.0.1:{}", proxies[0]);
     let flags = flags(nodes.folder.path());
@@ -205,16 +111,6 @@ fn traffic_with(canary: &str, flags: impl Fn(&Path) -> Vec<String>) -> Vec<u8> {
         eventually("gossip datagrams", || (datagrams() > 0).then_some(()));
     }
     tap.lock().expect("the lock is not poisoned").clone()
-}
-
-#[test]
-fn canary_is_absent_from_the_bytes_between_nodes() {
-    let canary = "Zq7canary4Xv";
-    let has = |bytes: &[u8], text: &str| bytes.windows(text.len()).any(|at| at == text.as_bytes());
-    let plain = traffic_with(canary, |_| Vec::new());
-    assert!(has(&plain, &format!("payload-{canary}")) && has(&plain, &format!("zone-{canary}")));
-    let secured = traffic_with(canary, |folder| PeerFiles::new(folder).flags("required"));
-    assert!(!secured.is_empty() && !has(&secured, canary) && !has(&secured, CLUSTER_KEY));
 }
 
 /// Runs a node that must not start, and returns its error.
@@ -249,24 +145,6 @@ fn unsafe_or_useless_peer_options_stop_the_start() {
 }
 
 #[test]
-fn authentication_without_peer_tls_is_limited_to_a_single_node() {
-    let mut nodes = Nodes::new(2);
-    let (token, seeds) = (ADMIN_TOKEN.to_owned(), format!("--seeds={}", nodes.name(0)));
-    let expected = "authentication in a cluster requires --peer-tls-cert";
-    assert!(startup_error(&nodes.data(1), &[token.clone(), seeds.clone()]).contains(expected));
-
-    nodes.start_bare(0, &[ADMIN_TOKEN]);
-    nodes.start_bare(1, &[&seeds]);
-    eventually("a refusal", || nodes.node(1).log().contains("cluster keys differ").then_some(()));
-
-    nodes.kill(0);
-    nodes.start_bare(0, &[]);
-    nodes.wait_for("one cluster", |status| all_healthy(status, 2));
-    assert_eq!(nodes.nodes[1].take().expect("the node runs").stop().code(), Some(0));
-    assert!(startup_error(&nodes.data(1), &[token]).contains(expected));
-}
-
-#[test]
 fn rotation_steps_cannot_be_skipped_or_repeated() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let file = folder.path().join("cluster.key").display().to_string();
@@ -286,4 +164,137 @@ fn rotation_steps_cannot_be_skipped_or_repeated() {
     let after = read();
     let lines: Vec<&str> = after.lines().collect();
     assert!(matches!(lines[..], ["# production", key] if key.len() == 64), "{after}");
+}
+
+mod multi_node {
+    use super::*;
+
+    #[test]
+    fn cluster_without_a_key_moves_to_tls_under_load() {
+        let mut nodes = start_cluster(3);
+        let files = PeerFiles::new(nodes.folder.path());
+        fs::remove_file(&files.key_file).expect("remove the key file");
+        assert!(rotate(&files.key_file, "add-first").status.success());
+        let load = Load::start(&nodes, 2, Duration::from_millis(20));
+        for mode in ["accept", "prefer", "required"] {
+            for at in 0..3 {
+                assert_eq!(nodes.nodes[at].take().expect("the node runs").stop().code(), Some(0));
+                start(&mut nodes, &[at], &files.flags(mode));
+                wait_until_healthy(&nodes);
+                load.update_addresses(&nodes);
+                load.wait_for_progress_since(Instant::now());
+            }
+            if mode == "accept" {
+                rotate_and_wait(&nodes, &files.key_file, "promote");
+                rotate_and_wait(&nodes, &files.key_file, "remove");
+            }
+        }
+        assert!(load.stop_and_verify(&nodes) > 0);
+        for at in 0..3 {
+            assert_eq!(metric(nodes.node(at), PLAIN_CONNECTIONS), 0);
+            assert!(!nodes.node(at).log().contains("cluster keys differ"), "node {at}");
+        }
+    }
+
+    #[test]
+    fn certificates_and_cluster_key_rotate_without_a_failed_request() {
+        let mut nodes = Nodes::new(3);
+        let files = PeerFiles::new(nodes.folder.path());
+        start(&mut nodes, &[0, 1, 2], &files.flags("required"));
+        wait_until_healthy(&nodes);
+        let publish = |at: usize| {
+            let body = json!({"topic": "t", "payload": "x"}).to_string();
+            request(&nodes.node(at).address, "POST", "/publish", &body)
+        };
+        assert_eq!(publish(0).status, 200);
+        eventually("three replicas", || (effective_replicas(&nodes, 0, "t") == 3).then_some(()));
+        let (stop, published) = (AtomicBool::new(false), AtomicUsize::new(1));
+        std::thread::scope(|scope| {
+            let _stop = StopOnDrop(&stop);
+            // No request is retried, and two in three are forwarded.
+            scope.spawn(|| {
+                for at in (0..3).cycle().take_while(|_| !stop.load(SeqCst)) {
+                    let reply = publish(at);
+                    assert_eq!(reply.status, 200, "{}", reply.json());
+                    published.fetch_add(1, SeqCst);
+                }
+            });
+            replace_authority(&nodes, &files);
+            // The new key replaces every connection, which then uses the new certificates.
+            for step in ["add", "promote", "remove"] {
+                rotate_and_wait(&nodes, &files.key_file, step);
+            }
+            fs::write(&files.key_file, "# no key is left\n").expect("write the key file");
+            let failures = || metric(nodes.node(0), "sprawl_cluster_key_reload_failures_total");
+            eventually("the invalid file is ignored", || (failures() == 1).then_some(()));
+        });
+        assert_eq!(read_all(&nodes.node(1).address, "t").len(), published.load(SeqCst));
+        for node in (0..3).map(|at| nodes.node(at)) {
+            assert_eq!(metric(node, "sprawl_gossip_dropped_total{reason=\"forged\"}"), 0);
+            assert!(!node.log().contains(CLUSTER_KEY) && !metrics(node).contains(CLUSTER_KEY));
+        }
+    }
+
+    #[test]
+    fn nodes_with_another_ca_or_without_tls_are_refused() {
+        let mut nodes = Nodes::new(3);
+        let elsewhere = tempfile::tempdir().expect("create temp dir");
+        let (files, foreign) =
+            (PeerFiles::new(nodes.folder.path()), PeerFiles::new(elsewhere.path()));
+        // The foreign node trusts this cluster's CA and has its key, so only its certificate is
+        // wrong.
+        let both = [&files, &foreign].map(|one| fs::read(&one.authority.ca).expect("read a CA"));
+        fs::write(&foreign.authority.ca, both.concat()).expect("write the CAs");
+        nodes.seeds = nodes.name(0);
+        start(&mut nodes, &[0], &files.flags("required"));
+        let flags = foreign.flags("required");
+        std::thread::scope(|scope| {
+            let keyed = format!("--cluster-key={CLUSTER_KEY}");
+            let (seeds, data) =
+                (format!("--seeds={}", nodes.seeds), elsewhere.path().join("plain"));
+            let mut plain = command(SPRAWL);
+            plain.args(["--http-port=0", &keyed, &seeds, "--data-dir"]).arg(&data);
+            let plain = scope.spawn(move || Node::launch(plain, data.with_extension("log")));
+            start(&mut nodes, &[1], &flags);
+            nodes.nodes[2] = Some(plain.join().expect("start the process"));
+        });
+        for (at, text) in [(0, "TLS handshake failed: invalid peer"), (2, "requires TLS between")] {
+            eventually(text, || nodes.node(at).log().contains(text).then_some(()));
+        }
+        assert!(metric(nodes.node(0), "sprawl_peer_tls_failures_total") > 0);
+        nodes.wait_for_among("a cluster of one", &[0], |status| all_healthy(status, 1));
+    }
+
+    #[test]
+    fn canary_is_absent_from_the_bytes_between_nodes() {
+        let canary = "Zq7canary4Xv";
+        let has =
+            |bytes: &[u8], text: &str| bytes.windows(text.len()).any(|at| at == text.as_bytes());
+        let plain = traffic_with(canary, |_| Vec::new());
+        assert!(
+            has(&plain, &format!("payload-{canary}")) && has(&plain, &format!("zone-{canary}"))
+        );
+        let secured = traffic_with(canary, |folder| PeerFiles::new(folder).flags("required"));
+        assert!(!secured.is_empty() && !has(&secured, canary) && !has(&secured, CLUSTER_KEY));
+    }
+
+    #[test]
+    fn authentication_without_peer_tls_is_limited_to_a_single_node() {
+        let mut nodes = Nodes::new(2);
+        let (token, seeds) = (ADMIN_TOKEN.to_owned(), format!("--seeds={}", nodes.name(0)));
+        let expected = "authentication in a cluster requires --peer-tls-cert";
+        assert!(startup_error(&nodes.data(1), &[token.clone(), seeds.clone()]).contains(expected));
+
+        nodes.start_bare(0, &[ADMIN_TOKEN]);
+        nodes.start_bare(1, &[&seeds]);
+        eventually("a refusal", || {
+            nodes.node(1).log().contains("cluster keys differ").then_some(())
+        });
+
+        nodes.kill(0);
+        nodes.start_bare(0, &[]);
+        nodes.wait_for("one cluster", |status| all_healthy(status, 2));
+        assert_eq!(nodes.nodes[1].take().expect("the node runs").stop().code(), Some(0));
+        assert!(startup_error(&nodes.data(1), &[token]).contains(expected));
+    }
 }

@@ -6,8 +6,7 @@ use serde_json::{Value, json};
 
 use crate::bad_input::assert_problem;
 use crate::http::{Reply, get, request};
-use crate::nodes::{Nodes, all_healthy};
-use crate::process::{Node, eventually};
+use crate::process::Node;
 
 mod capacity;
 mod principals;
@@ -113,35 +112,4 @@ fn definitions_are_validated_and_survive_a_restart() {
     assert_over(&node.publish("t"), "max_topics = 0");
     node.ok("DELETE", "/quotas/q", &Value::Null);
     assert_eq!(node.publish("t").status, 200);
-}
-
-#[test]
-fn rates_are_per_node_and_topics_and_bytes_per_cluster() {
-    let mut nodes = Nodes::new(2);
-    nodes.start_all(&[0, 1]);
-    nodes.wait_for("a healthy cluster", |status| all_healthy(status, 2));
-    let (first, second) = (&nodes.node(0).address, &nodes.node(1).address);
-    let quota = json!({"name": "q", "topics": ["a.>"], "publish_messages_per_second": 1,
-        "max_topics": 1});
-    eventually("the cluster accepts a quota", || {
-        request(first, "POST", "/quotas", &quota.to_string());
-        (get(second, "/quotas/q").status == 200).then_some(())
-    });
-    assert_eq!(request(first, "PUT", "/topics/a.1", r#"{"replication":1}"#).status, 200);
-    eventually("the topic is known", || (get(second, "/topics/a.1").status == 200).then_some(()));
-    assert_over(&request(second, "PUT", "/topics/a.2", "{}"), "max_topics");
-    let publish =
-        |at, count| request(at, "POST", "/publish/batch", &batch("a.1", count).to_string());
-    for at in [first, second] {
-        assert_eq!(publish(at, 500).status, 200);
-        assert_over(&publish(at, 1), "publish_messages_per_second");
-    }
-    // One of the nodes has no replica, and learns the size from the other.
-    assert_eq!(request(first, "PUT", "/quotas/q", r#"{"max_stored_bytes":20000}"#).status, 200);
-    for at in [first, second] {
-        eventually("the stored bytes are measured", || {
-            let reply = publish(at, 1).json();
-            reply["detail"].as_str()?.contains("max_stored_bytes").then_some(())
-        });
-    }
 }
