@@ -20,52 +20,6 @@ pub(crate) fn files(folder: &std::path::Path) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
-fn nothing_is_evicted_while_a_node_uses_another_object_store() {
-    let mut nodes = Nodes::new(3);
-    let elsewhere = tempfile::tempdir().expect("create temp dir");
-    let stores = [create_store_dir(nodes.folder.path()), create_store_dir(elsewhere.path())];
-    for at in 0..3 {
-        nodes.start_with(at, &archive_flags(&stores[0]));
-    }
-    wait_until_healthy(&nodes);
-    let kept =
-        |nodes: &Nodes, at| tier_count(&get(&nodes.node(at).address, "/store").json(), "disk");
-    let wait_for_eviction = |nodes: &Nodes| {
-        eventually("all messages are evicted", || {
-            nodes.live().all(|at| kept(nodes, at) == 0).then_some(())
-        });
-    };
-    publish(&nodes.node(0).address, 0..MESSAGES);
-    wait_for_eviction(&nodes);
-    nodes.kill(2);
-    nodes.start_with(2, &archive_flags(&stores[1]));
-    let name = nodes.name(2);
-    nodes.wait_for("the node's second boot", |view| boot_number(view, &name) == 2);
-    wait_until_healthy(&nodes);
-    publish(&nodes.node(0).address, MESSAGES..2 * MESSAGES);
-    eventually("the leader reports the store mismatch", || {
-        let view = |at| get(&nodes.node(at).address, "/store").json()["archive"].to_string();
-        // The message depends on whether the node with the wrong store is the leader.
-        let names_mismatch = |text: String| {
-            text.contains("has a different object store") || text.contains("another object store")
-        };
-        nodes.live().any(|at| names_mismatch(view(at))).then_some(())
-    });
-    // Followers learn the latest commit offset slightly later.
-    eventually("all new messages are on every disk", || {
-        nodes.live().all(|at| kept(&nodes, at) == MESSAGES as u64).then_some(())
-    });
-    // Anything uploaded to the wrong store is uploaded again to the right one.
-    nodes.kill(2);
-    nodes.start_with(2, &archive_flags(&stores[0]));
-    wait_for_eviction(&nodes);
-    drop(elsewhere);
-    for at in 0..3 {
-        assert_all_readable(&nodes.node(at).address, 2 * MESSAGES);
-    }
-}
-
-#[test]
 fn single_node_switches_object_store_only_when_adopted() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let elsewhere = tempfile::tempdir().expect("create temp dir");
@@ -146,4 +100,55 @@ fn remove_segments(store: &str) {
     let logs: Vec<_> = files(store.as_ref()).into_iter().filter(is_log).collect();
     assert!(!logs.is_empty(), "{:?}", files(store.as_ref()));
     logs.iter().for_each(|path| std::fs::remove_file(path).expect("remove the object"));
+}
+
+mod multi_node {
+    use super::*;
+
+    #[test]
+    fn nothing_is_evicted_while_a_node_uses_another_object_store() {
+        let mut nodes = Nodes::new(3);
+        let elsewhere = tempfile::tempdir().expect("create temp dir");
+        let stores = [create_store_dir(nodes.folder.path()), create_store_dir(elsewhere.path())];
+        for at in 0..3 {
+            nodes.start_with(at, &archive_flags(&stores[0]));
+        }
+        wait_until_healthy(&nodes);
+        let kept =
+            |nodes: &Nodes, at| tier_count(&get(&nodes.node(at).address, "/store").json(), "disk");
+        let wait_for_eviction = |nodes: &Nodes| {
+            eventually("all messages are evicted", || {
+                nodes.live().all(|at| kept(nodes, at) == 0).then_some(())
+            });
+        };
+        publish(&nodes.node(0).address, 0..MESSAGES);
+        wait_for_eviction(&nodes);
+        nodes.kill(2);
+        nodes.start_with(2, &archive_flags(&stores[1]));
+        let name = nodes.name(2);
+        nodes.wait_for("the node's second boot", |view| boot_number(view, &name) == 2);
+        wait_until_healthy(&nodes);
+        publish(&nodes.node(0).address, MESSAGES..2 * MESSAGES);
+        eventually("the leader reports the store mismatch", || {
+            let view = |at| get(&nodes.node(at).address, "/store").json()["archive"].to_string();
+            // The message depends on whether the node with the wrong store is the leader.
+            let names_mismatch = |text: String| {
+                text.contains("has a different object store")
+                    || text.contains("another object store")
+            };
+            nodes.live().any(|at| names_mismatch(view(at))).then_some(())
+        });
+        // Followers learn the latest commit offset slightly later.
+        eventually("all new messages are on every disk", || {
+            nodes.live().all(|at| kept(&nodes, at) == MESSAGES as u64).then_some(())
+        });
+        // Anything uploaded to the wrong store is uploaded again to the right one.
+        nodes.kill(2);
+        nodes.start_with(2, &archive_flags(&stores[0]));
+        wait_for_eviction(&nodes);
+        drop(elsewhere);
+        for at in 0..3 {
+            assert_all_readable(&nodes.node(at).address, 2 * MESSAGES);
+        }
+    }
 }

@@ -103,24 +103,6 @@ fn views_of(nodes: &Nodes, at: usize) -> Vec<(Value, Value)> {
 }
 
 #[test]
-fn clone_is_refused_while_the_original_runs() {
-    let (nodes, status) = start_three_voters();
-    let leader = (0..3).find(|at| status["leader"] == nodes.name(*at).as_str());
-    let leader = leader.expect("the leader is a known node");
-    for (at, what) in [(leader, "leader"), ((leader + 1) % 3, "follower")] {
-        let copy = nodes.clone_data_dir(at, what);
-        let client = Publisher::start(nodes.node(at));
-        let before = views_of(&nodes, at);
-        let line = nodes.expect_refusal(&copy);
-        assert!(line.starts_with(&format!("{COPIED}{}", nodes.name(at))), "{line}");
-        client.stop();
-        assert_eq!(views_of(&nodes, at), before, "the other nodes' view of the {what} changed");
-        let still = nodes.wait_for("the same cluster", |status| all_healthy(status, 3));
-        assert_eq!(still["leader"], status["leader"], "the leader changed");
-    }
-}
-
-#[test]
 fn clone_of_a_single_node_detects_the_original() {
     let mut nodes = Nodes::new(1);
     nodes.start_bare(0, &[]);
@@ -132,80 +114,107 @@ fn clone_of_a_single_node_detects_the_original() {
     client.stop();
 }
 
-/// Covers a clone that starts with the running node's boot number, and an older clone.
-#[test]
-fn directory_with_a_stale_boot_number_is_refused_permanently() {
-    let (mut nodes, status) = start_three_voters();
-    let at = 2;
-    let name = nodes.name(at);
-    let again = |nodes: &mut Nodes, least: u64| {
-        let began = Instant::now();
-        nodes.start_bare(at, &[]);
-        let back = |status: &Value| all_healthy(status, 3) && boot_number(status, &name) >= least;
-        nodes.wait_for("the node is back", back);
-        println!("a node that was stopped is back after {:?}", began.elapsed());
-    };
-    let stop = |nodes: &mut Nodes| {
-        let stopped = nodes.nodes[at].take().expect("the node is running").stop();
-        assert!(stopped.success(), "{stopped}");
-    };
-    let first = boot_number(&status, &name);
-    stop(&mut nodes);
-    let old = nodes.clone_data_dir(at, "old");
-    again(&mut nodes, first + 1);
-    stop(&mut nodes);
-    let twin = nodes.clone_data_dir(at, "twin");
-    again(&mut nodes, first + 2);
-    let client = Publisher::start(nodes.node(at));
-    let before = views_of(&nodes, at);
-    // The twin's next boot number equals that of the running node.
-    let line = nodes.expect_refusal(&twin);
-    assert!(
-        line.contains("was copied or rolled back")
-            && (line.contains("start with an empty directory")
-                || line.contains("start with an empty data directory")),
-        "{line}"
-    );
-    let line = nodes.expect_refusal(&old);
-    assert!(line.contains("copied or rolled back"), "{line}");
-    // Each start increments the boot number, but the directory stays refused.
-    for _ in 0..3 {
-        let again = nodes.expect_refusal(&old);
-        assert!(again.ends_with(line.trim_start_matches("sprawl: ")), "{again}");
-    }
-    client.stop();
-    assert_eq!(views_of(&nodes, at), before, "the other nodes' view changed");
-}
+mod multi_node {
+    use super::*;
 
-#[test]
-fn decommissioned_or_replaced_node_is_refused_permanently() {
-    let mut nodes = Nodes::new(4);
-    let named = |nodes: &mut Nodes, at: usize| {
-        nodes.start_with(at, &["--node-id", &format!("node-{at}")]);
-    };
-    (0..4).for_each(|at| named(&mut nodes, at));
-    let voting = |status: &Value| all_healthy(status, 4) && has_voters(status, 3);
-    nodes.wait_for("a cluster with three voters", voting);
-    // A node that is decommissioned while it is down.
-    nodes.kill(3);
-    let other = format!("http://{}", nodes.node(0).address);
-    let output = run(command(SPRAWLCTL).args(["-n", &other, "cluster", "decommission", "node-3"]));
-    assert!(output.status.success(), "{output:?}");
-    nodes.wait_for("a cluster of three", |status| all_healthy(status, 3) && has_voters(status, 3));
-    let line = nodes.expect_refusal(&nodes.data(3));
-    assert!(is_retired_error(&line), "{line}");
-    let again = nodes.expect_refusal(&nodes.data(3));
-    assert!(is_retired_error(&again), "{again}");
-    // A node that has been replaced by another with the same name.
-    nodes.kill(2);
-    let old = nodes.clone_data_dir(2, "old");
-    std::fs::remove_dir_all(nodes.data(2)).expect("remove the data directory");
-    named(&mut nodes, 2);
-    nodes
-        .wait_for("the replacement node", |status| all_healthy(status, 3) && has_voters(status, 3));
-    let line = nodes.expect_refusal(&old);
-    assert!(is_retired_error(&line), "{line}");
-    nodes.wait_for("the cluster as it was", |status| {
-        all_healthy(status, 3) && has_voters(status, 3)
-    });
+    #[test]
+    fn clone_is_refused_while_the_original_runs() {
+        let (nodes, status) = start_three_voters();
+        let leader = (0..3).find(|at| status["leader"] == nodes.name(*at).as_str());
+        let leader = leader.expect("the leader is a known node");
+        for (at, what) in [(leader, "leader"), ((leader + 1) % 3, "follower")] {
+            let copy = nodes.clone_data_dir(at, what);
+            let client = Publisher::start(nodes.node(at));
+            let before = views_of(&nodes, at);
+            let line = nodes.expect_refusal(&copy);
+            assert!(line.starts_with(&format!("{COPIED}{}", nodes.name(at))), "{line}");
+            client.stop();
+            assert_eq!(views_of(&nodes, at), before, "the other nodes' view of the {what} changed");
+            let still = nodes.wait_for("the same cluster", |status| all_healthy(status, 3));
+            assert_eq!(still["leader"], status["leader"], "the leader changed");
+        }
+    }
+
+    /// Covers a clone that starts with the running node's boot number, and an older clone.
+    #[test]
+    fn directory_with_a_stale_boot_number_is_refused_permanently() {
+        let (mut nodes, status) = start_three_voters();
+        let at = 2;
+        let name = nodes.name(at);
+        let again = |nodes: &mut Nodes, least: u64| {
+            let began = Instant::now();
+            nodes.start_bare(at, &[]);
+            let back =
+                |status: &Value| all_healthy(status, 3) && boot_number(status, &name) >= least;
+            nodes.wait_for("the node is back", back);
+            println!("a node that was stopped is back after {:?}", began.elapsed());
+        };
+        let stop = |nodes: &mut Nodes| {
+            let stopped = nodes.nodes[at].take().expect("the node is running").stop();
+            assert!(stopped.success(), "{stopped}");
+        };
+        let first = boot_number(&status, &name);
+        stop(&mut nodes);
+        let old = nodes.clone_data_dir(at, "old");
+        again(&mut nodes, first + 1);
+        stop(&mut nodes);
+        let twin = nodes.clone_data_dir(at, "twin");
+        again(&mut nodes, first + 2);
+        let client = Publisher::start(nodes.node(at));
+        let before = views_of(&nodes, at);
+        // The twin's next boot number equals that of the running node.
+        let line = nodes.expect_refusal(&twin);
+        assert!(
+            line.contains("was copied or rolled back")
+                && (line.contains("start with an empty directory")
+                    || line.contains("start with an empty data directory")),
+            "{line}"
+        );
+        let line = nodes.expect_refusal(&old);
+        assert!(line.contains("copied or rolled back"), "{line}");
+        // Each start increments the boot number, but the directory stays refused.
+        for _ in 0..3 {
+            let again = nodes.expect_refusal(&old);
+            assert!(again.ends_with(line.trim_start_matches("sprawl: ")), "{again}");
+        }
+        client.stop();
+        assert_eq!(views_of(&nodes, at), before, "the other nodes' view changed");
+    }
+
+    #[test]
+    fn decommissioned_or_replaced_node_is_refused_permanently() {
+        let mut nodes = Nodes::new(4);
+        let named = |nodes: &mut Nodes, at: usize| {
+            nodes.start_with(at, &["--node-id", &format!("node-{at}")]);
+        };
+        (0..4).for_each(|at| named(&mut nodes, at));
+        let voting = |status: &Value| all_healthy(status, 4) && has_voters(status, 3);
+        nodes.wait_for("a cluster with three voters", voting);
+        // A node that is decommissioned while it is down.
+        nodes.kill(3);
+        let other = format!("http://{}", nodes.node(0).address);
+        let output =
+            run(command(SPRAWLCTL).args(["-n", &other, "cluster", "decommission", "node-3"]));
+        assert!(output.status.success(), "{output:?}");
+        nodes.wait_for("a cluster of three", |status| {
+            all_healthy(status, 3) && has_voters(status, 3)
+        });
+        let line = nodes.expect_refusal(&nodes.data(3));
+        assert!(is_retired_error(&line), "{line}");
+        let again = nodes.expect_refusal(&nodes.data(3));
+        assert!(is_retired_error(&again), "{again}");
+        // A node that has been replaced by another with the same name.
+        nodes.kill(2);
+        let old = nodes.clone_data_dir(2, "old");
+        std::fs::remove_dir_all(nodes.data(2)).expect("remove the data directory");
+        named(&mut nodes, 2);
+        nodes.wait_for("the replacement node", |status| {
+            all_healthy(status, 3) && has_voters(status, 3)
+        });
+        let line = nodes.expect_refusal(&old);
+        assert!(is_retired_error(&line), "{line}");
+        nodes.wait_for("the cluster as it was", |status| {
+            all_healthy(status, 3) && has_voters(status, 3)
+        });
+    }
 }

@@ -69,36 +69,23 @@ fn lock_fixture_ports() -> PortLock {
     }
 }
 
-#[test]
-fn groups_are_refused_until_every_node_is_upgraded() {
+/// Reopens, twice, each data directory whose number of nodes `is_selected`; at least one.
+fn check_reopening(is_selected: impl Fn(usize) -> bool) {
     let _ports = lock_fixture_ports();
-    // The oldest fixture: its nodes last registered without support for groups.
-    let fixture = Fixture::unpack(fixtures("format-").first().expect("a fixture"));
-    let upgraded =
-        [("node-1", "7101"), ("node-2", "7102")].map(|(name, port)| fixture.launch(name, port));
-    let at = &upgraded[0].address;
-    let join = || request(at, "POST", "/subscribe", r#"{"group":"g","topics":["new"]}"#);
-    let refused =
-        eventually("a node that serves", || Some(join()).filter(|reply| reply.status < 500));
-    assert_problem(&refused, 409, "feature level 4", "a join");
-    assert_problem(&get(at, "/offsets"), 409, "feature level 4", "the offsets");
-    assert_eq!((get(at, "/topics/new").status, get(at, "/topics/_sys.groups").status), (404, 404));
-    let _last = fixture.launch("node-3", "7103");
-    eventually("a join in the upgraded cluster", || (join().status == 200).then_some(()));
-}
-
-#[test]
-fn stored_data_of_every_format_reopens() {
-    let _ports = lock_fixture_ports();
+    let mut reopened = 0;
     for path in fixtures("format-") {
         let fixture = Fixture::unpack(&path);
+        let names = fixture.recording["nodes"].as_object().expect("a map of nodes");
+        if !is_selected(names.len()) {
+            continue;
+        }
         let mut expected = fixture.expected("reopened");
         let nodes = fixture.start_cluster();
         expected.check_and_advance(&nodes[0].address);
         for node in nodes {
             assert!(node.stop().success(), "a node failed to shut down");
         }
-        for name in fixture.recording["nodes"].as_object().expect("a map of nodes").keys() {
+        for name in names.keys() {
             fixture.assert_migrated(name);
         }
         for node in &fixture.start_cluster() {
@@ -106,7 +93,40 @@ fn stored_data_of_every_format_reopens() {
             expected.check_subscriptions(&node.address);
             expected.check_producers(&node.address);
         }
+        reopened += 1;
     }
+    assert!(reopened > 0, "no fixture has that many nodes");
+}
+
+/// Returns the lines of the released interfaces: those that the binaries' options and commands
+/// offer, and those that a running cluster offers.
+fn released_interface() -> (BTreeSet<String>, BTreeSet<String>) {
+    let read = |path: &PathBuf| fs::read_to_string(path).expect("the list is readable");
+    let lists: Vec<String> = fixtures("interface-").iter().map(read).collect();
+    let lines = lists.iter().flat_map(|list| list.lines()).map(str::to_owned);
+    lines.partition(|line| cli::KINDS.iter().any(|kind| line.starts_with(kind)))
+}
+
+/// Writes the offered lines to `file`, and fails if they lack a released one.
+#[track_caller]
+fn assert_offered(released: &BTreeSet<String>, offered: &BTreeSet<String>, file: &str) {
+    assert!(!released.is_empty(), "the recorded interface is empty");
+    let current = Path::new(env!("CARGO_TARGET_TMPDIR")).join(file);
+    let text: String = offered.iter().map(|line| format!("{line}\n")).collect();
+    fs::write(&current, text).expect("the current list is written");
+
+    let missing: Vec<&str> = released.difference(offered).map(String::as_str).collect();
+    assert!(
+        missing.is_empty(),
+        "released, but no longer offered:\n{}\nthe current list is in {}",
+        missing.join("\n"),
+        current.display()
+    );
+}
+
+#[test]
+fn stored_data_of_every_single_node_reopens() {
+    check_reopening(|nodes| nodes == 1);
 }
 
 #[test]
@@ -141,24 +161,45 @@ fn stored_data_of_every_format_restores_from_the_archive() {
 }
 
 #[test]
-fn released_interface_is_still_offered() {
-    let read = |path: &PathBuf| fs::read_to_string(path).expect("the list is readable");
-    let lists: Vec<String> = fixtures("interface-").iter().map(read).collect();
-    let released: BTreeSet<&str> = lists.iter().flat_map(|list| list.lines()).collect();
-    assert!(!released.is_empty(), "the recorded interface is empty");
+fn released_interface_of_the_command_line_is_still_offered() {
+    let (released, _) = released_interface();
+    assert_offered(&released, &cli::offered(&released), "interface-cli.txt");
+}
 
-    let mut offered = interface::http_and_metrics();
-    offered.extend(optional_metrics::offered());
-    offered.extend(cli::offered(&released));
-    let current = Path::new(env!("CARGO_TARGET_TMPDIR")).join("interface.txt");
-    let text: String = offered.iter().map(|line| format!("{line}\n")).collect();
-    fs::write(&current, text).expect("the current list is written");
+mod multi_node {
+    use super::*;
 
-    let missing: Vec<&str> = released.into_iter().filter(|line| !offered.contains(*line)).collect();
-    assert!(
-        missing.is_empty(),
-        "released, but no longer offered:\n{}\nthe current list is in {}",
-        missing.join("\n"),
-        current.display()
-    );
+    #[test]
+    fn released_interface_of_a_cluster_is_still_offered() {
+        let (_, released) = released_interface();
+        let mut offered = interface::http_and_metrics();
+        offered.extend(optional_metrics::offered());
+        assert_offered(&released, &offered, "interface-cluster.txt");
+    }
+
+    #[test]
+    fn stored_data_of_every_cluster_reopens() {
+        check_reopening(|nodes| nodes > 1);
+    }
+
+    #[test]
+    fn groups_are_refused_until_every_node_is_upgraded() {
+        let _ports = lock_fixture_ports();
+        // The oldest fixture: its nodes last registered without support for groups.
+        let fixture = Fixture::unpack(fixtures("format-").first().expect("a fixture"));
+        let upgraded =
+            [("node-1", "7101"), ("node-2", "7102")].map(|(name, port)| fixture.launch(name, port));
+        let at = &upgraded[0].address;
+        let join = || request(at, "POST", "/subscribe", r#"{"group":"g","topics":["new"]}"#);
+        let refused =
+            eventually("a node that serves", || Some(join()).filter(|reply| reply.status < 500));
+        assert_problem(&refused, 409, "feature level 4", "a join");
+        assert_problem(&get(at, "/offsets"), 409, "feature level 4", "the offsets");
+        assert_eq!(
+            (get(at, "/topics/new").status, get(at, "/topics/_sys.groups").status),
+            (404, 404)
+        );
+        let _last = fixture.launch("node-3", "7103");
+        eventually("a join in the upgraded cluster", || (join().status == 200).then_some(()));
+    }
 }

@@ -81,31 +81,36 @@ fn leader_durability_survives_shutdown_and_reports_a_kill() {
     assert_eq!(trusted_count(&Node::start(&data)), 1);
 }
 
-#[test]
-fn replicated_durability_survives_a_leader_kill() {
-    let mut nodes = Nodes::new(3);
-    (0..3).for_each(|at| nodes.start(at));
-    nodes.wait_for("one cluster", |status| all_healthy(status, 3) && has_voters(status, 3));
-    let address = nodes.node(0).address.clone();
-    let created = request(&address, "PUT", "/topics/t", r#"{"durability":"replicated"}"#);
-    assert_eq!(created.status, 200);
-    eventually("three replicas", || (effective_replicas(&nodes, 0, "t") == 3).then_some(()));
-    let status = get(&address, "/topics/t").json();
-    let leader = status["partitions"][0]["leader"].as_str().expect("a leader").to_owned();
-    let at = (0..3).find(|at| nodes.name(*at) == leader).expect("a matching node exists");
-    let pid = nodes.node(at).pid();
-    let acked =
-        publish_until_stopped(nodes.node(at), 1_000, || crate::process::signal(pid, Signal::KILL));
-    nodes.kill(at);
-    let other = (at + 1) % 3;
-    let address = nodes.node(other).address.clone();
-    // Until it accepts publishes, the new leader serves only what it knew to be committed.
-    let found = count_through_marker(&address) - 1;
-    assert!((acked..=acked + 4).contains(&found), "{acked} acknowledged, {found} found");
-    nodes.start(at);
-    nodes.wait_for("all three", |status| all_healthy(status, 3));
-    eventually("three replicas again", || {
-        (effective_replicas(&nodes, other, "t") == 3).then_some(())
-    });
-    assert_eq!(trusted_count(nodes.node(other)), 0);
+mod multi_node {
+    use super::*;
+
+    #[test]
+    fn replicated_durability_survives_a_leader_kill() {
+        let mut nodes = Nodes::new(3);
+        (0..3).for_each(|at| nodes.start(at));
+        nodes.wait_for("one cluster", |status| all_healthy(status, 3) && has_voters(status, 3));
+        let address = nodes.node(0).address.clone();
+        let created = request(&address, "PUT", "/topics/t", r#"{"durability":"replicated"}"#);
+        assert_eq!(created.status, 200);
+        eventually("three replicas", || (effective_replicas(&nodes, 0, "t") == 3).then_some(()));
+        let status = get(&address, "/topics/t").json();
+        let leader = status["partitions"][0]["leader"].as_str().expect("a leader").to_owned();
+        let at = (0..3).find(|at| nodes.name(*at) == leader).expect("a matching node exists");
+        let pid = nodes.node(at).pid();
+        let acked = publish_until_stopped(nodes.node(at), 1_000, || {
+            crate::process::signal(pid, Signal::KILL)
+        });
+        nodes.kill(at);
+        let other = (at + 1) % 3;
+        let address = nodes.node(other).address.clone();
+        // Until it accepts publishes, the new leader serves only what it knew to be committed.
+        let found = count_through_marker(&address) - 1;
+        assert!((acked..=acked + 4).contains(&found), "{acked} acknowledged, {found} found");
+        nodes.start(at);
+        nodes.wait_for("all three", |status| all_healthy(status, 3));
+        eventually("three replicas again", || {
+            (effective_replicas(&nodes, other, "t") == 3).then_some(())
+        });
+        assert_eq!(trusted_count(nodes.node(other)), 0);
+    }
 }

@@ -249,55 +249,59 @@ fn invalid_queries_name_the_problem() {
     assert!((3_590..3_610).contains(&seconds), "{seconds} values");
 }
 
-#[test]
-fn metrics_count_bytes_between_zones_and_the_log_tells_a_failover() {
-    let mut nodes = Nodes::new(3);
-    let seeds = nodes.seeds.clone();
-    nodes.start_together(&[0, 1], &["--seeds", &seeds, "--zone", "a"]);
-    nodes.start_with(2, &["--zone", "b"]);
-    wait_until_healthy(&nodes);
-    nodes.wait_for_voter_change(3);
-    publish(nodes.node(0), "orders", 1);
-    let named = |all: &Value, at: usize| {
-        let name = nodes.name(at);
-        all.as_array()?.iter().find(|one| one["node"] == name.as_str()).cloned()
-    };
-    wait_for(nodes.node(0), "", "only the bytes to the other zone", |metrics| {
-        let Some(node) = named(&metrics["nodes"], 0) else { return false };
-        let sent = [1, 2].map(|to| named(&node["peers"], to)?["sent_byte_rate"].as_f64());
-        sent.iter().all(|rate| *rate > Some(0.0))
-            && node["cross_zone_byte_rate"].as_f64() == sent[1]
-    });
+mod multi_node {
+    use super::*;
 
-    // Only the start of under-replication is logged, and a slow follower may have caused it.
-    nodes.wait_for("full ISRs", |status| status["partitions"]["under_replicated"] == 0);
-    let name = nodes.owners()["orders"].clone();
-    let leader = nodes.index_of(&json!(name));
-    let other = (leader + 1) % 3;
-    let await_line = |nodes: &Nodes, message: &str, subject: &str| {
-        let is_match = |line: &str| line.contains(message) && line.contains(subject);
-        eventually(message, || nodes.node(other).log().lines().any(is_match).then_some(()));
-    };
-    nodes.kill(leader);
-    await_line(&nodes, "partition leaders changed", &format!("orders/0 ({name} to "));
-    await_line(&nodes, "partitions are under-replicated", &format!("orders/0 (lacks {name})"));
-    nodes.start_with(leader, &["--zone", ["a", "a", "b"][leader]]);
-    await_line(&nodes, "partitions are no longer under-replicated", "orders/0");
-    assert!(request(&nodes.node(other).address, "DELETE", "/topics/orders", "").status < 300);
-    await_line(&nodes, "deleted topics", "orders");
-}
+    #[test]
+    fn metrics_count_bytes_between_zones_and_the_log_tells_a_failover() {
+        let mut nodes = Nodes::new(3);
+        let seeds = nodes.seeds.clone();
+        nodes.start_together(&[0, 1], &["--seeds", &seeds, "--zone", "a"]);
+        nodes.start_with(2, &["--zone", "b"]);
+        wait_until_healthy(&nodes);
+        nodes.wait_for_voter_change(3);
+        publish(nodes.node(0), "orders", 1);
+        let named = |all: &Value, at: usize| {
+            let name = nodes.name(at);
+            all.as_array()?.iter().find(|one| one["node"] == name.as_str()).cloned()
+        };
+        wait_for(nodes.node(0), "", "only the bytes to the other zone", |metrics| {
+            let Some(node) = named(&metrics["nodes"], 0) else { return false };
+            let sent = [1, 2].map(|to| named(&node["peers"], to)?["sent_byte_rate"].as_f64());
+            sent.iter().all(|rate| *rate > Some(0.0))
+                && node["cross_zone_byte_rate"].as_f64() == sent[1]
+        });
 
-#[test]
-fn change_of_controller_is_logged() {
-    let mut nodes = Nodes::new(3);
-    nodes.start_all(&[0, 1, 2]);
-    nodes.wait_for_voter_change(3);
-    let logged = |nodes: &Nodes, at: usize| {
-        let log = nodes.node(at).log();
-        let line = log.lines().rfind(|line| line.contains("the controller changed"))?;
-        (0..3).find(|one| line.contains(&format!("controller={} ", nodes.name(*one))))
-    };
-    let first = eventually("the first controller", || logged(&nodes, 0));
-    nodes.kill(first);
-    eventually("its successor", || logged(&nodes, (first + 1) % 3).filter(|one| *one != first));
+        // Only the start of under-replication is logged, and a slow follower may have caused it.
+        nodes.wait_for("full ISRs", |status| status["partitions"]["under_replicated"] == 0);
+        let name = nodes.owners()["orders"].clone();
+        let leader = nodes.index_of(&json!(name));
+        let other = (leader + 1) % 3;
+        let await_line = |nodes: &Nodes, message: &str, subject: &str| {
+            let is_match = |line: &str| line.contains(message) && line.contains(subject);
+            eventually(message, || nodes.node(other).log().lines().any(is_match).then_some(()));
+        };
+        nodes.kill(leader);
+        await_line(&nodes, "partition leaders changed", &format!("orders/0 ({name} to "));
+        await_line(&nodes, "partitions are under-replicated", &format!("orders/0 (lacks {name})"));
+        nodes.start_with(leader, &["--zone", ["a", "a", "b"][leader]]);
+        await_line(&nodes, "partitions are no longer under-replicated", "orders/0");
+        assert!(request(&nodes.node(other).address, "DELETE", "/topics/orders", "").status < 300);
+        await_line(&nodes, "deleted topics", "orders");
+    }
+
+    #[test]
+    fn change_of_controller_is_logged() {
+        let mut nodes = Nodes::new(3);
+        nodes.start_all(&[0, 1, 2]);
+        nodes.wait_for_voter_change(3);
+        let logged = |nodes: &Nodes, at: usize| {
+            let log = nodes.node(at).log();
+            let line = log.lines().rfind(|line| line.contains("the controller changed"))?;
+            (0..3).find(|one| line.contains(&format!("controller={} ", nodes.name(*one))))
+        };
+        let first = eventually("the first controller", || logged(&nodes, 0));
+        nodes.kill(first);
+        eventually("its successor", || logged(&nodes, (first + 1) % 3).filter(|one| *one != first));
+    }
 }

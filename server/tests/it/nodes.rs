@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use serde_json::Value;
@@ -18,19 +17,17 @@ pub(crate) struct Nodes {
     pub(crate) seeds: String,
     /// Declared after `nodes`, so that it is removed after they have stopped.
     pub(crate) folder: tempfile::TempDir,
-    /// Lock that lets only one large-cluster test run at a time, so that such tests do not starve
-    /// the others of CPU.
-    _large_cluster_lock: Option<MutexGuard<'static, ()>>,
 }
 
-/// The smallest cluster that takes the large-cluster lock.
-const LARGE_CLUSTER_NODES: usize = 5;
-
 impl Nodes {
+    #[track_caller]
     pub(crate) fn new(count: usize) -> Self {
-        static LARGE_CLUSTER_LOCK: Mutex<()> = Mutex::new(());
-        let lock = || LARGE_CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        let lock = (count >= LARGE_CLUSTER_NODES).then(lock);
+        // Nodes that compete with other tests for the cores miss heartbeats, and hold elections.
+        let group = std::env::var_os("NEXTEST_TEST_GROUP");
+        assert!(
+            count == 1 || group.is_none_or(|group| group == "multi-node"),
+            "a test with several nodes must be in a module named multi_node, so that it runs alone"
+        );
         let ports: Vec<String> = (0..count).map(|_| reserve_port()).collect();
         let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         Self {
@@ -38,7 +35,6 @@ impl Nodes {
             ports,
             seeds: addresses.join(","),
             nodes: (0..count).map(|_| None).collect(),
-            _large_cluster_lock: lock,
         }
     }
 
@@ -184,18 +180,6 @@ impl Nodes {
         self.wait_for_among(what, &self.live().collect::<Vec<_>>(), condition)
     }
 
-    /// Waits until the balancer has spread the existing partitions, and returns the status.
-    ///
-    /// A new partition's leader may still move, if its replicas lead many. A publish that meets
-    /// the move gets a 503, so a test that accepts none creates its topics first and waits here.
-    #[track_caller]
-    pub(crate) fn wait_until_balanced(&self) -> Value {
-        // Every node must know the latest partitions, or it would report an earlier balance.
-        self.owners();
-        let count = self.nodes.len();
-        self.wait_for("a balanced cluster", |view| all_healthy(view, count) && is_balanced(view))
-    }
-
     /// Creates topics with the default settings.
     #[track_caller]
     pub(crate) fn create_topics(&self, names: impl Iterator<Item = String>) {
@@ -279,20 +263,6 @@ fn owners_in(view: &Value) -> BTreeMap<String, String> {
     let text = |value: &Value| value.as_str().expect("a name").to_owned();
     let owner = |topic: &Value| (text(&topic[0]["topic"]), text(&topic[0]["owners"][0]));
     topics.map(owner).collect()
-}
-
-/// Returns the number of partitions that each node holds and leads.
-pub(crate) fn loads(view: &Value) -> Vec<(u64, u64)> {
-    let number = |value: &Value| value.as_u64().expect("a number");
-    let load = |node: &Value| (number(&node["partitions"]), number(&node["leads"]));
-    nodes_of(view).iter().map(load).collect()
-}
-
-/// Whether the nodes' replica counts, and their leader counts, differ by at most one.
-pub(crate) fn is_balanced(view: &Value) -> bool {
-    let within = |all: Vec<u64>| all.iter().max() <= all.iter().min().map(|min| min + 1).as_ref();
-    let (held, led): (Vec<u64>, Vec<u64>) = loads(view).into_iter().unzip();
-    within(held) && within(led)
 }
 
 /// Returns a topic's `replication_in_effect` as node `at` reports it, or 0 if the node does not

@@ -18,66 +18,6 @@ const PERIOD_MILLIS: u64 = 10_000;
 const ADVICE: &str = "scale_up:message_rate";
 
 #[test]
-fn periodic_load_is_forecast_its_burst_is_flagged_and_advice_clears() {
-    let (webhook, posted) = start_webhook();
-    let mut nodes = Nodes::new(3);
-    let seeds = nodes.seeds.clone();
-    let flags = ["--seeds", &seeds, "--node-price", "100", "--advice-webhook", &webhook];
-    nodes.start_together(&[0, 1, 2], &flags);
-    wait_until_healthy(&nodes);
-    let all: Vec<String> = (0..3).map(|at| nodes.node(at).address.clone()).collect();
-    for at in &all {
-        let early = wait(at, "/ai/predictions?resource=message_rate", |_| true);
-        assert!(early["status"] == "learning" && early.get("value").is_none(), "{early}");
-    }
-    let bursts = start_load(all[0].clone());
-    set_rate_thresholds(&all[1], json!(10), json!(1));
-    wait(&all[2], "/ai/thresholds", |body| body["sources"]["msg_rate_scale_up_threshold"] == "api");
-
-    wait(&all[2], "/ai/status", |body| body["models"][0]["samples"].as_u64() >= Some(35));
-    let advice = wait(&all[2], "/ai/recommendations", |body| rate_advice(body).is_some());
-    assert_eq!(advice["recommended_nodes"], 6, "{advice}");
-    assert_eq!(rate_advice(&advice).expect("advice")["monthly_cost_change"], 300.0);
-    for at in &all {
-        eventually("the gauge shows the advice", || {
-            let text = String::from_utf8(get(at, "/metrics").body).expect("UTF-8");
-            text.contains("\nsprawl_recommended_nodes 6\n").then_some(())
-        });
-    }
-    set_rate_thresholds(&all[0], Value::Null, Value::Null);
-
-    for (at, subject) in all.iter().zip(["", "", "&topic=wave"]) {
-        let path = format!("/ai/predictions?resource=message_rate&horizon=20s{subject}");
-        wait(at, &path, follows_the_load);
-    }
-    bursts.send(2_000).expect("the load is running");
-    wait(&all[1], "/ai/anomalies", |body| list(&body["anomalies"]).iter().any(is_burst));
-    wait(&all[1], "/ai/recommendations", |body| rate_advice(body).is_none());
-
-    let states = |events: &[Value]| -> Vec<Value> {
-        events.iter().filter(|one| one["id"] == ADVICE).map(|one| one["state"].clone()).collect()
-    };
-    eventually("advice and the burst are in _events", || {
-        let payload = |message: Value| match &message["payload"] {
-            Value::String(text) => serde_json::from_str(text).expect("an event is JSON"),
-            other => other.clone(),
-        };
-        let events: Vec<Value> = read_all(&all[2], "_events").into_iter().map(payload).collect();
-        (states(&events) == ["raised", "cleared"] && events.iter().any(is_burst)).then_some(())
-    });
-    let mut received = Vec::new();
-    eventually("the webhook receives the advice", || {
-        received.extend(posted.try_iter());
-        (states(&received) == ["raised", "cleared"]).then_some(())
-    });
-    let trained = request(&all[1], "POST", "/ai/train", "").json();
-    // Each of the six resources had 35 samples before the advice was raised.
-    let has_history = trained["samples"].as_u64() >= Some(6 * 35);
-    assert!(trained["status"] == "ready" && has_history, "{trained}");
-    assert!(trained["partial"].is_boolean(), "{trained}");
-}
-
-#[test]
 fn fresh_node_is_quiet_rejects_bad_input_and_reloads_thresholds() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let file = folder.path().join("sprawl.toml");
@@ -222,4 +162,75 @@ fn read_body(stream: &TcpStream) -> Value {
     let mut body = vec![0; lengths.sum::<usize>()];
     reader.read_exact(&mut body).expect("read the body");
     serde_json::from_slice(&body).expect("the body is JSON")
+}
+
+mod multi_node {
+    use super::*;
+
+    #[test]
+    fn periodic_load_is_forecast_its_burst_is_flagged_and_advice_clears() {
+        let (webhook, posted) = start_webhook();
+        let mut nodes = Nodes::new(3);
+        let seeds = nodes.seeds.clone();
+        let flags = ["--seeds", &seeds, "--node-price", "100", "--advice-webhook", &webhook];
+        nodes.start_together(&[0, 1, 2], &flags);
+        wait_until_healthy(&nodes);
+        let all: Vec<String> = (0..3).map(|at| nodes.node(at).address.clone()).collect();
+        for at in &all {
+            let early = wait(at, "/ai/predictions?resource=message_rate", |_| true);
+            assert!(early["status"] == "learning" && early.get("value").is_none(), "{early}");
+        }
+        let bursts = start_load(all[0].clone());
+        set_rate_thresholds(&all[1], json!(10), json!(1));
+        wait(&all[2], "/ai/thresholds", |body| {
+            body["sources"]["msg_rate_scale_up_threshold"] == "api"
+        });
+
+        wait(&all[2], "/ai/status", |body| body["models"][0]["samples"].as_u64() >= Some(35));
+        let advice = wait(&all[2], "/ai/recommendations", |body| rate_advice(body).is_some());
+        assert_eq!(advice["recommended_nodes"], 6, "{advice}");
+        assert_eq!(rate_advice(&advice).expect("advice")["monthly_cost_change"], 300.0);
+        for at in &all {
+            eventually("the gauge shows the advice", || {
+                let text = String::from_utf8(get(at, "/metrics").body).expect("UTF-8");
+                text.contains("\nsprawl_recommended_nodes 6\n").then_some(())
+            });
+        }
+        set_rate_thresholds(&all[0], Value::Null, Value::Null);
+
+        for (at, subject) in all.iter().zip(["", "", "&topic=wave"]) {
+            let path = format!("/ai/predictions?resource=message_rate&horizon=20s{subject}");
+            wait(at, &path, follows_the_load);
+        }
+        bursts.send(2_000).expect("the load is running");
+        wait(&all[1], "/ai/anomalies", |body| list(&body["anomalies"]).iter().any(is_burst));
+        wait(&all[1], "/ai/recommendations", |body| rate_advice(body).is_none());
+
+        let states = |events: &[Value]| -> Vec<Value> {
+            events
+                .iter()
+                .filter(|one| one["id"] == ADVICE)
+                .map(|one| one["state"].clone())
+                .collect()
+        };
+        eventually("advice and the burst are in _events", || {
+            let payload = |message: Value| match &message["payload"] {
+                Value::String(text) => serde_json::from_str(text).expect("an event is JSON"),
+                other => other.clone(),
+            };
+            let events: Vec<Value> =
+                read_all(&all[2], "_events").into_iter().map(payload).collect();
+            (states(&events) == ["raised", "cleared"] && events.iter().any(is_burst)).then_some(())
+        });
+        let mut received = Vec::new();
+        eventually("the webhook receives the advice", || {
+            received.extend(posted.try_iter());
+            (states(&received) == ["raised", "cleared"]).then_some(())
+        });
+        let trained = request(&all[1], "POST", "/ai/train", "").json();
+        // Each of the six resources had 35 samples before the advice was raised.
+        let has_history = trained["samples"].as_u64() >= Some(6 * 35);
+        assert!(trained["status"] == "ready" && has_history, "{trained}");
+        assert!(trained["partial"].is_boolean(), "{trained}");
+    }
 }

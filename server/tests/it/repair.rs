@@ -1,7 +1,7 @@
 //! Damaged files heal from any intact copy, and a loss needs the operator's consent. This file has
 //! the helpers that fill and damage topic `t`.
 
-mod cluster;
+mod multi_node;
 mod single_node;
 
 use std::fs::{self, File};

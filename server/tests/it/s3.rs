@@ -91,44 +91,6 @@ mod interop {
     use super::*;
 
     #[test]
-    fn s3_passes_conformance_tests_and_restores_a_cluster() {
-        let service = S3Service::find();
-        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-        let store = runtime.block_on(S3::open(service.options()));
-        runtime.block_on(object_store::check(&store, &format!("test-{}/", std::process::id())));
-        let folder = tempfile::tempdir().expect("create temp dir");
-        let [outer, inner] =
-            ["", "/1"].map(|end| format!("--s3-prefix=run={}{end}", std::process::id()));
-        let [outer, inner] =
-            [&outer, &inner].map(|prefix| [service.flags(BUCKET), vec![prefix]].concat());
-        check_restore(folder.path(), &inner);
-        // Under the enclosing prefix, the node finds neither its store nor the other archives.
-        let moved = Node::start_with(&folder.path().join("data"), &outer);
-        assert_eq!(get(&moved.address, "/store/archives").json()["archives"], json!([]));
-        eventually("the changed prefix is reported", || {
-            get(&moved.address, "/health")
-                .json()
-                .to_string()
-                .contains("same store and prefix")
-                .then_some(())
-        });
-        // A missing bucket is reported, and publishes still succeed.
-        let node = Node::start_with(&folder.path().join("third"), &service.flags("not-there"));
-        publish(&node.address, 0..200);
-        let report = eventually("an archive problem is reported", || {
-            let stats = get(&node.address, "/store").json();
-            (stats["archive"]["problems"] != json!([])).then(|| stats.to_string())
-        });
-        assert!(report.contains("NoSuchBucket"), "{report}");
-    }
-
-    #[test]
-    fn cluster_archives_to_s3_across_kills() {
-        let service = S3Service::find();
-        check_archiving_across_kills(&service.flags(BUCKET));
-    }
-
-    #[test]
     fn credentials_are_read_from_the_environment() {
         let service = S3Service::find();
         let folder = tempfile::tempdir().expect("create temp dir");
@@ -162,5 +124,47 @@ mod interop {
             let stats = get(&node.address, "/store").json();
             (stats["cloud"]["message_count"] == json!(200)).then_some(())
         });
+    }
+
+    mod multi_node {
+        use super::*;
+
+        #[test]
+        fn s3_passes_conformance_tests_and_restores_a_cluster() {
+            let service = S3Service::find();
+            let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+            let store = runtime.block_on(S3::open(service.options()));
+            runtime.block_on(object_store::check(&store, &format!("test-{}/", std::process::id())));
+            let folder = tempfile::tempdir().expect("create temp dir");
+            let [outer, inner] =
+                ["", "/1"].map(|end| format!("--s3-prefix=run={}{end}", std::process::id()));
+            let [outer, inner] =
+                [&outer, &inner].map(|prefix| [service.flags(BUCKET), vec![prefix]].concat());
+            check_restore(folder.path(), &inner);
+            // Under the enclosing prefix, the node finds neither its store nor the other archives.
+            let moved = Node::start_with(&folder.path().join("data"), &outer);
+            assert_eq!(get(&moved.address, "/store/archives").json()["archives"], json!([]));
+            eventually("the changed prefix is reported", || {
+                get(&moved.address, "/health")
+                    .json()
+                    .to_string()
+                    .contains("same store and prefix")
+                    .then_some(())
+            });
+            // A missing bucket is reported, and publishes still succeed.
+            let node = Node::start_with(&folder.path().join("third"), &service.flags("not-there"));
+            publish(&node.address, 0..200);
+            let report = eventually("an archive problem is reported", || {
+                let stats = get(&node.address, "/store").json();
+                (stats["archive"]["problems"] != json!([])).then(|| stats.to_string())
+            });
+            assert!(report.contains("NoSuchBucket"), "{report}");
+        }
+
+        #[test]
+        fn cluster_archives_to_s3_across_kills() {
+            let service = S3Service::find();
+            check_archiving_across_kills(&service.flags(BUCKET));
+        }
     }
 }

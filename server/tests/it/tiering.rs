@@ -118,14 +118,6 @@ fn assert_all_delivered(nodes: &Nodes, published: usize) {
     });
 }
 
-#[test]
-fn cluster_archives_across_kills_and_reads_from_both_tiers() {
-    let folder = tempfile::tempdir().expect("create temp dir");
-    let store = create_store_dir(folder.path());
-    let flags = archive_flags(&store);
-    check_archiving_across_kills(&flags);
-}
-
 /// Runs three archiving nodes and kills the partition leader three times. Then reads everything by
 /// offset, by time and through a subscription.
 #[track_caller]
@@ -303,69 +295,82 @@ pub(crate) fn check_restore(folder: &Path, flags: &[&str]) {
     assert_all_readable(&node.address, MESSAGES + 100);
 }
 
-#[test]
-fn lost_partition_is_restored_from_the_object_store() {
-    let mut nodes = Nodes::new(3);
-    let store = create_store_dir(nodes.folder.path());
-    let flags = [&archive_flags(&store)[..], &["--compress-peers"]].concat();
-    let seeds = nodes.seeds.clone();
-    nodes.start_together(&[0, 1, 2], &[&["--seeds", &seeds], &flags[..]].concat());
-    nodes.wait_for("three voters", |view| all_healthy(view, 3) && has_voters(view, 3));
-    nodes.wait_for_voter_change(3);
-    let path = format!("/topics/{TOPIC}");
-    let created = request(&nodes.node(0).address, "PUT", &path, r#"{"replication":1}"#);
-    assert_eq!(created.status, 200, "{}", created.json());
-    publish(&nodes.node(0).address, 0..500);
-    let view = get(&nodes.node(0).address, &path).json();
-    let holder = nodes.index_of(&view["partitions"][0]["leader"]);
-    let others: Vec<usize> = (0..3).filter(|at| *at != holder).collect();
-    for at in &others {
-        // A node without a replica reports the leader's values.
-        let view = get(&nodes.node(*at).address, &path).json();
+mod multi_node {
+    use super::*;
+
+    #[test]
+    fn cluster_archives_across_kills_and_reads_from_both_tiers() {
+        let folder = tempfile::tempdir().expect("create temp dir");
+        let store = create_store_dir(folder.path());
+        let flags = archive_flags(&store);
+        check_archiving_across_kills(&flags);
+    }
+
+    #[test]
+    fn lost_partition_is_restored_from_the_object_store() {
+        let mut nodes = Nodes::new(3);
+        let store = create_store_dir(nodes.folder.path());
+        let flags = [&archive_flags(&store)[..], &["--compress-peers"]].concat();
+        let seeds = nodes.seeds.clone();
+        nodes.start_together(&[0, 1, 2], &[&["--seeds", &seeds], &flags[..]].concat());
+        nodes.wait_for("three voters", |view| all_healthy(view, 3) && has_voters(view, 3));
+        nodes.wait_for_voter_change(3);
+        let path = format!("/topics/{TOPIC}");
+        let created = request(&nodes.node(0).address, "PUT", &path, r#"{"replication":1}"#);
+        assert_eq!(created.status, 200, "{}", created.json());
+        publish(&nodes.node(0).address, 0..500);
+        let view = get(&nodes.node(0).address, &path).json();
+        let holder = nodes.index_of(&view["partitions"][0]["leader"]);
+        let others: Vec<usize> = (0..3).filter(|at| *at != holder).collect();
+        for at in &others {
+            // A node without a replica reports the leader's values.
+            let view = get(&nodes.node(*at).address, &path).json();
+            assert_eq!(
+                (&view["message_count"], &view["partitions"][0]["serving"]),
+                (&json!(500), &json!(true))
+            );
+        }
+        eventually("all messages are archived", || {
+            (restorable(&nodes.node(holder).address) == Some(500)).then_some(())
+        });
+        // A new disk may take over the node's name only after an operator declares the old disk
+        // lost.
+        nodes.kill(holder);
+        std::fs::remove_dir_all(nodes.data(holder)).expect("remove the data directory");
+        nodes.start_with(holder, &flags);
+        let refused = nodes.nodes[holder].take().expect("the node is running");
+        let log = nodes.folder.path().join(format!("{holder}.log"));
+        assert_eq!(refused.wait_for_exit().code(), Some(1));
+        let text = std::fs::read_to_string(log).expect("read the node's log");
+        assert!(text.contains("only the disk of"), "{text}");
+        let address = nodes.node(others[0]).address.clone();
+        let name = nodes.name(holder);
+        let gone = ["-n", &address, "cluster", "decommission", "--at-once", &name];
+        assert!(run(command(SPRAWLCTL).args(gone)).status.success());
+        nodes.wait_for("the node is removed", |view| all_healthy(view, 2));
+        nodes.start_with(holder, &flags);
+        let sprawlctl = |words: &[&str]| {
+            let mut command = command(SPRAWLCTL);
+            let output = run(command.args(["-n", &address, "--output", "json"]).args(words));
+            (output.status.success(), String::from_utf8(output.stdout).expect("valid text"))
+        };
+        eventually("a topic that is lost", || {
+            let archives = get(&address, "/store/archives").json();
+            (archives["archives"][0]["lost"] == json!([TOPIC])).then_some(())
+        });
+        let (done, text) = sprawlctl(&["restore", "--lost"]);
+        let restored: Value = serde_json::from_str(text.trim()).expect("one JSON value");
+        assert!(done && restored["message_count"] == 500 && restored["lost"] == 0, "{restored}");
+        eventually("a topic that serves", || {
+            (get(&address, &path).json()["message_count"] == 500).then_some(())
+        });
+        assert_all_readable(&address, 500);
+        publish(&address, 500..600);
+        assert_all_readable(&address, 600);
         assert_eq!(
-            (&view["message_count"], &view["partitions"][0]["serving"]),
-            (&json!(500), &json!(true))
+            sprawlctl(&["restore", "--lost"]),
+            (true, String::new()),
+            "no partition is still lost"
         );
     }
-    eventually("all messages are archived", || {
-        (restorable(&nodes.node(holder).address) == Some(500)).then_some(())
-    });
-    // A new disk may take over the node's name only after an operator declares the old disk lost.
-    nodes.kill(holder);
-    std::fs::remove_dir_all(nodes.data(holder)).expect("remove the data directory");
-    nodes.start_with(holder, &flags);
-    let refused = nodes.nodes[holder].take().expect("the node is running");
-    let log = nodes.folder.path().join(format!("{holder}.log"));
-    assert_eq!(refused.wait_for_exit().code(), Some(1));
-    let text = std::fs::read_to_string(log).expect("read the node's log");
-    assert!(text.contains("only the disk of"), "{text}");
-    let address = nodes.node(others[0]).address.clone();
-    let name = nodes.name(holder);
-    let gone = ["-n", &address, "cluster", "decommission", "--at-once", &name];
-    assert!(run(command(SPRAWLCTL).args(gone)).status.success());
-    nodes.wait_for("the node is removed", |view| all_healthy(view, 2));
-    nodes.start_with(holder, &flags);
-    let sprawlctl = |words: &[&str]| {
-        let mut command = command(SPRAWLCTL);
-        let output = run(command.args(["-n", &address, "--output", "json"]).args(words));
-        (output.status.success(), String::from_utf8(output.stdout).expect("valid text"))
-    };
-    eventually("a topic that is lost", || {
-        let archives = get(&address, "/store/archives").json();
-        (archives["archives"][0]["lost"] == json!([TOPIC])).then_some(())
-    });
-    let (done, text) = sprawlctl(&["restore", "--lost"]);
-    let restored: Value = serde_json::from_str(text.trim()).expect("one JSON value");
-    assert!(done && restored["message_count"] == 500 && restored["lost"] == 0, "{restored}");
-    eventually("a topic that serves", || {
-        (get(&address, &path).json()["message_count"] == 500).then_some(())
-    });
-    assert_all_readable(&address, 500);
-    publish(&address, 500..600);
-    assert_all_readable(&address, 600);
-    assert_eq!(
-        sprawlctl(&["restore", "--lost"]),
-        (true, String::new()),
-        "no partition is still lost"
-    );
 }

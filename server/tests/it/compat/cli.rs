@@ -14,6 +14,9 @@ use std::process::Command;
 use super::binary;
 use crate::process::{reserve_port, run};
 
+/// The starts of the lines that this module verifies.
+pub(super) const KINDS: [&str; 3] = ["command ", "variable ", "config-key "];
+
 const GLOBAL_FLAGS: [&str; 10] = [
     "--ca-cert",
     "--cert",
@@ -29,9 +32,9 @@ const GLOBAL_FLAGS: [&str; 10] = [
 
 /// Returns the released lines that are still accepted and, when a release is recorded, the lines
 /// that its help text adds.
-pub(super) fn offered(released: &BTreeSet<&str>) -> BTreeSet<String> {
+pub(super) fn offered(released: &BTreeSet<String>) -> BTreeSet<String> {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut candidates: BTreeSet<String> = released.iter().map(|line| (*line).to_owned()).collect();
+    let mut candidates = released.clone();
     // Every flag of every command takes a process, so new ones are tried only for a recording.
     if std::env::var_os("SPRAWL_TEST_BINARIES").is_some() {
         suggest(&["sprawl"], &mut candidates);

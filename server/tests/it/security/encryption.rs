@@ -276,49 +276,56 @@ fn is_data_object(path: &Path) -> bool {
         && !path.contains(".part-")
 }
 
-#[test]
-fn node_without_the_key_uploads_nothing_and_recovery_needs_the_key() {
-    let mut nodes = Nodes::new(3);
-    let store = create_store_dir(nodes.folder.path());
-    let keys = write_keys(nodes.folder.path(), &[&new_key()]);
-    let encrypted = [&archive_flags(&store)[..], &[KEY_FILE, &keys]].concat();
-    let seeds = nodes.seeds.clone();
-    nodes.start_together(&[0, 1], &[&encrypted[..], &["--seeds", &seeds_of_two(&seeds)]].concat());
-    eventually("an encrypted archive", || {
-        let archives = get(&nodes.node(0).address, "/store/archives").json();
-        (archives["archives"][0]["is_own"] == true).then_some(())
-    });
-    nodes.start_with(2, &archive_flags(&store));
-    nodes.wait_for("three voters", |view| all_healthy(view, 3) && has_voters(view, 3));
-    let address = nodes.node(2).address.clone();
-    let created = request(&address, "PUT", &format!("/topics/{TOPIC}"), r#"{"partitions":6}"#);
-    assert_eq!(created.status, 200, "{}", created.json());
-    publish(&address, 0..100);
-    eventually("uploads that wait for the key", || {
-        let problems = get(&address, "/store").json()["archive"]["problems"].to_string();
-        problems.contains("no root key").then_some(())
-    });
-    let adopted = sprawlctl(nodes.node(2), &["archive", "adopt"]);
-    assert!(String::from_utf8_lossy(&adopted.stderr).contains("no root key"), "{adopted:?}");
-    let mut objects = content(Path::new(&store));
-    objects.retain(|path, _| is_data_object(path));
-    assert!(!objects.is_empty() && objects.values().all(|object| is_encrypted_object(object)));
-
-    nodes.wait_for_voter_change(3);
-    nodes.kill_together(&[0, 1, 2]);
-    let recover = |flags: &[&str]| {
-        let mut recover = command(SPRAWLCTL);
-        recover.args(["cluster", "recover", "--unsafe", "--data-dir"]).arg(nodes.data(0));
-        run(recover.args(flags))
-    };
-    let refused = recover(&[]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("is encrypted"), "{refused:?}");
-    let recovered = recover(&[KEY_FILE, &keys]);
-    assert!(recovered.status.success(), "{recovered:?}");
-    nodes.start_with(0, &encrypted);
-    nodes.wait_for("a cluster of one", |view| all_healthy(view, 1));
-}
-
 fn seeds_of_two(seeds: &str) -> String {
     seeds.split(',').take(2).collect::<Vec<_>>().join(",")
+}
+
+mod multi_node {
+    use super::*;
+
+    #[test]
+    fn node_without_the_key_uploads_nothing_and_recovery_needs_the_key() {
+        let mut nodes = Nodes::new(3);
+        let store = create_store_dir(nodes.folder.path());
+        let keys = write_keys(nodes.folder.path(), &[&new_key()]);
+        let encrypted = [&archive_flags(&store)[..], &[KEY_FILE, &keys]].concat();
+        let seeds = nodes.seeds.clone();
+        nodes.start_together(
+            &[0, 1],
+            &[&encrypted[..], &["--seeds", &seeds_of_two(&seeds)]].concat(),
+        );
+        eventually("an encrypted archive", || {
+            let archives = get(&nodes.node(0).address, "/store/archives").json();
+            (archives["archives"][0]["is_own"] == true).then_some(())
+        });
+        nodes.start_with(2, &archive_flags(&store));
+        nodes.wait_for("three voters", |view| all_healthy(view, 3) && has_voters(view, 3));
+        let address = nodes.node(2).address.clone();
+        let created = request(&address, "PUT", &format!("/topics/{TOPIC}"), r#"{"partitions":6}"#);
+        assert_eq!(created.status, 200, "{}", created.json());
+        publish(&address, 0..100);
+        eventually("uploads that wait for the key", || {
+            let problems = get(&address, "/store").json()["archive"]["problems"].to_string();
+            problems.contains("no root key").then_some(())
+        });
+        let adopted = sprawlctl(nodes.node(2), &["archive", "adopt"]);
+        assert!(String::from_utf8_lossy(&adopted.stderr).contains("no root key"), "{adopted:?}");
+        let mut objects = content(Path::new(&store));
+        objects.retain(|path, _| is_data_object(path));
+        assert!(!objects.is_empty() && objects.values().all(|object| is_encrypted_object(object)));
+
+        nodes.wait_for_voter_change(3);
+        nodes.kill_together(&[0, 1, 2]);
+        let recover = |flags: &[&str]| {
+            let mut recover = command(SPRAWLCTL);
+            recover.args(["cluster", "recover", "--unsafe", "--data-dir"]).arg(nodes.data(0));
+            run(recover.args(flags))
+        };
+        let refused = recover(&[]);
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("is encrypted"), "{refused:?}");
+        let recovered = recover(&[KEY_FILE, &keys]);
+        assert!(recovered.status.success(), "{recovered:?}");
+        nodes.start_with(0, &encrypted);
+        nodes.wait_for("a cluster of one", |view| all_healthy(view, 1));
+    }
 }

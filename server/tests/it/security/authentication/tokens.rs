@@ -81,32 +81,37 @@ fn wrong_tokens_are_throttled_and_valid_ones_are_not() {
     }
 }
 
-#[test]
-fn token_is_known_to_every_node_and_so_is_its_revocation() {
-    let mut nodes = Nodes::new(2);
-    let authority = Authority::new(nodes.folder.path(), "ca");
-    let (peer, seeds) = (authority.issue("peer"), nodes.seeds.clone());
-    let flags = [
-        ["--seeds", &seeds],
-        ["--admin-token", ADMIN_TOKEN],
-        ["--cluster-key", "a-cluster-key-for-the-tests-of-tokens"],
-        ["--peer-tls-cert", &peer.cert],
-        ["--peer-tls-key", &peer.key],
-        ["--peer-tls-ca", &authority.ca],
-    ];
-    nodes.start_together(&[0, 1], flags.as_flattened());
-    (0..2).for_each(|at| nodes.node(at).wait_until_ready());
-    for (one, other) in [(0, 1), (1, 0)] {
-        let (one, other) = (&nodes.node(one).address, &nodes.node(other).address);
-        let created = eventually("a token is created", || {
-            request_as(one, ADMIN_TOKEN, "DELETE", "/auth/tokens/app", "");
-            let reply = request_as(one, ADMIN_TOKEN, "POST", "/auth/tokens", r#"{"name":"app"}"#);
-            (reply.status == 201).then(|| reply.json())
-        });
-        let token = created["token"].as_str().expect("a token");
-        let status = || request_as(other, token, "GET", "/auth/whoami", "").status;
-        eventually("the other node accepts it", || (status() == 200).then_some(()));
-        expect(200, request_as(one, ADMIN_TOKEN, "DELETE", "/auth/tokens/app", ""));
-        eventually("the other node rejects it", || (status() == 401).then_some(()));
+mod multi_node {
+    use super::*;
+
+    #[test]
+    fn token_is_known_to_every_node_and_so_is_its_revocation() {
+        let mut nodes = Nodes::new(2);
+        let authority = Authority::new(nodes.folder.path(), "ca");
+        let (peer, seeds) = (authority.issue("peer"), nodes.seeds.clone());
+        let flags = [
+            ["--seeds", &seeds],
+            ["--admin-token", ADMIN_TOKEN],
+            ["--cluster-key", "a-cluster-key-for-the-tests-of-tokens"],
+            ["--peer-tls-cert", &peer.cert],
+            ["--peer-tls-key", &peer.key],
+            ["--peer-tls-ca", &authority.ca],
+        ];
+        nodes.start_together(&[0, 1], flags.as_flattened());
+        (0..2).for_each(|at| nodes.node(at).wait_until_ready());
+        for (one, other) in [(0, 1), (1, 0)] {
+            let (one, other) = (&nodes.node(one).address, &nodes.node(other).address);
+            let created = eventually("a token is created", || {
+                request_as(one, ADMIN_TOKEN, "DELETE", "/auth/tokens/app", "");
+                let reply =
+                    request_as(one, ADMIN_TOKEN, "POST", "/auth/tokens", r#"{"name":"app"}"#);
+                (reply.status == 201).then(|| reply.json())
+            });
+            let token = created["token"].as_str().expect("a token");
+            let status = || request_as(other, token, "GET", "/auth/whoami", "").status;
+            eventually("the other node accepts it", || (status() == 200).then_some(()));
+            expect(200, request_as(one, ADMIN_TOKEN, "DELETE", "/auth/tokens/app", ""));
+            eventually("the other node rejects it", || (status() == 401).then_some(()));
+        }
     }
 }

@@ -74,26 +74,6 @@ fn default_setup_gives_a_secure_node_on_which_every_command_works() {
 }
 
 #[test]
-fn generated_nodes_form_a_cluster() {
-    let folder = tempfile::tempdir().expect("create temp dir");
-    let dir = folder.path().join("security");
-    stdout(run(&mut security(&dir, "init --node a=localhost --node b=127.0.0.1")));
-    let config = fs::read_to_string(dir.join("b.toml")).expect("a configuration");
-    assert!(config.contains(r#"seeds = ["127.0.0.1:7946", "127.0.0.1:7947"]"#), "{config}");
-    assert!(config.contains("http_port = 9071"), "{config}");
-    let ports = [reserve_port(), reserve_port()];
-    let seeds = format!("--seeds=127.0.0.1:{},127.0.0.1:{}", ports[0], ports[1]);
-    let nodes = [("a", &ports[0]), ("b", &ports[1])]
-        .map(|(name, port)| launch(&dir, name, &["--bind-port", port, &seeds]));
-    nodes.iter().for_each(|node| drop(wait_until_ready(node)));
-    stdout(run(&mut as_admin(&dir, &nodes[0], "publish -t t -p shared")));
-    eventually("the other node serves the message", || {
-        let read = run(&mut as_admin(&dir, &nodes[1], "fetch -t t")).stdout;
-        String::from_utf8_lossy(&read).contains("shared").then_some(())
-    });
-}
-
-#[test]
 fn renewal_keeps_the_hosts_and_bad_input_writes_nothing() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let dir = folder.path().join("security");
@@ -153,4 +133,28 @@ fn self_signed_certificate_is_trusted_only_as_given_and_for_its_name() {
     assert_fails(&mut status(&node.address, &other), "invalid peer certificate");
     let by_name = node.address.replace("127.0.0.1", "localhost");
     assert_fails(&mut status(&by_name, &own), "use a host name that is in");
+}
+
+mod multi_node {
+    use super::*;
+
+    #[test]
+    fn generated_nodes_form_a_cluster() {
+        let folder = tempfile::tempdir().expect("create temp dir");
+        let dir = folder.path().join("security");
+        stdout(run(&mut security(&dir, "init --node a=localhost --node b=127.0.0.1")));
+        let config = fs::read_to_string(dir.join("b.toml")).expect("a configuration");
+        assert!(config.contains(r#"seeds = ["127.0.0.1:7946", "127.0.0.1:7947"]"#), "{config}");
+        assert!(config.contains("http_port = 9071"), "{config}");
+        let ports = [reserve_port(), reserve_port()];
+        let seeds = format!("--seeds=127.0.0.1:{},127.0.0.1:{}", ports[0], ports[1]);
+        let nodes = [("a", &ports[0]), ("b", &ports[1])]
+            .map(|(name, port)| launch(&dir, name, &["--bind-port", port, &seeds]));
+        nodes.iter().for_each(|node| drop(wait_until_ready(node)));
+        stdout(run(&mut as_admin(&dir, &nodes[0], "publish -t t -p shared")));
+        eventually("the other node serves the message", || {
+            let read = run(&mut as_admin(&dir, &nodes[1], "fetch -t t")).stdout;
+            String::from_utf8_lossy(&read).contains("shared").then_some(())
+        });
+    }
 }
