@@ -1,6 +1,7 @@
 //! The released enum of planted bugs. It gets no new variants: a bug is now only a name.
 
 use crate::ids::DiskId;
+#[cfg(zoo)]
 use crate::zoo;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
