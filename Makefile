@@ -1,11 +1,12 @@
 # make run           builds and starts a development node: make run ARGS="--http-port 9071"
-# make test          runs the Rust tests and the simulator; one crate: make test AREA=core/replication
+# make test          runs the quick Rust tests and the simulator; one crate: make test AREA=core/replication
 # make test-interop  runs the tests that need outside programs; one suite: make test-interop SUITE=kafka
-# make test-all      runs both, with their slow cases
+# make test-all      runs everything else, in parts: make test-all PART=list, or PART="kafka mqtt"
 # make sim-coverage  reports the lines that simulation runs, by module
 # make lint          checks formatting, lints and the dependency policy
 # make build         builds sprawl and sprawlctl into target/debug
-# make release       builds optimized binaries into target/release
+# make fast          builds them optimized, for this machine, into target/fast
+# make release       builds them for production, with LTO, into target/release
 # make dist          builds a tarball and a Debian package into target/dist
 # make console       rebuilds the web console into server/console/dist
 # make openapi       checks a node against its own /openapi.json, at full size
@@ -16,7 +17,7 @@
 # Other tools go into ~/.cache/sprawl. The variables at the top of .ci/scenarios, .ci/interop and
 # .ci/test-all can be set on the command line: make test CLUSTER_SEEDS=1000
 
-.PHONY: help build run release dist test test-interop test-all sim-coverage lint console openapi fuzz soak
+.PHONY: help build fast run release dist test test-interop test-all sim-coverage lint console openapi fuzz soak
 .DEFAULT_GOAL := help
 
 help:
@@ -27,12 +28,16 @@ build:
 	@.ci/need
 	@.ci/cargo build --workspace --bin sprawl --bin sprawlctl
 
+fast:
+	@.ci/need
+	@.ci/cargo build --profile fast --workspace --bin sprawl --bin sprawlctl
+
 run: build
 	@exec target/debug/sprawl $(ARGS)
 
 release:
 	@.ci/need
-	@cargo build --release --workspace
+	@cargo build --release --package sprawl-server
 
 dist:
 	@.ci/need help2man
@@ -47,7 +52,7 @@ test-interop:
 
 test-all:
 	@.ci/need
-	@.ci/test-all
+	@.ci/test-all $(PART)
 
 sim-coverage:
 	@.ci/sim-coverage
@@ -66,5 +71,5 @@ fuzz:
 	@.ci/need
 	@.ci/fuzz
 
-soak: $(if $(SPRAWL_BINARIES),,build)
-	@.ci/soak $(ARGS)
+soak: $(if $(SPRAWL_BINARIES),,fast)
+	@SPRAWL_BINARIES="$${SPRAWL_BINARIES:-target/fast}" .ci/soak $(ARGS)

@@ -4,6 +4,8 @@
 # The simulator with the planted bugs compiled in. None is active unless a command selects it.
 simulate() { cargo sim-zoo "$@"; }
 
+build_simulator() { required_step 'build the simulator' cargo sim-zoo-build; }
+
 # scenarios SEEDS ARGUMENT... also fails if fewer seeds ran, as when a run is cut short.
 scenarios() {
   simulate run --seeds "$@" | awk -v wanted="$1" '

@@ -23,19 +23,30 @@ step() {
   printf '\n== %s\n' "$title"
   # Testing the status with || would turn off -e in a command that is a function.
   set +e
-  (set -e; "$@") 2>&1 | if [ -n "${BUFFER_OUTPUT:-}" ]; then cat >"$log"; else tee "$log"; fi
+  (set -e; "$@") 2>&1 |
+    if [ -n "${BUFFER_OUTPUT:-}" ]; then cat >"$log"; else tee "$log" | without_passes; fi
   STEP_STATUS=${PIPESTATUS[0]}
   set -e
-  [ -z "${BUFFER_OUTPUT:-}" ] || printf '\n== output of %s\n%s\n' "$title" "$(<"$log")"
+  [ -z "${BUFFER_OUTPUT:-}" ] || printf '\n== output of %s\n%s\n' "$title" "$(without_passes <"$log")"
+  printf '== %s took %d s\n' "$title" $((SECONDS - began))
   record "$title" "$STEP_STATUS" $((SECONDS - began)) <"$log"
 }
 
-# Links the binaries into SPRAWL_BINARIES, because a suite that runs cargo may replace the files in
-# target/debug while another suite uses them.
+# required_step TITLE COMMAND... ends the script if the step fails. The summary reports the failure.
+required_step() {
+  step "$@"
+  [ "$STEP_STATUS" = 0 ] || exit 0
+}
+
+# nextest prints a line for each test that passes. Only the log keeps those, for their times.
+without_passes() { grep --text --line-buffered -vE '^ +PASS \[' || true; }
+
+# pin_binaries FOLDER links the binaries into SPRAWL_BINARIES, because a suite that runs cargo may
+# replace the files in the folder while a node uses them.
 pin_binaries() {
   export SPRAWL_BINARIES=$PWD/target/interop
   mkdir -p "$SPRAWL_BINARIES"
-  ln -f target/debug/{sprawl,sprawlctl} "$SPRAWL_BINARIES"
+  ln -f "$1"/{sprawl,sprawlctl} "$SPRAWL_BINARIES"
 }
 
 # record TITLE STATUS SECONDS <OUTPUT
@@ -43,9 +54,16 @@ record() {
   LC_ALL=C awk -v title="$1" -v status="$2" -v seconds="$3" -f .ci/results.awk >>"$STEP_LOGS/results"
 }
 
+print_slowest_tests() {
+  sed -n 's/^time //p' "$STEP_LOGS/results" | LC_ALL=C sort -rn | LC_ALL=C awk '
+    NR == 1 { print "\n== slowest tests" }
+    NR <= 15 { seconds = $1; sub(/^[^ ]+ /, ""); printf "%10.1f s  %s\n", seconds, $0 }'
+}
+
 summarize() {
   local status=$?
   [ "$status" = 0 ] || record "${0##*/} stopped early" "$status" 0 </dev/null
+  print_slowest_tests
   printf '\n== summary: %d s; the output of each step is in %s\n' "$SECONDS" "$STEP_LOGS"
   awk '
     $1 == "step" {
@@ -53,7 +71,7 @@ summarize() {
       printf "%-6s %5d s  ", $3 ? "FAILED" : "ok", $4
       sub(/^step [0-9]+ [0-9]+ [0-9]+ /, ""); print; next
     }
-    { sub(/^failure/, "failed:"); failures = failures $0 "\n" }
+    sub(/^failure/, "failed:") { failures = failures $0 "\n" }
     END { printf "\n%s%d passed, %d failed\n", failures, passed, failed; exit failed || !passed }
   ' "$STEP_LOGS/results" || exit 1
 }

@@ -27,11 +27,11 @@ require_user_namespaces() {
       'sysctl kernel.apparmor_restrict_unprivileged_userns=0'
 }
 
-# run_pytest FOLDER [ARGUMENT...] The tests mostly wait, so several files run at once.
+# run_pytest FOLDER [ARGUMENT...]
 run_pytest() (
   markers='not long'
   if is_long; then markers=''; fi
   cd "$1" || exit
   pytest --disable-plugin-autoload -p xdist.plugin -p pytest_timeout -p no:cacheprovider -q \
-    -n "${TEST_JOBS:-3}" --dist loadfile --durations 5 -m "$markers" "${@:2}"
+    -n "${TEST_JOBS:-0}" --dist loadfile --durations 5 -m "$markers" "${@:2}"
 )

@@ -25,7 +25,7 @@ jobs:
           - { part: lint, command: make lint }
           - { part: rust, command: make test AREA=rust }
           - { part: simulator, command: .ci/scenarios }
-          - { part: interop, command: make test-interop }
+          - { part: clients, command: .ci/smoke }
     env:
       # A fresh checkout recompiles the workspace anyway, and this keeps the cache small.
       CARGO_INCREMENTAL: 0

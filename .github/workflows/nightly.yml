@@ -9,27 +9,69 @@ permissions:
   contents: read
 
 jobs:
-  simulation:
-    # `make test-all`; hours of new seeds; and the checks that are too slow for each push: each
-    # planted bug from many start seeds, the table of faults and phases, the lines that simulation
-    # runs, two build profiles that must produce the same history, and full-size tiered storage.
+  parts:
     runs-on: ubuntu-24.04
-    timeout-minutes: 350
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: list
+        run: echo "names=$(.ci/test-all names | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
+
+  test-all:
+    # Every part of `make test-all`. The limit allows for a build from nothing.
+    name: ${{ matrix.part }}
+    needs: parts
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
     strategy:
       fail-fast: false
       matrix:
-        part: [all, soak, zoo, coverage, lines, determinism, drill]
+        part: ${{ fromJSON(needs.parts.outputs.names) }}
+    env:
+      CARGO_INCREMENTAL: 0
     steps:
       - uses: actions/checkout@v4
         with:
           # .ci/upgrade builds the releases from the history.
           fetch-depth: 0
       - uses: ./.github/actions/setup
-      - run: .ci/nightly ${{ matrix.part }}
+      - name: The seeds that last caught the planted bugs
+        if: startsWith(matrix.part, 'planted-bugs')
+        uses: actions/cache@v4
+        with:
+          path: target/sim/planted-bug-seeds.txt
+          key: ${{ matrix.part }}-${{ github.sha }}
+          restore-keys: ${{ matrix.part }}-
+      - run: make test-all PART=${{ matrix.part }}
+      - name: Logs, and plans of failed seeds
+        if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: failures-${{ matrix.part }}
+          path: |
+            target/test-logs
+            target/sim-failures
+          if-no-files-found: ignore
+
+  searches:
+    # Hours of new seeds, each planted bug from many start seeds, the table of faults and phases,
+    # and two build profiles that must produce the same history.
+    runs-on: ubuntu-24.04
+    timeout-minutes: 350
+    strategy:
+      fail-fast: false
+      matrix:
+        search: [soak, zoo, coverage, determinism]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - run: .ci/nightly ${{ matrix.search }}
       - name: Plans of failed seeds
         if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: failed-plans-${{ matrix.part }}
+          name: failed-plans-${{ matrix.search }}
           path: target/sim-failures
           if-no-files-found: ignore

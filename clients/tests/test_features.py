@@ -79,12 +79,14 @@ def test_close_sends_acks_returns_the_rest_and_leaves_the_group(driver, node, to
     assert {line["attempt"] for line in lines} == {1}
 
 
+@pytest.mark.smoke
 def test_trace_context_reaches_the_consumer(driver, node, topic):
     driver.produce(1, traceparent=TRACEPARENT)
     assert stored_messages(node, topic)[0]["headers"]["traceparent"] == TRACEPARENT
     assert driver.run("consume", subscription=topic, count=1)[0]["traceparent"] == TRACEPARENT
 
 
+@pytest.mark.smoke
 def test_tls_and_token_are_used_and_verified(language, tmp_path):
     with TlsNode(tmp_path, AUTHENTICATION, tls=True) as node:
         topic = node.create_topic("secure")

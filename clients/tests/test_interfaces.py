@@ -5,6 +5,7 @@ from drivers import LANGUAGES
 from interfaces import RELEASED, SCHEMAS, SDKS, describe
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("name", [*(sdk for sdk in SDKS if sdk in LANGUAGES), *SCHEMAS])
 def test_released_interface_is_kept(name):
     current, records = describe(name), sorted(RELEASED.glob(f"*/{name}.txt"))

@@ -3,6 +3,7 @@
 DEPLOY_DIST       a folder that `make dist` wrote; otherwise SPRAWL_BINARIES are packaged
 DEPLOY_SIMULATOR  the simulator to package with those; it may have planted bugs
 DEPLOY_INSTALLED  the bin folder of a finished `cargo install`; otherwise the test runs one
+DEPLOY_INSTALL_TARGET  a folder in which that `cargo install` keeps its build
 """
 
 import contextlib
@@ -355,6 +356,8 @@ def test_cargo_install_from_a_git_url_passes_the_self_test(tmp_path):
         ignored = ("ROCKSDB_LIB_DIR", "RUSTFLAGS", "CARGO_TARGET_DIR")
         environment = {k: v for k, v in os.environ.items() if k not in ignored}
         command = ["cargo", "install", "--locked", "--git", REPOSITORY.as_uri(), "sprawl-server"]
+        if target := os.environ.get("DEPLOY_INSTALL_TARGET"):
+            command += ["--target-dir", target]
         run(*command, "--root", tmp_path, cwd=tmp_path, env=environment)
         binaries = tmp_path / "bin"
     binaries = REPOSITORY / binaries

@@ -1,6 +1,7 @@
 //! `corpus`: replays every plan that once failed.
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 
@@ -13,6 +14,8 @@ use crate::trace::RunOptions;
 
 /// The directory of the corpus.
 const CORPUS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus");
+/// The real time from which a plan is reported. The gate repeats it, so it is worth shrinking.
+const SLOW_PLAN: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 pub(super) struct CorpusArgs {
@@ -45,9 +48,17 @@ impl CorpusArgs {
         }
         let mut summary = Summary::new();
         let all = 0..cases.len() as u64;
-        let run = |at: u64| cases[at as usize].1.run(RunOptions::quiet(), plant);
-        run_parallel(all, self.jobs, None, run, |at, result| {
+        let run = |at: u64| {
+            let started = Instant::now();
+            let result = cases[at as usize].1.run(RunOptions::quiet(), plant);
+            (result, started.elapsed())
+        };
+        run_parallel(all, self.jobs, None, run, |at, (result, took)| {
             let (name, case) = &cases[at as usize];
+            if took >= SLOW_PLAN {
+                let file = plans[at as usize].file_name().unwrap_or_default().display();
+                println!("slow plan: {:.1} s for {file}", took.as_secs_f64());
+            }
             report(Some(name), &self.bug, case, &result);
             summary.add(&result);
             true

@@ -8,6 +8,7 @@ import sys
 import threading
 from pathlib import Path
 
+import pytest
 from calls import SERVICES, TIMEOUT, Client, Code, GrpcNode, fails
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from grpc_health.v1.health_pb2_grpc import HealthStub
@@ -33,12 +34,14 @@ def example(node, containing):
     return block.replace("localhost:9090", node.target)
 
 
+@pytest.mark.smoke
 def test_grpcurl_example_publishes_and_subscribes(node):
     output = run("bash", "-ec", example(node, "grpcurl -plaintext"))
     (message,) = json.loads(output[output.rindex("\n{") :])["messages"]
     assert (message["topic"], message["payload"]) == ("greetings", "aGVsbG8=")
 
 
+@pytest.mark.smoke
 def test_python_example_publishes_and_subscribes(node):
     assert run(sys.executable, "-c", example(node, "import grpc")) == "b'hello'\n"
 

@@ -53,6 +53,7 @@ def subscribe(client, topic):
     return revoked
 
 
+@pytest.mark.smoke
 def test_group_resumes_at_its_committed_offsets(node, topic):
     for records in [numbered(40), numbered(40, first=40)]:
         send(producer(node), topic, spread(records))

@@ -13,6 +13,7 @@ def test_kcat_reads_what_it_compressed(node, topic, codec):
     assert kcat(node, "-C", "-t", topic, "-e") == numbered(100)
 
 
+@pytest.mark.smoke
 def test_kcat_group_resumes_at_its_committed_offset(node, name):
     for records in [numbered(10), numbered(10, first=10)]:
         kcat(node, "-P", "-t", name, "-p", "0", lines=records)
@@ -29,6 +30,7 @@ def test_kcat_lists_metadata_and_queries_offsets(node, name):
     assert kcat(node, "-Q", "-t", f"{name}:2:-1") == [f"{name} [2] offset 4".encode()]
 
 
+@pytest.mark.smoke
 def test_kcat_reads_a_message_published_over_http(node, topic):
     message = {"key": "bob", "headers": {"region": "eu"}, "payload": "paid"}
     node.call("POST", "/publish", {"topic": topic, **message})
@@ -38,6 +40,7 @@ def test_kcat_reads_a_message_published_over_http(node, topic):
     assert b"region=eu" in headers.split(b",")
 
 
+@pytest.mark.smoke
 def test_http_reads_a_record_produced_by_kcat(node, topic):
     kcat(node, "-P", "-t", topic, "-K", ":", "-H", "region=eu", lines=[b"bob:paid"])
     (message,) = node.get(f"/topics/{topic}/messages?offset=0")["messages"]

@@ -11,6 +11,7 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from clients import CODECS, TIMEOUT, numbered, read_all, values
 
 
+@pytest.mark.smoke
 def test_kafka_python_administers_produces_and_consumes_in_a_group(node, name):
     connection = {"bootstrap_servers": node.address}
     reading = {"group_id": name, "auto_offset_reset": "earliest", "consumer_timeout_ms": 30_000}
@@ -49,6 +50,7 @@ def test_kafka_python_compresses(node, topic, codec):
     assert values(read_all(node, topic)) == numbered(100)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("scenario", ["records", "transactions", "admin"])
 def test_kafkajs(node, name, scenario):
     command = ["node", Path(__file__).with_name("kafkajs.mjs"), scenario, node.address, name]

@@ -22,6 +22,7 @@ def pull(node, subscription, wait):
     return [message["payload"] for message in page["messages"]]
 
 
+@pytest.mark.smoke
 def test_aborted_records_reach_only_uncommitted_readers(node, topic):
     node.call("POST", "/subscribe", {"id": topic, "topics": [topic], "from": "earliest"})
     client = begin(node, topic)

@@ -26,6 +26,7 @@ def mosquitto(program, node, version, *arguments, text=""):
     return run(*command, *arguments, text=text).splitlines()
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("qos", ["0", "1", "2"])
 def test_mosquitto_reads_a_retained_message(node, version, name, qos):
     mosquitto("mosquitto_pub", node, version, "-t", f"{name}/a", "-q", qos, "-r", "-m", "on")
@@ -68,6 +69,7 @@ def paho_session(node, version, transport, client_id):
         client.loop_stop()
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("transport", ["tcp", "websockets"])
 def test_paho_publishes_subscribes_and_resumes(node, connect, version, name, transport):
     with paho_session(node, version, transport, name) as (client, next_event):
@@ -85,6 +87,7 @@ def test_paho_publishes_subscribes_and_resumes(node, connect, version, name, tra
         assert next_event() == b"queued"
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("transport", ["mqtt", "ws"])
 def test_mqtt_js_publishes_subscribes_and_resumes(node, version, name, transport):
     url = f"{transport}{'s' if node.certificate else ''}://127.0.0.1:{node.mqtt_port}/mqtt"

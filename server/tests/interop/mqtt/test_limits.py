@@ -51,6 +51,7 @@ def test_sessions_are_limited(tmp_path, dial):
     assert sorted(codes) == [0] * 4 + [QUOTA_EXCEEDED] * 26
 
 
+@pytest.mark.smoke
 def test_backlog_and_retained_messages_cover_more_than_64_partitions(tmp_path, dial):
     with MqttNode(tmp_path, ["--mqtt-rules=big/#=big"]) as wide:
         wide.call("PUT", "/topics/big", {"partitions": 64})

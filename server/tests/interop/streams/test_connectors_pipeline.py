@@ -78,6 +78,7 @@ def is_in_sync(node):
     return all(len(one["in_sync"]) == 3 for topic in topics for one in node.partitions(topic))
 
 
+@pytest.mark.smoke
 def test_changes_reach_the_target_across_restarts_of_both_sides(tmp_path, postgres):
     generator = random.Random(1)
     with Node(tmp_path, connector_flags(tmp_path, [postgres.address])) as node:

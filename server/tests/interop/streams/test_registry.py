@@ -149,6 +149,7 @@ def topic(node, name):
     return node.create_topic(name)
 
 
+@pytest.mark.smoke
 def test_avro_with_a_reference(node, topic):
     registry = client(node)
     registry.register_schema(f"{topic}-city", record("geo.City", ("zip", "int")))
