@@ -41,49 +41,6 @@ fn wait_for_sample(node: &Node) -> Value {
 }
 
 #[test]
-fn any_node_reports_the_cluster_and_marks_a_partial_response() {
-    let mut nodes = start_cluster(3);
-    wait_for_sample(nodes.node(0));
-    publish(nodes.node(0), "orders", 30);
-    for at in 0..3 {
-        let metrics = wait_for(nodes.node(at), "topic=orders", "each message once", |metrics| {
-            metrics["partial"] == false && adds_up_to(metrics, "message_rate", 30.0)
-        });
-        assert_eq!(metrics["topics"][0]["topic"], "orders");
-        let reported = metrics["nodes"].as_array().expect("nodes");
-        assert_eq!(reported.len(), 3, "{metrics}");
-        for node in reported {
-            assert!(node["memory"].as_f64() > Some(0.0), "{node}");
-            assert!(node["host_cpu"].is_number(), "{node}");
-            assert!(node["cpu_cores"][0].is_number(), "{node}");
-            assert_eq!(node["peers"].as_array().map(Vec::len), Some(2), "{node}");
-        }
-    }
-    wait_for(nodes.node(0), "", "peer traffic and replication", |metrics| {
-        let peer = &metrics["nodes"][0]["peers"][0];
-        let replicated = metrics["history"]["series"]["replica_byte_rate"].as_array();
-        peer["sent_byte_rate"].as_f64() > Some(0.0)
-            && peer["latency_ms"].is_number()
-            && replicated.into_iter().flatten().any(|rate| rate.as_f64() > Some(0.0))
-    });
-    wait_for(nodes.node(0), "", "the usage of every node", |metrics| {
-        (0..3).all(|at| metrics["nodes"][at]["process"]["cpu_seconds"].as_f64() > Some(0.0))
-    });
-    let (name, peer) = (nodes.name(0), nodes.name(1));
-    wait_for(nodes.node(2), &format!("node={name}&peer={peer}"), "a peer's history", |metrics| {
-        let sent = metrics["history"]["series"]["output_byte_rate"].as_array();
-        sent.into_iter().flatten().any(|rate| rate.as_f64() > Some(0.0))
-    });
-    nodes.kill(2);
-    let missing = json!([nodes.name(2)]);
-    let metrics = wait_for(nodes.node(0), "", "a missing node", |metrics| {
-        metrics["missing_nodes"] == missing
-    });
-    assert_eq!(metrics["partial"], true);
-    assert_eq!(metrics["nodes"].as_array().map(Vec::len), Some(2), "{metrics}");
-}
-
-#[test]
 fn partitions_and_parts_of_a_host_have_a_history() {
     let folder = tempfile::tempdir().expect("a directory");
     let node = Node::start(&folder.path().join("data"));
@@ -251,6 +208,55 @@ fn invalid_queries_name_the_problem() {
 
 mod multi_node {
     use super::*;
+
+    #[test]
+    fn any_node_reports_the_cluster_and_marks_a_partial_response() {
+        let mut nodes = start_cluster(3);
+        wait_for_sample(nodes.node(0));
+        publish(nodes.node(0), "orders", 30);
+        for at in 0..3 {
+            let metrics =
+                wait_for(nodes.node(at), "topic=orders", "each message once", |metrics| {
+                    metrics["partial"] == false && adds_up_to(metrics, "message_rate", 30.0)
+                });
+            assert_eq!(metrics["topics"][0]["topic"], "orders");
+            let reported = metrics["nodes"].as_array().expect("nodes");
+            assert_eq!(reported.len(), 3, "{metrics}");
+            for node in reported {
+                assert!(node["memory"].as_f64() > Some(0.0), "{node}");
+                assert!(node["host_cpu"].is_number(), "{node}");
+                assert!(node["cpu_cores"][0].is_number(), "{node}");
+                assert_eq!(node["peers"].as_array().map(Vec::len), Some(2), "{node}");
+            }
+        }
+        wait_for(nodes.node(0), "", "peer traffic and replication", |metrics| {
+            let peer = &metrics["nodes"][0]["peers"][0];
+            let replicated = metrics["history"]["series"]["replica_byte_rate"].as_array();
+            peer["sent_byte_rate"].as_f64() > Some(0.0)
+                && peer["latency_ms"].is_number()
+                && replicated.into_iter().flatten().any(|rate| rate.as_f64() > Some(0.0))
+        });
+        wait_for(nodes.node(0), "", "the usage of every node", |metrics| {
+            (0..3).all(|at| metrics["nodes"][at]["process"]["cpu_seconds"].as_f64() > Some(0.0))
+        });
+        let (name, peer) = (nodes.name(0), nodes.name(1));
+        wait_for(
+            nodes.node(2),
+            &format!("node={name}&peer={peer}"),
+            "a peer's history",
+            |metrics| {
+                let sent = metrics["history"]["series"]["output_byte_rate"].as_array();
+                sent.into_iter().flatten().any(|rate| rate.as_f64() > Some(0.0))
+            },
+        );
+        nodes.kill(2);
+        let missing = json!([nodes.name(2)]);
+        let metrics = wait_for(nodes.node(0), "", "a missing node", |metrics| {
+            metrics["missing_nodes"] == missing
+        });
+        assert_eq!(metrics["partial"], true);
+        assert_eq!(metrics["nodes"].as_array().map(Vec::len), Some(2), "{metrics}");
+    }
 
     #[test]
     fn metrics_count_bytes_between_zones_and_the_log_tells_a_failover() {
