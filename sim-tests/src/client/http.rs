@@ -1,5 +1,6 @@
 //! An HTTP client for the simulated node that reconnects when its connection breaks.
 
+use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -36,6 +37,15 @@ impl HttpResult {
     /// Whether the request may or may not have taken effect.
     pub(crate) fn is_outcome_unknown(&self) -> bool {
         matches!(self, HttpResult::NoResponse | HttpResult::Response(504, _))
+    }
+}
+
+impl fmt::Display for HttpResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Response(status, body) => write!(f, "status {status} with the body {body}"),
+            Self::NoResponse => f.write_str("no response"),
+        }
     }
 }
 

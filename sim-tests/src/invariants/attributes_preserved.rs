@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use sprawl_core::broker::log::{Envelope, Header, PublishRequest};
+use sprawl_core::ids::Priority;
 
-use super::Findings;
+use super::{Findings, wording};
 
 /// Maximum lead of an entry's timestamp over the leader's cluster time for delays and TTLs to count
 /// from that timestamp (rule T6).
@@ -29,7 +30,14 @@ pub(crate) fn check_attributes(
     let stored = (envelope, after_append(timing.due.0), ttl, timing.priority);
     let expected = (&published.draft.envelope, terms.delay, terms.ttl, terms.priority);
     if stored != expected {
-        let detail = format!("published as {expected:?}, stored as {stored:?}");
+        let original = &published.draft.envelope;
+        let detail = format!(
+            "{} was published with {}, and is stored with {}; the published and the stored \
+             envelope are: {original:?} and {envelope:?}",
+            envelope.id,
+            describe_terms(terms.delay, terms.ttl, terms.priority),
+            describe_terms(after_append(timing.due.0), ttl, timing.priority)
+        );
         findings.violated("AttributesPreserved", detail);
     }
 }
@@ -39,9 +47,18 @@ pub(crate) fn check_letter_attributes(original: &Envelope, letter: &Envelope, fi
     if (&letter.key, &letter.content_type) != (&original.key, &original.content_type)
         || !letter.headers.starts_with(&original.headers)
     {
-        let detail = format!("published as {original:?}, dead-lettered as {letter:?}");
+        let detail = format!(
+            "the dead letter of {} does not keep its key, content type and headers; the published \
+             and the dead-lettered envelope are: {original:?} and {letter:?}",
+            original.id
+        );
         findings.violated("AttributesPreserved", detail);
     }
+}
+
+fn describe_terms(delay: Duration, ttl: Option<Duration>, priority: Priority) -> String {
+    let ttl = wording::optional(ttl.map(|ttl| format!("a TTL of {ttl:?}")), "no TTL");
+    format!("a delay of {delay:?}, {ttl} and priority {}", priority.number())
 }
 
 #[cfg(test)]

@@ -27,7 +27,8 @@ pub(crate) fn check_holds<T: Ord + std::fmt::Debug>(
     findings: &Findings,
 ) {
     if let Some(lost) = due.difference(restored).next() {
-        let detail = format!("a backup lacks {what} {lost:?}, which was acknowledged before it");
+        let detail =
+            format!("a backup lacks what was acknowledged before it began: {what} {lost:?}");
         findings.violated("BackupHoldsAcknowledged", detail);
     }
 }

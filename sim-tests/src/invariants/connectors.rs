@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Findings;
+use super::{Findings, wording};
 
 /// The number of rows that the source changes in turn.
 pub(crate) const ROWS: u64 = 12;
@@ -45,7 +45,11 @@ impl Destinations {
     /// Notes that an object holds a change, from the message with an offset.
     pub(crate) fn store(&mut self, change: u64, place: (ObjectName, u64), findings: &Findings) {
         if let Some(other) = self.objects.insert(change, place).filter(|old| *old != place) {
-            let detail = format!("change {change} is in {other:?} and in {place:?}");
+            let detail = format!(
+                "change {change} is written twice: {}, and {}",
+                describe_place(other),
+                describe_place(place)
+            );
             findings.violated("SinkWritesOnce", detail);
         }
     }
@@ -67,9 +71,18 @@ impl Destinations {
 /// Checks the messages of one key in a compacted topic, given the offsets that they first had.
 pub(crate) fn check_redrives(origins: &[u64], findings: &Findings) {
     if !origins.is_sorted() {
-        let detail = format!("a copy follows a newer message; the first offsets are {origins:?}");
+        let detail = format!(
+            "a copy follows a newer message; the first offsets are {}",
+            wording::list(origins)
+        );
         findings.violated("RedriveIsNewest", detail);
     }
+}
+
+fn describe_place(((partition, start, end), offset): (ObjectName, u64)) -> String {
+    format!(
+        "from offset {offset} to the object for offsets {start} to {end} of partition {partition}"
+    )
 }
 
 #[cfg(test)]

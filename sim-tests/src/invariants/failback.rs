@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::Findings;
 use super::mirrors::Position;
+use super::{Findings, wording};
 
 /// The id and the payload of each message that cannot expire.
 pub(crate) type Logs = BTreeMap<Position, (String, Bytes)>;
@@ -28,7 +28,11 @@ impl FailbackHistory {
         let kept: BTreeSet<_> = self.kept.values().collect();
         for (at, message) in &self.before {
             if self.after.get(at) != Some(message) && !kept.contains(message) {
-                let detail = format!("the former source has lost {} from {at:?}", message.0);
+                let detail = format!(
+                    "the former source has lost {} from {}",
+                    message.0,
+                    wording::topic_position(*at)
+                );
                 findings.violated("FailbackLosesNothing", detail);
             }
         }
@@ -36,7 +40,12 @@ impl FailbackHistory {
             let (copy, original) = (self.after.get(at), self.primary.get(at));
             if copy != original {
                 let [copy, original] = [copy, original].map(|one| one.map(|(id, _)| id));
-                let detail = format!("at {at:?} the copy has {copy:?}, the primary {original:?}");
+                let detail = format!(
+                    "the messages at {} differ: the copy has {}, and the primary has {}",
+                    wording::topic_position(*at),
+                    wording::optional(copy, "nothing"),
+                    wording::optional(original, "nothing")
+                );
                 findings.violated("FailbackLosesNothing", detail);
             }
         }

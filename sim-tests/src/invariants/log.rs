@@ -118,7 +118,9 @@ impl LogChecker {
         }
         if let Some((number, before)) = number {
             let detail = format!(
-                "partition {partition}: {number:?} is stored at both {before} and {offset}"
+                "partition {partition}: sequence number {} of producer {} is stored at both \
+                 offsets {before} and {offset}",
+                number.number, number.producer
             );
             self.violated("NumberStandsOnce", detail);
         }

@@ -5,13 +5,14 @@
 //! the source that it is compared with, and before the report of a promotion.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use bytes::Bytes;
 use sprawl_core::broker::log::{ExtendedMessage, Header, Record};
 use sprawl_core::ids::MessageId;
 use sprawl_core::time::WallTime;
 
-use super::Findings;
+use super::{Findings, wording};
 
 /// The time by which a cluster's clock may be ahead of a reader's, in milliseconds.
 const CLOCK_TOLERANCE_MS: u64 = 250;
@@ -124,7 +125,11 @@ impl MirrorHistory {
 
     fn on_source_message(&mut self, at: Position, id: String) {
         if let Some(earlier) = self.source_ids.insert(at, id.clone()).filter(|old| *old != id) {
-            self.source_changes.push(format!("at {at:?} the source had {earlier}, and then {id}"));
+            let detail = format!(
+                "at {} the source had {earlier}, and then {id}",
+                wording::topic_position(at)
+            );
+            self.source_changes.push(detail);
         }
     }
 
@@ -157,7 +162,8 @@ impl MirrorHistory {
         }
         for &(at, was_requested) in &self.target_acks {
             if !was_requested || self.is_promoted(at) == Some(false) {
-                let detail = format!("the mirror acknowledged a publish at {at:?}");
+                let detail =
+                    format!("the mirror acknowledged a publish at {}", wording::topic_position(at));
                 findings.violated("MirrorRefusesPublishes", detail);
             }
         }
@@ -179,7 +185,8 @@ impl MirrorHistory {
         for (at, id) in self.source_ids.range(covered) {
             let is_served = page.records.iter().any(|one| one.header().offset.0 == at.1);
             if !is_served && !self.may_be_gone((at, id), latest) {
-                findings.violated("MirrorIsPrefix", format!("the target skips {id} at {at:?}"));
+                let detail = format!("the target skips {id} at {}", wording::topic_position(*at));
+                findings.violated("MirrorIsPrefix", detail);
             }
         }
     }
@@ -209,35 +216,53 @@ impl MirrorHistory {
         let (header, message) = (record.header(), message_of(record));
         let (at, id) = ((partition, header.offset.0), id_of(&message));
         let Some(attempt) = self.attempts.get(&id).filter(|sent| sent.message == message) else {
-            let detail = format!("no client sent the target's message at {at:?}: {message:?}");
+            let detail = format!(
+                "no client sent the target's message at {}: {message:?}",
+                wording::topic_position(at)
+            );
             return findings.violated("MirrorIsPrefix", detail);
         };
         if attempt.fate == Fate::Aborted {
-            findings
-                .violated("MirrorIsPrefix", format!("the target has the aborted {id} at {at:?}"));
+            let detail =
+                format!("the target has the aborted {id} at {}", wording::topic_position(at));
+            findings.violated("MirrorIsPrefix", detail);
         }
         if attempt.side == Side::Target {
             if !self.is_promotion_requested || self.is_promoted(at) == Some(false) {
-                let detail = format!("the mirror stored the publish {id} at {at:?}");
+                let detail = format!(
+                    "the mirror stored the publish {id} at {}",
+                    wording::topic_position(at)
+                );
                 findings.violated("MirrorRefusesPublishes", detail);
             }
             return;
         }
         if self.is_promoted(at) == Some(true) {
-            let detail = format!("the source's {id} is at {at:?}, past the reported end");
+            let detail = format!(
+                "the source's {id} is at {}, past the reported end",
+                wording::topic_position(at)
+            );
             findings.violated("PromotedTakesNoCopies", detail);
         }
         // Any other message may be removed before a client has seen it at the source.
         let must_be_known = is_source_read && attempt.fate == Fate::Lasts;
         let original = self.source_ids.get(&at);
         if original.map_or(must_be_known, |original| *original != id) {
-            let detail = format!("at {at:?} the target has {id}, and the source {original:?}");
+            let detail = format!(
+                "at {} the target has {id}, but the source has {}",
+                wording::topic_position(at),
+                wording::optional(original, "nothing")
+            );
             findings.violated("MirrorIsPrefix", detail);
         }
         if let Some(original) = self.source_headers.get(&at)
             && (original.time, original.timing) != (header.time, header.timing)
         {
-            let detail = format!("at {at:?} the target has {header:?}, the source {original:?}");
+            let detail = format!(
+                "{id} at {} does not keep its timestamp and timing; the headers in the target and \
+                 in the source are: {header:?} and {original:?}",
+                wording::topic_position(at)
+            );
             findings.violated("MirrorIsPrefix", detail);
         }
     }
@@ -257,10 +282,12 @@ impl MirrorHistory {
                 None => report.is_forced || source_end == 0,
             };
             if !is_true {
+                let kind = if report.is_forced { "forced" } else { "planned" };
                 let detail = format!(
-                    "the source's {partition:?} ends at {source_end}, but the promotion (forced: \
-                     {}) reported {reported:?}",
-                    report.is_forced
+                    "the source's {} ends at offset {source_end}, but the {kind} promotion \
+                     reported {}",
+                    wording::topic_partition(*partition),
+                    wording::optional(reported, "nothing for it")
                 );
                 findings.violated("PromotedTakesNoCopies", detail);
             }
@@ -279,6 +306,20 @@ impl PartitionReport {
             && missing_from == Some(end)
             && missing_until.is_none_or(|until| end < until && until <= source_end)
             && (!source_end_is_final || missing_until.unwrap_or(end) == source_end)
+    }
+}
+
+impl fmt::Display for PartitionReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let from = wording::optional(self.missing_from, "not given");
+        let until = wording::optional(self.missing_until, "not given");
+        let finality = if self.source_end_is_final { "final" } else { "not final" };
+        write!(
+            f,
+            "the end offset {} (missing from: {from}, missing until: {until}), and that the \
+             source's end is {finality}",
+            self.end_offset
+        )
     }
 }
 

@@ -51,6 +51,7 @@ pub(crate) mod streams;
 mod tiers;
 mod views_are_prefixes;
 mod violations;
+pub(crate) mod wording;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use sprawl_core::ids::Offset;
 
-use super::Findings;
 use super::messages::{ReadBack, may_be_absent};
+use super::{Findings, wording};
 use crate::history::{History, ProducerSequence};
 
 /// Checks the responses for all sequence numbers against each other and against the read-back.
@@ -23,7 +23,12 @@ pub(crate) fn check_numbers(
             let first = *acknowledged.entry((message.topic, number)).or_insert(place);
             if first != place {
                 let detail = format!(
-                    "{id} with {number:?} was acknowledged at both {first:?} and {place:?}"
+                    "{id} with sequence number {} of producer {} was acknowledged at both {} and \
+                     {}",
+                    number.number,
+                    number.producer,
+                    wording::position(first),
+                    wording::position(place)
                 );
                 findings.violated("NumberStandsOnce", detail);
             }
@@ -36,9 +41,16 @@ pub(crate) fn check_numbers(
             let found = read.and_then(|read| read.at(place));
             let of = found.and_then(|seen| history.published.get(&seen.id));
             if of.and_then(|found| found.attributes.sequence.as_ref()) != Some(number) {
+                let other = found.map(|seen| {
+                    format!("{} with the payload \"{}\"", seen.id, seen.payload.escape_ascii())
+                });
                 let detail = format!(
-                    "{id} with {number:?} was acknowledged at {place:?}, but that offset holds \
-                     {found:?}"
+                    "{id} with sequence number {} of producer {} was acknowledged at {}, but that \
+                     offset holds {}",
+                    number.number,
+                    number.producer,
+                    wording::position(place),
+                    wording::optional(other, "nothing")
                 );
                 findings.violated("NothingAckedIsLost", detail);
             }

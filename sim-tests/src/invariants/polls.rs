@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use sprawl_core::ids::Offset;
 
-use super::Findings;
 use super::nothing_unexpired_deleted::may_be_removed;
+use super::{Findings, wording};
 use crate::history::{History, ObservedMessage, PublishedMessage, RequestWindow, TimeLookup};
 
 /// The response to one fetch.
@@ -116,8 +116,8 @@ pub(crate) fn check_seeks(
                 || is_corrupt(message.topic) && may_be_removed(history, message, at.0, *when)
         });
         if !removed && !may_be_absent(message, *when) {
-            let detail =
-                format!("{id} at {:?} was not found by a lookup at {when} ms", message.position());
+            let at = wording::optional(message.position().map(wording::position), "no offset");
+            let detail = format!("{id} at {at} was not found by a lookup at {when} ms");
             findings.violated("NoSkip", detail);
         }
     }

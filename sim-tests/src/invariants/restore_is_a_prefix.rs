@@ -3,7 +3,7 @@
 
 use sprawl_core::ids::Offset;
 
-use super::OffsetsById;
+use super::{OffsetsById, wording};
 
 /// A partition before all its disks were lost.
 pub(crate) struct OriginalPartition<'a> {
@@ -34,9 +34,12 @@ impl OriginalPartition<'_> {
         let was_removed = |id, at| is_trimmed && at < begins && was_stored(id, at);
         let new = back.iter().find(|(id, at)| found.get(*id) != Some(at) && !was_removed(id, **at));
         (lost.is_some() || new.is_some() || first > begins && !is_trimmed).then(|| {
+            let describe = |(id, at): (&String, &Offset)| format!("{id} at offset {at}");
+            let lost = wording::optional(lost.map(describe), "nothing in the restored range");
+            let new = wording::optional(new.map(describe), "nothing");
             format!(
-                "was archived up to {end} and restored from {first}: missing {lost:?}, \
-                 unexpected {new:?}"
+                "was archived from offset {begins} up to {end} and restored from {first}: {lost} \
+                 is missing, and {new} is unexpected"
             )
         })
     }

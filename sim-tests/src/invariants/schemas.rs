@@ -2,10 +2,11 @@
 //! which clients test them. Their compatibility is known without asking the schema engines.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use serde_json::json;
 
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 
 /// A topic that requires the schemas of its own subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +49,13 @@ impl TestSchema {
     }
 }
 
+impl fmt::Display for TestSchema {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.is_text { "a string" } else { "an integer" };
+        write!(f, "schema variant {} of '{}' with {kind} id field", self.variant, self.topic.0)
+    }
+}
+
 /// The acknowledged registrations of a run.
 #[derive(Default)]
 pub(crate) struct SchemaHistory {
@@ -63,7 +71,7 @@ impl SchemaHistory {
     pub(crate) fn on_id(&mut self, id: u32, schema: TestSchema, findings: &Findings) {
         let first = *self.by_id.entry(id).or_insert(schema);
         if first != schema {
-            let detail = format!("id {id} was given to {first:?} and to {schema:?}");
+            let detail = format!("id {id} was given to {first} and to {schema}");
             findings.violated("SchemaIdsAreStable", detail);
         }
     }
@@ -74,12 +82,12 @@ impl SchemaHistory {
         self.on_id(id, schema, findings);
         let first = *self.in_subjects.entry(schema).or_insert(id);
         if first != id {
-            findings.violated("SchemaIdsAreStable", format!("{schema:?} got ids {first} and {id}"));
+            findings.violated("SchemaIdsAreStable", format!("{schema} got ids {first} and {id}"));
         }
         let conflicts =
             |other: &&TestSchema| other.topic == schema.topic && other.is_text != schema.is_text;
         if let Some(other) = self.in_subjects.keys().find(conflicts) {
-            let detail = format!("one subject accepted both {other:?} and {schema:?}");
+            let detail = format!("one subject accepted both {other} and {schema}");
             findings.violated("SchemaVersionsAreCompatible", detail);
         }
     }
@@ -97,7 +105,10 @@ impl SchemaHistory {
     pub(crate) fn on_read(&self, id: u32, status: u16, text: Option<&str>, findings: &Findings) {
         let expected = self.by_id[&id].text();
         if status == 404 || status == 200 && text != Some(&expected) {
-            let detail = format!("id {id} is {expected}, but a read got {status} {text:?}");
+            let detail = format!(
+                "id {id} is {expected}, but a read got status {status} with {}",
+                wording::optional(text, "no schema")
+            );
             findings.violated("SchemaIdsAreStable", detail);
         }
     }

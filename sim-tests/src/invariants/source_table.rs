@@ -4,6 +4,7 @@
 //! Each message names the statement that caused it, so a later truncation hides no earlier miss.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 /// A transaction in the log of the simulated database.
 #[derive(Clone, Copy, Debug)]
@@ -22,6 +23,13 @@ pub(crate) struct Published {
     pub(crate) key: u64,
     pub(crate) statement: u64,
     pub(crate) is_row: bool,
+}
+
+impl fmt::Display for Published {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.is_row { "row" } else { "tombstone" };
+        write!(f, "the {kind} with key {} from statement {}", self.key, self.statement)
+    }
 }
 
 /// Returns the keys of the table after `log`, and the messages that the topic must have.
@@ -48,7 +56,7 @@ pub(crate) fn replay(log: &[LogEntry]) -> (BTreeSet<u64>, BTreeSet<Published>) {
 pub(crate) fn mismatch(log: &[LogEntry], topic: &BTreeSet<Published>) -> Option<String> {
     let (_, expected) = replay(log);
     if let Some(missing) = expected.difference(topic).next() {
-        return Some(format!("the topic lacks {missing:?}"));
+        return Some(format!("the topic lacks {missing}"));
     }
     // After a split, a row that is gone may get another tombstone. Keys are never used again.
     let is_repeat = |extra: &Published| {
@@ -56,7 +64,7 @@ pub(crate) fn mismatch(log: &[LogEntry], topic: &BTreeSet<Published>) -> Option<
         !extra.is_row && tombstones.any(|one| one.statement < extra.statement)
     };
     let extra = topic.difference(&expected).find(|extra| !is_repeat(extra))?;
-    Some(format!("the log does not explain {extra:?}"))
+    Some(format!("the log does not explain {extra}"))
 }
 
 #[cfg(test)]

@@ -134,7 +134,10 @@ impl TierChecker {
         });
         let before = newest.manifest;
         if !newest.agrees(&manifest, segments.clone().map(|(segment, _)| segment)) {
-            let detail = format!("partition {partition}: {manifest:?} conflicts with {before:?}");
+            let detail = format!(
+                "partition {partition}: a replica's manifest conflicts with the newest known one; \
+                 they are: {manifest:?} and {before:?}"
+            );
             self.violations.push(InvariantViolation { invariant: "ManifestLinear", detail });
         }
         if applied < before.applied {
@@ -161,7 +164,14 @@ impl TierChecker {
                 self.violated(
                     "ManifestLinear",
                     partition,
-                    &format!("{next:?} is not contiguous with {one:?}"),
+                    &format!(
+                        "a segment starts at entry {} and offset {}, but the one before it ends \
+                         before entry {} and offset {}; they are: {next:?} and {one:?}",
+                        next.first,
+                        next.start,
+                        one.last.next(),
+                        one.end
+                    ),
                 );
             }
         }
@@ -191,7 +201,11 @@ impl TierChecker {
             self.violated(
                 "SeamExact",
                 partition,
-                &format!("no segment ends at the local log start {seam:?}"),
+                &format!(
+                    "no segment ends where the local log starts, at entry {} and offset {}: \
+                     {seam:?}",
+                    seam.first, seam.offset
+                ),
             );
         }
         self.on_evict(partition, seam.offset);

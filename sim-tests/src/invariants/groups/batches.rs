@@ -1,11 +1,12 @@
 //! BatchIsAtomic and WriterHasNoGap, checked on the committed messages of atomic appends.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use sprawl_core::broker::log::{ExtendedMessage, Record};
 use sprawl_core::ids::{Offset, PartitionId};
 
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 
 /// The identity of a batch. Each of its messages has it as its key, followed by its own index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +31,17 @@ impl BatchTag {
         let numbers: Vec<u64> = numbers.iter().map(|bytes| !u64::from_be_bytes(*bytes)).collect();
         let [client, epoch, sequence, count, index] = numbers.try_into().ok()?;
         Some((Self { client, epoch, sequence, count }, index))
+    }
+}
+
+impl fmt::Display for BatchTag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { client, epoch, sequence, count } = self;
+        write!(
+            f,
+            "the batch of {count} messages from client {client} (epoch {epoch}, sequence \
+             {sequence})"
+        )
     }
 }
 
@@ -74,7 +86,11 @@ impl BatchChecker {
     ) {
         let expected = self.open.remove(&partition);
         if entry.filter(|(_, index)| *index > 0) != expected {
-            let detail = format!("offset {offset} holds {entry:?} instead of {expected:?}");
+            let describe = |(tag, index): (BatchTag, u64)| format!("message {index} of {tag}");
+            let found = wording::optional(entry.map(describe), "an entry of no batch");
+            let due = wording::optional(expected.map(describe), "the start of a batch");
+            let detail =
+                format!("offset {offset} of partition {partition} holds {found} instead of {due}");
             findings.violated("BatchIsAtomic", detail);
         }
         let Some((tag, index)) = entry else { return };
@@ -83,14 +99,13 @@ impl BatchChecker {
             return;
         }
         if let Some(before) = self.stored.insert(tag, offset) {
-            let detail = format!("{tag:?} is stored at both {before} and {offset}");
+            let detail = format!("{tag} is stored at both offsets {before} and {offset}");
             findings.violated("BatchIsAtomic", detail);
         } else if tag.epoch > 0 {
             let next = (tag.epoch, tag.sequence + tag.count);
             let (epoch, sequence) = self.writers.insert(tag.client, next).unwrap_or_default();
             if tag.epoch < epoch || tag.sequence != if tag.epoch == epoch { sequence } else { 0 } {
-                let detail =
-                    format!("{tag:?} is stored after sequence {sequence} of epoch {epoch}");
+                let detail = format!("{tag} is stored after sequence {sequence} of epoch {epoch}");
                 findings.violated("WriterHasNoGap", detail);
             }
         }

@@ -8,7 +8,7 @@ use sprawl_core::ids::{Epoch, PartitionId};
 
 use super::Position;
 use super::key_ranges::KeyedLog;
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 
 /// Response time below which a node did not retry a request because an attempt timed out.
 const SINGLE_ATTEMPT: Duration = Duration::from_millis(900);
@@ -68,7 +68,13 @@ impl Consumption {
         self.delivered.extend(positions);
         for (at, &position) in positions.iter().enumerate().filter(|_| order != KeyOrder::None) {
             for earlier in log.before(position).filter(|one| self.last_ack(*one).is_none()) {
-                let detail = || format!("{name} got {position:?} before it settled {earlier:?}");
+                let detail = || {
+                    format!(
+                        "{name} got {} before it settled {}",
+                        wording::position(position),
+                        wording::position(earlier)
+                    )
+                };
                 let is_held = positions[..at].contains(&earlier) || continued.contains(&earlier);
                 if earlier.0 != position.0 {
                     findings.violated("MoveKeepsKeyOrder", detail());
@@ -80,7 +86,10 @@ impl Consumption {
                 && time < pull.sent
                 && pull.leader(position.0) == Some(epoch)
             {
-                let detail = format!("{name} got {position:?} again after its ack at {time:?}");
+                let detail = format!(
+                    "{name} got {} again after its ack at {time:?}",
+                    wording::position(position)
+                );
                 findings.violated("CursorNeverRegresses", detail);
             }
         }

@@ -9,7 +9,7 @@ use sprawl_core::ids::{Offset, PartitionId};
 
 use super::Position;
 use super::consumption::Exchange;
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 
 /// The commits and resets of one group that were not rejected, by a number of their own.
 #[derive(Debug, Default)]
@@ -72,7 +72,11 @@ impl CursorMoves {
         let later = self.of(partition).filter(|one| one.may_apply_after(last.sent));
         let floor = later.map(|one| *one.target.start()).min();
         if read.leader(partition).is_some() && Some(offset) < floor {
-            let detail = format!("partition {partition} is at offset {offset} after {last:?}");
+            let detail = format!(
+                "the cursor of partition {partition} is at offset {offset}, but must be at {} or \
+                 later after this acknowledged move: {last:?}",
+                wording::optional(floor, "its target")
+            );
             found.violated("CommitIsKept", detail);
         }
     }

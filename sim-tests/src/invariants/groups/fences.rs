@@ -8,7 +8,7 @@ use sprawl_core::broker::request::AckToken;
 use sprawl_core::ids::{Generation, MemberId, PartitionId, TopicName};
 
 use super::consumption::Exchange;
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 
 /// The generations, cursor epochs and owners that a group's clients have seen.
 #[derive(Debug, Default)]
@@ -64,7 +64,10 @@ impl Fences {
     ) {
         let mut later = self.generations.range((of, given.next())..=(of, Generation(u64::MAX)));
         if let Some(((_, known), _)) = later.find(|(_, seen)| **seen < sent) {
-            let detail = format!("{of:?} accepted generation {given} after it reported {known}");
+            let partition = of.map(|id| format!("partition {id}"));
+            let acceptor = wording::optional(partition, "the coordinator");
+            let detail =
+                format!("{acceptor} accepted generation {given} after it reported {known}");
             findings.violated("StaleCommitIsRefused", detail);
         }
     }

@@ -11,7 +11,7 @@ use sprawl_core::cluster::topic::RangeMove;
 use sprawl_core::ids::{Offset, PartitionId};
 
 use super::Position;
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 
 /// The key ranges of a topic, and the order in which the messages of each key were committed.
 #[derive(Debug, Default)]
@@ -41,7 +41,11 @@ impl KeyedLog {
             (u128::from(*range.start()) == next).then(|| u128::from(*range.end()) + 1)
         });
         if end != Some(1 << 64) || ranges.len() < self.ranges.len() {
-            let detail = format!("the ranges {:x?} became {ranges:x?}", self.ranges);
+            let detail = format!(
+                "the key ranges changed from {} to {}",
+                describe_ranges(&self.ranges),
+                describe_ranges(&ranges)
+            );
             findings.violated("RangesCoverSlots", detail);
         }
         let before = std::mem::take(&mut self.moves);
@@ -60,7 +64,12 @@ impl KeyedLog {
         let (id, offset) = (&draft.envelope.id, record.header().offset);
         if !self.accept(number, slot(&draft.envelope)) {
             let Self { ranges, moves, .. } = self;
-            let detail = format!("partition {number} stored {id}, with {ranges:x?} and {moves:x?}");
+            let detail = format!(
+                "partition {number} stored {id}, whose slot it must not accept; the key ranges are \
+                 {}; the pending moves, each with whether its receiver has stored a message, are: \
+                 {moves:x?}",
+                describe_ranges(ranges)
+            );
             findings.violated("OnePartitionPerSlot", detail);
         }
         let position = (number, offset, self.stored.len());
@@ -94,7 +103,12 @@ impl KeyedLog {
     pub(crate) fn on_published(&self, payload: &Bytes, at: (u32, Offset), findings: &Findings) {
         let stored = self.stored.get(payload).map(|(number, offset, _)| (*number, *offset));
         if stored != Some(at) {
-            let detail = format!("{payload:?} was acknowledged at {at:?}, but is at {stored:?}");
+            let detail = format!(
+                "{} was acknowledged at {}, but is stored at {}",
+                payload.escape_ascii(),
+                wording::position(at),
+                wording::optional(stored.map(wording::position), "no offset")
+            );
             findings.violated("AckBindsContent", detail);
         }
     }
@@ -103,7 +117,11 @@ impl KeyedLog {
     pub(crate) fn check_order(&self, first: &Bytes, second: &Bytes, findings: &Findings) {
         let rank = |payload| self.stored.get(payload).map(|(.., rank)| *rank);
         if rank(first) > rank(second) {
-            let detail = format!("{second:?} was committed before {first:?}");
+            let detail = format!(
+                "{} was committed before {}, which was sent first",
+                second.escape_ascii(),
+                first.escape_ascii()
+            );
             findings.violated("PipelineKeepsOrder", detail);
         }
     }
@@ -113,6 +131,13 @@ impl KeyedLog {
         let all = self.keys.get(&position).map(|key| &self.by_key[key]);
         all.into_iter().flatten().copied().take_while(move |other| *other != position)
     }
+}
+
+fn describe_ranges(ranges: &[Option<RangeInclusive<u64>>]) -> String {
+    wording::list(ranges.iter().enumerate().map(|(number, range)| match range {
+        Some(range) => format!("{:#x}..={:#x} in partition {number}", range.start(), range.end()),
+        None => format!("no slots in partition {number}"),
+    }))
 }
 
 #[cfg(test)]

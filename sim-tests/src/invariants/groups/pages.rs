@@ -48,7 +48,12 @@ pub(crate) fn check_page(
             let newest = newest.get(&key);
             newest.is_some_and(|&(at, deletes)| at > offset || deletes && !keys.contains(&key))
         });
-        let detail = || format!("{name}: a read of {range:?} lacks offset {offset}");
+        let detail = || {
+            format!(
+                "{name}: a read of offsets {}..{} lacks offset {offset}",
+                range.start, range.end
+            )
+        };
         if !is_compacted {
             findings.violated("NothingAckedIsLost", detail());
         } else if !may_go {
@@ -57,7 +62,10 @@ pub(crate) fn check_page(
     }
     if let Some(extra) = page.next() {
         let offset = extra.header().offset;
-        let detail = format!("{name}: a read of {range:?} has an unexpected offset {offset}");
+        let detail = format!(
+            "{name}: a read of offsets {}..{} has an unexpected offset {offset}",
+            range.start, range.end
+        );
         findings.violated("NoPhantom", detail);
     }
     removed

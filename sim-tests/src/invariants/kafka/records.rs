@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::Reader;
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 
 /// The topic of the idempotent producer. Groups commit their offsets for it.
 pub(crate) const EVENTS: &str = "kafka.events";
@@ -111,8 +111,10 @@ impl RecordHistory {
         let record = &mut self.records[id as usize];
         let first = *record.offset.get_or_insert(offset);
         if first != offset {
-            let detail =
-                format!("record {id} is at {first} and {offset} of {:?}", record.partition);
+            let detail = format!(
+                "record {id} is at both offsets {first} and {offset} of {}",
+                wording::topic_partition(record.partition)
+            );
             findings.violated("ProducedOnceInOrder", detail);
         }
     }
@@ -140,12 +142,18 @@ impl RecordHistory {
         for &FetchedRecord { id, offset } in records {
             let known = self.records.get(id as usize).filter(|one| one.partition == partition);
             let Some(transaction) = known.map(|one| one.transaction) else {
-                let detail = format!("record {id} was never sent to {partition:?}");
+                let detail = format!(
+                    "record {id} was read from {}, but never sent there",
+                    wording::topic_partition(partition)
+                );
                 return findings.violated("NoPhantom", detail);
             };
             self.on_stored(id, offset, findings);
             if let Some(transaction) = transaction {
-                let part = format!("record {id} at {offset} of {partition:?}");
+                let part = format!(
+                    "record {id} at offset {offset} of partition {} of '{}'",
+                    partition.1, partition.0
+                );
                 self.on_visible(transaction.0, &part, findings);
             }
         }
@@ -235,14 +243,23 @@ impl RecordHistory {
     ) {
         for (partition, log) in logs.iter().filter(|(partition, _)| partition.0 == EVENTS) {
             if let Some(pair) = log.windows(2).find(|pair| pair[0].id >= pair[1].id) {
-                let detail = format!("{partition:?} has records out of order: {pair:?}");
+                let detail = format!(
+                    "{} is out of order: record {} at offset {} precedes record {} at offset {}",
+                    wording::topic_partition(*partition),
+                    pair[0].id,
+                    pair[0].offset,
+                    pair[1].id,
+                    pair[1].offset
+                );
                 findings.violated("ProducedOnceInOrder", detail);
             }
         }
         let present: BTreeSet<u64> = logs.values().flatten().map(|one| one.id).collect();
         for (id, record) in (0_u64..).zip(&self.records).filter(|(_, one)| self.is_due(one)) {
             let Some(offset) = record.offset else { continue };
-            let name = || format!("record {id} at {offset} of {:?}", record.partition);
+            let name = || {
+                format!("record {id} at {}", wording::topic_position((record.partition, offset)))
+            };
             if !present.contains(&id) {
                 let log = logs.get(&record.partition).map(Vec::as_slice).unwrap_or_default();
                 self.check_missing((&name(), offset), record, log, findings);

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::invariants::wording;
+
 /// A topic as the admin APIs change and report it. The default is a topic that does not exist.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TopicState {
@@ -24,7 +26,8 @@ impl TopicState {
         let mut configs = self.configs.iter();
         let (name, value) =
             configs.find(|(name, value)| found.configs.get(*name) != Some(value))?;
-        Some(format!("has {name} = {:?} instead of {value}", found.configs.get(name)))
+        let actual = wording::optional(found.configs.get(name), "no value");
+        Some(format!("has {actual} for {name} instead of {value}"))
     }
 }
 

@@ -110,7 +110,9 @@ impl DeliveryHistory {
             return false;
         };
         if qos != message.qos.min(subscription.qos) {
-            findings.violated("AttributesPreserved", format!("{what} with {qos:?}"));
+            let expected = message.qos.min(subscription.qos) as u8;
+            let detail = format!("{what} with QoS {} instead of {expected}", qos as u8);
+            findings.violated("AttributesPreserved", detail);
         }
         if !subscription.received.insert(number) {
             if qos == QoS::ExactlyOnce {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::v5::{RetainHandling, SubscriptionOptions};
 
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 
 /// A subscription. Its filter is a topic name, or ends with its only `+`.
 #[derive(Clone, Debug)]
@@ -146,7 +146,11 @@ impl EchoHistory {
             return findings.violated("NoPhantom", format!("{what}, which was not published"));
         };
         let Some(requested) = self.requested(message, &(qos, retain, identifiers.to_vec())) else {
-            let form = format!("{qos:?}, retain {retain} and identifiers {identifiers:?}");
+            let form = format!(
+                "QoS {}, retain {retain} and identifiers {}",
+                qos as u8,
+                wording::list(identifiers)
+            );
             let detail = format!("{what} with {form}, which no subscription since asked for");
             return findings.violated("MqttFollowsSubscriptions", detail);
         };

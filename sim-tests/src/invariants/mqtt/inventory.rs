@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 
 /// The expected state of a retained message that is written once.
 #[derive(Clone, Copy, Debug)]
@@ -64,7 +64,7 @@ impl Inventory {
 /// Describes a list that is out of order, repeats an item, or differs from its count.
 fn mismatch(list: &[String], count: u64) -> Option<String> {
     let is_right = list.is_sorted_by(|one, next| one < next) && list.len() as u64 == count;
-    (!is_right).then(|| format!("{count} are counted, but the pages have {list:?}"))
+    (!is_right).then(|| format!("{count} are counted, but the pages have {}", wording::list(list)))
 }
 
 #[cfg(test)]

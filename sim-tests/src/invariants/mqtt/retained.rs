@@ -78,7 +78,10 @@ impl RetainedHistory {
                     && value == (!write.is_deletion).then_some(number)
                     && self.replacements(number).next().is_none()
             };
-            (!numbered().any(explains)).then(|| format!("{topic} has the value {value:?}"))
+            (!numbered().any(explains)).then(|| match value {
+                Some(value) => format!("{topic} has the value {value}, which is not its newest"),
+                None => format!("{topic} has no value, but its newest write is not a deletion"),
+            })
         })
     }
 

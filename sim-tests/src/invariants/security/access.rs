@@ -4,6 +4,7 @@
 //! policy that the serving node had while the operation was in progress.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::ChangeIndex;
 
 use super::grants::{ABSENT_TOPIC, Need};
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 
 /// The documented time within which a node ends a stream that has lost its permission.
 const STREAM_END_LIMIT: Duration = Duration::from_secs(5);
@@ -25,6 +26,18 @@ pub(crate) struct Request {
     pub(crate) token: Option<TokenId>,
     pub(crate) need: Need,
     pub(crate) sent: Duration,
+}
+
+impl fmt::Display for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { machine, token, need, sent } = self;
+        write!(f, "the request to {} '{}'", need.action.name(), need.topics)?;
+        if let Some(subscription) = need.subscription {
+            write!(f, " through the subscription {subscription}")?;
+        }
+        let token = wording::optional(token.map(|id| format!("token {id}")), "a wrong secret");
+        write!(f, " (sent to machine {machine} at {sent:?} with {token})")
+    }
 }
 
 /// The publish of one message.
@@ -106,7 +119,7 @@ impl AccessHistory {
         if self.was_granted(request, request.sent, until) {
             return;
         }
-        let detail = format!("served without a grant by {until:?}: {request:?}");
+        let detail = format!("{request} was served by {until:?} without a grant");
         if request.need.topics.contains(['*', '>']) {
             findings.violated("WildcardNeedsWholeGrant", detail);
         } else {
@@ -149,8 +162,10 @@ impl AccessHistory {
         self.on_stored(id, now, findings);
         let Some(&Publish { sent, .. }) = self.publishes.get(id) else { return };
         if !self.was_granted(request, sent.max(request.sent), now) {
-            let detail =
-                format!("{id} was published at {sent:?}, after the revocation of {request:?}");
+            let detail = format!(
+                "{id} was published at {sent:?} and reached {request}, whose grant was already \
+                 revoked"
+            );
             findings.violated("RevocationReachesStreams", detail);
         }
     }
@@ -192,7 +207,9 @@ impl AccessHistory {
     pub(crate) fn on_open_stream(&self, request: &Request, now: Duration, findings: &Findings) {
         let from = now.saturating_sub(STREAM_END_LIMIT).max(request.sent);
         if !self.was_granted(request, from, now) {
-            let detail = format!("open at {now:?}, without a grant since {from:?}: {request:?}");
+            let detail = format!(
+                "the stream of {request} is open at {now:?}, but has had no grant since {from:?}"
+            );
             findings.violated("RevocationReachesStreams", detail);
         }
     }

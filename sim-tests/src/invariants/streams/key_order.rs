@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::queries::ORDERS;
 use super::topics::{Event, Position, Topics, decode};
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 
 /// Checks the copies of the orders in a topic. `waits` tells whether a barrier keeps readers from
 /// its second position until they have passed its first.
@@ -20,7 +20,11 @@ pub(crate) fn check_key_order(
         let Some(earlier) = previous.insert((partition, customer), at) else { continue };
         let is_ordered = if earlier.0 == at.0 { earlier < at } else { waits(earlier, at) };
         if !is_ordered {
-            let detail = format!("order {id} at {at:?} of {topic} does not follow {earlier:?}");
+            let detail = format!(
+                "order {id} at {} of '{topic}' does not follow the customer's earlier order at {}",
+                wording::position(at),
+                wording::position(earlier)
+            );
             findings.violated("JobsKeepKeyOrder", detail);
         }
     }

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::queries::{ORDERS, Query};
 use super::topics::{Topics, decode};
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 
 /// Checks a job's output topic against the expected rows. For a table, the newest row of each key
 /// counts.
@@ -23,7 +23,11 @@ pub(crate) fn check_results(query: Query, topics: &Topics, batch: &[Value], find
         let row: Value = decode(message).unwrap_or_default();
         let identity = query.identity().map(|column| row[column].to_string());
         if let Some((first, earlier)) = seen.insert(identity, (position, row.clone())) {
-            let detail = format!("{name} has {earlier} at {first:?}, and {row} at {position:?}");
+            let detail = format!(
+                "{name} has a result twice: {earlier} at {}, and {row} at {}",
+                wording::position(first),
+                wording::position(position)
+            );
             findings.violated("JobResultsOnce", detail);
         }
         match query.is_table() {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::topics::{Topics, decode};
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 
 /// Checks a topic whose payloads are source positions. It must have those below the checkpoint and
 /// no others, in ascending order within each partition.
@@ -18,15 +18,28 @@ pub(crate) fn check_source_positions(
     for (at, message) in topics.messages(topic) {
         let position = decode::<u64>(message);
         if !position.is_some_and(|position| missing.remove(&position)) {
-            report(format!("has {position:?} at {at:?}: a repeat, or not below {checkpoint}"));
+            report(format!(
+                "has {} at {}, but each position must be new and below {checkpoint}",
+                describe(position),
+                wording::position(at)
+            ));
         }
         if let Some(earlier) = previous.insert(at.0, position).filter(|other| *other > position) {
-            report(format!("has {position:?} at {at:?}, after {earlier:?}"));
+            report(format!(
+                "has {} at {}, after {}",
+                describe(position),
+                wording::position(at),
+                describe(earlier)
+            ));
         }
     }
     if let Some(position) = missing.first() {
         report(format!("lacks the position {position}, which is below {checkpoint}"));
     }
+}
+
+fn describe(position: Option<u64>) -> String {
+    wording::optional(position.map(|number| format!("the position {number}")), "no valid position")
 }
 
 #[cfg(test)]

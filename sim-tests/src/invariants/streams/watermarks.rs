@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 
 /// The highest watermark that each job has reported.
 #[derive(Debug, Default)]
@@ -13,7 +13,11 @@ impl WatermarkHistory {
     pub(crate) fn on_report(&mut self, job: &'static str, now: Option<i64>, findings: &Findings) {
         let highest = self.0.entry(job).or_default();
         if now < *highest {
-            let detail = format!("the watermark of {job} fell from {highest:?} to {now:?}");
+            let detail = format!(
+                "the watermark of {job} fell from {} to {}",
+                wording::optional(*highest, "none"),
+                wording::optional(now, "none")
+            );
             findings.violated("WatermarkNeverFalls", detail);
         }
         *highest = now.max(*highest);

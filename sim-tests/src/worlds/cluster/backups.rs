@@ -249,7 +249,7 @@ pub(super) async fn begin(
         HttpResult::Response(202, operation) => operation["number"].as_u64(),
         _ => None,
     };
-    number.ok_or_else(|| format!("the answer to {method} {path} is {result:?}"))
+    number.ok_or_else(|| format!("{method} {path} should start an operation, but got {result}"))
 }
 
 /// Waits until an operation has ended. The error describes its failure.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use sprawl_core::cluster::gossip::{Incarnation, MemberEvent, MemberEventKind, MemberState};
 use sprawl_core::ids::DiskId;
 
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 
 /// Time limit for every live node to detect a crash.
 pub(crate) const DETECTED_MAX: Duration = Duration::from_secs(5);
@@ -193,8 +193,12 @@ impl GossipMonitor {
         let Observer { node, own, .. } = observer;
         let shown = self.reported[node].entry(event.member).or_default();
         if event.incarnation < *shown {
-            let detail =
-                format!("node {node} reported {event:?} after the newer incarnation {shown:?}");
+            let detail = format!(
+                "node {node} reported {} at {}, after the newer {}",
+                describe_event(event.kind, event.member),
+                describe_incarnation(event.incarnation),
+                describe_incarnation(*shown)
+            );
             self.findings.violated("IncarnationMonotone", detail);
         }
         *shown = event.incarnation.max(*shown);
@@ -256,8 +260,11 @@ impl GossipMonitor {
             };
             known.entry(change.kind).or_default().add(took);
             if self.strict && !change.paused && took > self.propagation_max {
-                let detail =
-                    format!("{member} {:?} took {took} µs to reach the last node", change.kind);
+                let detail = format!(
+                    "{} took {took} µs to reach the last node; the limit is {} µs",
+                    describe_event(change.kind, member),
+                    self.propagation_max
+                );
                 self.findings.violated("ChangeKnownWithin", detail);
             }
         }
@@ -276,7 +283,11 @@ impl GossipMonitor {
         if is_alive {
             self.stats.false_failures += 1;
             if self.strict {
-                let detail = format!("node {observer} declared a live node failed: {event:?}");
+                let detail = format!(
+                    "node {observer} declared the live node {} failed at {}",
+                    event.member,
+                    describe_incarnation(event.incarnation)
+                );
                 self.findings.violated("NoFalseFailed", detail);
             }
         }
@@ -340,8 +351,10 @@ impl GossipMonitor {
     fn check_overdue(&self, at: u64, member: DiskId, crash: &PendingCrash) {
         let late = u128::from(at - crash.at) > DETECTED_MAX.as_micros();
         if self.strict && late {
-            let detail =
-                format!("the crash of {member} was never detected by nodes {:?}", crash.missing);
+            let detail = format!(
+                "the crash of {member} was never detected by nodes {}",
+                wording::list(&crash.missing)
+            );
             self.findings.violated("FailureDetectedWithin", detail);
         }
     }
@@ -356,11 +369,31 @@ impl GossipMonitor {
         {
             if self.strict && at - change.began > self.propagation_max && !change.paused {
                 let PendingChange { kind, missing, .. } = change;
-                let detail = format!("{member} {kind:?} never reached nodes {missing:?}");
+                let detail = format!(
+                    "{} never reached nodes {}",
+                    describe_event(*kind, *member),
+                    wording::list(missing)
+                );
                 self.findings.violated("ChangeKnownWithin", detail);
             }
         }
     }
+}
+
+pub(super) fn describe_incarnation(incarnation: Incarnation) -> String {
+    format!("incarnation {} of boot {}", incarnation.counter, incarnation.boot)
+}
+
+fn describe_event(kind: MemberEventKind, member: DiskId) -> String {
+    let event = match kind {
+        MemberEventKind::Joined => "join of",
+        MemberEventKind::Restarted => "restart of",
+        MemberEventKind::Suspected => "suspicion of",
+        MemberEventKind::Refuted => "refutation by",
+        MemberEventKind::Failed => "failure of",
+        MemberEventKind::Left => "departure of",
+    };
+    format!("the {event} {member}")
 }
 
 #[cfg(test)]

@@ -17,12 +17,12 @@ use sprawl_core::ids::{Boot, ClusterId, DiskId, ExchangeId, RequestId};
 use sprawl_core::state_machine::Machine;
 use sprawl_core::time::{Now, Time, WallTime};
 
-use super::measure::{GossipMonitor, GroundTruth, Observer};
+use super::measure::{GossipMonitor, GroundTruth, Observer, describe_incarnation};
 use super::network::{LinkFaults, Network};
 use super::schedule::ScheduledAction;
 use super::trace::GossipTrace;
 use super::{Outcome, Profile, Settings, WARM_UP};
-use crate::invariants::{BoundsHold, Findings};
+use crate::invariants::{BoundsHold, Findings, wording};
 use crate::plan::SimRng;
 
 /// Timeout of a stream to an unreachable peer, in microseconds.
@@ -573,8 +573,12 @@ impl World {
                 healthy.map(|member| (member.disk, member.incarnation(), member.state())).collect();
             let expected = truth.iter().map(|(d, i)| (*d, *i, MemberState::Healthy));
             if !view.iter().copied().eq(expected) {
+                let members = truth.iter().map(|(disk, incarnation)| {
+                    format!("{disk} at {}", describe_incarnation(*incarnation))
+                });
                 return Some(format!(
-                    "node {at} sees {view:?}, but the live members are {truth:?}"
+                    "node {at} should see {} as healthy, and no others, but its view is: {view:?}",
+                    wording::list(members)
                 ));
             }
         }

@@ -11,6 +11,7 @@ use sprawl_io::storage::segments::{CleanerProgress, FileId, MARKER_FILE, Segment
 use super::model::{Model, PARTITIONS};
 use super::{StorageEvent, World};
 use crate::env::volume::LENGTH_BYTES;
+use crate::invariants::wording;
 
 /// The observer's record of the cleaner's current round.
 struct Round {
@@ -94,12 +95,21 @@ impl World {
         }
         let file_bytes: u64 = files.iter().map(|(_, length)| *length as u64).sum();
         if (files.len() as u64, file_bytes) != (stats.files, stats.file_bytes) {
-            return Err(format!("the files are {files:?}, but the index has {stats:?}"));
+            let sizes = files.iter().map(|(name, length)| format!("{name} ({length} bytes)"));
+            return Err(format!(
+                "the files are {}, but the index counts {} files of {} bytes: {stats:?}",
+                wording::list(sizes),
+                stats.files,
+                stats.file_bytes
+            ));
         }
         let records = model.partitions.values().flat_map(|log| log.entries.values());
         let live_bytes: u64 = records.map(|record| (LENGTH_BYTES + record.len()) as u64).sum();
         if live_bytes != stats.live_bytes || file_bytes > 2 * live_bytes {
-            return Err(format!("{live_bytes} bytes are live, but the index has {stats:?}"));
+            return Err(format!(
+                "{live_bytes} bytes are live; the index must count as many, in files of at most \
+                 twice that size, but has: {stats:?}"
+            ));
         }
         Ok(())
     }

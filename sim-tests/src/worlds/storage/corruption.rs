@@ -10,6 +10,7 @@ use super::model::PARTITIONS;
 use super::reads::{EntrySet, find_unreadable};
 use super::{StorageEvent, World};
 use crate::env::volume::{Damage, StoredEntry};
+use crate::invariants::wording;
 
 /// The effects that a corruption may have.
 struct Exposure {
@@ -40,7 +41,12 @@ impl World {
         let checked = SegmentStore::check(&self.volume, &self.volume);
         let opened = self.open();
         if checked.is_ok() != opened.is_ok() {
-            return Err(format!("the check returned {checked:?}, but open {:?}", opened.err()));
+            return Err(format!(
+                "checking and opening the store disagree: the check reported {}, but opening \
+                 reported {}",
+                wording::optional(checked.err(), "no error"),
+                wording::optional(opened.err(), "no error")
+            ));
         }
         match opened {
             Ok(store) => {

@@ -9,6 +9,7 @@ use super::model::{History, Model};
 use super::reads::{EntrySet, find_unreadable};
 use super::workload::trim_to_start;
 use super::{StorageEvent, World};
+use crate::invariants::wording;
 
 impl World {
     /// Migrates a directory, checks the result, and repairs its corrupt entries as a replica would.
@@ -20,7 +21,11 @@ impl World {
         let store = self.migrate_with_faults()?;
         let unreadable = find_unreadable(&store, &model)?;
         if unreadable != corrupt {
-            return Err(format!("{corrupt:?} were corrupt, but {unreadable:?} are unreadable"));
+            return Err(format!(
+                "the corrupt entries were {}, but the unreadable ones are {}",
+                describe_entries(&corrupt),
+                describe_entries(&unreadable)
+            ));
         }
         if !corrupt.is_empty() {
             self.count(StorageEvent::CorruptEntryMigrated);
@@ -99,4 +104,8 @@ fn repair(model: &Model, corrupt: &EntrySet) -> Batch {
         batch.stores.push(WriteBatch { records, ..trim_to_start(partition, log) });
     }
     batch
+}
+
+fn describe_entries(entries: &EntrySet) -> String {
+    wording::list(entries.iter().map(|(id, index)| format!("entry {index} of partition {id}")))
 }

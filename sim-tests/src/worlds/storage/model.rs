@@ -8,6 +8,8 @@ use sprawl_core::broker::log::{Record, WriteBatch};
 use sprawl_core::ids::{Epoch, PartitionId};
 use sprawl_io::storage::{Batch, Cell, MetadataWrite};
 
+use crate::invariants::wording;
+
 /// The partitions of a run.
 pub(super) const PARTITIONS: [PartitionId; 5] =
     [PartitionId(1), PartitionId(2), PartitionId(3), PartitionId(4), PartitionId(1 << 40)];
@@ -59,7 +61,11 @@ impl Model {
     pub(super) fn compare(&self, found: &Self) -> Result<(), String> {
         if !self.partitions.keys().eq(found.partitions.keys()) {
             let (expected, found) = (self.partitions.keys(), found.partitions.keys());
-            return Err(format!("the partitions are {found:?} instead of {expected:?}"));
+            return Err(format!(
+                "the partitions are {} instead of {}",
+                wording::list(found),
+                wording::list(expected)
+            ));
         }
         for ((partition, expected), found) in self.partitions.iter().zip(found.partitions.values())
         {
@@ -67,7 +73,11 @@ impl Model {
         }
         if self.changes != found.changes {
             let (expected, found) = (self.changes.keys(), found.changes.keys());
-            return Err(format!("the metadata entries {found:?} differ from {expected:?}"));
+            return Err(format!(
+                "the metadata entries ({}) differ from those of the model ({})",
+                wording::list(found),
+                wording::list(expected)
+            ));
         }
         if self.cells == found.cells { Ok(()) } else { Err("a cell differs".to_owned()) }
     }
@@ -114,7 +124,13 @@ impl PartitionModel {
             let differing: BTreeSet<&u64> =
                 all.filter(|&index| self.entries.get(index) != found.entries.get(index)).collect();
             let (expected, found) = (self.ranges(), found.ranges());
-            return Err(format!("found {found:?}, expected {expected:?}; {differing:?} differ"));
+            let describe = |(start, end): (u64, u64)| format!("{start}..{end}");
+            return Err(format!(
+                "the store has the entries {}, and the model has {}; they differ at {}",
+                wording::list(found.into_iter().map(describe)),
+                wording::list(expected.into_iter().map(describe)),
+                wording::list(differing)
+            ));
         }
         if self == found { Ok(()) } else { Err("the checkpoint or the epoch differs".to_owned()) }
     }

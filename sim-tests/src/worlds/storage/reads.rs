@@ -12,6 +12,7 @@ use sprawl_io::storage::segments::SegmentStore;
 use sprawl_io::storage::{ReadError, ReadRange};
 
 use super::model::{CELLS, Model, PARTITIONS, PartitionModel};
+use crate::invariants::wording;
 use crate::plan::SimRng;
 
 const BYTE_LIMITS: [usize; 5] = [0, 150, 400, 2_000, usize::MAX];
@@ -45,7 +46,11 @@ fn read_values(store: &SegmentStore) -> Result<Model, ReadError> {
         }
     }
     if !found.partitions.keys().eq(&listed) {
-        return Err(ReadError::Failed(format!("the list of partitions {listed:?} is wrong")));
+        return Err(ReadError::Failed(format!(
+            "the store lists the partitions {}, but holds {}",
+            wording::list(&listed),
+            wording::list(found.partitions.keys())
+        )));
     }
     let changes = store.changes(ChangeIndex(0), usize::MAX)?;
     found.changes = changes.into_iter().map(|(index, bytes)| (index.0, bytes)).collect();
@@ -117,13 +122,18 @@ pub(super) fn check_sample(
     let count_max = rng.pick(&[1, 2, 5, usize::MAX]);
     let range = ReadRange { partition, from, first, below, count_max, bytes_max };
     let found = store.read(range);
-    logs().check_read(range, found).map_err(|detail| format!("{range:?}: {detail}"))?;
+    logs()
+        .check_read(range, found)
+        .map_err(|detail| format!("{}: {detail}", describe_read(range)))?;
 
     let at = WallTime(rng.range(oldest.time.0.saturating_sub(1), newest.time.0 + 1));
     let found = store.seek(partition, at, first, below);
-    logs()
-        .check_seek(at, first.0..below.0, found)
-        .map_err(|detail| format!("seek of {at:?} in {partition}, {first}..{below}: {detail}"))
+    logs().check_seek(at, first.0..below.0, found).map_err(|detail| {
+        format!(
+            "a seek of time {} ms in entries {first}..{below} of partition {partition}: {detail}",
+            at.0
+        )
+    })
 }
 
 /// The contents of one log during a read, which may see parts of several.
@@ -272,10 +282,16 @@ fn scan_each(
                 }
             }
             (found, expected) => {
-                let found = found.map(|entry| entry.map(|(index, _)| index.0));
-                let expected = expected.map(|(index, _)| index);
+                let found = match found {
+                    Ok(Some((index, _))) => format!("entry {index}"),
+                    Ok(None) => "nothing".to_owned(),
+                    Err(error) => format!("an error: {error}"),
+                };
+                let expected = expected.map(|(index, _)| format!("entry {index}"));
                 return Err(format!(
-                    "a scan of {partition} from {from} starts with {found:?}, not {expected:?}"
+                    "a scan of partition {partition} from entry {from} should start with {}, but \
+                     returned {found}",
+                    wording::optional(expected, "nothing")
                 ));
             }
         }
@@ -303,10 +319,13 @@ fn read_each(
                 continue;
             }
             if stop == index {
-                return Err(format!("{range:?}: no error for the unreadable entry {index}"));
+                return Err(format!(
+                    "{} gave no error for the unreadable entry {index}",
+                    describe_read(range)
+                ));
             }
             agree(found, [expected_read(log, ReadRange { below: EntryIndex(stop), ..range })])
-                .map_err(|detail| format!("{range:?}: {detail}"))?;
+                .map_err(|detail| format!("{}: {detail}", describe_read(range)))?;
         }
     }
     Ok(())
@@ -347,4 +366,12 @@ fn agree<T: PartialEq>(
 ) -> Result<(), String> {
     let found = found.map_err(|error| error.to_string())?;
     if expected.into_iter().any(|one| one == found) { Ok(()) } else { Err(DIFFERS.to_owned()) }
+}
+
+fn describe_read(range: ReadRange) -> String {
+    let ReadRange { partition, from, first, below, count_max, bytes_max } = range;
+    format!(
+        "a read of up to {count_max} messages and {bytes_max} bytes from offset {from}, in entries \
+         {first}..{below} of partition {partition}"
+    )
 }

@@ -33,8 +33,10 @@ pub(super) async fn congest_a_link(world: &mut World) {
         let limit = world.began.elapsed() + CHANGE_LIMIT;
         if poll_until(world, limit, is_reached).await.is_none() {
             let state = if is_expected { "congested and in use" } else { "fast and bypassed" };
-            let detail =
-                format!("after {CHANGE_LIMIT:?}, the link of machines {link:?} is {state}");
+            let detail = format!(
+                "after {CHANGE_LIMIT:?}, the link of machines {} and {} is {state}",
+                link.0, link.1
+            );
             world.findings.violated("CongestionIsBypassed", detail);
         }
     }

@@ -11,6 +11,7 @@ use sprawl_core::cluster::placement::Candidates;
 use sprawl_core::ids::DiskId;
 
 use super::{CONVERGE_LIMIT, poll_until, running_nodes};
+use crate::invariants::wording;
 use crate::worlds::cluster::messaging;
 use crate::worlds::cluster::world::World;
 
@@ -64,7 +65,7 @@ fn imbalance(world: &World) -> Option<String> {
         });
     }
     let uneven = held.iter().max()? - held.iter().min()? > 1;
-    uneven.then(|| format!("replicas per node: {held:?}"))
+    uneven.then(|| format!("the nodes hold {} replicas", wording::list(&held)))
 }
 
 pub(super) fn first_under_replicated(world: &World) -> Option<Partition> {

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::{poll_until, running_nodes};
+use crate::invariants::wording;
 use crate::worlds::cluster::world::World;
 
 /// Time limit for the clone to exit.
@@ -22,9 +23,11 @@ pub(super) async fn start_clone(world: &mut World) {
     let refused =
         reason.as_ref().is_some_and(|reason| reason.contains("copy") || reason.contains("copied"));
     if !refused {
+        let exit = reason.map(|reason| format!("it exited for another reason: {reason}"));
         let detail = format!(
-            "a clone of machine {} was not rejected within {COPY_LIMIT:?}; exit reason: {reason:?}",
-            machine.number
+            "a clone of machine {} was not rejected within {COPY_LIMIT:?}; {}",
+            machine.number,
+            wording::optional(exit, "it did not exit")
         );
         world.findings.violated("CopiesAreRefused", detail);
     }

@@ -13,6 +13,7 @@ use sprawl_core::ids::{DiskId, PartitionId};
 
 use super::copies_are_made::first_under_replicated;
 use super::{poll_until, running_nodes};
+use crate::invariants::wording;
 use crate::worlds::cluster::load_reports::steady_rate;
 use crate::worlds::cluster::world::World;
 
@@ -105,8 +106,9 @@ fn useful_move(
                 && load(to) + rate + (rate / 5).max(mean / 20) < load(from)
         };
         let (from, to) = moves(partition).into_iter().find(is_useful)?;
+        let all = wording::list(loads.iter().map(|(disk, load)| format!("{load} B/s on {disk}")));
         Some(format!(
-            "partition {id} ({rate} B/s) should move from {from} to {to}; {kind} B/s: {loads:?}"
+            "partition {id} ({rate} B/s) should move from {from} to {to}; the {kind} load is {all}"
         ))
     })
 }

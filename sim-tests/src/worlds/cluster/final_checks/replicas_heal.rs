@@ -190,11 +190,15 @@ async fn unhealed(world: &World, originals: &Originals) -> Option<String> {
         }
         let (damage, _) = node.damage().await.unwrap_or_default();
         if let Some(damage) = damage.iter().find(|it| it.is_offline) {
-            return Some(format!("machine {} reports {damage:?}", machine.number));
+            return Some(format!(
+                "machine {} still reports an offline replica: {damage:?}",
+                machine.number
+            ));
         }
     }
     if let Some(partition) = unserved.first() {
         return Some(format!("no node serves partition {partition}"));
     }
-    first_under_replicated(world).map(|partition| format!("{partition:?} is under-replicated"))
+    first_under_replicated(world)
+        .map(|partition| format!("partition {} is under-replicated: {partition:?}", partition.id))
 }

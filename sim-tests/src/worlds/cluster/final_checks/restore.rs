@@ -13,7 +13,7 @@ use sprawl_io::archive::ArchiveClient;
 use sprawl_io::handle::NodeHandle;
 
 use super::running_nodes;
-use crate::invariants::{OffsetsById, OriginalPartition};
+use crate::invariants::{OffsetsById, OriginalPartition, wording};
 use crate::worlds::cluster::machine::{Machine, MachineState};
 use crate::worlds::cluster::observer::ClusterObserver;
 use crate::worlds::cluster::world::World;
@@ -45,7 +45,10 @@ pub(super) async fn destroy_and_restore(world: &mut World) {
     }
     let violation = match bootstrapper.handle() {
         Some(node) => restore_and_compare(world, &archive, &node, &archived).await,
-        None => Some(format!("the new cluster did not bootstrap: {:?}", bootstrapper.exit())),
+        None => Some(match bootstrapper.exit() {
+            Some(exit) => format!("the new cluster did not bootstrap, and exited: {exit:?}"),
+            None => format!("the new cluster did not bootstrap within {RESTORE_LIMIT:?}"),
+        }),
     };
     bootstrapper.kill(false);
     world.outcome.restored = archived.len() as u64;
@@ -94,8 +97,14 @@ async fn read_archived(
                 break;
             }
             if world.began.elapsed() >= limit {
-                let detail =
-                    format!("'{topic}' is archived up to {end}, but its restore point is {left:?}");
+                let problem = match &left {
+                    Ok(Some(point)) => format!("ends earlier or lacks a segment: {point:?}"),
+                    Ok(None) => "does not exist".to_owned(),
+                    Err(error) => format!("cannot be read: {error}"),
+                };
+                let detail = format!(
+                    "'{topic}' is archived up to offset {end}, but its restore point {problem}"
+                );
                 world.findings.violated("RestoreIsAPrefix", detail);
                 return None;
             }
@@ -139,11 +148,12 @@ async fn restore_and_compare(
     };
     let before: Vec<_> = clusters.into_iter().filter(|id| Some(*id) != own).collect();
     let [before] = before[..] else {
-        return Some(format!("expected one earlier cluster, found {before:?}"));
+        return Some(format!("expected one earlier cluster, found {}", wording::list(&before)));
     };
     let view: View = match archive.metadata(before).await {
         Ok(Some(view)) => view,
-        other => return Some(format!("failed to read the archived metadata: {other:?}")),
+        Ok(None) => return Some(format!("the archive has no metadata of cluster {before}")),
+        Err(error) => return Some(format!("failed to read the archived metadata: {error}")),
     };
     let is_workload = |name: &str| name.starts_with("mail.") || name.starts_with("groups.");
     for topic in view.topics.values().filter(|topic| is_workload(topic.name.as_str())) {
@@ -153,7 +163,10 @@ async fn restore_and_compare(
         };
         let answer = node.control(archived_topic.request()).await;
         if answer != ControlResponse::Done {
-            return Some(format!("failed to restore '{}': {answer:?}", topic.name));
+            return Some(format!(
+                "the request to restore '{}' got an unexpected response: {answer:?}",
+                topic.name
+            ));
         }
         let subscriptions = |view: &View| view.subscribers.get(&topic.name).cloned();
         if subscriptions(&view) != subscriptions(&node.view()) {

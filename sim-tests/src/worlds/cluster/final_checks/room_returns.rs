@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::copies_are_made::{await_full_replication, first_under_replicated};
 use super::{poll_until, running_nodes};
+use crate::invariants::wording;
 use crate::worlds::cluster::world::World;
 
 /// Shortest local retention for which the check runs. It outlasts the check, so that nothing is
@@ -57,9 +58,12 @@ pub(super) async fn fill_a_disk(world: &mut World) {
     };
     if poll_until(world, limit, has_recovered).await.is_none() {
         let (holds, lacks) = (disk.log_bytes_by_partition(), first_under_replicated(world));
+        let used = holds.iter().map(|(id, bytes)| format!("{bytes} bytes of partition {id}"));
+        let lacks = lacks.map(|one| format!("partition {} is under-replicated: {one:?}", one.id));
         let detail = format!(
-            "not recovered after {FREE_SPACE_LIMIT:?}: bytes used {holds:?}, capacity {bound}, \
-             under-replicated: {lacks:?}"
+            "a disk of {bound} bytes has not recovered after {FREE_SPACE_LIMIT:?}; it holds {}; {}",
+            wording::list(used),
+            wording::optional(lacks, "no partition is under-replicated")
         );
         world.findings.violated("RoomReturns", detail);
     }

@@ -29,9 +29,15 @@ pub(super) async fn await_probe(world: &mut World, probe: &Probe) -> bool {
             }
             None => "every partition has a leader".to_owned(),
         };
+        let outcome = match took {
+            Some(took) => format!("that took {took:?}"),
+            None => format!("some were not after {CONVERGE_LIMIT:?}"),
+        };
         world.findings.violated(
             "WritableWithin",
-            format!("time until all topics were writable: {took:?}; {stands}"),
+            format!(
+                "all topics must be writable within {WRITABLE_LIMIT:?}, but {outcome}; {stands}"
+            ),
         );
     }
     world.outcome.writable_after = took.unwrap_or(CONVERGE_LIMIT);

@@ -9,6 +9,7 @@ use sprawl_core::ids::{Offset, Source};
 
 use super::client::Client;
 use crate::invariants::groups::{BATCH_TOPIC, BatchTag};
+use crate::invariants::wording;
 
 /// Payload size in a large batch. Three such messages exceed one replication message.
 const LARGE_BYTES: usize = 400 << 10;
@@ -98,7 +99,11 @@ impl Client {
         self.log(&format!("{tag:?}: {result:?}"));
         let (stored, findings) =
             (self.shared.checks.lock().batches.offset(tag), &self.shared.findings);
-        let detail = || format!("{tag:?} got {result:?}, and is stored at {stored:?}");
+        let detail = || {
+            let place = stored.map(|offset| format!("stored at offset {offset}"));
+            let place = wording::optional(place, "not stored");
+            format!("{tag} is {place}, and its append got an unexpected response: {result:?}")
+        };
         match &result {
             Ok(CommandResponse::Appended(appended)) => {
                 if stored != Some(appended.first) {

@@ -94,7 +94,9 @@ impl Client {
             | Response::Pulled(_)
             | Response::Settled { .. }
             | Response::Available(_)
-            | Response::Described(_) => panic!("a command got the response {response:?}"),
+            | Response::Described(_) => {
+                panic!("a command got an unexpected response: {response:?}")
+            }
         };
         (result, exchange)
     }

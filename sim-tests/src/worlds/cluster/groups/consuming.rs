@@ -10,6 +10,7 @@ use super::client::{BACKOFF_MS, Client};
 use super::membership::Session;
 use super::{Consumer, ORDERED, SEEKING};
 use crate::invariants::groups::{Exchange, GroupHistory, Position};
+use crate::invariants::wording;
 use crate::time::elapsed;
 use crate::worlds::cluster::groups_plan::MemberPlan;
 
@@ -181,7 +182,11 @@ impl Puller {
         for token in revoked.iter().filter(|token| !expired.contains(token)) {
             let has_same_leader = ack.leader(token.partition) == nack.leader(token.partition);
             if has_same_leader && ack.answered < nack.sent + NACK_DELAY * 9 / 10 {
-                let detail = format!("the ack of {token} was accepted after a nack of {nacked:?}");
+                let detail = format!(
+                    "the ack of {} was accepted after a nack of {}",
+                    wording::delivery(*token),
+                    wording::list(nacked.iter().copied().map(wording::delivery))
+                );
                 self.client.shared.findings.violated("GroupKeyOrder", detail);
             }
         }

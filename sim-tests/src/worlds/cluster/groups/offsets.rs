@@ -13,6 +13,7 @@ use sprawl_core::tasks::groups::{GroupAction, GroupReply};
 use super::client::Client;
 use super::{Consumer, SEEKING};
 use crate::invariants::groups::{Exchange, KEYED_TOPIC, Position};
+use crate::invariants::wording;
 use crate::time::elapsed;
 
 /// A member id that no client joins under.
@@ -84,7 +85,10 @@ impl Client {
                 fences.on_commit_accepted(of, (generation, sent), findings);
             }
             if member == Some(STRANGER) {
-                let detail = format!("{of:?} accepted the commit of a member that never joined");
+                let partition = of.map(|id| format!("partition {id}"));
+                let acceptor = wording::optional(partition, "the coordinator");
+                let detail =
+                    format!("{acceptor} accepted the commit of a member that never joined");
                 findings.violated("StaleCommitIsRefused", detail);
             }
         }
@@ -128,7 +132,7 @@ impl Client {
         self.log(&format!("{} of {} {action:?}: {result:?}", group.name, partition.id));
         let result = result.map(|response| match response {
             CommandResponse::Cursor(cursor) => cursor,
-            other => panic!("a cursor command got {other:?}"),
+            other => panic!("a cursor command got an unexpected response: {other:?}"),
         });
         if let Ok(cursor) = &result {
             let mut history = self.shared.checks.lock();

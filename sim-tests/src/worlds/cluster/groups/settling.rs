@@ -10,6 +10,7 @@ use sprawl_core::tasks::groups::{GroupAction, GroupReply};
 use super::client::{BACKOFF_MS, Client};
 use super::{Consumer, FIRST_STREAM, GroupWorkload, ORDERED, PLAIN, SEEKING, TAILING, name};
 use crate::invariants::groups::{BATCH_TOPIC, KEYED_TOPIC, TABLE_TOPIC, newest_offsets};
+use crate::invariants::wording;
 use crate::plan::SimRng;
 
 /// Size of a fetch in the read-back.
@@ -26,7 +27,12 @@ impl GroupWorkload {
     /// Describes a key range move that has not finished.
     pub(crate) fn pending_move(&self) -> Option<String> {
         let moves = self.observer.newest_view().range_moves(&name(KEYED_TOPIC));
-        moves.first().map(|one| format!("{one:x?} is pending"))
+        moves.first().map(|one| {
+            format!(
+                "the move of slots {:#x}..={:#x} from partition {} to {} is pending",
+                one.first, one.last, one.from, one.to
+            )
+        })
     }
 
     /// Names a producer whose last request has not succeeded.
@@ -55,7 +61,8 @@ impl GroupWorkload {
             }
         });
         let (consumer, position) = outstanding.next()?;
-        let first = format!("{} has not acknowledged {position:?}", consumer.name);
+        let first =
+            format!("{} has not acknowledged {}", consumer.name, wording::position(position));
         Some((first, 1 + outstanding.count()))
     }
 
@@ -100,7 +107,12 @@ impl GroupWorkload {
 impl Client {
     async fn compare_group(&mut self, group: Consumer) -> Option<String> {
         let (reply, _) = self.call(group, GroupAction::Describe).await;
-        let Some(GroupReply::Group(state)) = reply else { return Some(format!("{reply:?}")) };
+        let Some(reply) = reply else {
+            return Some("the request to describe the group got no reply".to_owned());
+        };
+        let GroupReply::Group(state) = reply else {
+            return Some(format!("the coordinator did not describe the group: {reply:?}"));
+        };
         let live: BTreeSet<_> = {
             let progress = self.shared.progress();
             progress.members.values().filter(|one| one.0 == group).map(|one| one.1).collect()
@@ -113,7 +125,11 @@ impl Client {
             || shares.iter().sum::<usize>() != partitions.len()
             || !is_even
         {
-            return Some(format!("the live members are {live:?}, but the group is {state:?}"));
+            return Some(format!(
+                "the live members ({}) should have stable and even shares of all partitions, but \
+                 the group is: {state:?}",
+                wording::list(&live)
+            ));
         }
         for partition in partitions {
             let key = (partition.topic.clone(), partition.number);
@@ -124,7 +140,13 @@ impl Client {
                 .as_ref()
                 .is_ok_and(|one| owner.is_some() && (one.owner, one.lag) == (owner, 0))
             {
-                return Some(format!("{key:?} is assigned to {owner:?}, but has {cursor:?}"));
+                let member = owner.map(|id| format!("member {id}"));
+                return Some(format!(
+                    "{} is assigned to {}; its cursor should have its member as the owner and no \
+                     lag, but a read returned: {cursor:?}",
+                    wording::topic_partition(key),
+                    wording::optional(member, "no member")
+                ));
             }
         }
         None

@@ -1,5 +1,6 @@
 //! The encoding of record batches, in every compression type.
 
+use std::fmt;
 use std::io::{Read, Write};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -32,6 +33,12 @@ const ID_HEADER: &str = "id";
 pub(super) struct ProducerEpoch {
     pub(super) id: i64,
     pub(super) epoch: i16,
+}
+
+impl fmt::Display for ProducerEpoch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "producer {} with epoch {}", self.id, self.epoch)
+    }
 }
 
 /// The content of a record.
@@ -119,7 +126,7 @@ pub(super) fn record_id(value: &[u8]) -> u64 {
         Some(b'{') => serde_json::from_slice::<Value>(value).ok().and_then(|it| it["id"].as_u64()),
         _ => value.try_into().ok().map(u64::from_be_bytes),
     };
-    id.unwrap_or_else(|| panic!("no producer has written the value {value:?}"))
+    id.unwrap_or_else(|| panic!("no producer has written the value \"{}\"", value.escape_ascii()))
 }
 
 /// Returns the records from offset `from` on, and the offset after the last batch.

@@ -21,6 +21,7 @@ use super::client::{Client, Target};
 use super::connection::{text, topic_name};
 use super::members::commit_request;
 use crate::invariants::kafka::{EVENTS, OUTPUTS, TABLE};
+use crate::invariants::wording;
 use crate::time::elapsed;
 
 const GROUP: &str = "kafka-consumers";
@@ -170,7 +171,10 @@ impl Client {
             if let Some((other, _)) =
                 before.filter(|(other, until)| *other != slot && elapsed() < *until)
             {
-                let detail = format!("the consumers {other} and {slot} both have {partition:?}");
+                let detail = format!(
+                    "the consumers {other} and {slot} both have {}",
+                    wording::topic_partition((&partition.0, partition.1))
+                );
                 self.shared.findings.violated("OneConsumerPerPartition", detail);
             }
         }

@@ -262,8 +262,7 @@ impl Client {
         let Some(request) = &session.last_end else { return };
         self.shared.count("late ends", 1);
         if self.attempt(&session.coordinator(), request).await.is_some() {
-            let detail =
-                format!("an earlier epoch ended the transaction of {:?}", session.producer);
+            let detail = format!("an earlier epoch ended the transaction of {}", session.producer);
             self.shared.findings.violated("FencedProducerIsRefused", detail);
         }
     }
@@ -319,7 +318,7 @@ impl Client {
         let has_committed = self.attempt(&session.coordinator(), &request).await.is_some();
         if has_written || has_committed {
             let action = if has_written { "wrote" } else { "committed" };
-            let detail = format!("{:?} {action} after it was fenced", session.producer);
+            let detail = format!("{} {action} after it was fenced", session.producer);
             self.shared.findings.violated("FencedProducerIsRefused", detail);
         }
     }

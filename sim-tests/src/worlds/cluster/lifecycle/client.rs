@@ -2,7 +2,7 @@
 //! step of a client that does not finish.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
+use std::fmt::{self, Debug};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,7 +76,7 @@ impl Client {
 
     /// Records what the client waits for, and backs off before its next attempt.
     pub(super) async fn wait_for(&mut self, step: &str, last: &(impl Debug + Sync)) {
-        let step = format!("{step} of '{}'; it last saw {last:?}", self.name());
+        let step = format!("{step} of '{}'; it last saw: {last:?}", self.name());
         self.shared.progress().steps.insert(self.number, step);
         self.pause(BACKOFF_MS).await;
     }
@@ -134,7 +134,7 @@ impl Client {
             if !matches!(response, ControlResponse::Refused(_) | ControlResponse::Unknown) {
                 return;
             }
-            self.wait_for(&format!("{request:?}"), &response).await;
+            self.wait_for("a metadata change", &(&request, &response)).await;
         }
     }
 
@@ -151,7 +151,7 @@ impl Client {
             if let Response::Command(response) = response {
                 return *response;
             }
-            self.wait_for(&format!("{command:?}"), &response).await;
+            self.wait_for("a command to a partition", &(&command, &response)).await;
         }
     }
 
@@ -211,5 +211,12 @@ impl Timer {
     /// Whether a calm cluster must have acted on the timer by now.
     pub(super) fn is_overdue(self) -> bool {
         elapsed() > self.latest + self.duration * 102 / 100 + SLACK
+    }
+}
+
+impl fmt::Display for Timer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { earliest, latest, duration } = self;
+        write!(f, "{duration:?}, which began between {earliest:?} and {latest:?}")
     }
 }

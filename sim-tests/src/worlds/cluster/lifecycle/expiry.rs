@@ -39,12 +39,14 @@ impl Client {
         let most = Timer::started(used, EXPIRES + GRACE);
         while self.view().subscriptions.contains_key(&id) {
             if most.is_overdue() {
-                self.violated("SubscriptionKeepsTime", &format!("it exists after {most:?}"));
+                let detail = format!("the subscription still exists after an idle time of {most}");
+                self.violated("SubscriptionKeepsTime", &detail);
             }
             self.wait_for("the expiry", &id).await;
         }
         if least.is_running() {
-            self.violated("SubscriptionKeepsTime", &format!("it was deleted during {least:?}"));
+            let detail = format!("the subscription was deleted within an idle time of {least}");
+            self.violated("SubscriptionKeepsTime", &detail);
         }
         self.shared.count("subscriptions expired");
     }

@@ -12,6 +12,7 @@ use sprawl_core::level::OWNERS_LEVEL;
 use super::client::{Client, Leaders, PULL_WAIT, Timer, pull_request};
 use super::positions::delivery;
 use super::topics::Topic;
+use crate::invariants::wording;
 use crate::time::elapsed;
 
 /// A lease, as its holder knows it.
@@ -98,7 +99,11 @@ impl Client {
         if let Some(stream) = stream {
             let held = self.settle(&subscription, lease.token, Settlement::Probe(stream)).await;
             if held == Some(false) && self.is_calm && self.is_held(lease) {
-                self.violated("LeaseKeepsTime", &format!("a probe missed {:?}", lease.token));
+                let detail = format!(
+                    "a probe missed the running lease of {}",
+                    wording::delivery(lease.token)
+                );
+                self.violated("LeaseKeepsTime", &detail);
             }
         }
         self.pause(ack_wait.as_millis() as u64 / 4).await;
@@ -117,7 +122,12 @@ impl Client {
         let sent = elapsed();
         let is_accepted = self.settle(&subscription, lease.token, verdict).await;
         if is_accepted == Some(false) && self.is_calm && self.is_held(lease) {
-            self.violated("LeaseKeepsTime", &format!("{verdict:?} of {:?} expired", lease.token));
+            let detail = format!(
+                "the lease of {} still runs, but this settlement was refused as expired: \
+                 {verdict:?}",
+                wording::delivery(lease.token)
+            );
+            self.violated("LeaseKeepsTime", &detail);
         }
         lease.timer = (is_accepted == Some(true)).then(|| Timer::started(sent, left));
         if lease.timer.is_some() {
@@ -141,13 +151,22 @@ impl Client {
                 && self.kept_leader(&lease.leaders, token.partition);
             match taken {
                 Some(taken) if self.is_held(lease) => {
-                    let detail = format!("{token:?} came again as {taken:?} during {timer:?}");
+                    let detail = format!(
+                        "{} came again as {} during its lease of {}",
+                        wording::delivery(lease.token),
+                        wording::delivery(taken),
+                        wording::optional(*timer, "unknown length")
+                    );
                     self.violated("LeaseKeepsTime", &detail);
                     return taken;
                 }
                 Some(taken) => return taken,
                 None if is_late => {
-                    let detail = format!("{token:?} was not redelivered after {timer:?}");
+                    let detail = format!(
+                        "{} was not redelivered after its lease of {}",
+                        wording::delivery(lease.token),
+                        wording::optional(*timer, "unknown length")
+                    );
                     self.violated("LeaseKeepsTime", &detail);
                 }
                 None => {}
@@ -164,7 +183,11 @@ impl Client {
             && self.settle(&self.subscription(), lease.token, verdict).await == Some(true)
             && self.kept_leader(&lease.leaders, rival.partition)
         {
-            let detail = format!("{verdict:?} of {:?} was accepted after {rival:?}", lease.token);
+            let detail = format!(
+                "a settlement of {} was accepted after {}: {verdict:?}",
+                wording::delivery(lease.token),
+                wording::delivery(rival)
+            );
             self.violated("StaleAckIsRefused", &detail);
         }
     }

@@ -12,6 +12,7 @@ use sprawl_core::ids::{Offset, SubscriptionId};
 
 use super::client::{Client, Leaders, pull_request};
 use super::topics::{Message, Topic, id_of};
+use crate::invariants::wording;
 
 /// Returns delivery settings with which no message is dead-lettered.
 pub(super) fn delivery(ack_wait: Duration) -> DeliveryPatch {
@@ -149,7 +150,10 @@ impl Client {
                     (one.partition, one.offset) == (delivered.partition, token.offset)
                 };
                 if earlier.iter().any(is_this) && self.kept_leader(leaders, token.partition) {
-                    let detail = format!("{id} precedes the position, but came as {token:?}");
+                    let detail = format!(
+                        "{id} precedes the subscription's position, but came as {}",
+                        wording::delivery(token)
+                    );
                     self.violated("SubscribedMeansFromHere", &detail);
                 }
                 missing.remove(&id);

@@ -15,6 +15,7 @@ use sprawl_core::tasks::groups::{GroupAction, GroupReply, GroupRequest};
 use super::client::{Client, Leaders, Timer, pull_request};
 use super::positions::delivery;
 use super::topics::Topic;
+use crate::invariants::wording;
 use crate::time::elapsed;
 
 /// Longer than any run, so that only the end of a session ends a member's leases.
@@ -56,7 +57,8 @@ impl Client {
         let created = self.create_group(topic, timeout).await;
         self.shared.count("groups re-created");
         if let Some(members) = self.members(created).await.filter(|all| !all.is_empty()) {
-            self.violated("DeletedMeansGone", &format!("a new group has the members {members:?}"));
+            let detail = format!("a new group already has the members {}", wording::list(members));
+            self.violated("DeletedMeansGone", &detail);
         }
         // The acknowledgement went with the old group, so the message comes again.
         self.join_and_pull(created).await;
@@ -119,9 +121,13 @@ impl Client {
             // A delayed join of an earlier member would replace this one.
             let is_early = session.is_running() && !self.is_in_doubt;
             if is_timed && is_listed == Some(true) && is_overdue {
-                self.violated("SessionKeepsTime", &format!("{id} is a member after {session:?}"));
+                let detail =
+                    format!("{id} is still a member after its session timeout of {session}");
+                self.violated("SessionKeepsTime", &detail);
             } else if is_timed && is_listed == Some(false) && is_early {
-                self.violated("SessionKeepsTime", &format!("{id} was removed during {session:?}"));
+                let detail =
+                    format!("member {id} was removed within its session timeout of {session}");
+                self.violated("SessionKeepsTime", &detail);
             }
             if is_listed == Some(false) {
                 return self.shared.count("sessions expired");
@@ -139,7 +145,18 @@ impl Client {
         let is_served =
             matches!(heartbeat, Some(GroupReply::Member(..))) || extension == Some(true);
         if is_served && self.is_calm {
-            let detail = format!("the expired {} got {heartbeat:?} and {extension:?}", zombie.id);
+            let extension = match extension {
+                Some(true) => "was accepted",
+                Some(false) => "was refused",
+                None => "failed",
+            };
+            let reply = heartbeat.map(|reply| format!("this reply: {reply:?}"));
+            let detail = format!(
+                "the expired member {} is still served: its lease extension {extension}, and its \
+                 heartbeat got {}",
+                zombie.id,
+                wording::optional(reply, "no reply")
+            );
             self.violated("StaleAckIsRefused", &detail);
         }
     }

@@ -1,5 +1,6 @@
 //! The life of a topic: its creation, its messages, an administrator's changes, and its deletion.
 
+use std::fmt;
 use std::time::Duration;
 
 use sprawl_core::broker::command::{BackupCommand, Command, CommandResponse};
@@ -14,6 +15,7 @@ use sprawl_core::ids::{Offset, PartitionId, TopicName};
 
 use super::abandoned::Abandoned;
 use super::client::Client;
+use crate::invariants::wording;
 use crate::worlds::cluster::groups::{draft, publish_request};
 
 /// The payload limit that an administrator sets.
@@ -38,6 +40,12 @@ pub(super) struct Message {
     pub(super) id: String,
     pub(super) partition: u32,
     pub(super) offset: Offset,
+}
+
+impl fmt::Display for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at offset {} of partition {}", self.id, self.offset, self.partition)
+    }
 }
 
 /// Returns the payload of a message, which is its id.
@@ -66,7 +74,11 @@ impl Client {
         let view = self.view();
         let first = view.partition_number(&name, 0).map(|partition| partition.id);
         if first.is_none_or(|first| first <= known) || view.settings.contains_key(&label(&name)) {
-            let detail = format!("the new topic has partition {first:?}, or an old setting");
+            let detail = format!(
+                "the new topic must have partition ids above {known} and no old setting; its first \
+                 partition is {}",
+                wording::optional(first, "missing")
+            );
             self.violated("DeletedMeansGone", &detail);
         }
         if self.lives > 0 {
@@ -127,13 +139,21 @@ impl Client {
             {
                 let ids = Vec::from_iter(records.iter().map(id_of));
                 if ids.iter().any(|id| !id.starts_with(&topic.prefix)) {
-                    self.violated("DeletedMeansGone", &format!("a fetch returned {ids:?}"));
+                    let detail = format!(
+                        "a fetch returned messages of a deleted topic among {}",
+                        wording::list(&ids)
+                    );
+                    self.violated("DeletedMeansGone", &detail);
                 } else if ids.first() != Some(&message.id) {
-                    self.violated("NothingAckedIsLost", &format!("{message:?} reads as {ids:?}"));
+                    let detail = format!(
+                        "a fetch of the acknowledged {message} returned {}",
+                        wording::list(&ids)
+                    );
+                    self.violated("NothingAckedIsLost", &detail);
                 }
                 return records.first().cloned();
             }
-            self.wait_for(&format!("{message:?}"), &response).await;
+            self.wait_for(&format!("a fetch of {message}"), &response).await;
         }
     }
 
@@ -184,7 +204,13 @@ impl Client {
         let is_applied = config.is_some_and(|config| patch.apply(config) == *config)
             && view.settings.get(&key).is_some_and(|stored| **stored == value);
         if !is_applied && !self.is_in_doubt {
-            self.violated("MetadataLinearizable", &format!("{patch:?} resulted in {config:?}"));
+            let config = config.map(|config| format!("{config:?}"));
+            let detail = format!(
+                "an acknowledged patch or setting is not applied; the patch and the topic's \
+                 configuration are: {patch:?} and {}",
+                wording::optional(config, "none")
+            );
+            self.violated("MetadataLinearizable", &detail);
         }
         for attempt in 0.. {
             let id = format!("{}large-{}-{attempt}", topic.prefix, topic.published);
@@ -243,7 +269,7 @@ impl Client {
         if let Response::Fetched { records, .. } = self.fetch(topic, message.partition, from).await
             && let Some(found) = records.first().map(id_of).filter(|id| *id != message.id)
         {
-            self.violated("AckBindsContent", &format!("a fetch of {message:?} returned {found}"));
+            self.violated("AckBindsContent", &format!("a fetch of {message} returned {found}"));
         }
     }
 
@@ -255,7 +281,7 @@ impl Client {
         loop {
             let response = self.command(at, Command::Backup(command)).await;
             let CommandResponse::Backup(progress) = response else {
-                panic!("a backup got the response {response:?}");
+                panic!("a backup got an unexpected response: {response:?}");
             };
             if progress.is_complete {
                 break;
@@ -274,7 +300,11 @@ impl Client {
             if let Ok(point) = archive.find_restore_point(home, None).await
                 && point.as_ref().is_none_or(|point| point.end <= message.offset)
             {
-                let detail = format!("a backup after {message:?} left the restore point {point:?}");
+                let point = point.map(|point| format!("a restore point without it: {point:?}"));
+                let detail = format!(
+                    "a backup after {message} left {}",
+                    wording::optional(point, "no restore point")
+                );
                 self.violated("RestoreIsAPrefix", &detail);
             }
         }

@@ -24,6 +24,7 @@ use super::final_checks::{divergence, poll_until};
 use super::machine::{Machine, MachineState};
 use super::observer::ClusterObserver;
 use super::world::World;
+use crate::invariants::wording;
 
 /// Time limit for the cluster to become ready for the lasting faults.
 const READY_LIMIT: Duration = Duration::from_secs(60);
@@ -51,7 +52,7 @@ pub(super) async fn run(world: &mut World) {
         let healthy: Vec<_> = damage.healthy.iter().map(|machine| machine.number).collect();
         world.findings.violated(
             "MajorityMakesProgress",
-            format!("with the healthy machines {healthy:?}, {detail}"),
+            format!("with the healthy machines {}, {detail}", wording::list(healthy)),
         );
     }
     damage.repair(world);
@@ -122,9 +123,7 @@ async fn probe_all(
     world.observer.log_world(&format!("the {round} probes took {:.1?}", began.elapsed()));
     for (number, task) in probes {
         if let Err(step) = task.await.expect("a probe is not cancelled") {
-            return Err(format!(
-                "{step} through machine {number} did not succeed within {limit:?}"
-            ));
+            return Err(format!("machine {number} did not complete, within {limit:?}, {step}"));
         }
     }
     Ok(())

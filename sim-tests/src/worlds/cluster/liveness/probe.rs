@@ -1,6 +1,7 @@
 //! A client that uses every kind of request through one node, on every available topic.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Availability;
+use crate::invariants::wording;
 use crate::worlds::cluster::machine::Machine;
 use crate::worlds::cluster::messaging::{MessageHistory, TOPICS, fetch, topic};
 use crate::worlds::cluster::metadata_clients::{ChangeOutcome, MetadataHistory};
@@ -91,9 +93,9 @@ impl Probe {
         id: &SubscriptionId,
         topics: &mut Vec<TopicName>,
     ) -> Result<(), Stalled> {
-        let mut response = None;
+        let mut response: Option<ControlResponse> = None;
         loop {
-            self.next_attempt(|| format!("a subscribe, last answered {response:?}")).await?;
+            self.next_attempt(|| stalled("a subscribe", response.as_ref())).await?;
             topics.retain(|topic| self.availability.of_topic(topic));
             // An earlier attempt with an unknown outcome may have subscribed to more topics.
             if matches!(response, Some(ControlResponse::Refused(Refused::SubscriptionDiffers(..))))
@@ -125,7 +127,8 @@ impl Probe {
         let mut result = Ok(());
         while pending.iter().any(|(_, topic)| self.availability.of_topic(topic)) {
             let ids = || pending.iter().map(|(id, _)| id.as_str()).collect::<Vec<_>>();
-            result = self.next_attempt(|| format!("the publishes {:?}", ids())).await;
+            result =
+                self.next_attempt(|| format!("the publishes of {}", wording::list(ids()))).await;
             if result.is_err() {
                 break;
             }
@@ -185,7 +188,7 @@ impl Probe {
             if matches!(response, Some(Response::Settled { .. })) {
                 return Ok(());
             }
-            self.next_attempt(|| format!("an ack, last answered {response:?}")).await?;
+            self.next_attempt(|| stalled("an ack", response.as_ref())).await?;
         }
     }
 
@@ -196,7 +199,7 @@ impl Probe {
                 if matches!(&response, Some(Response::Fetched { next, .. }) if *next > offset) {
                     break;
                 }
-                self.next_attempt(|| format!("a fetch of '{topic}', last answered {response:?}"))
+                self.next_attempt(|| stalled(&format!("a fetch of '{topic}'"), response.as_ref()))
                     .await?;
             }
         }
@@ -225,5 +228,13 @@ impl Probe {
                 return Ok(());
             }
         }
+    }
+}
+
+/// Describes a step with the response to its last attempt.
+fn stalled(step: &str, response: Option<impl Debug>) -> Stalled {
+    match response {
+        Some(response) => format!("{step}, whose last response was: {response:?}"),
+        None => format!("{step}, which got no response"),
     }
 }

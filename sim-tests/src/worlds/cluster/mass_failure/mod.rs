@@ -195,7 +195,7 @@ fn check_writers(
             ),
             (Some(_), _) | (None, None) => continue,
         };
-        world.findings.violated(invariant, format!("partition {number}, {class:?}: {what}"));
+        world.findings.violated(invariant, format!("partition {number}, with {class}, {what}"));
     }
 }
 
@@ -242,7 +242,7 @@ async fn read_back(world: &mut World, plan: &MassFailurePlan, damage: &Damage) {
         let answer = node.request(request).await;
         if !matches!(answer, Response::Refused(_)) {
             let detail = format!(
-                "'{topic}' is lost, but machine {} responded with {answer:?}",
+                "'{topic}' is lost, but machine {} did not refuse a fetch: {answer:?}",
                 machine.number
             );
             world.findings.violated("NothingAckedIsLost", detail);

@@ -1,6 +1,7 @@
 //! The effect of a mass failure on each partition, and the placement that decided it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::time::Duration;
 
 use sprawl_core::cluster::metadata::Partition;
@@ -23,6 +24,15 @@ pub(crate) enum Survivors {
     Left(usize),
     /// This many ISR members survive, but the metadata Raft group has lost its quorum.
     NoQuorum(usize),
+}
+
+impl fmt::Display for Survivors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Left(count) => write!(f, "{count} of its ISR left"),
+            Self::NoQuorum(count) => write!(f, "{count} of its ISR left and no metadata quorum"),
+        }
+    }
 }
 
 /// The requirement on a partition. That on a client is the greatest of its partitions'.

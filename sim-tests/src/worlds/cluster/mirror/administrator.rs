@@ -17,6 +17,7 @@ use super::plan::PromotionKind;
 use super::{TOPICS, topic_name};
 use crate::client::HttpResult;
 use crate::invariants::mirrors::{PartitionReport, PromotionReport, Side};
+use crate::invariants::wording;
 
 /// Mean pause between two requests for the mirror's status.
 const WATCH_PAUSE_MS: u64 = 1_500;
@@ -141,7 +142,13 @@ impl Client {
         self.world.count(MirrorEvent::LossReported, losses.count() as u64);
         let partitions = self.world.partitions(Side::Target);
         if !report.partitions.keys().eq(&partitions) || (report.is_forced && !force) {
-            let detail = format!("a promotion of {partitions:?} (force: {force}) gave {report:?}");
+            let kind = if force { "forced" } else { "planned" };
+            let names = partitions.iter().copied().map(wording::topic_partition);
+            let detail = format!(
+                "the report of a {kind} promotion of {} has other partitions or is of another \
+                 kind: {report:?}",
+                wording::list(names)
+            );
             self.world.findings.violated("PromotedTakesNoCopies", detail);
         }
         self.world.state().history.report = Some(report);

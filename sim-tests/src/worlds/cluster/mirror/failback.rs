@@ -48,7 +48,9 @@ impl Client {
         history.check(&world.findings);
         if outcome.is_err() {
             let status = self.http_to(Side::Source, "/mirrors/dr", None, FAILBACK_TIMEOUT).await;
-            let detail = format!("the former source has not caught up; its mirror is {status:?}");
+            let detail = format!(
+                "the former source has not caught up; a request for its mirror got {status}"
+            );
             world.findings.violated("FailbackFinishes", detail);
         }
     }

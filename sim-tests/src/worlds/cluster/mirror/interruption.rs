@@ -12,6 +12,7 @@ use super::plan::Interruption;
 use super::{MirrorWorld, POLL_INTERVAL, STEP_LIMIT, TOPICS, topic_name};
 use crate::client::HttpClient;
 use crate::invariants::mirrors::Side;
+use crate::invariants::wording;
 use crate::worlds::cluster::machine::ip;
 use crate::worlds::cluster::secure_process::HTTP_PORT;
 
@@ -74,7 +75,13 @@ impl Client {
             }
         };
         if timeout(STEP_LIMIT, settled).await.is_err() {
-            let detail = format!("{:?} sides; {}", world.writable_sides(), world.describe_delay());
+            let sides = TOPICS.into_iter().zip(world.writable_sides());
+            let sides = sides.map(|((topic, _), count)| format!("'{topic}' is in {count}"));
+            let detail = format!(
+                "each topic must be writable in exactly one cluster, but {}; {}",
+                wording::list(sides),
+                world.describe_delay()
+            );
             world.findings.violated("OneSideWritable", detail);
         }
     }

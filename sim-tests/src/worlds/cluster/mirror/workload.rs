@@ -14,6 +14,7 @@ use super::client::Client;
 use super::events::MirrorEvent;
 use super::topic_name;
 use crate::invariants::mirrors::{Attempt, Fate, PartitionKey, Side};
+use crate::invariants::wording;
 
 /// Mean pause between two requests of a publisher to the source, and of any other client.
 const PUBLISH_PAUSE_MS: u64 = 120;
@@ -146,7 +147,11 @@ impl Client {
             // A failback may replace the partition with a shorter one.
             if page.next < from && !self.world.state().is_failing_back {
                 let next = page.next;
-                let detail = format!("{side:?} {partition:?}: a read at {from} leads to {next}");
+                let cluster = if side == Side::Source { "source" } else { "target" };
+                let detail = format!(
+                    "in the {cluster}, a read at {} leads back to offset {next}",
+                    wording::topic_position((partition, from))
+                );
                 self.world.findings.violated("ReaderNeverSentBack", detail);
             }
             positions.insert(partition, page.next);

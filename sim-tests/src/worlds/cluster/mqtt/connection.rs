@@ -336,7 +336,7 @@ impl Incoming {
             }
             v3::Packet::UnsubscribeAck { .. } => Self::UnsubAck,
             v3::Packet::PingResponse => Self::Pong,
-            other => panic!("the broker sent {other:?}"),
+            other => panic!("the broker sent an unexpected packet: {other:?}"),
         }
     }
 
@@ -362,7 +362,7 @@ impl Incoming {
             v5::Packet::UnsubscribeAck(_) => Self::UnsubAck,
             v5::Packet::PingResponse => Self::Pong,
             v5::Packet::Disconnect(packet) => Self::Disconnect(packet.reason_code as u8),
-            other => panic!("the broker sent {other:?}"),
+            other => panic!("the broker sent an unexpected packet: {other:?}"),
         }
     }
 

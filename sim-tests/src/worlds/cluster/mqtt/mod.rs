@@ -26,7 +26,7 @@ use super::mqtt_plan::MqttPlan;
 use super::observer::ClusterObserver;
 use super::plan::ClusterPlan;
 use super::secure_process::ADMIN_TOKEN;
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 use crate::invariants::mqtt::{
     ConnectionHistory, ConnectionIndex, DeliveryHistory, RetainedHistory, RetainedValues,
 };
@@ -218,7 +218,11 @@ impl MqttWorkload {
         let first = state.values.values().next();
         for (id, values) in state.values.values() {
             let differs = first.filter(|(_, first)| first != values);
-            let differs = differs.map(|other| format!("the values {values:?} are not {other:?}"));
+            let differs = differs.map(|(other, theirs)| {
+                let own = describe_values(values);
+                let theirs = describe_values(theirs);
+                format!("the retained values are {own}, but {other} has {theirs}")
+            });
             if let Some(detail) = state.retained.outdated(values).or(differs) {
                 findings.violated("RetainedConverges", format!("for {id}, {detail}"));
             }
@@ -235,4 +239,8 @@ impl MqttWorkload {
     pub(super) fn counts(&self) -> Vec<(&'static str, u64)> {
         self.state().counts.iter().map(|(event, count)| (*event, *count)).collect()
     }
+}
+
+fn describe_values(values: &RetainedValues) -> String {
+    wording::list(values.iter().map(|(topic, value)| format!("{value} on {topic}")))
 }

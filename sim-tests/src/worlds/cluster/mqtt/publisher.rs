@@ -63,7 +63,9 @@ impl Client {
                 return None;
             }
             let at = window.iter().position(|flight| flight.id == id && flight.awaits() == kind);
-            let at = at.unwrap_or_else(|| panic!("{} did not await {kind:?} {id}", self.id));
+            let at = at.unwrap_or_else(|| {
+                panic!("{} did not await this ack of packet {id}: {kind:?}", self.id)
+            });
             if kind != Ack::Complete {
                 self.on_answered(link, &window[at], is_success);
             }

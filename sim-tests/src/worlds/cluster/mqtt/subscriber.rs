@@ -151,7 +151,7 @@ impl Client {
                     session.unreleased.remove(&id);
                     Some(Outgoing::Ack(Ack::Complete, id))
                 }
-                other => panic!("the broker sent {other:?} to a subscriber"),
+                other => panic!("the broker sent a subscriber an unexpected packet: {other:?}"),
             };
             if is_lost {
                 return None;

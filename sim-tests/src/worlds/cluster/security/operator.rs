@@ -8,6 +8,7 @@ use sprawl_io::peer::PeerTlsMode;
 use super::SecurityWorkload;
 use super::client::Client;
 use crate::env::object_store::SimObjectStore;
+use crate::invariants::wording;
 use crate::time::elapsed;
 use crate::worlds::cluster::machine::{Machine, MachineState};
 use crate::worlds::cluster::secure_process::{PROMOTED, ROTATION_STEPS, Setting};
@@ -35,11 +36,15 @@ impl SecurityWorkload {
 
     /// Describes a key rotation that has begun, and is not complete on all machines.
     pub(crate) fn unfinished_rotation(&self) -> Option<String> {
-        [Setting::ClusterKey, Setting::RootKey].into_iter().find_map(|setting| {
+        let keys = [(Setting::ClusterKey, "cluster key"), (Setting::RootKey, "root key")];
+        keys.into_iter().find_map(|(setting, name)| {
             let (step, lagging) = (self.deployment.step(setting), self.lagging(setting));
             let lagging = lagging.map(|machine| machine.number);
-            (self.is_rotating(setting) || lagging.is_some())
-                .then(|| format!("{setting:?} is at step {step}; lagging machine: {lagging:?}"))
+            (self.is_rotating(setting) || lagging.is_some()).then(|| {
+                let machine = lagging.map(|number| format!("machine {number}"));
+                let machine = wording::optional(machine, "no machine");
+                format!("the rotation of the {name} is at step {step}, and {machine} lags behind")
+            })
         })
     }
 

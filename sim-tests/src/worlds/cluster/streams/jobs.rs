@@ -85,7 +85,7 @@ impl Client {
                 uncreated.remove(name);
                 return;
             }
-            uncreated.insert(name, format!("{result:?}"));
+            uncreated.insert(name, format!("its statement got {result}"));
         }
     }
 

@@ -224,5 +224,5 @@ impl Client {
 
 fn rows_of(request: &str, result: &HttpResult) -> Result<Vec<Value>, String> {
     let rows = result.ok().and_then(|body| body["rows"].as_array());
-    rows.cloned().ok_or_else(|| format!("the answer to {request} is {result:?}"))
+    rows.cloned().ok_or_else(|| format!("{request} should return rows, but got {result}"))
 }

@@ -225,7 +225,7 @@ impl Switcher {
     async fn await_message(&mut self) -> Option<()> {
         self.connect().await?;
         let response = self.receive().await;
-        assert!(response.is_none(), "{} did not await {response:?}", self.client.id);
+        assert!(response.is_none(), "{} did not await this packet: {response:?}", self.client.id);
         Some(())
     }
 
