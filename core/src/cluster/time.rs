@@ -2,8 +2,9 @@
 //!
 //! Ordering and leases never depend on it. With three or more voters, cluster time follows the
 //! median of their wall clocks, so one wrong clock has no effect. It advances with the local
-//! monotonic clock, is slewed by at most 500 ppm, and never goes backwards. A single node reads its
-//! wall clock once at startup and ignores later jumps.
+//! monotonic clock, is slewed by at most 500 ppm, and never goes backwards. A node that lags behind
+//! the voters skips ahead. A single node reads its wall clock once at startup and ignores later
+//! jumps.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,6 +18,8 @@ const SLEW_DIVISOR: u64 = 2_000;
 pub const CLOCK_OFF_MAX: Duration = Duration::from_secs(5);
 /// The time for which a reading of a voter's clock is extrapolated before it is discarded.
 const READING_AGE_MAX: Duration = Duration::from_secs(10);
+/// The lag behind the voters' cluster time from which a node skips ahead instead of slewing.
+const CATCH_UP_MIN: Duration = Duration::from_millis(100);
 /// The number of voters needed to tolerate one wrong clock.
 const VOTERS_TRUSTED_MIN: usize = 3;
 
@@ -100,8 +103,8 @@ impl ClusterClock {
         self.anchor + Duration::from_micros(wait)
     }
 
-    /// Sets cluster time to `micros` at once. Time may jump backwards, so call this only before the
-    /// clock is first used.
+    /// Sets cluster time to `micros` at once. Once the clock is in use, that must not be earlier
+    /// than its current time.
     pub fn set(&mut self, now: Time, micros: u64) {
         *self = Self { anchor: now, micros, correction: 0 };
     }
@@ -150,6 +153,8 @@ pub struct VoterClocks {
     walls: BTreeMap<DiskId, ClockReading>,
     /// Each voter's estimate of cluster time.
     times: BTreeMap<DiskId, ClockReading>,
+    /// The same estimates without the assumed delay of their responses, and so never too late.
+    passed: BTreeMap<DiskId, ClockReading>,
     /// A lower bound on cluster time.
     lower_bound: ClockReading,
 }
@@ -190,6 +195,7 @@ impl VoterClocks {
         let wall = wall.0.saturating_mul(1_000).saturating_add(later);
         self.walls.insert(voter, ClockReading { at: now, micros: wall });
         if let Some(micros) = micros {
+            self.passed.insert(voter, ClockReading { at: now, micros });
             self.times
                 .insert(voter, ClockReading { at: now, micros: micros.saturating_add(later) });
         }
@@ -213,6 +219,21 @@ impl VoterClocks {
             clocks.sort_unstable();
         }
         Some(clocks[clocks.len() / 2])
+    }
+
+    /// Returns the time that a majority of the voters have certainly passed, if `local` is clearly
+    /// behind it. A boot adopts the time in a response, and so lags by that response's delay.
+    /// Slewing would take over half an hour for each second of it.
+    pub(crate) fn catch_up(&self, now: Time, voters: &[DiskId], local: u64) -> Option<u64> {
+        let readings = voters.iter().filter_map(|voter| self.passed.get(voter));
+        let fresh = readings.filter(|reading| reading.is_fresh(now));
+        let mut times: Vec<u64> = fresh.map(|reading| reading.extrapolate(now)).collect();
+        times.sort_unstable();
+        let majority = voters.len() / 2 + 1;
+        let passed = times[times.len().checked_sub(majority)?];
+        let lag = Duration::from_micros(passed.saturating_sub(local));
+        // A larger difference comes from a wrong clock, which may be the voters' (rule T6).
+        (CATCH_UP_MIN..=STORED_AHEAD_MAX).contains(&lag).then_some(passed)
     }
 
     /// Returns the initial cluster time of a boot, in microseconds.
@@ -250,6 +271,7 @@ impl VoterClocks {
         let fresh = |reading: &ClockReading| reading.is_fresh(now.since_start);
         self.walls.retain(|voter, reading| voters.contains(voter) && fresh(reading));
         self.times.retain(|voter, reading| voters.contains(voter) && fresh(reading));
+        self.passed.retain(|voter, reading| voters.contains(voter) && fresh(reading));
         let others = self.walls.iter().filter(|(voter, _)| **voter != me);
         let mut clocks: Vec<u64> =
             others.map(|(_, reading)| reading.extrapolate(now.since_start)).collect();
@@ -369,6 +391,20 @@ mod tests {
         // The bound also holds against a voter that trusted the slow clocks.
         clocks.answered(b, (Time(10), Time(10)), WallTime(1_000), Some(1_000_000));
         assert_eq!(clocks.beginning(now(10, 1_000), me, &[me, b, c]), Some(9_000_003));
+    }
+
+    #[test]
+    fn lagging_node_skips_ahead_only_to_what_a_majority_has_passed() {
+        let voters @ [_, b, c] = [1, 2, 3].map(DiskId);
+        let received = Time(1_000_000);
+        let mut clocks = VoterClocks::default();
+        clocks.answered(b, (Time(0), received), WallTime(0), Some(109_000_000));
+        assert_eq!(clocks.catch_up(received, &voters, 100_000_000), None, "one of three");
+        clocks.answered(c, (Time(0), received), WallTime(0), Some(103_000_000));
+        assert_eq!(clocks.catch_up(received, &voters, 100_000_000), Some(103_000_000));
+        assert_eq!(clocks.catch_up(received, &voters, 102_950_000), None, "a small lag is slewed");
+        assert_eq!(clocks.catch_up(received, &voters, 104_000_000), None, "time never goes back");
+        assert_eq!(clocks.catch_up(received, &voters, 1_000_000), None, "a wrong clock");
     }
 
     const TODAY: u64 = WALL_MIN.0 + 1_000_000_000;

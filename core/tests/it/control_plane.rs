@@ -563,3 +563,28 @@ fn shutdown_of_sole_voter_waits_for_peer_and_times_out_without_quorum() {
     cluster.advance(400);
     assert_eq!(cluster.processes[2].replies, [ControlResponse::Unknown]);
 }
+
+#[test]
+fn node_catches_up_with_cluster_time_after_a_delayed_join_response() {
+    use sprawl_core::cluster::message::{ControlMessage, JoinResponse};
+
+    let mut cluster = Cluster::formed(3, 1, 0);
+    let late = cluster.start(registration(DiskId(4), Boot(1)));
+    for _ in 0..300 {
+        let stale_time = (cluster.now_on(0).wall.0 - 800) * 1_000;
+        for (.., message) in &mut cluster.in_flight {
+            if let ControlMessage::JoinAnswer { answer: JoinResponse::Joined(joined), .. } = message
+            {
+                joined.time = Some(stale_time);
+            }
+        }
+        cluster.advance(10);
+    }
+    cluster.request(late, ControlRequest::Status);
+    let Some(ControlResponse::Status(status)) = cluster.processes[late].replies.last() else {
+        panic!("expected a status");
+    };
+    assert!(status.is_registered);
+    let error_ms = status.time.0.abs_diff(cluster.now_on(0).wall.0);
+    assert!(error_ms < 150, "cluster time is off by {error_ms} ms");
+}

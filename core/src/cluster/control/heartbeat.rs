@@ -151,6 +151,10 @@ impl Control {
         }
         let local = self.clock.micros_at(now.since_start);
         let voters = self.voters();
+        if is_used && let Some(passed) = self.clocks.catch_up(now.since_start, &voters, local) {
+            self.clock.set(now.since_start, passed);
+            return effects.push(ControlEffect::Tell(self.clock));
+        }
         let target = match is_used {
             true => self.clocks.target(now, self.registration.disk, &voters, local),
             false => self.clocks.beginning(now, self.registration.disk, &voters),
