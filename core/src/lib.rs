@@ -25,6 +25,8 @@ pub mod insight;
 pub mod key_order;
 pub mod level;
 pub mod limits;
+#[doc(hidden)]
+pub mod marks;
 pub mod mirror;
 pub mod mqtt_topic;
 pub mod records;

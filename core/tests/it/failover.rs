@@ -311,8 +311,39 @@ fn no_unclean_election_without_an_intact_isr_log() {
     harness.log_ends.get_mut(&leader).expect("log end is set").damaged = true;
     (0..9).for_each(|_| harness.tick(Duration::from_secs(1)));
     assert_eq!((harness.partition().led_by(), harness.partition().trusted), (None, 0));
+    // The replica reports that it is beyond repair.
+    harness.failover.damaged(PARTITION, leader);
+    (0..9).for_each(|_| harness.tick(Duration::from_secs(1)));
     let state = harness.partition().member(leader).map(|member| member.standing);
     assert_eq!(state, Some(IsrState::Lost), "the last candidate is marked lost");
+}
+
+#[test]
+fn election_on_trust_waits_for_damaged_replicas_to_repair_each_other() {
+    let mut harness = Harness::new(3, 1);
+    let patch = ConfigPatch { durability: Some(Durability::Replicated), ..ConfigPatch::default() };
+    let name = "t".parse().expect("valid name");
+    harness.commit(&Change::ConfigureTopic { name, patch, reset: false });
+    let [first, second, third] = harness.isr()[..] else { panic!("expected 3 ISR members") };
+    // Each recovery stops at another entry.
+    for (disk, last) in [(first, 2), (second, 4), (third, 6)] {
+        let info = registration(disk, Boot(2));
+        let restarted = Registration { level: REPLICATION_LEVEL, clean: false, ..info };
+        harness.commit(&Change::Register(restarted));
+        harness.set_log_end(disk, 1, last, last);
+        harness.log_ends.get_mut(&disk).expect("log end is set").damaged = true;
+    }
+    (0..9).for_each(|_| harness.tick(Duration::from_secs(1)));
+    assert_eq!(harness.partition().led_by(), None);
+    assert!(!harness.view.is_lost(&harness.partition()));
+
+    harness.set_log_end(second, 1, 8, 4);
+    (0..9).for_each(|_| harness.tick(Duration::from_secs(1)));
+    assert_eq!(harness.partition().led_by(), Some(second));
+    for damaged in [first, third] {
+        let state = harness.partition().member(damaged).map(|member| member.standing);
+        assert_eq!(state, Some(IsrState::Lost), "the new leader may rebuild {damaged}");
+    }
 }
 
 #[test]

@@ -26,6 +26,7 @@ use crate::broker::replication::needs_restore;
 use crate::broker::status::{ArchiveStatus, TierUsage};
 use crate::cluster::remote::{Origin, RemotePartition, StoreMark};
 use crate::ids::{ClusterId, DiskId, EntryIndex, Offset};
+use crate::marks::rare_branch;
 use crate::time::{Time, WallTime};
 use crate::zoo::is_planted;
 
@@ -331,6 +332,7 @@ impl Partition {
     }
 
     fn append_archive_record(&mut self, record: ControlRecord, ctx: &mut Context<'_>) {
+        rare_branch("manifest-changed", Some(self.view.id));
         self.write_control_records(vec![record], ctx);
         self.archiving.last_record = self.replica.last();
     }

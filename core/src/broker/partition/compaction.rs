@@ -18,6 +18,7 @@ use crate::broker::log::{
 use crate::broker::request::{ReplyTo, Response};
 use crate::ids::{EntryIndex, Offset};
 use crate::level::PACKS_LEVEL;
+use crate::marks::rare_branch;
 use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::is_planted;
@@ -300,6 +301,7 @@ impl Partition {
     }
 
     fn end_round(&mut self, ctx: &mut Context<'_>) {
+        rare_branch("compaction-ended", Some(self.view.id));
         ctx.counters().compaction.rounds += 1;
         self.compaction.phase = Phase::Idle;
         let compacted = self.replica.state.survivors.end_offset();

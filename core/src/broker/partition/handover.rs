@@ -10,6 +10,7 @@ use super::Partition;
 use crate::broker::context::Context;
 use crate::ids::{EntryIndex, RequestId};
 use crate::level::SETTINGS_LEVEL;
+use crate::marks::rare_branch;
 use crate::time::Time;
 
 /// The time after which a handover ends if the controller has not moved the leadership.
@@ -43,6 +44,7 @@ impl Partition {
     pub(in crate::broker) fn begin_handover(&mut self, is_shutdown: bool, ctx: &mut Context<'_>) {
         let until = ctx.now.since_start + HANDOVER_TIMEOUT;
         let handover = self.handover.get_or_insert_with(|| {
+            rare_branch("handover-begun", Some(self.view.id));
             self.deliveries.begin_handover();
             let written = self.replica.last();
             Handover { until: Some(until), written, held: VecDeque::new() }

@@ -140,7 +140,11 @@ impl Partition {
         let is_backfilling =
             self.replica.is_filling() && !self.is_loading() && !is_planted("tail-may-lead");
         let is_corrupt = self.replica.damaged.is_some() && !self.replica.is_suspended();
-        if is_led_here && (is_corrupt || is_backfilling) {
+        // An election on trust waits for damaged members, unless they say that no repair can help.
+        let delays_election = is_corrupt
+            && ctx.resources.view.is_forsaken(&self.view)
+            && self.view.member(me).is_some_and(|member| member.holds_committed());
+        if delays_election || is_led_here && (is_corrupt || is_backfilling) {
             let (partition, epoch) = (self.view.id, self.view.epoch);
             let report = ReplicaReport::Damaged { partition, epoch, member: me };
             ctx.effects.push(ShardEffect::Report(Report::Complaint(report)));

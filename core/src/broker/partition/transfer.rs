@@ -24,6 +24,7 @@ use crate::cluster::layout::Transfer;
 use crate::cluster::metadata::{View, WriteMode};
 use crate::error::{AppendError, Refused};
 use crate::ids::{EntryIndex, IdHash, RequestId};
+use crate::marks::rare_branch;
 use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::is_planted;
@@ -229,6 +230,7 @@ impl Partition {
         match &mut donation.step {
             Step::Preparing if is_done && ctx.may_write() && !self.view.frozen => {
                 if ctx.resources.view.is_transferring(&donation.transfer) {
+                    rare_branch("range-ceded", Some(self.view.id));
                     donation.step = Step::Ceding;
                     let record = RangeRecord::Ceded(donation.transfer.clone());
                     self.write_control_records(vec![ControlRecord::Range(record.into())], ctx);

@@ -18,6 +18,7 @@ use crate::broker::log::{Record, Replica, WriteBatch};
 use crate::cluster::metadata::IsrState;
 use crate::error::ReadFailure;
 use crate::ids::{DiskId, EntryIndex};
+use crate::marks::rare_branch;
 use crate::time::Time;
 
 /// Initial and maximum interval between attempts to get a transfer slot.
@@ -268,9 +269,11 @@ impl Replication {
         }
         if fresh.is_empty() {
             let source_count = self.backfill_sources(ctx).len();
+            rare_branch("backfill-refused", Some(self.id));
             self.fetcher.on_failure(source_count, ctx.now);
             self.poll_backfill(ctx);
         } else {
+            rare_branch("backfill-written", Some(self.id));
             self.fetcher.on_chunk(ctx.now);
             self.write(WriteBatch::of(self.id), fresh, ctx);
         }

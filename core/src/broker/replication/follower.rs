@@ -14,6 +14,7 @@ use crate::cluster::message::ReplicaReport;
 use crate::cluster::metadata::IsrState;
 use crate::cluster::topic::Durability;
 use crate::ids::{DiskId, EntryIndex, Epoch};
+use crate::marks::rare_branch;
 use crate::zoo::is_planted;
 
 /// The state of a follower's log relative to its leader's.
@@ -164,6 +165,7 @@ impl Replication {
         match divergence {
             Divergence::Unknown => {
                 send(MatchOutcome::Forgotten);
+                rare_branch("follower-diverged", Some(partition));
                 self.follow(leader, (epoch, round), FollowerStage::Diverged, ctx);
             }
             Divergence::After(at) if at < commit => {
@@ -178,6 +180,7 @@ impl Replication {
             Divergence::After(at) => {
                 let cut_after = (at < replica.last()).then_some(at);
                 if cut_after.is_some() {
+                    rare_branch("follower-truncates", Some(partition));
                     self.truncate_after(at, ctx);
                 }
                 let batch =
@@ -268,6 +271,7 @@ impl Replication {
         match &mut follower.stage {
             FollowerStage::Installing(receiver) => {
                 if let Some(snapshot) = receiver.add(at, piece) {
+                    rare_branch("snapshot-installed", Some(partition));
                     return self.install_snapshot(meta, snapshot, ctx);
                 }
                 let have = receiver.received_bytes();

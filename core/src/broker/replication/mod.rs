@@ -31,6 +31,7 @@ use crate::cluster::metadata::{Partition, View};
 use crate::cluster::topic::Durability;
 use crate::error::ReadFailure;
 use crate::ids::{Boot, DiskId, EntryIndex, Epoch, PartitionId};
+use crate::marks::rare_branch;
 use crate::time::{Time, WallTime};
 use crate::zoo::is_planted;
 pub use action::{Action, ReplicationContext, Thresholds};
@@ -439,6 +440,7 @@ impl Replication {
             }
             ReplicaMessage::Stale { epoch, accepted } => {
                 if self.leader_in(epoch).is_some() && accepted > epoch {
+                    rare_branch("leader-fenced", Some(self.id));
                     self.step_down(accepted, ctx);
                 }
             }

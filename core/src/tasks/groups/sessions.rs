@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::broker::command::Handoff;
 use crate::ids::{MemberId, SubscriptionId};
+use crate::marks::rare_branch;
 use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::is_planted;
@@ -83,6 +84,7 @@ impl Sessions {
     /// Ends all expired sessions of one group, and returns the group and those members.
     pub(super) fn expire_group(&mut self, now: Time) -> Option<(SubscriptionId, Vec<MemberId>)> {
         let group = self.find_expired(now)?;
+        rare_branch("member-expired", None);
         let of_group = self.live.range((group.clone(), MemberId(0))..);
         let expired: Vec<MemberId> = of_group
             .take_while(|((other, _), _)| *other == group)

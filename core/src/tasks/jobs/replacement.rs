@@ -14,6 +14,7 @@ use super::rows::{self, Write};
 use crate::broker::request::{FetchFrom, Request, Response};
 use crate::ids::{IdHash, Offset};
 use crate::key_order::end_request;
+use crate::marks::rare_branch;
 use crate::streams::{Division, Section};
 use crate::tasks::runtime::{BulkStep, TaskContext};
 use crate::zoo::is_planted;
@@ -76,6 +77,7 @@ impl Replacement {
     fn enter(&mut self, stage: Option<Stage>, ctx: &mut TaskContext<'_>) -> Option<()> {
         let row = stage.as_ref().map(|stage| rows::write(rows::STAGE, stage));
         commit(vec![row.unwrap_or_else(|| rows::deletion(rows::STAGE))], ctx)?;
+        rare_branch("job-replacement-advanced", None);
         self.stage = stage;
         Some(())
     }

@@ -16,6 +16,7 @@ use super::rows::{self, Part, SessionId};
 use super::subscription::MqttSubscription;
 use crate::cluster::access::{Actor, Owner, Suspension};
 use crate::ids::{Offset, PartitionId};
+use crate::marks::rare_branch;
 use crate::mqtt_topic::TopicFilter;
 use crate::tasks::runtime::TaskContext;
 use crate::time::{Time, WallTime};
@@ -200,6 +201,7 @@ impl Session {
         }
         self.discard_will(ctx);
         if !ctx.is_table_full() && outbox::publish(&will.topic, &will.message, ctx).is_ok() {
+            rare_branch("will-published", None);
             rows::count(|all| &mut all.wills, 1, ctx);
         } else {
             rows::count(|all| &mut all.abandoned, 1, ctx);

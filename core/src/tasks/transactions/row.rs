@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::protocol::{InitProducer, Outcome, Participant, TransactionError, TransactionSummary};
 use crate::broker::log::{MarkerKind, TransactionMarker};
 use crate::ids::{KafkaProducer, SubscriptionId};
+use crate::marks::rare_branch;
 use crate::time::WallTime;
 use crate::wire;
 use crate::zoo::is_planted;
@@ -130,6 +131,7 @@ impl TransactionRow {
     /// Returns the row that aborts the open transaction with the next epoch. No other producer has
     /// taken over, so the fenced one may ask for that epoch.
     pub(super) fn fenced(&self, now: WallTime) -> Self {
+        rare_branch("producer-fenced", None);
         self.decided_with_epoch(Outcome::Abort, now)
     }
 

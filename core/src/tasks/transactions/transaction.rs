@@ -12,6 +12,7 @@ use super::protocol::{
 use super::row::{TransactionRow, TransactionState};
 use crate::error::Refused;
 use crate::ids::{KafkaProducer, SubscriptionId};
+use crate::marks::rare_branch;
 use crate::tasks::runtime::{CallId, LimitExceeded, TaskContext};
 use crate::time::Time;
 use crate::zoo::is_planted;
@@ -81,6 +82,9 @@ impl Transaction {
         markers: &mut Markers,
         ctx: &TaskContext<'_>,
     ) -> Self {
+        if matches!(row.state, TransactionState::Ending(_)) {
+            rare_branch("ending-transaction-loaded", None);
+        }
         if row.state == TransactionState::Ending(Outcome::Commit)
             && is_planted("decision-forgotten")
         {

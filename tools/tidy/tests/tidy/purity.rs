@@ -185,8 +185,9 @@ fn banned_apis(source: &Source) -> Vec<String> {
         let message = format!("core may not use {word}: {reason}");
         found.extend(words(&source.code, word).map(|at| source.violation(at, &message)));
     }
-    // The planted bug and the small limits of a simulation run are core's only thread-local state.
-    if !["core/src/zoo.rs", "core/src/small_limits.rs"].contains(&source.path.as_str()) {
+    // A simulation's planted bug, small limits and marks are core's only thread-local state.
+    let simulation_hooks = ["core/src/zoo.rs", "core/src/small_limits.rs", "core/src/marks.rs"];
+    if !simulation_hooks.contains(&source.path.as_str()) {
         let locals = words(&source.code, "thread_local");
         found.extend(locals.map(|at| source.violation(at, "core may not keep thread-local state")));
     }

@@ -31,12 +31,29 @@ impl Recovery {
         let Some(first) = records.first().map(|first| first.header().index) else { return 0 };
         let next = self.later.range(first..).next().map(|(_, entry)| &entry.delta);
         let last = self.later.values().next_back().map_or(self.position.0, |it| it.delta.epoch);
+        let own_epoch = self.epoch_before_start(first, accepted);
         let is_proof = |record: &Record| {
             let epoch = record.header().epoch;
-            epoch == accepted.max(last) || next.is_some_and(|next| next.epoch == epoch)
+            epoch == accepted.max(last)
+                || next.is_some_and(|next| next.epoch == epoch)
+                || own_epoch == Some(epoch)
         };
         let count = records.iter().rposition(is_proof).map_or(0, |at| at + 1);
         count.min(next.map_or(self.end, |next| next.index).0.saturating_sub(first.0) as usize)
+    }
+
+    /// Returns the epoch of a missing entry whose gap ends at a `Start`, if it is certain. The last
+    /// copy of such an entry may be on the deposed leader, which has no later entry as a proof.
+    fn epoch_before_start(&self, index: EntryIndex, accepted: Epoch) -> Option<Epoch> {
+        let (_, ReplayEntry { delta: next, .. }) = self.later.range(index..).next()?;
+        if !next.is_start() {
+            return None;
+        }
+        let gap = self.gaps(accepted).into_iter().find(|gap| gap.indexes.contains(&index))?;
+        // The gap continues the epoch before it, unless it hides the `Start` of another one.
+        let hides_no_start =
+            next.epoch == gap.epoch.next() || gap.holds_only_messages(self.has_packs);
+        hides_no_start.then_some(gap.epoch)
     }
 
     /// Whether an entry above the checkpoint continues its intact neighbours, and they continue it.

@@ -7,6 +7,7 @@ use crate::broker::replication::{Action, ReplicationContext};
 use crate::cluster::message::ReplicaReport;
 use crate::cluster::metadata::{IsrAddition, IsrChange, IsrMember, IsrState, Partition, View};
 use crate::ids::DiskId;
+use crate::marks::rare_branch;
 
 /// The multiple of the stall limit for which a leader keeps its role while all disks stall.
 const SHARED_STALL_FACTOR: u32 = 4;
@@ -171,6 +172,12 @@ impl Leader {
         removed: Vec<DiskId>,
         ctx: &mut ReplicationContext<'_>,
     ) {
+        if !added.is_empty() {
+            rare_branch("isr-addition-proposed", Some(self.id));
+        }
+        if !removed.is_empty() {
+            rare_branch("isr-removal-proposed", Some(self.id));
+        }
         let set = isr_after(partition, &added, &removed).iter().map(|one| one.disk).collect();
         let (partition, epoch, version) = (self.id, self.epoch, self.version);
         let change = IsrChange { partition, epoch, version, added, removed };

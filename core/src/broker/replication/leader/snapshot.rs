@@ -10,6 +10,7 @@ use crate::broker::replication::snapshot::{BASE_SNAPSHOT_BYTES_MAX, SnapshotSend
 use crate::broker::replication::{Action, ReplicationContext};
 use crate::ids::{Boot, DiskId};
 use crate::level::SETTINGS_LEVEL;
+use crate::marks::rare_branch;
 use crate::zoo::is_planted;
 
 /// Time without progress after which a follower with a full disk counts as stuck.
@@ -111,6 +112,7 @@ impl Leader {
             progress.is_oldest_first = true;
             return progress.enter(stage, now);
         }
+        rare_branch("snapshot-started", Some(self.id));
         progress.start_snapshot(SnapshotSender::begin(snapshot, slot, now), now);
         self.send_chunk(to, ctx);
     }

@@ -16,6 +16,7 @@ use super::{Action, Replication, ReplicationContext};
 use crate::broker::log::{Gap, Header, Record, Replica};
 use crate::error::ReadFailure;
 use crate::ids::{DiskId, EntryIndex, Epoch, Offset};
+use crate::marks::rare_branch;
 use crate::time::Time;
 
 /// The size of a read that returns one entry, even from within an atomic batch.
@@ -217,6 +218,7 @@ impl Replication {
     /// Moves on from an entry that no replica has supplied.
     fn on_unavailable(&mut self, mut pass: Box<Pass>, ctx: &mut ReplicationContext<'_>) {
         let index = pass.index;
+        rare_branch("entry-unavailable", Some(self.id));
         ctx.replica.holes.mark_unavailable(index..index.next());
         pass.streak = 0;
         if !ctx.replica.is_suspended() && pass.run.is_none() {

@@ -10,7 +10,9 @@ use crate::broker::replication::{Action, Replication, ReplicationContext, Replic
 use crate::cluster::message::ReplicaReport;
 use crate::cluster::metadata::{Partition, View};
 use crate::ids::{DiskId, EntryIndex};
+use crate::marks::rare_branch;
 use crate::time::Time;
+use crate::zoo::is_planted;
 
 /// The pause after a pass that has left holes.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
@@ -88,6 +90,7 @@ impl Replication {
             }
             return;
         }
+        rare_branch("recovery-resumed", Some(self.id));
         *ctx.replica = recovery.finish();
         let (last, backfilled) = (ctx.replica.persisted(), ctx.replica.last_backfilled());
         for pending in &mut self.pending_writes {
@@ -110,8 +113,8 @@ impl Replication {
         replica.is_suspended() && !self.repair.exhausted.contains(&leader)
     }
 
-    /// Whether the controller gets no log end. It would bar a suspended replica from leading for
-    /// good, which is right only if an election on trust needs the response.
+    /// Whether the controller gets no log end. It would have a suspended replica marked as lost,
+    /// which is right only if an election on trust needs the response to choose another one.
     pub(crate) fn withholds_log_end(&self, of: &Partition, view: &View, replica: &Replica) -> bool {
         let is_other = |disk: &DiskId| *disk != self.me.0 && view.nodes.contains_key(disk);
         let mut others = of.members().filter(is_other).peekable();
@@ -135,10 +138,15 @@ impl Replication {
         }
         let (holes, check) = (&mut replica.holes, &mut self.repair.surplus_check);
         let (all, unavailable) = holes.counts();
+        // A node that is down may return with the last copy, unless an operator removes it.
+        let may_answer = |disk: &DiskId| {
+            let is_staying = view.nodes.get(disk).is_some_and(|node| node.leaving.is_none());
+            view.is_up(*disk) || is_staying && !is_planted("unreachable-surplus-dropped")
+        };
         all > unavailable
             || all > 0
                 && of.replicas.iter().any(|disk| {
-                    *disk != self.me.0 && view.is_up(*disk) && !self.repair.exhausted.contains(disk)
+                    *disk != self.me.0 && may_answer(disk) && !self.repair.exhausted.contains(disk)
                 })
             || (wanted == 1 || self.repair.former_count > Some(wanted))
                 && *check.get_or_insert_with(|| holes.request_verification()) > holes.verified

@@ -9,6 +9,7 @@ use crate::broker::log::{Record, WriteBatch};
 use crate::broker::replication::message::{APPEND_BYTES_MAX, ReplicaMessage};
 use crate::broker::replication::{Action, Replication, ReplicationContext};
 use crate::ids::{DiskId, EntryIndex};
+use crate::marks::rare_branch;
 use crate::zoo::is_planted;
 
 /// The time that a replica has to respond. It grows with the pause between passes.
@@ -175,6 +176,7 @@ impl Replication {
         records: Vec<Record>,
         ctx: &mut ReplicationContext<'_>,
     ) {
+        rare_branch("entry-repaired", Some(self.id));
         pass.close_run(records.first().map(Record::header), ctx.replica);
         let cut_after = is_planted("repair-erases-the-rest").then(|| EntryIndex(pass.index.0 - 1));
         let batch = WriteBatch { cut_after, ..WriteBatch::of(self.id) };

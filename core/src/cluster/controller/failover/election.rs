@@ -9,6 +9,7 @@ use crate::cluster::metadata::{
 };
 use crate::cluster::placement::Candidates;
 use crate::ids::{DiskId, PartitionId};
+use crate::marks::rare_branch;
 use crate::time::WallTime;
 use crate::zoo::is_planted;
 
@@ -97,6 +98,13 @@ impl Elector<'_> {
             return None;
         }
         self.greatest_intact(partition, ends)
+    }
+
+    /// Returns whether a partition needs an election on trust that these log ends cannot decide.
+    pub(super) fn awaits_trusted_leader(&self, id: PartitionId, ends: &ReplicaEnds) -> bool {
+        self.view.partitions.get(&id).is_some_and(|partition| {
+            self.view.is_forsaken(partition) && self.best_candidate(partition, None, ends).is_none()
+        })
     }
 
     /// Chooses the leader in an unclean election, once all live replicas have responded. An empty
@@ -293,6 +301,7 @@ impl Elector<'_> {
             return self.unclean_leader(partition, ends);
         }
         if self.view.is_forsaken(partition) {
+            rare_branch("election-on-trust", Some(partition.id));
             return self.trusted_leader(partition, ends);
         }
         // A backfilling replica may lead once it reports that it is complete.

@@ -27,6 +27,7 @@ use crate::cluster::metadata::{
 };
 use crate::cluster::placement::Candidates;
 use crate::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Epoch, PartitionId};
+use crate::marks::rare_branch;
 use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 use balance::Balancer;
@@ -240,7 +241,7 @@ impl Failover {
             Some(round) => {
                 let is_complete = round.awaited.is_empty();
                 self.timeouts = if is_complete { 0 } else { self.timeouts.saturating_add(1) };
-                if let Some(retry) = self.requery_short_logs(&round, now, out) {
+                if let Some(retry) = self.requery_short_logs(&after, &round, now, out) {
                     self.round = Some(retry);
                 } else {
                     self.decide_partitions(&after, &round, (now, time), out);
@@ -411,6 +412,7 @@ impl Failover {
     /// corrupt.
     fn requery_short_logs(
         &mut self,
+        view: &View,
         round: &QueryRound,
         now: Time,
         out: &mut Vec<FailoverAction>,
@@ -421,17 +423,24 @@ impl Failover {
             if self.is_stale(round, partition) {
                 continue;
             }
-            for (&disk, _) in ends.iter().filter(|(_, end)| end.damaged) {
-                self.corrupt.insert((partition, disk));
-            }
+            // Damaged replicas may yet repair each other. Only a leader can bring a lost member
+            // back, so none is given up before there is one (rule P4e).
+            let awaits_repair = self.elector(view).awaits_trusted_leader(partition, ends);
             let max_commit = ends.values().map(|end| end.commit).max().unwrap_or_default();
             let was_known = round.known_commits.get(&partition).copied();
             for (&disk, end) in ends {
+                if end.damaged {
+                    if awaits_repair {
+                        continue;
+                    }
+                    self.corrupt.insert((partition, disk));
+                }
                 match was_known {
                     Some(was_known) if end.last < was_known => {
                         self.corrupt.insert((partition, disk));
                     }
                     None if end.last < max_commit => {
+                        rare_branch("short-log-queried-again", Some(partition));
                         suspects.insert((disk, partition));
                         known.insert(partition, max_commit);
                     }

@@ -9,6 +9,7 @@ use super::rows::{ClassicRow, StoredMember};
 use crate::cluster::group::{SESSION_TIMEOUT_MAX, SESSION_TIMEOUT_MIN};
 use crate::cluster::group_names::escape_name;
 use crate::ids::{Generation, IdHash, MemberId, NUMBER_MAX, TopicName};
+use crate::marks::rare_branch;
 use crate::tasks::groups::classic_protocol::{
     ASSIGNMENTS_BYTES_MAX, ClassicDescription, ClassicError, ClassicJoin, ClassicMember,
     ClassicReply, ClassicState, Committer, JoinKind, JoinedGeneration, MemberAssignment,
@@ -414,6 +415,7 @@ impl ClassicGroup {
 
     fn prepare_rebalance(&mut self, now: Time) {
         if self.row.state != ClassicState::PreparingRebalance {
+            rare_branch("classic-rebalance-begun", None);
             self.enter(ClassicState::PreparingRebalance, now);
         }
     }
