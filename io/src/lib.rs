@@ -59,4 +59,8 @@ mod writer;
 #[doc(hidden)]
 pub use compat::*;
 #[doc(hidden)]
+pub use driver::scan::whole_batches;
+#[doc(hidden)]
+pub use start::recovery::recover_replica;
+#[doc(hidden)]
 pub use writer::FULL_PERCENT;

@@ -1,11 +1,35 @@
 //! Simulated time since the start of a run.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 thread_local! {
     /// The time outside a madsim runtime. Each run has its own thread.
     static MANUAL_CLOCK: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static PROGRESS: RefCell<Progress> = RefCell::default();
+}
+
+/// The time that a run has reached, for other threads. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Progress {
+    micros: Arc<AtomicU64>,
+}
+
+impl Progress {
+    pub(crate) fn follow_this_thread(&self) {
+        PROGRESS.set(self.clone());
+    }
+
+    pub(crate) fn time(&self) -> Duration {
+        Duration::from_micros(self.micros.load(Ordering::Relaxed))
+    }
+
+    /// Notes the time that this thread's run has reached.
+    pub(crate) fn report(time: Duration) {
+        PROGRESS.with_borrow(|own| own.micros.store(time.as_micros() as u64, Ordering::Relaxed));
+    }
 }
 
 /// Simulated time since the run began.
@@ -17,6 +41,7 @@ pub(crate) fn elapsed() -> Duration {
 /// Sets the time of a world that has no runtime.
 pub(crate) fn set_elapsed(time: Duration) {
     MANUAL_CLOCK.set(time);
+    Progress::report(time);
 }
 
 /// Formats a time for `--until`. It is rounded up, so that a replay up to it includes the event.

@@ -14,7 +14,7 @@ const CONTINUATION_BYTES: usize = 256 << 10;
 
 /// Reads about `bytes_max` bytes of entries from `from` on, and then to the end of the last batch.
 /// A batch that cannot be read whole is left out. Fails only if no entry precedes the error.
-pub(super) async fn whole_batches<S: Storage>(
+pub async fn whole_batches<S: Storage>(
     storage: &S,
     partition: PartitionId,
     from: EntryIndex,

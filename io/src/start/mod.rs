@@ -6,7 +6,7 @@ mod membership;
 // Excluded from unit tests, which start no node.
 #[cfg(not(any(madsim, test)))]
 mod real;
-mod recovery;
+pub(crate) mod recovery;
 mod supervisor;
 
 use std::num::NonZeroU64;

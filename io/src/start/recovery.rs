@@ -47,7 +47,8 @@ pub(super) async fn recover<S: Storage>(
     Ok(replicas)
 }
 
-async fn recover_replica<S: Storage>(
+/// Recovers one replica, with the highest epoch that it has accepted.
+pub async fn recover_replica<S: Storage>(
     storage: S,
     partition: PartitionId,
 ) -> Result<(Replica, Epoch), ReadError> {

@@ -10,6 +10,7 @@ use super::failures::{load_plan, report};
 use super::select::BugArg;
 use super::summary::Summary;
 use super::sweep::run_parallel;
+use super::watchdog::run_watched;
 use crate::trace::RunOptions;
 
 /// The directory of the corpus.
@@ -32,7 +33,6 @@ impl CorpusArgs {
     }
 
     fn try_run(&self) -> Result<u8, u8> {
-        let plant = self.bug.plant();
         let plans = plans().map_err(|error| {
             eprintln!("{CORPUS_DIR}: {error}");
             exit::USAGE
@@ -50,7 +50,7 @@ impl CorpusArgs {
         let all = 0..cases.len() as u64;
         let run = |at: u64| {
             let started = Instant::now();
-            let result = cases[at as usize].1.run(RunOptions::quiet(), plant);
+            let result = run_watched(&cases[at as usize].1, RunOptions::quiet(), &self.bug);
             (result, started.elapsed())
         };
         run_parallel(all, self.jobs, None, run, |at, (result, took)| {

@@ -8,13 +8,11 @@ use sprawl_core::cluster::gossip::MemberEventKind;
 
 use super::failures::{git_commit, report_plan};
 use super::select::BugArg;
+use super::watchdog::run_watched;
 use super::{exit, parse_duration};
-use crate::search::case::TestCase;
+use crate::search::case::{RunResult, TestCase};
 use crate::trace::RunOptions;
-use crate::worlds::gossip::{
-    DurationSamples, GossipPlan, GossipStats, Outcome, Profile, Settings, run,
-};
-use crate::worlds::on_new_thread;
+use crate::worlds::gossip::{DurationSamples, GossipPlan, GossipStats, Outcome, Profile, Settings};
 
 /// Limit on the 99th percentile of the time for a membership change to reach all live nodes, in
 /// runs without faults.
@@ -67,16 +65,15 @@ pub(super) struct GossipArgs {
 
 impl GossipArgs {
     pub(super) fn run(self) -> u8 {
-        let plant = self.bug.plant();
         let run_one = |replay_command: &str, settings: &Settings| {
-            let plan = GossipPlan::new(settings.clone());
-            let outcome = on_new_thread(|| {
-                plant();
-                run(&plan, RunOptions::quiet())
-            });
+            let case = TestCase::Gossip(GossipPlan::new(settings.clone()));
+            let RunResult::Gossip(outcome) = run_watched(&case, RunOptions::quiet(), &self.bug)
+            else {
+                unreachable!("a result is of the world of its plan");
+            };
             if !outcome.violations.is_empty() {
                 println!("{replay_command}   # at commit {}", git_commit());
-                report_plan(&self.bug, &TestCase::Gossip(plan));
+                report_plan(&self.bug, &case);
             }
             outcome
         };

@@ -8,11 +8,12 @@ use clap::Args;
 use super::failures::{git_commit, report_plan};
 use super::select::BugArg;
 use super::sweep::run_parallel;
+use super::watchdog::run_watched;
 use super::{exit, parse_duration};
 use crate::event_log::Verbosity;
-use crate::search::case::TestCase;
+use crate::search::case::{RunResult, TestCase};
 use crate::trace::RunOptions;
-use crate::worlds::cluster::mirror::{self, EVENTS, MirrorCounts, MirrorPlan};
+use crate::worlds::cluster::mirror::{EVENTS, MirrorCounts, MirrorPlan};
 
 /// The number of runs from which every event must have occurred.
 const COVERAGE_RUNS_MIN: u64 = 20;
@@ -42,17 +43,19 @@ pub(super) struct MirrorArgs {
 
 impl MirrorArgs {
     pub(super) fn run(self) -> u8 {
-        let (plant, started) = (self.bug.plant(), Instant::now());
+        let started = Instant::now();
         let log = match self.log {
             0 => Verbosity::None,
             1 => Verbosity::Short,
             _ => Verbosity::Full,
         };
         let run = |seed| {
-            crate::worlds::on_new_thread(|| {
-                plant();
-                mirror::run(&MirrorPlan::of_seed(seed), RunOptions { log, ..RunOptions::quiet() })
-            })
+            let case = TestCase::Mirror(MirrorPlan::of_seed(seed));
+            let options = RunOptions { log, ..RunOptions::quiet() };
+            let RunResult::Mirror(outcome, events) = run_watched(&case, options, &self.bug) else {
+                unreachable!("a result is of the world of its plan");
+            };
+            (outcome, events)
         };
         let command = format!("{} mirror{}", self.bug.tool(), self.bug.argument());
         let (mut runs, mut failures) = (0, 0);

@@ -23,6 +23,7 @@ mod sweep;
 #[cfg(zoo)]
 mod tables;
 mod verify;
+mod watchdog;
 #[cfg(zoo)]
 mod zoo;
 

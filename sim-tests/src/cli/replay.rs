@@ -7,9 +7,10 @@ use sprawl_core::ids::TopicName;
 
 use super::select::RunSelector;
 use super::summary::Summary;
+use super::watchdog::run_watched;
 use super::{exit, parse_duration};
 use crate::event_log::{LogFilter, PartitionName, StatusColumns, Verbosity};
-use crate::search::case::{SeedSpec, TestCase, WorldKind};
+use crate::search::case::{RunResult, SeedSpec, TestCase, WorldKind};
 use crate::trace::RunOptions;
 use crate::until::StopCondition;
 
@@ -57,6 +58,14 @@ struct FilterArgs {
 }
 
 impl FilterArgs {
+    fn is_empty(&self) -> bool {
+        self.node.is_empty()
+            && self.client.is_empty()
+            && self.topic.is_empty()
+            && self.partition.is_empty()
+            && self.since.is_none()
+    }
+
     fn filter(&self) -> LogFilter {
         LogFilter {
             nodes: self.node.clone(),
@@ -72,9 +81,10 @@ impl FilterArgs {
 pub(super) struct ReplayArgs {
     #[command(flatten)]
     which: RunSelector,
-    /// Events to print
-    #[arg(long, value_enum, default_value = "short")]
-    log: LogArg,
+    /// Events to print, followed by the run's statistics [default: short if the run fails or lines
+    /// are selected, and otherwise only the result]
+    #[arg(long, value_enum)]
+    log: Option<LogArg>,
     #[command(flatten)]
     lines: FilterArgs,
     /// Stop at this simulated time, such as 35s or the time of a violation
@@ -107,31 +117,55 @@ impl ReplayArgs {
                 SeedSpec { short: self.which.is_short(), ..SeedSpec::new(seed, WorldKind::Node) };
             before.case().run(RunOptions::quiet(), plant);
         }
-        let has_columns =
-            matches!(case, TestCase::Cluster(_) | TestCase::Third(_) | TestCase::Mirror(_));
-        if !self.hash && self.log != LogArg::None && has_columns {
-            println!("{}", StatusColumns::legend());
-        }
-        let log = if self.hash { Verbosity::None } else { self.log.into() };
-        let mut summary = Summary::untimed();
-        let until = StopCondition { time: self.until, violated: None };
-        let (filter, tamper) = (self.lines.filter(), self.tamper);
-        let result =
-            case.run(RunOptions { log, filter, until, tamper, ..RunOptions::quiet() }, plant);
-        let (chain, events) = result.chain();
+        let quiet = RunOptions { tamper: self.tamper, ..RunOptions::quiet() };
         if self.hash {
+            let (chain, events) = run_watched(&case, quiet, &self.which.bug).chain();
             println!("{chain:016x} {events}");
             return Ok(0);
         }
+        if self.log.is_none() && self.until.is_none() && self.lines.is_empty() {
+            // Only a failure needs its log, and a second run repeats it exactly.
+            let result = run_watched(&case, quiet.clone(), &self.which.bug);
+            if result.violations().is_empty() && result.vacuous().is_none() {
+                print_pass(&case, &result);
+                return Ok(0);
+            }
+        }
+        let log = self.log.unwrap_or(LogArg::Short).into();
+        let has_columns =
+            !matches!(case, TestCase::Node(_) | TestCase::Storage(_) | TestCase::Gossip(_));
+        if log != Verbosity::None && has_columns {
+            println!("{}", StatusColumns::legend());
+        }
+        let until = StopCondition { time: self.until, violated: None };
+        let options = RunOptions { log, filter: self.lines.filter(), until, ..quiet };
+        let result = run_watched(&case, options, &self.which.bug);
         let mut code = exit::of_violations(result.violations().keys().copied());
         if self.until.is_none() {
-            summary.add(&result);
-            code = summary.report();
-            println!("chain: {chain:016x} over {events} events");
+            if self.log.is_some() || code == 0 {
+                let mut summary = Summary::untimed();
+                summary.add(&result);
+                code = summary.report();
+            }
+            print_chain(&result);
         }
         for (invariant, detail) in result.violations() {
             println!("{invariant}: {detail}");
         }
         Ok(code)
     }
+}
+
+fn print_pass(case: &TestCase, result: &RunResult) {
+    let (planned, nodes) = case.size();
+    let faults = result.drawn_faults().unwrap_or(planned as u64);
+    println!("{} passed: every invariant held", case.world_and_seed());
+    println!("nodes: {nodes}, faults: {faults}, client operations: {}", result.operations());
+    print_chain(result);
+    println!("add --log short to see its events and statistics");
+}
+
+fn print_chain(result: &RunResult) {
+    let (chain, events) = result.chain();
+    println!("chain: {chain:016x} over {events} events");
 }

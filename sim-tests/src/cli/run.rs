@@ -1,4 +1,4 @@
-//! `run`: runs a range of seeds in the single-node, cluster or mass-failure world.
+//! `run`: runs a range of seeds in the single-node, cluster, partitions or mass-failure world.
 
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use super::features::FeatureArgs;
 use super::select::{BugArg, check_scenario};
 use super::summary::Summary;
 use super::sweep::Sweep;
+use super::watchdog::run_watched;
 use super::{exit, parse_duration};
 use crate::search::case::{SeedSpec, WorldKind};
 use crate::search::condition;
@@ -35,6 +36,8 @@ pub(super) enum WorldSelection {
     Both,
     /// A cluster that loses a third of its nodes
     Third,
+    /// Replicated partitions with their controller, repair and tiering, without drivers; very fast
+    Partitions,
 }
 
 impl WorldSelection {
@@ -44,6 +47,7 @@ impl WorldSelection {
             Self::Node => vec![WorldKind::Node],
             Self::Cluster => vec![WorldKind::Cluster],
             Self::Both => vec![WorldKind::Node, WorldKind::Cluster],
+            Self::Partitions => vec![WorldKind::Partitions],
             Self::Third => vec![WorldKind::Third(scenario)],
         }
     }
@@ -142,7 +146,6 @@ impl RunArgs {
     }
 
     fn try_run(&self) -> Result<u8, u8> {
-        let plant = self.bug.plant();
         self.check().map_err(|error| {
             eprintln!("{error}");
             exit::USAGE
@@ -152,7 +155,7 @@ impl RunArgs {
             let run = |spec: SeedSpec| {
                 let case = spec.case();
                 self.with.iter().all(|name| case.has(name)).then(|| {
-                    let result = case.run(RunOptions::quiet(), plant);
+                    let result = run_watched(&case, RunOptions::quiet(), &self.bug);
                     (spec, case, result)
                 })
             };
@@ -164,6 +167,9 @@ impl RunArgs {
                 summary.add(&result);
             }
         });
+        if self.features.0.is_none() && self.with.is_empty() && self.nodes.is_none() {
+            summary.require_marks();
+        }
         let code = summary.report();
         // The lowest nonzero code is the most severe.
         Ok([code, summary.report_coverage(self.is_measured)]

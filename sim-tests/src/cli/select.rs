@@ -21,6 +21,8 @@ enum WorldArg {
     Cluster,
     /// A cluster that loses a third of its nodes
     Third,
+    /// Replicated partitions with their controller, repair and tiering, without drivers; very fast
+    Partitions,
     /// Two clusters and a mirror between them, as in `mirror`
     Mirror,
     /// The segment store alone, as in `storage`
@@ -83,6 +85,7 @@ impl SeedOptions {
         let kind = match self.world {
             WorldArg::Node => WorldKind::Node,
             WorldArg::Cluster => WorldKind::Cluster,
+            WorldArg::Partitions => WorldKind::Partitions,
             WorldArg::Mirror => WorldKind::Mirror,
             WorldArg::Storage => WorldKind::Storage,
             WorldArg::Gossip => WorldKind::Gossip,

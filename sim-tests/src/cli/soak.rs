@@ -11,6 +11,7 @@ use super::run::WorldSelection;
 use super::select::BugArg;
 use super::summary::Summary;
 use super::sweep::Sweep;
+use super::watchdog::run_watched;
 use crate::search::case::{SeedSpec, TestCase, WorldKind};
 use crate::search::mutate::PlanPool;
 use crate::trace::RunOptions;
@@ -47,7 +48,6 @@ struct PlanCounts {
 
 impl SoakArgs {
     pub(super) fn run(self) -> u8 {
-        let plant = self.bug.plant();
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let from = self.from.unwrap_or(now.as_secs() * STRIDE);
         println!("starting at seed {from}");
@@ -57,7 +57,7 @@ impl SoakArgs {
         let run_seed = |seed: u64| {
             let run = |world_pool: &WorldPool| {
                 let (spec, case) = next_case(world_pool, seed);
-                let result = case.run(RunOptions::quiet(), plant);
+                let result = run_watched(&case, RunOptions::quiet(), &self.bug);
                 (spec, case, result)
             };
             pools.iter().map(run).collect::<Vec<_>>()

@@ -8,11 +8,12 @@ use clap::Args;
 use super::failures::{git_commit, report_plan};
 use super::select::BugArg;
 use super::sweep::run_parallel;
+use super::watchdog::run_watched;
 use super::{exit, parse_duration};
 use crate::event_log::Verbosity;
-use crate::search::case::TestCase;
+use crate::search::case::{RunResult, TestCase};
 use crate::trace::RunOptions;
-use crate::worlds::storage::{self, EVENTS, Outcome, StorageEvent, StoragePlan};
+use crate::worlds::storage::{EVENTS, Outcome, StorageEvent, StoragePlan};
 
 /// The number of runs from which every event must have occurred.
 const COVERAGE_RUNS_MIN: u64 = 500;
@@ -42,12 +43,16 @@ pub(super) struct StorageArgs {
 
 impl StorageArgs {
     pub(super) fn run(self) -> u8 {
-        let (plant, started) = (self.bug.plant(), Instant::now());
+        let started = Instant::now();
         let log = if self.log { Verbosity::Short } else { Verbosity::None };
         let command = format!("{} storage{}", self.bug.tool(), self.bug.argument());
         let run = |seed| {
-            plant();
-            storage::run(&StoragePlan::of_seed(seed), RunOptions { log, ..RunOptions::quiet() })
+            let case = TestCase::Storage(StoragePlan::of_seed(seed));
+            let options = RunOptions { log, ..RunOptions::quiet() };
+            let RunResult::Storage(outcome) = run_watched(&case, options, &self.bug) else {
+                unreachable!("a result is of the world of its plan");
+            };
+            outcome
         };
         let mut summary = StorageSummary::default();
         let seeds = self.seed..self.seed.saturating_add(self.seeds);

@@ -1,6 +1,7 @@
 //! The client for the final checks: probes that topics accept messages again, and reads back their
 //! messages and dead letters.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -35,22 +36,31 @@ pub(crate) async fn probe(ctx: &ClientContext, topic: u32, limit: Duration) -> b
     false
 }
 
-/// Reads a topic from start to end. A corrupt topic ends with status 500, and a missing one
-/// with 404. Any other failure violates `EveryRequestResolves`.
+/// Reads a topic from start to end. A corrupt entry gives status 500, after which the read goes on
+/// with the next acknowledged message. A missing topic gives 404.
+/// Any other failure violates `EveryRequestResolves`.
 pub(crate) async fn read_back(ctx: &ClientContext, topic: u32) -> ReadBack {
     let mut http = HttpClient::default();
     let mut back = ReadBack::default();
+    let acknowledged = acknowledged_offsets(ctx, topic);
     let mut from = 0;
     loop {
         let query = format!("offset={from}&max=1000");
         let (response, window) = fetch(ctx, &mut http, topic, &query, HEALED_TIMEOUT).await;
         let Some(body) = response.ok() else {
             match response {
-                HttpResult::Response(500, _) => back.damaged = true,
+                HttpResult::Response(500, _) => {
+                    back.unreadable.insert(Offset(from));
+                    back.at_ms = window.to_ms;
+                    if let Some(next) = acknowledged.range(from + 1..).next() {
+                        from = *next;
+                        continue;
+                    }
+                }
                 HttpResult::Response(404, _) => {}
                 other => {
                     let detail =
-                        format!("failed to read back topic {topic} at offset {from}: {other:?}");
+                        format!("failed to read back topic {topic} at offset {from}: {other}");
                     ctx.findings.violated("EveryRequestResolves", detail);
                 }
             }
@@ -70,6 +80,14 @@ pub(crate) async fn read_back(ctx: &ClientContext, topic: u32) -> ReadBack {
         }
         from = page.next;
     }
+}
+
+fn acknowledged_offsets(ctx: &ClientContext, topic: u32) -> BTreeSet<u64> {
+    let history = ctx.history();
+    let messages = history.published.values().filter(|message| message.topic == topic);
+    let positions =
+        messages.flat_map(|one| one.position().into_iter().chain(one.sequence_positions()));
+    positions.map(|(_, offset)| offset.0).collect()
 }
 
 /// Records a topic's current start offset in the history.

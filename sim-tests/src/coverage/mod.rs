@@ -4,6 +4,7 @@
 //! That is about the duration of an election, an ISR change or a snapshot transfer.
 
 mod exemptions;
+pub(crate) mod marks;
 mod phase;
 
 use std::collections::{BTreeMap, VecDeque};

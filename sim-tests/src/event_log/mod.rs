@@ -22,7 +22,10 @@ use filter::LineSelector;
 pub(crate) use filter::{LineKind, LogFilter, PartitionName};
 pub(crate) use requests::{PendingRequests, Subject};
 
-use crate::time::elapsed;
+use crate::time::{Progress, elapsed};
+
+/// The number of events between two reports to the watchdog.
+const EVENTS_PER_REPORT: u64 = 64;
 
 /// The events to print during a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,6 +107,9 @@ impl EventLog {
     /// Adds an event to the chain hash.
     pub(crate) fn record(&mut self, event: impl Hash) {
         self.events += 1;
+        if self.events.is_multiple_of(EVENTS_PER_REPORT) {
+            Progress::report(elapsed());
+        }
         event.hash(&mut self.chain);
         if let Some(hashes) = &self.hashes {
             let mut all = hashes.all.lock().unwrap_or_else(PoisonError::into_inner);

@@ -16,7 +16,9 @@ pub(crate) fn check_subscriptions(
 ) {
     for (name, subscription) in &history.subscribed {
         for (topic, read) in read_back {
-            if read.damaged || !subscription.topics.contains(topic) {
+            // A subscription never skips a corrupt entry (rule P8c). By its priority, that entry
+            // can hold up earlier messages too.
+            if !read.unreadable.is_empty() || !subscription.topics.contains(topic) {
                 continue;
             }
             for seen in &read.messages {

@@ -4,24 +4,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sprawl_core::broker::request::AckToken;
-use sprawl_core::ids::{Offset, PartitionId};
+use sprawl_core::ids::{Epoch, Offset, PartitionId};
 use sprawl_core::state_machine::InvariantViolation;
 
 use super::MessagePosition;
-
-/// Longest time for which a deposed leader may keep delivering, in simulated milliseconds. No pause
-/// or link cut lasts longer.
-const DEPOSED_MS_MAX: u64 = 60_000;
 
 /// The deliveries of one message to one subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DeliveryState {
     /// Number of deliveries.
     pub(crate) count: u64,
-    /// Time at which a subscriber's acknowledgement of the message succeeded.
-    pub(crate) acked_ms: Option<u64>,
+    /// The latest acknowledgement of the message that succeeded.
+    pub(crate) confirmed: Option<Confirmation>,
     /// Whether an acknowledgement had an unknown outcome, and so may have succeeded.
     pub(crate) maybe_acked: bool,
+}
+
+/// The response to a successful acknowledgement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Confirmation {
+    pub(crate) at_ms: u64,
+    /// The epoch of the leader that responded, if no other leader can have.
+    pub(crate) leader: Option<Epoch>,
 }
 
 /// The deliveries to one subscription.
@@ -47,9 +51,10 @@ pub(crate) struct SubscriptionHistory {
 pub(crate) struct PullContext {
     /// Time at which the pull was sent.
     pub(crate) asked_ms: u64,
-    /// The leader epoch, and when it was last seen to change.
+    /// The newest leader epoch.
     pub(crate) epoch: u64,
-    pub(crate) epoch_since_ms: Option<u64>,
+    /// The epoch of the leader that responded, if no other leader can have.
+    pub(crate) leader: Option<Epoch>,
 }
 
 impl SubscriptionHistory {
@@ -57,7 +62,7 @@ impl SubscriptionHistory {
     ///
     /// A message may be delivered `max_deliver` times, plus once per leader change, because a new
     /// leader knows only the committed attempts. An acknowledged message may be redelivered only
-    /// around a leader change, because a new leader knows only the committed progress.
+    /// by another leader, which knows only the committed progress.
     pub(crate) fn receive(
         &mut self,
         place: MessagePosition,
@@ -79,13 +84,13 @@ impl SubscriptionHistory {
             );
             return Err(InvariantViolation { invariant: "MaxDeliveries", detail });
         }
-        let Some(acked_ms) = state.acked_ms.filter(|acked_ms| *acked_ms < pulled.asked_ms) else {
+        let Some(Confirmation { at_ms: acked_ms, leader: Some(epoch) }) = state.confirmed else {
             return Ok(());
         };
-        if pulled.epoch_since_ms.is_some_and(|since_ms| since_ms + DEPOSED_MS_MAX >= acked_ms) {
+        let asked_ms = pulled.asked_ms;
+        if asked_ms <= acked_ms || pulled.leader != Some(epoch) {
             return Ok(());
         }
-        let (asked_ms, epoch) = (pulled.asked_ms, pulled.epoch);
         let detail = format!(
             "{id} of '{topic}' at {partition}/{offset} was acknowledged at {acked_ms} ms, but \
              redelivered to a pull sent at {asked_ms} ms in epoch {epoch}"
@@ -124,13 +129,17 @@ impl SubscriptionHistory {
         Err(InvariantViolation { invariant: "PrefetchIsFree", detail })
     }
 
-    /// Records a subscriber's acknowledgement. `at_ms` is the time at which it succeeded, or `None`
-    /// if its outcome is unknown.
-    pub(crate) fn on_acknowledged(&mut self, place: MessagePosition, id: &str, at_ms: Option<u64>) {
+    /// Records a subscriber's acknowledgement. Without a confirmation, its outcome is unknown.
+    pub(crate) fn on_acknowledged(
+        &mut self,
+        place: MessagePosition,
+        id: &str,
+        confirmed: Option<Confirmation>,
+    ) {
         let state = self.deliveries.entry((place, id.to_owned())).or_default();
-        self.acked += u64::from(at_ms.is_some());
-        state.maybe_acked |= at_ms.is_none();
-        state.acked_ms = state.acked_ms.or(at_ms);
+        self.acked += u64::from(confirmed.is_some());
+        state.maybe_acked |= confirmed.is_none();
+        state.confirmed = confirmed.or(state.confirmed);
     }
 
     /// Returns the invariant that would be violated if this stored message stayed unacknowledged,
@@ -138,7 +147,7 @@ impl SubscriptionHistory {
     pub(crate) fn outstanding(&self, place: &MessagePosition, id: &str) -> Option<&'static str> {
         let before = self.attempted_before.as_ref()?;
         match self.deliveries.get(&(place.clone(), id.to_owned())) {
-            Some(state) if state.acked_ms.is_some() || state.maybe_acked => None,
+            Some(state) if state.confirmed.is_some() || state.maybe_acked => None,
             Some(_) => Some("AtLeastOnce"),
             None if !self.latest => Some("AtLeastOnce"),
             None if before.contains(id) => None,
@@ -165,8 +174,8 @@ mod tests {
         }
     }
 
-    fn at(asked_ms: u64, epoch: u64, led_since_ms: Option<u64>) -> PullContext {
-        PullContext { asked_ms, epoch, epoch_since_ms: led_since_ms }
+    fn at(asked_ms: u64, epoch: u64, leader: Option<u64>) -> PullContext {
+        PullContext { asked_ms, epoch, leader: leader.map(Epoch) }
     }
 
     fn receive(to: &mut SubscriptionHistory, pulled: PullContext) -> &'static str {
@@ -192,17 +201,18 @@ mod tests {
 
     #[test]
     fn acknowledged_message_is_redelivered_only_after_a_leader_change() {
-        let again = |pulled| {
+        let again = |leader: Option<u64>, pulled| {
             let mut one = subscribed(false, &[]);
-            assert_eq!(receive(&mut one, at(100_000, 1, None)), "");
-            one.on_acknowledged(position(), "a", Some(100_010));
+            assert_eq!(receive(&mut one, at(0, 2, None)), "");
+            let confirmed = Confirmation { at_ms: 10, leader: leader.map(Epoch) };
+            one.on_acknowledged(position(), "a", Some(confirmed));
             receive(&mut one, pulled)
         };
-        assert_eq!(again(at(100_020, 1, None)), "CursorNeverRegresses");
-        assert_eq!(again(at(100_020, 2, Some(1_000))), "CursorNeverRegresses");
-        assert_eq!(again(at(100_005, 1, None)), "");
-        assert_eq!(again(at(100_020, 2, Some(100_015))), "");
-        assert_eq!(again(at(100_020, 2, Some(90_000))), "");
+        assert_eq!(again(Some(2), at(20, 2, Some(2))), "CursorNeverRegresses");
+        assert_eq!(again(Some(2), at(5, 2, Some(2))), "", "the pull came first");
+        assert_eq!(again(Some(2), at(20, 3, Some(3))), "");
+        assert_eq!(again(Some(2), at(20, 2, None)), "", "a deposed leader may have delivered");
+        assert_eq!(again(None, at(20, 2, Some(2))), "", "a deposed leader may have confirmed");
     }
 
     #[test]
@@ -217,7 +227,7 @@ mod tests {
             assert_eq!(one.outstanding(&position(), "a"), expected);
             assert_eq!(receive(&mut one, at(0, 1, None)), "");
             assert_eq!(one.outstanding(&position(), "a"), Some("AtLeastOnce"));
-            one.on_acknowledged(position(), "a", Some(1));
+            one.on_acknowledged(position(), "a", Some(Confirmation { at_ms: 1, leader: None }));
             assert_eq!(one.outstanding(&position(), "a"), None);
         }
         assert_eq!(SubscriptionHistory::default().outstanding(&position(), "a"), None);

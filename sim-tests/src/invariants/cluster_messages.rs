@@ -3,10 +3,10 @@
 //! NoCorruptByteServed, NoDuplicateId and OffsetsDense.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use sprawl_core::broker::log::{Body, Draft, Record};
 use sprawl_core::ids::{Offset, TopicName};
-use tokio::time::Instant;
 
 use super::Findings;
 
@@ -24,7 +24,7 @@ pub(crate) struct PublishHistory {
     pub(crate) busy: usize,
     pub(crate) attempted: BTreeSet<String>,
     /// Acknowledged messages, with their position and the time at which the request was sent.
-    pub(crate) stored: BTreeMap<String, (MessagePosition, Instant)>,
+    pub(crate) stored: BTreeMap<String, (MessagePosition, Duration)>,
     /// Messages rejected on every attempt.
     pub(crate) rejected: BTreeSet<String>,
     pub(crate) unknown: BTreeSet<String>,
@@ -38,10 +38,10 @@ pub(crate) struct PublishHistory {
     pub(crate) expiring: BTreeMap<String, TopicName>,
     /// The messages of the pipelined publisher, in submission order.
     pub(crate) pipelined: Vec<String>,
-    /// The final read-back of each partition, and the partitions that had an election on trust (of
-    /// a possibly incomplete replica).
+    /// The final read-back of each partition, and the time of its last election on trust (of a
+    /// possibly incomplete replica).
     pub(crate) found: ByPartition<OffsetsById>,
-    pub(crate) trusted: BTreeSet<(TopicName, u32)>,
+    pub(crate) trusted: ByPartition<Duration>,
     pub(crate) outcomes: MessageOutcomes,
 }
 
@@ -99,7 +99,7 @@ impl PublishHistory {
     pub(crate) fn compare(
         &self,
         found: &ByPartition<OffsetsById>,
-        (trusted, gone): (&ByPartition<Instant>, &BTreeSet<TopicName>),
+        (trusted, gone): (&ByPartition<Duration>, &BTreeSet<TopicName>),
         findings: &Findings,
     ) -> MessageOutcomes {
         let mut outcomes = MessageOutcomes::default();
@@ -118,10 +118,11 @@ impl PublishHistory {
                 }
                 messages => {
                     let stands = messages.and_then(|messages| messages.get(id));
-                    let detail = format!(
-                        "{id} was acknowledged in '{topic}' at {offset}, but was read back at \
-                         {stands:?}"
-                    );
+                    let outcome = stands.map_or("is missing from the log".to_owned(), |other| {
+                        format!("was read back at {other}")
+                    });
+                    let detail =
+                        format!("{id} was acknowledged in '{topic}' at {offset}, but {outcome}");
                     findings.violated("NothingAckedIsLost", detail);
                 }
             }
@@ -211,8 +212,6 @@ fn check_dense(topic: &TopicName, all: &OffsetsById, expired: u64, findings: &Fi
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::invariants::fixtures::{HOLDS, draft, letters, sealed, violations_of};
 
@@ -223,7 +222,7 @@ mod tests {
     /// Returns a history of attempts `a` to `e`, in which `stored` was acknowledged and `e`
     /// rejected.
     fn sent(stored: &str) -> PublishHistory {
-        let sent_at = Instant::now();
+        let sent_at = Duration::from_secs(2);
         let stored = letters(stored).into_iter().map(|(id, at)| (id, ((topic(), 0, at), sent_at)));
         let (tried, refused) = (letters("abcde").into_keys().collect(), ["e".to_owned()].into());
         PublishHistory {
@@ -237,7 +236,7 @@ mod tests {
     fn violations(
         sent: &PublishHistory,
         back: &str,
-        trusted: Option<Instant>,
+        trusted: Option<Duration>,
     ) -> Vec<&'static str> {
         let found = [((topic(), 0), letters(back))].into();
         let trusted = trusted.map(|at| ((topic(), 0), at)).into_iter().collect();
@@ -281,8 +280,9 @@ mod tests {
 
     #[test]
     fn early_ack_may_be_lost_only_if_a_replica_was_trusted_later() {
-        let (before, mut sent) = (Instant::now(), sent("ab"));
-        let after = Instant::now() + Duration::from_secs(1);
+        let mut sent = sent("ab");
+        let before = Duration::from_secs(1);
+        let after = Duration::from_secs(3);
         assert_eq!(violations(&sent, "a", Some(after)), ["NothingAckedIsLost"]);
         sent.early.insert(topic());
         assert_eq!(violations(&sent, "a", Some(after)), HOLDS);

@@ -1,7 +1,7 @@
 //! NothingAckedIsLost, RefusedMeansAbsent, NoDuplicateId and StandsAsExpected: checks the clients'
 //! history against the final read-back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sprawl_core::ids::Offset;
 
@@ -16,8 +16,8 @@ pub(crate) struct ReadBack {
     pub(crate) start: Offset,
     /// Time at which the read finished.
     pub(crate) at_ms: u64,
-    /// Whether a fault corrupted the topic, so that the read ended with an explicit error.
-    pub(crate) damaged: bool,
+    /// The offsets at which a read ended with a report of corruption.
+    pub(crate) unreadable: BTreeSet<Offset>,
 }
 
 impl ReadBack {
@@ -36,15 +36,15 @@ pub(crate) fn check_published(id: &str, message: &PublishedMessage, findings: &F
         if let AttemptOutcome::Acknowledged { partition, offset, .. } = one
             && (*partition, *offset) != first
         {
-            let detail = format!("{id} was acknowledged at {first:?} and at {partition}/{offset}");
+            let detail = format!(
+                "{id} was acknowledged at {}/{} and at {partition}/{offset}",
+                first.0, first.1
+            );
             findings.violated("NoDuplicateId", detail);
         }
     }
-    if message.attributes.expected.is_some_and(|expected| expected != first.1.0) {
-        let detail = format!(
-            "{id} was acknowledged at {first:?}, which violates its condition: {:?}",
-            message.attributes
-        );
+    if let Some(expected) = message.attributes.expected.filter(|expected| *expected != first.1.0) {
+        let detail = format!("{id} expected offset {expected}, but was stored at {}", first.1);
         findings.violated("StandsAsExpected", detail);
     }
 }
@@ -62,16 +62,15 @@ pub(crate) fn check_messages(
         }
     }
     for (id, message) in &history.published {
-        let damaged = read_back.get(&message.topic).is_some_and(|read| read.damaged);
         if let Some((partition, offset)) = message.position()
-            && !damaged
             && !may_be_absent(history, message, offset, read_back)
         {
             let found = at.get(&(message.topic, partition, offset));
             if found != Some(&id.as_str()) {
                 let place = format!("{}/{partition}/{offset}", message.topic);
+                let found = found.unwrap_or(&"no readable message");
                 let detail =
-                    format!("{id} was acknowledged at {place}, but that offset holds {found:?}");
+                    format!("{id} was acknowledged at {place}, but that offset holds {found}");
                 findings.violated("NothingAckedIsLost", detail);
             }
         }
@@ -81,8 +80,9 @@ pub(crate) fn check_messages(
     }
 }
 
-/// Whether a message may be absent from the read-back because it expired, was superseded, or is
-/// below the topic's start. NothingUnexpiredDeleted checks whether such a removal was allowed.
+/// Whether a message may be absent from the read-back because it is reported as corrupt, has
+/// expired, was superseded, or is below the topic's start. NothingUnexpiredDeleted checks whether
+/// such a removal was allowed.
 pub(super) fn may_be_absent(
     history: &History,
     message: &PublishedMessage,
@@ -94,6 +94,7 @@ pub(super) fn may_be_absent(
     };
     let until = read.at_ms + history.tolerance_ms;
     offset < read.start
+        || read.unreadable.contains(&offset)
         || message.expires_from().is_some_and(|from| from <= until)
         || history.may_be_compacted(message, offset, read.at_ms)
 }
@@ -127,7 +128,8 @@ mod tests {
             ..ObservedMessage::default()
         };
         let messages = (0..).zip(ids).map(message).collect();
-        BTreeMap::from([(0, ReadBack { messages, damaged, ..ReadBack::default() })])
+        let unreadable = damaged.then_some(Offset(0)).into_iter().collect();
+        BTreeMap::from([(0, ReadBack { messages, unreadable, ..ReadBack::default() })])
     }
 
     fn violations(history: &History, read_back: &BTreeMap<u32, ReadBack>) -> Vec<&'static str> {
@@ -138,12 +140,14 @@ mod tests {
     }
 
     #[test]
-    fn acknowledged_message_must_be_present_unless_its_topic_is_corrupt() {
+    fn acknowledged_message_must_be_present_unless_it_is_reported_as_corrupt() {
         let acked = history(vec![AttemptOutcome::Unknown, acknowledged(0)]);
         assert_eq!(violations(&acked, &read_back_of(&["a"], false)), [""; 0]);
         assert_eq!(violations(&acked, &read_back_of(&[], false)), ["NothingAckedIsLost"]);
         assert_eq!(violations(&acked, &read_back_of(&["b"], false)), ["NothingAckedIsLost"]);
         assert_eq!(violations(&acked, &read_back_of(&[], true)), [""; 0]);
+        let after_the_damage = history(vec![acknowledged(1)]);
+        assert_eq!(violations(&after_the_damage, &read_back_of(&[], true)), ["NothingAckedIsLost"]);
     }
 
     #[test]

@@ -63,7 +63,8 @@ pub(crate) use at_least_once::check_subscriptions;
 pub(crate) use attributes_preserved::{check_attributes, check_letter_attributes};
 pub(crate) use batch_keeps_order::check_batch;
 pub(crate) use bounds_hold::BoundsHold;
-pub(crate) use cluster_deliveries::{PullContext, SubscriptionHistory};
+pub(crate) use clock_skew::ClockError;
+pub(crate) use cluster_deliveries::{Confirmation, PullContext, SubscriptionHistory};
 pub(crate) use cluster_messages::{MessagePosition, OffsetsById, PublishHistory, add_record};
 pub(crate) use commit_never_regresses::CommitNeverRegresses;
 pub(crate) use committed_prefix_agrees::CommittedPrefixAgrees;
@@ -181,7 +182,9 @@ impl Findings {
 
     /// Returns new checkers for another cluster of the run. Their violations are also the run's.
     pub(crate) fn for_cluster(&self, name: &'static str) -> Self {
-        Self::new(self.violations.in_cluster(name))
+        let other = Self::new(self.violations.in_cluster(name));
+        other.lock().skew.planned = self.lock().skew.planned;
+        other
     }
 
     fn new(violations: Violations) -> Self {

@@ -33,9 +33,7 @@ pub(crate) fn check_numbers(
                 findings.violated("NumberStandsOnce", detail);
             }
             let read = read_back.get(&message.topic);
-            if read.is_none_or(|read| read.damaged)
-                || may_be_absent(history, message, place.1, read_back)
-            {
+            if read.is_none() || may_be_absent(history, message, place.1, read_back) {
                 continue;
             }
             let found = read.and_then(|read| read.at(place));

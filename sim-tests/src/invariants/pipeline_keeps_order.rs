@@ -25,7 +25,7 @@ pub(crate) fn check_pipeline(submitted: &[String], sent: &PublishHistory, findin
 #[cfg(test)]
 mod tests {
     use sprawl_core::ids::TopicName;
-    use tokio::time::Instant;
+    use std::time::Duration;
 
     use super::*;
     use crate::invariants::fixtures::{HOLDS, letters, violations_of};
@@ -34,7 +34,7 @@ mod tests {
         let topic: TopicName = "t".parse().expect("the topic name is valid");
         let stored = letters(acknowledged).into_iter();
         let stored =
-            stored.map(|(id, at)| (id, ((topic.clone(), 0, at), Instant::now()))).collect();
+            stored.map(|(id, at)| (id, ((topic.clone(), 0, at), Duration::ZERO))).collect();
         let sent = PublishHistory {
             stored,
             found: [((topic, 0), letters(log))].into(),

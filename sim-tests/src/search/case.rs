@@ -16,6 +16,7 @@ use crate::trace::RunOptions;
 #[cfg(zoo)]
 use crate::until::StopCondition;
 use crate::worlds::cluster::mirror::{self, MirrorCounts, MirrorEvent, MirrorPlan};
+use crate::worlds::cluster::partitions::{self, PartitionsPlan};
 use crate::worlds::cluster::{
     ADAPTIVE, ClusterPlan, FeatureSet, MassFailurePlan, MassFailureStats, SEGMENTS, Scenario,
 };
@@ -32,6 +33,8 @@ pub(crate) enum WorldKind {
     Cluster,
     /// A cluster that loses a third of its nodes.
     Third(Scenario),
+    /// Replicated partitions on the state machines alone.
+    Partitions,
     /// Two clusters, and a mirror between them.
     Mirror,
     /// The segment store alone.
@@ -92,13 +95,18 @@ impl SeedSpec {
             (WorldKind::Third(_), Some(nodes)) if nodes < 3 => {
                 Err(format!("--world third needs at least 3 nodes, but --nodes is {nodes}"))
             }
-            (WorldKind::Third(_), _) if self.short => {
+            (WorldKind::Partitions, Some(nodes)) if usize::from(nodes) < partitions::NODES_MIN => {
+                Err(format!("--world partitions needs at least 3 nodes, but --nodes is {nodes}"))
+            }
+            (WorldKind::Third(_) | WorldKind::Partitions, _) if self.short => {
                 Err("--short requires --world node or cluster".to_owned())
             }
             _ if self.short && self.chaos.is_some() => {
                 Err("--chaos cannot be combined with --short".to_owned())
             }
-            (WorldKind::Third(_) | WorldKind::Node, _) if self.chaos.is_some() => {
+            (WorldKind::Third(_) | WorldKind::Node | WorldKind::Partitions, _)
+                if self.chaos.is_some() =>
+            {
                 Err("--chaos requires --world cluster".to_owned())
             }
             (WorldKind::Cluster, _) if self.chaos.is_some_and(|duration| duration > CHAOS_MAX) => {
@@ -108,9 +116,12 @@ impl SeedSpec {
                 Err("--world third cannot be combined with --profile calm".to_owned())
             }
             (WorldKind::Node, Some(_)) => {
-                Err("--nodes requires --world cluster or third".to_owned())
+                Err("--nodes requires --world cluster, partitions or third".to_owned())
             }
-            (WorldKind::Third(_) | WorldKind::Cluster | WorldKind::Node, _) => Ok(self),
+            (
+                WorldKind::Third(_) | WorldKind::Cluster | WorldKind::Node | WorldKind::Partitions,
+                _,
+            ) => Ok(self),
         }
     }
 
@@ -135,6 +146,9 @@ impl SeedSpec {
                     None => plan,
                 })
             }
+            WorldKind::Partitions => {
+                TestCase::Partitions(PartitionsPlan::of_seed(seed, nodes.map(usize::from), calm))
+            }
             WorldKind::Mirror => TestCase::Mirror(MirrorPlan::of_seed(seed)),
             WorldKind::Storage => TestCase::Storage(StoragePlan::of_seed(seed)),
             WorldKind::Gossip => TestCase::Gossip(GossipPlan::new(gossip::Settings::of_seed(seed))),
@@ -152,6 +166,7 @@ impl fmt::Display for SeedSpec {
         match self.kind {
             WorldKind::Node => {}
             WorldKind::Cluster => f.write_str(" --world cluster")?,
+            WorldKind::Partitions => f.write_str(" --world partitions")?,
             WorldKind::Mirror => f.write_str(" --world mirror")?,
             WorldKind::Storage => f.write_str(" --world storage")?,
             WorldKind::Gossip => f.write_str(" --world gossip")?,
@@ -188,6 +203,7 @@ pub(crate) enum TestCase {
     Node(NodePlan),
     Cluster(ClusterPlan),
     Third(MassFailurePlan),
+    Partitions(PartitionsPlan),
     Mirror(MirrorPlan),
     Storage(StoragePlan),
     Gossip(GossipPlan),
@@ -198,6 +214,7 @@ pub(crate) enum RunResult {
     Node(single_node::Outcome),
     Cluster(cluster::Outcome),
     Third(cluster::Outcome, MassFailureStats),
+    Partitions(cluster::Outcome),
     Mirror(cluster::Outcome, MirrorCounts),
     Storage(storage::Outcome),
     Gossip(gossip::Outcome),
@@ -219,6 +236,7 @@ impl TestCase {
                     let (outcome, counts) = mirror::run(plan, options);
                     RunResult::Mirror(outcome, counts)
                 }
+                Self::Partitions(plan) => RunResult::Partitions(partitions::run(plan, options)),
                 Self::Storage(plan) => RunResult::Storage(storage::run(plan, options)),
                 Self::Gossip(plan) => RunResult::Gossip(gossip::run(plan, options)),
             }
@@ -239,6 +257,7 @@ impl TestCase {
         match self {
             Self::Node(plan) => plan.validate(),
             Self::Cluster(plan) => plan.validate(),
+            Self::Partitions(plan) => plan.validate(),
             Self::Mirror(plan) => plan.validate(),
             Self::Storage(plan) => plan.validate(),
             Self::Gossip(plan) => plan.validate(),
@@ -252,6 +271,7 @@ impl TestCase {
             Self::Node(_) => &NodePlan::PARTS,
             Self::Cluster(_) => &ClusterPlan::PARTS,
             Self::Third(_) => &MassFailurePlan::PARTS,
+            Self::Partitions(_) => &PartitionsPlan::PARTS,
             Self::Mirror(_) => &MirrorPlan::PARTS,
             Self::Storage(_) => &StoragePlan::PARTS,
             Self::Gossip(_) => &GossipPlan::PARTS,
@@ -263,6 +283,7 @@ impl TestCase {
         match self {
             Self::Node(plan) => plan.faults.sort_by_key(|fault| fault.at_ms),
             Self::Cluster(plan) => plan.faults.sort_by_key(|fault| fault.at_ms),
+            Self::Partitions(plan) => plan.faults.sort_by_key(|fault| fault.at_ms),
             Self::Third(_) | Self::Mirror(_) | Self::Storage(_) | Self::Gossip(_) => {}
         }
     }
@@ -276,6 +297,7 @@ impl TestCase {
                 let nodes = plan.cluster.starts_ms.len();
                 plan.struck.retain(|&(number, _)| number < nodes);
             }
+            Self::Partitions(plan) => plan.faults.retain(|fault| fault.at_ms <= plan.chaos_ms),
             Self::Gossip(plan) => plan.prune_faults(),
             Self::Mirror(_) | Self::Storage(_) => {}
         }
@@ -288,6 +310,7 @@ impl TestCase {
             Self::Cluster(plan) => (plan.faults.len(), plan.starts_ms.len()),
             Self::Third(plan) => (plan.struck.len(), plan.cluster.starts_ms.len()),
             Self::Mirror(plan) => (plan.faults.len(), 2 * mirror::NODES),
+            Self::Partitions(plan) => (plan.faults.len(), plan.nodes),
             Self::Storage(_) => (0, 1),
             Self::Gossip(plan) => plan.size(),
         }
@@ -299,6 +322,7 @@ impl TestCase {
             Self::Node(plan) => &mut plan.seed,
             Self::Cluster(plan) => &mut plan.seed,
             Self::Third(plan) => &mut plan.cluster.seed,
+            Self::Partitions(plan) => &mut plan.seed,
             Self::Mirror(plan) => &mut plan.seed,
             Self::Storage(plan) => &mut plan.seed,
             Self::Gossip(plan) => &mut plan.settings.seed,
@@ -313,8 +337,9 @@ impl TestCase {
         format!("{}-{:08x}", self.world_and_seed(), hash.finish() as u32)
     }
 
-    fn world_and_seed(&self) -> String {
+    pub(crate) fn world_and_seed(&self) -> String {
         match self {
+            Self::Partitions(plan) => format!("partitions-{}", plan.seed),
             Self::Mirror(plan) => format!("mirror-{}", plan.seed),
             Self::Storage(plan) => format!("storage-{}", plan.seed),
             Self::Gossip(plan) => format!("gossip-{}", plan.settings.seed),
@@ -333,9 +358,10 @@ impl RunResult {
     pub(crate) fn violations(&self) -> &BTreeMap<&'static str, String> {
         match self {
             Self::Node(outcome) => &outcome.violations,
-            Self::Cluster(outcome) | Self::Third(outcome, _) | Self::Mirror(outcome, _) => {
-                &outcome.violations
-            }
+            Self::Cluster(outcome)
+            | Self::Third(outcome, _)
+            | Self::Partitions(outcome)
+            | Self::Mirror(outcome, _) => &outcome.violations,
             Self::Storage(outcome) => &outcome.violations,
             Self::Gossip(outcome) => &outcome.violations,
         }
@@ -352,7 +378,11 @@ impl RunResult {
             Self::Storage(outcome) => Some(
                 [PowerLoss, ProcessCrash].iter().filter_map(|one| outcome.counts.get(one)).sum(),
             ),
-            Self::Node(_) | Self::Cluster(_) | Self::Third(..) | Self::Gossip(_) => None,
+            Self::Node(_)
+            | Self::Cluster(_)
+            | Self::Third(..)
+            | Self::Partitions(_)
+            | Self::Gossip(_) => None,
         }
     }
 
@@ -360,7 +390,9 @@ impl RunResult {
     pub(crate) fn operations(&self) -> u64 {
         match self {
             Self::Node(outcome) => outcome.operations,
-            Self::Cluster(outcome) | Self::Mirror(outcome, _) => outcome.operations,
+            Self::Cluster(outcome) | Self::Partitions(outcome) | Self::Mirror(outcome, _) => {
+                outcome.operations
+            }
             Self::Storage(outcome) => outcome.steps,
             Self::Gossip(_) => 0,
             Self::Third(_, stats) => stats.acknowledged,
@@ -372,7 +404,7 @@ impl RunResult {
         match self {
             Self::Node(outcome) => outcome.vacuous.as_deref(),
             // The sweeps of these worlds check their events over many runs.
-            Self::Mirror(..) | Self::Storage(_) | Self::Gossip(_) => None,
+            Self::Partitions(_) | Self::Mirror(..) | Self::Storage(_) | Self::Gossip(_) => None,
             Self::Cluster(outcome) => {
                 outcome.is_vacuous().then_some("too few messages were read back")
             }
@@ -387,9 +419,10 @@ impl RunResult {
         static NONE: LazyLock<CoverageCounts> = LazyLock::new(CoverageCounts::default);
         match self {
             Self::Node(outcome) => &outcome.reached,
-            Self::Cluster(outcome) | Self::Third(outcome, _) | Self::Mirror(outcome, _) => {
-                &outcome.reached
-            }
+            Self::Cluster(outcome)
+            | Self::Third(outcome, _)
+            | Self::Partitions(outcome)
+            | Self::Mirror(outcome, _) => &outcome.reached,
             Self::Storage(_) | Self::Gossip(_) => &NONE,
         }
     }
@@ -398,9 +431,10 @@ impl RunResult {
     pub(crate) fn chain(&self) -> (u64, u64) {
         match self {
             Self::Node(outcome) => (outcome.chain, outcome.events),
-            Self::Cluster(outcome) | Self::Third(outcome, _) | Self::Mirror(outcome, _) => {
-                (outcome.chain, outcome.events)
-            }
+            Self::Cluster(outcome)
+            | Self::Third(outcome, _)
+            | Self::Partitions(outcome)
+            | Self::Mirror(outcome, _) => (outcome.chain, outcome.events),
             Self::Storage(outcome) => outcome.chain,
             Self::Gossip(outcome) => (outcome.chain, outcome.steps),
         }
@@ -413,8 +447,9 @@ mod tests {
 
     #[test]
     fn plans_of_every_world_are_valid_and_round_trip_through_json() {
-        use WorldKind::{Cluster, Gossip, Mirror, Node, Storage, Third};
-        for kind in [Node, Cluster, Third(Scenario::default()), Mirror, Storage, Gossip] {
+        use WorldKind::{Cluster, Gossip, Mirror, Node, Partitions, Storage, Third};
+        for kind in [Node, Cluster, Third(Scenario::default()), Partitions, Mirror, Storage, Gossip]
+        {
             for case in (0..6).map(|seed| SeedSpec::new(seed, kind).case()) {
                 assert_eq!(case.validate(), Ok(()));
                 let text = serde_json::to_string(&case).expect("a plan serializes");

@@ -6,7 +6,7 @@ use crate::invariants::streams::Query;
 use crate::plan;
 use crate::plan::{NodePlan, ObjectStorePlan};
 use crate::worlds::cluster;
-use crate::worlds::cluster::{ClusterPlan, FEATURES};
+use crate::worlds::cluster::{ClusterPlan, FEATURES, partitions};
 
 /// Condition names, each with its predicate.
 type Conditions<T> = &'static [(&'static str, fn(&T) -> bool)];
@@ -96,9 +96,13 @@ pub(crate) fn parse(name: &str) -> Result<String, String> {
     fn names<T>(all: Conditions<T>) -> Vec<&'static str> {
         all.iter().map(|(name, _)| *name).collect()
     }
-    let features =
-        [names(OBJECT_STORE_CONDITIONS), names(NODE_CONDITIONS), names(CLUSTER_CONDITIONS)]
-            .concat();
+    let features = [
+        names(OBJECT_STORE_CONDITIONS),
+        names(NODE_CONDITIONS),
+        names(CLUSTER_CONDITIONS),
+        names(partitions::CONDITIONS),
+    ]
+    .concat();
     let optional = FEATURES.iter().map(|feature| feature.name).collect();
     let all = [features, optional, plan::classes(), cluster::classes()].concat();
     let mut all: Vec<String> = all.into_iter().map(class_condition).collect();
@@ -116,6 +120,10 @@ impl TestCase {
         }
         let (is_met, object_store, classes): (_, _, Vec<_>) = match self {
             Self::Mirror(_) | Self::Storage(_) | Self::Gossip(_) => return false,
+            Self::Partitions(plan) => {
+                let classes = plan.faults.iter().map(|fault| fault.what.class());
+                (meets(partitions::CONDITIONS, name, plan), &None, classes.collect())
+            }
             Self::Node(plan) => {
                 let classes = plan.faults.iter().map(|fault| fault.what.class());
                 (meets(NODE_CONDITIONS, name, plan), &plan.bucket, classes.collect())

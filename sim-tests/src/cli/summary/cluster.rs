@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{percentile, speed_line, summary_line};
+use super::{is_over_a_tenth, list_counts, percentile, speed_line, summary_line};
 use crate::cli::exit;
 use crate::worlds::cluster::{Outcome, classes};
 
@@ -216,7 +216,7 @@ impl ClusterSummary {
 
     /// The kinds of uninformative runs that make up more than a tenth of all runs.
     fn too_frequent(&self) -> Vec<&'static str> {
-        let too_many = |count: &u64| self.seeds >= SEEDS_FOR_ALL && count * 10 > self.seeds;
+        let too_many = |count: &u64| is_over_a_tenth(*count, self.seeds);
         [FEW_DELIVERIES, IDLE]
             .into_iter()
             .filter(|kind| self.counts.get(kind).is_some_and(too_many))
@@ -228,10 +228,6 @@ impl ClusterSummary {
     }
 
     pub(super) fn print(&mut self, elapsed: Option<Duration>) {
-        let list = |of: &BTreeMap<&'static str, u64>| {
-            let all: Vec<_> = of.iter().map(|(what, count)| format!("{what} {count}")).collect();
-            if all.is_empty() { "none".to_owned() } else { all.join(", ") }
-        };
         println!("{}", summary_line(self.seeds, elapsed));
         self.durations.sort();
         let [min, median] = [0, 50].map(|percent| percentile(&self.durations, percent));
@@ -240,10 +236,10 @@ impl ClusterSummary {
         println!("events: {}, nodes: {}", self.events, self.nodes);
         println!("runs that combine workloads: {}", self.combined);
         println!("per seed: {}", self.averages());
-        println!("total: {}", list(&self.counts));
+        println!("total: {}", list_counts(&self.counts));
         for (name, workload) in self.workloads() {
             if workload.seeds > 0 {
-                println!("{name}: {}", list(&workload.totals));
+                println!("{name}: {}", list_counts(&workload.totals));
             }
         }
         if !self.limits_reached.is_empty() {
@@ -252,7 +248,7 @@ impl ClusterSummary {
         }
         println!(
             "faults: {}; rejected by the fault budget: {}",
-            list(&self.faults),
+            list_counts(&self.faults),
             self.faults_rejected
         );
         for (what, all) in [
@@ -276,11 +272,14 @@ impl ClusterSummary {
         for what in self.missing() {
             println!("vacuous: never occurred in any seed: {what}");
         }
+        if self.has_faults && (2..SEEDS_FOR_ALL).contains(&self.seeds) {
+            println!("not checked below {SEEDS_FOR_ALL} seeds: that every fault class occurs");
+        }
         for kind in self.too_frequent() {
             println!("vacuous: more than 10 % are {kind}");
         }
         println!("vacuous: {}", self.vacuous);
-        println!("violated: {}", list(&self.violations));
+        println!("violated: {}", list_counts(&self.violations));
     }
 
     /// Formats the averages per run.
@@ -303,16 +302,16 @@ impl ClusterSummary {
 
     /// Returns the invariants whose 99th percentile exceeds its limit, with that limit.
     fn exceeded_limits(&self) -> BTreeMap<&'static str, Duration> {
-        let leaders_killed = self.reelected_after.len() as u64;
         let limits = [
-            ("LeaderWithin", ELECTION_P99_MAX, &self.leader_after, self.seeds),
-            ("LeaderWithin", ELECTION_P99_MAX, &self.reelected_after, leaders_killed),
-            ("WritableWithin", WRITABLE_P99_MAX, &self.writable_after, self.seeds),
+            ("LeaderWithin", ELECTION_P99_MAX, &self.leader_after),
+            ("LeaderWithin", ELECTION_P99_MAX, &self.reelected_after),
+            ("WritableWithin", WRITABLE_P99_MAX, &self.writable_after),
         ];
-        let late = limits.into_iter().filter(|(_, limit, sorted, runs)| {
-            *runs >= SEEDS_FOR_ALL && percentile(sorted, 99) > *limit
-        });
-        late.map(|(invariant, limit, ..)| (invariant, limit)).collect()
+        // Up to 100 runs, that is the second slowest. A single run has only its own limits.
+        let late = limits
+            .into_iter()
+            .filter(|(_, limit, sorted)| sorted.len() > 1 && percentile(sorted, 99) > *limit);
+        late.map(|(invariant, limit, _)| (invariant, limit)).collect()
     }
 
     pub(super) fn exit_code(&self) -> u8 {

@@ -61,8 +61,8 @@ impl CoverageMatrix {
             _ => String::new(),
         };
         format!(
-            "fault and phase pairs covered: {covered} of {all}; exempt {exempt}, missing \
-             {count}{named}"
+            "fault and phase pairs covered: {covered} of {all}; exempt {exempt}, not reached by \
+             these seeds {count}{named}"
         )
     }
 

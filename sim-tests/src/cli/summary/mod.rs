@@ -1,14 +1,17 @@
 //! Summaries of many runs, one per world.
 
 mod cluster;
+mod marks;
 mod mass_failure;
 mod matrix;
 mod node;
+mod partitions;
 mod recovery;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use marks::MarkSummary;
 use matrix::CoverageMatrix;
 pub(super) use recovery::RecoveryTimes;
 
@@ -16,6 +19,7 @@ use super::exit;
 use crate::search::case::RunResult;
 
 use crate::coverage::Phase;
+use crate::coverage::marks::{PARTITION_MARKS, all_marks};
 use crate::plan;
 
 /// The statistics of the runs so far.
@@ -23,6 +27,11 @@ pub(super) struct Summary {
     started: Option<Instant>,
     nodes: node::NodeSummary,
     clusters: cluster::ClusterSummary,
+    partitions: partitions::PartitionsSummary,
+    cluster_marks: MarkSummary,
+    partition_marks: MarkSummary,
+    /// Whether the plans are unrestricted, so that enough of them must hit every mark.
+    requires_marks: bool,
     mass_failures: mass_failure::MassFailureSummary,
     /// The runs of the worlds whose own commands have their statistics, and what they violated.
     others: (u64, BTreeSet<&'static str>),
@@ -42,6 +51,10 @@ impl Summary {
             started: None,
             nodes: Default::default(),
             clusters: Default::default(),
+            partitions: Default::default(),
+            cluster_marks: MarkSummary::new(&all_marks()),
+            partition_marks: MarkSummary::new(PARTITION_MARKS),
+            requires_marks: false,
             mass_failures: Default::default(),
             others: Default::default(),
             node_coverage: CoverageMatrix::new(plan::classes(), &Phase::SINGLE_NODE),
@@ -52,6 +65,10 @@ impl Summary {
         }
     }
 
+    pub(super) fn require_marks(&mut self) {
+        self.requires_marks = true;
+    }
+
     pub(super) fn add(&mut self, result: &RunResult) {
         match result {
             RunResult::Node(outcome) => {
@@ -60,7 +77,12 @@ impl Summary {
             }
             RunResult::Cluster(outcome) => {
                 self.clusters.add(outcome);
+                self.cluster_marks.add(outcome);
                 self.cluster_coverage.add(&outcome.reached);
+            }
+            RunResult::Partitions(outcome) => {
+                self.partitions.add(outcome);
+                self.partition_marks.add(outcome);
             }
             RunResult::Mirror(..) | RunResult::Storage(_) | RunResult::Gossip(_) => {
                 self.others.0 += 1;
@@ -80,6 +102,11 @@ impl Summary {
         if self.clusters.seeds() > 0 {
             self.clusters.print(elapsed);
             codes.push(self.clusters.exit_code());
+            codes.push(self.cluster_marks.report(self.requires_marks));
+        }
+        if self.partitions.seeds() > 0 {
+            codes.push(self.partitions.report(elapsed));
+            codes.push(self.partition_marks.report(self.requires_marks));
         }
         if self.mass_failures.seeds() > 0 {
             self.mass_failures.print(elapsed);
@@ -128,8 +155,24 @@ fn summary_line(seeds: u64, elapsed: Option<Duration>) -> String {
 /// Formats the simulated time and its ratio to real time.
 fn speed_line(simulated: Duration, elapsed: Option<Duration>) -> String {
     let Some(elapsed) = elapsed else { return format!("simulated: {simulated:.1?}") };
-    let (hours, speed) = (simulated.as_secs_f64() / 3_600.0, simulated.div_duration_f64(elapsed));
-    format!("simulated: {hours:.1} h, {speed:.0} times as fast as real time")
+    let length = match simulated.as_secs() {
+        seconds @ ..3_600 => format!("{seconds} s"),
+        seconds => format!("{:.1} h", seconds as f64 / 3_600.0),
+    };
+    let speed = simulated.div_duration_f64(elapsed);
+    format!("simulated: {length}, {speed:.0} times as fast as real time")
+}
+
+/// Formats counts as `crash 3, pause 1`.
+fn list_counts(counts: &BTreeMap<&'static str, u64>) -> String {
+    let all: Vec<_> = counts.iter().map(|(what, count)| format!("{what} {count}")).collect();
+    if all.is_empty() { "none".to_owned() } else { all.join(", ") }
+}
+
+/// Whether `count` is more than a tenth of the runs. Fewer than 100 runs get some room for chance.
+fn is_over_a_tenth(count: u64, runs: u64) -> bool {
+    let allowed = if runs < 100 { 4 + runs * 6 / 100 } else { runs / 10 };
+    count > allowed
 }
 
 /// Returns the given percentile of an ascending list.

@@ -18,6 +18,7 @@ use super::failures::save_plan;
 use super::select::BugArg;
 use super::summary::RecoveryTimes;
 use super::sweep::run_parallel;
+use super::watchdog::run_watched;
 use super::{checkout, exit};
 use crate::search::case::{RunResult, TestCase};
 use crate::trace::RunOptions;
@@ -115,13 +116,13 @@ impl VerifyArgs {
     fn simulate(&self, layout: Layout) -> Results {
         let mut scenarios = vec![Scenario::ByZone, Scenario::AtRandom, Scenario::Restarts];
         scenarios.retain(|&scenario| scenario != Scenario::ByZone || layout.zones > 1);
-        let (count, plant) = (scenarios.len() as u64 * self.seeds, self.bug.plant());
+        let count = scenarios.len() as u64 * self.seeds;
         let run = |number: u64| {
             // Each run has its own seed, and so its own placement.
             let seed = self.from.wrapping_add(number);
             let scenario = scenarios[(number / self.seeds) as usize];
             let case = TestCase::Third(MassFailurePlan::of_layout(seed, scenario, layout));
-            let result = case.run(RunOptions::quiet(), plant);
+            let result = run_watched(&case, RunOptions::quiet(), &self.bug);
             (case, result)
         };
         let (progress, mut runs) = (Progress::start(count), BTreeMap::new());

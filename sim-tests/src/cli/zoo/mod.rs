@@ -45,6 +45,9 @@ pub(super) struct ZooArgs {
     /// Search short plans once for each bug, ignoring the cached seeds
     #[arg(long, conflicts_with = "budget")]
     short: bool,
+    /// Search the partitions world instead of each bug's own; with --short
+    #[arg(long, requires = "short", conflicts_with_all = ["bless", "with"])]
+    partitions: bool,
     /// First seed of each search; with --short [default: 0]
     #[arg(long, requires = "short")]
     from: Option<u64>,

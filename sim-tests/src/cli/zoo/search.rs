@@ -47,7 +47,10 @@ impl BugSearch<'_> {
         let violates =
             |kind| SeedSpec::new(seed, kind).case().violates(invariant, || plant_named(Some(name)));
         Some(match world {
-            SearchWorld::Node | SearchWorld::Cluster | SearchWorld::Third => {
+            SearchWorld::Node
+            | SearchWorld::Cluster
+            | SearchWorld::Third
+            | SearchWorld::Partitions => {
                 self.case(seed)?.violates(invariant, || plant_named(Some(name)))
             }
             SearchWorld::Churn if Settings::of_seed(seed).profile != Profile::Churn => return None,
@@ -69,6 +72,7 @@ impl BugSearch<'_> {
     fn case(self, seed: u64) -> Option<TestCase> {
         let kind = match self.bug.world {
             SearchWorld::Node => WorldKind::Node,
+            SearchWorld::Partitions => WorldKind::Partitions,
             SearchWorld::Cluster | SearchWorld::Twice => WorldKind::Cluster,
             SearchWorld::Third => WorldKind::Third(crate::worlds::cluster::Scenario::AtRandom),
             SearchWorld::Gossip

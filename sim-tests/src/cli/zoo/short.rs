@@ -7,7 +7,7 @@ use super::ZooArgs;
 use super::search::BugSearch;
 use crate::cli::exit;
 use crate::cli::sweep::run_parallel;
-use crate::search::zoo::{CachedSeed, SearchWorld, SeedCache};
+use crate::search::zoo::{CachedSeed, PlantedBug, SearchWorld, SeedCache};
 
 /// Default number of runs per bug.
 const RUNS: usize = 20;
@@ -23,7 +23,10 @@ impl ZooArgs {
         let (from, runs_max) = (self.from.unwrap_or(0), self.runs.unwrap_or(RUNS));
         let search = |number: u64| {
             let (bug, started) = (bugs[number as usize], Instant::now());
-            let caught = BugSearch { bug, short: true, with: &self.with }.run(from, runs_max);
+            let in_partitions = PlantedBug { world: SearchWorld::Partitions, needs: &[], ..*bug };
+            let searched = if self.partitions { &in_partitions } else { bug };
+            let search = BugSearch { bug: searched, short: true, with: &self.with };
+            let caught = search.run(from, runs_max);
             let result = caught.map_or("not caught".to_owned(), |caught| {
                 format!("caught by seed {}, run {}", caught.seed, caught.runs)
             });

@@ -34,6 +34,7 @@ pub(crate) use damage::DamageLog;
 use encryption::DiskEncryption;
 pub(crate) use faults::Corruption;
 use segments::SegmentDisk;
+pub(crate) use storage::SimStorage;
 
 use super::volume::{SimVolume, VolumeImage};
 use crate::invariants::{FeatureLevels, Findings, check_directory_format};
@@ -238,6 +239,10 @@ impl SimDisk {
 
     /// Waits for a random latency in the given range, and then until any stall ends.
     async fn delay(&self, (us_min, us_max): (u64, u64)) {
+        // A world without a runtime delays the operations itself.
+        if madsim::time::TimeHandle::try_current().is_none() {
+            return;
+        }
         let latency = Duration::from_micros(self.lock().rng.range(us_min, us_max));
         tokio::time::sleep(latency).await;
         loop {

@@ -1,13 +1,14 @@
 //! JobErrorsOnce and TimelyRowIsNotLate: a job's errors topic has each invalid row once, and
 //! otherwise only rows that may be late.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use sprawl_core::broker::log::ExtendedMessage;
 
 use super::queries::{Excluded, ORDERS, Query};
 use super::topics::{Event, Position, Topics, decode};
 use crate::invariants::Findings;
+use crate::invariants::wording::list;
 
 const LATE: &str = "late";
 const UNDECODABLE: &str = "undecodable";
@@ -27,14 +28,22 @@ pub(crate) fn check_error_rows(
     let (errors, mut reasons, mut excluded) =
         (query.errors_topic(), BTreeMap::new(), Excluded::new());
     let report = |detail| findings.violated("JobErrorsOnce", format!("{errors} {detail}"));
-    // A replaced table reads its input a second time, with another statement.
-    let mut repeated = BTreeSet::new();
+    let mut offsets_by_source: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (_, message) in topics.messages(&errors) {
-        let source = source_of(message);
-        if reasons.insert(source, header(message, REASON_HEADER).unwrap_or("")).is_some()
-            && !(query == Query::ReplacedTotals && repeated.insert(source))
-        {
-            report(format!("has the row {source:?} twice"));
+        let Some(source @ (topic, (partition, offset))) = source_of(message) else {
+            report("has a row that names no source".to_owned());
+            continue;
+        };
+        offsets_by_source.entry((topic, partition)).or_default().push(offset);
+        let reason = header(message, REASON_HEADER).unwrap_or("");
+        if reasons.insert(source, reason).is_some() && query != Query::ReplacedTotals {
+            report(format!("has {} twice", describe(source)));
+        }
+    }
+    for ((topic, partition), offsets) in offsets_by_source {
+        if query == Query::ReplacedTotals && !is_once_per_statement(&offsets) {
+            let offsets = list(offsets);
+            report(format!("has the offsets {offsets} of {topic}/{partition}, in this order"));
         }
     }
     // Behind another job, a row is late only if it was so in its first partition.
@@ -43,7 +52,7 @@ pub(crate) fn check_error_rows(
         let mut newest_times = BTreeMap::new();
         for (position, message) in topics.messages(topic) {
             let (source, event) = ((topic, position), decode::<Event>(message));
-            let reason = reasons.remove(&Some(source));
+            let reason = reasons.remove(&source);
             excluded.extend(reason.map(|_| source));
             let required = match event {
                 None => Some(UNDECODABLE),
@@ -54,8 +63,9 @@ pub(crate) fn check_error_rows(
                     let newest = newest_times.entry(partition).or_insert(ts);
                     *newest = ts.max(*newest);
                     if reason == Some(LATE) && ts + grace_ms >= *newest {
+                        let row = describe(source);
                         let detail = format!(
-                            "{errors} has the row {source:?} with the time {ts}, although its \
+                            "{errors} has {row} with the time {ts}, although its \
                              partition had only reached {newest}"
                         );
                         findings.violated("TimelyRowIsNotLate", detail);
@@ -64,12 +74,31 @@ pub(crate) fn check_error_rows(
                 }
             };
             if reason != required {
-                report(format!("has the row {source:?} as {reason:?} instead of {required:?}"));
+                let reason = reason.unwrap_or("valid");
+                let required = required.unwrap_or("valid");
+                report(format!("treats {} as {reason} instead of {required}", describe(source)));
             }
         }
     }
-    reasons.keys().for_each(|source| report(format!("has the unknown row {source:?}")));
+    for source in reasons.into_keys() {
+        report(format!("has {}, which does not exist", describe(source)));
+    }
     excluded
+}
+
+/// A replaced table reads its input again from the start. So the old statement has reported the
+/// first invalid rows of a partition, and then the new one all of them.
+fn is_once_per_statement(offsets: &[u64]) -> bool {
+    let passes: Vec<_> = offsets.chunk_by(|earlier, later| earlier < later).collect();
+    match passes[..] {
+        [] | [_] => true,
+        [old, new] => new.starts_with(old),
+        _ => false,
+    }
+}
+
+fn describe((topic, (partition, offset)): (&str, Position)) -> String {
+    format!("the row at offset {offset} of {topic}/{partition}")
 }
 
 /// Returns the number of rows that a job has rejected for a reason.
@@ -127,6 +156,16 @@ mod tests {
         assert_eq!(check(&[(3, UNDECODABLE)]), HOLDS);
         assert_eq!(check(&[(2, LATE), (3, UNDECODABLE)]), HOLDS);
         assert_eq!(check(&[(1, LATE), (3, UNDECODABLE)]), ["TimelyRowIsNotLate"]);
+    }
+
+    #[test]
+    fn replaced_table_reports_a_row_once_for_each_statement() {
+        for valid in [&[2, 5][..], &[2, 2, 5], &[2, 5, 2, 5]] {
+            assert!(is_once_per_statement(valid), "{valid:?}");
+        }
+        for invalid in [&[2, 5, 5][..], &[2, 2, 5, 5], &[2, 5, 2]] {
+            assert!(!is_once_per_statement(invalid), "{invalid:?}");
+        }
     }
 
     #[test]

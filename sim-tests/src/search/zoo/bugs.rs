@@ -661,6 +661,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster("repair-erases-the-rest", "P8", "LastCopyIsKept", &["few-nodes", "repair"]),
     // A replica is erased or replaced before the log that remains is verified.
     cluster("erased-before-verified", "P8b", "LastCopyIsKept", &["few-nodes", "repair"]),
+    // A surplus replica is dropped while its node is down, although it may hold the last copy.
+    partitions("unreachable-surplus-dropped", "P8b", "LastCopyIsKept", &["shrinks-while-damaged"]),
     // The coordinator keeps serving the first offset that a cursor has confirmed.
     cluster("settled-offset-kept", "Q8", "StableOffsetIsCurrent", &["few-nodes", "kafka"]),
     // A rolled-back directory is accepted once failed starts have raised its boot number.
@@ -741,6 +743,15 @@ const fn cluster(
     needs: RequiredConditions,
 ) -> PlantedBug {
     PlantedBug { name, rule, invariant, needs, world: SearchWorld::Cluster }
+}
+
+const fn partitions(
+    name: &'static str,
+    rule: &'static str,
+    invariant: &'static str,
+    needs: RequiredConditions,
+) -> PlantedBug {
+    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Partitions }
 }
 
 const fn gossip(

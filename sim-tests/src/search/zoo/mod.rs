@@ -34,6 +34,8 @@ pub(crate) enum SearchWorld {
     Cluster,
     /// A cluster that loses a random third of its nodes.
     Third,
+    /// Replicated partitions on the state machines alone.
+    Partitions,
     /// The gossip protocol alone.
     Gossip,
     /// The gossip protocol alone, only in runs with link and process failures.

@@ -4,6 +4,7 @@
 //! The behaviour of a node on its own is tested in the single-node world.
 
 mod addresses;
+mod aimed;
 mod backups;
 mod congestion;
 mod connectors;
@@ -29,6 +30,7 @@ mod mqtt;
 mod mqtt_plan;
 mod native;
 mod observer;
+pub(crate) mod partitions;
 mod phase_trigger;
 mod plan;
 mod protocol_process;
@@ -71,6 +73,7 @@ pub(crate) use swarm::{ADAPTIVE, FEATURES, FeatureSet, SEGMENTS};
 use world::World;
 
 use crate::coverage::CoverageCounts;
+use crate::coverage::marks::MarkCounts;
 use crate::invariants::Findings;
 use crate::trace::RunOptions;
 
@@ -146,6 +149,8 @@ pub(crate) struct Outcome {
     pub(crate) faults_rejected: u64,
     /// The protocol phases that the faults coincided with.
     pub(crate) reached: CoverageCounts,
+    /// The marked, rare branches that the nodes took.
+    pub(crate) marks: MarkCounts,
     /// Whether a node had not registered its new address when the faults healed.
     pub(crate) healed_while_moving: bool,
     /// Time from healing until the metadata Raft group had a leader, and until all nodes converged.
@@ -219,6 +224,7 @@ where
     (outcome.chain, outcome.events) = observer.chain();
     (outcome.raft, outcome.compared) = observer.counts();
     outcome.reached = observer.coverage();
+    outcome.marks = observer.marks();
     outcome.violations = findings.violations();
     (outcome, stats)
 }

@@ -2,9 +2,11 @@
 //! when a partition has only one leader.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use sprawl_core::ids::{Epoch, PartitionId, TopicName};
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::{DiskId, Epoch, PartitionId, TopicName};
 use sprawl_io::handle::NodeHandle;
 
 use super::endpoints::Endpoints;
@@ -16,6 +18,9 @@ use crate::time::elapsed;
 
 /// Time within which a node that no fault affects must respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The leader epoch of each partition that has no deposed leader which could still respond.
+pub(super) type SoleLeaders = BTreeMap<PartitionId, Epoch>;
 
 /// Picks a random running node among the eligible ones.
 pub(super) fn pick_node(
@@ -62,12 +67,22 @@ pub(super) fn sole_leaders(
     endpoints: &Endpoints,
     observer: &ClusterObserver,
     is_selected: impl Fn(&TopicName) -> bool,
-) -> BTreeMap<PartitionId, Epoch> {
-    let newest = observer.newest_view();
+) -> SoleLeaders {
+    let machines = endpoints.all();
+    let nodes = machines.iter().filter_map(Machine::handle);
+    let views = nodes.map(|node| (node.identity().disk, node.view()));
+    sole_leaders_in(&observer.newest_view(), views, is_selected)
+}
+
+/// Like [`sole_leaders`], given the view of each running node.
+pub(super) fn sole_leaders_in(
+    newest: &View,
+    views: impl Iterator<Item = (DiskId, Arc<View>)>,
+    is_selected: impl Fn(&TopicName) -> bool,
+) -> SoleLeaders {
     let selected = newest.partitions.values().filter(|one| is_selected(&one.topic));
-    let mut leaders: BTreeMap<_, _> = selected.map(|one| (one.id, one.epoch)).collect();
-    for node in endpoints.all().iter().filter_map(Machine::handle) {
-        let (view, disk) = (node.view(), node.identity().disk);
+    let mut leaders: SoleLeaders = selected.map(|one| (one.id, one.epoch)).collect();
+    for (disk, view) in views {
         if view.version < newest.version {
             leaders.retain(|id, epoch| {
                 view.partitions.get(id).is_none_or(|old| old.epoch == *epoch || old.leader != disk)

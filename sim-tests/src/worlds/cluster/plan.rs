@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::aimed::AimedFault;
 use super::connectors_plan::ConnectorsPlan;
 use super::event::{CLASSES, Event};
 use super::groups_plan::GroupsPlan;
@@ -20,6 +21,7 @@ use super::streams_plan::StreamsPlan;
 use super::subscribers::ClusterSubscriber;
 use super::workload::Workload;
 use super::{subscribers, workload};
+use crate::invariants::ClockError;
 use crate::plan::{DiskLatency, ObjectStorePlan, SegmentsPlan, ShrinkableParts, SimRng, schedule};
 
 /// The plan format version. Plans of other versions are rejected.
@@ -168,6 +170,9 @@ pub(crate) struct ClusterPlan {
     pub(crate) connectors: Option<ConnectorsPlan>,
     pub(crate) chaos_ms: u64,
     pub(crate) faults: Vec<ClusterFault>,
+    /// The faults that wait for a node to take a rare branch.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) aimed: Vec<AimedFault>,
     /// The faults that begin when the others heal, and last until the healthy nodes progress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) lasting: Vec<LastingFault>,
@@ -254,6 +259,7 @@ impl ClusterPlan {
             kafka: None,
             mqtt: None,
             streams: None,
+            aimed: Vec::new(),
             lasting: Vec::new(),
             schemas: None,
             connectors: None,
@@ -348,10 +354,22 @@ impl ClusterPlan {
 }
 
 impl ClusterPlan {
+    /// Returns the most by which the plan can make the nodes' clocks disagree.
+    pub(super) fn clock_error(&self) -> ClockError {
+        let jumps = self.faults.iter().filter_map(|fault| fault.what.clock_jump_ms());
+        let tail_us = if self.link.tail_permille > 0 { self.link.tail_us_max } else { 0 };
+        ClockError {
+            jumps: Duration::from_millis(jumps.map(i64::unsigned_abs).sum()),
+            drift_ppm: self.drift_ppm,
+            link_delay: Duration::from_micros(tail_us),
+        }
+    }
+
     /// The parts of the plan that the shrinker may reduce.
     pub(crate) const PARTS: ShrinkableParts = ShrinkableParts {
         lists: &[
             ("/faults", 0),
+            ("/aimed", 0),
             ("/lasting", 0),
             ("/subscribers", 0),
             ("/limits", 0),
@@ -431,6 +449,7 @@ impl ClusterPlan {
     /// Checks that this build can run the plan.
     pub(crate) fn validate(&self) -> Result<(), String> {
         self.segments.map_or(Ok(()), SegmentsPlan::validate)?;
+        self.aimed.iter().try_for_each(AimedFault::validate)?;
         match self.version {
             VERSION if self.starts_ms.is_empty() => {
                 Err("starts_ms must list at least one node".to_owned())

@@ -6,14 +6,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::status::PartitionStatus;
+use sprawl_core::broker::status::{PartitionStatus, ShardStatus};
 use sprawl_core::cluster::metadata::IsrState;
-use sprawl_core::ids::{EntryIndex, PartitionId};
+use sprawl_core::ids::{DiskId, EntryIndex, PartitionId};
 use sprawl_io::handle::NodeHandle;
 
 use super::endpoints::Endpoints;
 use super::machine::Machine;
 use super::observer::ClusterObserver;
+use crate::env::disk::SimDisk;
 use crate::invariants::{CommittedPrefixAgrees, Findings, ReplicaOnDisk};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -55,7 +56,9 @@ impl ReplicaChecker {
             for machine in &machines {
                 if let Some(node) = machine.handle() {
                     self.poll_node(machine.number, &node).await;
-                    self.record_entries(machine);
+                    if machine.handle().is_some() && machine.disk_defect().is_none() {
+                        self.record_entries(machine.number, &machine.disk());
+                    }
                 }
             }
             self.check_disks(&machines);
@@ -64,7 +67,13 @@ impl ReplicaChecker {
 
     /// Checks all disks against the entries known to be committed.
     pub(super) fn check_disks(&self, machines: &[Machine]) {
-        machines.iter().for_each(|machine| self.check_disk(machine));
+        let view = self.observer.newest_view();
+        for machine in machines {
+            let member = self.observer.raft_id(machine.number);
+            if let Some(id) = member.and_then(|member| view.disk_of(member)) {
+                self.check_disk(machine.number, id, &machine.disk());
+            }
+        }
     }
 
     /// Records and checks the commit index and hash chain of each replica on a node.
@@ -72,7 +81,18 @@ impl ReplicaChecker {
         let Ok(Some(shards)) = tokio::time::timeout(POLL_TIMEOUT, node.describe()).await else {
             return;
         };
-        let (view, mut applied) = (self.observer.newest_view(), self.lock());
+        self.on_status(machine, &shards);
+    }
+
+    /// Returns the highest index of a partition that any replica was seen to apply.
+    pub(super) fn committed(&self, partition: PartitionId) -> EntryIndex {
+        self.lock().committed.get(&partition).copied().unwrap_or_default()
+    }
+
+    /// Like `poll_node`, given the status of the node's shards.
+    pub(super) fn on_status(&self, machine: usize, shards: &[ShardStatus]) {
+        let view = self.observer.newest_view();
+        let mut applied = self.lock();
         let AppliedState { chains, committed, .. } = &mut *applied;
         for held in shards.iter().flat_map(|shard| &shard.partitions) {
             let PartitionStatus { partition, commit, chain, .. } = held;
@@ -88,17 +108,14 @@ impl ReplicaChecker {
 
     /// Copies the last committed entries from a machine's disk, if it was the first seen to apply
     /// them.
-    fn record_entries(&self, machine: &Machine) {
+    pub(super) fn record_entries(&self, machine: usize, disk: &SimDisk) {
         let mut applied = self.lock();
         let AppliedState { chains, committed, entries } = &mut *applied;
-        if machine.handle().is_none() || machine.disk_defect().is_some() {
-            return;
-        }
         for (&partition, &at) in &*committed {
-            let is_first = chains.first_at((partition, at)) == Some(machine.number);
-            let is_intact = !self.observer.is_corrupt(machine.number, partition);
+            let is_first = chains.first_at((partition, at)) == Some(machine);
+            let is_intact = !self.observer.is_corrupt(machine, partition);
             if is_first && is_intact && !entries.contains_key(&(partition, at)) {
-                let entry = machine.disk().entry(partition, at);
+                let entry = disk.entry(partition, at);
                 entry.into_iter().for_each(|entry| drop(entries.insert((partition, at), entry)));
             }
         }
@@ -108,27 +125,25 @@ impl ReplicaChecker {
     ///
     /// The view is at least as new as any that a leader has committed under. Each ISR member that
     /// has not lost its data was therefore in every earlier ISR, or had caught up when it joined.
-    fn check_disk(&self, machine: &Machine) {
+    pub(super) fn check_disk(&self, machine: usize, id: DiskId, disk: &SimDisk) {
         let view = self.observer.newest_view();
-        let member = self.observer.raft_id(machine.number);
-        let Some(disk) = member.and_then(|member| view.disk_of(member)) else { return };
         let applied = self.lock();
         for (&partition, &committed) in &applied.committed {
             let known =
                 view.partitions.get(&partition).filter(|it| view.unclean_epoch(it).is_none());
-            let Some(member) = known.and_then(|known| known.member(disk)) else { continue };
-            let trimmed = machine.trimmed_replica(partition);
+            let Some(member) = known.and_then(|known| known.member(id)) else { continue };
+            let trimmed = disk.trimmed_replica(partition);
             // A backfilling replica holds everything that its snapshot covers, and the entries
             // after it.
             let snapshot = trimmed.as_ref().filter(|_| member.standing == IsrState::Tail);
-            let end = machine.log_end(partition).max(snapshot.map(|snapshot| snapshot.commit()));
+            let end = disk.log_end(partition).max(snapshot.map(|snapshot| snapshot.commit()));
             let held = ReplicaOnDisk {
-                machine: machine.number,
+                machine,
                 partition,
                 isr_state: member.standing,
-                is_intact: !self.observer.is_corrupt(machine.number, partition),
+                is_intact: !self.observer.is_corrupt(machine, partition),
                 end: end.unwrap_or_default(),
-                entry: machine.disk().entry(partition, committed),
+                entry: disk.entry(partition, committed),
                 is_backfilling: trimmed.as_ref().is_some_and(|trimmed| trimmed.is_filling()),
                 has_gaps: trimmed.is_some_and(|trimmed| trimmed.damaged().is_some()),
             };

@@ -131,7 +131,7 @@ const HOLD_LONG_POLLS: [Limit; 5] =
 const IDLE_PULLS: u64 = 8;
 /// The latency and the loss from which a link makes few round trips per second.
 const SLOW_LINK_US: u64 = 5_000;
-const LOSSY_LINK_PERMILLE: u64 = 20;
+pub(super) const LOSSY_LINK_PERMILLE: u64 = 20;
 /// The same latency for an object store.
 const SLOW_STORE_US: u64 = 100_000;
 
@@ -175,7 +175,7 @@ impl ClusterPlan {
 }
 
 impl SmallLimits {
-    fn of_seed(seed: u64, nodes: u64) -> Self {
+    pub(super) fn of_seed(seed: u64, nodes: u64) -> Self {
         // Small limits can hide each other: a small page never fills a batch.
         let percent = SimRng::new(seed, STREAM).pick(&[15, 30, 60]);
         let choose = |&(limit, values): &(Limit, &[u64])| {

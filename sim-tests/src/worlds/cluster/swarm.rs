@@ -6,7 +6,9 @@ use std::hash::Hasher;
 
 use sprawl_core::digest::Digest;
 
+use super::aimed::AimedFault;
 use super::plan::ClusterPlan;
+use crate::coverage::marks::all_marks;
 use crate::plan::SimRng;
 
 /// RNG stream of the number of shards.
@@ -188,6 +190,18 @@ pub(crate) const FEATURES: &[Feature] = &[
         percent: 15,
         enable: |plan| ClusterPlan { routing: true, ..plan },
         is_on: |plan| plan.routing,
+    },
+    Feature {
+        name: "aimed",
+        help: "Aim faults at nodes that have just taken a rare branch",
+        percent: 30,
+        enable: |plan| {
+            if plan.faults.is_empty() {
+                return plan;
+            }
+            ClusterPlan { aimed: AimedFault::sample(plan.seed, &all_marks()), ..plan }
+        },
+        is_on: |plan| !plan.aimed.is_empty(),
     },
 ];
 

@@ -116,6 +116,7 @@ impl World {
     pub(super) fn new(plan: ClusterPlan, findings: Findings, observer: ClusterObserver) -> Self {
         let began = tokio::time::Instant::now();
         plan.limits.install();
+        findings.lock().skew.planned = plan.clock_error();
         let net = network(&plan);
         let rng = SimRng::new(plan.seed, RngStream::Bucket as u64);
         let object_store =
@@ -213,6 +214,9 @@ impl World {
         self.start_workload();
         if self.plan.routing && !self.plan.faults.is_empty() {
             self.congest_links(SimRng::new(self.plan.seed, RngStream::Congestion as u64));
+        }
+        if !self.plan.aimed.is_empty() {
+            self.aim_faults();
         }
         for fault in self.plan.faults.clone() {
             self.run_until(age + Duration::from_millis(fault.at_ms)).await;

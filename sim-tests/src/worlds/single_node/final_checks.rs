@@ -67,8 +67,7 @@ impl World {
         check_numbers(&history, &read_back, findings);
         check_subscriptions(&history, &read_back, self.ctx.now_ms(), findings);
         check_skipped(&history, findings);
-        let is_corrupt = |topic| read_back.get(&topic).is_some_and(|read| read.damaged);
-        check_seeks(&history, is_corrupt, findings);
+        check_seeks(&history, |topic| self.is_corrupt(topic), findings);
         check_removals(&history, findings);
         drop(history);
         self.count_activity(&read_back);
@@ -95,14 +94,12 @@ impl World {
         for topic in 0..self.plan.topics {
             let ctx = self.ctx.clone();
             let read = async move { client::read_back(&ctx, topic).await };
-            let mut read = self.verifier.spawn(read).await.expect("the verifier is not killed");
-            let corrupted = self.is_corrupt(topic);
-            if read.damaged && !corrupted {
+            let read = self.verifier.spawn(read).await.expect("the verifier is not killed");
+            if !read.unreadable.is_empty() && !self.is_corrupt(topic) {
                 let detail =
                     format!("the node reports topic {topic} as corrupt, but no fault corrupted it");
                 self.ctx.findings.violated("NothingAckedIsLost", detail);
             }
-            read.damaged |= corrupted;
             read_back.insert(topic, read);
         }
         read_back

@@ -1,5 +1,5 @@
 //! Checks that all options and metrics are documented, and that the simulator covers every planted
-//! bug.
+//! bug and mark.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +9,7 @@ use super::source::{read, tree};
 const CONFIGURATION: &str = "docs/reference/configuration.md";
 const METRICS: &str = "docs/reference/metrics.md";
 const BUG_TABLE: &str = "sim-tests/src/search/zoo/bugs.rs";
+const MARK_TABLE: &str = "sim-tests/src/coverage/marks.rs";
 
 /// Finds string literals that begin with `start`, and returns their leading identifier.
 fn literals<'a>(text: &'a str, start: &str) -> BTreeSet<&'a str> {
@@ -84,6 +85,17 @@ fn product_and_simulator_know_the_same_planted_bugs() {
     let product: BTreeSet<_> = sources.flat_map(|source| bugs_in_product(&source.text)).collect();
     assert!(product.len() >= 20, "{product:?}");
     assert_clean(&unmatched_bugs(&product, &bugs_in_table(&read(BUG_TABLE))));
+}
+
+#[test]
+fn product_and_simulator_know_the_same_marks() {
+    let tree = tree();
+    let sources = tree.iter().filter(|source| source.is_product());
+    let product: BTreeSet<_> =
+        sources.flat_map(|source| first_arguments(&source.text, &["rare_branch("])).collect();
+    assert!(product.len() >= 20, "{product:?}");
+    let table = read(MARK_TABLE);
+    assert_eq!(product, first_arguments(&table, &["\n    "]), "the product, and {MARK_TABLE}");
 }
 
 #[test]

@@ -70,6 +70,8 @@ struct WorkloadState {
     sessions: BTreeMap<String, u64>,
     /// The records of the inserts into the ledger.
     insert_records: BTreeMap<i64, Vec<i64>>,
+    /// The end of the furthest batch that each sink has written of each partition.
+    written_below: BTreeMap<(String, u32), u64>,
     database: Database,
     destinations: Destinations,
     counts: BTreeMap<&'static str, u64>,
@@ -92,6 +94,7 @@ impl ConnectorsWorkload {
             confirmed: 0,
             sessions: BTreeMap::new(),
             insert_records: BTreeMap::new(),
+            written_below: BTreeMap::new(),
             database: Database::default(),
             destinations: Destinations::default(),
             counts: COUNTED.into_iter().map(|event| (event, 0)).collect(),
@@ -135,6 +138,11 @@ impl ConnectorsWorkload {
         self.observer.log_world("the connectors workload stops");
         self.state().is_stopped = true;
         self.clients.spawn(Operator::new(self, FIRST_STREAM + 3).drain())
+    }
+
+    /// Returns a number that grows only if a sink gets further in a partition than ever.
+    pub(super) fn progress(&self) -> u64 {
+        self.state().written_below.values().sum()
     }
 
     /// Describes a change that a destination lacks.

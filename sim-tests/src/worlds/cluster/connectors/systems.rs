@@ -91,6 +91,13 @@ impl SystemClient {
         rejections
     }
 
+    fn on_written(&self, batch: &SinkBatch) {
+        self.shared.count("written batches", 1);
+        let mut state = self.shared.state();
+        let end = state.written_below.entry((self.name.clone(), batch.partition)).or_default();
+        *end = (batch.last_offset + 1).max(*end);
+    }
+
     fn write_object(&self, batch: &SinkBatch) {
         let name = (batch.partition, batch.first_offset, batch.last_offset);
         for message in batch.messages.iter().filter(|message| !is_redriven(message)) {
@@ -130,7 +137,7 @@ impl Connector for SystemClient {
                 LEDGER_SINK => self.write_ledger(batch, &ready),
                 _ => self.write_object(batch),
             }
-            self.shared.count("written batches", 1);
+            self.on_written(batch);
             self.travel().await?;
             if waiting.is_some() {
                 self.partial_write = Some(ready.len());

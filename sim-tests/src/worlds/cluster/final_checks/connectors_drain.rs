@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::drain::Drain;
 use super::{CONVERGE_LIMIT, DRAIN_LIMIT, poll_until};
 use crate::worlds::cluster::world::World;
 
@@ -17,13 +18,18 @@ pub(super) async fn stop_workload(world: &mut World) {
     }
     world.run_until(world.began.elapsed() + HEALED_ACTIVITY).await;
     // A worker may be at its longest backoff, which is half of the usual limit.
-    let (client, limit) = (connectors.drain(), world.began.elapsed() + DRAIN_LIMIT * 2);
-    if poll_until(world, limit, |_| client.is_finished().then_some(())).await.is_none() {
+    let mut drain = Drain::new(world, DRAIN_LIMIT * 2);
+    let client = connectors.drain();
+    poll_until(world, drain.limit(), |world| {
+        let is_done = client.is_finished() && connectors.is_database_checked();
+        (is_done || drain.is_stuck(connectors.progress(), world)).then_some(())
+    })
+    .await;
+    if !client.is_finished() {
         let detail = connectors.missing().unwrap_or("a connector cannot be deleted".to_owned());
         world.findings.violated("ConnectorsDrain", detail);
     }
-    if poll_until(world, limit, |_| connectors.is_database_checked().then_some(())).await.is_none()
-    {
+    if !connectors.is_database_checked() {
         let detail = "the source of the truncated table does not reach the end of its log";
         world.findings.violated("ConnectorsDrain", detail.to_owned());
     }

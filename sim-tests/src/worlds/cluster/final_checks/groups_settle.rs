@@ -1,10 +1,11 @@
 //! GroupsSettle and MovesFinish: after healing, the workload of a `--groups` plan comes to rest,
 //! with every message stored and consumed.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::drain::Drain;
-use super::{CONVERGE_LIMIT, poll_until};
+use super::{CONVERGE_LIMIT, DRAIN_LIMIT, poll_until};
 use crate::worlds::cluster::groups::Stage;
 use crate::worlds::cluster::world::World;
 
@@ -21,13 +22,13 @@ pub(super) async fn drain_workload(world: &mut World) {
     }
     world.run_until(world.began.elapsed() + HEALED_ACTIVITY).await;
     groups.enter(Stage::Draining);
-    let mut drain = Drain::new(world);
+    let mut drain = Drain::new(world, DRAIN_LIMIT);
     loop {
         world.run_until(world.began.elapsed() + POLL_INTERVAL).await;
         let unsettled = groups.unsettled_group(world.plan.seed).await;
         let (moving, stuck) = (groups.pending_move(), groups.stuck_producer());
         let (outstanding, count) = groups.outstanding_messages().unzip();
-        let is_late = drain.is_stuck(count, world);
+        let is_late = drain.is_stuck(Reverse(count), world);
         if is_late || [&unsettled, &moving, &stuck, &outstanding].iter().all(|one| one.is_none()) {
             unsettled.into_iter().for_each(|detail| findings.violated("GroupsSettle", detail));
             moving.into_iter().for_each(|detail| findings.violated("MovesFinish", detail));

@@ -29,9 +29,10 @@ pub(super) async fn stop_workload(world: &mut World) {
     if poll_until(world, limit, |_| kafka.is_idle().then_some(())).await.is_none() {
         return findings.violated("EveryRequestResolves", "a Kafka client is stuck".to_owned());
     }
-    let (reader, mut drain) = (kafka.read_back(), Drain::new(world));
+    let reader = kafka.read_back();
+    let mut drain = Drain::new(world, DRAIN_LIMIT);
     poll_until(world, drain.limit(), |world| {
-        (reader.is_finished() || drain.is_stuck(kafka.awaited(), world)).then_some(())
+        (reader.is_finished() || drain.is_stuck(kafka.progress(), world)).then_some(())
     })
     .await;
     if !reader.is_finished() {

@@ -102,6 +102,8 @@ struct WorkloadState {
     running: usize,
     /// The invariant that the final reader waits for, and what is missing.
     awaited: Option<(&'static str, String)>,
+    /// The furthest position of everything that the read-back has waited for.
+    furthest: BTreeMap<String, i64>,
     records: RecordHistory,
     generations: GenerationHistory,
     processors: ProcessorsState,
@@ -276,6 +278,18 @@ impl KafkaWorkload {
     pub(super) fn awaited(&self) -> (&'static str, String) {
         let unanswered = || ("TransactionsEnd", "a request gets no response".to_owned());
         self.state().awaited.clone().unwrap_or_else(unanswered)
+    }
+
+    /// Returns a number that grows only if the client of `read_back` gets further than ever.
+    pub(super) fn progress(&self) -> i128 {
+        self.state().furthest.values().map(|position| i128::from(*position) + 1).sum()
+    }
+
+    /// Records the position that a reader or an offset has reached during the read-back.
+    fn on_progress(&self, what: String, position: i64) {
+        let mut state = self.state();
+        let furthest = state.furthest.entry(what).or_default();
+        *furthest = position.max(*furthest);
     }
 
     /// Kills the clients, and returns how often each event occurred.

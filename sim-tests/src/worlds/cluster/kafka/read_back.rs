@@ -11,6 +11,7 @@ use super::client::{BACKOFF_MS, Client};
 use super::processors::{PROCESSORS, VANISHING_SLOT, coordinator};
 use super::{INPUT, KafkaWorkload};
 use crate::invariants::kafka::{FetchedRecord, RESULTS, Reader, TABLE, TopicPartition};
+use crate::invariants::wording::{list, topic_partition};
 use crate::time::elapsed;
 
 /// Time that the compaction before the read-back gets.
@@ -93,7 +94,9 @@ impl Client {
         let timeout = Duration::from_millis(self.shared.plan.transaction_timeout_ms);
         let mut deadline = Deadline::new(timeout + TIMEOUT_SLACK);
         for partition in self.shared.partitions().into_iter().filter(|one| *one != INPUT) {
-            let awaited = format!("the last stable offset of {partition:?} stays below the end");
+            let name = topic_partition(partition);
+            let awaited = format!("the last stable offset of {name} stays below the end");
+            self.shared.on_progress(format!("transactions of {name}"), 0);
             loop {
                 let is_late = deadline.has_passed(&self.shared);
                 match self.fetch(partition, 0).await {
@@ -119,6 +122,7 @@ impl Client {
             let Some(offset) = self.shared.state().records.first_superseded(&log) else {
                 return self.shared.count("unrequested compactions", 1);
             };
+            self.shared.on_progress("compaction".to_owned(), offset);
             let detail = format!("the superseded record at {offset} of {TABLE} stays");
             if is_late {
                 let detail = format!("{detail} for longer than {COMPACTION_LIMIT:?}");
@@ -174,20 +178,25 @@ impl Client {
         let members = BTreeSet::from_iter(group.members.iter().map(|one| one.member_id.clone()));
         if group.group_state.as_str() != "Stable" || members != live || !is_complete {
             let state = group.group_state;
-            return Err(format!("the group is {state} with {members:?}, and {live:?} take part"));
+            let members = list(&members);
+            let live = list(&live);
+            return Err(format!("the group is {state} with {members}, but {live} take part"));
         }
         let assignments = group.members.into_iter().map(|one| one.member_assignment);
         let assignments = assignments.filter_map(|data| PROCESSORS.decode_assignment(data));
         let mut owned: Vec<_> = assignments.flat_map(|(partitions, _)| partitions).collect();
         owned.sort_unstable();
         if owned != PROCESSORS.partitions {
-            return Err(format!("the members of the stable group own {owned:?}"));
+            let owned = list(owned.into_iter().map(topic_partition));
+            return Err(format!("the members of the stable group own {owned}"));
         }
         for &partition in PROCESSORS.partitions {
             let offset = self.stable_offset(PROCESSORS.name, partition).await;
-            let offset = offset.ok_or(format!("{partition:?} has no stable offset"))?.max(0);
+            let name = topic_partition(partition);
+            let offset = offset.ok_or(format!("{name} has no stable offset"))?.max(0);
+            self.shared.on_progress(format!("group in {name}"), offset);
             if self.fetch(partition, offset).await.is_none_or(|page| offset < page.end) {
-                return Err(format!("the group stays at offset {offset} of {partition:?}"));
+                return Err(format!("the group stays at offset {offset} of {name}"));
             }
         }
         Ok(())
@@ -200,16 +209,19 @@ impl Client {
 
     /// Reads a partition up to its end.
     pub(super) async fn read_log(&mut self, partition: TopicPartition) -> Vec<FetchedRecord> {
-        let (mut log, mut from) = (Vec::new(), 0);
+        let name = topic_partition(partition);
+        let mut log = Vec::new();
+        let mut from = 0;
         loop {
             if let Some(page) = self.fetch(partition, from).await {
                 log.extend(page.records);
                 from = page.next;
+                self.shared.on_progress(format!("reader of {name}"), from);
                 if from >= page.end {
                     return log;
                 }
             }
-            let awaited = format!("a committed reader stays at offset {from} of {partition:?}");
+            let awaited = format!("a committed reader stays at offset {from} of {name}");
             self.wait_while_violated("TransactionsEnd", &awaited).await;
         }
     }

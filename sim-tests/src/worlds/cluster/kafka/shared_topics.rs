@@ -184,6 +184,7 @@ impl Client {
         for (reader, from) in [(Reader::Subscription, 0), (Reader::Mqtt, subscribed)] {
             for &id in committed.range(from..) {
                 while !self.shared.state().received.contains(&(reader, id)) {
+                    self.shared.on_progress(reader.to_string(), id as i64);
                     let awaited = format!("{reader} lacks the committed record {id} of {SPLIT}");
                     self.wait_while_violated("CommittedReachesEveryReader", &awaited).await;
                 }

@@ -4,9 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::plan::SimRng;
 use crate::worlds::cluster::plan::ClusterPlan;
+use crate::worlds::cluster::small_limits::LOSSY_LINK_PERMILLE;
 
 /// RNG stream of the lasting faults.
 const STREAM: u64 = 19_500;
+/// The shortest transaction timeout that suffices over lossy, relayed links.
+const RELAYED_TIMEOUT_MS: u64 = 8_000;
 
 /// A fault that stays after the others have healed. Each number selects among the possible targets.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -72,6 +75,12 @@ impl ClusterPlan {
         let mut rng = SimRng::new(self.seed, STREAM);
         let count = rng.pick(&[1, 1, 2, 2, 3]);
         self.lasting = (0..count).map(|_| LastingFault::sample(&mut rng)).collect();
+        let is_lossy = self.link.loss_permille >= LOSSY_LINK_PERMILLE;
+        if let Some(kafka) = self.kafka.as_mut().filter(|kafka| kafka.is_kafka_4 && is_lossy) {
+            // With KIP-890, each partition takes a round trip to the coordinator. Over lossy,
+            // relayed links, every transaction would time out before it could commit.
+            kafka.transaction_timeout_ms = kafka.transaction_timeout_ms.max(RELAYED_TIMEOUT_MS);
+        }
         self
     }
 }

@@ -145,7 +145,7 @@ pub(super) fn topic_number(topic: &TopicName) -> u32 {
 }
 
 /// Builds a publish request. The payload is the id.
-pub(super) fn build_request(
+pub(crate) fn build_request(
     source: Source,
     id: &str,
     topic: &TopicName,

@@ -2,6 +2,7 @@
 //! NotBeforeDelay, OnlyWanted, KeyOrder and DeadLettersOnce.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use sprawl_core::broker::log::{Body, Draft, Record};
 use sprawl_core::broker::request::Delivered;
@@ -66,6 +67,12 @@ impl MessageHistory {
             .published
             .get(id)
             .is_none_or(|one| history.subscribed[name].matches_filter(&one.attributes))
+    }
+
+    /// Whether the first attempt to publish a message was sent by `time`.
+    pub(super) fn was_sent_by(&self, id: &str, time: Duration) -> bool {
+        let history = self.history();
+        history.published.get(id).is_some_and(|one| Duration::from_millis(one.sent_ms) <= time)
     }
 
     /// Whether subscribers nack every delivery of a message.

@@ -21,6 +21,7 @@ use sprawl_core::ids::TopicName;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+pub(super) use attributes::build_request;
 pub(super) use reading::{describe_partition, fetch};
 pub(super) use subscribing::{SubscriberCounts, Subscribers};
 
@@ -31,6 +32,7 @@ use super::plan::ClusterPlan;
 use crate::history::History;
 use crate::invariants::{Findings, PublishHistory, check_batch};
 use crate::plan::SimRng;
+use crate::time::elapsed;
 
 /// Number of topics that the workload uses.
 pub(super) const TOPICS: u64 = 6;
@@ -287,7 +289,8 @@ impl MessageHistory {
         pending: &mut Vec<(String, TopicName)>,
         uncertain: &mut BTreeSet<String>,
     ) {
-        let (disruptions, sent_at) = (machine.disruptions(), Instant::now());
+        let disruptions = machine.disruptions();
+        let sent_at = elapsed();
         let outcomes = match tokio::time::timeout(RESPONSE_TIMEOUT, responses).await {
             Ok(outcomes) => outcomes,
             Err(_) => {

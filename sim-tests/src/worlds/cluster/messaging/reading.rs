@@ -93,7 +93,8 @@ impl MessageHistory {
         }
         let mut sent = self.lock();
         sent.outcomes = sent.compare(&found, (&trusted, gone), &self.findings);
-        (sent.found, sent.trusted) = (found, trusted.into_keys().collect());
+        sent.found = found;
+        sent.trusted = trusted;
         check_pipeline(&sent.pipelined, &sent, &self.findings);
     }
 

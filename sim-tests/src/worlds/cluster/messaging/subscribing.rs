@@ -21,9 +21,10 @@ use super::attributes::now_ms;
 use super::deliveries::{Pull, core_filter};
 use super::reading::fetch;
 use super::{MessageHistory, RESPONSE_TIMEOUT, topic};
-use crate::invariants::{MessagePosition, PullContext, SubscriptionHistory};
+use crate::invariants::{Confirmation, MessagePosition, PullContext, SubscriptionHistory};
 use crate::plan::SimRng;
 use crate::worlds::cluster::machine::{Machine, MachineState};
+use crate::worlds::cluster::native::{SoleLeaders, sole_leaders};
 use crate::worlds::cluster::subscribers::ClusterSubscriber;
 
 /// Longest time that a pull waits for a message.
@@ -59,8 +60,6 @@ pub(crate) struct Subscribers {
 struct Inner {
     subscriptions: BTreeMap<String, SubscriptionHistory>,
     topics: BTreeMap<String, BTreeSet<TopicName>>,
-    /// The leader epoch of each partition, and when it was last seen to change.
-    epochs: BTreeMap<PartitionId, (Epoch, Option<u64>)>,
     counts: SubscriberCounts,
     finished: bool,
 }
@@ -147,22 +146,26 @@ impl Subscribers {
         }
     }
 
-    /// Returns a partition's current leader epoch, as the context of a pull sent at `asked_ms`.
-    fn pull_context(&self, partition: PartitionId, asked_ms: u64) -> PullContext {
-        let (view, now_ms) = (self.messages.observer.newest_view(), self.now_ms());
+    /// Returns the context of a pull that was sent at `asked_ms`.
+    fn pull_context(
+        &self,
+        partition: PartitionId,
+        asked_ms: u64,
+        leaders: &SoleLeaders,
+    ) -> PullContext {
+        let view = self.messages.observer.newest_view();
         let epoch = view.partitions.get(&partition).map_or(Epoch(1), |known| known.epoch);
-        let mut inner = self.lock();
-        let first = (epoch, (epoch > Epoch(1)).then_some(now_ms));
-        let known = inner.epochs.entry(partition).or_insert(first);
-        if known.0 != epoch {
-            *known = (epoch, Some(now_ms));
-        }
-        PullContext { asked_ms, epoch: epoch.0, epoch_since_ms: known.1 }
+        PullContext { asked_ms, epoch: epoch.0, leader: leaders.get(&partition).copied() }
+    }
+
+    fn sole_leaders(&self) -> SoleLeaders {
+        let is_subscribed = |topic: &TopicName| topic.as_str().starts_with("mail.");
+        sole_leaders(&self.messages.endpoints, &self.messages.observer, is_subscribed)
     }
 
     /// Returns the read-back messages that subscriptions have not settled, each with the invariant
-    /// that it violates. Undelivered messages of an early-acknowledging topic are exempt if their
-    /// partition had an election on trust.
+    /// that it violates. An undelivered message of an early-acknowledging topic is exempt if it was
+    /// published before an election on trust.
     fn outstanding(&self, dead_lettered: &DeadLettered) -> Vec<(&'static str, String)> {
         let sent = self.messages.lock();
         let mut inner = self.lock();
@@ -173,8 +176,8 @@ impl Subscribers {
                 if !topics.contains(topic) {
                     continue;
                 }
-                let trusted = sent.trusted.contains(&(topic.clone(), *partition));
-                let trusted = trusted && sent.early.contains(topic);
+                let trusted_at = sent.trusted.get(&(topic.clone(), *partition));
+                let trusted_at = trusted_at.filter(|_| sent.early.contains(topic));
                 for (id, &offset) in messages {
                     let position = (topic.clone(), *partition, offset);
                     let invariant =
@@ -186,7 +189,8 @@ impl Subscribers {
                         continue;
                     }
                     // The subscription's start position may have been lost before it was synced.
-                    if count == 0 && trusted {
+                    let is_older = |at: &Duration| self.messages.was_sent_by(id, *at);
+                    if count == 0 && one.latest && trusted_at.is_some_and(is_older) {
                         exempt += 1;
                         continue;
                     }
@@ -325,6 +329,15 @@ impl SubscriberClient {
         response.ok()
     }
 
+    /// Like `request`, and also returns the leaders that had no rival while it was under way.
+    async fn request_of_leaders(&mut self, request: Request) -> (Option<Response>, SoleLeaders) {
+        let mut leaders = self.shared.sole_leaders();
+        let response = self.request(request).await;
+        let still = self.shared.sole_leaders();
+        leaders.retain(|partition, epoch| still.get(partition) == Some(epoch));
+        (response, leaders)
+    }
+
     /// Pulls a batch of messages, and checks each delivery.
     async fn pull(&mut self) -> Vec<Delivered> {
         let count_max = if self.is_healed() { CATCH_UP } else { self.plan.max as usize };
@@ -338,7 +351,7 @@ impl SubscriberClient {
         } else {
             Request::Pull { subscription, count_max, wait }
         };
-        let response = self.request(request).await;
+        let (response, leaders) = self.request_of_leaders(request).await;
         // An abandoned pull releases its messages if its client has timed out, or if it fails to
         // read them from the object store. They then follow those of later pulls.
         let took_ms = self.shared.now_ms() - asked_ms;
@@ -349,18 +362,18 @@ impl SubscriberClient {
         }
         let Some(Response::Pulled(batch)) = response else { return Vec::new() };
         for one in &batch {
-            self.on_delivery(one, batch.len(), asked_ms, &pull);
+            let pulled = self.shared.pull_context(one.token.partition, asked_ms, &leaders);
+            self.on_delivery(one, batch.len(), pulled, &pull);
         }
         batch
     }
 
     /// Checks a delivery: NoPhantom, NoCorruptByteServed, CommittedIsImmutable, and the rules of
     /// the subscription.
-    fn on_delivery(&self, one: &Delivered, batch_size: usize, asked_ms: u64, pull: &Pull) {
+    fn on_delivery(&self, one: &Delivered, batch_size: usize, pulled: PullContext, pull: &Pull) {
         let messages = &self.shared.messages;
         let mut found = BTreeMap::new();
         messages.check_delivery(&self.name, one, pull, &mut found);
-        let pulled = self.shared.pull_context(one.token.partition, asked_ms);
         for (id, offset) in &found {
             if !messages.lock().attempted.contains(id) {
                 messages.findings.violated(
@@ -442,8 +455,8 @@ impl SubscriberClient {
         }
         let tokens = batch.iter().map(|one| one.token).collect();
         let (subscription, settlement) = (self.id.clone(), Settlement::Ack);
-        let response =
-            self.request(Request::Settle { subscription, tokens, verdict: settlement }).await;
+        let request = Request::Settle { subscription, tokens, verdict: settlement };
+        let (response, leaders) = self.request_of_leaders(request).await;
         let now_ms = self.shared.now_ms();
         let is_unclear = matches!(response, None | Some(Response::Unknown));
         let (at_ms, expired) = if let Some(Response::Settled { expired, .. }) = response {
@@ -465,7 +478,9 @@ impl SubscriberClient {
         for one in batch.iter().filter(|one| !expired.contains(&one.token)) {
             let Ok(Body::Message(Draft { envelope, .. })) = one.record.body() else { continue };
             let position = (one.topic.clone(), one.partition, one.record.header().offset);
-            delivered.on_acknowledged(position, envelope.id.as_str(), at_ms);
+            let leader = leaders.get(&one.token.partition).copied();
+            let confirmed = at_ms.map(|at_ms| Confirmation { at_ms, leader });
+            delivered.on_acknowledged(position, envelope.id.as_str(), confirmed);
         }
     }
 }

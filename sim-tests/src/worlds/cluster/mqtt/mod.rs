@@ -19,17 +19,18 @@ use madsim::runtime::{Handle, NodeHandle};
 use rmqtt_codec::types::QoS;
 
 use client::Client;
-use fleet::{ClockError, FleetState};
+use fleet::FleetState;
 
 use super::endpoints::Endpoints;
 use super::mqtt_plan::MqttPlan;
 use super::observer::ClusterObserver;
 use super::plan::ClusterPlan;
 use super::secure_process::ADMIN_TOKEN;
-use crate::invariants::{Findings, wording};
+use crate::invariants::ClockError;
 use crate::invariants::mqtt::{
     ConnectionHistory, ConnectionIndex, DeliveryHistory, RetainedHistory, RetainedValues,
 };
+use crate::invariants::{Findings, wording};
 
 /// RNG streams of the first client, and of the first reader at the end of the run.
 const FIRST_STREAM: u64 = 72_000;
@@ -112,7 +113,7 @@ impl MqttWorkload {
             plan: Arc::new(plan.clone()),
             seed,
             token,
-            clock_error: ClockError::of(cluster),
+            clock_error: cluster.clock_error(),
             endpoints,
             findings,
             observer,

@@ -6,6 +6,7 @@ mod node_trace;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use sprawl_core::cluster::metadata::{IsrMember, IsrState, View};
 use sprawl_core::ids::{DiskId, NodeId, PartitionId, TopicName};
@@ -14,12 +15,13 @@ use sprawl_core::testing::placement_checker::PlacementChecker;
 use sprawl_core::testing::raft_model::{RaftCounts, RaftEvent, RaftModel, Voters};
 use sprawl_io::raft::PendingEffects;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 pub(super) use node_trace::NodeTrace;
 
+use super::aimed::{AimedFault, MarkTriggers, Strike};
 use super::event::Event;
 use super::phase_trigger::PhaseTriggers;
+use crate::coverage::marks::MarkCounts;
 use crate::coverage::{CoverageCounts, Phase};
 use crate::event_log::{EventLog, LineKind, MachineStatus};
 use crate::explain;
@@ -80,8 +82,9 @@ struct ObserverState {
     newest: (Arc<View>, BTreeSet<DiskId>, u64),
     moves: Moves,
     phases: PhaseTriggers,
+    marks: MarkTriggers,
     /// The time of each partition's last election on trust (of a possibly incomplete replica).
-    trusted: BTreeMap<PartitionId, Instant>,
+    trusted: BTreeMap<PartitionId, Duration>,
     fired: Vec<&'static str>,
     /// Corrupted replicas, as partition and machine.
     corrupt: BTreeSet<(PartitionId, usize)>,
@@ -122,6 +125,7 @@ impl ClusterObserver {
             newest: Default::default(),
             moves: Moves::default(),
             phases: PhaseTriggers::default(),
+            marks: MarkTriggers::default(),
             trusted: BTreeMap::new(),
             fired: Vec::new(),
             corrupt: BTreeSet::new(),
@@ -208,6 +212,22 @@ impl ClusterObserver {
         self.lock().phases.arm(phase, passes)
     }
 
+    /// Makes faults wait for their marks. The result is notified when one is due.
+    pub(super) fn arm_marks(&self, faults: &[AimedFault]) -> Arc<tokio::sync::Notify> {
+        let marks = &mut self.lock().marks;
+        marks.armed = faults.to_vec();
+        marks.on_due.clone()
+    }
+
+    /// Returns the aimed faults that have become due since the last call.
+    pub(super) fn take_strikes(&self) -> Vec<Strike> {
+        std::mem::take(&mut self.lock().marks.due)
+    }
+
+    pub(super) fn marks(&self) -> MarkCounts {
+        self.lock().marks.counts.clone()
+    }
+
     pub(super) fn on_trigger_fired(&self, machine: usize, what: &Event) {
         self.log_world(&format!("trigger fired on machine {machine}: {what:?}"));
         self.on_fault(what.class());
@@ -270,7 +290,7 @@ impl ClusterObserver {
     }
 
     /// Returns the time of a partition's last election on trust (of a possibly incomplete replica).
-    pub(super) fn trusted_at(&self, partition: PartitionId) -> Option<Instant> {
+    pub(super) fn trusted_at(&self, partition: PartitionId) -> Option<Duration> {
         self.lock().trusted.get(&partition).copied()
     }
 
@@ -490,7 +510,7 @@ impl ObserverState {
                 }
                 let before = old.map_or(0, |old| old.trusted);
                 if new.trusted > before {
-                    self.trusted.insert(*id, Instant::now());
+                    self.trusted.insert(*id, elapsed());
                 }
             }
             (*newest, *down) = (view.clone(), found);

@@ -99,6 +99,7 @@ impl Trace<Control> for NodeTrace {
 
     fn handled(&self, control: &Control, effects: &[ControlEffect]) {
         let mut state = self.observer.lock();
+        state.marks.on_step(self.machine);
         state.event_log.record(effects);
         for effect in effects {
             match effect {
@@ -185,6 +186,7 @@ impl Trace<Shard> for NodeTrace {
 
     fn handled(&self, shard: &Shard, effects: &[ShardEffect]) {
         let mut state = self.observer.lock();
+        state.marks.on_step(self.machine);
         state.event_log.record(effects);
         state.event_log.print_shard_effects(self.machine, shard.id(), effects);
         let ObserverState { phases, newest, removals, leaders, findings, .. } = &mut *state;
@@ -219,6 +221,7 @@ impl Trace<TaskHost> for NodeTrace {
 
     fn handled(&self, host: &TaskHost, effects: &[TaskEffect]) {
         let mut state = self.observer.lock();
+        state.marks.on_step(self.machine);
         state.event_log.record(effects);
         state.event_log.print_task_effects(self.machine, effects);
         BoundsHold::on_step(host, &state.findings);

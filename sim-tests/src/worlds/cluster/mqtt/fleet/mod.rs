@@ -10,16 +10,14 @@ use std::time::Duration;
 
 use super::MqttWorkload;
 use super::client::Client;
+use crate::invariants::ClockError;
 use crate::invariants::Findings;
 use crate::invariants::mqtt::{EchoHistory, Inventory, Note};
 use crate::time::elapsed;
 use crate::worlds::cluster::machine::{Machine, MachineState};
-use crate::worlds::cluster::plan::ClusterPlan;
 
 /// RNG stream of the first client. Every later client id takes the next one.
 const FIRST_STREAM: u64 = 72_000_000;
-/// The error of cluster time, which nodes estimate from round trips.
-const SAMPLING_ERROR: Duration = Duration::from_millis(250);
 
 /// The events that the fleet counts. Each must occur in a sweep.
 pub(super) const COUNTED: [&str; 9] = [
@@ -33,13 +31,6 @@ pub(super) const COUNTED: [&str; 9] = [
     "shared deliveries",
     "unsubscribes",
 ];
-
-/// The most by which the clocks of a plan can disagree.
-#[derive(Clone, Copy)]
-pub(super) struct ClockError {
-    jumps: Duration,
-    drift_ppm: u64,
-}
 
 /// The state that the fleet's clients share with the final checks.
 #[derive(Default)]
@@ -57,19 +48,6 @@ pub(super) struct FleetState {
 }
 
 impl ClockError {
-    pub(super) fn of(plan: &ClusterPlan) -> Self {
-        let jumps = plan.faults.iter().filter_map(|fault| fault.what.clock_jump_ms());
-        let jumps = Duration::from_millis(jumps.map(i64::unsigned_abs).sum());
-        Self { jumps, drift_ppm: plan.drift_ppm }
-    }
-
-    /// Returns the bound for an interval that one node starts, and another ends within `interval`
-    /// from now. One clock may be fast while the other is slow.
-    fn within(self, interval: Duration) -> Duration {
-        let drift = (elapsed() + interval).as_secs_f64() * self.drift_ppm as f64 / 1e6;
-        self.jumps + Duration::from_secs_f64(2.0 * drift) + SAMPLING_ERROR
-    }
-
     /// Returns a time by which every node regards a message as expired that is stored by now.
     fn expired_by(self, expiry_secs: u32) -> Duration {
         let expiry = Duration::from_secs(expiry_secs.into());

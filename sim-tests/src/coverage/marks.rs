@@ -1,0 +1,43 @@
+//! The marks on rare branches of the product, and how often runs have hit them.
+
+use std::collections::BTreeMap;
+
+/// The marks of replication, failover, repair and tiering, which the partitions world can reach.
+pub(crate) const PARTITION_MARKS: &[&str] = &[
+    "backfill-refused",
+    "backfill-written",
+    "election-on-trust",
+    "entry-repaired",
+    "entry-unavailable",
+    "follower-diverged",
+    "follower-truncates",
+    "handover-begun",
+    "isr-addition-proposed",
+    "isr-removal-proposed",
+    "leader-fenced",
+    "manifest-changed",
+    "recovery-resumed",
+    "short-log-queried-again",
+    "snapshot-installed",
+    "snapshot-started",
+];
+
+/// The marks that need a workload of the cluster world.
+const WORKLOAD_MARKS: &[&str] = &[
+    "classic-rebalance-begun",
+    "compaction-ended",
+    "ending-transaction-loaded",
+    "job-replacement-advanced",
+    "member-expired",
+    "producer-fenced",
+    "range-ceded",
+    "will-published",
+];
+
+/// The number of hits of each mark that was hit.
+pub(crate) type MarkCounts = BTreeMap<&'static str, u64>;
+
+/// Returns the names of all marks.
+pub(crate) fn all_marks() -> Vec<&'static str> {
+    [PARTITION_MARKS, WORKLOAD_MARKS].concat()
+}

@@ -1,0 +1,184 @@
+//! A model of the archive: the segments in the object store, and the work of the archive client.
+
+use std::collections::BTreeMap;
+
+use sprawl_core::broker::event::{ArchiveDone, ArchiveWork, RemoteRead, ShardInput};
+use sprawl_core::broker::log::{Record, Segment};
+use sprawl_core::error::ReadFailure;
+use sprawl_core::ids::{EntryIndex, Epoch, PartitionId, ReadId};
+
+use super::World;
+use super::metadata::CLUSTER;
+use super::node::{NodeInput, scan};
+use crate::env::disk::SimStorage;
+use crate::invariants::{Findings, ObjectState, TierChecker};
+
+const UNAVAILABLE: &str = "status 503";
+
+pub(super) enum ArchiveRequest {
+    Work { partition: PartitionId, number: u64, work: ArchiveWork },
+    Read { read: ReadId, partition: PartitionId, segment: Segment, wanted: RemoteRead },
+}
+
+pub(super) struct ArchiveModel {
+    /// The entries of each segment, by the name of its object.
+    objects: BTreeMap<String, Vec<Record>>,
+    findings: Findings,
+}
+
+impl World {
+    /// Sends a request to the object store. It takes effect halfway to its response.
+    pub(super) fn use_archive(&mut self, machine: usize, request: ArchiveRequest) {
+        let plan = self.plan.archive.expect("only a node with an object store uses one");
+        let delay = self.latency(plan.latency_us_max);
+        self.post(machine, delay, NodeInput::Archive(request));
+    }
+
+    pub(super) fn serve_archive_request(&mut self, machine: usize, request: ArchiveRequest) {
+        let plan = self.plan.archive.expect("only a node with an object store uses one");
+        let is_lost = !self.is_healed && self.rng.chance(plan.failure_percent);
+        let response = match request {
+            ArchiveRequest::Work { partition, number, work } => {
+                let storage = self.process(machine).storage.clone();
+                let result = self.archive.execute(&storage, partition, number, work);
+                let result = if is_lost { Err(UNAVAILABLE.to_owned()) } else { result };
+                ShardInput::Archived { partition, number, result }
+            }
+            ArchiveRequest::Read { read, partition, segment, wanted } => {
+                let result = self.archive.read(partition, &segment, wanted);
+                let result = if is_lost { Err(UNAVAILABLE.to_owned()) } else { result };
+                let failure = |reason| ReadFailure { partition, index: EntryIndex(0), reason };
+                ShardInput::ReadDone { read, result: result.map_err(failure) }
+            }
+        };
+        let delay = self.latency(plan.latency_us_max);
+        self.post(machine, delay, NodeInput::Shard(response));
+    }
+}
+
+impl ArchiveModel {
+    pub(super) fn new(is_used: bool, findings: Findings) -> Self {
+        findings.lock().tiers = is_used.then(TierChecker::default);
+        Self { objects: BTreeMap::new(), findings }
+    }
+
+    fn execute(
+        &mut self,
+        storage: &SimStorage,
+        partition: PartitionId,
+        number: u64,
+        work: ArchiveWork,
+    ) -> Result<ArchiveDone, String> {
+        match work {
+            ArchiveWork::Put { epoch, first, below, bytes_max } => {
+                let mut records = match scan(storage, partition, first, bytes_max as usize) {
+                    Ok(records) => records,
+                    Err(failure) => return Ok(ArchiveDone::Unread(failure)),
+                };
+                let indexes = (first.0..below.0).zip(&records);
+                let consecutive = indexes.take_while(|(at, record)| record.header().index.0 == *at);
+                records.truncate(consecutive.count());
+                let Some(segment) = segment_of(epoch, &records) else {
+                    let reason = "the entry is missing".to_owned();
+                    return Ok(ArchiveDone::Unread(ReadFailure {
+                        partition,
+                        index: first,
+                        reason,
+                    }));
+                };
+                self.put(partition, &segment, records);
+                Ok(ArchiveDone::Put(Box::new(segment)))
+            }
+            // No topic is compacted by key, so this only merges small segments.
+            ArchiveWork::Compact { epoch, segments, .. } => {
+                let mut records = Vec::new();
+                for segment in &segments {
+                    records.extend_from_slice(self.get(partition, segment)?);
+                }
+                let merged = segment_of(epoch, &records).ok_or("there is nothing to merge")?;
+                let merged = Segment { compaction: number, ..merged };
+                self.put(partition, &merged, records);
+                Ok(ArchiveDone::Compacted(vec![merged]))
+            }
+            ArchiveWork::Confirm { segments, .. } => {
+                let stored = segments.iter().take_while(|one| self.get(partition, one).is_ok());
+                let last = stored.last().ok_or("the first segment does not exist")?;
+                Ok(ArchiveDone::Seen(last.last.next()))
+            }
+            ArchiveWork::Sweep { epoch, named } => {
+                let named: Vec<_> = named.iter().map(|one| one.name(CLUSTER, partition)).collect();
+                let prefix = Segment::prefix(CLUSTER, partition);
+                self.remove(|name| {
+                    name.starts_with(&prefix)
+                        && Segment::epoch_of(name).is_some_and(|uploaded| uploaded < epoch)
+                        && !named.contains(name)
+                });
+                Ok(ArchiveDone::Done)
+            }
+            ArchiveWork::Remove { segments } => {
+                let names: Vec<_> = segments.iter().map(|it| it.name(CLUSTER, partition)).collect();
+                self.remove(|name| names.contains(name));
+                Ok(ArchiveDone::Done)
+            }
+            // Only a restore reads these checkpoints.
+            ArchiveWork::Keep { .. } => Ok(ArchiveDone::Done),
+            ArchiveWork::Restore { .. }
+            | ArchiveWork::Abandon
+            | ArchiveWork::PutSurvivors { .. }
+            | ArchiveWork::CompactWithout { .. } => {
+                panic!("no client of this world causes the operation {work:?}")
+            }
+        }
+    }
+
+    fn read(
+        &self,
+        partition: PartitionId,
+        segment: &Segment,
+        wanted: RemoteRead,
+    ) -> Result<Vec<Record>, String> {
+        let RemoteRead::Messages { from, count_max, .. } = wanted else {
+            panic!("no client of this world reads by time");
+        };
+        let records = self.get(partition, segment)?.iter();
+        Ok(records.filter(|record| record.count_from(from) > 0).take(count_max).cloned().collect())
+    }
+
+    fn get(&self, partition: PartitionId, segment: &Segment) -> Result<&[Record], String> {
+        let name = segment.name(CLUSTER, partition);
+        let records = self.objects.get(&name).map(Vec::as_slice);
+        records.ok_or_else(|| format!("the object {name} does not exist"))
+    }
+
+    fn put(&mut self, partition: PartitionId, segment: &Segment, records: Vec<Record>) {
+        let name = segment.name(CLUSTER, partition);
+        self.findings.tiers(|tiers| tiers.on_object(&name, ObjectState::Stored));
+        self.objects.insert(name, records);
+    }
+
+    fn remove(&mut self, is_selected: impl Fn(&String) -> bool) {
+        for (name, _) in self.objects.extract_if(.., |name, _| is_selected(name)) {
+            self.findings.tiers(|tiers| tiers.on_object(&name, ObjectState::Removed));
+        }
+    }
+}
+
+/// Describes consecutive entries as a segment. Returns `None` if there are none.
+fn segment_of(epoch: Epoch, records: &[Record]) -> Option<Segment> {
+    let first = records.first()?.header();
+    let last = records.last()?;
+    let log_bytes = records.iter().map(|record| record.len() as u64).sum();
+    Some(Segment {
+        epoch,
+        first: first.index,
+        last: last.header().index,
+        start: first.offset,
+        end: last.end(),
+        from: first.time,
+        to: last.header().time,
+        log_bytes,
+        object_bytes: log_bytes,
+        messages: last.end().0 - first.offset.0,
+        compaction: 0,
+    })
+}
