@@ -319,7 +319,12 @@ impl Acceptor<'_> {
             };
             Box::pin(self.stream(listener.socket, security, slots, front_end.clone()))
         });
-        futures_util::future::select_all(loops.collect::<Vec<_>>()).await.0
+        let mut serving = futures_util::future::select_all(loops.collect::<Vec<_>>());
+        tokio::select! {
+            biased;
+            ended = &mut serving => ended.0,
+            () = front_end.mqtt.watch_once_in_use() => serving.await.0,
+        }
     }
 
     /// Serves `router` over HTTP, with TLS if it is configured.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::http::{get, read_all, request};
+use crate::http::{expect_ok, get, read_all, request};
 use crate::process::{Node, SPRAWL, command, eventually, run};
 use crate::sprawlctl::stderr_of;
 use crate::sprawlctl_admin::{fails, json_output, succeeds};
@@ -191,4 +191,18 @@ fn retained_messages_are_filtered_and_their_deletion_is_audited() {
         page["events"].get(0).cloned()
     });
     assert_eq!(event["resource"], "/mqtt/retained?name=a%2F1");
+}
+
+#[test]
+fn message_is_retained_before_any_client_has_connected() {
+    let (_folder, node) = start(&["--mqtt-port=0"]);
+    let at = &node.address;
+    let headers = json!({"mqtt-retain": "1"});
+    let message = json!({"topic": "mqtt", "key": "a/1", "payload": "42", "headers": headers});
+    expect_ok(&request(at, "POST", "/publish", &message.to_string()));
+    eventually("the retained message", || {
+        let listed = get(at, "/mqtt/retained");
+        (listed.status == 200 && listed.json().to_string().contains("a/1")).then_some(())
+    });
+    succeeds(at, "mqtt delete-retained a/1");
 }

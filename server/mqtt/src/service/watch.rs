@@ -2,14 +2,37 @@
 
 use std::time::Duration;
 
-use sprawl_core::tasks::mqtt::{SESSIONS_PARTITIONS, SessionReply, SessionRequest, Watch};
+use sprawl_core::level::MQTT_LEVEL;
+use sprawl_core::tasks::mqtt::{
+    SESSIONS_PARTITIONS, SessionReply, SessionRequest, Watch, sessions_topic, sessions_topic_config,
+};
 
 use crate::Mqtt;
 
 /// The pause after a failed call.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The interval at which a node without clients checks whether a mapped topic exists.
+const TOPIC_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Mqtt {
+    /// Starts the session task and the calls once a mapped topic exists, because other protocols
+    /// can publish retained messages before any client connects (rule H8). Until then, the cluster
+    /// stays empty, so that a backup can be restored into it.
+    #[doc(hidden)]
+    pub async fn watch_once_in_use(&self) {
+        let mapped = self.settings().topics();
+        let is_in_use = || {
+            let view = self.service.view();
+            view.level >= MQTT_LEVEL && mapped.iter().any(|topic| view.topics.contains_key(topic))
+        };
+        while !is_in_use()
+            || self.ensure_topic(sessions_topic(), sessions_topic_config()).await.is_err()
+        {
+            tokio::time::sleep(TOPIC_POLL_INTERVAL).await;
+        }
+        self.ensure_watching();
+    }
+
     /// Starts the calls, unless they are running. They end at shutdown.
     pub(super) fn ensure_watching(&self) {
         if std::mem::replace(&mut self.state.hub.lock().is_watching, true) {

@@ -21,7 +21,7 @@ use crate::{Caller, ErrorKind, Service, ServiceError};
 /// The number of subscriptions after which a page takes no further sessions.
 const PAGE_SUBSCRIPTIONS_MAX: u32 = 10_000;
 /// The pause before a rejected request is repeated.
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The time after which a scrape omits a partition that has not responded.
 const SCRAPE_WAIT: Duration = Duration::from_millis(500);
 
@@ -248,7 +248,7 @@ impl Service {
     }
 
     /// Sends a request, and repeats it while it is rejected because its partition does not serve.
-    /// Returns `None` if its target does not exist, or no MQTT client has ever connected.
+    /// Returns `None` if its target does not exist, or MQTT has never been used.
     pub(super) async fn administer_sessions(
         &self,
         request: SessionRequest,

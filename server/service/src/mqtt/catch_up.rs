@@ -6,10 +6,15 @@ use std::fmt::Debug;
 use futures_util::future::try_join_all;
 use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
+use sprawl_core::level::MQTT_LEVEL;
 use sprawl_core::tasks::mqtt::{
     LogPosition, PAGE_ITEMS_MAX, ReadRetained, SessionReply, SessionRequest, TopicFilter,
+    sessions_topic,
 };
+use tokio::time::{Instant, sleep};
 
+use super::admin::RETRY_INTERVAL;
+use crate::groups::commands::CHANGE_WAIT;
 use crate::messages::origin::peek;
 use crate::{Service, ServiceError};
 
@@ -34,6 +39,8 @@ impl Service {
             self.administer_sessions(SessionRequest::ReadRetained(read))
         };
         let mapping = self.0.mqtt_mapping.get();
+        let mapped = mapping.map(|mapping| mapping.reached_by(filter)).unwrap_or_default();
+        self.await_sessions_topic(&mapped).await?;
         let Some(SessionReply::Retained(page)) =
             read(Vec::new(), mapping.map_or(PAGE_ITEMS_MAX, |_| 1)).await?
         else {
@@ -42,12 +49,31 @@ impl Service {
         // A node without a listener has no rules, and goes by the earlier messages.
         let mut topics: BTreeSet<_> =
             page.messages.into_iter().map(|one| one.position.topic).collect();
-        topics.extend(mapping.into_iter().flat_map(|mapping| mapping.reached_by(filter)));
+        topics.extend(mapped);
         let mut ends = Vec::new();
         for topic in topics.iter().filter(|topic| self.view().topics.contains_key(*topic)) {
             ends.extend((0..self.partition_count(topic)).map(|it| self.mqtt_log_end(topic, it)));
         }
         read(try_join_all(ends).await?, 1).await.map(drop)
+    }
+
+    /// Waits for the topic of the table, which the listener creates once a mapped topic exists.
+    async fn await_sessions_topic(&self, mapped: &[TopicName]) -> Result<(), ServiceError> {
+        let is_missing = || {
+            let view = self.view();
+            view.level >= MQTT_LEVEL
+                && !view.topics.contains_key(&sessions_topic())
+                && mapped.iter().any(|topic| view.topics.contains_key(topic))
+        };
+        let deadline = Instant::now() + CHANGE_WAIT;
+        while is_missing() {
+            if Instant::now() >= deadline {
+                let detail = "the table of retained messages has not been created yet";
+                return Err(ServiceError::Unavailable(detail.to_owned()));
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// A read beyond the end needs proof of leadership (rule R9), so the end is not stale.
