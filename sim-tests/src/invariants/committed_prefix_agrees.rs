@@ -28,7 +28,7 @@ impl CommittedPrefixAgrees {
         if known != chain {
             let detail = format!(
                 "partition {partition} up to {commit}: machine {machine} has hash {chain:x}, but \
-                 machine {first} has {known:x}"
+                 machine {first} had {known:x} earlier"
             );
             findings.violated("CommittedPrefixAgrees", detail);
         }
