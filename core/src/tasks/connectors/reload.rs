@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub enum Reload {
     /// Waits for the writers older than this transaction. They may log rows in the outdated form.
     Detected(u32),
-    /// Publishes the deletions that the log has before this position.
+    /// Publishes the changes that the log has before this position.
     Draining(u64),
     /// Waits for the writers older than this transaction. A commit is in the log before queries
     /// see it, so the snapshot could bring back a row whose deletion is published.

@@ -107,20 +107,9 @@ pub(super) struct SnapshotOverlap {
     xmax: u32,
     /// The lower ids whose transactions were still running.
     running: Vec<u32>,
-    /// Whether the snapshot is a reload. Its sweep cannot find a row that has left the topic, so
-    /// the deletions of these transactions still count.
+    /// Whether an earlier release recorded this for a reload, which replaces no change.
     #[serde(default)]
     is_reload: bool,
-}
-
-/// The part of a change that a reload's snapshot does not replace.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wanted {
-    Everything,
-    /// The snapshot is still to come, and the row may have an outdated form.
-    Deletions,
-    /// The snapshot is published and newer, so a key that exists again must stay.
-    LastingDeletions,
 }
 
 impl Checkpoint {
@@ -182,8 +171,9 @@ impl Checkpoint {
         // A resumed snapshot keeps the first overlap: rows published then lack later changes.
         if table.snapshot.as_ref().is_some_and(|snapshot| snapshot.rows == 0) {
             // Without an overlap, changes are published although the snapshot has their effect.
-            let overlap = SnapshotOverlap { is_reload: table.reload.is_some(), ..overlap };
-            table.overlap = (running <= RUNNING_MAX).then_some(overlap);
+            // A reload needs that: its snapshot lacks the rows that came and went (rule F6d).
+            let replaces_changes = table.reload.is_none() && running <= RUNNING_MAX;
+            table.overlap = replaces_changes.then_some(overlap);
         }
     }
 
@@ -226,17 +216,6 @@ impl TableProgress {
         self.is_loading() && self.reload.is_none_or(|stage| stage == Reload::Loading)
     }
 
-    /// Returns what remains to be published of a transaction's changes.
-    pub(super) fn wanted(&self, commit_lsn: u64, xid: u32) -> Wanted {
-        if self.reload.is_some() {
-            Wanted::Deletions
-        } else if self.overlap.as_ref().is_some_and(|it| it.contains(commit_lsn, xid)) {
-            Wanted::LastingDeletions
-        } else {
-            Wanted::Everything
-        }
-    }
-
     pub(super) fn has_due_reload(&self, lsn: u64) -> bool {
         self.reload.is_some_and(|stage| stage.is_due(lsn))
     }
@@ -276,6 +255,19 @@ mod tests {
         assert_eq!([has(16, 1, 9), has(32, 3, 9), has(48, 1, 7)], [false; 3]);
         assert!(checkpoint.encode().starts_with(br#"{"V1":{"lsn":16,"partial":{"#));
         assert_eq!(Checkpoint::decode(&checkpoint.encode()), Ok(checkpoint));
+    }
+
+    #[test]
+    fn only_the_first_snapshot_replaces_logged_changes() {
+        for (reload, is_replaced) in [(None, true), (Some(Reload::Loading), false)] {
+            let mut checkpoint = Checkpoint::decode(RELEASED).expect("a known format");
+            let table = checkpoint.table_mut(MAIN_TABLE);
+            table.snapshot = Some(SnapshotProgress::default());
+            table.reload = reload;
+            checkpoint.begin_snapshot(MAIN_TABLE, SnapshotOverlap::new(128, 20, &[]), 128);
+            let change = PartialTransaction::new(96, 1);
+            assert_eq!(checkpoint.has_published(MAIN_TABLE, change, 15), is_replaced);
+        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use sprawl_core::tasks::connectors::PartialTransaction;
 use tokio::time::Instant;
 
 use super::change::{BatchBuilder, ChangeContext};
-use super::checkpoint::{Checkpoint, Wanted};
+use super::checkpoint::Checkpoint;
 use super::pgoutput::{self, MalformedRecord, Record, Value};
 use super::published_table::PublishedTable;
 use super::relation::Relation;
@@ -236,8 +236,6 @@ impl LogReader {
         let ChangeRecord { operation, lsn, bytes, is_cut_off } = record;
         let xid = self.xid.ok_or_else(unexpected)?;
         let relations = pgoutput::changed_relations(bytes).map_err(malformed)?;
-        let commit_lsn = self.transaction.commit_lsn;
-        let wanted = |index: usize| checkpoint.tables[&tables[index].id].wanted(commit_lsn, xid);
         let mut changed = Vec::new();
         for (index, PublishedTable { id, table, .. }) in tables.iter().enumerate() {
             if relations.contains(&table.oid)
@@ -253,7 +251,6 @@ impl LogReader {
         }
         let parsed = pgoutput::parse(bytes).map_err(malformed)?;
         let Record::Change { relation, old, new } = parsed else {
-            changed.retain(|(index, _)| wanted(*index) != Wanted::LastingDeletions);
             let sweeps = changed.iter().map(|(index, context)| context.all_rows(*index));
             return Ok(Some(Pending::Truncation(sweeps.collect())));
         };
@@ -261,7 +258,7 @@ impl LogReader {
             self.await_visibility(lookups).await?;
         }
         let relation = self.relations.get(&relation).ok_or_else(unexpected)?;
-        let messages = relation.convert(lookups, wanted(table), context, old, new).await?;
+        let messages = relation.convert(lookups, context, old, new).await?;
         Ok(Some(Pending::Messages { table, messages }))
     }
 }

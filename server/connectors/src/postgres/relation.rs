@@ -2,7 +2,6 @@
 
 use super::cascade::KEY_CHANGED_HEADER;
 use super::change::{ChangeContext, Field, ROW_BYTES_MAX};
-use super::checkpoint::Wanted;
 use super::fingerprint::{Fingerprint, was_never_renamed};
 use super::pgoutput::Value;
 use super::session::Session;
@@ -48,7 +47,6 @@ impl Relation {
     pub(super) async fn convert<'a>(
         &self,
         lookups: &Session,
-        wanted: Wanted,
         context: ChangeContext<'_>,
         old: Option<Vec<Value<'a>>>,
         mut new: Option<Vec<Value<'a>>>,
@@ -64,8 +62,6 @@ impl Relation {
         let mut messages = Vec::new();
         if old_key != key
             && let Some(old_key) = &old_key
-            && (wanted != Wanted::LastingDeletions
-                || lookups.query(&lookup_query(table, &[]), old_key).await?.is_empty())
         {
             let mut tombstone =
                 ChangeContext { operation: "delete", ..context }.message(old_key, None);
@@ -74,7 +70,7 @@ impl Relation {
             }
             messages.push(tombstone);
         }
-        if let (Wanted::Everything, Some(key), Some(new)) = (wanted, &key, &new) {
+        if let (Some(key), Some(new)) = (&key, &new) {
             messages.push(self.row_message(lookups, context, key, new).await?);
         }
         Ok(messages)
@@ -99,7 +95,7 @@ impl Relation {
         let omitted: Vec<_> = omitted.filter_map(|((name, _), _)| table.position(name)).collect();
         let mut current: Vec<Option<String>> = Vec::new();
         if !omitted.is_empty()
-            && let Some(found) = lookups.query(&lookup_query(table, &omitted), key).await?.pop()
+            && let Some(found) = lookups.find_row(&lookup_query(table, &omitted), key).await?
         {
             match found.try_get(0)? {
                 Some(values) => current = values,

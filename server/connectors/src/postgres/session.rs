@@ -148,10 +148,34 @@ impl Session {
         sql: &str,
         parameters: &[&str],
     ) -> Result<Vec<Row>, ConnectorError> {
+        Ok(timed(self.send_query(sql, parameters)).await??)
+    }
+
+    /// Selects a row by its key. A key that its type no longer accepts, such as a renamed enum
+    /// label, matches no row.
+    pub(super) async fn find_row(
+        &self,
+        sql: &str,
+        key: &[&str],
+    ) -> Result<Option<Row>, ConnectorError> {
+        const INVALID_KEY: [SqlState; 2] =
+            [SqlState::INVALID_TEXT_REPRESENTATION, SqlState::NUMERIC_VALUE_OUT_OF_RANGE];
+        match timed(self.send_query(sql, key)).await? {
+            Ok(mut rows) => Ok(rows.pop()),
+            Err(error) if error.code().is_some_and(|code| INVALID_KEY.contains(code)) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn send_query(
+        &self,
+        sql: &str,
+        parameters: &[&str],
+    ) -> Result<Vec<Row>, tokio_postgres::Error> {
         let texts: Vec<_> = parameters.iter().map(|text| TextParameter(text)).collect();
         let typed: Vec<_> =
             texts.iter().map(|text| (text as &(dyn ToSql + Sync), Type::TEXT)).collect();
-        Ok(timed(self.client.query_typed(sql, &typed)).await??)
+        self.client.query_typed(sql, &typed).await
     }
 
     /// Like [`Self::query`], for a query that returns exactly one row.

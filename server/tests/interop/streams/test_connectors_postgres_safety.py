@@ -140,7 +140,7 @@ def test_publication_of_an_earlier_release_is_repaired(node, servers):
     publication = source.sql(PUBLICATIONS)
     source.sql(f"ALTER PUBLICATION {publication} SET (publish_generated_columns = none)")
     wait_for("the repair", lambda: source.sql(PUBLICATIONS + " AND pubgencols = 's'"))
-    # Setting an option causes a reload, which would replace an update made meanwhile.
+    # Setting an option causes a reload, so the number of messages varies.
     source.sql("INSERT INTO @ VALUES (2, 2); DELETE FROM @ WHERE id = 1")
     source.wait_for_keys("2")
     source.sql("UPDATE @ SET id = 3, v = 3")

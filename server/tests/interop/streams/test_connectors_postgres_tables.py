@@ -264,7 +264,7 @@ def test_renamed_enum_label_reloads_the_tables_that_use_it(shop):
 
 
 @pytest.mark.long
-def test_reload_waits_for_writers_and_publishes_only_their_lasting_deletions(node, shop):
+def test_reload_waits_for_writers_and_publishes_all_their_changes(node, shop):
     table = f"{shop.name}.a"
     shop.sql("""CREATE TYPE mood AS ENUM ('sad'); ALTER TABLE a ADD v mood DEFAULT 'sad';
         INSERT INTO a VALUES (2)""")
@@ -280,9 +280,31 @@ def test_reload_waits_for_writers_and_publishes_only_their_lasting_deletions(nod
             replace = f"DELETE FROM {table}; INSERT INTO {table} VALUES (2)"
             later.enter_context(shop.postgres.transaction(replace))
         wait_for("the second wait", lambda: shop.error("retrying") != first)
-    shop.expect("a", "snapshot 2", "snapshot 3", "delete 1")
+    # The second writer commits after the log is drained, so its changes follow the snapshot.
+    shop.expect("a", "insert 3", "snapshot 2", "snapshot 3", "delete 1", "delete 2", "insert 2")
     shop.sql("INSERT INTO a VALUES (4)")
     shop.expect_rows("a")
+
+
+def test_reload_keeps_the_events_of_an_outbox(shop: Shop) -> None:
+    event = "BEGIN; INSERT INTO a VALUES ({0}); DELETE FROM a WHERE id = {0}; COMMIT;"
+    shop.start("a")
+    shop.expect("a", "snapshot 1")
+    with shop.paused():
+        shop.sql(f"{event.format(2)} ALTER TABLE a ADD v int DEFAULT 7; {event.format(3)}")
+    shop.expect("a", "snapshot 1", "insert 2", "delete 2", "insert 3", "delete 3", "snapshot 1")
+
+
+def test_reload_passes_a_large_row_whose_logged_key_has_become_invalid(shop: Shop) -> None:
+    shop.sql("""CREATE TYPE mood AS ENUM ('sad');
+        CREATE TABLE k (id mood PRIMARY KEY, n int, large text);
+        ALTER TABLE k ALTER large SET STORAGE EXTERNAL;
+        INSERT INTO k VALUES ('sad', 0, repeat('x', 3000))""")
+    shop.start("k")
+    shop.expect("k", "snapshot sad")
+    with shop.paused():
+        shop.sql("UPDATE k SET n = 1; ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'")
+    shop.expect("k", "snapshot sad", "update sad", "snapshot blue", "delete sad")
 
 
 def test_reload_deletes_rows_that_have_left_the_topic(node, shop):
@@ -294,7 +316,7 @@ def test_reload_deletes_rows_that_have_left_the_topic(node, shop):
         node.call("DELETE", f"/topics/{shop.name}.a/messages")
         shop.sql("""DELETE FROM a WHERE id = 1; ALTER TABLE a ADD v int DEFAULT 7;
             UPDATE a SET id = 3""")
-    shop.expect("a", "delete 1", "delete 2", "snapshot 3")
+    shop.expect("a", "delete 1", "delete 2", "update 3", "snapshot 3")
     assert "may lack a tombstone" in dead_reasons(node, shop.name, 1)[0]
 
 
@@ -308,7 +330,8 @@ def test_partition_that_is_filled_and_emptied_unseen_leaves_no_rows(shop, remova
             INSERT INTO p VALUES (2), (3); {removal} two""")
     shop.expect_rows("p")
     shop.sql("CREATE TABLE four PARTITION OF p FOR VALUES IN (4); INSERT INTO p VALUES (4)")
-    shop.expect("p", "snapshot 1", "snapshot 1", "snapshot 3", "insert 4")
+    reload = ["snapshot 1", "snapshot 3", "delete 2"]
+    shop.expect("p", "snapshot 1", "insert 2", "insert 3", *reload, "insert 4")
 
 
 def test_unlogged_partition_fails_the_source_until_it_is_logged(node, shop):
