@@ -70,7 +70,7 @@ impl Cursor {
         mut position: Checkpoint,
     ) -> Result<Self, ConnectorError> {
         let returned = position.encode();
-        let control = origin.database.connect().await?;
+        let control = origin.database.connect_source().await?;
         for oid in std::mem::take(&mut position.removed) {
             Publication(&origin.slot.name).remove(&control, oid).await?;
         }
@@ -266,9 +266,9 @@ impl Cursor {
                 reader
             }
         };
-        let PublishedTable { id, table, .. } = &self.tables[index];
-        let progress = self.position.table_mut(id);
-        reader.fill(&bulk, (index, table), progress, batch).await?;
+        let published = &self.tables[index];
+        let progress = self.position.table_mut(&published.id);
+        reader.fill(&bulk, index, published, progress, batch).await?;
         self.snapshot = progress.snapshot.is_some().then_some(reader);
         self.bulk = Some(bulk);
         Ok(())

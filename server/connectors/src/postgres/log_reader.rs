@@ -258,7 +258,8 @@ impl LogReader {
             self.await_visibility(lookups).await?;
         }
         let relation = self.relations.get(&relation).ok_or_else(unexpected)?;
-        let messages = relation.convert(lookups, context, old, new).await?;
+        let key_order = &tables[table].key_order;
+        let messages = relation.convert(lookups, key_order, context, old, new).await?;
         Ok(Some(Pending::Messages { table, messages }))
     }
 }

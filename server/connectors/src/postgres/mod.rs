@@ -6,6 +6,7 @@ mod checkpoint;
 mod counted;
 mod cursor;
 mod fingerprint;
+mod key_order;
 mod log_reader;
 pub mod pgoutput;
 mod publication;

@@ -96,12 +96,12 @@ impl Publication<'_> {
                 options.push(WITH_GENERATED);
             }
             let create = format!("CREATE PUBLICATION {name} WITH ({})", options.join(", "));
-            session.run(&create).await?;
+            session.run_ddl(&create).await?;
         }
         for PublishedTable { table, .. } in tables {
             if !members.contains(&table.oid) {
                 let add = format!("ALTER PUBLICATION {name} ADD TABLE {}", table.own_rows());
-                session.run(&add).await?;
+                session.run_ddl(&add).await?;
             }
         }
         if let Some((_, problem)) = self.bad_identity(session).await? {
@@ -128,7 +128,7 @@ impl Publication<'_> {
             return Ok(());
         }
         let remove: String = session.query_value(REMOVE, &[self.0, &oid.to_string()]).await?;
-        session.run(&format!("{BEGIN}; {remove}; COMMIT")).await
+        session.run_ddl(&format!("{BEGIN}; {remove}; COMMIT")).await
     }
 
     /// Adapts the publication to the tables as they are now. If a table's writes would fail anyway,
@@ -144,7 +144,7 @@ impl Publication<'_> {
         // An earlier release created the publication, or the server was upgraded since.
         if lacks_generated {
             let alter = format!("ALTER PUBLICATION {} SET ({WITH_GENERATED})", quote(self.0));
-            session.run(&format!("{BEGIN}; {alter}; COMMIT")).await?;
+            session.run_ddl(&format!("{BEGIN}; {alter}; COMMIT")).await?;
         }
         let reason = match self.bad_identity(session).await? {
             None if !has_table => "the table was dropped, or left the publication".to_owned(),
@@ -162,7 +162,7 @@ impl Publication<'_> {
         };
         // The comment keeps the reason for whichever node runs the connector next.
         let withdraw: String = session.query_value(WITHDRAW, &[self.0, &reason]).await?;
-        session.run(&format!("{BEGIN}; {withdraw}; COMMIT")).await?;
+        session.run_ddl(&format!("{BEGIN}; {withdraw}; COMMIT")).await?;
         Ok(Some(reason))
     }
 

@@ -4,6 +4,7 @@ use sprawl_core::tasks::connectors::SourceTable;
 
 use super::checkpoint::{PublicationVersion, TableIdentity, TableProgress};
 use super::fingerprint::types_version;
+use super::key_order::KeyOrder;
 use super::session::Session;
 use super::source_config::WantedTable;
 use super::table::Table;
@@ -68,6 +69,7 @@ pub(super) struct PublishedTable {
     /// The key of its progress in a checkpoint.
     pub(super) id: String,
     pub(super) table: Table,
+    pub(super) key_order: KeyOrder,
     pub(super) description: SourceTable,
 }
 
@@ -107,7 +109,9 @@ impl PublishedTable {
             columns.push((row.try_get(0)?, row.try_get(1)?));
         }
         let key = table.key_columns().map(|column| column.name.clone()).collect();
-        Ok(Self { id: wanted.id.clone(), table, description: SourceTable::new(columns, key) })
+        let description = SourceTable::new(columns, key);
+        let key_order = KeyOrder::describe(session, &table).await?;
+        Ok(Self { id: wanted.id.clone(), table, key_order, description })
     }
 
     pub(super) async fn describe_all(
@@ -129,7 +133,7 @@ impl PublishedTable {
         progress: &mut TableProgress,
     ) -> Result<(), ConnectorError> {
         let (name, key) = (&self.table.quoted, self.table.key_signature());
-        if key != progress.key {
+        if !self.table.has_key_signature(&progress.key) {
             let (old, new) = (progress.key.join(", "), key.join(", "));
             return Err(ConnectorError::fatal(format!(
                 "the primary key of table {name} has changed from ({old}) to ({new}); {REMEDY}"

@@ -3,6 +3,7 @@
 use super::cascade::KEY_CHANGED_HEADER;
 use super::change::{ChangeContext, Field, ROW_BYTES_MAX};
 use super::fingerprint::{Fingerprint, was_never_renamed};
+use super::key_order::KeyOrder;
 use super::pgoutput::Value;
 use super::session::Session;
 use super::table::{Table, ValueKind, text_array};
@@ -47,6 +48,7 @@ impl Relation {
     pub(super) async fn convert<'a>(
         &self,
         lookups: &Session,
+        key_order: &KeyOrder,
         context: ChangeContext<'_>,
         old: Option<Vec<Value<'a>>>,
         mut new: Option<Vec<Value<'a>>>,
@@ -71,7 +73,7 @@ impl Relation {
             messages.push(tombstone);
         }
         if let (Some(key), Some(new)) = (&key, &new) {
-            messages.push(self.row_message(lookups, context, key, new).await?);
+            messages.push(self.row_message(lookups, key_order, context, key, new).await?);
         }
         Ok(messages)
     }
@@ -81,6 +83,7 @@ impl Relation {
     async fn row_message(
         &self,
         lookups: &Session,
+        key_order: &KeyOrder,
         context: ChangeContext<'_>,
         key: &[&str],
         row: &[Value<'_>],
@@ -95,7 +98,8 @@ impl Relation {
         let omitted: Vec<_> = omitted.filter_map(|((name, _), _)| table.position(name)).collect();
         let mut current: Vec<Option<String>> = Vec::new();
         if !omitted.is_empty()
-            && let Some(found) = lookups.find_row(&lookup_query(table, &omitted), key).await?
+            && let Some(found) =
+                lookups.find_row(&lookup_query(table, key_order, &omitted), key).await?
         {
             match found.try_get(0)? {
                 Some(values) => current = values,
@@ -143,13 +147,13 @@ fn value_kind(table: &Table, type_oid: u32) -> ValueKind {
 }
 
 /// Selects some columns of the row with a given key, unless they are far too large.
-fn lookup_query(table: &Table, columns: &[usize]) -> String {
+fn lookup_query(table: &Table, key_order: &KeyOrder, columns: &[usize]) -> String {
     format!(
         "SELECT CASE WHEN pg_column_size(fields) <= {} THEN fields END \
          FROM (SELECT {} AS fields FROM {} AS t WHERE {} LIMIT 1) found",
         2 * ROW_BYTES_MAX,
         text_array(columns.iter().map(|index| &table.columns[*index])),
         table.own_rows(),
-        table.compare_key("="),
+        key_order.equality(),
     )
 }

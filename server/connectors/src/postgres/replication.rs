@@ -12,7 +12,9 @@ use postgres_protocol::message::backend::{
 use postgres_protocol::message::frontend;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::session::{Database, SETTINGS, Session, server_error, timed, timed_for};
+use super::session::{
+    CLEAR_SEARCH_PATH, Database, SETTINGS, Session, server_error, timed, timed_for,
+};
 use super::transport::{CONNECT_TIMEOUT, Socket};
 use crate::error::ConnectorError;
 
@@ -51,7 +53,7 @@ impl Replication {
         let socket = timed_for(CONNECT_TIMEOUT, endpoint.open()).await??;
         let mut this = Self { socket, input: BytesMut::new(), output: BytesMut::new(), excess: 0 };
         timed_for(CONNECT_TIMEOUT, this.log_in(database)).await??;
-        this.command(&format!("{SETTINGS}; {STREAM_SETTINGS}")).await?;
+        this.command(&format!("{CLEAR_SEARCH_PATH}; {SETTINGS}; {STREAM_SETTINGS}")).await?;
         Ok(this)
     }
 

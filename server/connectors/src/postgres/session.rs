@@ -27,13 +27,16 @@ const HOST_DELAY: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The time to wait for an answer. It exceeds the server's `statement_timeout` below.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(70);
-const ROLE: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::bool";
+const ROLE: &str = "SELECT pg_catalog.pg_is_in_recovery(), \
+    pg_catalog.current_setting('transaction_read_only')::boolean";
+/// Keeps the functions and operators of other roles out of a source's queries (CVE-2018-1058).
+pub(super) const CLEAR_SEARCH_PATH: &str = "SET search_path = ''";
 /// Fixes the text form of values, and makes commits durable before they are reported.
 pub(super) const SETTINGS: &str = "SET DateStyle = 'ISO, YMD'; SET TimeZone = 'UTC'; \
     SET IntervalStyle = 'postgres'; SET extra_float_digits = 3; SET bytea_output = 'hex'; \
     SET statement_timeout = '60s'; SET idle_in_transaction_session_timeout = '10min'; \
-    SELECT set_config('synchronous_commit', 'on', false) \
-    WHERE current_setting('synchronous_commit') = 'off'";
+    SELECT pg_catalog.set_config('synchronous_commit', 'on', false) \
+    WHERE pg_catalog.current_setting('synchronous_commit') OPERATOR(pg_catalog.=) 'off'";
 
 /// Everything that is needed to open a session.
 pub(super) struct Database {
@@ -82,6 +85,14 @@ impl Database {
             true => Err(ConnectorError::fatal(reason)),
             false => Err(ConnectorError::retryable(reason)),
         }
+    }
+
+    /// Like [`Self::connect`], with an empty search path. A sink keeps the user's path, on which
+    /// the triggers of its table may depend.
+    pub(super) async fn connect_source(&self) -> Result<Session, ConnectorError> {
+        let session = self.connect().await?;
+        session.run(CLEAR_SEARCH_PATH).await?;
+        Ok(session)
     }
 
     /// Opens a session on one server, if that is a primary.
@@ -140,6 +151,12 @@ impl Session {
     /// Runs statements that have no parameters.
     pub(super) async fn run(&self, sql: &str) -> Result<(), ConnectorError> {
         Ok(timed(self.client.batch_execute(sql)).await??)
+    }
+
+    /// Runs a source's DDL, whose names must be qualified. It gets the user's search path, on which
+    /// the database's event triggers may depend.
+    pub(super) async fn run_ddl(&self, sql: &str) -> Result<(), ConnectorError> {
+        self.run(&format!("SET LOCAL search_path TO DEFAULT; {sql}; {CLEAR_SEARCH_PATH}")).await
     }
 
     /// Runs a query with a small result. All parameters are of type `text`.

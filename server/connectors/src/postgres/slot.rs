@@ -249,7 +249,7 @@ impl Slot {
 
     async fn drop_publication(&self, session: &Session) -> Result<(), ConnectorError> {
         let sql = format!("DROP PUBLICATION IF EXISTS {}", quote(&self.name));
-        timed_for(DROP_TIMEOUT, session.run(&sql)).await?
+        timed_for(DROP_TIMEOUT, session.run_ddl(&sql)).await?
     }
 
     async fn drop_slot(&self, session: &Session) -> Result<(), ConnectorError> {

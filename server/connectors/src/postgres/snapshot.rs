@@ -8,8 +8,9 @@ use tokio_postgres::{Row, RowStream};
 
 use super::change::{BatchBuilder, ChangeContext, Field, ROW_BYTES_MAX};
 use super::checkpoint::{Checkpoint, SnapshotOverlap, TableProgress};
-use super::session::{Database, Session, TextParameter, timed};
-use super::table::{Column, Table, text_array};
+use super::published_table::PublishedTable;
+use super::session::{CLEAR_SEARCH_PATH, Database, Session, TextParameter, timed};
+use super::table::{Column, Table, list, text_array};
 use crate::batch::{KEY_BYTES_MAX, SourceMessage};
 use crate::error::ConnectorError;
 
@@ -43,6 +44,7 @@ impl SnapshotReader {
         control: &Session,
     ) -> Result<Session, ConnectorError> {
         let session = database.connect_to(&control.endpoint).await?;
+        session.run(CLEAR_SEARCH_PATH).await?;
         // A query lasts until the node has committed all of its rows.
         session.run("SET row_security = off; SET statement_timeout = 0").await?;
         Ok(session)
@@ -81,15 +83,16 @@ impl SnapshotReader {
     pub(super) async fn fill(
         &mut self,
         session: &Session,
-        (index, table): (usize, &Table),
+        index: usize,
+        published: &PublishedTable,
         checkpoint: &mut TableProgress,
         batch: &mut BatchBuilder,
     ) -> Result<(), ConnectorError> {
         let lsn = checkpoint.load_lsn.unwrap_or_default();
-        let context = ChangeContext { table, operation: "snapshot", lsn };
+        let context = ChangeContext { table: &published.table, operation: "snapshot", lsn };
         loop {
             if self.pending.is_empty() {
-                let Some(row) = self.next_row(session, table).await? else {
+                let Some(row) = self.next_row(session, published).await? else {
                     checkpoint.snapshot = None;
                     return session.run("COMMIT").await;
                 };
@@ -111,7 +114,7 @@ impl SnapshotReader {
     async fn next_row(
         &mut self,
         session: &Session,
-        table: &Table,
+        published: &PublishedTable,
     ) -> Result<Option<Row>, ConnectorError> {
         loop {
             if let Some(page) = &mut self.page {
@@ -123,7 +126,7 @@ impl SnapshotReader {
                     return Ok(None);
                 }
             }
-            let sql = page_query(table, self.last_key.is_empty());
+            let sql = page_query(published, self.last_key.is_empty());
             let key: Vec<_> =
                 self.last_key.iter().map(|text| (TextParameter(text), Type::TEXT)).collect();
             self.page = Some(Box::pin(timed(session.client.query_typed_raw(&sql, key)).await??));
@@ -138,17 +141,24 @@ fn published_columns(table: &Table) -> impl Iterator<Item = &Column> {
 }
 
 /// Selects each row's key, and its values unless they are far too large.
-fn page_query(table: &Table, is_first: bool) -> String {
+fn page_query(published: &PublishedTable, is_first: bool) -> String {
+    let PublishedTable { table, key_order, .. } = published;
+    let columns = list(published_columns(table), |column| column.quoted.clone());
+    let rows = table.own_rows();
+    let first_rows = format!("ORDER BY {} LIMIT {PAGE_ROWS_MAX}", table.key_list());
+    let ranges = if is_first { vec!["true".to_owned()] } else { key_order.later_ranges() };
+    // With `OR` in place of a union, each page would scan the index from its start.
+    let scans: Vec<String> = ranges
+        .iter()
+        .map(|range| format!("(SELECT {columns} FROM {rows} AS t WHERE {range} {first_rows})"))
+        .collect();
     format!(
         "SELECT keys, CASE WHEN pg_column_size(fields) <= {} THEN fields END \
-         FROM (SELECT {} AS keys, {} AS fields FROM {} AS t WHERE {} ORDER BY {} \
-         LIMIT {PAGE_ROWS_MAX}) page",
+         FROM (SELECT {} AS keys, {} AS fields FROM ({}) AS t {first_rows}) page",
         2 * ROW_BYTES_MAX,
         text_array(table.key_columns()),
         text_array(published_columns(table)),
-        table.own_rows(),
-        if is_first { "true".to_owned() } else { table.compare_key(">") },
-        table.key_list(),
+        scans.join(" UNION ALL "),
     )
 }
 

@@ -75,7 +75,7 @@ impl PostgresSource {
     /// Returns the first checkpoint. Once it is committed, a missing slot is an error.
     async fn create_slot(&mut self) -> Result<Checkpoint, ConnectorError> {
         let Origin { database, slot, tables, .. } = &self.origin;
-        let session = database.connect().await?;
+        let session = database.connect_source().await?;
         let tables = PublishedTable::describe_all(&session, tables).await?;
         slot.prepare(&session, &tables).await?;
         let identities = require_published(&session, slot, &tables).await?;
@@ -90,7 +90,7 @@ impl PostgresSource {
     /// that checkpoint is committed, and leaves it afterwards, so none in a checkpoint has a gap.
     async fn apply_edit(&mut self, mut position: Checkpoint) -> Result<Checkpoint, ConnectorError> {
         let Origin { database, slot, tables, .. } = &self.origin;
-        let session = database.connect().await?;
+        let session = database.connect_source().await?;
         let lsn = slot.verify_exists(&session).await?.log_end;
         let mut tables = PublishedTable::describe_all(&session, tables).await?;
         position.tables.retain(|id, _| tables.iter().any(|one| one.id == *id));
@@ -171,7 +171,8 @@ impl Connector for PostgresSource {
     fn describe_tables(&mut self) -> ConnectorFuture<'_, Vec<Option<SourceTable>>> {
         let origin = &self.origin;
         Box::pin(async move {
-            let (session, mut tables) = (origin.database.connect().await?, Vec::new());
+            let session = origin.database.connect_source().await?;
+            let mut tables = Vec::new();
             for wanted in &origin.tables {
                 let table = PublishedTable::describe(&session, wanted).await;
                 tables.push(table.ok().map(|table| table.description));
@@ -183,7 +184,7 @@ impl Connector for PostgresSource {
     fn protect(&mut self) -> ConnectorFuture<'_, Option<u64>> {
         let Origin { database, slot, .. } = &self.origin;
         Box::pin(async move {
-            let session = database.connect().await?;
+            let session = database.connect_source().await?;
             slot.protect(&session).await?;
             SnapshotReader::give_way(&session).await?;
             slot.lag(&session).await
@@ -200,7 +201,7 @@ impl Connector for PostgresSource {
     fn release(&mut self) -> ConnectorFuture<'_, ()> {
         self.cursor = None;
         let Origin { database, slot, .. } = &self.origin;
-        Box::pin(async move { slot.drop_all(&database.connect().await?).await })
+        Box::pin(async move { slot.drop_all(&database.connect_source().await?).await })
     }
 }
 

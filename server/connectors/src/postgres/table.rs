@@ -178,26 +178,32 @@ impl Table {
                 | ValueKind::Decimal
                 | ValueKind::Json
                 | ValueKind::Date
-                | ValueKind::Bytes => &column.sql_type,
+                | ValueKind::Bytes => column.sql_type.trim_start_matches("public."),
             };
             format!("{} {form}", column.quoted)
         };
         self.key_columns().map(describe).collect()
     }
 
+    /// Returns whether a stored [`Self::key_signature`] describes the current key. Earlier releases
+    /// named the schema of a domain only if it was not in the user's search path.
+    pub(super) fn has_key_signature(&self, stored: &[String]) -> bool {
+        let current = self.key_signature();
+        if stored.len() != current.len() {
+            return false;
+        }
+        self.key_columns().enumerate().all(|(index, column)| {
+            let form = stored[index].strip_prefix(&format!("{} ", column.quoted));
+            let is_same_type = form.is_some_and(|form| {
+                column.sql_type == form || column.sql_type.ends_with(&format!(".{form}"))
+            });
+            is_same_type || stored[index] == current[index]
+        })
+    }
+
     /// Returns the SQL for the table with its partitions, but without tables that inherit from it.
     pub(super) fn own_rows(&self) -> String {
         format!("{}{}", if self.is_partitioned { "" } else { "ONLY " }, self.quoted)
-    }
-
-    /// Returns SQL that compares the key of the row `t` with one text parameter per key column.
-    pub(super) fn compare_key(&self, operator: &str) -> String {
-        let mut number = 0;
-        let values = list(self.key_columns(), |column| {
-            number += 1;
-            format!("${number}::{}", column.sql_type)
-        });
-        format!("({}) {operator} ({values})", self.key_list())
     }
 
     /// Returns the key columns of the row `t` as an SQL list.

@@ -465,6 +465,27 @@ def test_existing_publication_is_checked_and_left_alone(node, shop):
     assert shop.sql("TABLE pg_replication_slots") == ""
 
 
+def test_functions_in_the_search_path_are_not_called(shop: Shop) -> None:
+    shop.sql(f"""CREATE DOMAIN amount AS int; ALTER TABLE a ADD v amount DEFAULT 42;
+        CREATE FUNCTION public.concat({shop.name}.amount) RETURNS text
+            LANGUAGE sql AS $$SELECT 'another value'$$""")
+    shop.start("a")
+    shop.expect_rows("a")
+
+
+def test_snapshot_pages_follow_the_order_of_an_extension_type(node: Node, shop: Shop) -> None:
+    count = 2_500
+    shop.sql(f"""CREATE EXTENSION citext; CREATE TYPE mood AS ENUM ('sad');
+        CREATE DOMAIN feeling AS mood;
+        CREATE TABLE k (team char(2), name citext, v feeling, n int, PRIMARY KEY (team, name, v));
+        INSERT INTO k SELECT 10 + n / 2400, CASE n % 2 WHEN 0 THEN 'A' ELSE 'a' END || n, 'sad', n
+        FROM generate_series(1, {count}) n""")
+    shop.start("k", "a")
+    shop.expect("a", "snapshot 1")
+    numbers = [json.loads(one["payload"])["n"] for one in read(node, f"{shop.name}.k", count)]
+    assert sorted(numbers) == list(range(1, count + 1))
+
+
 def test_sql_knows_the_columns_at_once_and_follows_them(node, shop):
     def status(column):
         statement = f'SELECT {column} FROM "{shop.name}.a"'
