@@ -59,6 +59,12 @@ const UNKEYED: &str = "SELECT c.oid::regclass::text FROM pg_index i \
     AND NOT (i.indkey::int2[])[0:i.indnkeyatts - 1] @> (k.indkey::int2[])[0:k.indnkeyatts - 1] \
     LIMIT 1";
 
+/// A table that inherits from one of the tables `$1` and is not among them, and its parent.
+const OMITTED_CHILD: &str = "SELECT inhrelid::regclass::text, inhparent::regclass::text \
+    FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid \
+    WHERE inhparent = ANY ($1::oid[]) AND inhrelid <> ALL ($1::oid[]) \
+    AND NOT c.relispartition AND c.relpersistence <> 't' LIMIT 1";
+
 const PUBLICATION_VERSION: &str =
     "SELECT xmin::text::oid, pubowner FROM pg_publication WHERE pubname = $1::name";
 
@@ -114,6 +120,8 @@ impl PublishedTable {
         Ok(Self { id: wanted.id.clone(), table, key_order, description })
     }
 
+    /// Describes all tables of a source. A primary key does not span the tables that inherit from
+    /// its own, so their rows cannot share its topic, and the source must list them too.
     pub(super) async fn describe_all(
         session: &Session,
         wanted: &[WantedTable],
@@ -121,6 +129,14 @@ impl PublishedTable {
         let mut tables = Vec::new();
         for one in wanted {
             tables.push(Self::describe(session, one).await?);
+        }
+        if let Some(row) = session.query(OMITTED_CHILD, &[&oid_array(&tables)]).await?.pop() {
+            let child: String = row.try_get(0)?;
+            let parent: String = row.try_get(1)?;
+            return Err(ConnectorError::fatal(format!(
+                "table {child} inherits from {parent}, and its rows would be left out; add it to \
+                 the option tables, which gives it its own topic, or use declarative partitioning"
+            )));
         }
         Ok(tables)
     }

@@ -87,7 +87,6 @@ def test_published_tables_stay_writable(node, servers, version):
         PLAIN + STORED + FULL,
         NESTED + STORED + LEAF + "FULL",
         NESTED + LEAF + "USING INDEX @_leaf_pkey",
-        PLAIN + "CREATE TABLE @_child () INHERITS (@); INSERT INTO @_child VALUES (5, 5)",
         PLAIN + "REVOKE DELETE ON @ FROM app",
         *([PLAIN + VIRTUAL] if version >= 18 else []),
     ]
@@ -104,6 +103,7 @@ def test_published_tables_stay_writable(node, servers, version):
 def test_unsuitable_tables_are_refused_and_nothing_is_left(node, servers, version):
     errors = {
         PLAIN + "ALTER TABLE @ REPLICA IDENTITY NOTHING": "needs a primary key",
+        PLAIN + "CREATE TABLE @_child () INHERITS (@)": "@_child inherits from public.@",
         NESTED + LEAF + "NOTHING": "@_leaf has no replica identity",
         NESTED + OTHER_INDEX: "@_leaf is not its primary key",
         NESTED + OTHER_INDEX + "DROP INDEX @_v": "@_leaf has no replica identity",

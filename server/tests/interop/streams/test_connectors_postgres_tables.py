@@ -334,6 +334,16 @@ def test_partition_that_is_filled_and_emptied_unseen_leaves_no_rows(shop, remova
     shop.expect("p", "snapshot 1", "insert 2", "insert 3", *reload, "insert 4")
 
 
+def test_inheriting_table_fails_the_source_until_it_is_listed(shop: Shop) -> None:
+    shop.start("a")
+    shop.expect("a", "snapshot 1")
+    shop.sql("ALTER TABLE b INHERIT a; INSERT INTO a VALUES (2); INSERT INTO b VALUES (3)")
+    assert "b inherits from" in shop.error()
+    shop.edit("a", "b")
+    shop.expect("a", "snapshot 1", "insert 2")
+    shop.expect("b", "snapshot 1", "snapshot 3")
+
+
 def test_unlogged_partition_fails_the_source_until_it_is_logged(node, shop):
     shop.sql(f"{PARTITIONED}; ALTER TABLE rest SET UNLOGGED")
     shop.start("p")
