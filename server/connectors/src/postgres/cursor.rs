@@ -72,7 +72,7 @@ impl Cursor {
         let returned = position.encode();
         let control = origin.database.connect_source().await?;
         for oid in std::mem::take(&mut position.removed) {
-            Publication(&origin.slot.name).remove(&control, oid).await?;
+            Publication(origin.slot.publication()).remove(&control, oid).await?;
         }
         origin.slot.protect(&control).await?;
         // A row security policy then causes an error instead of hiding rows. A lock request may be

@@ -1,4 +1,4 @@
-//! The replication slot of a source. A publication that the source creates has the same name.
+//! The replication slot of a source, and the lifetime of the publication that it reads.
 
 use std::time::Duration;
 
@@ -32,6 +32,13 @@ const STATUS: &str = "SELECT pg_current_wal_flush_lsn(), s.slot_name IS NOT NULL
 /// Since version 17, standbys can keep a copy of a slot.
 const IS_VERSION_17: &str = "SELECT current_setting('server_version_num')::int >= 170000";
 
+const IS_SUITABLE: &str = "SELECT EXISTS (SELECT FROM pg_replication_slots \
+    WHERE slot_name = $1::name AND plugin = 'pgoutput' AND database = current_database() \
+    AND NOT temporary AND to_jsonb(pg_replication_slots) ->> 'two_phase' IS DISTINCT FROM 'true')";
+
+const CREATE_TEMPORARY: &str = "SELECT slot_name::text, lsn FROM \
+    pg_create_logical_replication_slot(('sprawl_' || pg_backend_pid())::name, 'pgoutput', true)";
+
 /// Ends the stream of an earlier instance of the source, whose node may be gone.
 const EVICT: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_replication_slots s \
     JOIN pg_stat_activity a ON a.pid = s.active_pid WHERE s.slot_name = $1::name \
@@ -60,7 +67,11 @@ const LAG: &str = "SELECT (SELECT (pg_current_wal_flush_lsn() - confirmed_flush_
     FROM pg_replication_slots WHERE slot_name = $1::name)";
 
 pub(super) struct Slot {
-    pub(super) name: String,
+    name: String,
+    /// Whether the user named the slot. It may then be another client's, so it is never dropped.
+    is_given: bool,
+    /// The name of the publication that the source creates, unless it is given one.
+    own_publication: String,
     /// The publication that the user manages, if the source has none of its own.
     given_publication: Option<Identifier>,
 }
@@ -85,19 +96,26 @@ struct SlotStatus {
 }
 
 impl Slot {
-    /// Names the slot `sprawl_NAME_ID`, with the characters that PostgreSQL allows.
-    pub(super) fn new(identity: &ConnectorIdentity, given_publication: Option<Identifier>) -> Self {
+    /// Both names default to `sprawl_NAME_ID`, with the characters that PostgreSQL allows.
+    pub(super) fn new(
+        identity: &ConnectorIdentity,
+        given_name: Option<String>,
+        given_publication: Option<Identifier>,
+    ) -> Self {
         let allowed =
             |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '_' };
         let suffix = format!("_{:016x}", identity.id);
         let mut name: String =
             "sprawl_".chars().chain(identity.name.chars().map(allowed)).collect();
         name.truncate(IDENTIFIER_BYTES_MAX - suffix.len());
-        Self { name: name + &suffix, given_publication }
+        name.push_str(&suffix);
+        let is_given = given_name.is_some();
+        let own_publication = name.clone();
+        Self { name: given_name.unwrap_or(name), is_given, own_publication, given_publication }
     }
 
     pub(super) fn publication(&self) -> &str {
-        self.given_publication.as_ref().map_or(self.name.as_str(), Identifier::as_str)
+        self.given_publication.as_ref().map_or(self.own_publication.as_str(), Identifier::as_str)
     }
 
     pub(super) fn owns_publication(&self) -> bool {
@@ -115,23 +133,29 @@ impl Slot {
             let reason = format!("PostgreSQL has wal_level = {level}; set it to logical");
             return Err(ConnectorError::fatal(reason));
         }
-        let exists = self.status(session).await?.has_publication;
+        let status = self.status(session).await?;
+        if self.is_given && status.exists {
+            self.check_given(session, &status).await?;
+        }
+        let exists = status.has_publication;
         if !self.owns_publication() {
             let missing = format!("publication \"{}\" does not exist", self.publication());
             return if exists { Ok(()) } else { Err(ConnectorError::fatal(missing)) };
         }
         // The slot can only decode changes that were made while the publication existed.
-        if !exists || identify(session, &self.name, tables).await?.contains(&None) {
+        if !exists || identify(session, &self.own_publication, tables).await?.contains(&None) {
             self.drop_all(session).await?;
-            Publication(&self.name).include(session, tables).await?;
+            Publication(&self.own_publication).include(session, tables).await?;
         }
         Ok(())
     }
 
-    /// Creates the slot unless an earlier attempt did. Returns the position of its first change.
+    /// Creates the slot unless it exists. Returns the position of the source's first change.
     pub(super) async fn create(&self, session: &Session) -> Result<u64, ConnectorError> {
         let status = self.status(session).await?;
-        if status.server.confirmed > 0 {
+        if status.server.confirmed > 0 && self.is_given {
+            return find_start(session).await;
+        } else if status.server.confirmed > 0 {
             return Ok(status.server.confirmed);
         } else if status.exists {
             return Err(ConnectorError::retryable("the replication slot is still being created"));
@@ -156,7 +180,15 @@ impl Slot {
         if !self.owns_publication() {
             return Ok(());
         }
-        let ended = Publication(&self.name).repair(session).await?;
+        let ended = Publication(&self.own_publication).repair(session).await?;
+        if self.is_given {
+            let Some(reason) = ended else { return Ok(()) };
+            return Err(ConnectorError::fatal(format!(
+                "stopped publishing: {reason}; delete the connector and create it again; \
+                 replication slot \"{}\" retains the log meanwhile",
+                self.name
+            )));
+        }
         if ended.is_some() || session.query_value::<bool>(IS_ORPHAN, &[&self.name]).await? {
             self.drop_slot(session).await?;
         }
@@ -216,7 +248,7 @@ impl Slot {
     ) -> Result<(), ConnectorError> {
         let (name, lsn) = (quote(&self.name), PgLsn::from(lsn));
         // An earlier release created the slot.
-        if server.lacks_failover {
+        if server.lacks_failover && !self.is_given {
             replication.command(&format!("ALTER_REPLICATION_SLOT {name} (FAILOVER true)")).await?;
         }
         let publication = quote(self.publication()).replace('\'', "''");
@@ -241,14 +273,41 @@ impl Slot {
         session.query(ADVANCE, &[&self.name, &PgLsn::from(lsn).to_string()]).await.map(drop)
     }
 
-    /// Drops the slot and the source's own publication, if they exist.
+    /// Drops the source's own slot and its own publication, if they exist.
     pub(super) async fn drop_all(&self, session: &Session) -> Result<(), ConnectorError> {
-        self.drop_slot(session).await?;
+        if !self.is_given {
+            self.drop_slot(session).await?;
+        }
         self.drop_publication(session).await
     }
 
+    /// Checks that a new source can take over an existing slot.
+    async fn check_given(
+        &self,
+        session: &Session,
+        status: &SlotStatus,
+    ) -> Result<(), ConnectorError> {
+        let name = &self.name;
+        if !session.query_value::<bool>(IS_SUITABLE, &[&self.name]).await? {
+            return Err(ConnectorError::fatal(format!(
+                "replication slot \"{name}\" must be a permanent logical slot of this database, \
+                 with the plugin pgoutput and without two_phase"
+            )));
+        }
+        if let Some(reason) = &status.invalidation {
+            return Err(ConnectorError::fatal(format!(
+                "replication slot \"{name}\" was invalidated ({reason}); drop it, and resume the \
+                 connector"
+            )));
+        }
+        if !session.wait_until(IS_RELEASED, name, RELEASE_WAIT).await? {
+            return Err(self.in_use());
+        }
+        Ok(())
+    }
+
     async fn drop_publication(&self, session: &Session) -> Result<(), ConnectorError> {
-        let sql = format!("DROP PUBLICATION IF EXISTS {}", quote(&self.name));
+        let sql = format!("DROP PUBLICATION IF EXISTS {}", quote(&self.own_publication));
         timed_for(DROP_TIMEOUT, session.run_ddl(&sql)).await?
     }
 
@@ -292,4 +351,14 @@ impl Slot {
             self.name
         ))
     }
+}
+
+/// Returns the position at which a new slot would start. An existing slot may hold transactions
+/// that began before the publication existed, and PostgreSQL cannot decode those.
+async fn find_start(session: &Session) -> Result<u64, ConnectorError> {
+    let row = session.query_one(CREATE_TEMPORARY, &[]).await?;
+    let name: String = row.try_get(0)?;
+    let lsn: PgLsn = row.try_get(1)?;
+    session.query("SELECT pg_drop_replication_slot($1::name)::text", &[&name]).await?;
+    Ok(lsn.into())
 }

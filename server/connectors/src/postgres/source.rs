@@ -47,7 +47,7 @@ impl PostgresSource {
             application_name: format!("sprawl {}", identity.name),
             environment,
         };
-        let slot = Slot::new(identity, config.publication);
+        let slot = Slot::new(identity, config.slot, config.publication);
         let origin = Origin { database, slot, tables, takes_snapshots: config.snapshot };
         Self { origin, barrier: None, cursor: None }
     }
@@ -95,7 +95,7 @@ impl PostgresSource {
         let mut tables = PublishedTable::describe_all(&session, tables).await?;
         position.tables.retain(|id, _| tables.iter().any(|one| one.id == *id));
         if slot.owns_publication() {
-            position.removed = Publication(&slot.name).members(&session).await?;
+            position.removed = Publication(slot.publication()).members(&session).await?;
             position.removed.retain(|oid| tables.iter().all(|one| one.table.oid != *oid));
         }
         tables.retain(|one| !position.tables.contains_key(&one.id));
@@ -103,7 +103,7 @@ impl PostgresSource {
             return Ok(position);
         }
         if slot.owns_publication() {
-            Publication(&slot.name).include(&session, &tables).await?;
+            Publication(slot.publication()).include(&session, &tables).await?;
         }
         let identities = require_published(&session, slot, &tables).await?;
         self.await_older_transactions(&session).await?;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint::MAIN_TABLE;
-use super::table::{Identifier, quote};
+use super::table::{IDENTIFIER_BYTES_MAX, Identifier, quote};
 use super::url::PostgresUrl;
 use crate::error::ConfigError;
 use crate::secrets::SecretName;
@@ -32,6 +32,9 @@ pub struct PostgresSourceConfig {
     /// An existing publication, which the source never changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) publication: Option<Identifier>,
+    /// The name of a replication slot that outlives the source.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) slot: Option<String>,
     #[serde(default = "default_snapshot")]
     pub(super) snapshot: bool,
 }
@@ -70,9 +73,20 @@ fn default_snapshot() -> bool {
     true
 }
 
+fn is_slot_name(name: &str) -> bool {
+    (1..=IDENTIFIER_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
+}
+
 impl PostgresSourceConfig {
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         self.url.check_trust(self.ca_pem.as_ref())?;
+        if self.slot.as_deref().is_some_and(|name| !is_slot_name(name)) {
+            return Err(ConfigError::invalid(format!(
+                "slot must have 1 to {IDENTIFIER_BYTES_MAX} lower-case letters, digits and \
+                 underscores"
+            )));
+        }
         let tables = self.wanted_tables();
         let names: BTreeSet<_> =
             tables.iter().map(|one| (one.schema.as_str(), one.name.as_str())).collect();
@@ -84,7 +98,10 @@ impl PostgresSourceConfig {
     }
 
     pub(crate) fn needs_level_9(&self) -> bool {
-        self.url.needs_level_9() || !self.tables.is_empty() || self.publication.is_some()
+        self.url.needs_level_9()
+            || !self.tables.is_empty()
+            || self.publication.is_some()
+            || self.slot.is_some()
     }
 
     /// Refuses the changes after which the stored position would mean something else.
@@ -92,6 +109,9 @@ impl PostgresSourceConfig {
         if self.publication != new.publication || self.url.database != new.url.database {
             let reason = "the database and the publication cannot change; create another connector";
             return Err(ConfigError::invalid(reason));
+        }
+        if self.slot != new.slot {
+            return Err(ConfigError::invalid("the slot cannot change; create another connector"));
         }
         if self.schema != new.schema || (new.table.is_some() && self.table != new.table) {
             let reason = "schema and table cannot change; list further tables in tables";

@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 import pytest
@@ -91,6 +92,17 @@ def shop(node, postgres):
     yield shop
     node.request("DELETE", shop.path)
     node.request("DELETE", f"{shop.path}-sink")
+
+
+@pytest.fixture
+def slot(node: Node, shop: Shop) -> Iterator[str]:
+    """The name of a slot that must outlive the connector."""
+    yield shop.name
+    assert node.request("DELETE", shop.path)[0] == 204
+    slots = "SELECT slot_name, active FROM pg_replication_slots"
+    wait_for("the idle slot", lambda: shop.sql(slots) == f"{shop.name}|f")
+    shop.sql(f"SELECT pg_drop_replication_slot('{shop.name}')")
+    assert shop.sql(f"SELECT 1 FROM pg_publication WHERE pubname ~ '{shop.name}'") == ""
 
 
 def test_tables_share_a_slot_and_truncation_deletes_their_rows(node, shop):
@@ -455,6 +467,28 @@ def test_keys_that_exceed_the_checkpoint_fail_the_source_until_tables_are_remove
     shop.expect("a", "snapshot 1")
 
 
+@pytest.mark.parametrize("exists", [False, True])
+def test_named_slot_is_created_or_taken_over(shop: Shop, slot: str, exists: bool) -> None:
+    if exists:
+        shop.sql(f"SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')")
+    # This change is older than the publication, so the slot could not decode it.
+    shop.sql("INSERT INTO a VALUES (2)")
+    shop.start("a", slot=slot)
+    shop.expect("a", "snapshot 1", "snapshot 2")
+    with shop.paused():
+        shop.sql("INSERT INTO a VALUES (3)")
+    shop.expect("a", "snapshot 1", "snapshot 2", "insert 3")
+
+
+def test_unsuitable_slot_is_refused_and_left_alone(node: Node, shop: Shop, slot: str) -> None:
+    config = table_config(shop.postgres, "a", slot="No-Slot")
+    body = {"name": shop.name, "type": "postgres_source", "topic": shop.name, "config": config}
+    assert node.request("POST", "/connectors", body)[0] == 422
+    shop.sql(f"SELECT pg_create_physical_replication_slot('{slot}')")
+    shop.start("a", slot=slot)
+    assert "must be a permanent logical slot" in shop.error()
+
+
 def test_existing_publication_is_checked_and_left_alone(node, shop):
     alter = 'ALTER PUBLICATION "it\'s, ours"'
     setup = """ALTER TABLE a OWNER TO postgres; GRANT SELECT ON a TO app;
@@ -512,6 +546,7 @@ def test_unsafe_edits_are_refused(node, shop):
     shop.expect("a", "snapshot 1")
     for config in (
         {"table": "b"},
+        {"slot": "other"},
         {"publication": "other"},
         {"tables": ["a", {"table": "b", "topic": "_sys.groups"}]},
         {"tables": ["a", {"table": "b", "topic": f"{shop.name}.a"}]},
