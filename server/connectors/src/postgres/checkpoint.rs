@@ -232,7 +232,7 @@ impl SnapshotOverlap {
         }
     }
 
-    fn contains(&self, commit_lsn: u64, xid: u32) -> bool {
+    pub(super) fn contains(&self, commit_lsn: u64, xid: u32) -> bool {
         let precedes_xmax = xid.wrapping_sub(self.xmax).cast_signed() < 0;
         commit_lsn < self.lsn && precedes_xmax && !self.running.contains(&xid)
     }

@@ -6,15 +6,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use sprawl_core::tasks::connectors::PartialTransaction;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::change::{BatchBuilder, ChangeContext};
-use super::checkpoint::Checkpoint;
+use super::checkpoint::{Checkpoint, SnapshotOverlap};
 use super::pgoutput::{self, MalformedRecord, Record, Value};
 use super::published_table::PublishedTable;
-use super::relation::Relation;
+use super::relation::{Relation, copy_unchanged};
 use super::replication::unexpected;
-use super::session::Session;
+use super::session::{POLL_INTERVAL, Session};
+use super::snapshot::visible_transactions;
 use super::stream::{ChangeStream, StreamEvent};
 use crate::batch::SourceMessage;
 use crate::changes::Sweep;
@@ -26,8 +27,6 @@ const LINGER: Duration = Duration::from_millis(10);
 const FILL_TIME_MAX: Duration = Duration::from_millis(200);
 /// The wait for a transaction that is in the log to become visible, before the status says so.
 const VISIBILITY_WAIT: Duration = Duration::from_secs(10);
-const IS_VISIBLE: &str = "SELECT NOT EXISTS (SELECT FROM pg_locks \
-    WHERE transactionid = $1::xid AND mode = 'ExclusiveLock' AND granted)";
 const IS_PARTITION: &str =
     "SELECT EXISTS (SELECT FROM pg_partition_ancestors($1::oid) WHERE relid = $2::oid)";
 
@@ -45,8 +44,8 @@ pub(super) struct LogReader {
     transaction: PartialTransaction,
     /// Its id, until its end is received.
     xid: Option<u32>,
-    /// Whether queries are known to see it.
-    is_visible: bool,
+    /// The transactions that queries are known to see. One answer covers a whole backlog.
+    visible: Option<SnapshotOverlap>,
     /// The result of the last received change, until a batch takes it.
     pending: Option<Pending>,
 }
@@ -91,7 +90,7 @@ impl LogReader {
             described: None,
             transaction: PartialTransaction::new(0, 0),
             xid: None,
-            is_visible: false,
+            visible: None,
             pending: None,
         }
     }
@@ -129,7 +128,7 @@ impl LogReader {
             match pgoutput::parse(&bytes).map_err(malformed)? {
                 Record::Begin { commit_lsn, xid } => {
                     self.transaction = PartialTransaction::new(commit_lsn, 0);
-                    (self.xid, self.is_visible) = (Some(xid), false);
+                    self.xid = Some(xid);
                 }
                 Record::Commit { end_lsn } => {
                     self.xid = None;
@@ -199,13 +198,21 @@ impl LogReader {
 
     /// Waits until queries see the current transaction. Its commit is in the log before they do.
     async fn await_visibility(&mut self, lookups: &Session) -> Result<(), ConnectorError> {
-        let xid = self.xid.ok_or_else(unexpected)?.to_string();
-        if !self.is_visible && !lookups.wait_until(IS_VISIBLE, &xid, VISIBILITY_WAIT).await? {
-            let reason = format!("transaction {xid} waits for a synchronous standby");
-            return Err(ConnectorError::retryable(reason));
+        let xid = self.xid.ok_or_else(unexpected)?;
+        let commit_lsn = self.transaction.commit_lsn;
+        if self.visible.as_ref().is_some_and(|visible| visible.contains(commit_lsn, xid)) {
+            return Ok(());
         }
-        self.is_visible = true;
-        Ok(())
+        let start = Instant::now();
+        while start.elapsed() < VISIBILITY_WAIT {
+            let (visible, _) = visible_transactions(lookups).await?;
+            if visible.contains(commit_lsn, xid) {
+                self.visible = Some(visible);
+                return Ok(());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Err(ConnectorError::retryable(format!("transaction {xid} waits for a synchronous standby")))
     }
 
     /// Moves the pending change into the batch if it fits. Returns whether more may follow.
@@ -250,10 +257,14 @@ impl LogReader {
             return Ok(Some(Pending::Messages { table, messages }));
         }
         let parsed = pgoutput::parse(bytes).map_err(malformed)?;
-        let Record::Change { relation, old, new } = parsed else {
+        let Record::Change { relation, old, mut new } = parsed else {
             let sweeps = changed.iter().map(|(index, context)| context.all_rows(*index));
             return Ok(Some(Pending::Truncation(sweeps.collect())));
         };
+        if let (Some(old), Some(new)) = (&old, &mut new) {
+            copy_unchanged(old, new);
+        }
+        // The values that are still missing are read from the table.
         if new.as_ref().is_some_and(|row| row.contains(&Value::Unchanged)) {
             self.await_visibility(lookups).await?;
         }

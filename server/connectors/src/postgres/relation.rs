@@ -51,15 +51,10 @@ impl Relation {
         key_order: &KeyOrder,
         context: ChangeContext<'_>,
         old: Option<Vec<Value<'a>>>,
-        mut new: Option<Vec<Value<'a>>>,
+        new: Option<Vec<Value<'a>>>,
     ) -> Result<Vec<SourceMessage>, ConnectorError> {
         let table = context.table;
         let old_key = old.as_deref().map(|row| self.key(table, row)).transpose()?;
-        for (value, old_value) in new.iter_mut().flatten().zip(old.iter().flatten()) {
-            if *value == Value::Unchanged && matches!(old_value, Value::Text(_)) {
-                *value = *old_value;
-            }
-        }
         let key = new.as_deref().map(|row| self.key(table, row)).transpose()?;
         let mut messages = Vec::new();
         if old_key != key
@@ -137,6 +132,15 @@ impl Relation {
             }
         });
         values.collect()
+    }
+}
+
+/// Completes a new row with the large values that the log has only in the old one.
+pub(super) fn copy_unchanged<'a>(old: &[Value<'a>], new: &mut [Value<'a>]) {
+    for (value, old_value) in new.iter_mut().zip(old) {
+        if *value == Value::Unchanged && matches!(old_value, Value::Text(_)) {
+            *value = *old_value;
+        }
     }
 }
 

@@ -24,7 +24,7 @@ use crate::tls::CaPem;
 /// The head start of each host over the next one. A silent host delays the others no longer.
 const HOST_DELAY: Duration = Duration::from_millis(250);
 /// The time between the queries of [`Session::wait_until`].
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The time to wait for an answer. It exceeds the server's `statement_timeout` below.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(70);
 const ROLE: &str = "SELECT pg_catalog.pg_is_in_recovery(), \

@@ -60,11 +60,8 @@ impl SnapshotReader {
         // The lock precedes the snapshot, to which a table rewritten in between would look empty.
         let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
         session.run(&format!("{begin}; LOCK {} IN ACCESS SHARE MODE", table.own_rows())).await?;
-        let row = session.query_one(VISIBILITY, &[]).await?;
-        let (inserted, flushed): (PgLsn, PgLsn) = (row.try_get(0)?, row.try_get(3)?);
-        let running: Vec<i64> = row.try_get(2)?;
-        let overlap = SnapshotOverlap::new(inserted.into(), row.try_get(1)?, &running);
-        checkpoint.begin_snapshot(id, overlap, flushed.into());
+        let (overlap, log_end) = visible_transactions(session).await?;
+        checkpoint.begin_snapshot(id, overlap, log_end);
         let progress = checkpoint.table_mut(id).snapshot.clone().unwrap_or_default();
         Ok(Self { page: None, page_rows: 0, last_key: progress.last_key, pending: Vec::new() })
     }
@@ -133,6 +130,17 @@ impl SnapshotReader {
             self.page_rows = 0;
         }
     }
+}
+
+/// Returns the transactions that a session's queries see, and the end of the flushed log.
+pub(super) async fn visible_transactions(
+    session: &Session,
+) -> Result<(SnapshotOverlap, u64), ConnectorError> {
+    let row = session.query_one(VISIBILITY, &[]).await?;
+    let inserted: PgLsn = row.try_get(0)?;
+    let running: Vec<i64> = row.try_get(2)?;
+    let flushed: PgLsn = row.try_get(3)?;
+    Ok((SnapshotOverlap::new(inserted.into(), row.try_get(1)?, &running), flushed.into()))
 }
 
 /// The columns that the log of every version has too.
