@@ -10,17 +10,17 @@ use crate::error::ConnectorError;
 /// Reads the fingerprint of table `$1`, and what is new since one with the highest object id `$2`
 /// and `$3` columns. A partition was attached if another transaction created its row type.
 /// Within one transaction, `ATTACH` shows by writing all columns together with the link to the
-/// parent, and counts unless the partition is empty. A partition was truncated or rewritten if its
+/// parent. Attaching counts unless all is empty. A partition was truncated or rewritten if its
 /// file has another number than itself. A new column that is already dropped may have had the name
 /// of a later one.
 const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
     SELECT oid, relfilenode, 0 AS link, false AS attached \
     FROM pg_class WHERE oid = $1::oid UNION ALL \
-    SELECT c.oid, c.relfilenode, hashtext(h.xmin::text), NOT h.xmin = t.xmin \
-    OR CASE WHEN c.oid > nullif($2::oid, 0::oid) AND NOT EXISTS (SELECT FROM pg_attribute a \
+    SELECT c.oid, c.relfilenode, hashtext(h.xmin::text), tree.attached \
+    OR c.oid > nullif($2::oid, 0::oid) AND (NOT h.xmin = t.xmin \
+        OR NOT EXISTS (SELECT FROM pg_attribute a \
         WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
-        AND a.xmin = h.xmin AND a.cmin::text::int8 < h.cmin::text::int8) \
-        THEN c.relkind = 'p' OR pg_relation_size(c.oid) > 0 ELSE false END \
+        AND a.xmin = h.xmin AND a.cmin::text::int8 < h.cmin::text::int8)) \
     FROM tree JOIN pg_inherits h ON h.inhparent = tree.oid \
     JOIN pg_class c ON c.oid = h.inhrelid AND c.relispartition \
     JOIN pg_type t ON t.oid = c.reltype), \
@@ -32,7 +32,8 @@ const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
     (SELECT coalesce(sum(hashtext(writer)), 0) FROM fields WHERE published), \
     coalesce(sum(hashoid(relfilenode)), 0), coalesce(max(oid), $1::oid), \
     coalesce(sum(hashoid(relfilenode)) FILTER (WHERE oid <= $2::oid), 0), \
-    bool_or((attached OR relfilenode NOT IN (0, oid)) AND oid > $2::oid) IS TRUE \
+    bool_or(relfilenode NOT IN (0, oid) AND oid > $2::oid \
+        OR CASE WHEN attached THEN pg_relation_size(oid) > 0 END) IS TRUE \
     OR EXISTS (SELECT FROM fields WHERE attisdropped AND attnum > $3::int \
         AND attnum < (SELECT max(attnum) FROM fields WHERE published)) \
     OR EXISTS (SELECT FROM fields f \
@@ -42,22 +43,28 @@ const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
     pg_snapshot_xmin(pg_current_snapshot())::text::int8 FROM tree";
 
 /// Hashes the enum labels and composite fields that the columns of the tables `$1` use, at any
-/// depth. A new label counts too: it looks the same as one that was added, used and then renamed.
+/// depth. Also returns what the hash was before each label of a plain enum column came into use,
+/// where the columns after number `$2` are new. Only such labels are checked in the log.
 /// Built-in types have object ids below 16384. `to_jsonb` reads a column that version 13 lacks.
-const TYPES: &str = "WITH RECURSIVE used (id) AS (\
-    SELECT atttypid FROM pg_attribute WHERE attrelid = ANY ($1::oid[]) \
-        AND atttypid >= 16384 AND attgenerated = '' \
-    UNION SELECT part.id FROM used JOIN pg_type t ON t.oid = used.id, LATERAL (\
+const TYPES: &str = "WITH RECURSIVE used (id, is_plain, place) AS (\
+    SELECT atttypid, true, greatest(attnum, $2::int) FROM pg_attribute \
+        WHERE attrelid = ANY ($1::oid[]) AND atttypid >= 16384 AND attgenerated = '' \
+    UNION SELECT part.id, false, 0 FROM used JOIN pg_type t ON t.oid = used.id, LATERAL (\
         SELECT t.typbasetype UNION ALL SELECT t.typelem \
         UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = t.typrelid \
         UNION ALL SELECT rngsubtype FROM pg_range r WHERE t.typtype IN ('r', 'm') \
         AND t.oid IN (rngtypid, (to_jsonb(r) ->> 'rngmultitypid')::oid)) part (id) \
-    WHERE part.id >= 16384) \
-    SELECT coalesce(sum(hashtext(entry)), 0) FROM (\
-    SELECT concat_ws(' ', oid, xmin) FROM pg_enum WHERE enumtypid = ANY (ARRAY(TABLE used)) \
-    UNION ALL SELECT concat_ws(' ', attrelid, attnum, attisdropped) FROM pg_attribute \
-    WHERE attnum > 0 AND attrelid = ANY (ARRAY(\
-        SELECT typrelid FROM pg_type WHERE oid = ANY (ARRAY(TABLE used))))) entries (entry)";
+    WHERE part.id >= 16384), \
+    entries (hash, is_plain, place, id) AS (\
+    SELECT hashtext(concat_ws(' ', e.oid, e.xmin)), is_plain, place, e.oid FROM pg_enum e \
+    JOIN (SELECT id, bool_and(is_plain), min(place) FROM used GROUP BY id) \
+        types (id, is_plain, place) ON e.enumtypid = types.id \
+    UNION ALL SELECT hashtext(concat_ws(' ', attrelid, attnum, attisdropped)), false, 0, attrelid \
+    FROM pg_attribute WHERE attnum > 0 AND attrelid = ANY (ARRAY(\
+        SELECT typrelid FROM pg_type WHERE oid = ANY (ARRAY(SELECT id FROM used))))) \
+    SELECT total, ARRAY(SELECT total - sum(hash) OVER (ORDER BY place DESC, id DESC) \
+        FROM entries WHERE is_plain) \
+    FROM (SELECT coalesce(sum(hash), 0) FROM entries) sums (total)";
 
 /// Hashes a JSON array of column names as [`FINGERPRINT`] does.
 const NAME_HASHES: &str = "SELECT ARRAY(SELECT (hashname(one::name) & 8388607) + 1 \
@@ -85,7 +92,7 @@ pub(super) struct Fingerprint {
     /// The length and a hash of `names`, in its place. A dropped column then looks renamed.
     #[serde(skip_serializing_if = "Option::is_none")]
     condensed: Option<(usize, u64)>,
-    /// The result of [`TYPES`]. Older checkpoints lack it.
+    /// The hash of [`TYPES`]. Older checkpoints lack it.
     types: Option<i64>,
     /// A hash of the transactions that last altered the columns.
     definitions: i64,
@@ -108,14 +115,15 @@ impl Fingerprint {
         session: &Session,
         table: &Table,
     ) -> Result<bool, ConnectorError> {
-        let old = stored.clone().unwrap_or_default();
+        let mut old = stored.clone().unwrap_or_default();
         let (oid, last_oid) = (table.oid.to_string(), old.last_oid.to_string());
         let count = old.columns().to_string();
         let row = session.query_one(FINGERPRINT, &[&oid, &last_oid, &count]).await?;
+        let has_new_types = old.refresh_types(session, table).await?;
         let mut new = Self {
             names: row.try_get(0)?,
             condensed: None,
-            types: Some(types_version(session, &format!("{{{oid}}}")).await?),
+            types: old.types,
             definitions: row.try_get(1)?,
             horizon: old.horizon,
             files: row.try_get(2)?,
@@ -129,7 +137,6 @@ impl Fingerprint {
         let (known_files, has_new_values): (i64, bool) = (row.try_get(4)?, row.try_get(5)?);
         // In a plain table, a new file alone means `VACUUM FULL`, or a `TRUNCATE` that the log has.
         let is_rewritten = known_files != old.files && (table.is_partitioned || is_altered);
-        let has_new_types = old.types.is_some() && new.types != old.types;
         let known_links: i64 = row.try_get(7)?;
         let is_reattached = old.links.is_some_and(|links| links != known_links);
         let is_outdated = has_new_values
@@ -144,6 +151,20 @@ impl Fingerprint {
             }
         }
         Ok(stored.replace(new).is_some() && is_outdated)
+    }
+
+    /// Updates the hash of the types, and returns whether published values may be outdated.
+    pub(super) async fn refresh_types(
+        &mut self,
+        session: &Session,
+        table: &Table,
+    ) -> Result<bool, ConnectorError> {
+        let oids = format!("{{{}}}", table.oid);
+        let row = session.query_one(TYPES, &[&oids, &self.columns().to_string()]).await?;
+        let current: i64 = row.try_get(0)?;
+        let before_additions: Vec<i64> = row.try_get(1)?;
+        let known = self.types.replace(current);
+        Ok(known.is_some_and(|known| known != current && !before_additions.contains(&known)))
     }
 
     /// Returns whether columns have these names, or were dropped under them, in this order.
@@ -198,7 +219,7 @@ impl Fingerprint {
 
 /// Returns a value that changes with the user-defined types of an array of tables.
 pub(super) async fn types_version(session: &Session, oids: &str) -> Result<i64, ConnectorError> {
-    session.query_value(TYPES, &[oids]).await
+    session.query_value(TYPES, &[oids, "0"]).await
 }
 
 /// Returns whether the catalog proves that a column has always had its name.

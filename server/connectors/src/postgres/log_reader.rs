@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::change::{BatchBuilder, ChangeContext};
 use super::checkpoint::{Checkpoint, SnapshotOverlap};
+use super::enum_labels::LoggedLabels;
 use super::pgoutput::{self, MalformedRecord, Record, Value};
 use super::published_table::PublishedTable;
 use super::relation::{Relation, copy_unchanged};
@@ -39,6 +40,7 @@ pub(super) struct LogReader {
     /// The last relation described since the last change. A partition is described after its
     /// table, before its first change.
     described: Option<u32>,
+    labels: LoggedLabels,
     /// The current transaction, with the number of its changes received so far. Those of all
     /// tables in the publication count, so editing the connector does not shift the numbers.
     transaction: PartialTransaction,
@@ -65,8 +67,8 @@ pub(super) enum LogProgress {
     /// A truncation is next. Its sweep needs the earlier rows in the topic, and commits tombstones
     /// under this batch's checkpoint, which must therefore be committed (rule F6c).
     TruncationAhead,
-    /// The next change has a partition or a column name that the table with this index has lost,
-    /// or a replica identity without its key.
+    /// The next change has a partition, a column name or an enum label that the table with this
+    /// index has lost, or a replica identity without its key.
     ChangeOutdated(usize),
     /// The server has sent nothing more.
     CaughtUp,
@@ -88,6 +90,7 @@ impl LogReader {
             relations: BTreeMap::new(),
             replica_identities: BTreeMap::new(),
             described: None,
+            labels: LoggedLabels::default(),
             transaction: PartialTransaction::new(0, 0),
             xid: None,
             visible: None,
@@ -166,10 +169,19 @@ impl LogReader {
             (None, _) => return Ok(None),
         };
         let PublishedTable { id, table, .. } = &tables[index];
-        let progress = &checkpoint.tables[id];
+        let progress = checkpoint.table_mut(id);
         let identity = self.replica_identities.remove(&described.unwrap_or(table.oid));
         if progress.reload.is_some() {
             return Ok(None);
+        }
+        if self.labels.has_unchecked()
+            && let Some(fingerprint) = &mut progress.fingerprint
+        {
+            self.await_visibility(lookups).await?;
+            let xid = self.xid.ok_or_else(unexpected)?;
+            if self.labels.may_be_renamed(lookups, table, fingerprint, xid).await? {
+                return Ok(Some(LogProgress::ChangeOutdated(index)));
+            }
         }
         // An update logs the old key only as a part of the replica identity. Having none is
         // harmless, because PostgreSQL then rejects updates.
@@ -269,8 +281,13 @@ impl LogReader {
             self.await_visibility(lookups).await?;
         }
         let relation = self.relations.get(&relation).ok_or_else(unexpected)?;
-        let key_order = &tables[table].key_order;
-        let messages = relation.convert(lookups, key_order, context, old, new).await?;
+        let published = &tables[table];
+        if let Some(row) = &new
+            && checkpoint.tables[&published.id].reload.is_none()
+        {
+            self.labels.on_row(published, relation, row);
+        }
+        let messages = relation.convert(lookups, &published.key_order, context, old, new).await?;
         Ok(Some(Pending::Messages { table, messages }))
     }
 }

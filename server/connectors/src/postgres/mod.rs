@@ -5,6 +5,7 @@ mod change;
 mod checkpoint;
 mod counted;
 mod cursor;
+mod enum_labels;
 mod fingerprint;
 mod key_order;
 mod log_reader;

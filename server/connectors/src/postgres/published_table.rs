@@ -19,6 +19,9 @@ const COLUMN_TYPES: &str = "WITH RECURSIVE chain AS (\
     SELECT attname::text, format_type(id, modifier) \
     FROM chain JOIN pg_type t ON t.oid = chain.id AND t.typbasetype = 0 ORDER BY attnum";
 
+const ENUM_TYPES: &str = "SELECT ARRAY(SELECT DISTINCT t.oid FROM pg_attribute a \
+    JOIN pg_type t ON t.oid = a.atttypid AND t.typtype = 'e' WHERE a.attrelid = $1::oid)";
+
 /// For each table in `$2` whose changes the publication has under the table's own name: whether
 /// they are complete, and the catalog entry that includes the table or its schema.
 const MEMBERSHIPS: &str = "SELECT c.oid, \
@@ -76,6 +79,8 @@ pub(super) struct PublishedTable {
     pub(super) id: String,
     pub(super) table: Table,
     pub(super) key_order: KeyOrder,
+    /// The object ids of the columns' types that are enums.
+    pub(super) enum_types: Vec<u32>,
     pub(super) description: SourceTable,
 }
 
@@ -117,7 +122,8 @@ impl PublishedTable {
         let key = table.key_columns().map(|column| column.name.clone()).collect();
         let description = SourceTable::new(columns, key);
         let key_order = KeyOrder::describe(session, &table).await?;
-        Ok(Self { id: wanted.id.clone(), table, key_order, description })
+        let enum_types: Vec<u32> = session.query_value(ENUM_TYPES, &[&oid]).await?;
+        Ok(Self { id: wanted.id.clone(), table, key_order, enum_types, description })
     }
 
     /// Describes all tables of a source. A primary key does not span the tables that inherit from

@@ -260,6 +260,42 @@ def test_on_delete_restricts_the_tombstones_of_an_application(node, shop):
     wait_for("the cascade", lambda: shop.sql("TABLE b UNION TABLE c") == "")
 
 
+def test_migrations_that_change_no_row_publish_none(shop: Shop) -> None:
+    shop.sql(f"""{PARTITIONED}; CREATE TYPE size AS ENUM ('big'); CREATE TYPE mood AS ENUM ('sad');
+        ALTER TABLE p ADD v mood""")
+    shop.start("p")
+    shop.expect("p", "snapshot 1")
+    with shop.paused():
+        shop.sql("""ALTER TYPE mood ADD VALUE 'glad'; ALTER TYPE mood ADD VALUE 'low' BEFORE 'sad';
+            ALTER TABLE p ADD w size; CREATE TABLE nine (LIKE p INCLUDING ALL);
+            ALTER TABLE p ATTACH PARTITION nine FOR VALUES IN (9);
+            INSERT INTO p VALUES (2, 'glad', 'big')""")
+    shop.expect("p", "snapshot 1", "insert 2")
+    # A reload would have begun before the first insert was published.
+    shop.sql("INSERT INTO p VALUES (9, 'low')")
+    shop.expect("p", "snapshot 1", "insert 2", "insert 9")
+
+
+@pytest.mark.parametrize(
+    ("column", "value", "then"),
+    [
+        ("mood", "new", ""),
+        ("mood", "new", "ALTER TYPE mood ADD VALUE 'new'"),
+        ("mood[]", "{new}", ""),
+    ],
+)
+def test_label_that_is_added_and_renamed_unseen_reloads_the_table(
+    shop: Shop, column: str, value: str, then: str
+) -> None:
+    shop.sql(f"CREATE TYPE mood AS ENUM ('sad'); ALTER TABLE a ADD v {column}")
+    shop.start("a")
+    shop.expect("a", "snapshot 1")
+    with shop.paused():
+        shop.sql(f"""ALTER TYPE mood ADD VALUE 'new'; UPDATE a SET v = '{value}';
+            ALTER TYPE mood RENAME VALUE 'new' TO 'glad'; {then}""")
+    shop.expect_rows("a", "id, v::text")
+
+
 def test_renamed_enum_label_reloads_the_tables_that_use_it(shop):
     shop.sql("""CREATE TYPE mood AS ENUM ('sad'); CREATE DOMAIN moods AS mood[];
         CREATE TYPE span AS RANGE (subtype = mood); CREATE TYPE pair AS (s span, n int);
