@@ -244,3 +244,57 @@ fn records_of_consumers_do_not_count_against_the_size_limit() {
     advance(&mut node, 2 * SECOND);
     assert_eq!(node.read_all(), ["b"], "messages still count");
 }
+
+/// Publishes 100 bytes at each interval, and returns the bytes of checkpoints per message.
+fn trickle(node: &mut Node, messages: usize, interval: Duration) -> usize {
+    let partition = status(node).partition;
+    let mut bytes = 0;
+    for _ in 0..messages {
+        let before = node.disk.checkpoints.get(&partition).cloned();
+        let id = node.disk.wall.to_string();
+        publish(node, &id, 100, Duration::ZERO);
+        advance(node, interval);
+        if let Some(checkpoint) = node.disk.checkpoints.get(&partition)
+            && before.as_ref() != Some(checkpoint)
+        {
+            bytes += checkpoint.len();
+        }
+    }
+    bytes / messages
+}
+
+fn configure(node: &mut Node, patch: ConfigPatch) {
+    node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: true });
+    node.sync();
+}
+
+#[test]
+fn slow_topic_is_trimmed_by_age_without_a_checkpoint_per_message() {
+    let retain = |age| ConfigPatch { retention: Some(Some(age)), ..ConfigPatch::default() };
+    // At the longer interval, the dedup window expires between two messages.
+    for interval in [10 * SECOND, 600 * SECOND] {
+        let mut node = Node::start(Disk::default());
+        configure(&mut node, retain(500 * interval));
+        trickle(&mut node, 510, interval);
+        let bytes = trickle(&mut node, 200, interval);
+        assert!(bytes < 1_000, "{bytes} bytes of checkpoints per message");
+        let messages = status(&node).messages();
+        assert!((500..=526).contains(&messages), "{messages} messages are retained");
+
+        configure(&mut node, retain(400 * interval));
+        advance(&mut node, SECOND);
+        assert!(status(&node).messages() <= 400, "a new retention time applies at once");
+    }
+}
+
+#[test]
+fn slow_topic_is_trimmed_by_size_without_a_checkpoint_per_message() {
+    let mut node = Node::start(Disk::default());
+    let retention_bytes = Some(Some(80_000));
+    configure(&mut node, ConfigPatch { retention_bytes, ..ConfigPatch::default() });
+    trickle(&mut node, 700, 10 * SECOND);
+    let start = status(&node).start;
+    let bytes = trickle(&mut node, 200, 10 * SECOND);
+    assert!(bytes < 1_000, "{bytes} bytes of checkpoints per message");
+    assert!(status(&node).start.0 >= start.0 + 100, "retention keeps up");
+}

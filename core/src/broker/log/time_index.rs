@@ -15,6 +15,11 @@ const BLOCK_BYTES: u64 = 1 << 20;
 /// Time span at which a block is closed, in milliseconds.
 const BLOCK_MILLIS: u64 = 10_000;
 
+/// The approximate size of a block in a checkpoint.
+const STORED_BLOCK_BYTES: u64 = 24;
+/// The number of blocks up to which their size in a checkpoint does not matter.
+const FEW_BLOCKS: usize = 32;
+
 /// The exempt bytes from which a checkpoint records them.
 const EXEMPT_BYTES_MIN: u64 = 4 << 10;
 
@@ -163,6 +168,11 @@ impl TimeIndex {
     /// The retained size in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// The bytes that a trim should free to be worth its checkpoint, which rewrites this index.
+    pub(crate) fn trim_cost(&self) -> u64 {
+        self.blocks.len().saturating_sub(FEW_BLOCKS) as u64 * STORED_BLOCK_BYTES
     }
 
     /// Approximate bytes from entry `first` on, counting the whole block that contains it.

@@ -29,6 +29,9 @@ const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 const CARRY_SLACK_BYTES: u64 = 1 << 20;
 /// The size of partition state that adds one `CHECK_INTERVAL` to the interval between trims.
 const STATE_BYTES_PER_INTERVAL: usize = 4 << 20;
+/// The fewest trims by age within one retention time, and the longest interval between two.
+const TRIMS_PER_RETENTION_MIN: u64 = 20;
+const TRIM_INTERVAL_MAX: Duration = Duration::from_secs(12 * 3_600);
 
 /// The leader's retention progress and schedule.
 #[derive(Debug, Default)]
@@ -37,6 +40,8 @@ pub(super) struct Retention {
     check_at: Option<Time>,
     /// The earliest time at which the next check may run.
     not_before: Time,
+    /// The time of the last trim by retention, and the topic's retention time then.
+    last_trim: Option<(Time, Duration)>,
     /// The offset of the latest trim in the log, committed or not.
     trimming: Offset,
     /// The entry of the last trim that carries delayed messages. The next such trim waits for that
@@ -67,10 +72,10 @@ impl Partition {
         let by_age = config.retention.filter(|_| has_messages).and_then(|age| {
             let until = state.time_index.next_expiry(age.as_millis() as u64)?;
             let by_creation = self.create_time_expiry(age, until, ctx);
-            Some(ctx.resources.clock.when(by_creation.unwrap_or(until)))
+            let expiry = ctx.resources.clock.when(by_creation.unwrap_or(until));
+            Some(expiry.max(self.next_trim_by_age(age)))
         });
-        let bytes = state.time_index.charged_bytes() + state.survivors.bytes();
-        let is_over_size = has_messages && config.retention_bytes.is_some_and(|max| bytes > max);
+        let is_over_size = has_messages && self.is_over_size();
         let by_size = is_over_size.then_some(self.retention.not_before);
         let reclaim_at = self
             .replica
@@ -81,6 +86,29 @@ impl Partition {
         let expiry = expiries.into_iter().flatten().min().map(|at| ctx.resources.clock.when(at));
         let check_at = [by_age, by_size, reclaim_at, expiry].into_iter().flatten().min();
         self.retention.check_at = check_at.map(|at| at.max(self.retention.not_before));
+    }
+
+    /// The earliest time for another trim by age (rule P6).
+    ///
+    /// Each trim writes a checkpoint. On a slow topic that is far larger than a message, so trims
+    /// wait for the time in which about as many bytes expire. A new retention time applies at once.
+    fn next_trim_by_age(&self, age: Duration) -> Time {
+        let Some((trimmed_at, previous_age)) = self.retention.last_trim else { return Time(0) };
+        let index = &self.replica.state.time_index;
+        if previous_age != age || index.trim_cost() == 0 {
+            return Time(0);
+        }
+        let trims = (index.bytes() / index.trim_cost()).max(TRIMS_PER_RETENTION_MIN);
+        let interval = age / u32::try_from(trims).unwrap_or(u32::MAX);
+        trimmed_at + interval.min(TRIM_INTERVAL_MAX)
+    }
+
+    /// Whether the log exceeds `retention_bytes` by enough to be worth a trim's checkpoint.
+    fn is_over_size(&self) -> bool {
+        let state = &self.replica.state;
+        let bytes = state.time_index.charged_bytes() + state.survivors.bytes();
+        let bytes = bytes.saturating_sub(state.time_index.trim_cost());
+        self.view.config.retention_bytes.is_some_and(|max| bytes > max)
     }
 
     /// The time before `latest` at which the oldest messages expire by their create times.
@@ -136,13 +164,13 @@ impl Partition {
         if !self.carrying.is_reading() && self.retention.carried_at <= self.replica.commit() {
             self.start_trim(ctx);
         }
-        if self.replica.last() == last {
-            if self.window_expiry(ctx).is_some_and(|at| at <= ctx.cluster_time) {
-                // The dedup window expires ids only when an entry is appended (rule D3).
-                self.write_control_records(vec![ControlRecord::NO_OP], ctx);
-            } else if self.replica.has_pending_deletion() {
-                self.reclaim_space(ctx);
-            }
+        if self.replica.last() != last {
+            self.retention.last_trim = self.view.config.retention.map(|age| (now, age));
+        } else if self.window_expiry(ctx).is_some_and(|at| at <= ctx.cluster_time) {
+            // The dedup window expires ids only when an entry is appended (rule D3).
+            self.write_control_records(vec![ControlRecord::NO_OP], ctx);
+        } else if self.replica.has_pending_deletion() {
+            self.reclaim_space(ctx);
         }
         self.plan_retention(ctx);
     }
@@ -154,13 +182,14 @@ impl Partition {
             true => ctx.now.wall,
             false => ctx.cluster_time,
         };
-        let oldest = config.retention.and_then(|age| {
+        let age = config.retention.filter(|age| self.next_trim_by_age(*age) <= ctx.now.since_start);
+        let oldest = age.and_then(|age| {
             let millis = time.0.checked_sub(age.as_millis() as u64)?;
             Some(WallTime(millis))
         });
+        let bytes_max = config.retention_bytes.filter(|_| self.is_over_size());
         // Bytes that compaction removed do not count towards the limit.
-        let bytes_max =
-            config.retention_bytes.map(|max| max.saturating_add(state.superseded_bytes()));
+        let bytes_max = bytes_max.map(|max| max.saturating_add(state.superseded_bytes()));
         let start = state.start.max(self.retention.trimming);
         let keep_from = |oldest, bytes_max| {
             let keep = state.time_index.keep_from(oldest, bytes_max, state.end);
