@@ -14,7 +14,7 @@ use super::delivery::{
 };
 use super::event::{RemoteRead, ShardEffect};
 use super::expansions::{Expansions, KeptPacks, PageRequest};
-use super::log::{ExtendedMessage, Isolation, PublishRequest, Record};
+use super::log::{ExtendedMessage, Isolation, PublishRequest, Record, Segment};
 use super::options::ShardOptions;
 use super::range_calls::RangeCalls;
 use super::read_ahead::ReadAhead;
@@ -34,7 +34,8 @@ use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time, WallTime};
 use crate::zoo::is_planted;
 
-/// The maximum number of disk and object store reads in flight per shard.
+/// The maximum number of disk reads in flight per shard. Reads from the object store have as many
+/// slots of their own, so that a slow store does not hold up the disk's readers.
 pub(super) const READS_MAX: usize = 256;
 
 /// A read in flight.
@@ -262,9 +263,21 @@ impl ShardResources {
         }
     }
 
+    /// Whether another read from the disk may start.
+    pub(crate) fn has_disk_slot(&self) -> bool {
+        let reads = self.reads.values().filter(|read| !read.is_remote).count();
+        !Limit::ShardReads.is_reached(reads, READS_MAX)
+    }
+
+    /// Whether another read from the object store may start.
+    fn has_remote_slot(&self) -> bool {
+        let reads = self.reads.values().filter(|read| read.is_remote).count();
+        !Limit::ShardReads.is_reached(reads, READS_MAX)
+    }
+
     /// Removes and returns the next deferred seek, if a read slot is free.
     pub(crate) fn next_deferred_seek(&mut self) -> Option<(PartitionId, SubscriptionId)> {
-        if self.reads.len() < Limit::ShardReads.get(READS_MAX) {
+        if !self.deferred_seeks.is_empty() && self.has_disk_slot() {
             self.deferred_seeks.pop_first()
         } else {
             None
@@ -357,14 +370,28 @@ impl Context<'_> {
         self.resources.archive_operations
     }
 
-    /// Registers a read and returns its id. Returns the purpose as the error if `READS_MAX` reads
-    /// are in flight.
+    /// Registers a read from the disk and returns its id. Returns the purpose as the error if no
+    /// slot is free.
     pub(crate) fn register_read(
         &mut self,
         partition: PartitionId,
         purpose: ReadPurpose,
     ) -> Result<ReadId, ReadPurpose> {
-        if Limit::ShardReads.is_reached(self.resources.reads.len(), READS_MAX) {
+        self.register_read_from(None, partition, purpose)
+    }
+
+    /// Like `register_read`, but for the object store if an archived segment is given.
+    pub(crate) fn register_read_from(
+        &mut self,
+        segment: Option<&Segment>,
+        partition: PartitionId,
+        purpose: ReadPurpose,
+    ) -> Result<ReadId, ReadPurpose> {
+        let has_slot = match segment {
+            Some(_) => self.resources.has_remote_slot(),
+            None => self.resources.has_disk_slot(),
+        };
+        if !has_slot {
             return Err(purpose);
         }
         self.resources.next_read = self.resources.next_read.next();
@@ -394,7 +421,8 @@ impl Context<'_> {
 
     /// Starts deferred reads for followers while read slots are free.
     pub(crate) fn start_deferred_scans(&mut self) {
-        while self.resources.reads.len() < Limit::ShardReads.get(READS_MAX)
+        while !self.resources.deferred_scans.is_empty()
+            && self.resources.has_disk_slot()
             && let Some((key, (from, bytes_max))) = self.resources.deferred_scans.pop_first()
         {
             self.scan(key, from, bytes_max);

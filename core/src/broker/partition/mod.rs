@@ -195,8 +195,13 @@ impl Partition {
             StartFrom::Time(at) => {
                 let (id, end) = (subscription.id.clone(), self.replica.state.end);
                 let purpose = ReadPurpose::CursorSeek(id.clone(), subscription.created, end, at);
-                if self.seek(at, purpose, ctx).is_err() {
-                    ctx.resources.deferred_seeks.insert((self.view.id, id));
+                match self.seek(at, purpose, ctx) {
+                    Ok(()) => {}
+                    // The object store is busy, so the seek is repeated after a backoff.
+                    Err(purpose) if ctx.resources.has_disk_slot() => self.reject_read(purpose, ctx),
+                    Err(_) => {
+                        ctx.resources.deferred_seeks.insert((self.view.id, id));
+                    }
                 }
                 return;
             }

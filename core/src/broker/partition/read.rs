@@ -273,9 +273,9 @@ impl Partition {
     ) -> Result<(), ReadPurpose> {
         let (id, below) = (self.view.id, self.replica.commit().next());
         let page = PageRequest { from, count_max, bytes_max, packs: purpose.kept_packs() };
-        let read = ctx.register_read(id, purpose)?;
-        ctx.resources.reads.entry(read).and_modify(|pending| pending.page = Some(page));
         let segment = self.replica.state.archive.evicted_segment_at(from);
+        let read = ctx.register_read_from(segment, id, purpose)?;
+        ctx.resources.reads.entry(read).and_modify(|pending| pending.page = Some(page));
         let wanted = RemoteRead::Messages { from, count_max, bytes_max };
         let remote_read = self.remote_read(read, segment, wanted, ctx);
         let first = self.replica.first();
@@ -310,8 +310,8 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) -> Result<(), ReadPurpose> {
         let partition = self.view.id;
-        let read = ctx.register_read(partition, purpose)?;
         let segment = self.replica.state.archive.evicted_segment_since(at);
+        let read = ctx.register_read_from(segment, partition, purpose)?;
         let remote_read = self.remote_read(read, segment, RemoteRead::Since(at), ctx);
         let (first, below) = (self.replica.first(), self.replica.commit().next());
         let seek = || ShardEffect::Seek { read, partition, at, first, below };
@@ -320,9 +320,13 @@ impl Partition {
     }
 
     /// Fails a read because `READS_MAX` reads are in flight.
-    fn reject_read(&mut self, purpose: ReadPurpose, ctx: &mut Context<'_>) {
-        let refused = Refused::Overloaded("too many disk reads are in progress; retry later");
-        self.fail_read(purpose, refused, ctx);
+    pub(super) fn reject_read(&mut self, purpose: ReadPurpose, ctx: &mut Context<'_>) {
+        let reason = if ctx.resources.has_disk_slot() {
+            "too many reads from the object store are in progress; retry later"
+        } else {
+            "too many disk reads are in progress; retry later"
+        };
+        self.fail_read(purpose, Refused::Overloaded(reason), ctx);
     }
 
     /// Handles a failed read: responds to its request and releases leases, or schedules a retry.
