@@ -220,6 +220,8 @@ pub enum Limit {
     DeferredRequests,
     /// Transactional ids of one namespace per coordinator.
     TransactionalIds,
+    /// Keys that one scan of archived segments follows.
+    CompactionKeys,
 }
 
 impl Limit {

@@ -129,6 +129,20 @@ fn object_store_outage_loses_nothing_and_uploads_catch_up() {
 }
 
 #[test]
+fn silent_object_store_does_not_hold_up_reads_from_the_disk() {
+    let mut node = Node::start_with(Disk::default(), options());
+    publish(&mut node, 0..10);
+    advance(&mut node, 200);
+    publish(&mut node, 10..12);
+    node.defer_if = Some(|effect| matches!(effect, ShardEffect::Recall { .. }));
+    let refusal = (0..1_000).find_map(|_| node.fetch(Offset(0)));
+    assert!(format!("{refusal:?}").contains("reads from the object store"), "{refusal:?}");
+    assert_eq!(read_from(&mut node, Offset(10)), offsets_from(10, 12));
+    node.perform_deferred();
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_below(12));
+}
+
+#[test]
 fn leader_crash_during_upload_loses_nothing_and_leaves_no_orphans() {
     for crash_after in 0..12 {
         let mut node = Node::start_with(Disk::default(), options());
@@ -387,6 +401,32 @@ fn idle_topic_is_compacted_when_compaction_is_enabled() {
     node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
     advance(&mut node, 60);
     assert_eq!(read_from(&mut node, Offset(0)), [Offset(2)]);
+}
+
+#[test]
+fn deleted_value_of_a_quiet_table_is_removed_within_a_day() {
+    let mut node = Node::start_with(Disk::default(), options());
+    let patch = ConfigPatch { compaction: Some(true), ..ConfigPatch::default() };
+    node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
+    for key in 0..100 {
+        publish_values(&mut node, &[(&key.to_string(), "value")]);
+    }
+    let pass_a_day = |node: &mut Node| {
+        node.advance(Duration::from_secs(86_400));
+        advance(node, 200);
+    };
+    advance(&mut node, 200);
+    pass_a_day(&mut node);
+
+    publish_values(&mut node, &[("0", "")]);
+    advance(&mut node, 200);
+    assert_eq!(read_from(&mut node, Offset(0))[0], Offset(0), "one message is not worth a rewrite");
+    pass_a_day(&mut node);
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_from(1, 101));
+
+    let objects: Vec<String> = node.disk.objects.keys().cloned().collect();
+    pass_a_day(&mut node);
+    assert!(node.disk.objects.keys().eq(&objects), "an unchanged table is not rewritten");
 }
 
 #[test]

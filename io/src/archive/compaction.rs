@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use sprawl_core::broker::log::{Compaction, CompactionOptions, Record, Segment};
+use sprawl_core::broker::log::{Compaction, CompactionOptions, CompactionScans, Record, Segment};
 use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::ids::{Epoch, Offset};
 
@@ -63,8 +63,9 @@ impl ArchiveClient {
         bytes_max: u64,
     ) -> Result<Vec<Segment>, String> {
         let mut uploaded = Vec::new();
-        let rules = (Compaction::new(terms).without(aborted), terms, bytes_max);
-        let result = self.rewrite((home, generation), segments, rules, &mut uploaded).await;
+        let rules = Compaction::new(terms).without(aborted);
+        let result =
+            self.rewrite((home, generation), segments, rules, bytes_max, &mut uploaded).await;
         self.clean_up_on_error(home, result, uploaded).await
     }
 
@@ -91,24 +92,23 @@ impl ArchiveClient {
         &self,
         (home, generation): (RemotePartition, (Epoch, u64)),
         segments: &[Segment],
-        (mut compaction, terms, bytes_max): (Compaction, CompactionOptions, u64),
+        rules: Compaction,
+        bytes_max: u64,
         compacted: &mut Vec<Segment>,
     ) -> Result<(), String> {
-        // The first pass is needed only when compacting by key.
-        let first_pass = if terms.by_key { segments } else { &[] };
-        let mut reader = self.reader(home, first_pass);
-        while let Some(records) = reader.next().await? {
-            for record in &records {
-                let messages = record.expand(home.partition).map_err(|error| error.to_string())?;
-                for message in &messages {
-                    compaction.see(message).map_err(|error| error.to_string())?;
+        let mut compaction = CompactionScans::new(rules, home.partition);
+        while compaction.start_scan() {
+            let mut reader = self.reader(home, segments);
+            while let Some(records) = reader.next().await? {
+                for record in &records {
+                    compaction.scan(record).map_err(|error| error.to_string())?;
+                    if record.is_pack() {
+                        tokio::task::yield_now().await;
+                    }
                 }
-                if record.is_pack() {
-                    tokio::task::yield_now().await;
-                }
+                // Let other tasks run.
+                tokio::task::yield_now().await;
             }
-            // Let other tasks run.
-            tokio::task::yield_now().await;
         }
         // A segment that was compacted before may lack its first and last entries. The output must
         // still cover the same range.
@@ -117,8 +117,7 @@ impl ArchiveClient {
         let mut reader = self.reader(home, segments);
         while let Some(records) = reader.next().await? {
             for record in &records {
-                let kept = compaction.survivors(home.partition, record);
-                let kept = kept.map_err(|error| error.to_string())?;
+                let kept = compaction.survivors(record).map_err(|error| error.to_string())?;
                 // A segment ends only between entries (rule A9), and only before another message.
                 let is_new_entry = packer.end.is_some_and(|end| end.entry < record.header().index);
                 if !kept.is_empty() && is_new_entry && packer.log_bytes() >= bytes_max {

@@ -64,18 +64,30 @@ impl Compaction {
     ///
     /// Returns [`BadEntry`] if the body cannot be decoded.
     pub fn see(&mut self, record: &Record) -> Result<(), BadEntry> {
-        match key(record)? {
-            Some(_) if self.aborted.at(record.header().offset).is_some() => {}
-            Some((key, _)) if self.is_delayed(record) => drop(self.delayed_keys.insert(key)),
-            Some((key, _)) => {
-                let offset = record.header().offset;
-                if let Some(newest) = self.newest.push(key, offset) {
-                    *newest = offset;
-                }
-            }
-            None => {}
+        let offset = record.header().offset;
+        if let Some(key) = self.superseding_key(record)?
+            && let Some(newest) = self.newest.push(key, offset)
+        {
+            *newest = offset;
         }
         Ok(())
+    }
+
+    /// Returns the key of a message that supersedes older ones. Records that of a delayed message.
+    pub(super) fn superseding_key(&mut self, record: &Record) -> Result<Option<IdHash>, BadEntry> {
+        let Some((key, _)) = key(record)? else { return Ok(None) };
+        if self.aborted.at(record.header().offset).is_some() {
+            return Ok(None);
+        }
+        if self.is_delayed(record) {
+            self.delayed_keys.insert(key);
+            return Ok(None);
+        }
+        Ok(Some(key))
+    }
+
+    pub(super) fn options(&self) -> &CompactionOptions {
+        &self.options
     }
 
     /// Whether [`Compaction::see`] has recorded a due message with this message's key.
@@ -108,10 +120,20 @@ impl Compaction {
     ///
     /// Returns [`BadEntry`] if the body cannot be decoded.
     pub fn survivors(&self, of: PartitionId, entry: &Record) -> Result<Vec<Record>, BadEntry> {
+        self.filter_entry(of, entry, |message| self.keeps(message))
+    }
+
+    /// Like `survivors`, with `keeps` deciding on each message in order.
+    pub(super) fn filter_entry(
+        &self,
+        of: PartitionId,
+        entry: &Record,
+        mut keeps: impl FnMut(&Record) -> Result<bool, BadEntry>,
+    ) -> Result<Vec<Record>, BadEntry> {
         let messages = if self.options.by_key { entry.expand(of)? } else { vec![entry.clone()] };
         let (count, mut kept) = (messages.len(), Vec::new());
         for message in messages {
-            kept.extend(self.keeps(&message)?.then_some(message));
+            kept.extend(keeps(&message)?.then_some(message));
         }
         Ok(if kept.len() == count { vec![entry.clone()] } else { kept })
     }
@@ -122,6 +144,19 @@ impl Compaction {
         &self,
         record: &Record,
         forgets: Option<WallTime>,
+    ) -> Result<bool, BadEntry> {
+        self.keeps_if(record, forgets, |key| match self.newest.find(key) {
+            Some(newest) => *newest <= record.header().offset,
+            None => !is_planted("local-compaction-drops-newest"),
+        })
+    }
+
+    /// Whether to keep an entry, given whether it is the newest of its key.
+    pub(super) fn keeps_if(
+        &self,
+        record: &Record,
+        forgets: Option<WallTime>,
+        is_newest: impl FnOnce(IdHash) -> bool,
     ) -> Result<bool, BadEntry> {
         let header = record.header();
         let CompactionOptions { by_key, end, .. } = self.options;
@@ -135,15 +170,11 @@ impl Compaction {
         let Some((key, is_tombstone)) = key(record)?.filter(|_| !self.is_delayed(record)) else {
             return Ok(!is_expired);
         };
-        let is_newest = match self.newest.find(key) {
-            Some(newest) => *newest <= header.offset,
-            None => !is_planted("local-compaction-drops-newest"),
-        };
         // Keep a tombstone while its key has a delayed message, which may be older.
         let is_old_tombstone = is_tombstone
             && forgets.is_some_and(|until| header.time <= until)
             && !self.delayed_keys.contains(&key);
-        Ok(is_newest && !is_expired && !is_old_tombstone)
+        Ok(is_newest(key) && !is_expired && !is_old_tombstone)
     }
 
     /// Whether a message is not due yet.
@@ -162,14 +193,14 @@ fn key(record: &Record) -> Result<Option<(IdHash, bool)>, BadEntry> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use bytes::Bytes;
 
     use super::*;
     use crate::broker::log::{Body, Draft, Envelope, Header, Timing};
     use crate::ids::{EntryIndex, Epoch, PartitionId, Priority};
 
-    fn message(offset: u64, key: &str, payload: &'static str, timing: Timing) -> Record {
+    pub(crate) fn message(offset: u64, key: &str, payload: &'static str, timing: Timing) -> Record {
         let header = Header {
             epoch: Epoch(1),
             index: EntryIndex(offset + 1),

@@ -17,6 +17,7 @@ mod committed_offset;
 mod compacted_state;
 mod compaction;
 mod compaction_round;
+mod compaction_scans;
 mod control;
 mod copies;
 mod create_times;
@@ -64,6 +65,8 @@ pub use checkpoint::{Checkpoint, is_intact_checkpoint};
 pub use committed_offset::{CommitStamp, CommittedOffset, OFFSET_METADATA_BYTES_MAX, OffsetRecord};
 pub use compaction::{Compaction, CompactionOptions};
 pub(crate) use compaction_round::CompactionRound;
+#[doc(hidden)]
+pub use compaction_scans::CompactionScans;
 pub use control::{Attempt, ControlRecord};
 pub(crate) use copies::Copied;
 pub use cursor::CURSOR_RUNS_MAX;

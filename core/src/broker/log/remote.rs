@@ -18,8 +18,6 @@ use crate::zoo::is_planted;
 /// Maximum number of segments per partition in the object store. At the limit, further entries stay
 /// on disk.
 pub const SEGMENTS_MAX: usize = 16_384;
-/// Maximum messages (their keys are held in memory) and bytes per compaction.
-const COMPACTION_INPUT_MAX: (u64, u64) = (1_000_000, 1 << 30);
 /// Minimum number of segments to merge when not compacting by key.
 const MERGE_SEGMENTS_MIN: usize = 16;
 /// Number of uncompacted segments that triggers compaction, even if they hold less than half of the
@@ -129,51 +127,62 @@ impl RemoteLog {
         self.version += 1;
     }
 
-    /// Selects the segments to compact next, among the evicted ones below entry `below`.
+    /// Selects the segments to compact by key: all evicted ones below entry `below`, up to
+    /// `bytes_max`.
     ///
-    /// Takes the newest ones, up to the input limit, if at least half of their bytes or
-    /// `UNCOMPACTED_MAX` of them are uncompacted. This bounds how often data is rewritten. Without
-    /// `by_key`, selects many small segments to merge into one. With `is_eager`, one is enough.
+    /// Selects none until half of their bytes or `UNCOMPACTED_MAX` of them are new, which bounds
+    /// how often data is rewritten. With `is_eager`, one new segment is enough.
     pub(crate) fn compactable(
         &self,
         below: EntryIndex,
-        (by_key, is_eager): (bool, bool),
-        segment_bytes: u64,
-    ) -> Vec<Segment> {
-        let (bytes_max, least) = if by_key {
-            (COMPACTION_INPUT_MAX.1, 1)
-        } else {
-            (segment_bytes, Limit::MergedSegments.get(MERGE_SEGMENTS_MIN))
+        bytes_max: u64,
+        is_eager: bool,
+    ) -> Option<Vec<Segment>> {
+        let selected = self.newest_evicted(below, bytes_max)?;
+        // A segment of another compaction was never compared with the oldest one.
+        let oldest = selected[0];
+        let is_new = |segment: &Segment| {
+            segment.compaction == 0
+                || segment.compaction != oldest.compaction
+                || segment.epoch != oldest.epoch
         };
+        let is_due =
+            is_worth_rewriting(&selected, is_new) || is_eager && selected.iter().any(is_new);
+        is_due.then_some(selected)
+    }
+
+    /// Selects many small evicted segments below entry `below`, to merge them into one.
+    pub(crate) fn mergeable(&self, below: EntryIndex, segment_bytes: u64) -> Option<Vec<Segment>> {
+        let selected = self.newest_evicted(below, segment_bytes)?;
+        let is_due = selected.len() >= Limit::MergedSegments.get(MERGE_SEGMENTS_MIN)
+            && is_worth_rewriting(&selected, |segment| segment.compaction == 0);
+        is_due.then_some(selected)
+    }
+
+    /// The number of evicted segments below entry `below`.
+    fn evicted_below(&self, below: EntryIndex) -> usize {
         let below = self.local_start.map_or(EntryIndex(0), |start| start.first.min(below));
-        let released = self.segments.partition_point(|segment| segment.last < below);
-        let (mut selected, mut messages, mut bytes) = (Vec::new(), 0, 0);
-        for segment in self.segments.range(..released).rev() {
-            (messages, bytes) = (messages + segment.messages, bytes + segment.log_bytes);
-            let is_over_limit = messages > COMPACTION_INPUT_MAX.0
-                || bytes > bytes_max
-                || !self.has_room_for(selected.len() + 2);
-            if self.home(segment).is_some() || is_over_limit && !selected.is_empty() {
+        self.segments.partition_point(|segment| segment.last < below)
+    }
+
+    /// The partition's own newest evicted segments below entry `below`, up to `bytes_max` and as
+    /// many as there is room to replace. `None` if they hold no message.
+    fn newest_evicted(&self, below: EntryIndex, bytes_max: u64) -> Option<Vec<Segment>> {
+        let mut selected = Vec::new();
+        let mut bytes = 0;
+        for segment in self.segments.range(..self.evicted_below(below)).rev() {
+            bytes += segment.log_bytes;
+            let is_too_large = bytes > bytes_max && !selected.is_empty();
+            if self.home(segment).is_some()
+                || is_too_large
+                || !self.has_room_for(selected.len() + 2)
+            {
                 break;
             }
             selected.push(*segment);
         }
         selected.reverse();
-        let bytes =
-            |selected: &[&Segment]| selected.iter().map(|segment| segment.log_bytes).sum::<u64>();
-        let (new, old): (Vec<&Segment>, Vec<_>) =
-            selected.iter().partition(|segment| segment.compaction == 0);
-        let is_new = !new.is_empty() && (is_eager || bytes(&new) >= bytes(&old))
-            || new.len() >= UNCOMPACTED_MAX;
-        let has_messages = selected.iter().any(|segment| segment.messages > 0);
-        let is_due = has_messages && selected.len() >= least && is_new;
-        if is_due && self.has_room_for(selected.len() + 1) {
-            selected
-        } else if self.segments.len() < PAIR_MERGE_THRESHOLD {
-            Vec::new()
-        } else {
-            self.smallest_pair(released, segment_bytes)
-        }
+        selected.iter().any(|segment| segment.messages > 0).then_some(selected)
     }
 
     /// The first segment with an entry that is newer than `at`.
@@ -181,8 +190,13 @@ impl RemoteLog {
         self.segments.get(self.segments.partition_point(|segment| segment.to <= at))
     }
 
-    /// The smallest adjacent pair among the first `among` segments, if it fits into one object.
-    fn smallest_pair(&self, among: usize, bytes_max: u64) -> Vec<Segment> {
+    /// Near the limit of segments, selects the smallest adjacent pair of evicted ones below entry
+    /// `below`, if it fits into one object.
+    pub(crate) fn smallest_pair(&self, below: EntryIndex, bytes_max: u64) -> Option<Vec<Segment>> {
+        if self.segments.len() < PAIR_MERGE_THRESHOLD {
+            return None;
+        }
+        let among = self.evicted_below(below);
         let (ones, others) = (self.segments.range(..among), self.segments.range(..among).skip(1));
         let are_own =
             |pair: &(&Segment, &Segment)| self.home(pair.0).or(self.home(pair.1)).is_none();
@@ -191,7 +205,7 @@ impl RemoteLog {
             |(segment, other): &(&Segment, &Segment)| segment.messages + other.messages > 0;
         let least = ones.zip(others).filter(are_own).filter(has_messages).min_by_key(bytes);
         let least = least.filter(|pair| bytes(pair) <= bytes_max && self.has_room_for(1));
-        least.map_or_else(Vec::new, |(segment, other)| vec![*segment, *other])
+        least.map(|(segment, other)| vec![*segment, *other])
     }
 
     /// Whether this is the oldest retained segment.
@@ -401,14 +415,24 @@ impl RemoteLog {
     }
 }
 
+/// Whether half of the segments' bytes, or `UNCOMPACTED_MAX` segments, are new.
+fn is_worth_rewriting(segments: &[Segment], is_new: impl Fn(&Segment) -> bool) -> bool {
+    let new = || segments.iter().filter(|segment| is_new(segment));
+    let new_bytes: u64 = new().map(|segment| segment.log_bytes).sum();
+    let all_bytes: u64 = segments.iter().map(|segment| segment.log_bytes).sum();
+    2 * new_bytes >= all_bytes || new().count() >= UNCOMPACTED_MAX
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const ALL: EntryIndex = EntryIndex(u64::MAX);
-    const BY_KEY: (bool, bool) = (true, false);
-    const MERGE: (bool, bool) = (false, false);
     use crate::ids::{ClusterId, PartitionId};
+
+    fn compactable(archive: &RemoteLog) -> Vec<Segment> {
+        archive.compactable(ALL, u64::MAX, false).unwrap_or_default()
+    }
 
     /// Three segments of ten messages each.
     fn archive() -> RemoteLog {
@@ -439,9 +463,9 @@ mod tests {
     #[test]
     fn compacted_segment_replaces_its_inputs() {
         let mut archive = archive();
-        assert_eq!(archive.compactable(ALL, BY_KEY, 0), [], "the segments are still on disk");
+        assert_eq!(compactable(&archive), [], "the segments are still on disk");
         archive.evict_below(EntryIndex(21));
-        let selected = archive.compactable(ALL, BY_KEY, 0);
+        let selected = compactable(&archive);
         assert_eq!(selected, [segment(1, 0), segment(1, 1)]);
         assert!(archive.begins_with(&selected[0]));
         let Segment { last, end, to, .. } = selected[1];
@@ -462,11 +486,7 @@ mod tests {
             selected[0].name(ClusterId(1), PartitionId(2))
         );
         archive.evict_below(EntryIndex(31));
-        assert_eq!(
-            archive.compactable(ALL, BY_KEY, 0).len(),
-            2,
-            "half of the bytes are uncompacted"
-        );
+        assert_eq!(compactable(&archive).len(), 2, "half of the bytes are uncompacted");
     }
 
     #[test]
@@ -478,10 +498,26 @@ mod tests {
             archive.add(&segment(1, number), Epoch(1), EntryIndex(1));
         }
         archive.evict_below(EntryIndex(u64::MAX >> 1));
-        assert_eq!(archive.compactable(ALL, BY_KEY, 0), [], "most bytes are already compacted");
+        assert_eq!(compactable(&archive), [], "most bytes are already compacted");
         archive.add(&segment(1, UNCOMPACTED_MAX as u64), Epoch(1), EntryIndex(1));
         archive.evict_below(EntryIndex(u64::MAX >> 1));
-        assert_eq!(archive.compactable(ALL, BY_KEY, 0).len(), UNCOMPACTED_MAX + 1);
+        assert_eq!(compactable(&archive).len(), UNCOMPACTED_MAX + 1);
+    }
+
+    #[test]
+    fn large_table_that_was_compacted_in_parts_is_compacted_whole() {
+        let mut archive = RemoteLog::default();
+        for number in 0..6 {
+            let compaction = 1 + number / 2;
+            let large = Segment { log_bytes: 1 << 30, compaction, ..segment(1, number) };
+            archive.add(&large, Epoch(1), EntryIndex(1));
+        }
+        archive.evict_below(ALL);
+        let mut segments = compactable(&archive);
+        assert_eq!(segments.len(), 6);
+        segments.iter_mut().for_each(|segment| segment.compaction = 9);
+        archive.replace(&segments, Epoch(1), WallTime(900));
+        assert_eq!(archive.compactable(ALL, u64::MAX, true), None);
     }
 
     #[test]
@@ -493,7 +529,8 @@ mod tests {
                 archive.add(&Segment { log_bytes, ..segment(1, number) }, Epoch(1), EntryIndex(1));
             }
             archive.evict_below(EntryIndex(u64::MAX >> 1));
-            (archive.compactable(ALL, MERGE, 1_999), archive.compactable(ALL, MERGE, 1_700))
+            let pair = |bytes_max| archive.smallest_pair(ALL, bytes_max).unwrap_or_default();
+            (pair(1_999), pair(1_700))
         };
         assert_eq!(fill(0..PAIR_MERGE_THRESHOLD as u64 - 1), (vec![], vec![]));
         let (selected, none) = fill(PAIR_MERGE_THRESHOLD as u64 - 1..PAIR_MERGE_THRESHOLD as u64);

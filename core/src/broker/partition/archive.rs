@@ -112,6 +112,8 @@ pub(super) struct ArchiveState {
     is_swept: bool,
     /// The inputs for which the last check found nothing to compact.
     pub(super) compacted: Option<CompactionInputs>,
+    /// The time at which evicted segments are compacted by key, however few of them are new.
+    pub(super) compact_by: Option<Time>,
     /// The state last uploaded in this leader epoch.
     pub(super) uploaded_state: Option<UploadedState>,
     /// The furthest target of a backup in this leader epoch.
@@ -225,6 +227,7 @@ impl Partition {
             put_at,
             released_at,
             archive.oldest_retired().map(|since| when(plus(since, options.linger))),
+            self.archiving.compact_by.filter(|at| *at > ctx.now.since_start),
         ];
         let by_time = by_time.into_iter().flatten().min();
         let is_due = self.fills_a_segment(&options) || self.needs_state_upload(ctx);
@@ -285,8 +288,7 @@ impl Partition {
             self.start_operation(cluster, next, ctx);
         } else {
             if self.archiving.compactions.not_before <= now {
-                self.archiving.compacted =
-                    self.changed_compaction_inputs(ctx).or(self.archiving.compacted);
+                self.on_nothing_to_compact(ctx);
             }
             self.archiving.others.not_before = now + POLL_INTERVAL;
         }
@@ -448,6 +450,7 @@ impl Partition {
                 return Err(problem);
             }
             (Operation::Compact { by_key }, ArchiveDone::Compacted(segments)) => {
+                self.archiving.compact_by = None;
                 match ctx.resources.view.cluster {
                     Some(cluster) if by_key && !self.view.config.compaction => {
                         let work = ArchiveWork::Remove { segments };

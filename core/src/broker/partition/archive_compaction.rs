@@ -11,6 +11,11 @@ use crate::broker::options::ArchiveOptions;
 use crate::ids::EntryIndex;
 use crate::time::{Time, WallTime};
 
+/// The longest time for which an evicted segment waits for compaction by key.
+const DELAY_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// The size up to which a table is compacted quickly.
+const SMALL_TABLE_BYTES: u64 = 1 << 30;
+
 impl Partition {
     /// The compaction inputs, if they changed since the last check that found nothing to compact.
     pub(super) fn changed_compaction_inputs(&self, ctx: &Context<'_>) -> Option<CompactionInputs> {
@@ -19,7 +24,42 @@ impl Partition {
         let seam = state.archive.local_start().filter(|it| it.offset <= state.stable_end())?;
         let below = self.first_in_lag(ctx).map_or(seam.first, |(first, _)| first.min(seam.first));
         let inputs = Some((state.archive.version(), below, by_key));
-        inputs.filter(|_| inputs != self.archiving.compacted)
+        inputs.filter(|_| inputs != self.archiving.compacted || self.is_compaction_overdue(ctx))
+    }
+
+    fn is_compaction_overdue(&self, ctx: &Context<'_>) -> bool {
+        self.archiving.compact_by.is_some_and(|at| at <= ctx.now.since_start)
+    }
+
+    /// Records that a check found nothing to compact. New segments that are too few to be worth a
+    /// compaction get a deadline.
+    pub(super) fn on_nothing_to_compact(&mut self, ctx: &Context<'_>) {
+        let Some(inputs) = self.changed_compaction_inputs(ctx) else { return };
+        self.archiving.compacted = Some(inputs);
+        let (_, below, by_key) = inputs;
+        let archive = &self.replica.state.archive;
+        if by_key && archive.compactable(below, self.lasting_bytes(below, ctx), true).is_some() {
+            let delay = self.archive_age_max(ctx).unwrap_or(DELAY_MAX).min(DELAY_MAX);
+            self.archiving.compact_by.get_or_insert(ctx.now.since_start + delay);
+        } else {
+            self.archiving.compact_by = None;
+        }
+    }
+
+    /// The most bytes to compact by key, counted back from entry `below`.
+    ///
+    /// A compaction is discarded if retention removes one of its segments meanwhile. That of a
+    /// large table takes long, so it leaves out what is in the last tenth of its retention.
+    fn lasting_bytes(&self, below: EntryIndex, ctx: &Context<'_>) -> u64 {
+        let config = &self.view.config;
+        let oldest = config.retention.map(|age| minus(ctx.cluster_time, age - age / 10));
+        let segments = self.replica.state.archive.segments();
+        let lasting = segments.filter(|segment| segment.last < below && Some(segment.to) > oldest);
+        let mut bytes: u64 = lasting.map(|segment| segment.log_bytes).sum();
+        if let Some(max) = config.retention_bytes {
+            bytes = bytes.min((max - max / 10).saturating_sub(self.replica.local_bytes()));
+        }
+        bytes.max(SMALL_TABLE_BYTES)
     }
 
     /// The time at which another segment becomes old enough for compaction.
@@ -36,8 +76,16 @@ impl Partition {
     ) -> Option<ArchiveWork> {
         let (_, below, by_key) = self.changed_compaction_inputs(ctx)?;
         let (archive, now) = (&self.replica.state.archive, ctx.cluster_time);
-        let is_eager = self.archive_age_max(ctx).is_some();
-        let segments = archive.compactable(below, (by_key, is_eager), options.segment_bytes);
+        let segments = if by_key {
+            let bytes_max = self.lasting_bytes(below, ctx);
+            // A maximum lag must not make a large table be rewritten for every new segment.
+            let has_short_lag =
+                self.archive_age_max(ctx).is_some() && bytes_max <= SMALL_TABLE_BYTES;
+            archive.compactable(below, bytes_max, has_short_lag || self.is_compaction_overdue(ctx))
+        } else {
+            archive.mergeable(below, options.segment_bytes)
+        };
+        let segments = segments.or_else(|| archive.smallest_pair(below, options.segment_bytes))?;
         let (view, topic) = (&ctx.resources.view, &self.view.topic);
         let kept = view.tombstone_retention(topic, options.keep)
             + view.compaction_lag(topic).unwrap_or_default();
@@ -53,8 +101,11 @@ impl Partition {
     /// The longest wait for an upload, and for the eviction after it, under the topic's maximum
     /// compaction lag. Only evicted segments are compacted.
     pub(super) fn archive_age_max(&self, ctx: &Context<'_>) -> Option<Duration> {
-        let lag = || ctx.resources.view.compaction_lag_max(&self.view.topic);
-        Some(self.view.config.compaction.then(lag)?? / 2)
+        if !self.view.config.compaction {
+            return None;
+        }
+        let max_lag = ctx.resources.view.compaction_lag_max(&self.view.topic)?;
+        Some(max_lag / 2)
     }
 
     /// The first entry of the first segment that the topic's lag protects, and until when.

@@ -1,7 +1,7 @@
 //! The harness's in-memory object store, which performs `ArchiveWork`.
 
 use sprawl_core::broker::event::{ArchiveDone, ArchiveWork, RemoteRead, ShardInput};
-use sprawl_core::broker::log::{Compaction, Record, Segment, read_survivors};
+use sprawl_core::broker::log::{Compaction, CompactionScans, Record, Segment, read_survivors};
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::*;
@@ -54,14 +54,17 @@ impl Disk {
         (cluster, partition): (ClusterId, PartitionId),
         (epoch, number): (Epoch, u64),
         segments: &[Segment],
-        mut compaction: Compaction,
+        rules: Compaction,
     ) -> ArchiveDone {
         let objects = segments.iter().map(|one| one.name(cluster, partition));
         let records: Vec<Record> =
             objects.flat_map(|name| self.objects[&name].iter().cloned()).collect();
-        records.iter().for_each(|record| compaction.see(record).expect("record decodes"));
-        let keeps = |record: &Record| compaction.keeps(record).expect("record decodes");
-        let remaining: Vec<Record> = records.into_iter().filter(keeps).collect();
+        let mut scans = CompactionScans::new(rules, partition);
+        while scans.start_scan() {
+            records.iter().for_each(|record| scans.scan(record).expect("record decodes"));
+        }
+        let survivors = |record| scans.survivors(record).expect("record decodes");
+        let remaining: Vec<Record> = records.iter().flat_map(survivors).collect();
         let Segment { last, end, to, .. } = segments[segments.len() - 1];
         let log_bytes = remaining.iter().map(|record| record.len() as u64).sum();
         let (messages, compaction) = (remaining.len() as u64, number);

@@ -38,6 +38,7 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (CreateTimeBlockBytes, &[1, 500]),
     (CreateTimeBlocks, &[2, 8]),
     (MergedSegments, &[2, 4]),
+    (CompactionKeys, &[3, 8]),
     (AppendBytes, &[300, 2_000]),
     (AppendsInFlight, &[1, 2, 4]),
     (SnapshotChunkBytes, &[200, 1_000]),
