@@ -35,9 +35,11 @@ impl Harness {
                 let by = (leader, boot(&leader));
                 let removed = Vec::new();
                 let adjustment = IsrChange { partition: id, epoch, version, added, removed };
-                self.commit(&Change::Adjust { by, adjustments: vec![adjustment] });
+                let change = Change::Adjust { by, adjustments: vec![adjustment] };
+                self.view.apply(self.view.version.next(), &change);
             }
         }
+        assert_eq!(self.view.check(), Ok(()));
     }
 
     /// Runs `ticks` balancing ticks, letting new replicas catch up before each.
@@ -367,4 +369,23 @@ fn node_with_cold_tables_leads_no_task_until_they_are_warm() {
     harness.set_all_log_ends();
     harness.settle(60);
     assert_eq!(harness.loads(), [(12, 4); 3]);
+}
+
+#[test]
+fn leaderships_spread_over_the_survivors_and_return_within_30_seconds() {
+    let mut harness = Harness::new(3, 1_000);
+    for name in ["u", "v"] {
+        let config = TopicConfig { partitions: 1_000, ..TopicConfig::default() };
+        harness.commit(&Change::CreateTopic { name: name.parse().expect("valid name"), config });
+    }
+    harness.set_all_log_ends();
+    harness.fail(&[DiskId(3)]);
+    (0..3).for_each(|_| harness.tick(Duration::ZERO));
+    let led = |harness: &Harness| harness.loads().iter().map(|(_, led)| *led).collect::<Vec<_>>();
+    let after = led(&harness);
+    assert!(after[0].abs_diff(after[1]) < 200 && after[2] == 0, "{after:?}");
+
+    harness.register(DiskId(3), 2);
+    harness.settle(60);
+    assert_eq!(led(&harness), [1_000; 3]);
 }

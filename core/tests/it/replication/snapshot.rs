@@ -249,8 +249,10 @@ fn backfill_completes_when_all_missing_entries_are_trimmed() {
     cluster.restart(at);
     assert!(!is_backfilling(&cluster, at));
     cluster.run_for(Duration::from_secs(1));
-    // The leader crashes, and the now complete replica is elected.
-    cluster.crash(leader, 0);
+    // The other members crash, and the now complete replica is elected.
+    for other in cluster.partition().members().filter(|disk| *disk != backfiller) {
+        cluster.crash(cluster.position(other), 0);
+    }
     cluster.run_for(Duration::from_secs(3));
     assert_eq!(cluster.partition().led_by(), Some(backfiller));
 }

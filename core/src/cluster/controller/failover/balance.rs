@@ -29,7 +29,8 @@ pub const BALANCE_AFTER: Duration = Duration::from_secs(5);
 const IMBALANCE_MIN: Duration = Duration::from_secs(15);
 /// The interval between rebalancing steps.
 pub const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum number of concurrent replica moves, and of leadership transfers in one step.
+/// The maximum number of concurrent replica moves, and of leadership transfers in one step of a
+/// small cluster.
 pub const MOVES_MAX: usize = 16;
 /// How long a node gets no new leaderships after it reported a slow ISR member while leading, or
 /// failed to respond during two elections within this time.

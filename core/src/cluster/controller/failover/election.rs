@@ -8,7 +8,7 @@ use crate::cluster::metadata::{
     IsrMember, IsrState, Partition, PartitionChange, Pins, REPLICAS_MAX, View,
 };
 use crate::cluster::placement::Candidates;
-use crate::ids::{DiskId, PartitionId};
+use crate::ids::{DiskId, IdHash, PartitionId};
 use crate::marks::rare_branch;
 use crate::time::WallTime;
 use crate::zoo::is_planted;
@@ -309,7 +309,7 @@ impl Elector<'_> {
         let is_eligible = |disk: &DiskId| !self.is_backfilling(partition, *disk) || is_intact(disk);
         let best = self.candidates(partition).filter(is_eligible).max_by_key(|disk| {
             let end = ends.get(disk).map(|end| (is_warm(partition, end), end.epoch, end.last));
-            (Some(*disk) != slow_reporter, end, std::cmp::Reverse(*disk))
+            (Some(*disk) != slow_reporter, end, tie_breaker(partition, *disk))
         });
         best.filter(|best| Some(*best) != slow_reporter)
     }
@@ -329,7 +329,8 @@ impl Elector<'_> {
         let others = self.candidates(partition).filter(|disk| *disk != partition.leader);
         let responded = others.filter(fits).filter_map(|disk| Some((ends.get(&disk)?, disk)));
         let warm = responded.filter(|(end, _)| is_warm(partition, end));
-        let best = warm.max_by_key(|(end, disk)| (end.epoch, end.last, std::cmp::Reverse(*disk)));
+        let best =
+            warm.max_by_key(|(end, disk)| (end.epoch, end.last, tie_breaker(partition, *disk)));
         best.map(|(_, disk)| disk)
     }
 
@@ -387,6 +388,13 @@ impl Elector<'_> {
         let unassigned = wanted.saturating_sub(partition.replicas.len());
         wanted.saturating_sub(staying).min(gone + unassigned)
     }
+}
+
+/// Ranks replicas with equal logs. The order differs from partition to partition, so that the
+/// partitions of a failed node spread over all survivors.
+fn tie_breaker(partition: &Partition, disk: DiskId) -> IdHash {
+    let pair = [u128::from(partition.id.0).to_le_bytes(), disk.0.to_le_bytes()];
+    IdHash::of(pair.as_flattened())
 }
 
 /// Whether a replica could serve at once. Tasks acknowledge only committed entries, so a warm

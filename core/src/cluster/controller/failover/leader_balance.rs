@@ -12,6 +12,10 @@ use crate::cluster::metadata::Partition;
 use crate::cluster::placement::{Candidates, WeightedLoad};
 use crate::ids::{DiskId, PartitionId};
 
+/// One step may transfer one in this many of the cluster's partitions. A restarted node so gets its
+/// leaderships back in the same time however many partitions there are.
+const PARTITIONS_PER_TRANSFER: usize = 25;
+
 /// The transfer of one partition's leadership.
 #[derive(Clone, Copy, Debug)]
 struct Transfer {
@@ -48,19 +52,48 @@ impl<'a> LeaderBalancer<'a> {
         Self { elector, may_take, loads, led, preferences: BTreeMap::new() }
     }
 
-    /// Returns at most [`MOVES_MAX`] transfers; none if the balance cannot improve.
+    /// Returns the transfers of one step; none if the balance cannot improve.
     pub(super) fn plan(mut self) -> BTreeMap<PartitionId, Preference> {
+        let limit = self.elector.view.partitions.len() / PARTITIONS_PER_TRANSFER;
+        if limit > MOVES_MAX {
+            self.plan_direct_transfers(limit);
+        }
         while let Some(transfers) = self.next_chain()
             && self.preferences.len() + transfers.len() <= MOVES_MAX
         {
-            for Transfer { partition, from, to } in transfers {
-                self.loads.entry(from).and_modify(|load| load.held -= 1);
-                self.loads.entry(to).and_modify(|load| load.held += 1);
-                self.preferences
-                    .insert(partition, Preference { leader: Some(to), ..Preference::default() });
-            }
+            transfers.into_iter().for_each(|transfer| self.add(transfer));
         }
         self.preferences
+    }
+
+    /// Plans up to `limit` transfers from nodes above the mean load to nodes below it. This takes
+    /// one pass over the partitions, where each chain takes a pass of its own.
+    fn plan_direct_transfers(&mut self, limit: usize) {
+        let held: u128 = self.loads.values().map(|load| u128::from(load.held)).sum();
+        let weight: u128 = self.loads.values().map(|load| u128::from(load.weight)).sum();
+        let share = |load: &WeightedLoad| held * u128::from(load.weight) / weight.max(1);
+        let transfers: Vec<Transfer> =
+            self.loads.keys().flat_map(|from| self.transfers_from(*from)).collect();
+        for transfer in transfers {
+            if self.preferences.len() == limit {
+                break;
+            }
+            let source = &self.loads[&transfer.from];
+            let target = &self.loads[&transfer.to];
+            if u128::from(source.held) > share(source)
+                && u128::from(target.held) < share(target)
+                && !self.preferences.contains_key(&transfer.partition)
+            {
+                self.add(transfer);
+            }
+        }
+    }
+
+    fn add(&mut self, Transfer { partition, from, to }: Transfer) {
+        self.loads.entry(from).and_modify(|load| load.held -= 1);
+        self.loads.entry(to).and_modify(|load| load.held += 1);
+        self.preferences
+            .insert(partition, Preference { leader: Some(to), ..Preference::default() });
     }
 
     /// Returns the next chain of leadership transfers, starting at the most loaded node that can
