@@ -19,6 +19,7 @@ use aws_sdk_s3::primitives::ByteStream;
 use base64::Engine as _;
 use bytes::Bytes;
 use md5::{Digest as _, Md5};
+use tokio::sync::OnceCell;
 
 use super::objects::{
     LISTED_MAX, ObjectError, ObjectFuture, ObjectStore, S3Keys, S3Options, upload_time,
@@ -164,8 +165,12 @@ async fn content_md5(content: Bytes) -> Result<String, ObjectError> {
 
 impl ObjectStore for S3 {
     fn other_bucket(&self, name: &str) -> Option<Arc<dyn ObjectStore>> {
-        let (client, bucket) = (self.client.clone(), name.to_owned());
-        Some(Arc::new(Self { client, bucket, prefix: KeyPrefix::default() }))
+        let assumed = Self {
+            client: self.client.clone(),
+            bucket: name.to_owned(),
+            prefix: KeyPrefix::default(),
+        };
+        Some(Arc::new(OtherBucket { assumed, located: OnceCell::new() }))
     }
 
     fn kind(&self) -> &'static str {
@@ -256,5 +261,57 @@ impl ObjectStore for S3 {
                 Err(error) => Err(error),
             }
         })
+    }
+}
+
+/// Another bucket at the archive's endpoint, which may be in any region.
+#[derive(Debug)]
+struct OtherBucket {
+    /// A client for the archive's region.
+    assumed: S3,
+    located: OnceCell<S3>,
+}
+
+impl OtherBucket {
+    async fn store(&self) -> Result<&S3, ObjectError> {
+        self.located.get_or_try_init(|| Box::pin(self.locate())).await
+    }
+
+    /// Returns a client for the bucket's region. S3 names that when it refuses a request for
+    /// another one, before it checks any permission.
+    async fn locate(&self) -> Result<S3, ObjectError> {
+        let mut store = self.assumed.clone();
+        let probe = store.client.list_objects_v2().bucket(&store.bucket).max_keys(1);
+        let Err(error) = probe.send().await else { return Ok(store) };
+        if let Some(region) = actual_region(&error) {
+            let config = store.client.config().to_builder().region(Region::new(region.to_owned()));
+            store.client = Client::from_conf(config.build());
+            return Ok(store);
+        }
+        // A policy may allow listing only below a prefix.
+        let is_refused = error.raw_response().is_some_and(|it| it.status().is_client_error());
+        if is_refused { Ok(store) } else { Err(to_object_error(error)) }
+    }
+}
+
+impl ObjectStore for OtherBucket {
+    fn kind(&self) -> &'static str {
+        self.assumed.kind()
+    }
+
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
+        Box::pin(async move { self.store().await?.put(name, content).await })
+    }
+
+    fn get<'a>(&'a self, name: &'a str, part: Range<u64>) -> ObjectFuture<'a, (Bytes, u64)> {
+        Box::pin(async move { self.store().await?.get(name, part).await })
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> ObjectFuture<'a, Vec<String>> {
+        Box::pin(async move { self.store().await?.list(prefix, after).await })
+    }
+
+    fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
+        Box::pin(async move { self.store().await?.remove(name).await })
     }
 }

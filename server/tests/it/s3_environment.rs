@@ -188,10 +188,30 @@ async fn list(pages: Vec<String>) -> Result<Vec<String>, ObjectError> {
     let mut pages = pages.into_iter();
     let mock =
         Mock::answering(move |_| pages.next().map_or((400, String::new()), |page| (200, page)));
+    open_bucket(&mock).await.list("a/", "a/1").await
+}
+
+async fn open_bucket(mock: &Mock) -> S3 {
     let keys = Some(S3Keys { access_key: "somebody".to_owned(), secret_key: "secret".to_owned() });
     let (bucket, region) = ("bucket".to_owned(), "us-east-1".to_owned());
-    let store = S3::open(S3Options { bucket, endpoint: Some(mock.url), region, keys }).await;
-    store.list("a/", "a/1").await
+    S3::open(S3Options { bucket, endpoint: Some(mock.url.clone()), region, keys }).await
+}
+
+#[tokio::test]
+async fn backup_bucket_is_used_in_its_own_region() {
+    let mock = Mock::answering(|head| {
+        if head.contains("/eu-north-1/s3/") {
+            (200, String::new())
+        } else {
+            (400, "<Error><Code>AuthorizationHeaderMalformed</Code></Error>".to_owned())
+        }
+    });
+    let other = open_bucket(&mock).await.other_bucket("off-site").expect("S3 has other buckets");
+    for name in ["first", "second"] {
+        other.put(name, "content".into()).await.expect("the upload is accepted");
+    }
+    let requests = mock.heads.lock().expect("the lock is not poisoned").len();
+    assert_eq!(requests, 3, "the region is looked up once");
 }
 
 #[tokio::test]
