@@ -33,6 +33,7 @@ mod raft_model;
 mod replication;
 mod resize;
 mod retention;
+mod retry_retention;
 mod settings_changes;
 mod single_node;
 mod subscribe_races;

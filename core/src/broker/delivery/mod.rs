@@ -17,6 +17,7 @@ mod settle;
 mod subscriber;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -423,6 +424,23 @@ impl Deliveries {
     /// The messages from `from` on that are not due yet, ascending.
     pub(crate) fn delayed_from(&self, from: Offset) -> impl Iterator<Item = Offset> {
         self.delays.offsets().range(from..).copied()
+    }
+
+    /// The first message in `range` that any subscription is still retrying. A retry that was due
+    /// by `since`, and that no consumer has taken, does not count.
+    pub(crate) fn first_retry(
+        &self,
+        range: &Range<Offset>,
+        since: WallTime,
+        committed: &BTreeMap<SubscriptionId, Cursor>,
+    ) -> Option<Offset> {
+        let served = self.subscribers.values().filter_map(|one| one.first_retry(range, since));
+        // A group has no subscriber while the partition passes to another member.
+        let changing = self.changing.iter().filter_map(|id| {
+            let mut offsets = committed.get(id)?.redeliveries().map(|attempt| attempt.offset);
+            offsets.find(|offset| range.contains(offset))
+        });
+        served.chain(changing).min()
     }
 
     pub(crate) fn backlogs(&self, end: Offset) -> Vec<Backlog> {

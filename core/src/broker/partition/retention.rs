@@ -27,6 +27,9 @@ const CREATE_TIME_GRACE_MILLIS: u64 = 300_000;
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 /// The excess over `retention_bytes` that is tolerated before delayed messages are carried.
 const CARRY_SLACK_BYTES: u64 = 1 << 20;
+/// The longest time for which retries keep a message beyond the retention time: 8 days. It exceeds
+/// the longest delay of a nack.
+const RETRY_EXTENSION_MILLIS_MAX: u64 = 8 * 24 * 3_600_000;
 /// The size of partition state that adds one `CHECK_INTERVAL` to the interval between trims.
 const STATE_BYTES_PER_INTERVAL: usize = 4 << 20;
 /// The fewest trims by age within one retention time, and the longest interval between two.
@@ -175,7 +178,7 @@ impl Partition {
         self.plan_retention(ctx);
     }
 
-    /// Trims the log as far as the topic's limits and its delayed messages allow.
+    /// Trims the log as far as the topic's limits, its delayed messages and its retries allow.
     fn start_trim(&mut self, ctx: &mut Context<'_>) {
         let (state, config) = (&self.replica.state, &self.view.config);
         let time = match is_planted("retention-by-the-wall-clock") {
@@ -197,6 +200,11 @@ impl Partition {
         };
         let by_creation = oldest.and_then(|oldest| self.expired_by_creation(oldest, ctx));
         let keep = keep_from(oldest, bytes_max).max(by_creation.unwrap_or_default());
+        // Retries extend only the limit on age, and not without end.
+        let oldest_retried =
+            oldest.map(|oldest| WallTime(oldest.0.saturating_sub(RETRY_EXTENSION_MILLIS_MAX)));
+        let extensible = keep_from(oldest_retried, bytes_max).max(start)..keep;
+        let keep = self.first_retry(&extensible, ctx).unwrap_or(keep);
         let carry_above = bytes_max.map(|max| max.saturating_add(CARRY_SLACK_BYTES));
         let by_size = keep_from(None, carry_above);
         let mut delayed = self.protected(start..keep, time, ctx);
@@ -214,6 +222,16 @@ impl Partition {
         } else if below > start {
             self.append_trim(below, ctx);
         }
+    }
+
+    /// The first message in `range` that retention must keep for a retry (rule T3).
+    fn first_retry(&self, range: &Range<Offset>, ctx: &Context<'_>) -> Option<Offset> {
+        // One failing message must not keep a disk full, which stops all topics on it.
+        if range.is_empty() || self.needs_space(ctx) {
+            return None;
+        }
+        let since = WallTime(ctx.cluster_time.0.saturating_sub(self.due_kept_millis(ctx)));
+        self.deliveries.first_retry(range, since, &self.replica.state.cursors)
     }
 
     /// The first offsets in `range` that retention must keep, ascending: delayed messages that are

@@ -4,6 +4,7 @@ mod member;
 mod order;
 mod prefetch;
 mod resume;
+mod retries;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -152,6 +153,9 @@ pub(crate) struct Subscriber {
     parked: BTreeMap<Offset, ParkedRetry>,
     /// The parked messages without a delay. They count towards the window.
     retrying: BTreeSet<Offset>,
+    /// The latest time at which an attempt may have failed. It stands in for the due time of the
+    /// retries without a delay, which record none.
+    retried_at: WallTime,
     /// Messages that are being dead-lettered, with whether a consumer rejected each.
     dead_lettering: BTreeMap<Offset, bool>,
 }
@@ -182,6 +186,7 @@ impl Subscriber {
             parked: BTreeMap::new(),
             dead_lettering: BTreeMap::new(),
             retrying: BTreeSet::new(),
+            retried_at: WallTime(0),
         }
     }
 
@@ -407,6 +412,7 @@ impl Subscriber {
         let (attempt, priority) = (number, lease.priority);
         let parked = ParkedRetry { attempt, priority, due, committed: false, rejected };
         self.parked.insert(offset, parked);
+        self.retried_at = now;
         if backoff.is_zero() {
             self.retrying.insert(offset);
         }

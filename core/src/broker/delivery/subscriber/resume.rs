@@ -18,6 +18,7 @@ impl Subscriber {
         priorities: &PriorityIndex,
         now: InputTime,
     ) -> Vec<(Offset, RetryStep)> {
+        self.retried_at = now.cluster;
         let mut steps = Vec::new();
         for LeaseChange { offset, attempt, state } in self.cursor.take_leases() {
             match state {
