@@ -7,7 +7,7 @@ use sprawl_core::broker::log::{Body, PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{FetchFrom, Request, Response, Routed, Settlement};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
-use sprawl_core::cluster::topic::ConfigPatch;
+use sprawl_core::cluster::topic::{ConfigPatch, RETENTION_DEFAULT};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 
@@ -227,4 +227,37 @@ fn subscription_of_a_dead_letter_topic_gives_up_and_leaves_the_message_there() {
     let pending: Vec<u64> =
         partitions.flat_map(|one| one.backlogs).map(|one| one.pending).collect();
     assert_eq!((pending, read_topic(&mut node, "_dead.orders").len()), (vec![0], 1));
+}
+
+#[test]
+fn dead_letters_are_retained_at_least_as_long_as_their_topic() {
+    let dead: TopicName = "_dead.orders".parse().expect("valid name");
+    let long = Some(2 * RETENTION_DEFAULT);
+    let cases = [(None, None), (long, long), (Some(60 * SECOND), Some(RETENTION_DEFAULT))];
+    for (retention, expected) in cases {
+        for is_subscribed_first in [false, true] {
+            let mut node = subscribed(DeliveryPatch::default());
+            let patch = ConfigPatch { retention: Some(retention), ..ConfigPatch::default() };
+            node.request_control(ControlRequest::ConfigureTopic {
+                name: topic(),
+                patch,
+                reset: false,
+            });
+            node.publish("poison");
+            node.sync();
+            if is_subscribed_first {
+                node.request_control(ControlRequest::Subscribe {
+                    id: "alerts".parse().expect("valid id"),
+                    topics: vec![dead.clone().into()],
+                    from: StartFrom::Earliest,
+                    delivery: DeliveryPatch::default(),
+                });
+                node.sync();
+            }
+            let leased = tokens(&mut node);
+            settle(&mut node, leased, Settlement::Nack { delay: None, dead_letter: true });
+            node.sync();
+            assert_eq!(node.view.topics[&dead].config.retention, expected);
+        }
+    }
 }

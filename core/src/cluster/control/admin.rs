@@ -13,7 +13,7 @@ use crate::cluster::load::{ClientReport, LoadReport};
 use crate::cluster::metadata::{
     CatalogChange, Change, Requester, RestoredTopic, SettingKey, SettingValue,
 };
-use crate::cluster::topic::{ConfigPatch, KeyRange, TopicConfig};
+use crate::cluster::topic::{ConfigPatch, KeyRange};
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, RequestId, SubscriptionId, TopicName};
 use crate::level::{OWNERS_LEVEL, Versioned as _};
@@ -500,8 +500,4 @@ impl Control {
 
 pub(super) fn reject(id: RequestId, error: Refused, effects: &mut Vec<ControlEffect>) {
     effects.push(ControlEffect::Reply { id, response: ControlResponse::Refused(error) });
-}
-
-pub(super) fn propose_default_topic(name: TopicName) -> ControlEffect {
-    ControlEffect::Propose(Change::CreateTopic { name, config: TopicConfig::default() })
 }

@@ -4,13 +4,14 @@
 
 use std::collections::BTreeSet;
 
-use super::admin::{CREATIONS_MAX, propose_default_topic};
+use super::admin::CREATIONS_MAX;
 use super::subscribe::PendingSubscribe;
 use super::{CREATE_RETRY_INTERVAL, Control};
 use crate::cluster::creation::CreationPolicy;
 use crate::cluster::event::ControlEffect;
-use crate::cluster::metadata::{Change, RestoredTopic};
+use crate::cluster::metadata::{Change, RestoredTopic, View};
 use crate::cluster::pattern::TopicPattern;
+use crate::cluster::topic::{DEAD_LETTERS, RETENTION_DEFAULT, TopicConfig};
 use crate::error::Refused;
 use crate::ids::{SubscriptionId, TopicName};
 
@@ -44,7 +45,27 @@ impl Control {
         }
         self.creating.insert(name.clone(), self.now + CREATE_RETRY_INTERVAL);
         if self.registered() {
-            effects.push(propose_default_topic(name));
+            effects.push(propose_default_topic(name, &self.view));
+        }
+    }
+
+    /// Proposes the dead-letter topics that a new subscription would otherwise create with too
+    /// short a retention.
+    pub(super) fn create_dead_letter_topics(
+        &self,
+        topics: &[TopicPattern],
+        creatable: Option<&[TopicName]>,
+        effects: &mut Vec<ControlEffect>,
+    ) {
+        for name in topics.iter().filter_map(TopicPattern::plain) {
+            let may_create = creatable.is_none_or(|allowed| allowed.contains(&name));
+            if !may_create || self.view.topics.contains_key(&name) {
+                continue;
+            }
+            let config = default_config(&name, &self.view);
+            if config != TopicConfig::default() {
+                effects.push(ControlEffect::Propose(Change::CreateTopic { name, config }));
+            }
         }
     }
 
@@ -130,4 +151,23 @@ impl Control {
         let waiting = self.pending_subscribes.values();
         waiting.filter(|one| !self.view.subscriptions.contains_key(&one.subscription))
     }
+}
+
+pub(super) fn propose_default_topic(name: TopicName, view: &View) -> ControlEffect {
+    let config = default_config(&name, view);
+    ControlEffect::Propose(Change::CreateTopic { name, config })
+}
+
+/// Returns the configuration of a topic that is created implicitly. Dead letters are kept at least
+/// as long as the messages of their topic.
+fn default_config(name: &TopicName, view: &View) -> TopicConfig {
+    let origin = match name.as_str().split_once('.') {
+        Some((DEAD_LETTERS, origin)) => origin.parse::<TopicName>().ok(),
+        Some(_) | None => None,
+    };
+    let Some(origin) = origin.and_then(|origin| view.topics.get(&origin)) else {
+        return TopicConfig::default();
+    };
+    let retention = origin.config.retention.map(|age| age.max(RETENTION_DEFAULT));
+    TopicConfig { retention, ..TopicConfig::default() }
 }

@@ -40,7 +40,8 @@ use crate::error::Refused;
 use crate::ids::{Boot, ClusterId, DiskId, RequestId, SubscriptionId, TopicName};
 use crate::state_machine::{DiskSpace, InvariantViolation, Machine};
 use crate::time::{Now, Time, WallTime};
-use admin::{PendingChange, ReceivedRequest, propose_default_topic, reject};
+use admin::{PendingChange, ReceivedRequest, reject};
+use creation::propose_default_topic;
 use registration::PendingRegistration;
 use replicas::ReplicaRequests;
 use shutdown::ControlledShutdown;
@@ -287,7 +288,7 @@ impl Control {
             for (name, retry_at) in &mut self.creating {
                 if *retry_at <= now.since_start {
                     *retry_at = now.since_start + CREATE_RETRY_INTERVAL;
-                    effects.push(propose_default_topic(name.clone()));
+                    effects.push(propose_default_topic(name.clone(), &self.view));
                 }
             }
         }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::Control;
-use super::admin::propose_default_topic;
+use super::creation::propose_default_topic;
 use crate::cluster::controller::{
     JoinOutcome, JoinRequester, is_registered, outcome_if_registered,
 };
@@ -320,7 +320,9 @@ impl Control {
         if let Some(outcome) = outcome_if_registered(&self.view.clone(), &self.registration, time) {
             self.on_join_outcome(outcome, now, effects);
         }
-        effects.extend(self.creating.keys().cloned().map(propose_default_topic));
+        for name in self.creating.keys() {
+            effects.push(propose_default_topic(name.clone(), &self.view));
+        }
     }
 
     /// Halts if the metadata shows that this node was retired or this boot was superseded.

@@ -107,6 +107,7 @@ impl Control {
             let (delivery, at) =
                 (requested.delivery.over(&Delivery::default()), self.clock.at(now));
             let (id, topics) = (requested.subscription.clone(), requested.topics.clone());
+            self.create_dead_letter_topics(&topics, creatable.as_deref(), effects);
             let change = match requested.group.clone() {
                 Some(config) => Change::CreateGroup { id, topics, from, delivery, config, at },
                 None => Change::Subscribe { id, topics, from, delivery, at },
