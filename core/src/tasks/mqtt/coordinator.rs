@@ -23,7 +23,9 @@ use crate::cluster::subscription::{Condition, Filter};
 use crate::error::Refused;
 use crate::health::Occupancy;
 use crate::state_machine::InvariantViolation;
-use crate::tasks::runtime::{CallId, TableLayout, Task, TaskContext, TaskEvent, TopicPartition};
+use crate::tasks::runtime::{
+    CallId, OutboxMark, TableLayout, Task, TaskContext, TaskEvent, TopicPartition,
+};
 use crate::time::{Time, WallTime};
 use crate::wire;
 
@@ -42,6 +44,8 @@ pub struct SessionCoordinator {
     sessions: Sessions,
     retained: Retained,
     delayed: Delayed,
+    /// The messages that earlier leaders left in the outbox. Their sessions are unknown.
+    inherited: Option<OutboxMark>,
 }
 
 impl Task for SessionCoordinator {
@@ -54,6 +58,7 @@ impl Task for SessionCoordinator {
                 self.sessions.load(ctx);
                 self.retained.load(ctx);
                 self.delayed = Delayed::load(ctx);
+                self.inherited = Some(ctx.mark_outbox());
                 self.on_view(ctx);
             }
             TaskEvent::ViewChanged => self.on_view(ctx),
@@ -144,7 +149,7 @@ impl SessionCoordinator {
         let (sessions, retained, delayed) = Default::default();
         let headers = vec![(RETAIN.to_owned(), Condition::Exists(true))];
         let retained_filter = holds_retained.then(|| [Filter { key: None, headers }].into());
-        Self { holds_retained, retained_filter, sessions, retained, delayed }
+        Self { holds_retained, retained_filter, sessions, retained, delayed, inherited: None }
     }
 
     fn on_view(&mut self, ctx: &mut TaskContext<'_>) {
@@ -156,7 +161,7 @@ impl SessionCoordinator {
     }
 
     fn on_call(&mut self, call: CallId, request: SessionRequest, ctx: &mut TaskContext<'_>) {
-        let Self { sessions, retained, .. } = self;
+        let Self { sessions, retained, inherited, .. } = self;
         let done = |()| SessionReply::Done;
         let result = match request {
             SessionRequest::Connect(connect) => {
@@ -183,6 +188,12 @@ impl SessionCoordinator {
             SessionRequest::ExplainWill(client) => {
                 let paused = sessions.find(&client).and_then(|one| one.will_pause.as_ref());
                 Ok(SessionReply::WillPaused(paused.map(ToString::to_string)))
+            }
+            SessionRequest::Update(update) if update.is_barrier() => {
+                let session = sessions.find(&update.client);
+                let is_forwarded = session.is_none_or(|one| one.emitted.is_forwarded(ctx))
+                    && inherited.as_ref().is_none_or(|mark| ctx.has_delivered(mark));
+                if is_forwarded { Ok(SessionReply::Done) } else { Err(SessionError::Lagging) }
             }
             SessionRequest::Update(update) => {
                 sessions.update(update, ctx).map(SessionReply::Updated)
@@ -307,6 +318,8 @@ fn admit(
         {
             return Err(Refused::NotReady);
         }
+        // It writes nothing.
+        SessionRequest::Update(update) if update.is_barrier() => {}
         // The connection would count as broken at once.
         SessionRequest::Connect(connect)
         | SessionRequest::ConnectAs(connect, _)

@@ -22,7 +22,7 @@ pub enum SessionReply {
     Connected(Connected),
     /// The reply to `Update`.
     Updated(Updated),
-    /// The reply to `Disconnect`, `DeleteSession` and `DeleteRetained`.
+    /// The reply to `Disconnect`, `DeleteSession`, `DeleteRetained` and a barrier (rule H15).
     Done,
     /// The reply to `Watch`.
     Notices(Notices),

@@ -67,6 +67,8 @@ pub(super) struct Session {
     pub(super) counted_backlog: u32,
     /// The number of the client's packet ids that await PUBREL.
     pub(super) unreleased: u32,
+    /// The client's messages that this leader has put in the outbox.
+    pub(super) emitted: outbox::Emitted,
     pub(super) will_at: Option<Time>,
     /// The grant for which a will that is due waits.
     pub(super) will_pause: Option<Box<Suspension>>,
@@ -102,6 +104,7 @@ impl Session {
             in_window: 0,
             counted_backlog: 0,
             unreleased: ctx.scan_paged(&Part::Unreleased.key(row.id, &[]), &[]).count() as u32,
+            emitted: outbox::Emitted::default(),
             will_at: None,
             will_pause: None,
             expires_at: None,

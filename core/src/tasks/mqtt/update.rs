@@ -167,7 +167,9 @@ impl Session {
             Operation::Publish { packet_id, topic, message } => {
                 let key = self.unreleased_key(packet_id);
                 if ctx.read(&key).is_none() {
-                    outbox::publish(&topic, &message, ctx).expect("the limits were checked");
+                    let to =
+                        outbox::publish(&topic, &message, ctx).expect("the limits were checked");
+                    self.emitted.record(to, ctx);
                     rows::write(&key, &(), ctx);
                     self.unreleased += 1;
                 }

@@ -298,6 +298,16 @@ impl TaskContext<'_> {
         mark.0.iter().all(|key| self.state.journal.staged.get(key).is_none())
     }
 
+    /// Returns the number of messages that the task has ever emitted to a partition.
+    pub(in crate::tasks) fn emitted_count(&self, to: &TopicPartition) -> u64 {
+        Outbox::count(to, &self.state.journal)
+    }
+
+    /// Whether the first `count` messages for a partition have left the outbox.
+    pub(in crate::tasks) fn has_forwarded(&self, to: &TopicPartition, count: u64) -> bool {
+        Outbox::has_forwarded(to, count, &self.state.journal)
+    }
+
     /// Returns the size of the messages in the outbox.
     pub(in crate::tasks) fn outbox_bytes(&self) -> usize {
         let rows = self.state.journal.staged.scan(Section::Outbox.key(&[]));

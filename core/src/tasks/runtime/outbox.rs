@@ -199,6 +199,16 @@ impl Outbox {
         OutboxMark(self.destinations.keys().filter_map(newest).collect())
     }
 
+    /// The number of messages that were ever staged for a destination.
+    pub(super) fn count(to: &TopicPartition, journal: &Journal) -> u64 {
+        WriterRow::read(to, journal).map_or(0, |writer| writer.count)
+    }
+
+    /// Whether the first `count` messages for a destination have left the outbox.
+    pub(super) fn has_forwarded(to: &TopicPartition, count: u64, journal: &Journal) -> bool {
+        oldest_chunk(to, journal).is_none_or(|first| first >= count)
+    }
+
     /// A destination whose appends keep failing.
     pub(super) fn stuck(&self, now: Time) -> Option<&TopicPartition> {
         self.destinations.iter().find(|(_, it)| it.retry.is_stuck(now)).map(|(to, _)| to)

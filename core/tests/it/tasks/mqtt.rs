@@ -293,6 +293,28 @@ fn expired_session_leaves_no_rows_and_publishes_its_will() {
 }
 
 #[test]
+fn barrier_waits_for_the_outbox_across_failover() {
+    let mut fixture = Fixture::new();
+    fixture.connect(None);
+    let barrier = SessionRequest::Update(Update::barrier(CLIENT.to_owned(), fixture.epoch));
+    fixture.update(vec![publish(1, "a")]);
+    assert_eq!(fixture.stored(), ["a"]);
+    assert_eq!(fixture.ask(barrier.clone()), SessionReply::Done);
+
+    let stuck =
+        Operation::Publish { packet_id: 2, topic: name("late"), message: message("b").into() };
+    fixture.update(vec![stuck, publish(3, "c")]);
+    assert_eq!(fixture.stored(), ["a", "c"]);
+    assert_eq!(fixture.ask(barrier.clone()), SessionReply::Refused(SessionError::Lagging));
+    fixture.fail_over();
+    assert_eq!(fixture.ask(barrier.clone()), SessionReply::Refused(SessionError::Lagging));
+
+    fixture.cluster.create_topic("late", 1);
+    fixture.cluster.advance(Duration::from_secs(8));
+    assert_eq!(fixture.ask(barrier), SessionReply::Done);
+}
+
+#[test]
 fn message_for_a_missing_topic_is_abandoned_and_counted() {
     let mut fixture = Fixture::new();
     fixture.connect(None);

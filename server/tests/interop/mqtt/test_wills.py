@@ -1,9 +1,10 @@
 """Will messages."""
 
 import time
+from collections.abc import Callable
 
 import pytest
-from wire import WITH_WILL, Will, frame
+from wire import WITH_WILL, Client, Will, frame, numbered
 
 
 @pytest.fixture
@@ -91,3 +92,16 @@ def test_will_does_not_overwrite_the_next_connection(connect, name, watcher, qos
         client.publish(name, b"online", qos, retain=True)
         expected = [b"offline", b"online"] if replaced else [b"online"]
         assert watcher.payloads(len(expected)) == expected
+
+
+@pytest.mark.parametrize(("level", "qos"), [("status", 1), ("data", 2)])
+def test_data_does_not_overtake_the_status_or_qos_2(
+    connect: Callable[..., Client], name: str, level: str, qos: int
+) -> None:
+    hub = connect()
+    hub.subscribe(f"{name}/#", 1)
+    device = connect(name, persistent=True, will=Will(f"{name}/status"))
+    for number in range(0, 20, 2):
+        device.send_publish(f"{name}/{level}", b"%d" % number, qos)
+        device.send_publish(f"{name}/data", b"%d" % (number + 1))
+    assert hub.payloads(20) == numbered(20)

@@ -1,7 +1,7 @@
 //! The identity of a connection, and its calls to the session task.
 
 use std::borrow::Cow;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use sprawl_core::cluster::access::Action;
 use sprawl_core::tasks::mqtt::{
@@ -14,7 +14,7 @@ use sprawl_server_service::{Caller, ServiceError};
 
 use super::protocol::SessionFailure;
 use crate::Mqtt;
-use crate::service::calls::retry;
+use crate::service::calls::{Retries, retry};
 
 /// The state that a session shares with its operations in flight.
 pub(super) struct SessionContext {
@@ -31,6 +31,8 @@ pub(super) struct SessionContext {
     pub(super) sequence: AtomicU64,
     /// The number of the node's pauses after which the connection still had its session.
     pub(super) pauses: AtomicU64,
+    /// Whether a message of this connection may still be in the task's outbox.
+    pub(super) has_used_outbox: AtomicBool,
 }
 
 /// The deliveries that an update asks for: the first queue position, and their maximum number.
@@ -79,6 +81,25 @@ impl SessionContext {
             self.update(Vec::new(), (0, 0)).await?;
         }
         Ok(())
+    }
+
+    /// Waits until the connection's messages have left the outbox, so that a direct publish cannot
+    /// overtake them (rule H15).
+    pub(super) async fn await_outbox(&self) -> Result<(), SessionFailure> {
+        if !self.has_used_outbox.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let barrier = SessionRequest::Update(Update::barrier(self.client.clone(), self.epoch));
+        let mut retries = Retries::new();
+        loop {
+            let reply = self.call(barrier.clone()).await?;
+            if reply != SessionReply::Refused(SessionError::Lagging) {
+                self.has_used_outbox.store(false, Ordering::Relaxed);
+                return Ok(());
+            }
+            let reason = "an earlier message of this client has not reached its topic".to_owned();
+            retries.wait(ServiceError::Unavailable(reason)).await?;
+        }
     }
 
     /// Returns the caller that performs an action on an MQTT topic or a filter.

@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -83,6 +83,7 @@ impl Mqtt {
             will_topic,
             sequence,
             pauses,
+            has_used_outbox: AtomicBool::new(false),
         };
         let has_cursors = accepted.progress.is_some();
         let ends = match context.resume(&mut accepted.connected.subscriptions, has_cursors).await {

@@ -1,5 +1,6 @@
 //! Stores a client's messages: directly, or through the session task for QoS 2 (rule H5).
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use sprawl_core::broker::log::Draft;
@@ -99,6 +100,7 @@ impl SessionContext {
         let mut outcomes: Vec<Outcome> = vec![Err(ServiceError::timed_out()); messages.len()];
         let is_open = |outcome: &Outcome| outcome.as_ref().is_err_and(is_transient);
         let (mut retries, began) = (Retries::new(), Instant::now());
+        self.await_outbox().await?;
         loop {
             self.confirm_session(began.elapsed() > SILENCE_MAX).await?;
             let (mut places, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
@@ -132,6 +134,7 @@ impl SessionContext {
     ) -> Result<Operation, SessionFailure> {
         self.mqtt.await_subscriptions(&[&message]).await;
         let topic = self.mqtt.admit_to_outbox((&self.caller, &self.client), &message).await?;
+        self.has_used_outbox.store(true, Ordering::Relaxed);
         Ok(Operation::Publish { packet_id, topic, message: Box::new(message) })
     }
 
