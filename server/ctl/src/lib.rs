@@ -53,6 +53,7 @@ mod support_bundle;
 mod tail;
 mod test;
 mod top;
+mod topic_limit;
 mod topics;
 mod trust;
 mod units;

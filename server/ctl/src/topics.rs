@@ -10,6 +10,7 @@ use sprawl_core::ids::TopicName;
 
 use crate::client::{Client, RetryingClient};
 use crate::output::{Format, plain};
+use crate::topic_limit::{self, TopicLimit};
 use crate::{output, show, values};
 
 /// The time for which a failed request is retried.
@@ -113,14 +114,14 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "LEVEL")]
     durability: Option<String>,
     /// Remove messages after this long, such as 7d; or none
-    #[arg(long, value_name = "DURATION", value_parser = values::seconds_or_none)]
-    retention: Option<Value>,
+    #[arg(long, value_name = "DURATION", value_parser = TopicLimit::age)]
+    retention: Option<TopicLimit>,
     /// Keep about this much of each partition, such as 10GiB; or none
-    #[arg(long, value_name = "SIZE", value_parser = values::bytes_or_none)]
-    retention_bytes: Option<Value>,
+    #[arg(long, value_name = "SIZE", value_parser = TopicLimit::size)]
+    retention_bytes: Option<TopicLimit>,
     /// The default time to live of a message; or none
-    #[arg(long, value_name = "DURATION", value_parser = values::seconds_or_none)]
-    ttl: Option<Value>,
+    #[arg(long, value_name = "DURATION", value_parser = TopicLimit::age)]
+    ttl: Option<TopicLimit>,
     /// The maximum payload size; none means the node's limit
     #[arg(long, value_name = "SIZE", value_parser = values::bytes_or_none)]
     max_message_bytes: Option<Value>,
@@ -143,6 +144,20 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    /// Names the units that were left out. Returns whether there were any.
+    fn explain_units(&self) -> bool {
+        let limits = [
+            ("--retention", &self.retention),
+            ("--retention-bytes", &self.retention_bytes),
+            ("--ttl", &self.ttl),
+        ];
+        let mut lacks_unit = false;
+        for (flag, limit) in limits {
+            lacks_unit |= limit.as_ref().is_some_and(|limit| limit.explain(flag));
+        }
+        lacks_unit
+    }
+
     fn fields(self) -> Map<String, Value> {
         values::object([
             ("partitions", self.partitions.map(Value::from)),
@@ -150,9 +165,9 @@ impl Settings {
             ("replication", self.replication.map(Value::from)),
             ("min_in_sync", self.min_in_sync),
             ("durability", self.durability.map(Value::from)),
-            ("retention", self.retention),
-            ("retention_bytes", self.retention_bytes),
-            ("ttl", self.ttl),
+            ("retention", self.retention.map(|limit| limit.value)),
+            ("retention_bytes", self.retention_bytes.map(|limit| limit.value)),
+            ("ttl", self.ttl.map(|limit| limit.value)),
             ("max_message_bytes", self.max_message_bytes),
             ("dead_letter_topic", self.dead_letter_topic),
             ("compaction", self.compaction.map(Value::from)),
@@ -194,11 +209,15 @@ pub(crate) async fn topics(
                 !exists,
                 "topic '{topic}' already exists; change it with `topics update`"
             );
+            settings.explain_units();
             let mut fields = settings.fields();
             fields.extend(values::object([("routing", routing.map(Value::from))]));
             (Method::PUT, topic, String::new(), Some(Value::Object(fields)), "created")
         }
         Command::Update { topic, settings } => {
+            if settings.explain_units() {
+                topic_limit::confirm()?;
+            }
             let fields = settings.fields();
             anyhow::ensure!(!fields.is_empty(), "no setting was given; try --help");
             (Method::PATCH, topic.name()?, String::new(), Some(Value::Object(fields)), "updated")

@@ -20,6 +20,14 @@ pub(crate) fn succeeds(at: &str, arguments: &str) -> Vec<String> {
     lines(&output)
 }
 
+/// Runs a command that succeeds, and returns its standard error.
+#[track_caller]
+fn notices(at: &str, arguments: &str) -> String {
+    let output = run(ctl(at).args(arguments.split(' ')));
+    assert!(output.status.success(), "{arguments}: {output:?}");
+    stderr_of(&output)
+}
+
 #[track_caller]
 pub(crate) fn fails(at: &str, arguments: &str, cause: &str) {
     let output = run(ctl(at).args(arguments.split(' ')));
@@ -41,6 +49,9 @@ fn topics_are_created_changed_followed_purged_and_deleted() {
     succeeds(at, "topics create t --partitions 3 --retention 2h --retention-bytes 4MiB");
     fails(at, "topics create t", "exists");
     fails(at, "topics update t", "no setting");
+    let assumed = notices(at, "topics update t --retention 7 --retention-bytes 4194304 --ttl 1m");
+    assert!(assumed.contains("7 seconds") && assumed.contains("4194304 bytes"), "{assumed}");
+    assert!(!assumed.contains("--ttl"), "{assumed}");
     succeeds(at, "topics update -t t --retention none --ttl 1h");
     let config = &json_output(at, "topics describe t")["config"];
     let settings = ["partitions", "retention", "retention_bytes", "ttl"].map(|name| &config[name]);

@@ -1,0 +1,60 @@
+//! The flags of a topic that make it drop messages, where a forgotten unit loses data.
+
+use std::io::{self, IsTerminal as _};
+
+use anyhow::{Context as _, ensure};
+use serde_json::Value;
+use sprawl_server_formats::text;
+
+use crate::{output, values};
+
+/// A limit on the age or the size of a topic's messages.
+#[derive(Clone, Debug)]
+pub(crate) struct TopicLimit {
+    pub(crate) value: Value,
+    /// The explanation of a number that was given without a unit.
+    assumption: Option<String>,
+}
+
+impl TopicLimit {
+    /// Parses a duration, or `none`.
+    pub(crate) fn age(given: &str) -> Result<Self, String> {
+        let assumption = bare_number(given)
+            .map(|number| format!("{number} means {number} seconds; for days, write {number}d"));
+        Ok(Self { value: values::seconds_or_none(given)?, assumption })
+    }
+
+    /// Parses a size, or `none`.
+    pub(crate) fn size(given: &str) -> Result<Self, String> {
+        let assumption = bare_number(given)
+            .map(|number| format!("{number} means {number} bytes; other units are MiB and GiB"));
+        Ok(Self { value: values::bytes_or_none(given)?, assumption })
+    }
+
+    /// Names the unit on standard error if `flag` was given without one. Returns whether it was.
+    pub(crate) fn explain(&self, flag: &str) -> bool {
+        if let Some(assumption) = &self.assumption {
+            output::warn(&format!("{flag} {assumption}"));
+        }
+        self.assumption.is_some()
+    }
+}
+
+/// Asks a user at a terminal whether to apply the limits. Scripts rely on bare numbers.
+pub(crate) fn confirm() -> anyhow::Result<()> {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(());
+    }
+    eprint!("Messages beyond the limit will be lost. Continue? [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).context("cannot read standard input")?;
+    let answer = answer.trim();
+    let agrees = answer.eq_ignore_ascii_case("y") || text::boolean(answer) == Some(true);
+    ensure!(agrees, "the topic was not changed");
+    Ok(())
+}
+
+fn bare_number(given: &str) -> Option<&str> {
+    let given = given.trim();
+    given.parse::<f64>().is_ok().then_some(given)
+}
