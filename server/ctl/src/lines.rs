@@ -3,9 +3,13 @@
 use std::io::{BufRead as _, BufReader, Read};
 
 use anyhow::{bail, ensure};
+use serde::de::IgnoredAny;
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 
 use crate::input_file::LineFeeds;
+
+/// The size of the start of an input from which its format is recognized.
+const SAMPLE_BYTES: u64 = 64 << 10;
 
 /// The non-blank lines of a UTF-8 text, each with its line number and without its line ending.
 pub(crate) struct Lines<R> {
@@ -52,6 +56,30 @@ impl<R: Read> Iterator for Lines<R> {
     }
 }
 
+/// Whether the input starts with a JSON array or object that spans several lines.
+pub(crate) fn is_multiline_json(input: impl Read) -> bool {
+    let sample = Lines::new(input.take(SAMPLE_BYTES)).map_while(Result::ok);
+    let lines: Vec<String> = sample.map(|(_, line)| line).collect();
+    if lines.len() < 2 || !is_unfinished_json(&lines[0]) {
+        return false;
+    }
+    let text = lines.join("\n");
+    let first = serde_json::Deserializer::from_str(&text).into_iter::<IgnoredAny>().next();
+    // The sample may end within the value.
+    first.and_then(Result::err).is_none_or(|error| error.is_eof())
+}
+
+/// Whether a line starts an array of objects, or a JSON value that goes on in the next line.
+pub(crate) fn starts_json_records(line: &str) -> bool {
+    let elements = line.trim_start().strip_prefix('[');
+    elements.is_some_and(|rest| rest.trim_start().starts_with('{')) || is_unfinished_json(line)
+}
+
+fn is_unfinished_json(line: &str) -> bool {
+    line.trim_start().starts_with(['[', '{'])
+        && serde_json::from_str::<IgnoredAny>(line).is_err_and(|error| error.is_eof())
+}
+
 /// Recognizes UTF-16 and UTF-32 by a byte order mark, or by the zero bytes of a first character.
 fn wide_encoding(bytes: &[u8]) -> Option<&'static str> {
     match bytes {
@@ -73,6 +101,16 @@ mod tests {
     fn byte_order_marks_line_endings_and_blank_lines_are_dropped() {
         let expected = [(1, "one"), (4, " two "), (5, "three")].map(|(n, t)| (n, t.to_owned()));
         assert_eq!(split(b"\xef\xbb\xbfone\r\n\r\n \t\n two \rthree"), Ok(expected.to_vec()));
+    }
+
+    #[test]
+    fn json_that_spans_lines_is_told_from_lines_of_json_or_text() {
+        for text in ["\u{feff}[\r\n {}\r\n]", "[{},\n{}]", "{\n\"a\": 1\n}\n{\n}", "[\n{},"] {
+            assert!(is_multiline_json(text.as_bytes()), "{text}");
+        }
+        for text in ["", "[1]\n[2]", "{}\n{}", "[INFO] a\n[INFO] b", "{\"a\": 1\n{}", "{\ntext"] {
+            assert!(!is_multiline_json(text.as_bytes()), "{text}");
+        }
     }
 
     #[test]

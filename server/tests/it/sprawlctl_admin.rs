@@ -127,6 +127,12 @@ fn publish_sends_attributes_and_the_lines_of_a_file() {
     succeeds(at, &publish);
     assert!(succeeds(at, &publish).iter().all(|line| line.ends_with("duplicate")));
     assert_eq!(succeeds(at, "fetch -t l"), ["one", "two"]);
+
+    std::fs::write(&file, "[\n  {\n    \"a\": 1\n  },\n  {}\n]\n").expect("write the file");
+    fails(at, &publish, "--records");
+    succeeds(at, &format!("publish -t l --records --id r --file {}", file.display()));
+    assert_eq!(succeeds(at, "fetch -t l --offset 2"), [r#"{"a":1}"#, "{}"]);
+    assert!(notices(at, "publish -t l --lines -p [{},{}]").contains("--records"));
 }
 
 #[test]

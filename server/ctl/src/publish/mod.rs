@@ -2,6 +2,7 @@
 //! deduplicate it.
 
 mod atomic;
+mod records;
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read as _, Seek as _};
@@ -21,7 +22,7 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::envelope::KeyringOption;
-use crate::lines::Lines;
+use crate::lines::{self, Lines};
 use crate::output::Format;
 use crate::{output, progress, random, values};
 
@@ -66,7 +67,10 @@ pub(crate) struct Arguments {
     /// Publish each non-blank line of the input as a separate message
     #[arg(long, conflicts_with = "count")]
     lines: bool,
-    /// The message id, for deduplication; with --lines or --count, ID-1, ID-2 and so on
+    /// Publish each element of a JSON array, or each of several JSON values, as a separate message
+    #[arg(long, conflicts_with_all = ["count", "lines"])]
+    records: bool,
+    /// The message id, for deduplication; with --lines, --records or --count, ID-1, ID-2 and so on
     #[arg(long)]
     id: Option<String>,
     /// Stop delivering the message after this long, such as 1h
@@ -97,7 +101,7 @@ pub(crate) struct Arguments {
     encryption: KeyringOption,
 }
 
-/// A payload, with its line number or its position among `--count` messages.
+/// A payload, with its line number or its position among the messages.
 type Numbered = anyhow::Result<(u64, Vec<u8>)>;
 
 /// Publishes the messages. Returns whether all of them were stored.
@@ -130,7 +134,13 @@ pub(crate) async fn publish(
             let message = message(template, arguments, number, payload)?;
             let subject = format!("message {}", output::plain(&message["id"]));
             let sent = send(client, ("/publish", &message), &subject, arguments.patience).await;
-            if arguments.lines { sent.with_context(|| format!("line {number}")) } else { sent }
+            if arguments.lines {
+                sent.with_context(|| format!("line {number}"))
+            } else if arguments.records {
+                sent.with_context(|| format!("record {number}"))
+            } else {
+                sent
+            }
         }
     };
     let mut sent = payloads.map(one).buffer_unordered(usize::try_from(arguments.parallel)?);
@@ -189,7 +199,9 @@ fn message(
     let mut message = template.clone();
     message["id"] = Value::String(match &arguments.id {
         // Under one id, all messages but the first would be dropped as duplicates.
-        Some(id) if arguments.lines || arguments.count > 1 => format!("{id}-{number}"),
+        Some(id) if arguments.lines || arguments.records || arguments.count > 1 => {
+            format!("{id}-{number}")
+        }
         Some(id) => id.clone(),
         None => random::id()?,
     });
@@ -212,6 +224,11 @@ fn payloads(arguments: &Arguments) -> anyhow::Result<BoxStream<'static, Numbered
 }
 
 fn plaintexts(arguments: &Arguments) -> anyhow::Result<BoxStream<'static, Numbered>> {
+    if arguments.records {
+        let payloads = records::read(arguments)?.into_iter().map(String::into_bytes);
+        let numbered: Vec<Numbered> = (1_u64..).zip(payloads).map(Ok).collect();
+        return Ok(stream::iter(numbered).boxed());
+    }
     if !arguments.lines {
         let payload = payload(arguments)?;
         let copies = (1..=arguments.count).map(move |number| Ok((number, payload.clone())));
@@ -225,7 +242,18 @@ fn plaintexts(arguments: &Arguments) -> anyhow::Result<BoxStream<'static, Number
     // Use a dedicated thread, because a read of standard input cannot be cancelled.
     let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     std::thread::spawn(move || {
+        let mut has_warned = false;
         for line in Lines::new(input) {
+            if let Ok((number, text)) = &line
+                && !has_warned
+                && lines::starts_json_records(text)
+            {
+                has_warned = true;
+                output::warn(&format!(
+                    "line {number} looks like JSON that does not have one record per line; \
+                     --records publishes each record as a message"
+                ));
+            }
             let is_last = line.is_err();
             let line = line.map(|(number, line)| (number, line.into_bytes()));
             if sender.blocking_send(line).is_err() || is_last {
@@ -244,6 +272,11 @@ fn open_text(path: &Path) -> anyhow::Result<File> {
         return Ok(file);
     }
     Lines::new(&file).try_for_each(|line| line.map(drop))?;
+    file.rewind()?;
+    anyhow::ensure!(
+        !lines::is_multiline_json(&file),
+        "--lines would cut its JSON into fragments; use --records to publish each record"
+    );
     file.rewind()?;
     Ok(file)
 }
