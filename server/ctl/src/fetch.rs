@@ -10,7 +10,7 @@ use sprawl_server_formats::duration;
 use crate::client::Client;
 use crate::decode::DecodeOption;
 use crate::envelope::DecryptionOptions;
-use crate::output::Format;
+use crate::output::{self, Format};
 use crate::reader::{LAST_MESSAGES_MAX, Reader};
 
 /// The time for which a failed request is retried.
@@ -22,9 +22,9 @@ pub(crate) struct Arguments {
     /// The topic
     #[arg(short, long)]
     topic: TopicName,
-    /// The partition number
-    #[arg(long, default_value_t = 0)]
-    partition: u32,
+    /// The partition number; defaults to 0
+    #[arg(long)]
+    partition: Option<u32>,
     /// The first offset to print
     #[arg(long, default_value_t = 0)]
     offset: u64,
@@ -59,24 +59,42 @@ pub(crate) async fn fetch(
     let format = arguments.format.unwrap_or(output);
     let mut decryptor = arguments.decryption.load()?;
     let node = client.with_retries(RETRY_TIMEOUT);
+    let partition = arguments.partition.unwrap_or(0);
     if let Some(count) = arguments.last {
-        let reader = Reader::at_end(&node, &arguments.topic, arguments.partition).await?;
+        let reader = Reader::at_end(&node, &arguments.topic, partition).await?;
         for message in reader.decoding(arguments.decode).preceding(&node, count).await? {
             decryptor.print(message, format)?;
         }
-        return Ok(decryptor.accepted_all());
-    }
-    let mut reader = Reader::new(&arguments.topic, arguments.partition, arguments.offset)
-        .in_zone(arguments.zone.as_deref())
-        .decoding(arguments.decode);
-    let (mut wait, mut left) = (arguments.wait, arguments.max.unwrap_or(u64::MAX));
-    // Ignore messages published after the first read, or the command would never end on a busy
-    // topic.
-    while left > 0 && !reader.is_done() {
-        for message in reader.read(&node, left, wait.take().unwrap_or_default()).await? {
-            decryptor.print(message, format)?;
-            left = left.saturating_sub(1);
+    } else {
+        let mut reader = Reader::new(&arguments.topic, partition, arguments.offset)
+            .in_zone(arguments.zone.as_deref())
+            .decoding(arguments.decode);
+        let (mut wait, mut left) = (arguments.wait, arguments.max.unwrap_or(u64::MAX));
+        // Ignore messages published after the first read, or the command would never end on a
+        // busy topic.
+        while left > 0 && !reader.is_done() {
+            for message in reader.read(&node, left, wait.take().unwrap_or_default()).await? {
+                decryptor.print(message, format)?;
+                left = left.saturating_sub(1);
+            }
         }
     }
+    if arguments.partition.is_none() {
+        mention_other_partitions(&client, &arguments.topic).await;
+    }
     Ok(decryptor.accepted_all())
+}
+
+/// Says that only a part of the topic was printed, if it has several partitions.
+async fn mention_other_partitions(client: &Client, topic: &TopicName) {
+    let node = client.with_retries(Duration::ZERO);
+    // The messages are already printed, so a failure here does not fail the command.
+    let Ok(Some(described)) = node.find(&format!("/topics/{topic}")).await else { return };
+    let count = described["partitions"].as_array().map_or(0, Vec::len);
+    if count > 1 {
+        output::warn(&format!(
+            "read only partition 0 of {count} partitions; choose one with --partition, or follow \
+             all with `sprawlctl tail {topic} --from earliest`"
+        ));
+    }
 }

@@ -60,6 +60,8 @@ fn topics_are_created_changed_followed_purged_and_deleted() {
 
     succeeds(at, "publish -t t -p x -c 30 --id m");
     assert_eq!(succeeds(at, "tail t --from earliest --max 30"), ["x"; 30]);
+    assert!(notices(at, "fetch -t t").contains("only partition 0 of 3"));
+    assert!(!notices(at, "fetch -t t --partition 0").contains("only partition"));
     fails(at, "tail absent", "topic 'absent' does not exist");
     assert_eq!(get(at, "/subscriptions").json()["count"], 0);
 
