@@ -12,6 +12,7 @@ use std::time::Duration;
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 use sprawl_core::broker::{AdaptiveOptions, ShardOptions};
 use sprawl_core::cluster::creation::CreationPolicy;
+use sprawl_core::cluster::gossip::ZONE_BYTES_MAX;
 use sprawl_core::cluster::metadata::{CAPACITY_MAX, CAPACITY_NORMAL};
 use sprawl_core::ids::{NAME_BYTES_MAX, SHARDS_MAX};
 use sprawl_io::archive::s3_layout::S3Layout;
@@ -460,12 +461,14 @@ impl RawOptions {
             http,
             health: self.port(OptionId::HealthPort)?.map(|port| SocketAddr::new(http_addr, port)),
             data_dir: self.parsed(OptionId::DataDir, path)?,
-            name: self.parsed(OptionId::NodeId, name)?,
+            name: self.parsed(OptionId::NodeId, |text| name(text, NAME_BYTES_MAX))?,
             seeds: self.parsed(OptionId::Seeds, seeds)?.unwrap_or_default(),
             founds: self.parsed(OptionId::Bootstrap, boolean)?.unwrap_or(false),
             cluster_key: self.parsed(OptionId::ClusterKey, secret)?,
             compresses: self.parsed(OptionId::CompressPeers, boolean)?.unwrap_or(false),
-            zone: self.parsed(OptionId::Zone, name)?.unwrap_or_default(),
+            zone: self
+                .parsed(OptionId::Zone, |text| name(text, ZONE_BYTES_MAX))?
+                .unwrap_or_default(),
             capacity: self.parsed(OptionId::Capacity, capacity)?.unwrap_or(CAPACITY_NORMAL),
             archive: self.archive()?,
             s3_layout: self.s3_layout()?,
@@ -522,12 +525,12 @@ fn path(text: &str) -> Result<PathBuf, &'static str> {
     if text.is_empty() { Err("must not be empty") } else { Ok(PathBuf::from(text)) }
 }
 
-fn name(text: &str) -> Result<String, String> {
-    let fits = (1..=NAME_BYTES_MAX).contains(&text.len());
+fn name(text: &str, bytes_max: usize) -> Result<String, String> {
+    let fits = (1..=bytes_max).contains(&text.len());
     if fits && !text.chars().any(char::is_control) {
         return Ok(text.to_owned());
     }
-    Err(format!("must be 1 to {NAME_BYTES_MAX} bytes long, without control characters"))
+    Err(format!("must be 1 to {bytes_max} bytes long, without control characters"))
 }
 
 fn shards(text: &str) -> Result<u16, String> {

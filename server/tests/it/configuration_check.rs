@@ -23,6 +23,7 @@ fn check_finds_problems_and_writes_nothing() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let valid = sprawl(folder.path(), "--check-config --audit-file audit");
     assert_eq!(lines(&valid), ["the configuration is valid"], "{valid:?}");
+    let long_zone = format!("--zone {}", "z".repeat(65));
     for (flags, cause) in [
         ("--shards 0", "--shards"),
         ("--tls-cert absent --tls-key absent", "absent"),
@@ -31,6 +32,10 @@ fn check_finds_problems_and_writes_nothing() {
         ("--audit-file absent/audit", "absent"),
         ("--http-port 9 --kafka-port 9", "both use port 9"),
         ("--bind-addr 0.0.0.0 --seeds 127.0.0.1:9", "--advertise-addr"),
+        (long_zone.as_str(), "1 to 64 bytes"),
+        ("--bind-addr 0.0.0.0 --kafka-listeners OUTER://:9", "advertise=HOST"),
+        ("--storage-type folder --archive-folder absent", "archive folder absent"),
+        ("--data-dir /dev/null/data", "not a directory"),
         ("--data-dir", "needs a value"),
     ] {
         let output = sprawl(folder.path(), &format!("{flags} --check-config"));

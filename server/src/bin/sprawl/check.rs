@@ -4,7 +4,7 @@
 
 use anyhow::{Context as _, ensure};
 use sprawl_io::encryption::KeySource;
-use sprawl_server::config::{Config, ExtraConfig};
+use sprawl_server::config::{Config, ExtraConfig, ObjectStoreConfig};
 use sprawl_server::telemetry::Telemetry;
 
 /// Fails with the first problem, and logs the warnings of a start.
@@ -41,9 +41,29 @@ pub(super) fn run(mut config: Config, extras: &ExtraConfig) -> anyhow::Result<()
     }
     if let Ok(ip) = config.advertise.0.parse() {
         crate::node::check_reachable(&config, std::net::SocketAddr::new(ip, config.advertise.1))?;
+        for own in &extras.kafka_listeners {
+            let address = crate::kafka::advertised(&own.address, own.address.bind, &config, ip);
+            crate::kafka::check_reachable(&address)
+                .with_context(|| format!("listener {} of --kafka-listeners", own.name))?;
+        }
     }
     crate::tls::warn_about_exposure(&config, &security);
+    check_storage(&config)?;
     check_ports(&config, extras)
+}
+
+/// Fails if the data directory cannot be a directory, or the archive's local files are missing.
+fn check_storage(config: &Config) -> anyhow::Result<()> {
+    if let Some(data) = config.data_dir.as_ref().filter(|_| !config.in_memory)
+        && let Some(existing) = data.ancestors().find(|path| path.exists())
+    {
+        ensure!(existing.is_dir(), "--data-dir: {} is not a directory", existing.display());
+    }
+    match config.archive.as_ref().map(|archive| &archive.place) {
+        Some(ObjectStoreConfig::Folder(path)) => crate::node::open_folder(path).map(drop),
+        Some(ObjectStoreConfig::S3(options)) => crate::node::load_ca_bundle(options).map(drop),
+        None => Ok(()),
+    }
 }
 
 /// Fails if two listeners would bind the same port.

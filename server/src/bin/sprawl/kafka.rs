@@ -50,6 +50,15 @@ pub(super) fn check_authentication(
     Ok(())
 }
 
+/// Fails if a named listener advertises a wildcard address.
+pub(super) fn check_reachable(address: &AdvertisedAddress) -> anyhow::Result<()> {
+    ensure!(
+        !address.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()),
+        "clients cannot reach {address}; add advertise=HOST"
+    );
+    Ok(())
+}
+
 fn open(
     own: &KafkaListenerConfig,
     config: &Config,
@@ -63,10 +72,7 @@ fn open(
     let socket =
         crate::listeners::bind_socket(at).with_context(|| format!("cannot listen on {at}"))?;
     let address = advertised(&own.address, socket.local_addr()?, config, resolved);
-    ensure!(
-        !address.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()),
-        "clients cannot reach {address}; add advertise=HOST"
-    );
+    check_reachable(&address)?;
     let (tls, authenticates) = (own.tls.is_some(), is_on && !is_anonymous);
     if !(at.ip().to_canonical().is_loopback() || (tls && authenticates)) {
         tracing::warn!(

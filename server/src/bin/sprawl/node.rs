@@ -15,7 +15,7 @@ use sprawl_core::broker::ShardOptions;
 use sprawl_core::level::BASE_LEVEL;
 use sprawl_io::archive::Archive;
 use sprawl_io::archive::folder::Folder;
-use sprawl_io::archive::objects::ObjectStore;
+use sprawl_io::archive::objects::{ObjectStore, S3Options};
 use sprawl_io::archive::s3::{CaBundle, S3};
 use sprawl_io::archive::s3_layout::S3Layout;
 use sprawl_io::call::ExitReason;
@@ -424,21 +424,26 @@ async fn start_node(
 /// Opens the object store client. The node starts even if the store is unreachable.
 async fn open_archive(archive: &config::Archive, layout: &S3Layout) -> anyhow::Result<Archive> {
     let objects: Arc<dyn ObjectStore> = match &archive.place {
-        ObjectStoreConfig::Folder(path) => {
-            let folder = Folder::open(path);
-            Arc::new(
-                folder.with_context(|| format!("cannot open archive folder {}", path.display()))?,
-            )
-        }
+        ObjectStoreConfig::Folder(path) => Arc::new(open_folder(path)?),
         ObjectStoreConfig::S3(options) => {
-            // Without TLS to the bucket or to a credential service, the bundle is not needed.
-            let is_plain = options.endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
-            let uses_tls = !is_plain || options.keys.is_none();
-            let bundle = if uses_tls { CaBundle::from_env()? } else { CaBundle::default() };
+            let bundle = load_ca_bundle(options)?;
             Arc::new(S3::open_at(options.clone(), layout.clone(), &bundle).await)
         }
     };
     Ok(Archive { objects, options: archive.options })
+}
+
+/// Opens an archive folder, which must exist. Writes nothing.
+pub(super) fn open_folder(path: &Path) -> anyhow::Result<Folder> {
+    Folder::open(path).with_context(|| format!("cannot open archive folder {}", path.display()))
+}
+
+/// Loads the certificates that the S3 client trusts.
+pub(super) fn load_ca_bundle(options: &S3Options) -> anyhow::Result<CaBundle> {
+    // Without TLS to the bucket or to a credential service, the bundle is not needed.
+    let is_plain = options.endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
+    let uses_tls = !is_plain || options.keys.is_none();
+    Ok(if uses_tls { CaBundle::from_env()? } else { CaBundle::default() })
 }
 
 fn entropy() -> anyhow::Result<[u8; 32]> {
