@@ -176,10 +176,10 @@ async fn collect(service: &Service, nodes: &[DiskId], scope: Scope) -> Vec<(Disk
 fn log_changes(earlier: &Report, report: &Report) {
     let (raised, cleared) = (report.without(earlier), earlier.without(report));
     for Warning { kind, summary, cause, remedy, .. } in raised.iter().take(LOGGED_MAX) {
-        tracing::warn!(kind = kind.name(), ?summary, ?cause, ?remedy, "raised a warning");
+        tracing::warn!(kind = kind.name(), summary, cause, remedy, "raised a warning");
     }
     for Warning { kind, summary, .. } in cleared.iter().take(LOGGED_MAX) {
-        tracing::info!(kind = kind.name(), was = ?summary, "cleared a warning");
+        tracing::info!(kind = kind.name(), was = summary, "cleared a warning");
     }
     let [raised, cleared] = [raised, cleared].map(|all| all.len().saturating_sub(LOGGED_MAX));
     if raised + cleared > 0 {

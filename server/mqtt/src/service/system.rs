@@ -80,7 +80,7 @@ impl Mqtt {
     ) {
         let (address, principal) = (caller.address, caller.principal().map(|it| it.as_str()));
         let event = if reason.is_some() { "disconnected" } else { "connected" };
-        tracing::info!(?client, %address, principal, reason, "MQTT client {event}");
+        tracing::info!(client, %address, principal, reason, "MQTT client {event}");
         if !self.service.view().topics.contains_key(&*EVENTS_TOPIC) {
             return;
         }
@@ -104,7 +104,7 @@ impl Mqtt {
             sender
         });
         if queue.try_send(message).is_err() {
-            tracing::warn!(?client, "too many MQTT events wait to be stored; dropped one");
+            tracing::warn!(client, "too many MQTT events wait to be stored; dropped one");
         }
     }
 
