@@ -9,6 +9,7 @@ use sprawl_core::tasks::connectors::SourceTable;
 use crate::batch::{Rejection, SinkBatch, SinkMessage, SourceBatch};
 use crate::changes::Changes;
 use crate::error::ConnectorError;
+use crate::key_fields::KeyFields;
 
 /// The future of a call to a [`Connector`].
 pub type ConnectorFuture<'a, T> =
@@ -65,6 +66,14 @@ pub trait Connector: Send {
     /// Tells a sink whether its rows come from a job or a source, whose tombstones may stand for
     /// changed keys.
     fn set_derived(&mut self, _is_derived: bool) {}
+
+    /// Tells a sink which fields make up the message keys, if a job or a source defines them.
+    #[doc(hidden)]
+    fn set_key_fields(&mut self, _key: KeyFields) {}
+
+    /// Tells a sink whether later messages may free the unique values that a row needs.
+    #[doc(hidden)]
+    fn set_passing_conflicts(&mut self, _can_pass: bool) {}
 
     /// Returns the messages after `checkpoint`, without waiting for new ones.
     ///

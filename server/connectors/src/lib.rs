@@ -20,6 +20,7 @@ mod environment;
 mod error;
 #[cfg(not(madsim))]
 mod http_url;
+mod key_fields;
 mod kind;
 #[cfg(not(madsim))]
 mod postgres;
@@ -50,6 +51,8 @@ pub use connector::{Connector, ConnectorFuture, ConnectorIdentity};
 #[cfg(not(madsim))]
 pub use environment::Environment;
 pub use error::{ConfigError, ConnectorError, REASON_BYTES_MAX};
+#[doc(hidden)]
+pub use key_fields::KeyFields;
 pub use kind::{ConnectorKind, SinkEffect};
 #[cfg(not(madsim))]
 pub use postgres::{PostgresSinkConfig, PostgresSourceConfig, pgoutput};

@@ -38,14 +38,15 @@ pub(super) const CHECK_REFERENCES: &str = "DO $$ DECLARE \
         END IF; \
     END LOOP; END $$";
 
-const HAS_ACTIONS: &str = "SELECT EXISTS (SELECT FROM pg_constraint \
-    WHERE confdeltype IN ('c', 'n', 'd') AND (confrelid = $1::oid \
-    OR confrelid IN (SELECT relid::oid FROM pg_partition_tree($1::oid))))";
+const HAS_ACTIONS: &str = "WITH RECURSIVE family (member) AS (SELECT $1::oid \
+    UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = member) \
+    SELECT EXISTS (SELECT FROM pg_constraint JOIN family ON confrelid = member \
+    WHERE confdeltype IN ('c', 'n', 'd'))";
 
 /// Returns whether a deletion from the table can cascade. The lock keeps new foreign keys out until
 /// the transaction ends.
 pub(super) async fn can_cascade(session: &Session, table: &Table) -> Result<bool, ConnectorError> {
-    session.run(&format!("LOCK TABLE {} IN ROW EXCLUSIVE MODE", table.own_rows())).await?;
+    session.run(&format!("LOCK TABLE {} IN ROW EXCLUSIVE MODE", table.quoted)).await?;
     session.query_value(HAS_ACTIONS, &[&table.oid.to_string()]).await
 }
 

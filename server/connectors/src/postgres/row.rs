@@ -47,6 +47,9 @@ pub(super) enum RowError {
     /// The table may get the column later.
     #[error("table {table} has no column {}", json_string(.field))]
     NoColumn { table: String, field: String },
+    /// The key of a tombstone names other columns than the table's key, which may change later.
+    #[error("{0}")]
+    OtherKey(String),
     #[error("{0}")]
     Invalid(String),
 }
@@ -59,10 +62,14 @@ pub(super) struct RowMapping<'a> {
     pub(super) cascades: bool,
     /// The types that the fields have in the topic.
     pub(super) fields: Option<&'a RowType>,
+    /// The reason why a message key identifies no row of the table.
+    pub(super) key_mismatch: Option<String>,
 }
 
 impl RowStatement {
-    pub(super) fn sql(&self, table: &Table) -> String {
+    /// Returns SQL for the rows that a `SELECT` sees, which include those of inheriting tables.
+    pub(super) fn sql(&self, table: &Table, is_inherited: bool) -> String {
+        let rows = &table.quoted;
         let name = |column: &Column| column.quoted.clone();
         let field = |column: &Column| format!("r.{}", column.quoted);
         let record = |columns: &[usize]| {
@@ -71,7 +78,7 @@ impl RowStatement {
             format!("json_to_record($1::json) AS r({fields})")
         };
         let (Self::Upsert(indexes) | Self::Insert(indexes)) = self else {
-            let (rows, key) = (table.own_rows(), list(table.key_columns(), field));
+            let key = list(table.key_columns(), field);
             let matching = format!("{} WHERE ({}) = ({key})", record(&table.key), table.key_list());
             return if matches!(self, Self::Lock) {
                 lock_sql(table, &format!("{rows} AS t, {matching}"))
@@ -105,12 +112,14 @@ impl RowStatement {
                 if updates.is_empty() { "NOTHING".into() } else { format!("UPDATE SET {updates}") },
             )
         };
-        if indexes.len() == table.columns.iter().filter(|one| !one.is_generated).count() {
+        let writable = table.columns.iter().filter(|one| !one.is_generated).count();
+        if indexes.len() == writable && !is_inherited {
             return insert(&record(indexes));
         }
         // PostgreSQL checks the constraints of an insert before it looks for a conflict, and a
-        // partial row may break them. So it is inserted only if no row has its key.
-        let (rows, key) = (table.own_rows(), list(table.key_columns(), field));
+        // partial row may break them. Nor does it find a conflict in an inheriting table. So the
+        // row is inserted only if no row has its key.
+        let key = list(table.key_columns(), field);
         let has_key = format!("({}) = ({key})", table.key_list());
         let existing = if updated.is_empty() {
             format!("SELECT FROM {rows} AS t, r WHERE {has_key}")
@@ -201,7 +210,10 @@ impl RowMapping<'_> {
             None if table.key.is_empty() => {
                 return Err(RowError::Invalid("mode insert cannot apply a tombstone".to_owned()));
             }
-            None => key_values(table, key).map_err(RowError::Invalid)?,
+            None => match &self.key_mismatch {
+                Some(reason) => return Err(RowError::OtherKey(reason.clone())),
+                None => key_values(table, key).map_err(RowError::Invalid)?,
+            },
         };
         let is_missing = |index: &&usize| values.get(index).is_none_or(|value| value == "null");
         if let Some(index) = table.key.iter().find(is_missing) {

@@ -9,13 +9,14 @@ use sprawl_core::streams::RowType;
 use super::row::{RowError, RowMapping};
 use super::session::{Database, Session};
 use super::sink_progress::InsertProgress;
-use super::sink_transaction::RowWriter;
-use super::table::{Identifier, Table, quote};
+use super::sink_transaction::{RowWriter, Waiting};
+use super::table::{Identifier, Table, list, quote};
 use super::url::PostgresUrl;
 use crate::batch::{Rejection, SinkBatch, SinkMessage};
 use crate::connector::{Connector, ConnectorFuture, ConnectorIdentity};
 use crate::environment::Environment;
 use crate::error::{ConfigError, ConnectorError, one_line};
+use crate::key_fields::KeyFields;
 use crate::secrets::SecretName;
 use crate::tls::CaPem;
 
@@ -124,11 +125,15 @@ pub(crate) struct PostgresSink {
     inserted: Option<InsertProgress>,
     /// The unfinished batch of each partition.
     settled: BTreeMap<u32, Settled>,
-    /// The number of messages that the latest `write` wrote, if a foreign key held back others.
+    /// The number of messages that the latest `write` wrote, if others wait for further rows.
     partial_write: Option<usize>,
     fields: Option<RowType>,
     /// Whether the rows come from a job or a source.
     is_derived: bool,
+    /// The fields in the message keys, if they are known.
+    key_fields: Option<KeyFields>,
+    /// Whether later messages may free the unique values that a row needs.
+    conflicts_can_pass: bool,
 }
 
 /// The messages of an unfinished batch that a repeated `write` leaves out.
@@ -136,7 +141,7 @@ pub(crate) struct PostgresSink {
 struct Settled {
     /// The start of the batch. Its end may grow.
     first_offset: u64,
-    /// Whether a foreign key held back a row in the latest attempt.
+    /// Whether a row waited for other rows in the latest attempt.
     lacks_rows: bool,
     written: BTreeSet<u64>,
     rejections: Vec<Rejection>,
@@ -168,6 +173,8 @@ impl PostgresSink {
             partial_write,
             fields,
             is_derived: false,
+            key_fields: None,
+            conflicts_can_pass: false,
         }
     }
 
@@ -204,7 +211,7 @@ impl PostgresSink {
             let before = settled.written.len();
             let obstacle = self.attempt(&session, batch, &mut settled).await?;
             self.settled.insert(partition, settled.clone());
-            // A row that was just written may be the parent of one that waits.
+            // A row that was just written may be what another one waits for.
             if obstacle.is_none() || settled.written.len() == before {
                 break obstacle;
             }
@@ -232,14 +239,19 @@ impl PostgresSink {
         let waits = self.config.on_error != Some(OnError::DeadLetter);
         let (mut rows, mut obstacle) = (Vec::new(), None);
         let rejected: BTreeSet<u64> = settled.rejections.iter().map(|one| one.offset).collect();
+        let mapping = self.mapping(&table);
         for message @ &SinkMessage { offset, .. } in &batch.messages {
             if settled.written.contains(&offset) || rejected.contains(&offset) {
                 continue;
             }
-            match self.mapping(&table).write(message) {
+            match mapping.write(message) {
                 Ok(row) => rows.push(row),
                 Err(error @ RowError::NoColumn { .. }) if waits => {
                     let reason = format!("{error}; add it, or set ignore_unknown_fields");
+                    obstacle = Some((offset, reason));
+                    break;
+                }
+                Err(RowError::OtherKey(reason)) if waits => {
                     obstacle = Some((offset, reason));
                     break;
                 }
@@ -249,7 +261,12 @@ impl PostgresSink {
                 }
             }
         }
-        let attempt = RowWriter::prepare(session, &table, &rows).await?.attempt(waits).await?;
+        let waiting = match waits {
+            true if self.conflicts_can_pass && !self.config.inserts() => Waiting::AlsoForConflicts,
+            true => Waiting::ForMissingObjects,
+            false => Waiting::Never,
+        };
+        let attempt = RowWriter::prepare(session, &table, &rows).await?.attempt(waiting).await?;
         settled.written.extend(attempt.written);
         settled.rejections.extend(attempt.rejections);
         if let Some(inserted) = &self.inserted {
@@ -274,10 +291,13 @@ impl PostgresSink {
     fn mapping<'a>(&'a self, table: &'a Table) -> RowMapping<'a> {
         let ignores_unknown_fields = self.config.ignore_unknown_fields;
         let cascades = self.config.on_delete.map_or(!self.is_derived, |it| it == OnDelete::Cascade);
-        RowMapping { table, ignores_unknown_fields, cascades, fields: self.fields.as_ref() }
+        let fields = self.fields.as_ref();
+        let other_key = self.key_fields.as_ref().filter(|key| key_order(table, key).is_none());
+        let key_mismatch = other_key.map(|key| key_mismatch(table, key));
+        RowMapping { table, ignores_unknown_fields, cascades, fields, key_mismatch }
     }
 
-    /// Describes the table, with the configured key columns as its key.
+    /// Describes the table, with the configured key columns in the order of the message keys.
     async fn describe(&self, session: &Session) -> Result<Table, ConnectorError> {
         let mut table = Table::describe(session, &self.config.schema, &self.config.table).await?;
         if self.config.inserts() {
@@ -297,6 +317,16 @@ impl PostgresSink {
         }
         if table.key_columns().any(|column| column.is_generated) {
             return Err(unfit("has a generated column in its key"));
+        }
+        let Some(key) = &self.key_fields else { return Ok(table) };
+        if let Some(order) = key_order(&table, key) {
+            table.key = order;
+        }
+        // An update of an unrelated key would leave the old row behind, without any tombstone.
+        let is_unrelated =
+            !key.parts.is_empty() && !table.key_columns().any(|column| key.contains(&column.name));
+        if is_unrelated && key.follows_changes && self.config.key_columns.is_none() {
+            return Err(ConnectorError::retryable(key_mismatch(&table, key)));
         }
         Ok(table)
     }
@@ -329,6 +359,30 @@ impl Connector for PostgresSink {
     fn set_derived(&mut self, is_derived: bool) {
         self.is_derived = is_derived;
     }
+
+    fn set_key_fields(&mut self, key: KeyFields) {
+        self.key_fields = Some(key);
+    }
+
+    fn set_passing_conflicts(&mut self, can_pass: bool) {
+        self.conflicts_can_pass = can_pass;
+    }
+}
+
+/// Returns the table's key in the order of a message key's values, if they have the same names.
+fn key_order(table: &Table, key: &KeyFields) -> Option<Vec<usize>> {
+    let names: Vec<&str> = table.key_columns().map(|column| column.name.as_str()).collect();
+    Some(key.order(&names)?.into_iter().map(|position| table.key[position]).collect())
+}
+
+fn key_mismatch(table: &Table, key: &KeyFields) -> String {
+    format!(
+        "the messages have the key ({}), but table {} has the key ({}); give the table the same \
+         key, or write it from a SQL table with the option key",
+        key.describe(),
+        table.quoted,
+        list(table.key_columns(), |column| column.quoted.clone()),
+    )
 }
 
 /// A missing table, index or privilege can be added at any time, and a sink loses nothing by

@@ -20,6 +20,20 @@ use crate::error::{ConnectorError, one_line};
 
 /// Checks deferred constraints now, while the transaction can still continue.
 const CHECK_CONSTRAINTS: &str = "SET CONSTRAINTS ALL IMMEDIATE";
+/// Keeps the latest row, and sets the savepoint for the next.
+const KEEP_ROW: &str = "RELEASE one; SAVEPOINT one";
+const UNDO_ROW: &str = "ROLLBACK TO one";
+const IS_INHERITED: &str = "SELECT EXISTS (SELECT FROM pg_inherits WHERE inhparent = $1::oid)";
+
+/// The conditions for which a row waits. Any other rejects it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Waiting {
+    Never,
+    /// A foreign key is violated, or a partition or an enum value is missing.
+    ForMissingObjects,
+    /// Also, another row has its unique value.
+    AlsoForConflicts,
+}
 
 /// The result of an attempt, which takes effect when the caller commits.
 #[derive(Default)]
@@ -29,7 +43,7 @@ pub(super) struct Attempt {
     pub(super) rejections: Vec<Rejection>,
     /// The first offset that has to wait, and the reason. The reason quotes no value.
     pub(super) obstacle: Option<(u64, String)>,
-    /// Whether a row waits because of a foreign key.
+    /// Whether a row waits because of a foreign key or a conflict, which other rows can resolve.
     pub(super) lacks_rows: bool,
 }
 
@@ -47,32 +61,34 @@ impl<'a> RowWriter<'a> {
         table: &'a Table,
         rows: &'a [RowWrite],
     ) -> Result<Self, ConnectorError> {
+        let is_inherited = !table.is_partitioned
+            && session.query_value::<bool>(IS_INHERITED, &[&table.oid.to_string()]).await?;
         let mut statements = BTreeMap::new();
         for row in rows {
             if !statements.contains_key(&row.statement) {
-                let sql = row.statement.sql(table);
+                let sql = row.statement.sql(table, is_inherited);
                 let prepared = timed(session.client.prepare_typed(&sql, &[Type::TEXT])).await??;
                 statements.insert(&row.statement, prepared);
             }
         }
         if statements.contains_key(&RowStatement::DeleteUnreferenced) {
-            let sql = RowStatement::Lock.sql(table);
+            let sql = RowStatement::Lock.sql(table, is_inherited);
             let prepared = timed(session.client.prepare_typed(&sql, &[Type::TEXT])).await??;
             statements.insert(&RowStatement::Lock, prepared);
         }
         Ok(Self { session, table, rows, statements })
     }
 
-    /// Begins a transaction, and writes the rows that PostgreSQL accepts. Unless `waits` is set, a
-    /// condition that can pass rejects its row.
-    pub(super) async fn attempt(&self, waits: bool) -> Result<Attempt, ConnectorError> {
-        self.session.run("BEGIN").await?;
+    /// Begins a transaction, and writes the rows that PostgreSQL accepts.
+    pub(super) async fn attempt(&self, waiting: Waiting) -> Result<Attempt, ConnectorError> {
+        // The rows of one statement at the origin arrive as many statements.
+        self.session.run("BEGIN; SET CONSTRAINTS ALL DEFERRED").await?;
         if self.write_all().await? {
             let written = self.rows.iter().map(|row| row.offset).collect();
             return Ok(Attempt { written, ..Attempt::default() });
         }
         self.session.run(&format!("ROLLBACK; BEGIN; {CHECK_CONSTRAINTS}; SAVEPOINT one")).await?;
-        self.write_each(waits).await
+        self.write_each(waiting).await
     }
 
     /// Sends all statements without waiting between them. Returns whether all rows were accepted.
@@ -95,9 +111,10 @@ impl<'a> RowWriter<'a> {
 
     /// Writes each row under a savepoint. A row that waits holds back only the later rows of its
     /// key, because one of the others may be what it, or another sink, is waiting for.
-    async fn write_each(&self, waits: bool) -> Result<Attempt, ConnectorError> {
+    async fn write_each(&self, waiting: Waiting) -> Result<Attempt, ConnectorError> {
         let (mut attempt, mut held) = (Attempt::default(), BTreeSet::<&String>::new());
-        let mut reset = "RELEASE one; SAVEPOINT one";
+        let mut reset = KEEP_ROW;
+        let mut conflicting = Vec::new();
         let mut versions = BTreeMap::<Option<String>, Vec<&RowWrite>>::new();
         for row in self.rows.iter().rev().filter(|row| row.key.is_some()) {
             versions.entry(row.key.clone()).or_default().push(row);
@@ -110,22 +127,18 @@ impl<'a> RowWriter<'a> {
             if row.key.as_ref().is_some_and(|key| held.contains(key)) {
                 continue;
             }
-            let both = join(self.session.client.batch_execute(reset), self.execute(row, true));
-            let (was_reset, result) = timed(both).await?;
-            was_reset?;
-            let Some(report) = row_error(result)? else {
+            let Some(report) = self.write_one(row, &mut reset).await? else {
                 attempt.written.push(row.offset);
-                reset = "RELEASE one; SAVEPOINT one";
                 continue;
             };
-            reset = "ROLLBACK TO one";
-            match passing_condition(&report).filter(|_| waits) {
+            match passing_condition(&report, waiting) {
                 // Its parent may be gone for good, and the table does not need this version.
                 Some(_) if is_replaced(row) => {
                     attempt.written.push(row.offset);
                 }
                 Some(reason) => {
-                    attempt.lacks_rows |= violates_foreign_key(&report);
+                    attempt.lacks_rows |= violates_foreign_key(&report) || is_conflict(&report);
+                    conflicting.extend(is_conflict(&report).then_some(row));
                     attempt.obstacle.get_or_insert((row.offset, reason));
                     held.extend(&row.key);
                 }
@@ -138,8 +151,31 @@ impl<'a> RowWriter<'a> {
                 }
             }
         }
+        // Where each row needs the value of the next, going forward writes only one per attempt.
+        if !attempt.written.is_empty() {
+            for row in conflicting.into_iter().rev() {
+                if self.write_one(row, &mut reset).await?.is_none() {
+                    attempt.written.push(row.offset);
+                }
+            }
+        }
         self.session.run(reset).await?;
         Ok(attempt)
+    }
+
+    /// Writes a row, or returns its rejection. `reset` ends the previous row's savepoint in the
+    /// same round trip, and becomes the statement that ends this one's.
+    async fn write_one(
+        &self,
+        row: &RowWrite,
+        reset: &mut &'static str,
+    ) -> Result<Option<DbError>, ConnectorError> {
+        let both = join(self.session.client.batch_execute(reset), self.execute(row, true));
+        let (was_reset, result) = timed(both).await?;
+        was_reset?;
+        let report = row_error(result)?;
+        *reset = if report.is_some() { UNDO_ROW } else { KEEP_ROW };
+        Ok(report)
     }
 
     async fn execute(
@@ -183,13 +219,23 @@ fn violates_foreign_key(report: &DbError) -> bool {
     matches!(report.code().code(), "23503" | "23001")
 }
 
+/// Returns whether a row breaks a unique or an exclusion constraint.
+fn is_conflict(report: &DbError) -> bool {
+    matches!(report.code().code(), "23505" | "23P01")
+}
+
 /// Returns whether a row's own values break a type, a `CHECK` or a `NOT NULL`.
 fn is_invalid(report: &DbError) -> bool {
-    report.code().code().starts_with("22") || report.routine() == Some("ExecConstraints")
+    let code = report.code().code();
+    // A trigger that raises these codes names no schema, and may depend on other rows.
+    code.starts_with("22") || (matches!(code, "23502" | "23514") && report.schema().is_some())
 }
 
 /// Describes a rejection that another writer or a migration can end.
-fn passing_condition(report: &DbError) -> Option<String> {
+fn passing_condition(report: &DbError, waiting: Waiting) -> Option<String> {
+    if waiting == Waiting::Never {
+        return None;
+    }
     let code = report.code().code();
     let condition = match (code, report.routine()) {
         ("23503", _) if would_cascade(report) => format!(
@@ -201,6 +247,12 @@ fn passing_condition(report: &DbError) -> Option<String> {
             let name = quote(report.constraint().unwrap_or_default());
             format!("foreign key {name} needs a parent row, or still refers to a deleted one")
         }
+        _ if is_conflict(report) && waiting == Waiting::AlsoForConflicts => format!(
+            "it conflicts with another row under constraint {}; if no later change resolves that, \
+             change the other row, or set on_error to dead_letter",
+            quote(report.constraint().unwrap_or_default())
+        ),
+        // These two share their codes with invalid values, and their messages are translated.
         ("23514", Some("ExecFindPartition")) => "the table has no partition for it".to_owned(),
         ("22P02", Some("enum_in")) => "an enum type lacks one of its values".to_owned(),
         _ => return None,

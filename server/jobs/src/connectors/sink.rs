@@ -12,7 +12,7 @@ use sprawl_connectors::{Connector, ConnectorConfig, REASON_BYTES_MAX};
 use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::cluster::access::{Action, Traffic};
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::ids::{ChangeIndex, Offset, TopicName};
 use sprawl_core::key_order::KeyOrder;
 use sprawl_core::level::CONNECTOR_OPTIONS_LEVEL;
 use sprawl_core::tasks::connectors::{COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX};
@@ -28,7 +28,7 @@ use super::redriven::RedriveCheck;
 use super::sink_input::{InputBatch, ReadFailure, ReadScope};
 use crate::Connectors;
 use crate::streams::former_writers::is_derived;
-use crate::streams::topic_columns;
+use crate::streams::{has_changes, key_fields, topic_columns};
 
 /// The time for which a read waits for a message.
 const FETCH_WAIT: Duration = Duration::from_secs(10);
@@ -61,6 +61,8 @@ pub(super) struct Sink<'a> {
     growth: usize,
     /// Whether the latest step wrote a message.
     has_written: bool,
+    /// The version of the view from which the connector knows the topic's keys.
+    keys_version: Option<ChangeIndex>,
 }
 
 impl<'a> Sink<'a> {
@@ -105,6 +107,7 @@ impl<'a> Sink<'a> {
             held: BTreeSet::new(),
             growth: 1,
             has_written: false,
+            keys_version: None,
         })
     }
 
@@ -341,6 +344,7 @@ impl<'a> Sink<'a> {
             let service = &connectors.service;
             let columns = topic_columns(service, &service.view(), self.topic());
             self.connector.set_columns(columns);
+            self.describe_keys(&service.view());
             if input.batch.messages.iter().any(|message| message.payload.is_none()) {
                 self.connector.set_derived(is_derived(&service.view(), &definition.settings.topic));
             }
@@ -353,6 +357,21 @@ impl<'a> Sink<'a> {
         }
         let rejected = self.connector.write(&input.batch).await?.into_iter();
         Ok(rejected.map(|one| (one.offset, one.reason)).chain(input.rejected.clone()).collect())
+    }
+
+    /// Tells the connector what the topic's keys mean. Finding that out may decode every job.
+    fn describe_keys(&mut self, view: &View) {
+        if self.keys_version.replace(view.version) == Some(view.version) {
+            return;
+        }
+        let topic = self.topic();
+        // The unread rows of a dropped job still have its keys.
+        if let Some(key) = key_fields(view, topic) {
+            self.connector.set_key_fields(key);
+        }
+        // Only a parked batch gets to see later messages.
+        let may_park = view.level >= CONNECTOR_OPTIONS_LEVEL;
+        self.connector.set_passing_conflicts(may_park && has_changes(view, topic));
     }
 
     /// Records that input is gone, so that the next resume accepts it (rule F7a).

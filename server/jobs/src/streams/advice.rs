@@ -54,7 +54,8 @@ pub(super) fn lost_snapshot(
     ))
 }
 
-fn has_changes(view: &View, topic: &TopicName) -> bool {
+/// Returns whether a message of a topic replaces or deletes the row of its key.
+pub(crate) fn has_changes(view: &View, topic: &TopicName) -> bool {
     let writer =
         JobDefinition::writer_of(view, topic).and_then(|job| JobDefinition::of(view, &job));
     let is_compacted = view.topics.get(topic).is_some_and(|found| found.config.compaction);

@@ -22,6 +22,7 @@ mod job_control;
 mod job_creation;
 mod job_replacement;
 mod job_status;
+mod key_fields;
 mod live;
 mod live_inputs;
 mod live_upstreams;
@@ -38,11 +39,13 @@ mod wasm;
 #[cfg(not(madsim))]
 mod wasm_limits;
 
+pub(crate) use advice::has_changes;
 pub(crate) use columns::topic_columns;
 pub use functions::{FunctionRequest, ModuleSource};
 pub use history::QueryPosition;
 pub use job::check_name;
 pub use job_status::{JobInfo, JobState, TaskInfo, input_lag};
+pub(crate) use key_fields::key_fields;
 pub use live::{LiveEvent, LiveQuery};
 pub use query::{QueryRows, ROWS_MAX};
 pub use statement::{StatementError, StatementOutcome};

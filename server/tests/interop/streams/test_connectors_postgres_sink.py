@@ -3,6 +3,7 @@
 import base64
 import itertools
 import json
+from collections.abc import Iterator
 
 import pytest
 from connector_calls import (
@@ -131,15 +132,16 @@ def test_partial_row_updates_a_table_with_required_columns(node, postgres, name)
     assert "23502" in dead_reasons(node, name, 1)[0]
 
 
-def test_invalid_parent_does_not_hold_back_its_successor(node, postgres, name):
-    postgres.run(f"""CREATE TABLE {name} (id int PRIMARY KEY, v int CHECK (v < 10),
+@pytest.mark.parametrize(("bad", "code"), [(99, "23514"), (None, "23502")])
+def test_invalid_parent_does_not_hold_back_its_successor(node, postgres, name, bad, code):
+    postgres.run(f"""CREATE TABLE {name} (id int PRIMARY KEY, v int NOT NULL CHECK (v < 10),
         p int REFERENCES {name} DEFERRABLE INITIALLY DEFERRED)""")
-    rows = [{"id": 1, "v": 1, "p": 2}, {"id": 2, "v": 99, "p": None}, {"id": 2, "v": 1, "p": None}]
+    rows = [{"id": 1, "v": 1, "p": 2}, {"id": 2, "v": bad, "p": None}, {"id": 2, "v": 1, "p": None}]
     append(node, name, [(None, row) for row in rows])
     start(node, postgres, name)
     wait_until(node, name, messages=2, dead_letters=1)
     assert postgres.rows(f"TABLE {name} ORDER BY id") == [rows[0], rows[2]]
-    assert "23514" in dead_reasons(node, name, 1)[0]
+    assert code in dead_reasons(node, name, 1)[0]
 
 
 def test_trigger_rejects_a_row_with_its_own_code(node, postgres, name):
@@ -489,6 +491,100 @@ def test_daily_totals_of_a_source_follow_its_truncation(node, postgres):
     wait_for("the total", lambda: postgres.run("TABLE daily") == expected)
     postgres.run("TRUNCATE sales")
     wait_for("the deletion", lambda: not postgres.run("TABLE daily"))
+
+
+def wait_for_rows(postgres: Postgres, table: str, query: str) -> None:
+    difference = f"(TABLE {table} EXCEPT ALL {query}) UNION ALL ({query} EXCEPT ALL TABLE {table})"
+    wait_for(f"the rows of {table}", lambda: not postgres.run(difference), 60)
+
+
+@pytest.fixture
+def origin(node: Node, postgres: Postgres) -> Iterator[str]:
+    """A table with a source, in which each row has the key of the other in reverse."""
+    table = next(NAMES)
+    postgres.run(f"""CREATE TABLE {table} (a int, b int, c int, PRIMARY KEY (a, b));
+        INSERT INTO {table} VALUES (1, 2, 3), (2, 1, 4)""")
+    create(node, table, "postgres_source", table, table_config(postgres, table))
+    wait_until(node, table, messages=2)
+    yield table
+    node.request("DELETE", f"/connectors/{table}")
+
+
+@pytest.mark.parametrize(
+    ("job", "query"),
+    [
+        (None, "SELECT * FROM @"),
+        ("STREAM @", "SELECT * FROM @"),
+        ("TABLE @", "SELECT b AS a, a::bigint AS b, c FROM @"),
+        ("TABLE @", "SELECT a, b, COUNT(*) AS c FROM @ GROUP BY a, b"),
+        ("TABLE @", "SELECT DISTINCT ON (a, b) * FROM @"),
+        ("TABLE @ WITH (key = 'a, b')", "SELECT * FROM @"),
+    ],
+)
+def test_tombstone_finds_its_row_by_the_names_of_the_key(
+    node: Node, postgres: Postgres, origin: str, job: str | None, query: str
+) -> None:
+    copy = next(NAMES)
+    query = query.replace("@", origin)
+    postgres.run(f"CREATE TABLE {copy} (a int, b int, c int, PRIMARY KEY (b, a))")
+    if job:
+        node.call("POST", "/sql", {"sql": f"CREATE {job.replace('@', copy)} AS {query}"})
+    create(node, copy, "postgres_sink", copy if job else origin, table_config(postgres, copy))
+    wait_for_rows(postgres, copy, query)
+    postgres.run(f"DELETE FROM {origin} WHERE a = 1")
+    wait_for_rows(postgres, copy, query)
+    node.request("DELETE", f"/connectors/{copy}")
+
+
+@pytest.mark.parametrize(("key", "written"), [("c", 0), ("b, c", 2), ("a", 2)])
+def test_table_with_another_key_is_refused_until_it_is_corrected(
+    node: Node, postgres: Postgres, origin: str, name: str, key: str, written: int
+) -> None:
+    postgres.run(f"CREATE TABLE {name} (a int, b int, c int, PRIMARY KEY ({key}))")
+    create(node, name, "postgres_sink", origin, table_config(postgres, name))
+    wait_until(node, name, messages=written)
+    postgres.run(f"DELETE FROM {origin} WHERE a = 1")
+    wait_for_reason(node, name, 'the messages have the key ("a", "b")')
+    assert len(postgres.rows(f"TABLE {name}")) == written
+    postgres.run(f"ALTER TABLE {name} DROP CONSTRAINT {name}_pkey, ADD PRIMARY KEY (b, a)")
+    wait_for_rows(postgres, name, f"TABLE {origin}")
+
+
+@pytest.mark.parametrize(
+    ("constraint", "last"),
+    [("UNIQUE (n)", 1100), ("EXCLUDE (n WITH =)", 1100), ("UNIQUE (n) DEFERRABLE", 0)],
+)
+def test_conflict_waits_for_the_change_that_frees_its_value(
+    node: Node, postgres: Postgres, name: str, constraint: str, last: int
+) -> None:
+    node.call("PATCH", f"/topics/{name}", {"compaction": True})
+    postgres.run(f"""CREATE TABLE {name} (id int PRIMARY KEY, n int, {constraint});
+        INSERT INTO {name} SELECT n, n FROM generate_series(0, 1099) n""")
+    # Each row takes the value of the next, and the last is in the second batch.
+    rows = [{"id": n, "n": n + 1} for n in range(1099)] + [{"id": 1099, "n": last}]
+    append(node, name, [(str(row["id"]), row) for row in rows])
+    start(node, postgres, name)
+    wait_until(node, name, messages=1100, dead_letters=0)
+    assert postgres.rows(f"TABLE {name} ORDER BY id") == rows
+    append(node, name, [("-1", {"id": -1, "n": 1})])
+    wait_for_reason(node, name, "conflicts with another row")
+    node.call("PATCH", f"/connectors/{name}", {"config": {"on_error": "dead_letter"}})
+    wait_until(node, name, status="running", dead_letters=1)
+
+
+def test_rows_of_inheriting_tables_are_updated_and_deleted(
+    node: Node, postgres: Postgres, name: str
+) -> None:
+    postgres.run(f"""CREATE TABLE {name} (id int PRIMARY KEY, n int);
+        CREATE TABLE {name}c (PRIMARY KEY (id)) INHERITS ({name});
+        CREATE TABLE {name}r (id int REFERENCES {name}c ON DELETE CASCADE);
+        INSERT INTO {name}c VALUES (1, 0), (2, 0); INSERT INTO {name}r VALUES (1)""")
+    append(node, name, [("1", None), ("2", {"id": 2, "n": 2}), ("3", {"id": 3, "n": 3})])
+    start(node, postgres, name, on_delete="restrict")
+    wait_for_reason(node, name, "would cascade")
+    postgres.run(f"DELETE FROM {name}r")
+    wait_until(node, name, messages=3, dead_letters=0)
+    assert postgres.run(f"TABLE {name} ORDER BY id").split() == ["2|2", "3|3"]
 
 
 def test_sink_ends_the_session_of_its_predecessor(node, postgres, name):
