@@ -54,6 +54,25 @@ pub(super) fn lost_snapshot(
     ))
 }
 
+/// Warns of a change stream whose topic drops rows that its input keeps.
+pub(super) fn expiring_rows(view: &View, job: &JobDefinition) -> Option<String> {
+    let output = &job.output;
+    let retention = view.topics.get(output)?.config.retention?;
+    let of_input = view.topics.get(&job.plan.source.topic)?.config.retention;
+    let is_shorter = of_input.is_none_or(|of_input| retention < of_input);
+    (is_change_stream(job) && is_shorter).then(|| {
+        format!(
+            "rows that do not change expire from topic '{output}'; remove its retention, and turn \
+             on compaction"
+        )
+    })
+}
+
+/// Returns whether a job is a stream whose results replace and delete each other.
+pub(super) fn is_change_stream(job: &JobDefinition) -> bool {
+    !job.is_table && job.plan.emits_changes(false)
+}
+
 /// Returns whether a message of a topic replaces or deletes the row of its key.
 pub(crate) fn has_changes(view: &View, topic: &TopicName) -> bool {
     let writer =

@@ -54,6 +54,11 @@ pub(super) struct History {
 }
 
 impl History {
+    /// Returns whether a topic that has not been read yet has lost its oldest messages.
+    pub(super) fn is_trimmed(&self) -> bool {
+        self.cursors.iter().any(|cursor| cursor.next.0 > 0)
+    }
+
     pub(super) fn positions(&self) -> Vec<QueryPosition> {
         let position = |PartitionCursor { topic, partition, next, .. }: &PartitionCursor| {
             QueryPosition { topic: topic.clone(), partition: *partition, offset: *next }

@@ -22,6 +22,7 @@ use sprawl_server_service::topics::{check_not_reserved, find_topic};
 use sprawl_server_service::{Caller, ServiceError};
 use sprawl_sql::{CreateJob, JobKind, Start, custom_functions};
 
+use super::advice::is_change_stream;
 use super::job::{JobEntry, check_name};
 use super::job_control::check_state_limit;
 use super::query::topics_in_order;
@@ -62,7 +63,7 @@ impl Jobs {
                 self.check_name_is_free(caller, view, &job)?;
                 check_job(view, basis, &job)?;
                 check_share(view, granted.as_ref()).inspect_err(|_| is_over_share = true)?;
-                let mut change = creation(&job, partitions);
+                let mut change = creation(view, &job, partitions);
                 change.updates.extend(output_type(view, &job.definition, false));
                 Ok((change, (job.clone(), true)))
             }
@@ -146,14 +147,22 @@ impl Jobs {
     }
 }
 
-pub(super) fn creation(job: &JobEntry, partitions: Option<u32>) -> CatalogChange {
+pub(super) fn creation(view: &View, job: &JobEntry, partitions: Option<u32>) -> CatalogChange {
     let (definition, default) = (&job.definition, TopicConfig::default());
-    let output = TopicConfig {
+    let mut output = TopicConfig {
         partitions: partitions.unwrap_or(default.partitions),
         compaction: definition.is_table,
         retention: default.retention.filter(|_| !definition.is_table),
         ..TopicConfig::default()
     };
+    if is_change_stream(definition)
+        && let Some(input) = view.topics.get(&definition.plan.source.topic)
+    {
+        // The topic has the only copy of each result, so it keeps rows as long as its input does.
+        output.compaction = input.config.compaction;
+        let retentions = output.retention.zip(input.config.retention);
+        output.retention = retentions.map(|(usual, of_input)| usual.max(of_input));
+    }
     let mut updates = vec![definition.to_update(&job.topic), job.control.to_update(&job.topic)];
     if job.revision != JobRevision::default() {
         updates.push(job.revision.to_update(&job.topic));

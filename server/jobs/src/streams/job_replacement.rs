@@ -60,7 +60,7 @@ impl Jobs {
             control.state_bytes_max = new.control.state_bytes_max;
             let job = JobEntry { control, ..new.clone() };
             check_definition(view, basis, &job)?;
-            let mut change = creation(&job, partitions);
+            let mut change = creation(view, &job, partitions);
             change.updates.extend(output_type(view, &job.definition, true));
             Ok((change, job))
         });

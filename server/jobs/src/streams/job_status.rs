@@ -15,7 +15,7 @@ use sprawl_server_service::owners::ActorStatus;
 use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::Instant;
 
-use super::advice::{advice, lost_snapshot};
+use super::advice::{advice, expiring_rows, lost_snapshot};
 use super::job::{JobEntry, no_job};
 use crate::Jobs;
 
@@ -263,7 +263,11 @@ fn summarize(
             None => (JobState::Running, obstacle(view, &job, &tasks)),
         },
     };
-    let all = [advice(view, &job.definition), lost_snapshot(view, stats, &job.definition)];
+    let all = [
+        advice(view, &job.definition),
+        lost_snapshot(view, stats, &job.definition),
+        expiring_rows(view, &job.definition),
+    ];
     let advice = all.into_iter().flatten().reduce(|first, next| format!("{first}. Also, {next}"));
     let state_limit = job.control.state_limit(view);
     JobInfo { job, state, error, advice, state_limit, ownership, tasks }

@@ -97,6 +97,11 @@ impl OneOffQuery<'_> {
             histories.push(self.jobs.open_history(topic).await?);
         }
         self.stale = self.jobs.staleness_of_topics(self.caller, &topics).await;
+        for (topic, history) in topics.iter().zip(&histories) {
+            if self.stale.is_none() && history.is_trimmed() {
+                self.stale = self.jobs.staleness_of_trimmed(topic);
+            }
+        }
         for history in histories {
             self.read_topic(history).await?;
         }

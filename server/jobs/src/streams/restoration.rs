@@ -134,7 +134,7 @@ fn plan_job(
         find_topic(view, topic)?;
     }
     check_job(view, view, job)?;
-    Ok((creation(job, None), job.clone()))
+    Ok((creation(view, job, None), job.clone()))
 }
 
 fn differs(kind: &str, name: &str) -> ServiceError {

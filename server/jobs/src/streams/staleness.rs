@@ -9,6 +9,7 @@ use sprawl_server_service::Caller;
 use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT};
 use tokio::time::Instant;
 
+use super::advice::is_change_stream;
 use super::former_writers::removal;
 use super::job::JobEntry;
 use crate::{Connectors, Jobs};
@@ -33,6 +34,16 @@ impl Jobs {
             }
         }
         None
+    }
+
+    /// Says why a topic without its oldest messages is stale, if it holds a change stream.
+    pub(super) fn staleness_of_trimmed(&self, topic: &TopicName) -> Option<String> {
+        let job = self.writer_of(topic).filter(|job| is_change_stream(&job.definition))?;
+        Some(format!(
+            "stream '{}' is stale: its topic has lost its oldest messages, and with them the rows \
+             that have not changed since",
+            job.name
+        ))
     }
 
     /// Says why a job's results are stale, given the cause that one of its tasks has named.

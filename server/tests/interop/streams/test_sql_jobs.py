@@ -141,3 +141,20 @@ def test_table_follows_tombstones_and_survives_a_restart(tmp_path):
         assert node.get("/tables/rows/rows")["rows"] == [{"id": 0, "v": 0}, {"id": 3, "v": 4}]
         changes = [(one["key"], one["payload"]) for one in messages(node, "rows")][4:]
         assert changes == [("1", None), ("2", None), ("3", json.dumps({"id": 3, "v": 4}))]
+
+
+def test_change_stream_keeps_its_rows_or_is_marked_stale(node: Node, name: str) -> None:
+    source = f"{name}_rows"
+    node.call("PUT", f"/topics/{source}", {"compaction": True, "retention": None})
+    node.call("POST", "/publish", {"topic": source, "key": "1", "payload": '{"id":1}'})
+    run(node, f"CREATE STREAM {name} WITH (partitions = 1) AS SELECT id FROM {source}")
+    config = node.get(f"/topics/{name}")["config"]
+    assert config["compaction"] and config["retention"] is None
+    query = {"sql": f"SELECT id FROM {name}"}
+    wait_for("the row", lambda: node.call("POST", "/sql", query)["rows"])
+    assert not node.call("POST", "/sql", query).get("stale")
+
+    node.call("PATCH", f"/topics/{name}", {"retention": "1d"})
+    assert "remove its retention" in node.get(f"/jobs/{name}")["advice"]
+    node.call("DELETE", f"/topics/{name}/messages?partition=0&before=1")
+    assert "lost its oldest messages" in node.call("POST", "/sql", query)["stale"]

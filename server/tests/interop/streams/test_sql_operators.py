@@ -54,6 +54,8 @@ def test_tables_and_queries_follow_random_changes(node, name):
     inputs = {side: compacted(node, f"{name}_{side}", 2) for side in "ab"}
     for topic in inputs.values():
         database.execute(f"CREATE TABLE {topic} (id, k, v)")
+    # A topic that the stream creates is compacted, and would not keep its history.
+    node.create_topic(name)
     run(node, f"CREATE STREAM {name} WITH (parallelism = 2) AS {STREAM.format(**inputs)}")
     database.execute(f"CREATE VIEW {name} AS {STREAM.format(**inputs)}")
     jobs = {}
