@@ -159,6 +159,7 @@ impl Binder<'_> {
 
     /// Converts the alternative results of an operation to their common type, if they have one.
     pub(super) fn unify(&self, all: &mut [&mut Expr]) {
+        self.read_json_constants(all);
         let common = |all: &[&mut Expr]| {
             self.common_type(all.iter().map(|one| &**one).filter(|one| !is_quoted(one)))
         };

@@ -10,6 +10,7 @@ mod coercion;
 mod columns;
 mod expression;
 mod inference;
+mod json;
 mod literal;
 mod names;
 mod times;

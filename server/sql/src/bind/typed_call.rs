@@ -96,6 +96,10 @@ impl Binder<'_> {
             F::Append if all.iter().any(|one| is_array(self.type_of(one))) => {
                 return refuse(self.at, "arrays cannot be concatenated", CAST_HINT);
             }
+            F::Append if self.merges_json(&all[0], &all[1]) => {
+                let hint = "build the result with JSON_OBJECT, or cast to TEXT to join the texts";
+                return refuse(self.at, "JSON values cannot be merged", hint);
+            }
             F::Length | F::OctetLength | F::Substring if self.type_of(&all[0]) == T::Other => {
                 return refuse(self.at, format!("{} needs text", function.name()), CAST_HINT);
             }

@@ -2,6 +2,7 @@
 
 mod expressions;
 mod fixture;
+mod json;
 mod limits;
 mod plans;
 mod reference;

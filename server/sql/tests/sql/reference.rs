@@ -6,7 +6,7 @@ use sprawl_sql::{Catalog, JobEntry, TopicEntry, compile};
 use super::fixture::Fixture;
 
 /// The fixture at the feature level that the reference describes.
-struct Current;
+pub(crate) struct Current;
 
 impl Catalog for Current {
     fn is_typed(&self) -> bool {

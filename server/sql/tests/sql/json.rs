@@ -1,0 +1,47 @@
+//! Constants and operators beside JSON values.
+
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::streams::{Environment, QueryRun};
+use sprawl_sql::{SqlError, Statement, compile};
+
+use super::fixture::Fixture;
+use super::reference::Current;
+
+fn select(expression: &str) -> Result<String, SqlError> {
+    let sql = format!("SELECT {expression} AS v FROM t (j JSONB, absent JSONB)");
+    let Statement::Select(query) = compile(&sql, &Current)? else { panic!("not a query") };
+    let view = View::default();
+    let env = Environment::new(&view, &Fixture);
+    let mut run = QueryRun::once(query.plan, Vec::new(), 1);
+    run.push_row(r#"{"j":{"s":"a"}}"#.to_owned().into(), &env).expect("a small state");
+    let rows = run.finish(&env).rows;
+    assert_eq!(run.first_error(), None, "{sql}");
+    Ok(String::from_utf8_lossy(&rows[0]).into_owned())
+}
+
+#[test]
+fn constant_beside_json_is_json() {
+    for (expression, value) in [
+        ("COALESCE(absent, '{}')", "{}"),
+        ("COALESCE(absent, '5')", "5"),
+        ("COALESCE(j -> 'list', '[]')", "[]"),
+        ("CASE WHEN j IS NULL THEN j ELSE '[1]' END", "[1]"),
+        (r#"NULLIF(j, '{"s": "a"}')"#, "null"),
+        ("COALESCE(j ->> 'list', '[]')", r#""[]""#),
+        ("COALESCE(j -> 'other', 'none')", r#""none""#),
+        ("(j -> 's') || '1'", r#""a1""#),
+    ] {
+        let row = select(expression).expect(expression);
+        assert_eq!(row, format!(r#"{{"v":{value}}}"#), "{expression}");
+    }
+}
+
+#[test]
+fn merging_json_is_refused() {
+    for expression in
+        ["j || '{}'", "'[1]' || j", "j || j", "(j -> 'l') || '[1]'", "COALESCE(j, '{}') || '{}'"]
+    {
+        let error = select(expression).expect_err(expression).to_string();
+        assert!(error.contains("cannot be merged"), "{error}");
+    }
+}
