@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use sprawl_core::level::{CONNECTOR_OPTIONS_LEVEL, OWNERS_LEVEL, STREAMS_LEVEL};
+use sprawl_core::streams::RowType;
 
 use crate::allow_list::Destination;
 use crate::batch::Batching;
@@ -82,6 +83,13 @@ impl ConnectorConfig {
             old.check_edit(new)?;
         }
         Ok(edited)
+    }
+
+    /// Checks the options of a sink against the columns of its topic.
+    #[doc(hidden)]
+    pub fn check_columns(&self, topic: Option<&RowType>) -> Result<(), ConfigError> {
+        let Self::S3Sink(options) = self else { return Ok(()) };
+        options.check_columns(topic)
     }
 
     /// Returns the lowest feature level at which every node can read these options.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sprawl_core::level::CONNECTOR_OPTIONS_LEVEL;
+use sprawl_core::streams::RowType;
 
 use crate::batch::Batching;
 use crate::connector::{Connector, ConnectorIdentity};
@@ -75,6 +76,10 @@ impl ConnectorConfig {
 
     pub fn edited(&self, changes: &str) -> Result<Self, ConfigError> {
         Self::parse(self.kind, changes)
+    }
+
+    pub fn check_columns(&self, _: Option<&RowType>) -> Result<(), ConfigError> {
+        Ok(())
     }
 
     pub fn level(&self) -> u32 {

@@ -35,6 +35,7 @@ use crate::envelope;
 use crate::environment::Environment;
 use crate::error::{ConfigError, ConnectorError, check_range, root_cause};
 use crate::http_url::HttpUrl;
+use crate::key_fields::KeyFields;
 use crate::secrets::{Secret, SecretName, Secrets};
 use crate::tls::{self, CaPem};
 use crate::traffic::count_outside_bytes;
@@ -76,6 +77,8 @@ pub struct S3SinkConfig {
     time_path: Option<TimePath>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     columns: BTreeMap<String, DeclaredType>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    column_prefix: Option<String>,
     /// The bucket's own host under virtual addressing. Validation sets it.
     #[serde(skip)]
     virtual_host: OnceLock<Destination>,
@@ -134,9 +137,11 @@ impl S3SinkConfig {
             )
         } else if !self.columns.is_empty() && !self.is_parquet() {
             "columns applies only to format parquet".to_owned()
+        } else if self.column_prefix.is_some() && !self.is_parquet() {
+            "column_prefix applies only to format parquet".to_owned()
         } else {
             self.resolve_virtual_host()?;
-            parquet_file::check_names(&self.columns)?;
+            parquet_file::check_names(self)?;
             let allowed = 0..=FLUSH_INTERVAL_MS_MAX;
             return check_range("flush_interval_ms", self.flush_interval_ms, allowed);
         };
@@ -145,6 +150,14 @@ impl S3SinkConfig {
 
     pub(crate) fn is_parquet(&self) -> bool {
         self.format == Some(Format::Parquet)
+    }
+
+    pub(crate) fn check_columns(&self, topic: Option<&RowType>) -> Result<(), ConfigError> {
+        if self.is_parquet() { parquet_file::check_folders(self, topic) } else { Ok(()) }
+    }
+
+    fn column_prefix(&self) -> &str {
+        self.column_prefix.as_deref().unwrap_or("_")
     }
 
     pub(crate) fn needs_level_9(&self) -> bool {
@@ -195,6 +208,7 @@ pub(crate) struct S3Sink {
     /// The client, and the keys that it was created with.
     client: Option<(Client, [Secret; 2])>,
     fields: Option<RowType>,
+    key_fields: Option<KeyFields>,
 }
 
 /// The encoded messages of one batch and period.
@@ -212,7 +226,14 @@ impl S3Sink {
         identity: &ConnectorIdentity,
         environment: Environment,
     ) -> Self {
-        Self { config, connector_id: identity.id, environment, client: None, fields: None }
+        Self {
+            config,
+            connector_id: identity.id,
+            environment,
+            client: None,
+            fields: None,
+            key_fields: None,
+        }
     }
 
     async fn client(&mut self) -> Result<Client, ConnectorError> {
@@ -240,7 +261,10 @@ impl S3Sink {
             false => ("ndjson", "application/x-ndjson"),
         };
         let (batch, config, fields) = (batch.clone(), self.config.clone(), self.fields.clone());
-        let encoded = tokio::task::spawn_blocking(move || encode(&batch, &config, fields.as_ref()));
+        let key = self.key_fields.clone();
+        let encoded = tokio::task::spawn_blocking(move || {
+            encode(&batch, &config, fields.as_ref(), key.as_ref())
+        });
         let objects =
             encoded.await.map_err(|error| ConnectorError::retryable(error.to_string()))??;
         let bytes: usize = objects.iter().map(|object| object.body.len()).sum();
@@ -268,6 +292,10 @@ impl Connector for S3Sink {
     fn set_columns(&mut self, columns: Option<RowType>) {
         self.fields = columns;
     }
+
+    fn set_key_fields(&mut self, key: KeyFields) {
+        self.key_fields = Some(key);
+    }
 }
 
 /// Divides a batch by the times of its messages, so that a repeat gives the same objects.
@@ -275,13 +303,14 @@ fn encode(
     batch: &SinkBatch,
     config: &S3SinkConfig,
     fields: Option<&RowType>,
+    key: Option<&KeyFields>,
 ) -> Result<Vec<Object>, ConnectorError> {
     let mut periods = BTreeMap::<String, Vec<&SinkMessage>>::new();
     for message in &batch.messages {
         let period = config.time_path.as_ref().map(|path| path.folder(message.timestamp_ms));
         periods.entry(period.unwrap_or_default()).or_default().push(message);
     }
-    let layout = config.is_parquet().then(|| ParquetLayout::new(fields, &config.columns));
+    let layout = config.is_parquet().then(|| ParquetLayout::new(config, fields, key));
     let objects = periods.into_iter().map(|(period, messages)| {
         let body = match &layout {
             Some(layout) => layout.encode(batch.partition, &messages).map_err(|error| {

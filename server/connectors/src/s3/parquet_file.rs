@@ -14,57 +14,105 @@ use parquet::schema::types::Type;
 use serde_json::value::RawValue;
 use sprawl_core::streams::{DataType, RowType};
 
-use super::parquet_column::{Cell, ColumnBuffer, DeclaredType};
+use super::S3SinkConfig;
+use super::parquet_column::{Cell, ColumnBuffer};
+use super::time_path::TimePath;
 use crate::batch::SinkMessage;
 use crate::envelope;
 use crate::error::ConfigError;
+use crate::key_fields::KeyFields;
 
-/// The columns that every file has after those of the fields. `None` is binary.
+/// The columns that every file has after the fields, without their prefix. `None` is binary.
 const MESSAGE_COLUMNS: [(&str, Option<DataType>); 8] = [
-    ("_partition", Some(DataType::Int)),
-    ("_offset", Some(DataType::BigInt)),
-    ("_timestamp", Some(DataType::TimestampTz)),
-    ("_key", None),
-    ("_headers", Some(DataType::Json)),
-    ("_deleted", Some(DataType::Bool)),
-    ("_extra", Some(DataType::Json)),
-    ("_raw", None),
+    ("partition", Some(DataType::Int)),
+    ("offset", Some(DataType::BigInt)),
+    ("timestamp", Some(DataType::TimestampTz)),
+    ("key", None),
+    ("headers", Some(DataType::Json)),
+    ("deleted", Some(DataType::Bool)),
+    ("extra", Some(DataType::Json)),
+    ("raw", None),
 ];
 
-/// The fields that have columns of their own.
-pub(super) struct ParquetLayout {
+const COLUMN_PREFIX_BYTES_MAX: usize = 32;
+
+/// The columns of a file.
+pub(super) struct ParquetLayout<'a> {
+    /// The fields that have columns of their own.
     fields: Vec<(String, DataType)>,
+    /// The names of [`MESSAGE_COLUMNS`], with their prefix.
+    message_columns: Vec<String>,
+    /// The columns that the folders define.
+    folders: Vec<String>,
+    key: Option<&'a KeyFields>,
 }
 
-/// Checks the names in the option `columns`.
-pub(super) fn check_names(declared: &BTreeMap<String, DeclaredType>) -> Result<(), ConfigError> {
-    if ParquetLayout::new(None, declared).fields.len() == declared.len() {
+/// Checks the options `column_prefix` and `columns`.
+pub(super) fn check_names(config: &S3SinkConfig) -> Result<(), ConfigError> {
+    let prefix = config.column_prefix();
+    let is_start = |c: char| c.is_ascii_lowercase() || c == '_';
+    let is_name =
+        prefix.starts_with(is_start) && prefix.chars().all(|c| is_start(c) || c.is_ascii_digit());
+    if !is_name || prefix.len() > COLUMN_PREFIX_BYTES_MAX {
+        return Err(ConfigError::invalid(format!(
+            "column_prefix must have 1 to {COLUMN_PREFIX_BYTES_MAX} lower-case letters, digits and \
+             '_', and not start with a digit"
+        )));
+    }
+    let reserved = message_columns(config);
+    let mut taken: BTreeSet<String> = reserved.iter().cloned().collect();
+    if config.columns.keys().all(|name| !name.is_empty() && taken.insert(name.to_lowercase())) {
         return Ok(());
     }
-    let reserved = MESSAGE_COLUMNS.map(|(name, _)| name).join(", ");
     Err(ConfigError::invalid(format!(
-        "the names in columns must not be empty, differ only in case, or be one of {reserved}"
+        "the names in columns must not be empty, differ only in case, or be one of {}",
+        reserved.join(", ")
     )))
 }
 
-impl ParquetLayout {
+/// Refuses a folder with the name of a column, whose values query engines would then replace.
+pub(super) fn check_folders(
+    config: &S3SinkConfig,
+    topic: Option<&RowType>,
+) -> Result<(), ConfigError> {
+    let layout = ParquetLayout::new(config, topic, None);
+    let mut names = layout.fields.iter().map(|(name, _)| name).chain(&layout.message_columns);
+    match names.find(|name| layout.is_hidden(name)) {
+        Some(name) => Err(ConfigError::invalid(format!(
+            "time_path has a folder with the name of column {name:?}, whose values it would hide; \
+             rename the folder"
+        ))),
+        None => Ok(()),
+    }
+}
+
+impl<'a> ParquetLayout<'a> {
     /// Takes the topic's fields and the declared ones, whose types have precedence.
-    pub(super) fn new(topic: Option<&RowType>, declared: &BTreeMap<String, DeclaredType>) -> Self {
+    pub(super) fn new(
+        config: &S3SinkConfig,
+        topic: Option<&RowType>,
+        key: Option<&'a KeyFields>,
+    ) -> Self {
+        let declared = &config.columns;
         let known = topic.into_iter().flat_map(|row| &row.fields).map(|field| {
             let declared = declared.get(field.name.as_str());
             (field.name.clone(), declared.map_or(field.data_type, |one| one.data_type))
         });
         let all = known.chain(declared.iter().map(|(name, one)| (name.clone(), one.data_type)));
+        let message_columns = message_columns(config);
         // Most readers ignore the case of names.
-        let mut taken = BTreeSet::from(MESSAGE_COLUMNS.map(|(name, _)| name.to_owned()));
+        let mut taken: BTreeSet<String> = message_columns.iter().cloned().collect();
         let fields = all.filter(|(name, _)| !name.is_empty() && taken.insert(name.to_lowercase()));
-        Self { fields: fields.collect() }
+        let folders = config.time_path.as_ref().map(TimePath::columns).unwrap_or_default();
+        Self { fields: fields.collect(), message_columns, folders, key }
     }
 
     /// Returns a file with one row group.
     pub(super) fn encode(&self, partition: u32, messages: &[&SinkMessage]) -> Result<Vec<u8>> {
         let typed = self.fields.iter().map(|(name, data_type)| (name.as_str(), Some(*data_type)));
-        let mut columns: Vec<_> = typed.chain(MESSAGE_COLUMNS).map(ColumnBuffer::new).collect();
+        let types = MESSAGE_COLUMNS.map(|(_, data_type)| data_type);
+        let fixed = self.message_columns.iter().map(String::as_str).zip(types);
+        let mut columns: Vec<_> = typed.chain(fixed).map(ColumnBuffer::new).collect();
         for message in messages {
             for (column, cell) in columns.iter_mut().zip(self.cells(partition, message)) {
                 column.push(cell);
@@ -84,15 +132,49 @@ impl ParquetLayout {
         file.into_inner()
     }
 
+    fn is_hidden(&self, column: &str) -> bool {
+        self.folders.iter().any(|folder| folder.eq_ignore_ascii_case(column))
+    }
+
+    /// Returns the value that a message key has for a field.
+    fn key_cell(&self, key: &[u8], field: &str, data_type: DataType) -> Option<Cell> {
+        let key = str::from_utf8(key).ok()?;
+        let read = |json: &str| Cell::read(json, data_type).filter(|_| json != "null");
+        let Some(known) = self.key else {
+            let record: BTreeMap<String, &RawValue> = serde_json::from_str(key).ok()?;
+            return read(record.get(field)?.get());
+        };
+        let holds_field = |names: &Vec<String>| names.iter().any(|name| name == field);
+        if holds_field(&known.whole) {
+            return read(&envelope::json_string(key));
+        }
+        let position = known.parts.iter().position(holds_field)?;
+        if known.parts.len() > 1 {
+            let values: Vec<&RawValue> = serde_json::from_str(key).ok()?;
+            return read(values.get(position).filter(|_| values.len() == known.parts.len())?.get());
+        }
+        // A single value is written as its text, so a string has no quotes.
+        let is_text = data_type == DataType::Text && key != "null";
+        if is_text || serde_json::from_str::<&RawValue>(key).is_err() {
+            return read(&envelope::json_string(key));
+        }
+        read(key)
+    }
+
     fn cells(&self, partition: u32, message: &SinkMessage) -> Vec<Option<Cell>> {
         let object: Option<BTreeMap<String, &RawValue>> =
             message.payload.as_ref().and_then(|payload| serde_json::from_slice(payload).ok());
         let raw = message.payload.clone().filter(|_| object.is_none());
         let (mut extra, mut cells) = (object.unwrap_or_default(), Vec::new());
         for (name, data_type) in &self.fields {
+            if let (None, Some(key)) = (&message.payload, &message.key) {
+                cells.push(self.key_cell(key, name, *data_type));
+                continue;
+            }
             let json = extra.get(name).map(|json| json.get()).filter(|json| *json != "null");
             let cell = json.and_then(|json| Cell::read(json, *data_type));
-            if cell.is_some() || json.is_none() {
+            // A topic can gain a field that a folder hides. Its value stays readable as an extra.
+            if (cell.is_some() && !self.is_hidden(name)) || json.is_none() {
                 extra.remove(name);
             }
             cells.push(cell);
@@ -112,4 +194,9 @@ impl ParquetLayout {
         ]);
         cells
     }
+}
+
+fn message_columns(config: &S3SinkConfig) -> Vec<String> {
+    let prefix = config.column_prefix();
+    MESSAGE_COLUMNS.iter().map(|(name, _)| format!("{prefix}{name}")).collect()
 }

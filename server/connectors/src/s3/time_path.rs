@@ -32,6 +32,12 @@ impl TryFrom<String> for TimePath {
 }
 
 impl TimePath {
+    /// Returns the columns that query engines derive from folders such as `dt=…`, in lower case.
+    pub(super) fn columns(&self) -> Vec<String> {
+        let pairs = self.0.split('/').filter_map(|folder| folder.split_once('='));
+        pairs.map(|(name, _)| name.to_lowercase()).collect()
+    }
+
     /// Returns the folder of a time in UTC, with a final slash. Times beyond the calendar share
     /// its last folder.
     pub(super) fn folder(&self, timestamp_ms: i64) -> String {

@@ -46,6 +46,7 @@ fn invalid_option_is_refused_without_repeating_a_password() {
         (S3Sink, "time_path", json!("%q"), "time_path"),
         (S3Sink, "columns", json!({"a": "decimal(39,2)"}), "38 digits"),
         (S3Sink, "columns", json!({"a": "text"}), "only to format parquet"),
+        (S3Sink, "column_prefix", json!("m_"), "only to format parquet"),
         (WebhookSink, "timeout_ms", json!(0), "timeout_ms is 0"),
         (WebhookSink, "max_attempts", json!(1_001), "from 1 to 1000"),
         (WebhookSink, "ca_pem", json!("hunter2"), "PEM certificates"),

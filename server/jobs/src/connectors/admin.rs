@@ -16,6 +16,7 @@ use super::definition::{ConnectorSettings, Definition};
 use super::positions::SinkPositions;
 use super::status::ConnectorInfo;
 use crate::Connectors;
+use crate::streams::topic_columns;
 
 /// The maximum length of a connector's name.
 const NAME_BYTES_MAX: usize = 100;
@@ -67,6 +68,7 @@ impl Connectors {
             true => None,
             false => Some(self.start_positions(&settings).await?),
         };
+        self.check_columns(&log, &settings.topic, &config)?;
         let definition = Definition {
             log,
             id: self.service.random_number(),
@@ -100,6 +102,7 @@ impl Connectors {
             let config = seen.config().and_then(|old| old.edited(options));
             let config = config.map_err(invalid_config)?;
             self.check_config(&config).await?;
+            self.check_columns(&seen.log, &seen.settings.topic, &config)?;
             edited.settings.config = config.to_json().to_string();
         }
         if let Some(topic) = &changes.dead_letter_topic {
@@ -123,6 +126,23 @@ impl Connectors {
         let updated =
             self.service.within_topic_quota(caller, edited.actor().writes, update).await?;
         Ok(self.connector_info(updated).await)
+    }
+
+    /// Checks options against the topic's columns. A connector that already has a clash can still
+    /// be edited, for example to replace its keys.
+    fn check_columns(
+        &self,
+        log: &TopicName,
+        topic: &TopicName,
+        config: &ConnectorConfig,
+    ) -> Result<(), ServiceError> {
+        let view = self.service.view();
+        let columns = topic_columns(&self.service, &view, topic);
+        let old = Definition::find(&view, log).and_then(|old| old.config().ok());
+        if old.is_some_and(|old| old.check_columns(columns.as_ref()).is_err()) {
+            return Ok(());
+        }
+        config.check_columns(columns.as_ref()).map_err(invalid_config)
     }
 
     /// Describes one connector.

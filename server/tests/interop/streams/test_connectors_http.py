@@ -16,7 +16,7 @@ import duckdb
 import pytest
 from connector_calls import append, connector_flags, create, dead_reasons, wait_until
 from moto.server import ThreadedMotoServer
-from nodes import Node, reserve_port
+from nodes import Node, reserve_port, wait_for
 
 SIGNING_KEY = b"the signing key of the tests"
 SECRETS = {
@@ -182,7 +182,8 @@ def read_parquet(node, s3, folder, topic, count, **options):
     database = duckdb.connect(config={"autoinstall_known_extensions": False})
     database.execute("SET TimeZone = 'UTC'")
     files = f"{folder}/raw/{topic}/**/*.parquet"
-    return database.read_parquet(files, hive_partitioning=True).order("_offset")
+    offset = options.get("column_prefix", "_") + "offset"
+    return database.read_parquet(files, hive_partitioning=True).order(offset)
 
 
 def test_duckdb_reads_typed_columns_in_folders_by_time(node, s3, tmp_path):
@@ -231,6 +232,31 @@ def test_parquet_takes_its_columns_from_a_job(node, s3, tmp_path):
     node.call("POST", "/sql", {"sql": sql})
     table = read_parquet(node, s3, tmp_path, "priced", 1)
     assert table.select("id, price, _extra").fetchall() == [(1, Decimal("19.99"), None)]
+
+
+@pytest.mark.parametrize(
+    ("topic", "key", "deleted"),
+    [("pairs", "s, n", (7, "8")), ("numbers", "n", (7, None)), ("texts", "s", (None, "8"))],
+)
+def test_parquet_tombstone_has_its_key_beside_prefixed_columns(
+    node, s3, tmp_path, topic: str, key: str, deleted: tuple
+) -> None:
+    source = f"{topic}_in"
+    node.call("PUT", f"/topics/{source}", {"partitions": 1, "compaction": True})
+    append(node, source, [("k", {"n": 7, "s": "8"})])
+    query = f"SELECT n, s FROM {source} (n INT, s TEXT)"
+    options = f"key = '{key}', partitions = 1"
+    node.call("POST", "/sql", {"sql": f"CREATE TABLE {topic} WITH ({options}) AS {query}"})
+    wait_for("the row", lambda: node.payloads(topic))
+    node.call("DELETE", f"/topics/{topic}/messages?partition=0&before=1")
+    append(node, source, [("k", None)])
+    table = read_parquet(node, s3, tmp_path, topic, 1, column_prefix="m_")
+    assert table.select("n, s, m_deleted").fetchall() == [(*deleted, True)]
+    assert not [name for name in table.columns if name.startswith("_")]
+
+    clash = {"config": {"prefix": "other/", "time_path": "N=%Y"}}
+    status, text = node.request("PATCH", f"/connectors/{topic}", clash)
+    assert status == 422 and "rename the folder" in text
 
 
 def test_s3_has_every_offset_in_exactly_one_object(node, s3):
