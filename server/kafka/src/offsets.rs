@@ -49,7 +49,7 @@ impl<T: Clone> Outcome<T> {
     fn get(&self, topic: &str, index: i32) -> Result<T, ResponseError> {
         let results = self.0.as_ref().map_err(|error| *error)?;
         let result = results.get(&parse_partition(topic, index)?);
-        result.ok_or(ResponseError::OffsetOutOfRange)?.clone().map_err(|it| classify(&it))
+        result.ok_or(ResponseError::UnknownTopicOrPartition)?.clone().map_err(|it| classify(&it))
     }
 
     fn code(&self, topic: &str, index: i32) -> i16 {
@@ -180,10 +180,13 @@ async fn fetch_group(
         let partitions = indexes.into_iter().map(|index| {
             let response = OffsetFetchResponsePartition::default().with_partition_index(index);
             match outcome.get(&name, index) {
-                Ok(Some(CommittedOffset { offset, metadata, leader_epoch })) => response
-                    .with_committed_leader_epoch(leader_epoch.map_or(-1, u32::cast_signed))
-                    .with_committed_offset(signed(offset.0))
-                    .with_metadata(Some(text(metadata))),
+                Ok(Some(commit)) => {
+                    let (offset, leader_epoch) = committed_position(&commit);
+                    response
+                        .with_committed_leader_epoch(leader_epoch)
+                        .with_committed_offset(offset)
+                        .with_metadata(Some(text(commit.metadata)))
+                }
                 Ok(None) => response.with_committed_offset(-1),
                 Err(error) => response.with_committed_offset(-1).with_error_code(error.code()),
             }
@@ -264,10 +267,30 @@ fn parse_commit(
     index: i32,
     (offset, leader_epoch, metadata): (i64, i32, &Option<StrBytes>),
 ) -> Option<(TopicPartition, CommittedOffset)> {
-    let offset = Offset(offset.try_into().ok()?);
     let metadata = metadata.as_deref().unwrap_or_default().to_owned();
-    let commit = CommittedOffset { offset, metadata, leader_epoch: leader_epoch.try_into().ok() };
-    Some((parse_partition(topic, index).ok()?, commit))
+    Some((parse_partition(topic, index).ok()?, stored_commit(offset, leader_epoch, metadata)))
+}
+
+/// Converts a commit to its stored form, whose offset is unsigned.
+///
+/// Clients commit -1 or -2 to start again by their reset policy, and read that number back. It
+/// takes the place of the leader epoch, which is never negative otherwise. The cursor moves to the
+/// start of the log, as it does when an offset is deleted.
+fn stored_commit(offset: i64, leader_epoch: i32, metadata: String) -> CommittedOffset {
+    if let Ok(offset) = u64::try_from(offset) {
+        let leader_epoch = leader_epoch.try_into().ok();
+        return CommittedOffset { offset: Offset(offset), metadata, leader_epoch };
+    }
+    let negative = i32::try_from(offset).unwrap_or(i32::MIN);
+    CommittedOffset { offset: Offset(0), metadata, leader_epoch: Some(negative.cast_unsigned()) }
+}
+
+/// Returns the offset and the leader epoch that [`stored_commit`] has stored.
+fn committed_position(commit: &CommittedOffset) -> (i64, i32) {
+    match commit.leader_epoch.map(u32::cast_signed) {
+        Some(negative @ ..0) => (negative.into(), -1),
+        leader_epoch => (signed(commit.offset.0), leader_epoch.unwrap_or(-1)),
+    }
 }
 
 fn parse_partitions(named: &[(messages::TopicName, Vec<i32>)]) -> BTreeSet<TopicPartition> {
@@ -297,5 +320,24 @@ fn classify(failure: &OffsetFailure) -> ResponseError {
             OffsetsError::TooLarge => ResponseError::InvalidCommitOffsetSize,
             OffsetsError::TopicConsumed => ResponseError::GroupSubscribedToTopic,
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commit_is_read_back_even_if_its_offset_is_negative() {
+        for (offset, epoch) in [(0, -1), (0, 0), (7, i32::MAX), (-1, -1), (-2, -1), (-1_001, -1)] {
+            let commit = stored_commit(offset, epoch, String::new());
+            assert_eq!(committed_position(&commit), (offset, epoch));
+            assert_eq!(signed(commit.offset.0), offset.max(0));
+        }
+    }
+
+    #[test]
+    fn negative_leader_epoch_is_not_taken_for_an_offset() {
+        assert_eq!(committed_position(&stored_commit(0, -2, String::new())), (0, -1));
     }
 }
