@@ -251,9 +251,12 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
 
     /// Queues a response and waits until it is written, so that a connection buffers only one.
     async fn respond(&mut self, response: Vec<Bytes>) -> Result<(), Closed> {
-        // While the client's quota is used up, its fetches get small responses.
-        let _reservation =
-            self.permit.quota.reserve(response.iter().map(Bytes::len).sum::<usize>());
+        // While a client is slow to take its responses, its other fetches get less.
+        let budget = self.kafka.service.read_budget();
+        let mut share = self.session.caller().map(|caller| budget.share(caller.share_key()));
+        if let Some(share) = &mut share {
+            share.resize(response.iter().map(Bytes::len).sum());
+        }
         let (written, done) = oneshot::channel();
         self.outgoing.send(Outgoing::Ready(response, written)).await.map_err(|_| Closed::Ended)?;
         done.await.map_err(|_| Closed::Ended)

@@ -61,6 +61,7 @@ pub use sprawl_server_host as host;
 #[cfg(not(madsim))]
 pub use sprawl_server_telemetry as telemetry;
 
+use access::budget::ByteBudget;
 use access::quota::ClientQuotas;
 use groups::sessions::MemberSessions;
 use id_generator::IdGenerator;
@@ -92,6 +93,7 @@ struct Shared {
     members: MemberSessions,
     gate: AdmissionGate,
     quotas: Arc<ClientQuotas>,
+    read_budget: ByteBudget,
     quota_state: quotas::QuotaState,
     pools: pools::PoolState,
     actors: owners::ActorSources,
@@ -142,6 +144,7 @@ impl Service {
             members: MemberSessions::default(),
             gate: AdmissionGate::new(limits.bodies_bytes_max / 4),
             quotas: ClientQuotas::new(limits.bodies_bytes_max),
+            read_budget: ByteBudget::new(limits.bodies_bytes_max / 2),
             quota_state: quotas::QuotaState::default(),
             pools: pools::PoolState::default(),
             actors: owners::ActorSources::default(),

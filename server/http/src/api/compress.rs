@@ -13,6 +13,8 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
+use sprawl_core::ids::Source;
+use sprawl_server_service::access::budget::ByteBudget;
 use zstd_safe::zstd_sys::ZSTD_EndDirective;
 use zstd_safe::{CCtx, CParameter, InBuffer, OutBuffer};
 
@@ -27,6 +29,13 @@ const ZSTD_LEVEL: i32 = 1;
 pub(super) enum Coding {
     Zstd,
     Gzip,
+}
+
+/// An extension of a response whose body counts towards a budget, also once it is compressed.
+#[derive(Clone)]
+pub(super) struct ChargedTo {
+    pub(super) budget: ByteBudget,
+    pub(super) client: Source,
 }
 
 /// Returns the best coding that a request's `Accept-Encoding` allows.
@@ -69,6 +78,10 @@ async fn compress_response(response: Response, coding: Coding) -> Response {
     let Some(compressed) = compressed else {
         return Response::from_parts(head, Body::from(bytes));
     };
+    let mut compressed = Bytes::from(compressed);
+    if let Some(ChargedTo { budget, client }) = head.extensions.remove::<ChargedTo>() {
+        compressed = budget.share(client).attach_to(compressed);
+    }
     head.headers.remove(CONTENT_LENGTH);
     head.headers.insert(CONTENT_ENCODING, HeaderValue::from_static(name));
     Response::from_parts(head, Body::from(compressed))

@@ -19,11 +19,9 @@ use self::session::{FINAL_EPOCH, FetchSession, INITIAL_EPOCH};
 use crate::codec::{BatchWriter, Compression, TimestampType};
 use crate::context::{RequestContext, duration, isolation, millis, signed};
 use crate::error::{self, Scope};
-use crate::service::read::{FETCH_BYTES_MAX, FetchLimits, LogPosition, PartitionRead, ReadError};
+use crate::service::read::{FetchLimits, LogPosition, PartitionRead, ReadError};
 use crate::topic_ids::resolve;
 
-/// The size of a response that is allowed however many bytes its client has buffered.
-const RESPONSE_BYTES_MIN: usize = 64 << 10;
 /// The first version of Fetch whose clients can decompress zstd.
 const ZSTD_VERSION_MIN: i16 = 10;
 
@@ -42,17 +40,6 @@ pub(crate) struct Reader<'a> {
     pub(crate) id: u64,
     pub(crate) quota: &'a Arc<ClientQuota>,
     pub(crate) session: &'a mut Option<OpenSession>,
-}
-
-impl Reader<'_> {
-    /// Lowers a response size until it fits the client's quota of buffered bytes.
-    pub(crate) fn room(&self, wanted: usize) -> usize {
-        let mut bytes = wanted.min(FETCH_BYTES_MAX);
-        while bytes > RESPONSE_BYTES_MIN && self.quota.reserve(bytes).is_err() {
-            bytes /= 2;
-        }
-        bytes
-    }
 }
 
 pub(crate) async fn fetch(
@@ -112,11 +99,15 @@ async fn fetch_all(
         accepts_follower: ctx.kafka.is_own_rack(&request.rack_id),
         keeps_packs: ctx.version >= ZSTD_VERSION_MIN,
         bytes_min: if has_errors { 0 } else { size(request.min_bytes) },
-        bytes_max: connection.room(size(request.max_bytes)),
+        bytes_max: size(request.max_bytes),
         wait: duration(request.max_wait_ms),
     };
-    let outcome =
-        ctx.kafka.fetch_partitions(ctx.caller, &positions, limits, &request.rack_id).await;
+    // The share covers the records until they are encoded, and the connection counts the response.
+    let mut share = ctx.service.read_budget().share(ctx.caller.share_key());
+    let outcome = ctx
+        .kafka
+        .fetch_partitions(ctx.caller, &positions, limits, &request.rack_id, &mut share)
+        .await;
     let (mut errors, mut reads) = (errors.into_iter(), positions.iter().zip(outcome.partitions));
     let mut rests = Vec::new();
     let mut next = |partition: &FetchPartition| {

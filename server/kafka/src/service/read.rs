@@ -12,6 +12,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{NUMBER_MAX, Offset, PartitionId, ShardId, TopicName};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
+use sprawl_server_service::access::budget::BudgetShare;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, Page, ServiceError, WAIT_MAX, response};
 use tokio::time::{Instant, sleep_until};
@@ -99,13 +100,15 @@ impl Kafka {
     }
 
     /// Reads until there are enough bytes, a partition fails, or the wait ends. `rack` is the
-    /// consumer's zone, or empty.
+    /// consumer's zone, or empty. `share` grows before each read, and ends at the size of the
+    /// result.
     pub(crate) async fn fetch_partitions(
         &self,
         caller: &Caller,
         positions: &[LogPosition],
         limits: FetchLimits,
         rack: &str,
+        share: &mut BudgetShare,
     ) -> FetchOutcome {
         let (deadline, mut throttle) = (Instant::now() + limits.wait.min(WAIT_MAX), Duration::ZERO);
         let start = |position| self.start_read(caller, position, (limits, rack), &mut throttle);
@@ -114,7 +117,9 @@ impl Kafka {
         let (mut bytes, mut wait) = (0, Duration::ZERO);
         loop {
             self.update_bounds(&mut slots, reader, wait, deadline).await;
-            let is_full = self.fill_slots(&mut slots, limits, &mut bytes).await;
+            let is_full = self.fill_slots(&mut slots, limits, &mut bytes, share).await;
+            // A fetch that waits holds only what it has read.
+            share.resize(bytes);
             wait = deadline.saturating_duration_since(Instant::now());
             let is_enough = is_full || bytes >= limits.bytes_min || slots.iter().any(Slot::is_err);
             if is_enough || wait.is_zero() || self.service.shutdown_token().is_cancelled() {
@@ -352,14 +357,30 @@ impl Kafka {
 
     /// Reads a page of each partition that has messages, in order. `bytes` is the total so far.
     /// Returns whether a limit on bytes was reached.
-    async fn fill_slots(&self, slots: &mut [Slot], limits: FetchLimits, bytes: &mut usize) -> bool {
-        let (isolation, total_max) =
-            (limits.isolation, limits.bytes_max.min(Limit::KafkaFetchBytes.get(FETCH_BYTES_MAX)));
+    async fn fill_slots(
+        &self,
+        slots: &mut [Slot],
+        limits: FetchLimits,
+        bytes: &mut usize,
+        share: &mut BudgetShare,
+    ) -> bool {
+        let isolation = limits.isolation;
+        let mut total_max = limits.bytes_max.min(Limit::KafkaFetchBytes.get(FETCH_BYTES_MAX));
+        let mut concurrent_reads = CONCURRENT_READS_MAX;
+        let readable = slots.iter().flatten().filter(|one| one.is_readable(isolation));
+        let largest = readable.clone().map(|one| one.room.0).fold(1, usize::max);
+        let wanted = readable.map(|one| one.room.0).fold(0, usize::saturating_add);
+        let wanted = wanted.min(total_max.saturating_sub(*bytes));
+        let granted = share.grow_up_to(wanted);
+        if granted < wanted {
+            total_max = *bytes + granted;
+            // The reads in flight must fit into what was granted for all.
+            concurrent_reads = (granted / largest).clamp(1, CONCURRENT_READS_MAX);
+        }
         let mut reads = Vec::new();
         for (at, slot) in slots.iter().enumerate() {
             if let Ok(one @ Progress { read: read @ PartitionRead { id, .. }, room }) = slot
-                && one.has_room()
-                && !read.bounds.is_caught_up(read.next, isolation)
+                && one.is_readable(isolation)
             {
                 let (from, bytes_max) = (read.next, room.0.min(total_max));
                 let read = LogRead { from, created_since: None, isolation, bytes_max };
@@ -374,7 +395,8 @@ impl Kafka {
             }
         }
         let reads = stream::iter(reads).map(|(at, read)| self.read_slot(at, read));
-        let (mut pages, mut is_full) = (reads.buffered(CONCURRENT_READS_MAX), false);
+        let mut pages = reads.buffered(concurrent_reads);
+        let mut is_full = false;
         while let Some((at, page)) = pages.next().await {
             let Ok(progress) = &mut slots[at] else { continue };
             match page.map_err(ReadError::from).and_then(|it| progress.add(it, bytes, total_max)) {
@@ -404,6 +426,10 @@ impl Kafka {
 impl Progress {
     fn has_room(&self) -> bool {
         self.room.0 > 0 && self.room.1 > 0
+    }
+
+    fn is_readable(&self, isolation: Isolation) -> bool {
+        self.has_room() && !self.read.bounds.is_caught_up(self.read.next, isolation)
     }
 
     /// Adds as much of a page as the limits allow, and returns whether that was all of it. The

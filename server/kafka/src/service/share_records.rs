@@ -10,6 +10,7 @@ use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError, WAIT_MAX, response};
 use tokio::time::Instant;
 
+use super::read::FETCH_BYTES_MAX;
 use super::share::find_share;
 use crate::Kafka;
 
@@ -63,7 +64,10 @@ impl Kafka {
         let deadline = Instant::now() + limits.wait.min(WAIT_MAX);
         let count_max = limits.count_max;
         let mut ends: BTreeMap<_, _> = partitions.iter().map(|one| (one.id, Offset(0))).collect();
+        let bytes_max = limits.bytes_max.clamp(1, FETCH_BYTES_MAX);
+        let mut share = self.service.read_budget().share(caller.share_key());
         loop {
+            limits.bytes_max = share.grow_up_to(bytes_max);
             let mut results = Vec::new();
             for partition in partitions {
                 let is_first = limits.count_max == count_max;
@@ -77,6 +81,7 @@ impl Kafka {
             if !is_empty || wait.is_zero() || self.service.shutdown_token().is_cancelled() {
                 return results;
             }
+            share.resize(0);
             self.await_appends(limits.reader, &mut ends, wait.min(REDELIVERY_POLL)).await;
         }
     }

@@ -68,8 +68,8 @@ pub(crate) async fn share_fetch(
     if epoch == FINAL_EPOCH || session.partitions.len() > PARTITIONS_MAX {
         close(ctx, slot).await;
     } else if count_max > 0 {
-        let (bytes_max, wait) =
-            (reader.room(size(request.max_bytes)).max(1), duration(request.max_wait_ms));
+        let bytes_max = size(request.max_bytes);
+        let wait = duration(request.max_wait_ms);
         let limits = ShareLimits { reader: reader.id, count_max, bytes_max, wait };
         session.lock_duration = acquire(ctx, session, limits, &mut results).await;
     }

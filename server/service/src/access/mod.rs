@@ -1,5 +1,7 @@
 //! Changes of the access policy, which the operations on roles, users, tokens and quotas share.
 
+#[doc(hidden)]
+pub mod budget;
 pub(crate) mod caller;
 pub(crate) mod certificates;
 pub(crate) mod identity_providers;

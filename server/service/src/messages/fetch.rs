@@ -11,6 +11,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{MessageId, TopicName};
 use tokio::time::Instant;
 
+use crate::access::budget::BudgetShare;
 use crate::authorization::Need;
 pub(crate) use crate::response::Page;
 use crate::{Caller, Service, ServiceError, response};
@@ -46,15 +47,17 @@ impl Service {
         caller: &Caller,
         request: FetchRequest,
     ) -> Result<Page, ServiceError> {
-        self.fetch_in_zone(caller, request, None).await
+        self.fetch_in_zone(caller, request, None, None).await
     }
 
-    /// Like [`Self::fetch`], but a read by offset prefers an in-sync follower in `zone`.
+    /// Like [`Self::fetch`], but a read by offset prefers an in-sync follower in `zone`. With a
+    /// `share` of the read budget, returns only the messages for which that can grow.
     pub async fn fetch_in_zone(
         &self,
         caller: &Caller,
         request: FetchRequest,
         zone: Option<&str>,
+        share: Option<&mut BudgetShare>,
     ) -> Result<Page, ServiceError> {
         let FetchRequest { topic, partition, from, partition_id, count_max, wait } = request;
         let need = Need::Topics(Action::Consume, topic.as_str());
@@ -108,6 +111,9 @@ impl Service {
         check_position(&topic, &from, partition_id, &page)?;
         // An offset that is assigned but not committed is valid, but a failover may reassign it.
         page.next = page.next.min(page.end);
+        if let Some(share) = share {
+            fit_to_budget(&mut page, share);
+        }
         self.charge_consumed(caller, page.records.iter().map(|record| (&topic, record)));
         self.trace_reads("fetch", (&topic, page.partition), &page.records);
         Ok(page)
@@ -174,6 +180,21 @@ pub(crate) fn check_wait(wait: Duration) -> Result<(), ServiceError> {
         return Ok(());
     }
     Err(ServiceError::invalid("wait", format!("longer than {} s", WAIT_MAX.as_secs())))
+}
+
+/// Drops the end of a page for which the read budget has no room. The first message always stays.
+fn fit_to_budget(page: &mut Page, share: &mut BudgetShare) {
+    let granted = share.grow_up_to(page.records.iter().map(|record| record.len()).sum());
+    let mut bytes = 0;
+    let fitting = page.records.iter().take_while(|record| {
+        bytes += record.len();
+        bytes <= granted
+    });
+    let count = fitting.count().max(1);
+    if let Some(omitted) = page.records.get(count) {
+        page.next = omitted.header().offset;
+        page.records.truncate(count);
+    }
 }
 
 fn check_zone(zone: &str) -> Result<(), ServiceError> {

@@ -1,13 +1,17 @@
 //! GET /topics/{topic}/messages: reads messages by offset, time or id, without a subscription.
 
+use axum::body::{Body, to_bytes};
 use axum::extract::State;
 use axum::http::StatusCode;
+#[cfg(not(madsim))]
+use axum::response::IntoResponse as _;
 use axum::response::Response;
 use serde::Serialize;
 use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::ids::{MessageId, Offset, TopicName};
 use sprawl_server_formats::duration;
 use sprawl_server_formats::duration::InvalidTime;
+use sprawl_server_service::access::budget::BudgetShare;
 use sprawl_server_service::messages::fetch::FetchRequest;
 use sprawl_server_service::schemas::decoding::{DecodedPayload, encoded_payloads};
 use sprawl_server_service::{Caller, Page, Service, ServiceError};
@@ -17,9 +21,16 @@ use super::binary_read;
 use crate::api::codec::format::ResponseFormat;
 use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::schema;
+#[cfg(not(madsim))]
+use crate::api::compress::ChargedTo;
 use crate::api::json;
 use crate::message::Message;
 use crate::problem::{Kind, Problem, ProblemDocument};
+
+/// The size that the read budget assumes for a message that has not been read yet.
+const MESSAGE_BYTES_ESTIMATE: usize = 1 << 10;
+/// The maximum number of messages of a read for which the budget has no room.
+const REDUCED_COUNT_MAX: usize = 64;
 
 /// Messages of one partition, in offset order.
 #[derive(Serialize, ToSchema)]
@@ -110,10 +121,39 @@ pub(crate) async fn fetch(
     let (count_max, wait) = (query.max()?, query.wait()?);
     let zone = query.take("zone");
     query.finish("partition, offset, at, id, max, wait, partition_id, zone, decode")?;
+    let budget = service.read_budget().clone();
+    let client = caller.share_key();
+    let mut expected = budget.share(client);
+    let count_max = reserve_read(&mut expected, count_max);
+    if !wait.is_zero() {
+        // Idle long polls would use up the budget.
+        expected.resize(0);
+    }
     let request =
         FetchRequest { topic: topic.clone(), partition, from, partition_id, count_max, wait };
-    let page = service.fetch_in_zone(&caller, request, zone.as_deref()).await?;
-    page_response(&service, &caller, (format, decode), &topic, &page).await
+    let mut share = budget.share(client);
+    let page = service.fetch_in_zone(&caller, request, zone.as_deref(), Some(&mut share)).await?;
+    drop(expected);
+    let response = page_response(&service, &caller, (format, decode), &topic, &page).await?;
+    #[cfg(not(madsim))]
+    let response = (axum::Extension(ChargedTo { budget, client }), response).into_response();
+    hold_until_sent(response, share).await
+}
+
+/// Reserves the expected size of a read, and returns the number of messages to read. Many reads
+/// that start together would otherwise all hold a full page before the first one is counted.
+fn reserve_read(share: &mut BudgetShare, count_max: usize) -> usize {
+    let wanted = count_max * MESSAGE_BYTES_ESTIMATE;
+    if share.grow_up_to(wanted) < wanted { count_max.min(REDUCED_COUNT_MAX) } else { count_max }
+}
+
+/// Counts a response towards the read budget until the connection has written all of it.
+async fn hold_until_sent(response: Response, share: BudgetShare) -> Result<Response, Problem> {
+    let (head, body) = response.into_parts();
+    // The body is one buffer, so this neither waits nor copies.
+    let body = to_bytes(body, usize::MAX).await;
+    let body = body.map_err(|error| Problem::new(Kind::Damaged, error.to_string()))?;
+    Ok(Response::from_parts(head, Body::from(share.attach_to(body))))
 }
 
 async fn page_response(
