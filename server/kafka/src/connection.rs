@@ -9,6 +9,8 @@ use std::time::Duration;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use kafka_protocol::messages::ApiKey;
+use sprawl_core::ids::Source;
+use sprawl_server_service::access::budget::BudgetShare;
 use sprawl_server_service::access::quota::{ConnectionPermit, Reservation};
 use sprawl_server_service::clients::Refusal;
 use sprawl_server_service::statistics::count;
@@ -58,6 +60,12 @@ enum Outgoing {
     Ready(Vec<Bytes>, oneshot::Sender<()>),
     /// A produce request, and the time of its arrival.
     Produce(RequestHead, PendingProduce, Instant),
+}
+
+/// The memory that a frame holds until its request has run.
+enum FrameCharge {
+    Ordinary { _reservation: Option<Reservation> },
+    Large { _share: BudgetShare },
 }
 
 /// The reason why a connection ends.
@@ -152,7 +160,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
     }
 
     async fn serve_next(&mut self) -> Result<(), Closed> {
-        let (mut body, _reservation) = self.read_frame().await?;
+        let (mut body, _charge) = self.read_frame().await?;
         if self.session.expects_raw_token() {
             let token = self.session.on_raw_token(body).await.ok_or(Closed::Unauthenticated)?;
             let length = u32::try_from(token.len()).map_err(|_| Closed::Unauthenticated)?;
@@ -226,8 +234,10 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
 
     async fn produce(&mut self, head: RequestHead, body: Bytes, at: Instant) -> Result<(), Closed> {
         let ctx = self.context(&head)?;
+        let is_large = body.len() > self.kafka.request_bytes_max();
         let request = codec::decode_body(&head, body)?;
-        let pending = produce::submit(&ctx, request, &self.permit.quota, self.producers).await;
+        let pending =
+            produce::submit(&ctx, request, is_large, &self.permit.quota, self.producers).await;
         let has_bomb = pending.has_bomb;
         let sent = self.outgoing.send(Outgoing::Produce(head, pending, at)).await;
         sent.map_err(|_| Closed::Ended)?;
@@ -262,10 +272,10 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         done.await.map_err(|_| Closed::Ended)
     }
 
-    async fn read_frame(&mut self) -> Result<(Bytes, Option<Reservation>), Closed> {
+    async fn read_frame(&mut self) -> Result<(Bytes, FrameCharge), Closed> {
         let limits = self.kafka.service.limits();
         let (idle_max, bytes_max) = match self.session.caller() {
-            Some(_) => (IDLE_WAIT_MAX, limits.body_bytes_max.max(UNAUTHENTICATED_FRAME_BYTES_MAX)),
+            Some(_) => (IDLE_WAIT_MAX, self.kafka.produce_bytes_max()),
             None => (limits.head_wait_max, UNAUTHENTICATED_FRAME_BYTES_MAX),
         };
         let declared = tokio::select! {
@@ -276,11 +286,43 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         let length = usize::try_from(declared).ok().filter(|length| *length <= bytes_max);
         let length = length.ok_or(Closed::FrameSize(declared, bytes_max))?;
         count(&self.kafka.service.kafka_statistics().received_bytes, length + 4);
+        if length > self.kafka.request_bytes_max()
+            && let Some(client) = self.session.caller().map(|caller| caller.share_key())
+        {
+            return Box::pin(self.read_large_body(client, length)).await;
+        }
         timeout(limits.body_wait_max, self.read_body(length)).await.map_err(|_| Closed::Ended)?
     }
 
+    /// Reads a produce request that exceeds the limit of other requests. It first waits for room
+    /// for all of its bytes, because a few partly read ones would use up the budget.
+    async fn read_large_body(
+        &mut self,
+        client: Source,
+        length: usize,
+    ) -> Result<(Bytes, FrameCharge), Closed> {
+        let wait_max = self.kafka.service.limits().body_wait_max;
+        let key = timeout(wait_max, self.input.read_i16()).await.map_err(|_| Closed::Ended)??;
+        if key != ApiKey::Produce as i16 {
+            return Err(Closed::FrameSize(length as i32, self.kafka.request_bytes_max()));
+        }
+        let mut share = self.kafka.large_requests.share(client);
+        let deadline = Instant::now() + wait_max;
+        while !share.try_grow(length) {
+            if Instant::now() >= deadline {
+                return Err(ServiceError::OverQuota.into());
+            }
+            sleep(QUOTA_RETRY_INTERVAL).await;
+        }
+        let mut body = vec![0_u8; length];
+        let (start, rest) = body.split_at_mut(size_of::<i16>());
+        start.copy_from_slice(&key.to_be_bytes());
+        timeout(wait_max, self.input.read_exact(rest)).await.map_err(|_| Closed::Ended)??;
+        Ok((body.into(), FrameCharge::Large { _share: share }))
+    }
+
     /// Reads a frame's bytes, and charges them to the client's quota as they arrive.
-    async fn read_body(&mut self, length: usize) -> Result<(Bytes, Option<Reservation>), Closed> {
+    async fn read_body(&mut self, length: usize) -> Result<(Bytes, FrameCharge), Closed> {
         let mut body = BytesMut::with_capacity(length.min(FRAME_CAPACITY_STEP));
         let mut reservation: Option<Reservation> = None;
         while body.len() < length {
@@ -300,7 +342,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
                 sleep(QUOTA_RETRY_INTERVAL).await;
             }
         }
-        Ok((body.freeze(), reservation))
+        Ok((body.freeze(), FrameCharge::Ordinary { _reservation: reservation }))
     }
 
     fn reserve(&self, reservation: &mut Option<Reservation>, bytes: usize) -> bool {

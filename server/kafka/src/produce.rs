@@ -93,6 +93,8 @@ struct Submitter<'a> {
     ctx: &'a RequestContext<'a>,
     quota: &'a Arc<ClientQuota>,
     acks: i16,
+    /// Whether the request exceeds the size limit of other requests.
+    is_large: bool,
     transactional_id: Option<&'a str>,
     /// The time until which a batch may wait for a publish quota.
     deadline: Instant,
@@ -106,6 +108,7 @@ struct Submitter<'a> {
 pub(crate) async fn submit(
     ctx: &RequestContext<'_>,
     request: ProduceRequest,
+    is_large: bool,
     quota: &Arc<ClientQuota>,
     producers: &Producers,
 ) -> PendingProduce {
@@ -118,6 +121,7 @@ pub(crate) async fn submit(
         ctx,
         quota,
         acks,
+        is_large,
         transactional_id,
         deadline,
         throttle,
@@ -206,6 +210,13 @@ impl Submitter<'_> {
             _ => error.into(),
         })?;
         target.check_size(batch.len())?;
+        let bytes_max = self.ctx.kafka.request_bytes_max();
+        if batch.len() > bytes_max {
+            let reason = format!("the batch exceeds {bytes_max} bytes; raise --body-max-size");
+            return Err(Rejection::new(ResponseError::MessageTooLarge, &reason));
+        }
+        // A slice would keep the whole frame in memory after it has left its budget.
+        let batch = if self.is_large { Bytes::copy_from_slice(&batch) } else { batch };
         self.wasted += 1;
         loop {
             let mut records = self.decode(&target, batch.clone())?;

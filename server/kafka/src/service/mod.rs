@@ -22,15 +22,24 @@ use std::time::Duration;
 
 use sprawl_core::tasks::transactions::TRANSACTION_TIMEOUT_MAX;
 use sprawl_server_service::Service;
+use sprawl_server_service::access::budget::ByteBudget;
 use sprawl_server_service::cluster::kafka_address::DEFAULT_LISTENER;
 
 use crate::Authentication;
+
+/// The maximum size of a produce request in bytes. Clients fill requests up to this default of
+/// Kafka, and do not ask the broker for its limit.
+const PRODUCE_BYTES_MAX: usize = 100 << 20;
+/// The size up to which requests are accepted however low the limit on HTTP bodies is.
+const REQUEST_LIMIT_MIN: usize = 64 << 10;
 
 /// The Kafka operations of one node. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Kafka {
     pub(crate) service: Service,
     state: Arc<KafkaState>,
+    /// The budget of the produce requests that exceed the size limit of other requests.
+    pub(crate) large_requests: ByteBudget,
     /// The name of the listener on which requests arrive.
     listener: Arc<str>,
     pub(crate) authentication: Arc<Authentication>,
@@ -58,7 +67,14 @@ impl Kafka {
             transaction_timeout_max,
             ..KafkaState::default()
         });
-        Self { service, state, listener: DEFAULT_LISTENER.into(), authentication: Arc::default() }
+        let large_requests = ByteBudget::new(service.limits().bodies_bytes_max);
+        Self {
+            service,
+            state,
+            large_requests,
+            listener: DEFAULT_LISTENER.into(),
+            authentication: Arc::default(),
+        }
     }
 
     /// Returns the same operations for the clients of another listener.
@@ -70,6 +86,17 @@ impl Kafka {
     /// Returns the longest transaction timeout that a producer may request.
     pub(crate) fn transaction_timeout_max(&self) -> Duration {
         self.state.transaction_timeout_max.unwrap_or(TRANSACTION_TIMEOUT_MAX)
+    }
+
+    /// Returns the maximum size of a produce request, which is lower on a node with little memory.
+    pub(crate) fn produce_bytes_max(&self) -> usize {
+        let limits = self.service.limits();
+        PRODUCE_BYTES_MAX.min(limits.bodies_bytes_max).max(limits.body_bytes_max)
+    }
+
+    /// Returns the maximum size of any other request, and of a record batch as it is sent.
+    pub(crate) fn request_bytes_max(&self) -> usize {
+        self.service.limits().body_bytes_max.max(REQUEST_LIMIT_MIN)
     }
 
     /// Returns this node's listeners as `NAME://HOST:PORT,...`.

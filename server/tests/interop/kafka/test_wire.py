@@ -8,11 +8,12 @@ import time
 
 import pytest
 import zstandard
+from kafka.record.default_records import DefaultRecordBatchBuilder
 from kafka.record.util import calc_crc32c
 from nodes import Node
 
 PRODUCE, FETCH, METADATA, API_VERSIONS = 0, 1, 3, 18
-CORRUPT_MESSAGE, UNSUPPORTED_VERSION = 2, 35
+CORRUPT_MESSAGE, MESSAGE_TOO_LARGE, UNSUPPORTED_VERSION = 2, 10, 35
 GZIP, ZSTD = 1, 4
 CORRELATION_ID = 7
 INT32_MAX = 2**31 - 1
@@ -87,6 +88,8 @@ def zstd_bomb():
 
 MALFORMED = {
     "oversized-frame": lambda: struct.pack(">i", INT32_MAX),
+    "oversized-metadata": lambda: struct.pack(">ih", 11 * MIB, METADATA),
+    "oversized-produce": lambda: struct.pack(">ih", 100 * MIB + 1, PRODUCE),
     "negative-frame-size": lambda: struct.pack(">i", -5),
     "truncated-header": lambda: sized(b"\x00\x03"),
     "huge-array": lambda: frame(METADATA, 1, struct.pack(">i", INT32_MAX)),
@@ -151,3 +154,26 @@ def test_fetch_at_the_end_waits_for_its_maximum_time(node):
         response = exchange(connection, frame(FETCH, 4, body))
         assert time.monotonic() - began > 0.9
     assert struct.unpack_from(">hq", response, 8 + len(string(TOPIC)) + 8) == (0, end)
+
+
+def test_produce_request_may_exceed_the_limit_on_http_bodies(node: Node) -> None:
+    count = 12
+    node.call("PUT", "/topics/wide", {"partitions": count})
+    builder = DefaultRecordBatchBuilder(2, 0, False, -1, -1, -1, 2 * MIB)
+    builder.append(0, None, None, bytes(MIB), [])
+    records = sized(bytes(builder.build()))
+    body = struct.pack(">hhii", -1, -1, 10_000, 1) + string("wide") + struct.pack(">i", count)
+    body += b"".join(struct.pack(">i", index) + records for index in range(count))
+    for index in range(count):
+        # A read returns once the new partition serves.
+        node.get(f"/topics/wide/messages?partition={index}")
+    with connect(node) as connection:
+        response = exchange(connection, frame(PRODUCE, 7, body))
+    results = struct.iter_unpack(">ihqqq", response[8 + len(string("wide")) : -4])
+    assert [result[:3] for result in results] == [(index, 0, 0) for index in range(count)]
+
+
+def test_oversized_batch_gets_an_error_that_clients_do_not_retry(node: Node) -> None:
+    with connect(node) as connection:
+        assert produce_error(connection, bytes(11 * MIB)) == MESSAGE_TOO_LARGE
+        assert_is_served(connection)

@@ -128,11 +128,7 @@ impl Kafka {
             entry("message.max.bytes", self.largest_message().to_string(), Node),
             entry(MIN_IN_SYNC, view.min_in_sync_wanted(&topic).to_string(), Default),
             entry("num.partitions", topic.partitions.to_string(), Default),
-            entry(
-                "socket.request.max.bytes",
-                self.service.limits().body_bytes_max.to_string(),
-                Node,
-            ),
+            entry("socket.request.max.bytes", self.produce_bytes_max().to_string(), Node),
             entry(
                 "transaction.max.timeout.ms",
                 self.transaction_timeout_max().as_millis().to_string(),
