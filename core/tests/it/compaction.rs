@@ -411,9 +411,13 @@ fn topic_with_an_object_store_is_compacted_only_once_it_is_archived() {
 
 /// Sets a Kafka config of the topic to a time.
 fn set_config(node: &mut Node, config: &str, time: Duration) {
+    set_config_text(node, config, &time.as_millis().to_string());
+}
+
+fn set_config_text(node: &mut Node, config: &str, text: &str) {
     let name = format!("kafka.{config}").parse().expect("a name");
     let key = SettingKey { scope: SettingScope::Topic(topic()), name };
-    let value = SettingValue::Text(time.as_millis().to_string());
+    let value = SettingValue::Text(text.to_owned());
     node.request_control(ControlRequest::Set(vec![(key, Some(value))]));
     node.sync();
 }
@@ -476,4 +480,30 @@ fn maximum_lag_brings_compaction_forward_with_and_without_an_object_store() {
         advance(&mut node, 9);
         assert_eq!(offsets(&mut node), [2, 3]);
     }
+}
+
+#[test]
+fn kafka_topic_is_not_compacted_until_its_active_segment_would_close() {
+    for config in ["segment.ms", "segment.bytes", "max.compaction.lag.ms"] {
+        let mut node = start();
+        set_config_text(&mut node, "cleanup.policy", "compact");
+        put_all(&mut node, "aaab", LARGE);
+        advance(&mut node, 120);
+        assert_eq!(offsets(&mut node), [0, 1, 2, 3]);
+        set_config_text(&mut node, config, "100000");
+        advance(&mut node, 30);
+        assert_eq!(offsets(&mut node), [2, 3], "{config}");
+        put_all(&mut node, "aa", 1);
+        advance(&mut node, 60);
+        assert_eq!(offsets(&mut node), [2, 3, 4, 5], "{config}");
+    }
+}
+
+#[test]
+fn requested_compaction_includes_the_active_segment() {
+    let mut node = start();
+    set_config_text(&mut node, "cleanup.policy", "compact");
+    put_all(&mut node, "aaab", 1);
+    compact(&mut node);
+    assert_eq!(offsets(&mut node), [2, 3]);
 }

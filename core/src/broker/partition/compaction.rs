@@ -178,6 +178,23 @@ impl Partition {
         Some((*compaction.waiting_since.get_or_insert(now) + delay).max(compaction.not_before))
     }
 
+    /// Whether Kafka would still have all uncompacted messages in its active segment, which it
+    /// never compacts (rule K7).
+    fn is_in_active_segment(&self, ctx: &Context<'_>) -> bool {
+        let limits = ctx.resources.view.active_segment_limits(&self.view.topic);
+        let Some((age_max, mut bytes_max)) = limits else { return false };
+        if let Some(retained) = self.view.config.retention_bytes {
+            // Superseded values must not push live keys over the topic's size limit.
+            bytes_max = bytes_max.min(retained / 4);
+        }
+        let state = &self.replica.state;
+        let first = state.start.max(state.survivors.end_offset());
+        let cutoff = minus(ctx.cluster_time, age_max);
+        first < state.end
+            && state.time_index.bytes() < bytes_max
+            && state.time_index.time_of(first).is_some_and(|appended| appended > cutoff)
+    }
+
     fn begin_round_if_due(&mut self, ctx: &mut Context<'_>) {
         let (state, now) = (&self.replica.state, ctx.now.since_start);
         let lag = ctx.resources.view.compaction_lag(&self.view.topic);
@@ -195,6 +212,10 @@ impl Partition {
             lag_max.map_or(DELAY_MAX, |max| max.saturating_sub(lag.unwrap_or_default()));
         self.compaction.check_at = self.round_due_at(new, delay_max, now);
         if self.compaction.check_at.take_if(|at| *at <= now).is_none() {
+            return;
+        }
+        if self.compaction.requested.is_none() && self.is_in_active_segment(ctx) {
+            self.compaction.check_at = Some(now + DELAY_MIN);
             return;
         }
         let begin = ControlRecord::Compaction(Box::new(CompactionRecord::Begin));

@@ -11,6 +11,9 @@ static COMPRESSION: LazyLock<SettingName> = LazyLock::new(|| name("compression.t
 static COMPACTION_LAG: LazyLock<SettingName> = LazyLock::new(|| name("min.compaction.lag.ms"));
 static TOMBSTONE_RETENTION: LazyLock<SettingName> = LazyLock::new(|| name("delete.retention.ms"));
 static COMPACTION_LAG_MAX: LazyLock<SettingName> = LazyLock::new(|| name("max.compaction.lag.ms"));
+static CLEANUP_POLICY: LazyLock<SettingName> = LazyLock::new(|| name("cleanup.policy"));
+static SEGMENT_AGE: LazyLock<SettingName> = LazyLock::new(|| name("segment.ms"));
+static SEGMENT_BYTES: LazyLock<SettingName> = LazyLock::new(|| name("segment.bytes"));
 static SHORT_TOMBSTONES: LazyLock<SettingName> = LazyLock::new(|| name("short-tombstones"));
 static CREATE_TIME: LazyLock<SettingName> = LazyLock::new(|| name("create-time-retention"));
 static UNCLEAN_ELECTION: LazyLock<SettingName> = LazyLock::new(|| name("unclean-election"));
@@ -55,6 +58,9 @@ impl DeletionRule {
 const COMPACTION_LAG_MAX_MIN: Duration = Duration::from_secs(4);
 /// Longer times are cut to a century, so that deadlines do not overflow.
 const DURATION_MAX: Duration = Duration::from_secs(36_500 * 86_400);
+/// Kafka's defaults of `segment.ms` and `segment.bytes`.
+const SEGMENT_AGE_DEFAULT: Duration = Duration::from_secs(7 * 86_400);
+const SEGMENT_BYTES_DEFAULT: u64 = 1 << 30;
 
 impl View {
     /// The compression of a topic's new batches; `None` stores each as its producer sent it.
@@ -72,6 +78,18 @@ impl View {
     pub(crate) fn compaction_lag_max(&self, topic: &TopicName) -> Option<Duration> {
         let lag = self.config_duration(topic, &COMPACTION_LAG_MAX)?;
         (lag < DURATION_MAX).then(|| lag.max(COMPACTION_LAG_MAX_MIN))
+    }
+
+    /// The age and the size at which Kafka would close a topic's active segment; `None` unless a
+    /// Kafka client has configured the topic as compacted (rule K7).
+    pub(crate) fn active_segment_limits(&self, topic: &TopicName) -> Option<(Duration, u64)> {
+        if !self.config_text(topic, &CLEANUP_POLICY)?.contains("compact") {
+            return None;
+        }
+        let age = self.config_duration(topic, &SEGMENT_AGE).unwrap_or(SEGMENT_AGE_DEFAULT);
+        let age = age.min(self.compaction_lag_max(topic).unwrap_or(DURATION_MAX));
+        let bytes = self.config_text(topic, &SEGMENT_BYTES).and_then(|text| text.parse().ok());
+        Some((age, bytes.unwrap_or(SEGMENT_BYTES_DEFAULT)))
     }
 
     /// The time for which a topic keeps tombstones.
