@@ -32,6 +32,12 @@ impl RequestContext<'_> {
         (self.client_id.to_owned(), format!("/{}", self.caller.address.to_canonical()))
     }
 
+    /// Returns whether the client may learn a topic's name. Ids are easy to guess, so a response
+    /// about a topic that was given by its id must not name it otherwise.
+    pub(crate) fn may_see(&self, topic: &str) -> bool {
+        self.service.permits(self.caller, Need::DescribeTopic(topic))
+    }
+
     /// Parses a partition, and checks the leader epoch that the client has for it. A client that
     /// may not see the topic learns nothing here, and is denied later.
     pub(crate) fn current_partition(
@@ -42,9 +48,7 @@ impl RequestContext<'_> {
     ) -> Result<(TopicName, u32), ResponseError> {
         let (name, number) = parse_partition(topic, index)?;
         match check_epoch(view, &name, number, epoch) {
-            Err(error) if self.service.permits(self.caller, Need::DescribeTopic(topic)) => {
-                Err(error)
-            }
+            Err(error) if self.may_see(topic) => Err(error),
             Ok(()) | Err(_) => Ok((name, number)),
         }
     }

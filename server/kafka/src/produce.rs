@@ -139,10 +139,16 @@ pub(crate) async fn submit(
             });
             let resumes =
                 sequence.as_ref().is_some_and(|(key, at)| producers.begin(key, *at) && *at > 0);
-            let submitted = match name.and_then(|name| added.map(|()| name)) {
+            let mut submitted = match name.and_then(|name| added.map(|()| name)) {
                 Ok(name) => submitter.submit((&view, name), data.index, records, resumes).await,
                 Err(error) => Err(error.into()),
             };
+            if let Err(rejection) = &mut submitted
+                && topic.name.is_empty()
+                && name.is_ok_and(|name| !ctx.may_see(name))
+            {
+                rejection.message = None;
+            }
             batches.push(PendingBatch { partition: data.index, submitted, sequence });
         }
         // A copy, because the decoded name would keep the whole frame in memory.

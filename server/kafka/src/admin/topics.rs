@@ -182,6 +182,7 @@ async fn delete_topic(
         }
         _ => Err(Failure::invalid("give either the name or the id of a topic")),
     };
+    let is_hidden = name.is_none() && found.as_ref().is_ok_and(|it| !ctx.may_see(it.as_str()));
     let result = match found {
         Ok(topic) => {
             let deleted = ctx.kafka.delete_kafka_topic(ctx.caller, &topic).await;
@@ -197,7 +198,7 @@ async fn delete_topic(
         .with_name(name)
         .with_topic_id(id)
         .with_error_code(code)
-        .with_error_message(message)
+        .with_error_message(message.filter(|_| !is_hidden))
 }
 
 async fn grow_topic(

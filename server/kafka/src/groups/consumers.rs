@@ -15,7 +15,6 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::tasks::groups::{
     Assignor, ConsumerDescription, ConsumerHeartbeat, ConsumerMember, PartitionSet,
 };
-use sprawl_server_service::authorization::Need;
 use uuid::Uuid;
 
 use super::error::{group_error, member_error};
@@ -149,11 +148,16 @@ pub(crate) fn describe_if(
         Ok(_) => return Err(ResponseError::GroupIdNotFound),
         Err(error) => return Err(group_error(&error)),
     };
-    let topics =
-        BTreeSet::from_iter(group.members.iter().flat_map(|(_, member, _)| member.subscription()));
-    let is_visible = topics
-        .into_iter()
-        .all(|topic| ctx.service.permits(ctx.caller, Need::DescribeTopic(topic.as_str())));
+    let view = ctx.service.view();
+    let mut topics = BTreeSet::new();
+    for (_, member, target) in &group.members {
+        topics.extend(member.subscription());
+        // A member keeps the partitions of a topic that it has left until it has revoked them.
+        let assigned = member.assigned.union(target);
+        let partitions = assigned.filter_map(|(first, _)| view.partitions.get(first));
+        topics.extend(partitions.map(|partition| &partition.topic));
+    }
+    let is_visible = topics.into_iter().all(|topic| ctx.may_see(topic.as_str()));
     if is_visible { Ok(group) } else { Err(ResponseError::TopicAuthorizationFailed) }
 }
 

@@ -5,14 +5,17 @@ import gzip
 import socket
 import struct
 import time
+from pathlib import Path
 
 import pytest
 import zstandard
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from kafka.record.util import calc_crc32c
-from nodes import Node
+from nodes import AUTHENTICATION, Node
 
 PRODUCE, FETCH, METADATA, API_VERSIONS = 0, 1, 3, 18
+SASL_HANDSHAKE, DELETE_TOPICS, SASL_AUTHENTICATE = 17, 20, 36
+TOPIC_AUTHORIZATION_FAILED = 29
 CORRUPT_MESSAGE, MESSAGE_TOO_LARGE, UNSUPPORTED_VERSION = 2, 10, 35
 GZIP, ZSTD = 1, 4
 CORRELATION_ID = 7
@@ -177,3 +180,30 @@ def test_oversized_batch_gets_an_error_that_clients_do_not_retry(node: Node) -> 
     with connect(node) as connection:
         assert produce_error(connection, bytes(11 * MIB)) == MESSAGE_TOO_LARGE
         assert_is_served(connection)
+
+
+def test_denied_request_by_topic_id_does_not_reveal_the_name(tmp_path: Path) -> None:
+    password = "correct horse battery"
+
+    def ask(user: str, key: int, version: int, body: bytes) -> bytes:
+        with connect(node) as connection:
+            exchange(connection, frame(SASL_HANDSHAKE, 1, string("PLAIN")))
+            token = sized(f"\0{user}\0{password}".encode())
+            exchange(connection, frame(SASL_AUTHENTICATE, 1, token))
+            # The header and the body each end without tagged fields.
+            return exchange(connection, frame(key, version, b"\0" + body + b"\0"))
+
+    with Node(tmp_path, AUTHENTICATION) as node:
+        node.create_user("root", password, ["admin"])
+        node.create_user("ann", password, [])
+        node.create_topic("payroll")
+        topic_id = ask("root", METADATA, 12, bytes(3)).split(b"payroll")[1][:16]
+        timeout = struct.pack(">i", 10_000)
+        for request in [
+            (METADATA, 12, b"\2" + topic_id + bytes(4)),
+            (DELETE_TOPICS, 6, b"\2\0" + topic_id + b"\0" + timeout),
+            (PRODUCE, 13, b"\0\0\1" + timeout + b"\2" + topic_id + b"\2" + bytes(7)),
+        ]:
+            response = ask("ann", *request)
+            assert struct.pack(">h", TOPIC_AUTHORIZATION_FAILED) in response
+            assert b"payroll" not in response
