@@ -15,7 +15,6 @@ use sprawl_server_service::groups::commands::{CHANGE_WAIT, bad_reply};
 use tokio::time::Instant;
 
 use super::groups::{MembershipError, check_identity};
-use super::regex;
 use crate::Kafka;
 
 /// The longest heartbeat interval of a member that waits for partitions.
@@ -119,7 +118,7 @@ impl Kafka {
         if pattern.is_empty() {
             return Ok(BTreeSet::new());
         }
-        let regex = regex::compile(pattern).ok_or(MembershipError::InvalidRegex)?;
+        let regex = self.state.regexes.get(pattern).ok_or(MembershipError::InvalidRegex)?;
         let (view, visible) = (self.service.view(), self.service.visibility(caller)?);
         let names =
             view.topics.keys().filter(|name| !name.is_internal() && regex.is_match(name.as_str()));

@@ -51,6 +51,7 @@ struct KafkaState {
     transaction_timeout_max: Option<Duration>,
     compression: compression::ProducedCompression,
     redirects: racks::Redirects,
+    regexes: regex::RegexCache,
     static_joins: static_joins::StaticJoins,
 }
 
