@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::TopicName;
 
-/// The maximum total size of the ids and profiles of a group's members in bytes.
+/// The maximum total size of the ids and profiles in a group's row in bytes, and that of one
+/// profile. A larger group is stored without its members' subscriptions.
 pub const PROFILES_BYTES_MAX: usize = 1 << 20;
 /// The maximum total size of a group's assignments in bytes. With the profiles, they fit a row.
 pub const ASSIGNMENTS_BYTES_MAX: usize = 896 << 10;
@@ -213,6 +214,26 @@ impl MemberProfile {
         let names = member.len() + self.instance.as_ref().map_or(0, String::len);
         let client = self.client_id.len() + self.client_host.len();
         MEMBER_BYTES + names + client + self.protocol_type.len() + lists
+    }
+
+    /// Copies the profile without its topics and the metadata of its protocols.
+    pub(super) fn without_subscription(&self) -> Self {
+        let protocols = self.protocols.iter().map(|(name, _)| (name.clone(), Bytes::new()));
+        Self {
+            instance: self.instance.clone(),
+            client_id: self.client_id.clone(),
+            client_host: self.client_host.clone(),
+            session_timeout: self.session_timeout,
+            rebalance_timeout: self.rebalance_timeout,
+            protocol_type: self.protocol_type.clone(),
+            protocols: protocols.collect(),
+            topics: Vec::new(),
+        }
+    }
+
+    /// Whether the profile has anything that [`Self::without_subscription`] leaves out.
+    pub(super) fn has_subscription(&self) -> bool {
+        !self.topics.is_empty() || self.protocols.iter().any(|(_, data)| !data.is_empty())
     }
 
     /// Returns the member's metadata for a protocol, if it offers that one.

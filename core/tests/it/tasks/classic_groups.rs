@@ -268,3 +268,39 @@ fn team_that_fills_a_coordinator_leaves_a_reserve() {
     assert!(!admits(small.clone(), join(JoinKind::Known, large)));
     assert!(admits(small, join(JoinKind::Known, 1)), "a member that does not grow may rejoin");
 }
+
+/// Gives a member a subscription of which a row holds only one.
+fn enlarged(mut join: ClassicJoin) -> ClassicJoin {
+    join.profile.protocols[0].1 = vec![7; PROFILES_BYTES_MAX / 2].into();
+    join
+}
+
+/// Returns a large group of `a` and the static member `b` in generation 2, after a failover.
+fn large_group_after_failover() -> Fixture {
+    let mut fixture = Fixture::with_member(3, enlarged(request("a", JoinKind::New)));
+    assert_eq!(fixture.join(enlarged(static_request("b"))), ClassicReply::Waiting);
+    assert_eq!(joined(fixture.join(enlarged(request("a", JoinKind::Known)))).members.len(), 2);
+    assert_eq!(fixture.sync("a", 2, &["a", "b"]), assigned("a"));
+    assert_eq!(fixture.heartbeat("b", 2), ClassicReply::Done);
+    fixture.cluster.fail_over(GROUPS_TOPIC, GroupRequest::partition_of(&fixture.group));
+    assert_eq!(fixture.heartbeat("a", 2), REBALANCING);
+    fixture
+}
+
+#[test]
+fn group_that_exceeds_its_row_sends_its_subscriptions_to_the_next_coordinator() {
+    let mut fixture = large_group_after_failover();
+    assert_eq!(fixture.join(enlarged(static_request("b"))), ClassicReply::Waiting);
+    let next = joined(fixture.join(enlarged(request("a", JoinKind::Known))));
+    assert_eq!(next.generation, 3);
+    let sizes: Vec<usize> = next.members.iter().map(|(.., metadata)| metadata.len()).collect();
+    assert_eq!(sizes, [PROFILES_BYTES_MAX / 2; 2]);
+}
+
+#[test]
+fn absent_static_member_whose_subscription_was_not_stored_is_removed() {
+    let mut fixture = large_group_after_failover();
+    let join = enlarged(request("a", JoinKind::Known));
+    assert_eq!(fixture.join(join.clone()), ClassicReply::Waiting);
+    assert_eq!(joined(fixture.join(join)).members.len(), 1);
+}

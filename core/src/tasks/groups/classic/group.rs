@@ -24,6 +24,8 @@ use crate::zoo::is_planted;
 const DEPARTED_MAX: usize = 64;
 /// The maximum length of a protocol's name or type in bytes.
 const PROTOCOL_NAME_BYTES_MAX: usize = 256;
+/// The maximum total size of the members' ids and profiles in memory, in bytes.
+const GROUP_BYTES_MAX: usize = 16 << 20;
 
 /// A group that has had a Kafka member.
 #[derive(Debug, Default)]
@@ -82,8 +84,15 @@ impl ClassicGroup {
             return Err(ClassicError::InconsistentProtocol);
         }
         let bytes: usize = others.iter().map(|(id, other)| other.bytes(id)).sum();
+        let own_bytes = profile.bytes(&join.member);
+        let mut stored_bytes = bytes + own_bytes;
+        if stored_bytes > PROFILES_BYTES_MAX {
+            let all = others.iter().copied().chain([(&join.member, profile)]);
+            stored_bytes = all.map(|(id, one)| one.without_subscription().bytes(id)).sum();
+        }
         if others.len() >= MEMBERS_MAX as usize
-            || bytes + profile.bytes(&join.member) > PROFILES_BYTES_MAX
+            || own_bytes.max(stored_bytes) > PROFILES_BYTES_MAX
+            || bytes + own_bytes > GROUP_BYTES_MAX
         {
             return Err(ClassicError::GroupFull);
         }
@@ -426,6 +435,7 @@ impl ClassicGroup {
         if !is_over && !self.sessions.values().all(|session| session.has_arrived) {
             return;
         }
+        self.remove_absent_without_subscription();
         let arrived = self.sessions.iter().filter(|(_, session)| session.has_arrived);
         let leader = arrived.map(|(id, _)| id).min_by_key(|id| **id != self.row.leader).cloned();
         if leader.is_none() && !self.sessions.is_empty() {
@@ -439,6 +449,20 @@ impl ClassicGroup {
         match self.sessions.is_empty() {
             true => self.enter(ClassicState::Empty, now),
             false => self.enter(ClassicState::CompletingRebalance, now),
+        }
+    }
+
+    /// Removes the members that have missed a join, and whose subscriptions were not stored. The
+    /// leader could not compute their assignments.
+    fn remove_absent_without_subscription(&mut self) {
+        let mut gone = Vec::new();
+        for ((id, session), member) in self.sessions.iter().zip(self.row.members.values()) {
+            if !session.has_arrived && !member.profile.has_subscription() {
+                gone.push(id.clone());
+            }
+        }
+        for id in &gone {
+            self.take(id);
         }
     }
 

@@ -11,7 +11,7 @@ use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, SubscriptionId, TopicName};
 use crate::tasks::groups::classic_protocol::{
-    ClassicAction, ClassicError, ClassicJoin, ClassicReply, Committer, JoinKind,
+    ClassicAction, ClassicError, ClassicJoin, ClassicReply, Committer, JoinKind, PROFILES_BYTES_MAX,
 };
 use crate::tasks::groups::protocol::{GroupDescription, GroupReply};
 use crate::tasks::runtime::{CallId, TaskContext};
@@ -22,6 +22,8 @@ use crate::wire;
 const HOLD: Duration = Duration::from_secs(3);
 /// The maximum number of reserved member ids. A further one displaces the oldest.
 const RESERVED_MAX: usize = 4_096;
+/// The size of all groups' profiles from which no group grows beyond what its row holds.
+const ALL_PROFILES_BYTES_MAX: usize = 64 << 20;
 /// The interval at which a write that exceeded a limit is retried.
 const WRITE_RETRY: Duration = Duration::from_millis(200);
 /// The error while the table has no space for a group's row.
@@ -245,10 +247,21 @@ impl ClassicGroups {
             ClassicAction::Leave(_) => (0, 0),
             ClassicAction::Heartbeat(_) | ClassicAction::Describe { .. } => return Ok(()),
         };
-        if !ctx.has_room_for(id.as_str(), new.saturating_sub(old)) {
+        let added = new.saturating_sub(old);
+        let grows_profiles = added > 0 && matches!(action, ClassicAction::Join(_));
+        if !ctx.has_room_for(id.as_str(), added)
+            || grows_profiles && !self.has_memory_for(id, added)
+        {
             return Err(TABLE_FULL);
         }
         ctx.check_writable()
+    }
+
+    /// Whether a group's profiles may grow. The table's limit misses those that are not stored.
+    fn has_memory_for(&self, id: &SubscriptionId, added: usize) -> bool {
+        let bytes = |entry: &Entry| entry.group.row.profile_bytes();
+        self.by_id.get(id).map_or(0, bytes) + added <= PROFILES_BYTES_MAX
+            || self.by_id.values().map(bytes).sum::<usize>() + added <= ALL_PROFILES_BYTES_MAX
     }
 
     fn join(

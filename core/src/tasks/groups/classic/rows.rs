@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ChangeIndex, SubscriptionId};
-use crate::tasks::groups::classic_protocol::{ClassicState, MemberAssignment, MemberProfile};
+use crate::tasks::groups::classic_protocol::{
+    ClassicState, MemberAssignment, MemberProfile, PROFILES_BYTES_MAX,
+};
 use crate::wire;
 
 /// The first byte of each key. No name contains it.
@@ -42,8 +44,30 @@ impl ClassicRow {
         [&[PREFIX][..], group.as_str().as_bytes()].concat()
     }
 
+    /// The total size of the members' ids and profiles.
+    pub(super) fn profile_bytes(&self) -> usize {
+        self.members.iter().map(|(id, member)| member.profile.bytes(id)).sum()
+    }
+
+    /// Encodes the row. If the subscriptions do not fit, it has none and is in a rebalance, so that
+    /// the members send them to the next coordinator.
     pub(super) fn encode(&self) -> Vec<u8> {
-        wire::encode(&Value::Group(self))
+        if self.profile_bytes() <= PROFILES_BYTES_MAX {
+            return wire::encode(&Value::Group(self));
+        }
+        let members = self.members.iter().map(|(id, member)| {
+            let profile = member.profile.without_subscription();
+            (id.clone(), StoredMember { profile, assignment: member.assignment.clone() })
+        });
+        wire::encode(&Value::Group(Self {
+            created: self.created,
+            generation: self.generation,
+            state: ClassicState::PreparingRebalance,
+            protocol_type: self.protocol_type.clone(),
+            protocol: self.protocol.clone(),
+            leader: self.leader.clone(),
+            members: members.collect(),
+        }))
     }
 
     pub(super) fn decode(key: &[u8], value: &[u8]) -> Option<(SubscriptionId, Self)> {
