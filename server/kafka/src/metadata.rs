@@ -149,12 +149,16 @@ fn describe_partition(
     let id = |disk| broker_id_of(view, disk).map(BrokerId);
     let leader = brokers.iter().find(|broker| Some(broker.disk) == partition.led_by());
     let replicas = || partition.replicas.iter().copied();
+    // Kafka's tools take the first replica for the preferred leader, and report any other leader as
+    // an imbalance. Here the controller balances leaders without regard to that order.
+    let mut leader_first: Vec<_> = replicas().collect();
+    leader_first.sort_by_key(|disk| *disk != partition.leader);
     let error = leader.map_or(ResponseError::LeaderNotAvailable.code(), |_| 0);
     MetadataResponsePartition::default()
         .with_error_code(error)
         .with_partition_index(partition.number as i32)
         .with_leader_id(leader.map_or(NO_BROKER, |leader| BrokerId(leader.id)))
-        .with_replica_nodes(replicas().filter_map(id).collect())
+        .with_replica_nodes(leader_first.into_iter().filter_map(id).collect())
         .with_isr_nodes(partition.in_sync.iter().filter_map(|member| id(member.disk)).collect())
         .with_offline_replicas(replicas().filter(|it| !view.is_up(*it)).filter_map(id).collect())
 }

@@ -197,6 +197,11 @@ def test_killed_leaders_lose_double_and_reorder_nothing(cluster):
             workload.stop_producing.set()
             workload.stop.set()
 
+    metadata = producer(cluster[0], workload.settings).list_topics(INPUT, CALL_TIMEOUT_SECONDS)
+    for partition in metadata.topics[INPUT].partitions.values():
+        # Kafka's tools report a leader that is not the first replica. -1 stands for none.
+        assert partition.leader in (partition.replicas[0], -1)
+
     numbers = [b"%d" % number for number in range(count)]
     assert_same(read_all(cluster[0], INPUT, workload.settings, PARTITIONS), numbers)
     copies = [b"copy of " + number for number in numbers]
