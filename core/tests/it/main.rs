@@ -42,3 +42,9 @@ mod tasks;
 mod tiering;
 mod warnings;
 mod wrong_clock;
+
+/// Whether the tests run in `make test-all`, which tries more cases.
+#[expect(clippy::disallowed_methods, reason = "only the number of cases depends on it")]
+fn is_long_tier() -> bool {
+    std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile == "long")
+}

@@ -10,6 +10,7 @@ use sprawl_core::time::WallTime;
 mod readiness;
 
 use crate::harness::{force_retire, registration};
+use crate::is_long_tier;
 
 const REGRESSIONS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../proptest-regressions/partitions.txt");
@@ -432,7 +433,7 @@ fn make_current(view: &View, change: &mut Change) {
 proptest! {
     #![proptest_config(Config {
         failure_persistence: Some(Box::new(FileFailurePersistence::Direct(REGRESSIONS))),
-        cases: if cfg!(debug_assertions) { 500 } else { 2_000 },
+        cases: if is_long_tier() { 2_000 } else { 500 },
         ..Config::default()
     })]
 

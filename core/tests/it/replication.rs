@@ -20,6 +20,7 @@ use sprawl_core::ids::*;
 use sprawl_core::time::WallTime;
 
 use crate::harness::force_retire;
+use crate::is_long_tier;
 use cluster::{Cluster, Disk, PARTITION};
 
 const REGRESSIONS: &str =
@@ -223,7 +224,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(Config {
         failure_persistence: Some(Box::new(FileFailurePersistence::Direct(REGRESSIONS))),
-        cases: if cfg!(debug_assertions) { 600 } else { 4_000 },
+        cases: if is_long_tier() { 4_000 } else { 600 },
         max_shrink_iters: 20_000,
         ..Config::default()
     })]

@@ -14,7 +14,7 @@ const CLIENTS: usize = 6;
 /// The pause of a client after each message.
 const PAUSE: Duration = Duration::from_millis(20);
 /// The default number of rounds. `SPRAWL_TEST_ROUNDS` overrides it.
-const ROUNDS: usize = if cfg!(debug_assertions) { 1 } else { 2 };
+const ROUNDS: usize = 2;
 
 fn rounds() -> usize {
     env_count("SPRAWL_TEST_ROUNDS", ROUNDS)

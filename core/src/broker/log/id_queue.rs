@@ -402,7 +402,7 @@ mod tests {
 
     proptest! {
         #![proptest_config(Config {
-            cases: if cfg!(debug_assertions) { 20 } else { 200 },
+            cases: 20,
             failure_persistence: Some(Box::new(FileFailurePersistence::Direct(REGRESSIONS))),
             ..Config::default()
         })]

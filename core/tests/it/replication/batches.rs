@@ -12,6 +12,7 @@ use sprawl_core::time::WallTime;
 
 use super::cluster::{Cluster, PARTITION};
 use super::{REGRESSIONS, steps};
+use crate::is_long_tier;
 
 /// The messages of a large batch, which fills three `Append` messages.
 const LARGE: (u32, usize) = (12, APPEND_BYTES_MAX / 4);
@@ -109,7 +110,7 @@ fn follower_skips_a_batch_that_arrives_incomplete() {
 proptest! {
     #![proptest_config(Config {
         failure_persistence: Some(Box::new(FileFailurePersistence::Direct(REGRESSIONS))),
-        cases: if cfg!(debug_assertions) { 100 } else { 1_000 },
+        cases: if is_long_tier() { 1_000 } else { 100 },
         ..Config::default()
     })]
 

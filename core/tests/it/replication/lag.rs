@@ -5,6 +5,7 @@ use std::time::Duration;
 use sprawl_core::cluster::metadata::IsrMember;
 
 use super::cluster::Cluster;
+use crate::is_long_tier;
 
 #[test]
 fn distant_follower_rejoins_isr_under_continuous_load() {
@@ -17,7 +18,7 @@ fn distant_follower_rejoins_isr_under_continuous_load() {
     cluster.run_for(Duration::from_secs(1));
     assert_eq!(cluster.partition().in_sync, [IsrMember::whole(leader)]);
     cluster.restart(follower);
-    for _ in 0..if cfg!(debug_assertions) { 1_500 } else { 4_000 } {
+    for _ in 0..if is_long_tier() { 4_000 } else { 1_500 } {
         // The leader syncs the next message before the follower acknowledges this one.
         let (packets, reads) = (cluster.packets.len(), cluster.reads.len());
         assert!(cluster.publish(at).is_some());
