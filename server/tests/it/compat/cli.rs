@@ -4,7 +4,7 @@
 //! help text only suggests lines to try in addition to the released ones. No probe starts a node or
 //! opens a connection.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
@@ -16,6 +16,9 @@ use crate::process::{reserve_port, run};
 
 /// The starts of the lines that this module verifies.
 pub(super) const KINDS: [&str; 3] = ["command ", "variable ", "config-key "];
+
+/// The number of flags per process. If one of them is refused, all are tried again alone.
+const BATCH_FLAGS: usize = 16;
 
 const GLOBAL_FLAGS: [&str; 10] = [
     "--ca-cert",
@@ -40,8 +43,34 @@ pub(super) fn offered(released: &BTreeSet<String>) -> BTreeSet<String> {
         suggest(&["sprawl"], &mut candidates);
         suggest(&["sprawlctl"], &mut candidates);
     }
-    candidates.retain(|line| is_accepted(line, folder.path()));
+    let accepted = accepted_together(&candidates, folder.path());
+    candidates.retain(|line| accepted.contains(line) || is_accepted(line, folder.path()));
     candidates
+}
+
+/// Tries many `--flag=value` lines of a command in one process, and returns those that pass so.
+fn accepted_together(lines: &BTreeSet<String>, folder: &Path) -> BTreeSet<String> {
+    let mut repeats = BTreeMap::new();
+    let mut batches: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for line in lines.iter().filter(|line| line.starts_with("command ")) {
+        let Some((command, argument)) = line.rsplit_once(' ') else { continue };
+        let Some((flag, _)) = argument.split_once('=') else { continue };
+        // A flag may be given only once, so its other values and spellings go into other batches.
+        let name = flag.replace('-', "").to_lowercase();
+        let is_short = name.len() == 1;
+        let repeat = repeats.entry((command, name)).or_insert(0);
+        *repeat += 1;
+        batches.entry((command, is_short, *repeat)).or_default().push(argument);
+    }
+    let mut accepted = BTreeSet::new();
+    for ((command, ..), arguments) in batches {
+        for batch in arguments.chunks(BATCH_FLAGS) {
+            if is_accepted(&format!("{command} {}", batch.join(" ")), folder) {
+                accepted.extend(batch.iter().map(|argument| format!("{command} {argument}")));
+            }
+        }
+    }
+    accepted
 }
 
 fn is_accepted(line: &str, folder: &Path) -> bool {
