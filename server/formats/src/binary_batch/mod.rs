@@ -13,6 +13,7 @@
 //! structure only; the broker validates the values. Encoders panic on a field of 4 GiB or more.
 //!
 //! ```
+//! # use sprawl_server_formats as sprawl_server;
 //! use sprawl_server::binary_batch::{PublishItem, decode_publish, encode_publish};
 //!
 //! let items = [PublishItem { topic: "orders", payload: b"hi", ..PublishItem::default() }];
