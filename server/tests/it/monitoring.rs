@@ -239,7 +239,8 @@ mod multi_node {
         wait_for(nodes.node(0), "", "the usage of every node", |metrics| {
             (0..3).all(|at| metrics["nodes"][at]["process"]["cpu_seconds"].as_f64() > Some(0.0))
         });
-        let (name, peer) = (nodes.name(0), nodes.name(1));
+        let name = nodes.name(0);
+        let peer = nodes.name(1);
         wait_for(
             nodes.node(2),
             &format!("node={name}&peer={peer}"),

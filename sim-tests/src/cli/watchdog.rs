@@ -41,7 +41,7 @@ pub(super) fn run_watched(case: &TestCase, options: RunOptions, bug: &BugArg) ->
     })
 }
 
-/// Returns the simulated time at which a run stands still, or `None` once the run has ended.
+/// Returns the simulated time at which a run hangs, or `None` once the run has ended.
 fn await_hang(progress: &Progress, ended: &Receiver<()>, interval: Duration) -> Option<Duration> {
     let mut time = Duration::ZERO;
     let mut idle_checks = 0;

@@ -19,7 +19,7 @@ const CLIENT_LATENCY: Range<Duration> = Duration::from_micros(50)..Duration::fro
 /// A task that runs in the background whenever time passes.
 pub(crate) type Task<T> = madsim::task::JoinHandle<T>;
 
-/// A runtime that stands still between calls.
+/// A runtime that is paused between calls.
 pub(super) struct Simulation {
     clients: NodeHandle,
     runtime: Runtime,

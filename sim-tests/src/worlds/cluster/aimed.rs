@@ -34,7 +34,7 @@ pub(crate) struct AimedFault {
     pub(super) for_ms: u64,
 }
 
-/// What happens to the node that has hit a mark.
+/// The fault for the node that has hit a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum AimedAction {

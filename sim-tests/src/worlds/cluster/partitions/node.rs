@@ -220,7 +220,7 @@ impl World {
             callers: BTreeMap::new(),
             shutdown: None,
         });
-        // Gossip only tells a new node whom it can ask to join.
+        // A new node uses gossip only to find a member for its join request.
         let peers = LivenessMap(self.nodes.iter().map(|node| (node.id, Liveness::Live)).collect());
         self.step_control(machine, ControlInput::Judged(Arc::new(peers)));
         self.step_control(machine, ControlInput::Raft(raft));
