@@ -188,6 +188,8 @@ pub(crate) struct ShardResources {
     pub(crate) disk: DiskSpace,
     /// Whether a full disk still has room for the records of consumers (rule X2).
     pub(crate) has_reserve: bool,
+    /// Whether the disk will soon count as full.
+    pub(crate) is_nearly_full: bool,
     pub(crate) budget: MemoryBudget,
     pub(crate) counters: Counters,
     /// Set once the shard is first sampled.
@@ -206,6 +208,8 @@ pub(crate) struct ShardResources {
     archive_operations: u64,
     /// A counting semaphore: each state upload in flight holds one clone.
     pub(crate) state_uploads: Arc<()>,
+    /// A counting semaphore for the large compactions in the object store.
+    pub(crate) large_compactions: Arc<()>,
     /// Counting semaphores for the small and the large rounds of local compaction.
     pub(crate) compaction_rounds: [Arc<()>; 2],
     /// The earliest time for the next upload of a partial segment: one for normal uploads, and one

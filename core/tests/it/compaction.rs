@@ -507,3 +507,15 @@ fn requested_compaction_includes_the_active_segment() {
     compact(&mut node);
     assert_eq!(offsets(&mut node), [2, 3]);
 }
+
+#[test]
+fn nearly_full_disk_ends_the_wait_for_the_active_segment() {
+    let mut node = start();
+    set_config_text(&mut node, "cleanup.policy", "compact");
+    put_all(&mut node, "aaab", LARGE);
+    advance(&mut node, 120);
+    assert_eq!(offsets(&mut node), [0, 1, 2, 3]);
+    node.shards.iter_mut().for_each(|shard| shard.set_nearly_full(true));
+    advance(&mut node, 30);
+    assert_eq!(offsets(&mut node), [2, 3]);
+}

@@ -203,6 +203,7 @@ where
                 }
                 room = self.writer.room.changed() => {
                     self.runner.machine.set_reserve(room.has_reserve);
+                    self.runner.machine.set_nearly_full(room.is_nearly_full);
                     self.handle(ShardInput::DiskSpace(room.space));
                 }
                 all = self.links.latencies.changed(), if self.links.uses_latencies => {

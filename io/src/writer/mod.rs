@@ -43,6 +43,9 @@ const UNCHECKED_BYTES_MIN: u64 = 1 << 20;
 /// Publishes are rejected from `FULL_PERCENT` disk usage, until it drops below `FREE_PERCENT`.
 pub const FULL_PERCENT: u64 = 90;
 const FREE_PERCENT: u64 = 85;
+/// The room for publishes below which compaction no longer spares recent messages (rule K7). On a
+/// small disk, it is a tenth of the capacity.
+const NEARLY_FULL_BYTES: u64 = 8 << 30;
 /// Minimum interval between requests to reclaim disk space. While the disk is full, each request
 /// covers all deleted data.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
@@ -53,6 +56,7 @@ pub(crate) struct Room {
     pub(crate) space: DiskSpace,
     /// Whether a full disk still takes small writes.
     pub(crate) has_reserve: bool,
+    pub(crate) is_nearly_full: bool,
 }
 
 /// The loops' handle for submitting jobs and watching disk space.
@@ -301,7 +305,11 @@ impl<D: Disk> Writer<D> {
             Err(CommitError::NoSpace) => {
                 self.queue.requeue(job);
                 self.retry_at.get_or_insert(Instant::now() + FULL_RETRY);
-                self.set_room(true, false);
+                self.set_room(Room {
+                    space: DiskSpace::Full,
+                    has_reserve: false,
+                    is_nearly_full: true,
+                });
                 Ok(())
             }
             Err(CommitError::Failed(reason)) => Err(reason),
@@ -353,7 +361,11 @@ impl<D: Disk> Writer<D> {
                 let headroom = (capacity / 100 * FULL_PERCENT).saturating_sub(used);
                 self.unchecked_bytes = UNCHECKED_BYTES_MIN.max(headroom / 2);
                 let is_blocked = self.retry_at.is_some();
-                self.set_room(is_full, is_full && !is_blocked && self.storage.has_reserve(usage));
+                self.set_room(Room {
+                    space: if is_full { DiskSpace::Full } else { DiskSpace::Free },
+                    has_reserve: is_full && !is_blocked && self.storage.has_reserve(usage),
+                    is_nearly_full: headroom < NEARLY_FULL_BYTES.min(capacity / 10),
+                });
                 if now >= self.reclaim_at && (is_full || self.storage.holds_deleted()) {
                     self.reclaimer.request(if is_full { Reclaim::Deleted } else { Reclaim::Much });
                     self.reclaim_at = now + RECLAIM_INTERVAL;
@@ -363,11 +375,11 @@ impl<D: Disk> Writer<D> {
         }
     }
 
-    fn set_room(&mut self, is_full: bool, has_reserve: bool) {
-        let space = if is_full { DiskSpace::Full } else { DiskSpace::Free };
-        self.room.set(Room { space, has_reserve });
+    fn set_room(&mut self, room: Room) {
+        self.room.set(room);
+        let is_full = room.space == DiskSpace::Full;
         if std::mem::replace(&mut self.is_full, is_full) != is_full {
-            match space {
+            match room.space {
                 DiskSpace::Full => tracing::error!("disk is full; rejecting publishes"),
                 DiskSpace::Free => tracing::info!("disk has free space again; accepting publishes"),
             }

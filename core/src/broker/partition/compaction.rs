@@ -214,7 +214,11 @@ impl Partition {
         if self.compaction.check_at.take_if(|at| *at <= now).is_none() {
             return;
         }
-        if self.compaction.requested.is_none() && self.is_in_active_segment(ctx) {
+        // A round needs free space, so it cannot wait until the disk is full.
+        let is_urgent = self.compaction.requested.is_some()
+            || ctx.resources.is_nearly_full
+            || self.needs_space(ctx);
+        if !is_urgent && self.is_in_active_segment(ctx) {
             self.compaction.check_at = Some(now + DELAY_MIN);
             return;
         }

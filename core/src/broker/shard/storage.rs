@@ -16,6 +16,12 @@ impl Shard {
         self.resources.has_reserve = has_reserve;
     }
 
+    /// Sets whether the disk will soon count as full.
+    #[doc(hidden)]
+    pub fn set_nearly_full(&mut self, is_nearly_full: bool) {
+        self.resources.is_nearly_full = is_nearly_full;
+    }
+
     /// Records the state of the disk, and resumes the work that was deferred while it was full.
     pub(super) fn on_disk_space(&mut self, space: DiskSpace, ctx: &mut InputContext<'_>) {
         self.resources.disk = space;
