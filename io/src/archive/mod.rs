@@ -70,8 +70,6 @@ use verify::NodeMarkerCache;
 
 /// Maximum number of partitions with object store work in progress.
 const WORKERS_MAX: usize = 4;
-/// The maximum number of concurrent compactions by key.
-const COMPACTORS_MAX: usize = 2;
 /// Concurrency of bulk object lookups.
 const LOOKUP_CONCURRENCY: usize = 8;
 /// Timeout of one object store request.
@@ -136,8 +134,6 @@ pub struct ArchiveClient {
     workers: Arc<Semaphore>,
     /// Separate permits for restores, so that an unavailable partition never waits behind uploads.
     restorers: Arc<Semaphore>,
-    /// Separate permits for compactions, so that uploads never wait behind large tables.
-    compactors: Arc<Semaphore>,
     /// The earliest time at which the rate limit allows the next upload to start.
     next_upload_at: Arc<Mutex<Instant>>,
     cache: SegmentCache,
@@ -235,7 +231,6 @@ impl ArchiveClient {
             options,
             workers,
             restorers,
-            compactors: Arc::new(Semaphore::new(COMPACTORS_MAX)),
             next_upload_at,
             cache,
             view,
@@ -274,17 +269,13 @@ impl ArchiveClient {
         (number, work): (u64, ArchiveWork),
     ) -> Result<ArchiveDone, String> {
         let is_restore = matches!(work, ArchiveWork::Restore { .. });
-        let permits = if is_restore {
-            &self.restorers
-        } else if let ArchiveWork::Compact { terms, .. } | ArchiveWork::CompactWithout { terms, .. } =
-            &work
-            && terms.by_key
-        {
-            &self.compactors
+        let permits = if is_restore { &self.restorers } else { &self.workers };
+        // Each shard runs one large compaction at a time, and no upload should wait for that.
+        let _permit = if work.is_large_compaction() {
+            None
         } else {
-            &self.workers
+            Some(permits.acquire().await.expect("the semaphore is never closed"))
         };
-        let _permit = permits.acquire().await.expect("the semaphore is never closed");
         // A restore reads objects that another cluster may have written: skip the marker check.
         if !is_restore {
             self.check_store_cached(cluster).await?;

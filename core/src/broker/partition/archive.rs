@@ -122,6 +122,8 @@ pub(super) struct ArchiveState {
     upload_slots: [Option<Time>; 2],
     /// Held during a state upload, to count towards `STATE_UPLOADS_MAX`.
     upload_permit: Option<Arc<()>>,
+    /// Held during a large compaction, of which a shard runs one at a time.
+    compaction_permit: Option<Arc<()>>,
     check_at: Option<Time>,
     /// Separate backoffs for compaction, verification and all other operations, so that failures of
     /// one kind do not hold up the others.
@@ -383,6 +385,14 @@ impl Partition {
         }
         let is_allowed = self.archiving.compactions.not_before <= ctx.now.since_start;
         let work = is_allowed.then(|| self.next_compaction(options, ctx))??;
+        if work.is_large_compaction() {
+            // It waits here, and not in the driver, so that the partition's uploads go on.
+            if Arc::strong_count(&ctx.resources.large_compactions) > 1 {
+                self.archiving.compactions.not_before = ctx.now.since_start + POLL_INTERVAL;
+                return None;
+            }
+            self.archiving.compaction_permit = Some(ctx.resources.large_compactions.clone());
+        }
         Some((Operation::Compact { by_key: self.view.config.compaction }, work))
     }
 
@@ -397,6 +407,7 @@ impl Partition {
         // Ignore the result of an operation from an earlier leader epoch.
         let Some((_, in_flight)) = self.archiving.in_flight.take_if(has_id) else { return };
         self.archiving.upload_permit = None;
+        self.archiving.compaction_permit = None;
         let is_unseen = matches!(result, Ok(ArchiveDone::Unseen(_)));
         let result = result.and_then(|done| self.complete_operation(in_flight, done, ctx));
         let (backoff, backoff_max) = match in_flight {

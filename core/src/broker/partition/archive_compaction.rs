@@ -15,6 +15,24 @@ use crate::time::{Time, WallTime};
 const DELAY_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// The size up to which a table is compacted quickly.
 const SMALL_TABLE_BYTES: u64 = 1 << 30;
+/// The same in messages.
+const SMALL_TABLE_MESSAGES: u64 = 1_000_000;
+
+impl ArchiveWork {
+    /// Whether this is a compaction by key that may take long, and much memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_large_compaction(&self) -> bool {
+        let (Self::Compact { segments, terms, .. } | Self::CompactWithout { segments, terms, .. }) =
+            self
+        else {
+            return false;
+        };
+        let bytes: u64 = segments.iter().map(|segment| segment.log_bytes).sum();
+        let messages: u64 = segments.iter().map(|segment| segment.messages).sum();
+        terms.by_key && (bytes > SMALL_TABLE_BYTES || messages > SMALL_TABLE_MESSAGES)
+    }
+}
 
 impl Partition {
     /// The compaction inputs, if they changed since the last check that found nothing to compact.
