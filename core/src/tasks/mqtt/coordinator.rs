@@ -46,6 +46,8 @@ pub struct SessionCoordinator {
     delayed: Delayed,
     /// The messages that earlier leaders left in the outbox. Their sessions are unknown.
     inherited: Option<OutboxMark>,
+    /// The epoch of the last connection under an earlier leader.
+    inherited_epoch: u64,
 }
 
 impl Task for SessionCoordinator {
@@ -59,6 +61,7 @@ impl Task for SessionCoordinator {
                 self.retained.load(ctx);
                 self.delayed = Delayed::load(ctx);
                 self.inherited = Some(ctx.mark_outbox());
+                self.inherited_epoch = rows::read(rows::LAST_EPOCH, ctx).unwrap_or(0);
                 self.on_view(ctx);
             }
             TaskEvent::ViewChanged => self.on_view(ctx),
@@ -149,7 +152,15 @@ impl SessionCoordinator {
         let (sessions, retained, delayed) = Default::default();
         let headers = vec![(RETAIN.to_owned(), Condition::Exists(true))];
         let retained_filter = holds_retained.then(|| [Filter { key: None, headers }].into());
-        Self { holds_retained, retained_filter, sessions, retained, delayed, inherited: None }
+        Self {
+            holds_retained,
+            retained_filter,
+            sessions,
+            retained,
+            delayed,
+            inherited: None,
+            inherited_epoch: 0,
+        }
     }
 
     fn on_view(&mut self, ctx: &mut TaskContext<'_>) {
@@ -161,7 +172,7 @@ impl SessionCoordinator {
     }
 
     fn on_call(&mut self, call: CallId, request: SessionRequest, ctx: &mut TaskContext<'_>) {
-        let Self { sessions, retained, inherited, .. } = self;
+        let Self { sessions, retained, inherited, inherited_epoch, .. } = self;
         let done = |()| SessionReply::Done;
         let result = match request {
             SessionRequest::Connect(connect) => {
@@ -191,8 +202,9 @@ impl SessionCoordinator {
             }
             SessionRequest::Update(update) if update.is_barrier() => {
                 let session = sessions.find(&update.client);
+                let inherited = inherited.as_ref().filter(|_| update.epoch.0 <= *inherited_epoch);
                 let is_forwarded = session.is_none_or(|one| one.emitted.is_forwarded(ctx))
-                    && inherited.as_ref().is_none_or(|mark| ctx.has_delivered(mark));
+                    && inherited.is_none_or(|mark| ctx.has_delivered(mark));
                 if is_forwarded { Ok(SessionReply::Done) } else { Err(SessionError::Lagging) }
             }
             SessionRequest::Update(update) => {
