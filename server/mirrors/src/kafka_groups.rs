@@ -142,9 +142,9 @@ impl Mirrors {
         let Some(partition) = view.partition_number(topic, *number).filter(|_| is_copy) else {
             return Ok(());
         };
-        // Leader epochs differ between the clusters.
-        let offsets =
-            vec![(partition.id, CommittedOffset { leader_epoch: None, ..commit.clone() })];
+        // Leader epochs differ between the clusters. A negative one stands for a negative offset.
+        let leader_epoch = commit.leader_epoch.filter(|epoch| epoch.cast_signed() < 0);
+        let offsets = vec![(partition.id, CommittedOffset { leader_epoch, ..commit.clone() })];
         let committer = Committer { generation: -1, member: String::new(), instance: None };
         self.call_offsets(id, OffsetsAction::Commit { committer, producer: None, offsets })
             .await
