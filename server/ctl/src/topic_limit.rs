@@ -8,11 +8,14 @@ use sprawl_server_formats::text;
 
 use crate::{output, values};
 
+/// The number of seconds or bytes from which a missing unit is taken to be intended.
+const PLAUSIBLE_MIN: f64 = 1_000.0;
+
 /// A limit on the age or the size of a topic's messages.
 #[derive(Clone, Debug)]
 pub(crate) struct TopicLimit {
     pub(crate) value: Value,
-    /// The explanation of a number that was given without a unit.
+    /// The explanation of a small number that was given without a unit.
     assumption: Option<String>,
 }
 
@@ -56,5 +59,5 @@ pub(crate) fn confirm() -> anyhow::Result<()> {
 
 fn bare_number(given: &str) -> Option<&str> {
     let given = given.trim();
-    given.parse::<f64>().is_ok().then_some(given)
+    given.parse::<f64>().is_ok_and(|number| number < PLAUSIBLE_MIN).then_some(given)
 }

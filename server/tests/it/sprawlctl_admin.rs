@@ -49,9 +49,9 @@ fn topics_are_created_changed_followed_purged_and_deleted() {
     succeeds(at, "topics create t --partitions 3 --retention 2h --retention-bytes 4MiB");
     fails(at, "topics create t", "exists");
     fails(at, "topics update t", "no setting");
-    let assumed = notices(at, "topics update t --retention 7 --retention-bytes 4194304 --ttl 1m");
-    assert!(assumed.contains("7 seconds") && assumed.contains("4194304 bytes"), "{assumed}");
-    assert!(!assumed.contains("--ttl"), "{assumed}");
+    let assumed = notices(at, "topics update t --retention 7 --retention-bytes 4194304 --ttl 30");
+    assert!(assumed.contains("7 seconds") && assumed.contains("30 seconds"), "{assumed}");
+    assert!(!assumed.contains("--retention-bytes"), "{assumed}");
     succeeds(at, "topics update -t t --retention none --ttl 1h");
     let config = &json_output(at, "topics describe t")["config"];
     let settings = ["partitions", "retention", "retention_bytes", "ttl"].map(|name| &config[name]);
