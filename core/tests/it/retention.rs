@@ -273,7 +273,7 @@ fn slow_topic_is_trimmed_by_age_without_a_checkpoint_per_message() {
     let retain = |age| ConfigPatch { retention: Some(Some(age)), ..ConfigPatch::default() };
     // At the longer interval, the dedup window expires between two messages.
     for interval in [10 * SECOND, 600 * SECOND] {
-        let mut node = Node::start(Disk::default());
+        let mut node = Node::start_with(Disk::default(), ShardOptions::default());
         configure(&mut node, retain(500 * interval));
         trickle(&mut node, 510, interval);
         let bytes = trickle(&mut node, 200, interval);
@@ -289,7 +289,7 @@ fn slow_topic_is_trimmed_by_age_without_a_checkpoint_per_message() {
 
 #[test]
 fn slow_topic_is_trimmed_by_size_without_a_checkpoint_per_message() {
-    let mut node = Node::start(Disk::default());
+    let mut node = Node::start_with(Disk::default(), ShardOptions::default());
     let retention_bytes = Some(Some(80_000));
     configure(&mut node, ConfigPatch { retention_bytes, ..ConfigPatch::default() });
     trickle(&mut node, 700, 10 * SECOND);
