@@ -69,7 +69,8 @@ pub(crate) async fn fetch(
         let mut reader = Reader::new(&arguments.topic, partition, arguments.offset)
             .in_zone(arguments.zone.as_deref())
             .decoding(arguments.decode);
-        let (mut wait, mut left) = (arguments.wait, arguments.max.unwrap_or(u64::MAX));
+        let mut wait = arguments.wait;
+        let mut left = arguments.max.unwrap_or(u64::MAX);
         // Ignore messages published after the first read, or the command would never end on a
         // busy topic.
         while left > 0 && !reader.is_done() {
