@@ -226,7 +226,10 @@ fn replaced_replica_serves_backfill_to_its_replacement() {
     cluster.restart(former);
     cluster.run_for(Duration::from_secs(8));
     let after = cluster.partition();
-    assert_eq!((after.leader, after.frozen), (backfiller, false), "{after:?}");
+    // Both replacements complete their backfill with equal logs, so either may lead.
+    let former_state = before.member(after.leader).map(|member| member.standing);
+    assert_eq!((former_state, after.frozen), (Some(IsrState::Tail), false), "{after:?}");
+    assert_eq!(after.member(backfiller), Some(IsrMember::whole(backfiller)));
     assert_eq!(after.member(gone), None);
     cluster.expect_progress().expect("partition commits again");
     let at = cluster.position(backfiller);
