@@ -59,6 +59,14 @@ pub const CLIENT_ZONES_LEVEL: u32 = KAFKA_4_LEVEL;
 /// The level from which nodes ask each other for the statistics of their processes and sockets.
 pub const USAGE_LEVEL: u32 = KAFKA_4_LEVEL;
 
+/// The feature level that adds the thinning of time indexes.
+#[doc(hidden)]
+pub const AGEING_LEVEL: u32 = 10;
+/// The feature level that adds named slots, the choice of columns and rows, and the other options
+/// of change data that release 0.2.0 cannot read.
+#[doc(hidden)]
+pub const CHANGE_DATA_LEVEL: u32 = AGEING_LEVEL;
+
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {
     /// The lowest feature level at which this value may be stored or sent.

@@ -8,7 +8,7 @@ use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use sprawl_core::level::{
-    BASE_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, OWNERS_LEVEL, PACKS_LEVEL,
+    AGEING_LEVEL, BASE_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, OWNERS_LEVEL, PACKS_LEVEL,
     SECURITY_LEVEL, SETTINGS_LEVEL,
 };
 use sprawl_core::zoo::is_planted;
@@ -30,6 +30,7 @@ const FORMAT_LEVELS: [u32; FORMAT as usize] = [
     OWNERS_LEVEL,
     PACKS_LEVEL,
     KAFKA_4_LEVEL,
+    AGEING_LEVEL,
 ];
 
 /// The lowest directory format that may hold data of this feature level.

@@ -20,7 +20,7 @@ PATIENCE_SECONDS = 120
 KEYS = 12
 # The feature level of the current binaries. Release f0cfa51, the first with these clients, has
 # level 6, and release a9504302 has level 9.
-CURRENT_LEVEL = 9
+CURRENT_LEVEL = 10
 
 
 class Orders:

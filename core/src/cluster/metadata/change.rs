@@ -26,7 +26,7 @@ pub type Requester = (DiskId, Boot, RequestId);
 
 /// The highest feature level that this version supports. It rises with each change, message or rule
 /// that older versions do not know.
-pub const FEATURE_LEVEL: u32 = 9;
+pub const FEATURE_LEVEL: u32 = 10;
 /// The default capacity (placement weight) of a node.
 pub const CAPACITY_NORMAL: u32 = 100;
 
