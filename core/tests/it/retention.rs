@@ -283,8 +283,21 @@ fn slow_topic_is_trimmed_by_age_without_a_checkpoint_per_message() {
 
         configure(&mut node, retain(400 * interval));
         advance(&mut node, SECOND);
-        assert!(status(&node).messages() <= 400, "a new retention time applies at once");
+        // A block of the time index covers up to a twentieth of its age.
+        let messages = status(&node).messages();
+        assert!((399..=420).contains(&messages), "a new retention time applies at once");
     }
+}
+
+#[test]
+fn checkpoint_of_a_slow_topic_stays_small() {
+    let options = ShardOptions { checkpoint_entries: 100, ..ShardOptions::default() };
+    let mut node = Node::start_with(Disk::default(), options);
+    trickle(&mut node, 1_000, 10 * SECOND);
+    let node = node.crash();
+    assert_eq!(status(&node).messages(), 1_000);
+    let bytes = node.disk.checkpoints[&status(&node).partition].len();
+    assert!(bytes < 7_000, "the checkpoint has {bytes} bytes");
 }
 
 #[test]

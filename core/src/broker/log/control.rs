@@ -10,8 +10,8 @@ use super::transactions::TransactionMarker;
 use super::{CarriedMessage, CursorChange, LeaseChange, Segment};
 use crate::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Offset, SubscriptionId};
 use crate::level::{
-    BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, PACKS_LEVEL, SETTINGS_LEVEL,
-    SWITCHOVER_LEVEL, Versioned,
+    AGEING_LEVEL, BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, PACKS_LEVEL,
+    SETTINGS_LEVEL, SWITCHOVER_LEVEL, Versioned,
 };
 use crate::time::WallTime;
 
@@ -111,6 +111,12 @@ pub enum ControlRecord {
     Skip,
     /// Lists or evicts ids of the dedup window.
     Dedup(Box<DedupRecord>),
+    /// Merges the older blocks of the time index.
+    #[doc(hidden)]
+    ThinTimeIndex {
+        /// The largest merged block, in bytes that count towards the topic's size limit.
+        block_bytes_max: u64,
+    },
 }
 
 impl ControlRecord {
@@ -153,6 +159,7 @@ impl Versioned for ControlRecord {
             Self::Transaction(_) | Self::OffsetCommitted(_) | Self::IndexCreateTimes => KAFKA_LEVEL,
             Self::Skip => MIRRORS_LEVEL,
             Self::Dedup(_) => PACKS_LEVEL,
+            Self::ThinTimeIndex { .. } => AGEING_LEVEL,
         }
     }
 }

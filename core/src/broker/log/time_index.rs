@@ -1,4 +1,8 @@
 //! A sparse index of the log by time and size, used for retention.
+//!
+//! A new block starts every ten seconds or every mebibyte. Old entries need less precision, so the
+//! leader has the index thinned as it grows. Its size then follows the logarithm of the log's age
+//! and size: a week takes about 250 blocks.
 
 use std::collections::VecDeque;
 
@@ -14,6 +18,12 @@ pub const BLOCKS_MAX: usize = 4_096;
 const BLOCK_BYTES: u64 = 1 << 20;
 /// Time span at which a block is closed, in milliseconds.
 const BLOCK_MILLIS: u64 = 10_000;
+
+/// A thinned block covers at most this fraction of its age, and of the bytes that follow it.
+/// Replicas must agree on this value and the next, so a change needs a feature level.
+const THINNED_DIVISOR: u64 = 20;
+/// The longest time that a thinned block covers, in milliseconds.
+const THINNED_MILLIS: u64 = 12 * 3_600_000;
 
 /// The approximate size of a block in a checkpoint.
 const STORED_BLOCK_BYTES: u64 = 24;
@@ -37,6 +47,18 @@ struct Block {
     /// The part of `bytes` that does not count towards the size limit.
     #[serde(skip)]
     exempt: u64,
+}
+
+impl Block {
+    /// This block, extended by the one that follows it.
+    fn joined(&self, next: &Self) -> Self {
+        Self {
+            to: next.to,
+            bytes: self.bytes + next.bytes,
+            exempt: self.exempt + next.exempt,
+            ..*self
+        }
+    }
 }
 
 /// The retained log of a partition, divided into blocks.
@@ -79,6 +101,10 @@ impl TimeIndex {
         bytes: u64,
     ) {
         self.bytes += bytes;
+        if self.blocks.len() == self.blocks.capacity() {
+            // Every partition has an index, and doubling would waste up to half of its memory.
+            self.blocks.reserve_exact(1 + self.blocks.len() / 8);
+        }
         self.blocks.push_back(Block {
             first: index,
             offset,
@@ -105,9 +131,7 @@ impl TimeIndex {
                         if last.bytes + block.bytes <= bytes_max
                             && block.to.0 - last.from.0 <= millis_max =>
                     {
-                        last.to = block.to;
-                        last.bytes += block.bytes;
-                        last.exempt += block.exempt;
+                        *last = last.joined(&block);
                     }
                     Some(_) | None => joined.push_back(block),
                 }
@@ -117,6 +141,39 @@ impl TimeIndex {
                 return;
             }
         }
+    }
+
+    /// Returns this index with its older blocks merged. No merged block has more than
+    /// `block_bytes_max` bytes that count towards the size limit.
+    pub(crate) fn thinned(&self, block_bytes_max: u64) -> Self {
+        let now = self.blocks.back().map_or(0, |block| block.to.0);
+        let mut later_bytes = self.bytes;
+        let mut blocks: VecDeque<Block> = VecDeque::new();
+        for block in &self.blocks {
+            later_bytes -= block.bytes;
+            let age = now.saturating_sub(block.to.0);
+            let millis_max = THINNED_MILLIS.min(age / THINNED_DIVISOR);
+            let fits = |joined: Block| {
+                joined.to.0.saturating_sub(joined.from.0) <= millis_max
+                    && joined.bytes <= later_bytes / THINNED_DIVISOR
+                    && joined.bytes - joined.exempt <= block_bytes_max
+            };
+            // Compacted entries count as empty, and the time at which they end must stay known.
+            let is_compacted = block.bytes == 0;
+            match blocks.back_mut() {
+                Some(last) if (last.bytes == 0) == is_compacted && fits(last.joined(block)) => {
+                    *last = last.joined(block);
+                }
+                Some(_) | None => blocks.push_back(*block),
+            }
+        }
+        blocks.shrink_to_fit();
+        Self { blocks, ..*self }
+    }
+
+    /// The number of blocks.
+    pub(crate) fn block_count(&self) -> usize {
+        self.blocks.len()
     }
 
     /// Sets the size of the blocks that end before entry `first` to 0. Their times still apply.
@@ -370,6 +427,35 @@ mod tests {
             let most = blocks.blocks.iter().map(|block| block.bytes).max();
             assert!(most <= Some(bytes * all / 500), "{most:?} of {}", bytes * all);
         }
+    }
+
+    #[test]
+    fn thinned_week_is_small_and_precise_to_a_twentieth_of_the_age() {
+        const MESSAGES: u64 = 7 * 24 * 360;
+        let time = |number: u64| WallTime(10_000 * number);
+        let mut index = TimeIndex::default();
+        for number in 0..MESSAGES {
+            index.add(EntryIndex(number + 1), Offset(number), time(number), 100);
+            if number.is_multiple_of(32) {
+                index = index.thinned(u64::MAX);
+            }
+        }
+        assert_eq!(index.check(), Ok(()));
+        assert!(index.block_count() < 300, "{} blocks", index.block_count());
+        for oldest in (0..MESSAGES).step_by(97) {
+            let kept = index.keep_from(Some(time(oldest)), None, Offset(MESSAGES));
+            let earliest = oldest.saturating_sub((MESSAGES - oldest) / 20);
+            assert!((earliest..=oldest).contains(&kept.unwrap_or_default().0), "{oldest}");
+        }
+    }
+
+    #[test]
+    fn thinning_keeps_the_precision_of_a_size_limit_and_the_end_of_compaction() {
+        let mut index = blocks(1_000, 10);
+        index.clear_bytes_below(EntryIndex(104));
+        let thinned = index.thinned(300);
+        assert_eq!(thinned.blocks.iter().map(|block| block.bytes).max(), Some(300));
+        assert_eq!(thinned.time_at(EntryIndex(104)), index.time_at(EntryIndex(104)));
     }
 
     #[test]

@@ -306,6 +306,7 @@ impl Partition {
                 | ControlRecord::Leases { .. }
                 | ControlRecord::Released { .. }
                 | ControlRecord::IndexCreateTimes
+                | ControlRecord::ThinTimeIndex { .. }
                 | ControlRecord::Dedup(_)
                 | ControlRecord::Forgotten { .. },
             ) => {}

@@ -13,7 +13,7 @@ use crate::broker::request::{ReplyTo, Response};
 use crate::cluster::metadata::{DeletionRule, WriteMode};
 use crate::error::Refused;
 use crate::ids::{EntryIndex, Offset};
-use crate::level::SETTINGS_LEVEL;
+use crate::level::{AGEING_LEVEL, SETTINGS_LEVEL};
 use crate::time::{Time, WallTime};
 use crate::zoo::is_planted;
 
@@ -35,6 +35,11 @@ const STATE_BYTES_PER_INTERVAL: usize = 4 << 20;
 /// The fewest trims by age within one retention time, and the longest interval between two.
 const TRIMS_PER_RETENTION_MIN: u64 = 20;
 const TRIM_INTERVAL_MAX: Duration = Duration::from_secs(12 * 3_600);
+/// The blocks that a thinning of the time index must save to be worth its entry.
+const THINNED_BLOCKS_MIN: usize = 32;
+/// A thinned block holds at most this fraction of `retention_bytes`, because a trim by size removes
+/// whole blocks.
+const RETENTION_BYTES_DIVISOR: u64 = 200;
 
 /// The leader's retention progress and schedule.
 #[derive(Debug, Default)]
@@ -45,6 +50,8 @@ pub(super) struct Retention {
     not_before: Time,
     /// The time of the last trim by retention, and the topic's retention time then.
     last_trim: Option<(Time, Duration)>,
+    /// The fewest blocks that the time index has had since the last attempt to thin it.
+    fewest_blocks: usize,
     /// The offset of the latest trim in the log, committed or not.
     trimming: Offset,
     /// The entry of the last trim that carries delayed messages. The next such trim waits for that
@@ -76,7 +83,7 @@ impl Partition {
             let until = state.time_index.next_expiry(age.as_millis() as u64)?;
             let by_creation = self.create_time_expiry(age, until, ctx);
             let expiry = ctx.resources.clock.when(by_creation.unwrap_or(until));
-            Some(expiry.max(self.next_trim_by_age(age)))
+            Some(expiry.max(self.next_trim_by_age(age, ctx)))
         });
         let is_over_size = has_messages && self.is_over_size();
         let by_size = is_over_size.then_some(self.retention.not_before);
@@ -87,7 +94,10 @@ impl Partition {
         let kept = |due: WallTime| WallTime(due.0.saturating_add(self.due_kept_millis(ctx)));
         let expiries = [state.carried.next_due().map(kept), self.window_expiry(ctx)];
         let expiry = expiries.into_iter().flatten().min().map(|at| ctx.resources.clock.when(at));
-        let check_at = [by_age, by_size, reclaim_at, expiry].into_iter().flatten().min();
+        let blocks = state.time_index.block_count();
+        self.retention.fewest_blocks = self.retention.fewest_blocks.min(blocks);
+        let thin_at = self.is_thinning_due(ctx).then_some(self.retention.not_before);
+        let check_at = [by_age, by_size, reclaim_at, expiry, thin_at].into_iter().flatten().min();
         self.retention.check_at = check_at.map(|at| at.max(self.retention.not_before));
     }
 
@@ -95,7 +105,7 @@ impl Partition {
     ///
     /// Each trim writes a checkpoint. On a slow topic that is far larger than a message, so trims
     /// wait for the time in which about as many bytes expire. A new retention time applies at once.
-    fn next_trim_by_age(&self, age: Duration) -> Time {
+    fn next_trim_by_age(&self, age: Duration, ctx: &Context<'_>) -> Time {
         let Some((trimmed_at, previous_age)) = self.retention.last_trim else { return Time(0) };
         let index = &self.replica.state.time_index;
         if previous_age != age || index.trim_cost() == 0 {
@@ -103,7 +113,34 @@ impl Partition {
         }
         let trims = (index.bytes() / index.trim_cost()).max(TRIMS_PER_RETENTION_MIN);
         let interval = age / u32::try_from(trims).unwrap_or(u32::MAX);
-        trimmed_at + interval.min(TRIM_INTERVAL_MAX)
+        let interval = interval.min(TRIM_INTERVAL_MAX);
+        // The last trim may have left expired messages in a long block. They wait no longer than
+        // any others.
+        let oldest = index.first_time().unwrap_or_default();
+        let overdue = WallTime(oldest.0.saturating_add((age + interval).as_millis() as u64));
+        ctx.resources.clock.when(overdue).min(trimmed_at + interval)
+    }
+
+    /// Whether the time index has grown enough for another attempt to thin it.
+    fn is_thinning_due(&self, ctx: &Context<'_>) -> bool {
+        let blocks = self.replica.state.time_index.block_count();
+        blocks >= self.retention.fewest_blocks + THINNED_BLOCKS_MIN
+            && ctx.resources.view.level >= AGEING_LEVEL
+            && !self.view.frozen
+            && ctx.may_write()
+    }
+
+    /// Thins the time index, if that saves enough. The blocks decide which entries a trim deletes,
+    /// so all replicas must merge them at the same point of the log.
+    fn thin_time_index(&mut self, ctx: &mut Context<'_>) {
+        let index = &self.replica.state.time_index;
+        self.retention.fewest_blocks = index.block_count();
+        let retention_bytes = self.view.config.retention_bytes.unwrap_or(u64::MAX);
+        let block_bytes_max = retention_bytes / RETENTION_BYTES_DIVISOR;
+        let saved = index.block_count() - index.thinned(block_bytes_max).block_count();
+        if saved >= THINNED_BLOCKS_MIN {
+            self.write_control_records(vec![ControlRecord::ThinTimeIndex { block_bytes_max }], ctx);
+        }
     }
 
     /// Whether the log exceeds `retention_bytes` by enough to be worth a trim's checkpoint.
@@ -175,6 +212,9 @@ impl Partition {
         } else if self.replica.has_pending_deletion() {
             self.reclaim_space(ctx);
         }
+        if self.is_thinning_due(ctx) {
+            self.thin_time_index(ctx);
+        }
         self.plan_retention(ctx);
     }
 
@@ -185,7 +225,8 @@ impl Partition {
             true => ctx.now.wall,
             false => ctx.cluster_time,
         };
-        let age = config.retention.filter(|age| self.next_trim_by_age(*age) <= ctx.now.since_start);
+        let age =
+            config.retention.filter(|age| self.next_trim_by_age(*age, ctx) <= ctx.now.since_start);
         let oldest = age.and_then(|age| {
             let millis = time.0.checked_sub(age.as_millis() as u64)?;
             Some(WallTime(millis))
