@@ -214,6 +214,34 @@ async fn backup_bucket_is_used_in_its_own_region() {
     assert_eq!(requests, 3, "the region is looked up once");
 }
 
+#[test]
+fn backup_location_takes_its_endpoint_region_and_keys_from_its_profile() {
+    let archive = Mock::start(200, 404, "NoSuchKey");
+    let off_site = Mock::answering(|_| (200, page("", Some(false), None)));
+    let file = tempfile::NamedTempFile::new().expect("create temp file");
+    let profile = format!(
+        "[profile vault]\nendpoint_url = {}\nregion = far-1\naws_access_key_id = keeper\n\
+         aws_secret_access_key = hidden\n",
+        off_site.url
+    );
+    std::fs::write(file.path(), profile).expect("write the profile");
+    let variables = [
+        ("AWS_CONFIG_FILE", file.path().to_str().expect("the path is UTF-8")),
+        ("AWS_ENDPOINT_URL", archive.url.as_str()),
+        ("AWS_ACCESS_KEY_ID", "somebody"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+    ];
+    let (node, _folder) = start(&archive.url, &variables);
+    let list = |profile: &str| {
+        get(&node.address, &format!("/backups?location=s3://off-site%3Fprofile%3D{profile}"))
+    };
+    assert_eq!(list("vault").status, 200);
+    let request = off_site.request("GET /off-site");
+    assert!(request.contains("Credential=keeper/") && request.contains("/far-1/s3/"), "{request}");
+    let refusal = list("missing").json().to_string();
+    assert!(refusal.contains("has no AWS profile"), "{refusal}");
+}
+
 #[tokio::test]
 async fn listing_obeys_is_truncated_and_never_loops() {
     let more = |token| page("", Some(true), token);

@@ -18,7 +18,7 @@ const LOCATION_BYTES_MAX: usize = 1_024;
 #[non_exhaustive]
 pub enum LocationError {
     /// The text names neither a bucket nor a folder.
-    #[error("must be s3://BUCKET, s3://BUCKET/PREFIX or the absolute path of a folder")]
+    #[error("must be s3://BUCKET[/PREFIX][?profile=NAME] or the absolute path of a folder")]
     Malformed,
     /// No location is given, and there is no default.
     #[error(
@@ -27,7 +27,7 @@ pub enum LocationError {
     )]
     NoStore,
     /// The node has no endpoint and no credentials for a bucket.
-    #[error("a bucket needs the endpoint and the credentials of --storage-type s3")]
+    #[error("a bucket needs ?profile=NAME, or the endpoint and credentials of --storage-type s3")]
     NoS3,
     /// The folder cannot be opened.
     #[error("{0}")]
@@ -51,13 +51,25 @@ pub(super) fn open(
         None => (archive.ok_or(LocationError::NoStore)?.metered.clone(), KeyPrefix::default()),
         Some(text) if !is_plain(text) => return Err(LocationError::Malformed),
         Some(path) if path.starts_with('/') => (folder(path)?, KeyPrefix::default()),
-        Some(url) => {
+        Some(text) => {
+            let (url, profile) = split_profile(text).ok_or(LocationError::Malformed)?;
             let (bucket, prefix) = parse_bucket(url).ok_or(LocationError::Malformed)?;
-            let objects = archive.and_then(|archive| archive.configured.other_bucket(bucket));
+            let objects = match profile {
+                Some(profile) => bucket_of_profile(bucket, profile),
+                None => archive.and_then(|archive| archive.configured.other_bucket(bucket)),
+            };
             (objects.ok_or(LocationError::NoS3)?, prefix)
         }
     };
     Ok(Arc::new(Below { objects, prefix: prefix.key(FOLDER) }))
+}
+
+/// Separates the name of an AWS profile from a URL. Returns `None` if the name is invalid.
+fn split_profile(text: &str) -> Option<(&str, Option<&str>)> {
+    let Some((url, name)) = text.split_once("?profile=") else { return Some((text, None)) };
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
+    let is_valid = !name.is_empty() && name.chars().all(is_allowed);
+    is_valid.then_some((url, Some(name)))
 }
 
 fn parse_bucket(url: &str) -> Option<(&str, KeyPrefix)> {
@@ -68,6 +80,16 @@ fn parse_bucket(url: &str) -> Option<(&str, KeyPrefix)> {
         && bucket.bytes().all(is_allowed)
         && bucket.trim_matches(['-', '.']) == bucket;
     is_valid.then_some((bucket, prefix.parse().ok()?))
+}
+
+#[cfg(not(madsim))]
+fn bucket_of_profile(bucket: &str, profile: &str) -> Option<Arc<dyn ObjectStore>> {
+    Some(Arc::new(crate::archive::s3::BackupBucket::with_profile(bucket, profile)))
+}
+
+#[cfg(madsim)]
+fn bucket_of_profile(_: &str, _: &str) -> Option<Arc<dyn ObjectStore>> {
+    None
 }
 
 #[cfg(not(madsim))]
@@ -126,6 +148,9 @@ mod tests {
         let (bucket, prefix) = parse_bucket("s3://off.site/team/prod/").expect("it is valid");
         assert_eq!((bucket, prefix.key(FOLDER).as_str()), ("off.site", "team/prod/backups/"));
         for text in ["", "relative", "s3://", "s3://UP", "s3://../x", "s3://abc/../x", "/a\nb"] {
+            assert_eq!(open(Some(text), None).err(), Some(LocationError::Malformed), "{text}");
+        }
+        for text in ["s3://abc?profile=", "s3://abc?profile=a&region=b", "s3://abc?region=b"] {
             assert_eq!(open(Some(text), None).err(), Some(LocationError::Malformed), "{text}");
         }
         assert_eq!(open(Some("s3://abc"), None).err(), Some(LocationError::NoS3));

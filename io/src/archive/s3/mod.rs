@@ -1,5 +1,7 @@
 //! An object store backed by the S3 API: Amazon S3, MinIO, Garage and others.
 
+mod backup_bucket;
+
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::ops::Range;
@@ -19,8 +21,8 @@ use aws_sdk_s3::primitives::ByteStream;
 use base64::Engine as _;
 use bytes::Bytes;
 use md5::{Digest as _, Md5};
-use tokio::sync::OnceCell;
 
+pub(super) use self::backup_bucket::BackupBucket;
 use super::objects::{
     LISTED_MAX, ObjectError, ObjectFuture, ObjectStore, S3Keys, S3Options, upload_time,
 };
@@ -58,7 +60,6 @@ impl S3 {
 
     /// Like [`S3::open_with`], with an addressing style and a key prefix.
     pub async fn open_at(options: S3Options, layout: S3Layout, bundle: &CaBundle) -> Self {
-        let tls = bundle.tls_config();
         let S3Options { bucket, endpoint, region, keys } = options;
         let region = Region::new(region);
         let credentials = match keys {
@@ -66,13 +67,26 @@ impl S3 {
                 let static_keys = Credentials::new(access_key, secret_key, None, None, "sprawl");
                 SharedCredentialsProvider::new(static_keys)
             }
-            None => default_credentials(region.clone(), credentials_client(tls.clone())).await,
+            None => {
+                default_credentials(region.clone(), credentials_client(bundle.tls_config())).await
+            }
         };
+        Self::new(bucket, endpoint, region, credentials, layout, bundle)
+    }
+
+    fn new(
+        bucket: String,
+        endpoint: Option<String>,
+        region: Region,
+        credentials: SharedCredentialsProvider,
+        layout: S3Layout,
+        bundle: &CaBundle,
+    ) -> Self {
         let timeouts =
             TimeoutConfig::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
         let mut config = aws_sdk_s3::Config::builder()
             .behavior_version(BehaviorVersion::latest())
-            .http_client(bucket_client(tls))
+            .http_client(bucket_client(bundle.tls_config()))
             .region(region)
             .force_path_style(match layout.addressing {
                 S3Addressing::Auto => endpoint.is_some(),
@@ -170,7 +184,7 @@ impl ObjectStore for S3 {
             bucket: name.to_owned(),
             prefix: KeyPrefix::default(),
         };
-        Some(Arc::new(OtherBucket { assumed, located: OnceCell::new() }))
+        Some(Arc::new(BackupBucket::beside_archive(assumed)))
     }
 
     fn kind(&self) -> &'static str {
@@ -261,57 +275,5 @@ impl ObjectStore for S3 {
                 Err(error) => Err(error),
             }
         })
-    }
-}
-
-/// Another bucket at the archive's endpoint, which may be in any region.
-#[derive(Debug)]
-struct OtherBucket {
-    /// A client for the archive's region.
-    assumed: S3,
-    located: OnceCell<S3>,
-}
-
-impl OtherBucket {
-    async fn store(&self) -> Result<&S3, ObjectError> {
-        self.located.get_or_try_init(|| Box::pin(self.locate())).await
-    }
-
-    /// Returns a client for the bucket's region. S3 names that when it refuses a request for
-    /// another one, before it checks any permission.
-    async fn locate(&self) -> Result<S3, ObjectError> {
-        let mut store = self.assumed.clone();
-        let probe = store.client.list_objects_v2().bucket(&store.bucket).max_keys(1);
-        let Err(error) = probe.send().await else { return Ok(store) };
-        if let Some(region) = actual_region(&error) {
-            let config = store.client.config().to_builder().region(Region::new(region.to_owned()));
-            store.client = Client::from_conf(config.build());
-            return Ok(store);
-        }
-        // A policy may allow listing only below a prefix.
-        let is_refused = error.raw_response().is_some_and(|it| it.status().is_client_error());
-        if is_refused { Ok(store) } else { Err(to_object_error(error)) }
-    }
-}
-
-impl ObjectStore for OtherBucket {
-    fn kind(&self) -> &'static str {
-        self.assumed.kind()
-    }
-
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
-        Box::pin(async move { self.store().await?.put(name, content).await })
-    }
-
-    fn get<'a>(&'a self, name: &'a str, part: Range<u64>) -> ObjectFuture<'a, (Bytes, u64)> {
-        Box::pin(async move { self.store().await?.get(name, part).await })
-    }
-
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> ObjectFuture<'a, Vec<String>> {
-        Box::pin(async move { self.store().await?.list(prefix, after).await })
-    }
-
-    fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
-        Box::pin(async move { self.store().await?.remove(name).await })
     }
 }
