@@ -13,6 +13,7 @@ use indicatif::ProgressBar;
 use super::exit;
 use super::golden::{GoldenHashes, SEEDS};
 use super::sweep::run_parallel;
+use crate::worlds::cluster::partitions::TaskWorld;
 
 /// Maximum number of characters printed from a line that differs between two logs.
 const SHOWN_MAX: usize = 70;
@@ -100,9 +101,17 @@ impl DeterminismArgs {
         let worlds = [("node", &after[..]), ("cluster", &[]), ("third", &[])];
         let mut runs = Vec::new();
         let count = if seed == self.from && !self.short { 3 } else { 2 };
-        for (world, more) in worlds.into_iter().take(count) {
+        let mut small = vec!["partitions"];
+        small.extend(TaskWorld::ALL.map(TaskWorld::name));
+        let mut worlds = worlds[..count].to_vec();
+        for &world in &small {
+            worlds.push((world, &[]));
+        }
+        for (world, more) in worlds {
             let mut run = vec!["replay", &number, "--world", world];
-            run.extend(self.short.then_some("--short"));
+            if self.short && !small.contains(&world) {
+                run.push("--short");
+            }
             let (first, second) = hash_twice(with, &run, more)?;
             if first != second {
                 let divergence = describe_divergence(with, &run, more)?;

@@ -1,4 +1,4 @@
-//! `run`: runs a range of seeds in the single-node, cluster, partitions or mass-failure world.
+//! `run`: runs a range of seeds in one world, or in the single-node and cluster worlds.
 
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use crate::search::case::{SeedSpec, WorldKind};
 use crate::search::condition;
 use crate::trace::RunOptions;
 use crate::worlds::cluster::Scenario;
+use crate::worlds::cluster::partitions::TaskWorld;
 
 /// The fault profile of generated plans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -38,6 +39,12 @@ pub(super) enum WorldSelection {
     Third,
     /// Replicated partitions with their controller, repair and tiering, without drivers; very fast
     Partitions,
+    /// The coordinators of groups and transactions, without drivers; very fast
+    Coordinator,
+    /// MQTT sessions, without drivers; very fast
+    Sessions,
+    /// A SQL job, without drivers; very fast
+    Job,
 }
 
 impl WorldSelection {
@@ -48,6 +55,9 @@ impl WorldSelection {
             Self::Cluster => vec![WorldKind::Cluster],
             Self::Both => vec![WorldKind::Node, WorldKind::Cluster],
             Self::Partitions => vec![WorldKind::Partitions],
+            Self::Coordinator => vec![WorldKind::Tasks(TaskWorld::Coordinator)],
+            Self::Sessions => vec![WorldKind::Tasks(TaskWorld::Sessions)],
+            Self::Job => vec![WorldKind::Tasks(TaskWorld::Job)],
             Self::Third => vec![WorldKind::Third(scenario)],
         }
     }

@@ -11,6 +11,7 @@ use super::run::Profile;
 use super::{exit, parse_duration};
 use crate::search::case::{SeedSpec, TestCase, WorldKind};
 use crate::worlds::cluster::Scenario;
+use crate::worlds::cluster::partitions::TaskWorld;
 
 /// The world in which a seed runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -23,6 +24,12 @@ enum WorldArg {
     Third,
     /// Replicated partitions with their controller, repair and tiering, without drivers; very fast
     Partitions,
+    /// The coordinators of groups and transactions, without drivers; very fast
+    Coordinator,
+    /// MQTT sessions, without drivers; very fast
+    Sessions,
+    /// A SQL job, without drivers; very fast
+    Job,
     /// Two clusters and a mirror between them, as in `mirror`
     Mirror,
     /// The segment store alone, as in `storage`
@@ -86,6 +93,9 @@ impl SeedOptions {
             WorldArg::Node => WorldKind::Node,
             WorldArg::Cluster => WorldKind::Cluster,
             WorldArg::Partitions => WorldKind::Partitions,
+            WorldArg::Coordinator => WorldKind::Tasks(TaskWorld::Coordinator),
+            WorldArg::Sessions => WorldKind::Tasks(TaskWorld::Sessions),
+            WorldArg::Job => WorldKind::Tasks(TaskWorld::Job),
             WorldArg::Mirror => WorldKind::Mirror,
             WorldArg::Storage => WorldKind::Storage,
             WorldArg::Gossip => WorldKind::Gossip,

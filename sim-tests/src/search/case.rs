@@ -16,7 +16,7 @@ use crate::trace::RunOptions;
 #[cfg(zoo)]
 use crate::until::StopCondition;
 use crate::worlds::cluster::mirror::{self, MirrorCounts, MirrorEvent, MirrorPlan};
-use crate::worlds::cluster::partitions::{self, PartitionsPlan};
+use crate::worlds::cluster::partitions::{self, PartitionsPlan, TaskWorld};
 use crate::worlds::cluster::{
     ADAPTIVE, ClusterPlan, FeatureSet, MassFailurePlan, MassFailureStats, SEGMENTS, Scenario,
 };
@@ -35,6 +35,8 @@ pub(crate) enum WorldKind {
     Third(Scenario),
     /// Replicated partitions on the state machines alone.
     Partitions,
+    /// Tasks of one kind, on the nodes of the partitions world.
+    Tasks(TaskWorld),
     /// Two clusters, and a mirror between them.
     Mirror,
     /// The segment store alone.
@@ -98,17 +100,24 @@ impl SeedSpec {
             (WorldKind::Partitions, Some(nodes)) if usize::from(nodes) < partitions::NODES_MIN => {
                 Err(format!("--world partitions needs at least 3 nodes, but --nodes is {nodes}"))
             }
-            (WorldKind::Third(_) | WorldKind::Partitions, _) if self.short => {
+            (WorldKind::Tasks(world), Some(nodes))
+                if usize::from(nodes) < partitions::NODES_MIN =>
+            {
+                let name = world.name();
+                Err(format!("--world {name} needs at least 3 nodes, but --nodes is {nodes}"))
+            }
+            (WorldKind::Third(_) | WorldKind::Partitions | WorldKind::Tasks(_), _)
+                if self.short =>
+            {
                 Err("--short requires --world node or cluster".to_owned())
             }
             _ if self.short && self.chaos.is_some() => {
                 Err("--chaos cannot be combined with --short".to_owned())
             }
-            (WorldKind::Third(_) | WorldKind::Node | WorldKind::Partitions, _)
-                if self.chaos.is_some() =>
-            {
-                Err("--chaos requires --world cluster".to_owned())
-            }
+            (
+                WorldKind::Third(_) | WorldKind::Node | WorldKind::Partitions | WorldKind::Tasks(_),
+                _,
+            ) if self.chaos.is_some() => Err("--chaos requires --world cluster".to_owned()),
             (WorldKind::Cluster, _) if self.chaos.is_some_and(|duration| duration > CHAOS_MAX) => {
                 Err(format!("--chaos must be at most {CHAOS_MAX:?}"))
             }
@@ -116,10 +125,14 @@ impl SeedSpec {
                 Err("--world third cannot be combined with --profile calm".to_owned())
             }
             (WorldKind::Node, Some(_)) => {
-                Err("--nodes requires --world cluster, partitions or third".to_owned())
+                Err("--nodes cannot be combined with --world node".to_owned())
             }
             (
-                WorldKind::Third(_) | WorldKind::Cluster | WorldKind::Node | WorldKind::Partitions,
+                WorldKind::Third(_)
+                | WorldKind::Cluster
+                | WorldKind::Node
+                | WorldKind::Partitions
+                | WorldKind::Tasks(_),
                 _,
             ) => Ok(self),
         }
@@ -149,6 +162,9 @@ impl SeedSpec {
             WorldKind::Partitions => {
                 TestCase::Partitions(PartitionsPlan::of_seed(seed, nodes.map(usize::from), calm))
             }
+            WorldKind::Tasks(world) => {
+                TestCase::Partitions(world.plan(seed, nodes.map(usize::from), calm))
+            }
             WorldKind::Mirror => TestCase::Mirror(MirrorPlan::of_seed(seed)),
             WorldKind::Storage => TestCase::Storage(StoragePlan::of_seed(seed)),
             WorldKind::Gossip => TestCase::Gossip(GossipPlan::new(gossip::Settings::of_seed(seed))),
@@ -167,6 +183,7 @@ impl fmt::Display for SeedSpec {
             WorldKind::Node => {}
             WorldKind::Cluster => f.write_str(" --world cluster")?,
             WorldKind::Partitions => f.write_str(" --world partitions")?,
+            WorldKind::Tasks(world) => write!(f, " --world {}", world.name())?,
             WorldKind::Mirror => f.write_str(" --world mirror")?,
             WorldKind::Storage => f.write_str(" --world storage")?,
             WorldKind::Gossip => f.write_str(" --world gossip")?,
@@ -215,6 +232,7 @@ pub(crate) enum RunResult {
     Cluster(cluster::Outcome),
     Third(cluster::Outcome, MassFailureStats),
     Partitions(cluster::Outcome),
+    Tasks(cluster::Outcome, TaskWorld),
     Mirror(cluster::Outcome, MirrorCounts),
     Storage(storage::Outcome),
     Gossip(gossip::Outcome),
@@ -236,7 +254,13 @@ impl TestCase {
                     let (outcome, counts) = mirror::run(plan, options);
                     RunResult::Mirror(outcome, counts)
                 }
-                Self::Partitions(plan) => RunResult::Partitions(partitions::run(plan, options)),
+                Self::Partitions(plan) => {
+                    let outcome = partitions::run(plan, options);
+                    match &plan.tasks {
+                        Some(tasks) => RunResult::Tasks(outcome, tasks.world()),
+                        None => RunResult::Partitions(outcome),
+                    }
+                }
                 Self::Storage(plan) => RunResult::Storage(storage::run(plan, options)),
                 Self::Gossip(plan) => RunResult::Gossip(gossip::run(plan, options)),
             }
@@ -271,6 +295,7 @@ impl TestCase {
             Self::Node(_) => &NodePlan::PARTS,
             Self::Cluster(_) => &ClusterPlan::PARTS,
             Self::Third(_) => &MassFailurePlan::PARTS,
+            Self::Partitions(plan) if plan.tasks.is_some() => &partitions::TASK_PARTS,
             Self::Partitions(_) => &PartitionsPlan::PARTS,
             Self::Mirror(_) => &MirrorPlan::PARTS,
             Self::Storage(_) => &StoragePlan::PARTS,
@@ -339,7 +364,10 @@ impl TestCase {
 
     pub(crate) fn world_and_seed(&self) -> String {
         match self {
-            Self::Partitions(plan) => format!("partitions-{}", plan.seed),
+            Self::Partitions(plan) => {
+                let world = plan.tasks.as_ref().map_or("partitions", |tasks| tasks.world().name());
+                format!("{world}-{}", plan.seed)
+            }
             Self::Mirror(plan) => format!("mirror-{}", plan.seed),
             Self::Storage(plan) => format!("storage-{}", plan.seed),
             Self::Gossip(plan) => format!("gossip-{}", plan.settings.seed),
@@ -361,6 +389,7 @@ impl RunResult {
             Self::Cluster(outcome)
             | Self::Third(outcome, _)
             | Self::Partitions(outcome)
+            | Self::Tasks(outcome, _)
             | Self::Mirror(outcome, _) => &outcome.violations,
             Self::Storage(outcome) => &outcome.violations,
             Self::Gossip(outcome) => &outcome.violations,
@@ -382,6 +411,7 @@ impl RunResult {
             | Self::Cluster(_)
             | Self::Third(..)
             | Self::Partitions(_)
+            | Self::Tasks(..)
             | Self::Gossip(_) => None,
         }
     }
@@ -390,9 +420,10 @@ impl RunResult {
     pub(crate) fn operations(&self) -> u64 {
         match self {
             Self::Node(outcome) => outcome.operations,
-            Self::Cluster(outcome) | Self::Partitions(outcome) | Self::Mirror(outcome, _) => {
-                outcome.operations
-            }
+            Self::Cluster(outcome)
+            | Self::Partitions(outcome)
+            | Self::Tasks(outcome, _)
+            | Self::Mirror(outcome, _) => outcome.operations,
             Self::Storage(outcome) => outcome.steps,
             Self::Gossip(_) => 0,
             Self::Third(_, stats) => stats.acknowledged,
@@ -404,7 +435,11 @@ impl RunResult {
         match self {
             Self::Node(outcome) => outcome.vacuous.as_deref(),
             // The sweeps of these worlds check their events over many runs.
-            Self::Partitions(_) | Self::Mirror(..) | Self::Storage(_) | Self::Gossip(_) => None,
+            Self::Partitions(_)
+            | Self::Tasks(..)
+            | Self::Mirror(..)
+            | Self::Storage(_)
+            | Self::Gossip(_) => None,
             Self::Cluster(outcome) => {
                 outcome.is_vacuous().then_some("too few messages were read back")
             }
@@ -422,6 +457,7 @@ impl RunResult {
             Self::Cluster(outcome)
             | Self::Third(outcome, _)
             | Self::Partitions(outcome)
+            | Self::Tasks(outcome, _)
             | Self::Mirror(outcome, _) => &outcome.reached,
             Self::Storage(_) | Self::Gossip(_) => &NONE,
         }
@@ -434,6 +470,7 @@ impl RunResult {
             Self::Cluster(outcome)
             | Self::Third(outcome, _)
             | Self::Partitions(outcome)
+            | Self::Tasks(outcome, _)
             | Self::Mirror(outcome, _) => (outcome.chain, outcome.events),
             Self::Storage(outcome) => outcome.chain,
             Self::Gossip(outcome) => (outcome.chain, outcome.steps),
@@ -448,8 +485,9 @@ mod tests {
     #[test]
     fn plans_of_every_world_are_valid_and_round_trip_through_json() {
         use WorldKind::{Cluster, Gossip, Mirror, Node, Partitions, Storage, Third};
-        for kind in [Node, Cluster, Third(Scenario::default()), Partitions, Mirror, Storage, Gossip]
-        {
+        let kinds =
+            [Node, Cluster, Third(Scenario::default()), Partitions, Mirror, Storage, Gossip];
+        for kind in kinds.into_iter().chain(TaskWorld::ALL.map(WorldKind::Tasks)) {
             for case in (0..6).map(|seed| SeedSpec::new(seed, kind).case()) {
                 assert_eq!(case.validate(), Ok(()));
                 let text = serde_json::to_string(&case).expect("a plan serializes");

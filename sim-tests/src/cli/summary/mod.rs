@@ -7,6 +7,7 @@ mod matrix;
 mod node;
 mod partitions;
 mod recovery;
+mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 use marks::MarkSummary;
 use matrix::CoverageMatrix;
 pub(super) use recovery::RecoveryTimes;
+use tasks::TaskSummary;
 
 use super::exit;
 use crate::search::case::RunResult;
@@ -21,6 +23,7 @@ use crate::search::case::RunResult;
 use crate::coverage::Phase;
 use crate::coverage::marks::{PARTITION_MARKS, all_marks};
 use crate::plan;
+use crate::worlds::cluster::partitions::TaskWorld;
 
 /// The statistics of the runs so far.
 pub(super) struct Summary {
@@ -28,6 +31,7 @@ pub(super) struct Summary {
     nodes: node::NodeSummary,
     clusters: cluster::ClusterSummary,
     partitions: partitions::PartitionsSummary,
+    tasks: BTreeMap<TaskWorld, TaskSummary>,
     cluster_marks: MarkSummary,
     partition_marks: MarkSummary,
     /// Whether the plans are unrestricted, so that enough of them must hit every mark.
@@ -52,6 +56,7 @@ impl Summary {
             nodes: Default::default(),
             clusters: Default::default(),
             partitions: Default::default(),
+            tasks: BTreeMap::new(),
             cluster_marks: MarkSummary::new(&all_marks()),
             partition_marks: MarkSummary::new(PARTITION_MARKS),
             requires_marks: false,
@@ -84,6 +89,9 @@ impl Summary {
                 self.partitions.add(outcome);
                 self.partition_marks.add(outcome);
             }
+            RunResult::Tasks(outcome, world) => {
+                self.tasks.entry(*world).or_insert_with(|| TaskSummary::new(*world)).add(outcome);
+            }
             RunResult::Mirror(..) | RunResult::Storage(_) | RunResult::Gossip(_) => {
                 self.others.0 += 1;
                 self.others.1.extend(result.violations().keys());
@@ -107,6 +115,9 @@ impl Summary {
         if self.partitions.seeds() > 0 {
             codes.push(self.partitions.report(elapsed));
             codes.push(self.partition_marks.report(self.requires_marks));
+        }
+        for summary in self.tasks.values() {
+            codes.push(summary.report(elapsed, self.requires_marks));
         }
         if self.mass_failures.seeds() > 0 {
             self.mass_failures.print(elapsed);

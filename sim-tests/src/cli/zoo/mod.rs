@@ -14,6 +14,7 @@ use super::sweep::run_parallel;
 use super::{exit, parse_duration};
 use crate::search::zoo::{PlantedBug, RecordedStats, SearchStats, SeedCache, ZOO};
 use crate::search::{condition, zoo};
+use crate::worlds::cluster::partitions::TaskWorld;
 
 /// Number of searches per bug, each from a different first seed, over which the median is taken.
 const SEARCHES: u64 = 10;
@@ -48,6 +49,10 @@ pub(super) struct ZooArgs {
     /// Search the partitions world instead of each bug's own; with --short
     #[arg(long, requires = "short", conflicts_with_all = ["bless", "with"])]
     partitions: bool,
+    /// Search this task world instead of each bug's own, for any violation; with --short
+    #[arg(long, value_name = "WORLD", requires = "short")]
+    #[arg(conflicts_with_all = ["bless", "with", "partitions"])]
+    small: Option<TaskWorld>,
     /// First seed of each search; with --short [default: 0]
     #[arg(long, requires = "short")]
     from: Option<u64>,

@@ -5,7 +5,9 @@ use sprawl_core::zoo::plant_named;
 use crate::cli::determinism::hash_twice;
 use crate::search::case::{SeedSpec, TestCase, WorldKind};
 use crate::search::zoo::{PlantedBug, SearchWorld};
+use crate::trace::RunOptions;
 use crate::worlds::cluster::FeatureSet;
+use crate::worlds::cluster::partitions::TaskWorld;
 use crate::worlds::gossip::{Profile, Settings};
 
 /// Number of runs within which full plans must catch each bug.
@@ -38,6 +40,27 @@ impl BugSearch<'_> {
         let results = seeds.filter_map(|seed| Some((seed, self.catches(seed)?)));
         let (runs, (by, _)) = (1..).zip(results.take(runs_max)).find(|(_, (_, caught))| *caught)?;
         Some(Caught { seed: by, seeds: by - from + 1, runs })
+    }
+
+    /// Searches a task world, and also returns the violated invariant. That world's checkers may
+    /// notice the bug under another name, so any violation counts that the seed lacks without it.
+    pub(super) fn run_in(
+        self,
+        world: TaskWorld,
+        from: u64,
+        runs_max: usize,
+    ) -> Option<(Caught, &'static str)> {
+        for (runs, seed) in (1..).zip(from..=u64::MAX).take(runs_max) {
+            let case = SeedSpec::new(seed, WorldKind::Tasks(world)).case();
+            let name = self.bug.name;
+            let result = case.run(RunOptions::quiet(), || plant_named(Some(name)));
+            if let Some(&invariant) = result.violations().keys().next()
+                && !case.violates(invariant, || plant_named(None))
+            {
+                return Some((Caught { seed, seeds: runs, runs }, invariant));
+            }
+        }
+        None
     }
 
     /// Runs one seed, and returns whether it catches the bug. Returns `None`, without running it,

@@ -26,11 +26,15 @@ impl ZooArgs {
             let in_partitions = PlantedBug { world: SearchWorld::Partitions, needs: &[], ..*bug };
             let searched = if self.partitions { &in_partitions } else { bug };
             let search = BugSearch { bug: searched, short: true, with: &self.with };
-            let caught = search.run(from, runs_max);
+            let (caught, invariant) = match self.small {
+                Some(world) => search.run_in(world, from, runs_max).unzip(),
+                None => (search.run(from, runs_max), None),
+            };
+            let invariant = invariant.unwrap_or(bug.invariant);
             let result = caught.map_or("not caught".to_owned(), |caught| {
                 format!("caught by seed {}, run {}", caught.seed, caught.runs)
             });
-            println!("{:<28} {:<26} {result}, {:.1?}", bug.name, bug.invariant, started.elapsed());
+            println!("{:<28} {invariant:<26} {result}, {:.1?}", bug.name, started.elapsed());
             (bug, caught)
         };
         let mut results = Vec::new();

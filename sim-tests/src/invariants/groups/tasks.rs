@@ -14,6 +14,15 @@ use crate::invariants::Findings;
 pub(crate) struct TaskChecker {
     /// The tables that were compared, each as its partition, epoch, log end and checksum.
     compared: BTreeSet<(PartitionId, Epoch, Offset, u64)>,
+    /// The latest fold of each log, from which the next one goes on.
+    folds: BTreeMap<PartitionId, Fold>,
+}
+
+/// The rows after the first `end` messages of a log.
+#[derive(Debug, Default)]
+struct Fold {
+    rows: BTreeMap<Bytes, Bytes>,
+    end: usize,
 }
 
 impl TaskChecker {
@@ -30,7 +39,8 @@ impl TaskChecker {
         if !self.compared.insert((partition, epoch, end, table.checksum())) {
             return;
         }
-        if !log.get(..end.0 as usize).is_some_and(|log| whole().iter().eq(&fold(log))) {
+        let fold = self.folds.entry(partition).or_default();
+        if !log.get(..end.0 as usize).is_some_and(|log| whole().iter().eq(fold.rows_after(log))) {
             let detail = format!(
                 "the task of partition {partition} in epoch {epoch} has another table than the \
                  messages below offset {end}"
@@ -49,16 +59,21 @@ impl TaskChecker {
     }
 }
 
-fn fold(log: &[Record]) -> BTreeMap<Bytes, Bytes> {
-    let mut rows = BTreeMap::new();
-    for message in log.iter().filter_map(|record| record.message().ok()?) {
-        let ExtendedMessage { key: Some(key), payload, .. } = message else { continue };
-        match payload {
-            Some(value) => rows.insert(key, value),
-            None => rows.remove(&key),
-        };
+impl Fold {
+    fn rows_after(&mut self, log: &[Record]) -> &BTreeMap<Bytes, Bytes> {
+        if log.len() < self.end {
+            *self = Self::default();
+        }
+        for message in log[self.end..].iter().filter_map(|record| record.message().ok()?) {
+            let ExtendedMessage { key: Some(key), payload, .. } = message else { continue };
+            match payload {
+                Some(value) => self.rows.insert(key, value),
+                None => self.rows.remove(&key),
+            };
+        }
+        self.end = log.len();
+        &self.rows
     }
-    rows
 }
 
 /// Checks that a committed entry of a task's log was written by the task of the entry's epoch.

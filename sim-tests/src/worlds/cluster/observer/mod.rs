@@ -265,6 +265,16 @@ impl ClusterObserver {
         state.timeline.record(Lane::Clients, EventCategory::Client, None, || event.to_owned());
     }
 
+    /// Shows a client's observation, if the run is logged. It is not part of the run's hash.
+    pub(super) fn describe_client(&self, text: impl FnOnce() -> String) {
+        let mut state = self.lock();
+        if state.timeline.is_enabled() || state.event_log.prints_changes() {
+            let text = text();
+            state.event_log.print_client(|| text.clone());
+            state.timeline.record(Lane::Clients, EventCategory::Client, None, || text);
+        }
+    }
+
     /// Records a client's observation of a partition. Only `event` is part of the run's hash.
     pub(super) fn log_client_in(&self, topic: &TopicName, number: u32, event: &str) {
         let mut state = self.lock();

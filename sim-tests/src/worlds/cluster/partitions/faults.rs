@@ -179,6 +179,9 @@ impl World {
             }
             FaultKind::Scrub => self.scrub(),
             FaultKind::Wipe { node, down_ms } => self.wipe(node % count, ms(down_ms))?,
+            FaultKind::Lead { topic, node } if self.plan.tasks.is_some() => {
+                self.move_task(topic, node % count)?;
+            }
             FaultKind::Lead { topic, node } => {
                 self.move_leader(self.partition_of(topic).id, node % count)?;
             }
@@ -226,7 +229,7 @@ impl World {
     }
 
     /// Elects an ISR member whatever its log end, as the controller does if no other one responds.
-    fn move_leader(&mut self, id: PartitionId, machine: usize) -> Option<()> {
+    pub(super) fn move_leader(&mut self, id: PartitionId, machine: usize) -> Option<()> {
         let view = self.metadata.view();
         let partition = view.partitions.get(&id)?;
         let disk = self.nodes[machine].id;

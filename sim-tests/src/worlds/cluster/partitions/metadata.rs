@@ -90,7 +90,7 @@ impl MetadataLog {
         RaftStatus { voters: self.voters.clone(), ..RaftStatus::default() }
     }
 
-    fn append(&mut self, change: Change) {
+    pub(super) fn append(&mut self, change: Change) {
         let mut view = View::clone(&self.view());
         view.apply(view.version.next(), &change);
         self.entries.push((change, Arc::new(view)));

@@ -14,12 +14,14 @@ mod metadata;
 mod network;
 mod node;
 mod plan;
+mod tasks;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use sprawl_core::broker::request::Response;
 use sprawl_core::ids::RequestId;
+use tokio::sync::oneshot;
 
 use archive::ArchiveModel;
 use clients::{Clients, Operation};
@@ -29,6 +31,8 @@ use network::Network;
 use node::{Node, NodeInput};
 use plan::FaultKind;
 pub(crate) use plan::{CONDITIONS, NODES_MIN, PartitionsPlan};
+use tasks::{Executor, TaskRequests};
+pub(crate) use tasks::{TASK_PARTS, TaskWorld};
 
 use super::Outcome;
 use super::aimed::Strike;
@@ -74,6 +78,8 @@ enum Event {
     Strike(Strike),
     Recover(Recovery),
     Inspect,
+    /// The sleep of a client of a task world ends.
+    Alarm(oneshot::Sender<()>),
 }
 
 /// One process of a machine.
@@ -96,6 +102,9 @@ struct World {
     metadata: MetadataLog,
     archive: ArchiveModel,
     clients: Clients,
+    /// The clients of a task world, until they have made their final checks.
+    workload: Option<Executor>,
+    task_requests: TaskRequests,
     damage: Vec<Damage>,
     is_healed: bool,
     observer: ClusterObserver,
@@ -123,6 +132,8 @@ impl World {
             metadata: MetadataLog::bootstrap(&plan, &nodes, &findings),
             archive: ArchiveModel::new(plan.archive.is_some(), findings.clone()),
             clients: Clients::new(&plan),
+            workload: None,
+            task_requests: TaskRequests::default(),
             damage: Vec::new(),
             is_healed: false,
             replicas: ReplicaChecker::new(findings.clone(), observer.clone()),
@@ -141,8 +152,12 @@ impl World {
             self.nodes[machine].applied = self.metadata.len();
             self.start(machine);
         }
-        for event in [Event::RaftHeartbeat, Event::ClientTurn, Event::Inspect] {
-            self.schedule(Duration::ZERO, event);
+        self.schedule(Duration::ZERO, Event::RaftHeartbeat);
+        if let Some(tasks) = self.plan.tasks.clone() {
+            self.start_workload(tasks);
+        } else {
+            self.schedule(Duration::ZERO, Event::ClientTurn);
+            self.schedule(Duration::ZERO, Event::Inspect);
         }
         for fault in self.plan.faults.clone() {
             self.schedule(Duration::from_millis(fault.at_ms), Event::Fault(fault.what));
@@ -151,7 +166,7 @@ impl World {
         let last_fault_ms = self.plan.faults.iter().map(|fault| fault.at_ms).max().unwrap_or(0);
         self.advance(Duration::from_millis(self.plan.chaos_ms.max(last_fault_ms)))?;
         self.heal();
-        self.final_checks()
+        if self.plan.tasks.is_some() { self.finish_workload() } else { self.final_checks() }
     }
 
     fn next_number(&mut self) -> u64 {
@@ -182,6 +197,7 @@ impl World {
             } else if let Some((_, event)) = self.events.pop_first() {
                 self.handle(*event);
             }
+            self.poll_workload();
             for strike in self.observer.take_strikes() {
                 self.schedule(Duration::from_millis(strike.fault.after_ms), Event::Strike(strike));
             }
@@ -196,7 +212,11 @@ impl World {
             Event::RaftHeartbeat => self.on_raft_heartbeat(),
             Event::ClientTurn => self.on_client_turn(),
             Event::Send(operation) => self.send_request(operation),
+            Event::Response(id, response) if self.plan.tasks.is_some() => {
+                self.route_response(id, response);
+            }
             Event::Response(id, response) => self.on_response(id, response),
+            Event::Alarm(sleeper) => _ = sleeper.send(()),
             Event::Fault(fault) => self.inject(&fault),
             Event::Strike(strike) => self.strike(&strike),
             Event::Recover(recovery) => self.recover(recovery),

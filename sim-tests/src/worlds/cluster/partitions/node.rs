@@ -1,4 +1,4 @@
-//! A node: its disk, its two state machines, and the code that performs their effects.
+//! A node: its disk, its state machines, and the code that performs their effects.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -19,12 +19,14 @@ use sprawl_core::cluster::metadata::{CAPACITY_NORMAL, FEATURE_LEVEL, Registratio
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{Boot, DiskId, EntryIndex, PartitionId, ReadId, RequestId, ShardId};
 use sprawl_core::state_machine::Machine;
+use sprawl_core::tasks::TaskInput;
 use sprawl_core::time::{Now, Time, WallTime};
 use sprawl_io::storage::{Batch, Disk as _, ReadError, ReadRange, Storage as _};
 use sprawl_io::trace::Trace;
 
 use super::archive::ArchiveRequest;
 use super::faults::Recovery;
+use super::tasks::TaskProcess;
 use super::{Address, Event, World};
 use crate::env::disk::{SimDisk, SimStorage};
 use crate::event_log::MachineStatus;
@@ -59,7 +61,8 @@ pub(super) struct Process {
     control: Control,
     pub(super) shard: Shard,
     pub(super) storage: SimStorage,
-    trace: NodeTrace,
+    pub(super) tasks: TaskProcess,
+    pub(super) trace: NodeTrace,
     started: Duration,
     /// The view that the shard has.
     pub(super) view: Arc<View>,
@@ -80,6 +83,7 @@ pub(super) struct Process {
 pub(super) enum NodeInput {
     Shard(ShardInput),
     Control(ControlInput),
+    Task(TaskInput),
     /// The leader of the metadata log has committed `count` changes.
     Metadata {
         count: usize,
@@ -204,11 +208,13 @@ impl World {
             origin,
             newest: WallTime(0),
         });
+        let tasks = TaskProcess::new(node.id, self.plan.tasks.as_ref());
         let raft = self.metadata.leaderless_status();
         self.nodes[machine].process = Some(Process {
             control,
             shard,
             storage,
+            tasks,
             trace: self.observer.for_machine(machine),
             started: self.now,
             view: Arc::default(),
@@ -251,6 +257,7 @@ impl World {
             }
         }
         self.disconnect_clients(machine);
+        self.task_requests.disconnect(machine);
         let down = if self.is_healed { down.min(RESTART_DELAY) } else { down };
         self.schedule(down, Event::Recover(Recovery::Start(machine)));
         Some(())
@@ -268,6 +275,7 @@ impl World {
         match input {
             NodeInput::Shard(input) => self.step_shard(machine, input),
             NodeInput::Control(input) => self.step_control(machine, input),
+            NodeInput::Task(input) => self.step_tasks(machine, input),
             NodeInput::Metadata { count, status } => self.apply_metadata(machine, count, status),
             NodeInput::Call { id, caller, from, request } => {
                 process.callers.insert(id, caller);
@@ -309,8 +317,13 @@ impl World {
         if self.process(machine).shard.wakeup().is_some_and(|at| at <= since_start) {
             self.step_shard(machine, ShardInput::Woke);
         }
+        if self.process(machine).tasks.host.wakeup().is_some_and(|at| at <= since_start) {
+            self.step_tasks(machine, TaskInput::Woke);
+        }
         let process = self.process(machine);
-        let next = process.control.wakeup().into_iter().chain(process.shard.wakeup()).min();
+        let timers =
+            [process.control.wakeup(), process.shard.wakeup(), process.tasks.host.wakeup()];
+        let next = timers.into_iter().flatten().min();
         process.wake_at = next.map(|at| now + at.since(since_start).max(TIMER_RESOLUTION));
     }
 
@@ -325,6 +338,9 @@ impl World {
     fn step_shard(&mut self, machine: usize, input: ShardInput) {
         let now = self.now;
         let process = self.process(machine);
+        if let ShardInput::Timed(clock) = &input {
+            process.tasks.host.set_clock(*clock);
+        }
         if let ShardInput::Viewed(view) = &input {
             process.view = view.clone();
         }
@@ -359,7 +375,8 @@ impl World {
                     self.transmit(machine, to, NodeInput::Control(heard));
                 }
             }
-            ControlEffect::Reply { id, .. } => {
+            ControlEffect::Reply { id, response } => {
+                self.task_requests.on_control_response(id, response);
                 if let Some((request, down)) = self.process(machine).shutdown
                     && request == id
                 {
@@ -425,8 +442,14 @@ impl World {
                 let input = ControlInput::Reported { from: ShardId(0), report };
                 self.post(machine, Duration::ZERO, NodeInput::Control(input));
             }
-            ShardEffect::Seek { .. } | ShardEffect::Task(_) => {
-                panic!("no client of this world causes the effect {effect:?}")
+            ShardEffect::Task(message) => {
+                let input = TaskInput::Received { from: ShardId(0), message };
+                self.post(machine, Duration::ZERO, NodeInput::Task(input));
+            }
+            ShardEffect::Seek { read, partition, at, first, below } => {
+                let storage = &self.process(machine).storage;
+                let result = read_now(storage.seek(partition, at, first, below));
+                self.use_disk(machine, NodeInput::Shard(ShardInput::Sought { read, result }));
             }
         }
     }
@@ -472,7 +495,7 @@ impl World {
 }
 
 /// Passes an input to a state machine, under the eyes of the checkers, and returns its effects.
-fn step<M: Machine>(
+pub(super) fn step<M: Machine>(
     now: Now,
     machine: &mut M,
     input: M::Input,

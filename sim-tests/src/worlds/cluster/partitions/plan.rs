@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use sprawl_core::ids::TopicName;
 
+use super::tasks::TaskPlan;
 use crate::coverage::marks::PARTITION_MARKS;
 use crate::plan::{ShrinkableParts, SimRng, check_version};
 use crate::worlds::cluster::aimed::AimedFault;
@@ -51,6 +52,9 @@ pub(crate) struct PartitionsPlan {
     pub(crate) faults: Vec<Fault>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) aimed: Vec<AimedFault>,
+    /// The workload of a task world, which replaces the topics and their clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tasks: Option<TaskPlan>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -194,6 +198,7 @@ impl PartitionsPlan {
             chaos_ms: CHAOS_MS,
             faults: Vec::new(),
             aimed: Vec::new(),
+            tasks: None,
         };
         if rng.percent(40) {
             plan.limits = SmallLimits::of_seed(seed, nodes as u64);
@@ -212,7 +217,9 @@ impl PartitionsPlan {
         if !(NODES_MIN..=NODES_MAX).contains(&self.nodes) {
             return Err(format!("nodes must be from {NODES_MIN} to {NODES_MAX}"));
         }
-        if self.topics.is_empty() {
+        if let Some(tasks) = &self.tasks {
+            tasks.validate(self)?;
+        } else if self.topics.is_empty() {
             return Err("topics must list at least one topic".to_owned());
         }
         if self.topics.iter().any(|it| !(REPLICAS_MIN..=REPLICAS_MAX).contains(&it.replication)) {
