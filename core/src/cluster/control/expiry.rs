@@ -7,6 +7,7 @@ use super::Control;
 use crate::cluster::event::ControlEffect;
 use crate::cluster::metadata::Change;
 use crate::ids::SubscriptionId;
+use crate::small_limits::Limit;
 use crate::time::Now;
 
 /// The maximum interval between sweeps for expired subscriptions.
@@ -77,7 +78,7 @@ impl Control {
                 used.push(id.clone());
             }
         }
-        for part in used.chunks(USES_PER_CHANGE_MAX) {
+        for part in used.chunks(Limit::ExpiryUses.get(USES_PER_CHANGE_MAX)) {
             let subscriptions = part.to_vec();
             effects.push(ControlEffect::Propose(Change::Used { subscriptions, at }));
         }

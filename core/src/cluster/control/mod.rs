@@ -166,8 +166,11 @@ impl Control {
     /// Switches to a newer view, which results from one change or from a snapshot.
     fn set_view(&mut self, view: Arc<View>, now: Now, effects: &mut Vec<ControlEffect>) {
         assert!(view.version >= self.view.version, "the metadata version must not decrease");
+        // Most changes concern partitions, and must not cost a pass over the nodes.
+        if !view.nodes.ptr_eq(&self.view.nodes) {
+            self.controller.on_view(&view, now);
+        }
         self.view = view.clone();
-        self.controller.on_view(&self.view, now);
         self.halt_if_superseded(effects);
         self.try_start(now, effects);
         let waits = is_registered(&view, &self.registration) && !self.registered();

@@ -148,7 +148,7 @@ impl Controller {
         self.is_voter = votes;
     }
 
-    /// Handles a new metadata view.
+    /// Handles a metadata view in which the nodes may have changed.
     pub(super) fn on_view(&mut self, view: &View, now: Now) {
         self.update_voter_role(view, now);
         self.sessions.sync_with_view(view, now);

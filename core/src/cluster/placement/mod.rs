@@ -176,6 +176,10 @@ impl Candidates {
     /// rules as `choose`.
     pub fn choose_beside(&mut self, key: u64, owners: &[DiskId], count: usize) -> Vec<DiskId> {
         let count = count.min(OWNERS_MAX).min(self.nodes.len());
+        // Failover asks this for every partition that it checks, and most need no replica.
+        if count == 0 {
+            return Vec::new();
+        }
         let total = self.held + count as u64;
         let ranks: Vec<_> = self.nodes.iter().map(|node| rank::rank(key, node)).collect();
         let owning: Vec<_> = self.nodes.iter().filter(|node| owners.contains(&node.disk)).collect();

@@ -1,6 +1,6 @@
 //! Plans replica moves after nodes join or leave: as few as are needed to restore the balance.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Candidate, Candidates, WeightedLoad, rank};
 use crate::ids::{DiskId, PartitionId};
@@ -23,6 +23,11 @@ struct MovePlanner<'a> {
     held: BTreeMap<DiskId, BTreeMap<PartitionId, u64>>,
     owners: BTreeMap<PartitionId, Vec<DiskId>>,
     moves: Vec<Move>,
+    moved: BTreeSet<PartitionId>,
+    /// The partitions that may move from a node into a zone, and those that may move from one node
+    /// to another, best first. Only a partition's own move changes that, so each list is made once.
+    by_zone: BTreeMap<(DiskId, &'a str), Vec<(PartitionId, u64)>>,
+    by_target: BTreeMap<(DiskId, DiskId), VecDeque<PartitionId>>,
     /// Whether a partition may be moved.
     is_movable: &'a dyn Fn(PartitionId) -> bool,
     limit: usize,
@@ -52,7 +57,17 @@ pub fn moves(
         }
     }
     let owners = owners.iter().map(|(partition, _, disks)| (*partition, disks.clone())).collect();
-    let mut plan = MovePlanner { nodes, held, owners, moves: Vec::new(), is_movable, limit };
+    let mut plan = MovePlanner {
+        nodes,
+        held,
+        owners,
+        moves: Vec::new(),
+        moved: BTreeSet::new(),
+        by_zone: BTreeMap::new(),
+        by_target: BTreeMap::new(),
+        is_movable,
+        limit,
+    };
     if !plan.nodes.is_empty() {
         plan.evacuate();
         if !is_planted("crowded-zones-stay") {
@@ -87,16 +102,22 @@ impl MovePlanner<'_> {
     /// Moves replicas of a partition that share a zone to zones with fewer of its replicas.
     fn spread_zones(&mut self) {
         let partitions: Vec<PartitionId> = self.owners.keys().copied().collect();
+        let mut zones: Vec<&Candidate> = self.nodes.values().copied().collect();
+        zones.sort_by(|one, other| one.zone.cmp(&other.zone));
+        zones.dedup_by(|one, other| one.zone == other.zone);
+        if zones.len() < 2 {
+            return;
+        }
         for partition in partitions {
-            if let Some(next) = self.next_spread(partition) {
+            if let Some(next) = self.next_spread(partition, &zones) {
                 self.add_move(next);
             }
         }
     }
 
     /// Returns a move from the partition's most crowded zone to the least loaded node of a zone
-    /// with fewer replicas.
-    fn next_spread(&self, partition: PartitionId) -> Option<Move> {
+    /// with fewer replicas. `zones` has one node of each zone.
+    fn next_spread(&self, partition: PartitionId, zones: &[&Candidate]) -> Option<Move> {
         if self.moves.len() >= self.limit || self.is_fixed(partition) {
             return None;
         }
@@ -108,11 +129,14 @@ impl MovePlanner<'_> {
                 .then(self.load(a.disk).compare(&self.load(b.disk)))
         })?;
         let zone_replicas = |node: &Candidate| self.zone_replicas(partition, from.disk, node);
-        if zone_replicas(from) == 0 {
+        // With fewer zones than replicas, every partition is crowded. That must not cost each one a
+        // pass over the nodes.
+        let crowding = zone_replicas(from);
+        if crowding == 0 || zones.iter().all(|node| zone_replicas(node) >= crowding) {
             return None;
         }
         let targets = self.nodes.values().filter(|node| self.fits(partition, from.disk, node));
-        let targets = targets.filter(|node| zone_replicas(node) < zone_replicas(from));
+        let targets = targets.filter(|node| zone_replicas(node) < crowding);
         let to = targets.min_by(|a, b| {
             let load = self.load(a.disk).compare(&self.load(b.disk));
             zone_replicas(a).cmp(&zone_replicas(b)).then(load)
@@ -122,7 +146,7 @@ impl MovePlanner<'_> {
 
     /// Returns whether a partition is not movable or already has a planned move.
     fn is_fixed(&self, partition: PartitionId) -> bool {
-        !(self.is_movable)(partition) || self.moves.iter().any(|done| done.partition == partition)
+        !(self.is_movable)(partition) || self.moved.contains(&partition)
     }
 
     /// Moves replicas from the most to the least loaded nodes until no move improves the balance.
@@ -133,13 +157,12 @@ impl MovePlanner<'_> {
         }
     }
 
-    fn next_balancing_move(&self) -> Option<Move> {
-        let mut targets: Vec<DiskId> = self.nodes.keys().copied().collect();
-        targets.sort_by(|a, b| self.load(*a).compare(&self.load(*b)).then(a.cmp(b)));
-        let sources: Vec<DiskId> = targets.iter().rev().copied().collect();
-        for &to in &targets {
-            for &from in &sources {
-                if from == to || !self.load(from).may_give_to(&self.load(to)) {
+    fn next_balancing_move(&mut self) -> Option<Move> {
+        let mut loads: Vec<_> = self.nodes.keys().map(|disk| (*disk, self.load(*disk))).collect();
+        loads.sort_by(|(a, one), (b, other)| one.compare(other).then(a.cmp(b)));
+        for &(to, target_load) in &loads {
+            for &(from, source_load) in loads.iter().rev() {
+                if from == to || !source_load.may_give_to(&target_load) {
                     break;
                 }
                 if let Some(found) = self.best_move(from, to) {
@@ -152,15 +175,41 @@ impl MovePlanner<'_> {
 
     /// Chooses a replica to move from node `from` to node `to`: of those that may move, the one
     /// whose partition gives `to` the best rendezvous rank.
-    fn best_move(&self, from: DiskId, to: DiskId) -> Option<Move> {
+    fn best_move(&mut self, from: DiskId, to: DiskId) -> Option<Move> {
+        if !self.by_target.contains_key(&(from, to)) {
+            self.rank_partitions(from, to);
+        }
+        let ranked = self.by_target.get_mut(&(from, to))?;
+        while let Some(partition) = ranked.pop_front() {
+            if !self.moved.contains(&partition) {
+                return Some(Move { partition, from, to });
+            }
+        }
+        None
+    }
+
+    fn rank_partitions(&mut self, from: DiskId, to: DiskId) {
         let node = self.nodes[&to];
-        let fitting = self.held[&from].iter().filter(|&(&partition, _)| {
-            let better = self.zone_replicas(partition, from, node)
-                <= self.zone_replicas(partition, from, self.nodes[&from]);
-            better && self.fits(partition, from, node) && !self.is_fixed(partition)
+        let route = (from, node.zone.as_str());
+        let movable =
+            self.by_zone.remove(&route).unwrap_or_else(|| self.movable_into_zone(from, node));
+        let fitting = movable.iter().filter(|(partition, _)| self.fits(*partition, from, node));
+        let mut ranked: Vec<_> =
+            fitting.map(|&(partition, key)| (rank::rank(key, node), partition)).collect();
+        ranked.sort_by(|(one, _), (other, _)| one.compare(other));
+        self.by_target.insert((from, to), ranked.into_iter().map(|(_, id)| id).collect());
+        self.by_zone.insert(route, movable);
+    }
+
+    /// Returns the movable partitions of `from` that would not crowd the zone of `node`, with their
+    /// keys.
+    fn movable_into_zone(&self, from: DiskId, node: &Candidate) -> Vec<(PartitionId, u64)> {
+        let held = self.held[&from].iter().map(|(partition, key)| (*partition, *key));
+        let movable = held.filter(|&(partition, _)| {
+            let crowding = |node: &Candidate| self.zone_replicas(partition, from, node);
+            crowding(node) <= crowding(self.nodes[&from]) && !self.is_fixed(partition)
         });
-        let ranked = fitting.min_by(|a, b| rank::rank(*a.1, node).compare(&rank::rank(*b.1, node)));
-        ranked.map(|(&partition, _)| Move { partition, from, to })
+        movable.collect()
     }
 
     fn fits(&self, partition: PartitionId, from: DiskId, node: &Candidate) -> bool {
@@ -190,6 +239,7 @@ impl MovePlanner<'_> {
         self.held.entry(to).or_default().insert(partition, key);
         let owners = self.owners.get_mut(&partition).expect("the partition has replicas");
         owners.iter_mut().filter(|owner| **owner == from).for_each(|owner| *owner = to);
+        self.moved.insert(partition);
         self.moves.push(next);
     }
 }

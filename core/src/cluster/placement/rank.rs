@@ -1,5 +1,6 @@
 //! The rank of a node for a key in weighted rendezvous hashing.
 
+use std::cell::OnceCell;
 use std::cmp::Ordering;
 
 use super::Candidate;
@@ -7,12 +8,15 @@ use crate::ids::DiskId;
 
 /// The number of fractional bits in a fixed-point logarithm.
 const FRACTION_BITS: u32 = 32;
+/// Hashes that differ by this much differ by at least 256 units of distance, far beyond rounding.
+const CLEAR_DIFFERENCE: u64 = 1 << 40;
 
 /// A node's rank for a key. The lowest rank is preferred.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Rank {
+    hash: u64,
     /// −log₂ of the hash as a fraction of its range, in units of 2⁻³².
-    distance: u64,
+    distance: OnceCell<u64>,
     weight: u32,
     disk: DiskId,
 }
@@ -20,9 +24,17 @@ pub(super) struct Rank {
 impl Rank {
     /// Compares `distance / weight` by cross-multiplying. Ties go to the lower disk id.
     pub(super) fn compare(&self, other: &Self) -> Ordering {
-        let mine = u128::from(self.distance) * u128::from(other.weight);
-        let others = u128::from(other.distance) * u128::from(self.weight);
+        // The logarithm is most of the cost of a placement, and keeps the order of the hashes.
+        if self.weight == other.weight && self.hash.abs_diff(other.hash) >= CLEAR_DIFFERENCE {
+            return other.hash.cmp(&self.hash);
+        }
+        let mine = u128::from(self.distance()) * u128::from(other.weight);
+        let others = u128::from(other.distance()) * u128::from(self.weight);
         mine.cmp(&others).then(self.disk.cmp(&other.disk))
+    }
+
+    fn distance(&self) -> u64 {
+        *self.distance.get_or_init(|| distance(self.hash))
     }
 }
 
@@ -30,7 +42,7 @@ impl Rank {
 pub(super) fn rank(key: u64, node: &Candidate) -> Rank {
     let disk = node.disk.0 ^ crate::zoo::node_salt_if_planted("placement-unordered");
     let hash = mix(key ^ mix(disk as u64 ^ mix((disk >> 64) as u64)));
-    Rank { distance: distance(hash), weight: node.weight.max(1), disk: node.disk }
+    Rank { hash, distance: OnceCell::new(), weight: node.weight.max(1), disk: node.disk }
 }
 
 /// A bijective mixer in which each input bit flips about half of the output bits: the finalizer of
@@ -72,6 +84,14 @@ mod tests {
         let three = (64 << FRACTION_BITS) - distance(3);
         assert_eq!(three, 6_807_362_105);
         assert!(distance(u64::MAX) <= 1);
+    }
+
+    #[test]
+    fn clearly_greater_hash_has_the_smaller_distance() {
+        for hash in (0..10_000).map(mix).chain([0, u64::MAX]) {
+            let hash = hash.max(CLEAR_DIFFERENCE);
+            assert!(distance(hash) < distance(hash - CLEAR_DIFFERENCE), "{hash}");
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! a chain: one partition from the first node to a second, another from the second to a third, so
 //! that the nodes in between keep their count. A breadth-first search finds the shortest chain.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::balance::MOVES_MAX;
 use super::election::{Elector, Preference};
@@ -104,12 +104,24 @@ impl<'a> LeaderBalancer<'a> {
         let mut sources: Vec<_> = self.loads.iter().map(|(disk, load)| (*disk, *load)).collect();
         sources.retain(|(_, source_load)| source_load.may_give_to(&least));
         sources.sort_by(|(a, one), (b, other)| other.compare(one).then(a.cmp(b)));
-        sources.into_iter().find_map(|(from, source_load)| self.shortest_chain(from, source_load))
+        let mut dead_ends = BTreeSet::new();
+        sources.into_iter().find_map(|(from, load)| self.shortest_chain(from, load, &mut dead_ends))
     }
 
     /// Returns the shortest chain of transfers from `first` to a less loaded node. Ties go to the
     /// least loaded destination.
-    fn shortest_chain(&self, first: DiskId, source_load: WeightedLoad) -> Option<Vec<Transfer>> {
+    ///
+    /// `dead_ends` has the nodes that searches from more loaded nodes reached in vain. A search
+    /// from one of them would fail too, after another pass over all partitions.
+    fn shortest_chain(
+        &self,
+        first: DiskId,
+        source_load: WeightedLoad,
+        dead_ends: &mut BTreeSet<DiskId>,
+    ) -> Option<Vec<Transfer>> {
+        if dead_ends.contains(&first) {
+            return None;
+        }
         let (mut predecessors, mut reached) = (BTreeMap::new(), vec![first]);
         while !reached.is_empty() {
             let mut next = Vec::new();
@@ -131,6 +143,7 @@ impl<'a> LeaderBalancer<'a> {
             }
             reached = next;
         }
+        dead_ends.extend(predecessors.into_keys());
         None
     }
 

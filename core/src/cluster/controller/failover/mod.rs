@@ -113,6 +113,8 @@ struct SlowReport {
 pub struct Failover {
     /// Nodes that are to be declared failed.
     failing: BTreeSet<(DiskId, Boot)>,
+    /// The failing nodes whose partitions are already in `to_check`.
+    scanned: BTreeSet<DiskId>,
     /// Partitions to check.
     to_check: BTreeSet<PartitionId>,
     /// Unhealthy partitions, which are checked again at `recheck_at`.
@@ -231,13 +233,15 @@ impl Failover {
             self.recheck_at = now + RETRY_INTERVAL;
             self.to_check.append(&mut self.unhealthy);
         }
+        // Each node's response gets here, so nothing above may visit all affected partitions.
+        let is_waiting = |round: &QueryRound| !round.awaited.is_empty() && round.deadline > now;
+        if self.round.as_ref().is_some_and(is_waiting) {
+            return;
+        }
         self.elected.retain(|_, at| now.since(*at) < SLOW_ELECTION_INTERVAL);
         self.pending.retain(|_, (_, retry)| *retry > now);
         let after = self.view_after_failures(view, time);
         match self.round.take() {
-            Some(round) if !round.awaited.is_empty() && round.deadline > now => {
-                self.round = Some(round);
-            }
             Some(round) => {
                 let is_complete = round.awaited.is_empty();
                 self.timeouts = if is_complete { 0 } else { self.timeouts.saturating_add(1) };
@@ -309,7 +313,9 @@ impl Failover {
         for (disk, boot) in failing {
             if view.nodes.get(&disk).is_some_and(|node| node.boot == boot && node.down.is_none()) {
                 self.failing.insert((disk, boot));
-                self.to_check.extend(view.held_by(disk).map(|partition| partition.id));
+                if self.scanned.insert(disk) {
+                    self.to_check.extend(view.held_by(disk).map(|partition| partition.id));
+                }
             }
         }
     }
@@ -477,6 +483,7 @@ impl Failover {
         out: &mut Vec<FailoverAction>,
     ) {
         self.drop_stale_reports(view);
+        self.scanned.clear();
         if self.to_check.is_empty() && self.failing.is_empty() {
             return;
         }
