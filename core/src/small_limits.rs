@@ -222,6 +222,117 @@ pub enum Limit {
     TransactionalIds,
     /// Keys that one scan of archived segments follows.
     CompactionKeys,
+    /// Bytes of delayed messages that one trim carries.
+    #[doc(hidden)]
+    CarriedBytes,
+    /// Delayed messages in one read for a trim.
+    #[doc(hidden)]
+    CarryReadMessages,
+    /// Cached entries that are searched for the oldest message.
+    #[doc(hidden)]
+    OldestScan,
+    /// Size of a run of published messages that become one pack.
+    #[doc(hidden)]
+    PackRunBytes,
+    /// Size from which a pack is compressed.
+    #[doc(hidden)]
+    CompressedPackBytes,
+    /// Unlisted message ids from which a list of them is due.
+    #[doc(hidden)]
+    IdListIds,
+    /// New archived segments from which they are compacted.
+    #[doc(hidden)]
+    UncompactedSegments,
+    /// Size from which a compaction needs the permit of a large one.
+    #[doc(hidden)]
+    LargeRoundBytes,
+    /// Messages from which an archived table is compacted as a large one.
+    #[doc(hidden)]
+    LargeTableMessages,
+    /// Size of the second request of a repair.
+    #[doc(hidden)]
+    RepairRequestBytes,
+    /// Purges per partition that wait for their commit.
+    #[doc(hidden)]
+    WaitingTrims,
+    /// Bytes in one read of a backup, or in one write of a restore.
+    #[doc(hidden)]
+    BackupPieceBytes,
+    /// Size of a chunk of a backup.
+    #[doc(hidden)]
+    BackupChunkBytes,
+    /// Size from which the next backup keeps the last chunk.
+    #[doc(hidden)]
+    BackupKeptChunkBytes,
+    /// Size up to which a partition's state is in the manifest of a backup.
+    #[doc(hidden)]
+    BackupInlineBytes,
+    /// Messages in one read of a mirror or a failback.
+    #[doc(hidden)]
+    MirrorPage,
+    /// Bytes of keys that the sweep of a source collects at a time.
+    #[doc(hidden)]
+    SweptKeyBytes,
+    /// Bytes of keys in one commit of the sweep of a source.
+    #[doc(hidden)]
+    TombstoneBytes,
+    /// Imports of committed offsets in flight.
+    #[doc(hidden)]
+    OffsetImports,
+    /// Rows in one step of a sweep of offsets, transactional ids or MQTT state.
+    #[doc(hidden)]
+    SweepRows,
+    /// Rows in one step of the replacement of a job.
+    #[doc(hidden)]
+    ReplacementRows,
+    /// Rows in one step of the search for the earliest open window.
+    #[doc(hidden)]
+    WindowScanRows,
+    /// Offsets in one read of an MQTT session's backlog.
+    #[doc(hidden)]
+    MqttReadSpan,
+    /// Blocks of marks in one page of an MQTT session's backlog.
+    #[doc(hidden)]
+    MqttListedBlocks,
+    /// Filters of a node's MQTT clients from which they are merged.
+    #[doc(hidden)]
+    MqttInterestFilters,
+    /// Size of a page of retained messages.
+    #[doc(hidden)]
+    RetainedPageBytes,
+    /// Uses of subscriptions in one metadata change.
+    #[doc(hidden)]
+    ExpiryUses,
+    /// Bytes in one read of the scrubber.
+    #[doc(hidden)]
+    ScrubBytes,
+    /// Size from which a frame for a peer is written without a copy.
+    #[doc(hidden)]
+    PeerLargeFrameBytes,
+    /// Size from which a frame for a peer is compressed.
+    #[doc(hidden)]
+    PeerCompressedBytes,
+    /// Index rows in one round of the segment store's cleaner.
+    #[doc(hidden)]
+    CleanerRows,
+    /// Frames of the segment store from which its index is flushed.
+    #[doc(hidden)]
+    UnflushedFrames,
+    /// Index rows that the segment store removes at a time.
+    #[doc(hidden)]
+    RemovedRows,
+    /// Extents that a read of the segment store plans at a time.
+    #[doc(hidden)]
+    PlannedExtents,
+    /// Bytes of neighbouring extents that are read together.
+    #[doc(hidden)]
+    ReadSpanBytes,
+    /// Size up to which neighbouring entries share an extent.
+    #[doc(hidden)]
+    ExtentBytes,
+    /// Extents in one row of the segment store's index.
+    #[doc(hidden)]
+    RowExtents,
 }
 
 impl Limit {

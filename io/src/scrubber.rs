@@ -10,6 +10,7 @@ use std::time::Duration;
 use sprawl_core::broker::log::{Record, is_intact_checkpoint};
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{EntryIndex, PartitionId};
+use sprawl_core::small_limits::Limit;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -195,12 +196,17 @@ impl<S: Storage> Task<S> {
         from: EntryIndex,
     ) -> Result<(EntryIndex, usize), ReadFailure> {
         let failure = |reason| ReadFailure { partition, index: from, reason };
-        let records = match scan::read(&self.storage, partition, from, READ_BYTES).await {
-            Ok(records) => records,
-            Err(ReadError::Unreadable(ReadFailure { reason, .. }) | ReadError::Failed(reason)) => {
-                return Err(failure(reason));
-            }
-        };
+        let records =
+            match scan::read(&self.storage, partition, from, Limit::ScrubBytes.get(READ_BYTES))
+                .await
+            {
+                Ok(records) => records,
+                Err(
+                    ReadError::Unreadable(ReadFailure { reason, .. }) | ReadError::Failed(reason),
+                ) => {
+                    return Err(failure(reason));
+                }
+            };
         let count =
             (from.0..).zip(&records).take_while(|(at, it)| it.header().index.0 == *at).count();
         if count == 0 {

@@ -16,6 +16,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use sprawl_core::checksum::crc32c;
+use sprawl_core::small_limits::Limit;
 
 use super::Lane;
 #[cfg(not(no_compat))]
@@ -157,7 +158,7 @@ impl FrameCompressor {
     /// Compresses a frame's body. Returns `None` if it is short, or shrinks by an eighth or less.
     pub fn pack(&mut self, frame: &Frame) -> Option<Bytes> {
         let length = frame.body.len();
-        if length < COMPRESS_BYTES_MIN {
+        if length < Limit::PeerCompressedBytes.get(COMPRESS_BYTES_MIN) {
             return None;
         }
         let mut packed = vec![0; 4 + zstd_safe::compress_bound(length)];

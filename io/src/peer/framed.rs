@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use sprawl_core::small_limits::Limit;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 
@@ -217,7 +218,7 @@ async fn write_batch<W: AsyncWrite + Unpin>(
         let body = compressed.unwrap_or(frame.body);
         counters.bytes_sent.add(HEADER_BYTES + body.len());
         peer.sent.add(HEADER_BYTES + body.len());
-        if body.len() < LARGE_BYTES {
+        if body.len() < Limit::PeerLargeFrameBytes.get(LARGE_BYTES) {
             buffer.extend_from_slice(&body);
         } else {
             counters.writes.add(2);

@@ -11,6 +11,7 @@ use sprawl_core::broker::log::{PartitionImage, Record, Segment};
 use sprawl_core::cluster::metadata::Partition;
 use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::ids::{EntryIndex, PartitionId};
+use sprawl_core::small_limits::Limit;
 use sprawl_io::archive::ArchiveReadError;
 use sprawl_io::archive::backups::pack_entries;
 use sprawl_server_service::ServiceError;
@@ -98,7 +99,9 @@ impl<'a> Copier<'a> {
         image: &PartitionImage,
     ) -> Result<PartitionCopy, Setback> {
         let state = match image.encode() {
-            state if state.len() <= INLINE_STATE_BYTES_MAX => StateCopy::Inline(state),
+            state if state.len() <= Limit::BackupInlineBytes.get(INLINE_STATE_BYTES_MAX) => {
+                StateCopy::Inline(state)
+            }
             state => StateCopy::Object(self.write(state).await?),
         };
         let mut copy =
@@ -168,7 +171,10 @@ impl<'a> Copier<'a> {
         (first, last): (EntryIndex, EntryIndex),
     ) -> Result<Vec<Chunk>, Setback> {
         let mut chunks = self.known().run(partition.id, (first, last));
-        chunks.pop_if(|it| it.segment.log_bytes < SMALL_CHUNK_BYTES && it.segment.last < last);
+        chunks.pop_if(|it| {
+            it.segment.log_bytes < Limit::BackupKeptChunkBytes.get(SMALL_CHUNK_BYTES)
+                && it.segment.last < last
+        });
         let Some(newest) = chunks.last() else { return Ok(chunks) };
         // An unclean election or an unsafe recovery may have replaced the entries. If the last one
         // is the same, so are all before it (rule P2).
@@ -188,11 +194,13 @@ impl<'a> Copier<'a> {
         let (mut entries, mut bytes) = (Vec::<Record>::new(), 0);
         // A chunk never ends inside an atomic batch (rule A1).
         while next <= last
-            && (bytes < CHUNK_BYTES || entries.last().is_some_and(Record::is_continued))
+            && (bytes < Limit::BackupChunkBytes.get(CHUNK_BYTES)
+                || entries.last().is_some_and(Record::is_continued))
         {
             for entry in self.read(partition, (next, last)).await? {
                 (next, bytes) = (entry.header().index.next(), bytes + entry.len());
-                let is_end = bytes >= CHUNK_BYTES && !entry.is_continued();
+                let is_end =
+                    bytes >= Limit::BackupChunkBytes.get(CHUNK_BYTES) && !entry.is_continued();
                 entries.push(entry);
                 if is_end {
                     break;

@@ -10,6 +10,7 @@ use sprawl_core::broker::log::{PartitionImage, Record, TransactionId, move_entry
 use sprawl_core::cluster::metadata::Partition;
 use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::ids::{ChangeIndex, EntryIndex, SubscriptionId};
+use sprawl_core::small_limits::Limit;
 use sprawl_io::archive::backups::unpack_entries;
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::groups::commands::bad_reply;
@@ -138,7 +139,7 @@ impl Work {
             bytes += moved.len();
             entries.push(moved.bytes().clone());
             // A write never ends inside an atomic batch (rule A1).
-            if bytes >= STEP_BYTES && !entry.is_continued() {
+            if bytes >= Limit::BackupPieceBytes.get(STEP_BYTES) && !entry.is_continued() {
                 break;
             }
         }
@@ -148,6 +149,7 @@ impl Work {
 
 fn state_step(state: Bytes, at: u64) -> LoadStep {
     let start = usize::try_from(at).unwrap_or(usize::MAX).min(state.len());
-    let piece = state.slice(start..state.len().min(start + STEP_BYTES));
+    let piece =
+        state.slice(start..state.len().min(start + Limit::BackupPieceBytes.get(STEP_BYTES)));
     LoadStep::State { size: state.len() as u64, at, piece }
 }

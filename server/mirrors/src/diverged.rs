@@ -10,6 +10,7 @@ use sprawl_core::cluster::metadata::{CatalogChange, WriteMode};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, Source, TopicName};
+use sprawl_core::small_limits::Limit;
 use sprawl_server_service::{ServiceError, response};
 use tokio::time::{Instant, sleep};
 
@@ -50,7 +51,7 @@ impl Mirrors {
                 topic,
                 partition,
                 from,
-                count_max: PAGE_MESSAGES_MAX,
+                count_max: Limit::MirrorPage.get(PAGE_MESSAGES_MAX),
                 wait: Duration::ZERO,
             };
             let page = response::fetched(self.service.request(fetch, Duration::ZERO).await)?;

@@ -15,6 +15,7 @@ use sprawl_core::cluster::topic::{Topic, dead_letters};
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
 use sprawl_core::key_order::KeyOrder;
 use sprawl_core::level::{PACKS_LEVEL, SWITCHOVER_LEVEL};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, Page, ServiceError, response};
@@ -278,7 +279,9 @@ impl Mirrors {
         form: Form,
         bytes_max: usize,
     ) -> Option<SourcePage> {
-        let mut page = self.read_at(position, form, PAGE_MESSAGES_MAX, Duration::ZERO).await?;
+        let mut page = self
+            .read_at(position, form, Limit::MirrorPage.get(PAGE_MESSAGES_MAX), Duration::ZERO)
+            .await?;
         let (partition, start) = (page.partition_id, page.start);
         let (mut entries, mut bytes) = (Vec::new(), 0);
         loop {
@@ -297,7 +300,8 @@ impl Mirrors {
             let following = if is_done {
                 None
             } else {
-                self.read_at(&more, form, PAGE_MESSAGES_MAX, Duration::ZERO).await
+                self.read_at(&more, form, Limit::MirrorPage.get(PAGE_MESSAGES_MAX), Duration::ZERO)
+                    .await
             };
             // A page that starts later would hide from the mirror that messages were removed.
             match following.filter(|one| one.partition_id == partition && one.start <= next) {

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use super::entry::Record;
 use crate::broker::status::TierUsage;
 use crate::ids::{EntryIndex, Offset};
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// Maximum number of entries scanned to find the time of the oldest cached message.
@@ -105,7 +106,11 @@ impl EntryCache {
 
     /// Statistics of the cache. `newest` is the time of the latest message.
     pub(crate) fn usage(&self, newest: Option<WallTime>) -> TierUsage {
-        let first = self.records.iter().take(OLDEST_SCAN_MAX).find(|one| one.header().is_message);
+        let first = self
+            .records
+            .iter()
+            .take(Limit::OldestScan.get(OLDEST_SCAN_MAX))
+            .find(|one| one.header().is_message);
         let oldest = first.or(self.records.front()).map(|record| record.header().time);
         TierUsage { messages: self.messages, bytes: self.bytes as u64, oldest, newest }
     }

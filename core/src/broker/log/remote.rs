@@ -420,7 +420,7 @@ fn is_worth_rewriting(segments: &[Segment], is_new: impl Fn(&Segment) -> bool) -
     let new = || segments.iter().filter(|segment| is_new(segment));
     let new_bytes: u64 = new().map(|segment| segment.log_bytes).sum();
     let all_bytes: u64 = segments.iter().map(|segment| segment.log_bytes).sum();
-    2 * new_bytes >= all_bytes || new().count() >= UNCOMPACTED_MAX
+    2 * new_bytes >= all_bytes || new().count() >= Limit::UncompactedSegments.get(UNCOMPACTED_MAX)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use crate::broker::event::ArchiveWork;
 use crate::broker::log::{CompactionOptions, Segment};
 use crate::broker::options::ArchiveOptions;
 use crate::ids::EntryIndex;
+use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 
 /// The longest time for which an evicted segment waits for compaction by key.
@@ -30,7 +31,9 @@ impl ArchiveWork {
         };
         let bytes: u64 = segments.iter().map(|segment| segment.log_bytes).sum();
         let messages: u64 = segments.iter().map(|segment| segment.messages).sum();
-        terms.by_key && (bytes > SMALL_TABLE_BYTES || messages > SMALL_TABLE_MESSAGES)
+        terms.by_key
+            && (bytes > SMALL_TABLE_BYTES
+                || messages > Limit::LargeTableMessages.get(SMALL_TABLE_MESSAGES))
     }
 }
 

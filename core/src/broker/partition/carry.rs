@@ -7,6 +7,7 @@ use super::Partition;
 use crate::broker::context::{Context, ReadPurpose};
 use crate::broker::log::{Body, CARRIED_BYTES_MAX, CacheRead, CarriedMessage, Record};
 use crate::ids::Offset;
+use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
 /// The most messages that one trim carries.
@@ -70,12 +71,20 @@ impl Partition {
             // A purge may have removed some meanwhile.
             let start = self.replica.state.start;
             while trim.unread.pop_front_if(|offset| *offset < start).is_some() {}
-            let Some(&from) = trim.unread.front().filter(|_| trim.bytes < TRIM_BYTES_MAX) else {
+            let Some(&from) = trim
+                .unread
+                .front()
+                .filter(|_| trim.bytes < Limit::CarriedBytes.get(TRIM_BYTES_MAX))
+            else {
                 return self.finish_carrying(ctx);
             };
-            let offsets = trim.unread.iter().zip(from.0..).take(READ_MESSAGES_MAX);
+            let offsets = trim
+                .unread
+                .iter()
+                .zip(from.0..)
+                .take(Limit::CarryReadMessages.get(READ_MESSAGES_MAX));
             let count = offsets.take_while(|(offset, next)| offset.0 == *next).count();
-            match self.replica.read(from, count, TRIM_BYTES_MAX) {
+            match self.replica.read(from, count, Limit::CarriedBytes.get(TRIM_BYTES_MAX)) {
                 CacheRead::Hit(records) => self.collect_carried(&records, ctx),
                 CacheRead::Miss => return self.read(from, count, ReadPurpose::Carry(from), ctx),
             }

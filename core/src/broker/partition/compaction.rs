@@ -243,7 +243,8 @@ impl Partition {
             self.compaction.check_at = Some(at);
             return;
         }
-        let is_large = state.survivors.bytes() + state.time_index.bytes() > SMALL_ROUND_BYTES;
+        let is_large = state.survivors.bytes() + state.time_index.bytes()
+            > Limit::LargeRoundBytes.get(SMALL_ROUND_BYTES);
         let permits = &ctx.resources.compaction_rounds[usize::from(is_large)];
         if Arc::strong_count(permits) > ROUNDS_MAX[usize::from(is_large)] {
             self.compaction.check_at = Some(now + POLL_INTERVAL);

@@ -15,6 +15,7 @@ use crate::broker::request::{ReplyTo, Response};
 use crate::cluster::backups::{CutId, CutPoint, Operation};
 use crate::error::{ReadFailure, Refused};
 use crate::ids::EntryIndex;
+use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::is_planted;
 
@@ -169,7 +170,8 @@ impl Partition {
         }
         let state = held.state.as_ref().ok_or(Refused::NotReady)?;
         let start = usize::try_from(at).unwrap_or(usize::MAX).min(state.len());
-        let piece = state.slice(start..state.len().min(start + PIECE_BYTES));
+        let piece =
+            state.slice(start..state.len().min(start + Limit::BackupPieceBytes.get(PIECE_BYTES)));
         Ok(CutResponse::State { size: state.len() as u64, piece })
     }
 
@@ -185,7 +187,7 @@ impl Partition {
         }
         match ctx.register_read(partition, ReadPurpose::Backup(reply, wanted)) {
             Ok(read) => {
-                let bytes_max = PIECE_BYTES;
+                let bytes_max = Limit::BackupPieceBytes.get(PIECE_BYTES);
                 ctx.effects.push(ShardEffect::Scan { read, partition, from, bytes_max });
             }
             Err(_) => ctx.refuse(reply, Refused::NotReady),

@@ -14,6 +14,7 @@ use crate::cluster::metadata::{DeletionRule, WriteMode};
 use crate::error::Refused;
 use crate::ids::{EntryIndex, Offset};
 use crate::level::{AGEING_LEVEL, SETTINGS_LEVEL};
+use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 use crate::zoo::is_planted;
 
@@ -369,7 +370,7 @@ impl Partition {
         if self.view.frozen {
             return ctx.refuse(reply, Refused::Frozen);
         }
-        if self.retention.waiting.len() >= TRIMS_MAX {
+        if self.retention.waiting.len() >= Limit::WaitingTrims.get(TRIMS_MAX) {
             return ctx.refuse(
                 reply,
                 Refused::Overloaded(

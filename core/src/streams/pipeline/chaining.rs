@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{Mode, Pipeline, Share, timed_sources};
 use crate::ids::TopicName;
+use crate::small_limits::Limit;
 use crate::streams::decode::{InputMessage, event_time, read_row};
 use crate::streams::extensions::Environment;
 use crate::streams::join::Side;
@@ -163,7 +164,7 @@ impl SessionScan {
     fn advance(&mut self, watermark: i64, rows: &dyn StoredRows) -> i64 {
         let prefix = Section::Slice.key(&[]);
         let (mut from, mut earliest) = self.pass.take().unwrap_or((prefix.clone(), watermark));
-        for _ in 0..SCAN_ROWS_MAX {
+        for _ in 0..Limit::WindowScanRows.get(SCAN_ROWS_MAX) {
             let Some((key, _)) = rows.seek(&prefix, &from) else {
                 return *self.earliest.insert(earliest);
             };

@@ -10,6 +10,7 @@ use super::protocol::{COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX};
 use crate::broker::log::ExtendedMessage;
 use crate::cluster::topic::TopicConfig;
 use crate::ids::Offset;
+use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
 /// The header that tells apart the sources that write one topic.
@@ -156,7 +157,7 @@ impl TopicSweep {
             self.collect(message);
         }
         let has_ended = advance(&mut self.unread, (older == messages.len()).then_some(next));
-        if has_ended || self.collected_bytes >= KEYS_BYTES_MAX {
+        if has_ended || self.collected_bytes >= Limit::SweptKeyBytes.get(KEYS_BYTES_MAX) {
             self.collected_bytes = 0;
             if self.scope.except.is_some() {
                 self.unchecked = self.bounds.clone().unwrap_or_default();
@@ -185,7 +186,9 @@ impl TopicSweep {
 
     fn take_keys(&mut self) -> Vec<Vec<u8>> {
         let (mut keys, mut bytes) = (Vec::new(), 0);
-        while keys.len() < COMMIT_MESSAGES_MAX && bytes < COMMIT_KEYS_BYTES_MAX {
+        while keys.len() < COMMIT_MESSAGES_MAX
+            && bytes < Limit::TombstoneBytes.get(COMMIT_KEYS_BYTES_MAX)
+        {
             let Some(key) = self.keys.pop_first() else { break };
             bytes += key.len();
             keys.push(key);

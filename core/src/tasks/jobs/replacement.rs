@@ -15,6 +15,7 @@ use crate::broker::request::{FetchFrom, Request, Response};
 use crate::ids::{IdHash, Offset};
 use crate::key_order::end_request;
 use crate::marks::rare_branch;
+use crate::small_limits::Limit;
 use crate::streams::{Division, Section};
 use crate::tasks::runtime::{BulkStep, TaskContext};
 use crate::zoo::is_planted;
@@ -120,7 +121,10 @@ impl Job {
         let next = match self.replacement.stage.clone()? {
             Stage::Clearing(replay) => {
                 let all = rows::PAGED.iter().flat_map(|prefix| ctx.scan_paged(prefix, &[]));
-                let deletions: Vec<_> = all.take(STEP_ROWS).map(|(key, _)| (key, None)).collect();
+                let deletions: Vec<_> = all
+                    .take(Limit::ReplacementRows.get(STEP_ROWS))
+                    .map(|(key, _)| (key, None))
+                    .collect();
                 if !deletions.is_empty() {
                     return commit(deletions, ctx);
                 }
@@ -193,8 +197,13 @@ impl Job {
         ranges.retain(|(_, next, end)| next < end);
         let Some((partition, offset, _)) = ranges.last_mut() else { return Some(false) };
         let (from, wait) = (FetchFrom::Offset(*offset), std::time::Duration::ZERO);
-        let read =
-            Request::Fetch { topic, partition: *partition, from, count_max: STEP_ROWS, wait };
+        let read = Request::Fetch {
+            topic,
+            partition: *partition,
+            from,
+            count_max: Limit::ReplacementRows.get(STEP_ROWS),
+            wait,
+        };
         let (records, next) = match exchange.poll([read], ctx)?.pop() {
             Some(Response::Fetched { records, next, .. }) if next > *offset => (records, next),
             // The topic may have been deleted, so the listing starts again.
@@ -215,7 +224,8 @@ impl Job {
     }
 
     fn sweep(&mut self, ctx: &mut TaskContext<'_>) -> Option<()> {
-        let leftovers = ctx.scan_paged(rows::LEFTOVER, &[]).take(STEP_ROWS);
+        let leftovers =
+            ctx.scan_paged(rows::LEFTOVER, &[]).take(Limit::ReplacementRows.get(STEP_ROWS));
         let (rows, keys): (_, Vec<_>) = leftovers.map(|(row, key)| ((row, None), key)).unzip();
         let to = (&self.definition.output, self.routes.current.as_ref());
         let messages = tombstones(keys, to, ctx.view);

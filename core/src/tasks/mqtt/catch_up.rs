@@ -10,6 +10,7 @@ use super::request::BacklogRange;
 use super::subscription::LogPosition;
 use crate::broker::log::Record;
 use crate::ids::{Offset, PartitionId};
+use crate::small_limits::Limit;
 
 /// The most offsets that one read spans.
 const READ_SPAN_MAX: u64 = 256;
@@ -123,7 +124,8 @@ impl Lane {
     fn next_read(&self) -> Option<CatchUpStep> {
         let first = *self.listed.front()?;
         let spans = self.listed.iter().map(|offset| offset.0 - first.0 + 1);
-        let span = spans.take_while(|span| *span <= READ_SPAN_MAX).last()?;
+        let span =
+            spans.take_while(|span| *span <= Limit::MqttReadSpan.get(READ_SPAN_MAX)).last()?;
         Some(CatchUpStep::Read(self.at(first), span as usize))
     }
 }

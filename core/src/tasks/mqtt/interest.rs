@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::cluster::subscription::{Condition, Filter};
 use crate::mqtt_topic::TopicFilter;
+use crate::small_limits::Limit;
 
 /// The maximum number of filters, and of their bytes. Beyond them, similar ones are merged.
 const FILTERS_MAX: usize = 64;
@@ -64,7 +65,9 @@ impl Interest {
     /// Returns whether the patterns have changed.
     fn widen(&mut self, filter: &TopicFilter) -> bool {
         // Too many patterns that cannot be merged stand for all topics.
-        if self.patterns.len() > FILTERS_MAX || self.patterns.iter().any(|one| one.covers(filter)) {
+        if self.patterns.len() > Limit::MqttInterestFilters.get(FILTERS_MAX)
+            || self.patterns.iter().any(|one| one.covers(filter))
+        {
             return false;
         }
         let mut new = filter.clone();
@@ -72,7 +75,8 @@ impl Interest {
             self.patterns.retain(|one| !new.covers(one));
             let bytes: usize = self.patterns.iter().chain([&new]).map(|it| it.as_str().len()).sum();
             let merged = self.patterns.iter().filter_map(|one| merge(one, &new));
-            let is_full = self.patterns.len() >= FILTERS_MAX || bytes > BYTES_MAX;
+            let is_full = self.patterns.len() >= Limit::MqttInterestFilters.get(FILTERS_MAX)
+                || bytes > BYTES_MAX;
             match is_full.then(|| merged.max_by_key(literal_levels)).flatten() {
                 Some(wider) => new = wider,
                 None => break,
@@ -85,7 +89,7 @@ impl Interest {
     fn publish(&mut self) {
         let filter = |key| Filter { key: Some(key), headers: Vec::new() };
         let keys = self.patterns.iter().cloned().map(Condition::Mqtt);
-        self.filters = match self.patterns.len() > FILTERS_MAX {
+        self.filters = match self.patterns.len() > Limit::MqttInterestFilters.get(FILTERS_MAX) {
             true => [filter(Condition::Exists(true))].into(),
             false => keys.map(filter).collect(),
         };

@@ -87,7 +87,7 @@ pub(super) fn list(
                 break;
             };
             blocks.entry(block).or_default().extend(offsets_in(block, &row, from..until.min(end)));
-            if blocks.len() > LISTED_BLOCKS_MAX
+            if blocks.len() > Limit::MqttListedBlocks.get(LISTED_BLOCKS_MAX)
                 && let Some((last, _)) = blocks.pop_last()
             {
                 until = Offset(last * BLOCK_OFFSETS);
@@ -122,7 +122,7 @@ impl Sweep {
         ctx: &mut TaskContext<'_>,
     ) {
         let mut known = None;
-        for _ in 0..SWEEP_ROWS {
+        for _ in 0..Limit::SweepRows.get(SWEEP_ROWS) {
             let next = ctx.scan_paged(MARKS, &self.from).next();
             let Some(((filter, id, block), key, row)) =
                 next.and_then(|(key, row)| Some((parse_key(&key)?, key, row)))

@@ -14,6 +14,7 @@ use super::sources;
 use crate::fair_share::FairShare;
 use crate::ids::{IdHash, TopicName};
 use crate::mqtt_topic::MqttTopic;
+use crate::small_limits::Limit;
 use crate::tasks::runtime::{CallId, TaskContext, row_bytes};
 use crate::time::{Time, WallTime};
 use crate::wire;
@@ -188,9 +189,12 @@ impl Retained {
         self.sweep_at = now + SWEEP_INTERVAL;
         let start = || self.first_expiry.take_if(|at| *at <= wall).map(|_| Vec::new());
         let Some(from) = self.sweep_from.take().or_else(start) else { return };
-        let mut page: Vec<_> = ctx.scan_paged(rows::RETAINED, &from).take(SWEEP_ROWS + 1).collect();
-        self.sweep_from = page.get(SWEEP_ROWS).map(|(key, _)| key.to_vec());
-        page.truncate(SWEEP_ROWS);
+        let mut page: Vec<_> = ctx
+            .scan_paged(rows::RETAINED, &from)
+            .take(Limit::SweepRows.get(SWEEP_ROWS) + 1)
+            .collect();
+        self.sweep_from = page.get(Limit::SweepRows.get(SWEEP_ROWS)).map(|(key, _)| key.to_vec());
+        page.truncate(Limit::SweepRows.get(SWEEP_ROWS));
         for (key, value) in page {
             let Ok(RetainedMessage { position, expires_at, .. }) = wire::decode(&value) else {
                 continue;

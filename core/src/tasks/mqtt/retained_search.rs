@@ -29,7 +29,7 @@ pub(super) fn read_page(read: &ReadRetained, ctx: &TaskContext<'_>) -> RetainedP
     while let Some((key, value)) = ctx.scan_paged(&prefix, &from).next() {
         let name = key.slice(RETAINED.len()..key.len() - KEY_SUFFIX_BYTES);
         let is_full = messages.len() >= count_max
-            || bytes >= PAGE_BYTES_MAX
+            || bytes >= Limit::RetainedPageBytes.get(PAGE_BYTES_MAX)
             || Limit::RetainedScan.is_reached(scanned, PAGE_SCANNED_MAX);
         if is_full && name != last {
             let next = std::str::from_utf8(&last).ok().and_then(|last| last.parse().ok());

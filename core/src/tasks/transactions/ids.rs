@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::row::TransactionRow;
 use crate::ids::SubscriptionId;
+use crate::small_limits::Limit;
 use crate::tasks::runtime::TaskContext;
 use crate::time::{Time, WallTime};
 use crate::zoo::is_planted;
@@ -87,8 +88,9 @@ impl StoredIds {
         if self.sweep_at > ctx.now.since_start {
             return;
         }
-        let page: Vec<_> = scan(self.swept.as_ref(), ctx).take(SWEEP_ROWS).collect();
-        self.swept = page.get(SWEEP_ROWS - 1).map(|(id, _)| id.clone());
+        let page: Vec<_> =
+            scan(self.swept.as_ref(), ctx).take(Limit::SweepRows.get(SWEEP_ROWS)).collect();
+        self.swept = page.get(Limit::SweepRows.get(SWEEP_ROWS) - 1).map(|(id, _)| id.clone());
         for (id, row) in page {
             if row.marker().is_none() && row.time_left(ctx.now.wall).is_zero() {
                 self.delete(&id, ctx);

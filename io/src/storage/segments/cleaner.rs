@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use sprawl_core::broker::log::Record;
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::PartitionId;
+use sprawl_core::small_limits::Limit;
 
 use super::files::{FileId, failure};
 use super::packer::Packer;
@@ -159,7 +160,10 @@ impl SegmentStore {
         for &id in files {
             let index = self.index();
             bytes += index.usage().get(id).map_or(0, |usage| usage.live_bytes);
-            if count > 0 && (bytes > self.options.file_bytes || rows.len() >= ROUND_ROWS_MAX) {
+            if count > 0
+                && (bytes > self.options.file_bytes
+                    || rows.len() >= Limit::CleanerRows.get(ROUND_ROWS_MAX))
+            {
                 break;
             }
             let key = |number| Key::RowInFile(id, PartitionId(number), number);

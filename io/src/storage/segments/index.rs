@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sprawl_core::ids::PartitionId;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::zoo::is_planted;
 
 use super::files::FileId;
@@ -209,8 +210,11 @@ impl Index {
                 !row.as_ref().is_ok_and(|row| row.indexes.start >= indexes.end)
             };
             let rows = self.stored_rows(partition, from).take_while(is_affected);
-            let rows: Vec<Row> = rows.take(REMOVED_ROWS_MAX).collect::<Result<_, _>>()?;
-            from = rows.get(REMOVED_ROWS_MAX - 1).map_or(u64::MAX, |last| last.indexes.end);
+            let rows: Vec<Row> =
+                rows.take(Limit::RemovedRows.get(REMOVED_ROWS_MAX)).collect::<Result<_, _>>()?;
+            from = rows
+                .get(Limit::RemovedRows.get(REMOVED_ROWS_MAX) - 1)
+                .map_or(u64::MAX, |last| last.indexes.end);
             for row in rows {
                 self.remove_row(partition, &row);
                 let kept = [row.slice(0..indexes.start), row.slice(indexes.end..u64::MAX)];
@@ -291,7 +295,8 @@ impl Index {
     }
 
     fn exceeds_limits(&self, factor: usize) -> bool {
-        self.position.sequence - self.flushed.sequence >= UNFLUSHED_FRAMES_MAX * factor as u64
+        self.position.sequence - self.flushed.sequence
+            >= Limit::UnflushedFrames.get(UNFLUSHED_FRAMES_MAX) * factor as u64
             || self.table.buffered_bytes() >= BUFFERED_BYTES_MAX * factor
     }
 

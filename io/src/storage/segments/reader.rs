@@ -9,6 +9,7 @@ use bytes::Bytes;
 use sprawl_core::broker::log::Record;
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{EntryIndex, PartitionId};
+use sprawl_core::small_limits::Limit;
 
 use super::SegmentStore;
 use super::damaged_extent::{intact_entries, read_pages};
@@ -175,7 +176,10 @@ impl<'a> EntryReader<'a> {
             left.bytes = left.bytes.saturating_sub(bytes as usize);
             self.remaining.start = indexes.end;
             self.planned.push_back(Planned { indexes, place: Ok((file.clone(), *extent)) });
-            if left.entries == 0 || left.bytes == 0 || self.planned.len() >= PLANNED_EXTENTS_MAX {
+            if left.entries == 0
+                || left.bytes == 0
+                || self.planned.len() >= Limit::PlannedExtents.get(PLANNED_EXTENTS_MAX)
+            {
                 return Ok(false);
             }
         }
@@ -198,7 +202,7 @@ impl<'a> EntryReader<'a> {
             let Ok((other, extent)) = &planned.place else { break };
             let is_close = Arc::ptr_eq(other, &file)
                 && (end..=end + GAP_BYTES_MAX).contains(&extent.position)
-                && extent.end_position() - start <= SPAN_BYTES_MAX;
+                && extent.end_position() - start <= Limit::ReadSpanBytes.get(SPAN_BYTES_MAX);
             if count > 0 && !is_close {
                 break;
             }

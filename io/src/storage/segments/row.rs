@@ -6,6 +6,7 @@ use std::ops::Range;
 use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
 use sprawl_core::broker::log::Record;
+use sprawl_core::small_limits::Limit;
 
 use super::files::{Appender, FileId};
 use super::table::{TableError, decode, encode};
@@ -43,11 +44,12 @@ impl Extent {
 
     /// Adds `next` if it directly follows this extent, and both fit into one.
     pub(super) fn absorb(&mut self, next: &Self) -> bool {
+        let bytes_max = Limit::ExtentBytes.get(EXTENT_BYTES_MAX);
         let fits = next.first == self.end()
             && next.position == self.end_position()
             // Reads assume that within an extent the offset grows by at most one per entry.
             && next.offset <= self.offset.saturating_add(self.count.into())
-            && self.bytes as usize + next.bytes as usize <= EXTENT_BYTES_MAX;
+            && self.bytes as usize + next.bytes as usize <= bytes_max;
         if fits {
             (self.count, self.bytes) = (self.count + next.count, self.bytes + next.bytes);
         }
@@ -124,7 +126,7 @@ impl Row {
         let span = self.extents.first().zip(self.extents.last());
         let span = span.map_or(0, |(first, last)| last.end_position() - first.position);
         (self.indexes.end, self.file) == (first, file)
-            && self.extents.len() < ROW_EXTENTS_MAX
+            && self.extents.len() < Limit::RowExtents.get(ROW_EXTENTS_MAX)
             && (span < ROW_BYTES_MAX || self.bytes() < ROW_BYTES_MAX)
     }
 

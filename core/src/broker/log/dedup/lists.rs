@@ -51,7 +51,10 @@ impl DedupWindow {
         let ((bytes, ids), due) = (self.lists.unlisted, Limit::CheckpointBytes.get(DUE_BYTES));
         // Simulated messages are small, so the price of an id shrinks with the limit.
         let is_cheap = bytes >= ids * (BYTES_PER_ID_MIN * due / DUE_BYTES);
-        is_cheap && (bytes >= due || ids >= DUE_IDS || is_round && bytes >= ROUND_BYTES_MIN)
+        is_cheap
+            && (bytes >= due
+                || ids >= Limit::IdListIds.get(DUE_IDS)
+                || is_round && bytes >= ROUND_BYTES_MIN)
     }
 
     /// Lists the ids that follow the previous list. `last` is the last applied entry.

@@ -64,7 +64,8 @@ impl Packing {
     /// The compression of a pack of these messages, if they are worth one.
     fn choose(self, count: usize, bytes: usize) -> Option<Compression> {
         self.0.filter(|compression| {
-            let shrinks = *compression != Compression::None && bytes >= COMPRESSED_BYTES_MIN;
+            let shrinks = *compression != Compression::None
+                && bytes >= Limit::CompressedPackBytes.get(COMPRESSED_BYTES_MIN);
             (shrinks || Limit::PackMessages.is_reached(count, MESSAGES_MIN))
                 && bytes <= PACK_BYTES_MAX * 3 / 4
         })
@@ -85,7 +86,7 @@ impl Packing {
 impl Run {
     /// Whether the run must be appended before a message of this timing and size is staged.
     pub(crate) fn ends_before(&self, timing: Timing, bytes: usize) -> bool {
-        self.timing != timing || self.bytes + bytes > RUN_BYTES_MAX
+        self.timing != timing || self.bytes + bytes > Limit::PackRunBytes.get(RUN_BYTES_MAX)
     }
 }
 

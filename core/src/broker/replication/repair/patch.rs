@@ -10,6 +10,7 @@ use crate::broker::replication::message::{APPEND_BYTES_MAX, ReplicaMessage};
 use crate::broker::replication::{Action, Replication, ReplicationContext};
 use crate::ids::{DiskId, EntryIndex};
 use crate::marks::rare_branch;
+use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
 /// The time that a replica has to respond. It grows with the pause between passes.
@@ -58,7 +59,8 @@ impl Replication {
         let bytes = match pass.streak.checked_sub(1) {
             // Later entries may be needed as a proof.
             _ if ctx.replica.is_suspended() => APPEND_BYTES_MAX,
-            Some(doublings) => APPEND_BYTES_MAX.min(SECOND_REQUEST_BYTES << (2 * doublings.min(8))),
+            Some(doublings) => APPEND_BYTES_MAX
+                .min(Limit::RepairRequestBytes.get(SECOND_REQUEST_BYTES) << (2 * doublings.min(8))),
             None => SINGLE_ENTRY,
         };
         // The last request goes first. A source with other damage in the same atomic batch can

@@ -11,6 +11,7 @@ use crate::broker::command::{CommandResponse, CursorAction};
 use crate::broker::log::CommittedOffset;
 use crate::broker::request::Response;
 use crate::ids::{Generation, PartitionId, RequestId, SubscriptionId};
+use crate::small_limits::Limit;
 use crate::tasks::runtime::{TABLE_BYTES_MAX, TaskContext};
 use crate::time::Time;
 use crate::wire;
@@ -124,7 +125,7 @@ impl Settled {
     }
 
     pub(super) fn on_timer(&mut self, ctx: &mut TaskContext<'_>) {
-        while self.in_flight.len() < IN_FLIGHT_MAX
+        while self.in_flight.len() < Limit::OffsetImports.get(IN_FLIGHT_MAX)
             && let Some((key, generation)) = self.queued.pop_first()
         {
             let request = request_for(&key, CursorAction::ReadOffset, ctx.view);
@@ -137,14 +138,18 @@ impl Settled {
             let row = parse_key(key).zip(decode(value));
             row.is_none_or(|(key, (_, row))| is_obsolete(&key, &row, ctx.view))
         });
-        let keys: Vec<Vec<u8>> = obsolete.take(SWEPT_MAX).map(|(key, _)| key.to_vec()).collect();
-        if !keys.iter().all(|key| ctx.delete(key).is_ok()) || keys.len() == SWEPT_MAX {
+        let keys: Vec<Vec<u8>> =
+            obsolete.take(Limit::SweepRows.get(SWEPT_MAX)).map(|(key, _)| key.to_vec()).collect();
+        if !keys.iter().all(|key| ctx.delete(key).is_ok())
+            || keys.len() == Limit::SweepRows.get(SWEPT_MAX)
+        {
             self.unswept.insert(id);
         }
     }
 
     pub(super) fn wakeup(&self) -> Option<Time> {
-        let imports = !self.queued.is_empty() && self.in_flight.len() < IN_FLIGHT_MAX;
+        let imports = !self.queued.is_empty()
+            && self.in_flight.len() < Limit::OffsetImports.get(IN_FLIGHT_MAX);
         (imports || !self.unswept.is_empty()).then_some(Time(0))
     }
 }
