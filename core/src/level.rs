@@ -66,6 +66,9 @@ pub const AGEING_LEVEL: u32 = 10;
 /// of change data that release 0.2.0 cannot read.
 #[doc(hidden)]
 pub const CHANGE_DATA_LEVEL: u32 = AGEING_LEVEL;
+/// The level from which nodes ask each other for the sizes of their replicas.
+#[doc(hidden)]
+pub const SIZES_LEVEL: u32 = AGEING_LEVEL;
 
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {

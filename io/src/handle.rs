@@ -371,6 +371,16 @@ impl NodeHandle {
         describe(&self.shards).await
     }
 
+    /// Returns the bytes that each replica has on disk, or `None` if the node has stopped.
+    #[doc(hidden)]
+    pub async fn replica_sizes(&self) -> Option<Vec<(PartitionId, u64)>> {
+        let mut all = Vec::new();
+        for shard in &self.inspectors.shards {
+            all.extend(shard.run(|shard, _| shard.replica_sizes()).await?);
+        }
+        Some(all)
+    }
+
     /// Returns partition statistics: from each partition's leader if it responds within a second,
     /// otherwise from this node's replica. Returns `None` in the same cases as
     /// [`NodeHandle::describe`].

@@ -1,8 +1,10 @@
-//! Traffic reports, from which the controller balances leaders and replicas by bytes per second.
+//! Reports of traffic and stored bytes, from which the controller balances leaders and replicas.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::event::ControlRequest;
 use super::metadata::View;
 use crate::ids::{DiskId, PartitionId};
 
@@ -38,6 +40,8 @@ pub type ClientRates = BTreeMap<PartitionId, u64>;
 #[non_exhaustive]
 pub struct ClientReport {
     pub(crate) zones: BTreeMap<String, ClientRates>,
+    /// Set in place of `zones` by [`SizeReport::into_request`].
+    pub(crate) sizes: Option<SizeReport>,
 }
 
 impl ClientReport {
@@ -52,7 +56,45 @@ impl ClientReport {
                 *sum = sum.saturating_add(rate);
             }
         }
-        Self { zones }
+        Self { zones, sizes: None }
+    }
+}
+
+/// The bytes that one replica of each partition has on disk. Absent partitions count as empty, so
+/// a report must not be sent while the sizes on a live node are unknown.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct SizeReport {
+    pub(crate) bytes: BTreeMap<PartitionId, u64>,
+    /// Whether replicas move to even out the bytes. Otherwise the sizes only pace other moves.
+    pub(crate) evens_out: bool,
+}
+
+impl SizeReport {
+    /// The largest size that is accepted, so that sums cannot overflow.
+    const BYTES_MAX: u64 = 1 << 44;
+
+    /// Takes the largest replica of each partition, because the others may still be copying.
+    #[must_use]
+    pub fn new(replicas: impl IntoIterator<Item = (PartitionId, u64)>, evens_out: bool) -> Self {
+        let mut bytes: BTreeMap<PartitionId, u64> = BTreeMap::new();
+        for (id, size) in replicas {
+            let largest = bytes.entry(id).or_default();
+            *largest = size.clamp(*largest, Self::BYTES_MAX);
+        }
+        Self { bytes, evens_out }
+    }
+
+    /// Returns the request that submits the report. It shares a variant with the report of the
+    /// clients, because callers match the released `ControlRequest` exhaustively.
+    #[must_use]
+    pub fn into_request(self) -> ControlRequest {
+        let report = ClientReport { zones: BTreeMap::new(), sizes: Some(self) };
+        ControlRequest::ReportClients(Arc::new(report))
+    }
+
+    pub(crate) fn of(&self, partition: PartitionId) -> u64 {
+        self.bytes.get(&partition).copied().unwrap_or_default()
     }
 }
 

@@ -4,6 +4,7 @@
 mod balance;
 mod change_summary;
 mod load;
+mod sizes;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -217,6 +217,13 @@ impl Shard {
         }
     }
 
+    /// Returns the approximate bytes that each replica has on disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn replica_sizes(&self) -> Vec<(PartitionId, u64)> {
+        self.partitions.iter().map(|(id, one)| (id, one.replica.local_bytes())).collect()
+    }
+
     /// Returns the traffic since the previous call, and the current backlogs. The shard starts
     /// counting at the first call; later calls visit only the partitions that had work to do.
     pub fn take_activity(&mut self) -> Activity {

@@ -179,10 +179,13 @@ impl Controller {
         }
     }
 
-    /// Passes the zones of clients to the balancer, if this node is the active controller.
+    /// Passes client zones or sizes to the balancer, if this node is the active controller.
     pub(super) fn on_client_report(&mut self, report: &ClientReport, view: &View, now: Now) {
         if self.is_active(view, now) {
-            self.failover.report_clients(report, now.since_start);
+            match &report.sizes {
+                Some(sizes) => self.failover.report_sizes(sizes.clone(), now.since_start),
+                None => self.failover.report_clients(report, now.since_start),
+            }
         }
     }
 

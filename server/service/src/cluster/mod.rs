@@ -133,9 +133,11 @@ impl Service {
     pub async fn rebalance(&self, caller: &Caller) -> Result<RebalanceOutcome, ServiceError> {
         self.authorize(caller, Need::ADMIN)?;
         self.change_metadata(ControlRequest::Rebalance).await?;
+        let sizes = self.size_report().await;
         let cluster = self.snapshot_with(self.view()).await;
         Ok(RebalanceOutcome {
-            is_balanced: sprawl_core::cluster::metadata::is_even(&cluster.view),
+            is_balanced: sprawl_core::cluster::metadata::is_even(&cluster.view)
+                && sizes.is_none_or(|sizes| sizes.is_even(&cluster.view)),
             cluster,
         })
     }

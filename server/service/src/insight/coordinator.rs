@@ -56,6 +56,7 @@ impl Service {
                 biased;
                 () = service.shutting_down() => {}
                 () = work => {}
+                () = service.report_sizes() => {}
             }
         });
     }

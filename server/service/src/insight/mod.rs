@@ -16,6 +16,7 @@ pub mod report;
 mod resource;
 mod rpc;
 mod scaling;
+mod sizes;
 mod state;
 mod traffic;
 mod training;

@@ -1,5 +1,6 @@
 //! Requests between the monitors of different nodes.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -8,10 +9,10 @@ use futures_util::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::load::ClientRates;
-use sprawl_core::ids::{ChangeIndex, DiskId};
+use sprawl_core::ids::{ChangeIndex, DiskId, PartitionId};
 use sprawl_core::insight::history::History;
 use sprawl_core::insight::series::{Resolution, SeriesKey};
-use sprawl_core::level::{GROUPS_LEVEL, KAFKA_4_LEVEL, USAGE_LEVEL};
+use sprawl_core::level::{GROUPS_LEVEL, KAFKA_4_LEVEL, SIZES_LEVEL, USAGE_LEVEL};
 use sprawl_core::time::WallTime;
 use sprawl_core::wire;
 use sprawl_io::monitoring::MonitorRequest;
@@ -38,6 +39,10 @@ const SAMPLE_AGE_MAX: Duration = Duration::from_secs(5);
 const KEYS_MAX: usize = 100;
 /// Maximum number of nodes that one query asks at a time, and of requests that a node serves.
 const CONCURRENT_CALLS_MAX: usize = 64;
+/// The size in bytes below which a replica is not reported, and so counts as empty.
+const REPLICA_BYTES_MIN: u64 = 64 << 10;
+/// Maximum number of replica sizes in a response, so that it fits in a peer frame.
+const REPLICA_SIZES_MAX: usize = 30_000;
 
 /// A request to another node's monitor. Variants may only be appended.
 #[derive(Debug, Serialize, Deserialize)]
@@ -57,6 +62,8 @@ enum PeerQuery {
     Usage,
     /// Returns the rates of the node's clients since the last such query. From feature level 9.
     ClientRates,
+    /// Returns the bytes on disk of the node's largest replicas. From feature level 10.
+    ReplicaSizes,
 }
 
 impl Service {
@@ -75,6 +82,17 @@ impl Service {
     /// Returns the rates of every node's clients by partition, and the nodes that gave none.
     pub(crate) async fn client_rates(&self) -> (BTreeMap<DiskId, ClientRates>, Vec<DiskId>) {
         self.ask_nodes(None, |disk| self.client_rates_of(disk)).await
+    }
+
+    /// Returns the sizes of all replicas; `None` unless every live node reports its own.
+    pub(crate) async fn replica_sizes(&self) -> Option<Vec<(PartitionId, u64)>> {
+        let view = self.view();
+        if view.level < SIZES_LEVEL {
+            return None;
+        }
+        let (sizes, missing) = self.ask_nodes(None, |disk| self.replica_sizes_of(disk)).await;
+        let is_complete = !missing.iter().any(|disk| view.is_up(*disk));
+        is_complete.then(|| sizes.into_values().flatten().collect())
     }
 
     /// Returns some series from every node, or from the node that the query names.
@@ -146,6 +164,7 @@ impl Service {
             PeerQuery::ClientRates => {
                 Some(wire::encode(&self.0.node.take_client_rates().await?).into())
             }
+            PeerQuery::ReplicaSizes => Some(wire::encode(&self.own_replica_sizes().await?).into()),
             PeerQuery::ViewVersion => Some(wire::encode(&self.view().version).into()),
         }
     }
@@ -213,6 +232,21 @@ impl Service {
             true => timeout(CALL_TIMEOUT, self.0.node.take_client_rates()).await.ok()?,
             false => self.call_monitor(disk, PeerQuery::ClientRates).await,
         }
+    }
+
+    async fn replica_sizes_of(&self, disk: DiskId) -> Option<Vec<(PartitionId, u64)>> {
+        match disk == self.identity().disk {
+            true => self.own_replica_sizes().await,
+            false => self.call_monitor(disk, PeerQuery::ReplicaSizes).await,
+        }
+    }
+
+    async fn own_replica_sizes(&self) -> Option<Vec<(PartitionId, u64)>> {
+        let mut sizes = timeout(CALL_TIMEOUT, self.0.node.replica_sizes()).await.ok().flatten()?;
+        sizes.retain(|(_, bytes)| *bytes >= REPLICA_BYTES_MIN);
+        sizes.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        sizes.truncate(REPLICA_SIZES_MAX);
+        Some(sizes)
     }
 
     async fn view_version_of(&self, disk: DiskId) -> Option<ChangeIndex> {

@@ -2,8 +2,9 @@
 //! fewer partitions.
 //!
 //! A move starts by adding a replica. Once that is in sync, the replica on the most loaded node is
-//! dropped (`Elector::replicas_to_keep`). A move therefore has no state of its own, and the next
-//! controller continues it.
+//! dropped (`Elector::replicas_to_keep`). A move therefore needs no state of its own, and the next
+//! controller continues it. One that knows the partitions' sizes starts many more moves at a time,
+//! and remembers their sources (rule B10).
 //!
 //! Balancing by load runs when there is nothing to do here. The partitions that it has pinned are
 //! neither counted nor moved, except off full disks and out of crowded zones.
@@ -12,13 +13,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::copy_budget::{CopyBudget, STEP_MOVES_MAX};
 use super::election::{Elector, Preference};
 use super::leader_balance::LeaderBalancer;
 use super::load_balance::{LoadBalancer, Targets};
+use super::stored_bytes::StoredBytes;
 use super::{FailoverAction, is_due_for_replacement};
 use crate::cluster::metadata::{IsrMember, Partition, REPLICATION_LEVEL, View};
 use crate::cluster::placement;
-use crate::cluster::placement::{Candidate, Candidates, moves};
+use crate::cluster::placement::{Candidate, Candidates, Move, moves};
 use crate::ids::{ChangeIndex, DiskId, PartitionId};
 use crate::time::{Time, WallTime};
 
@@ -29,8 +32,8 @@ pub const BALANCE_AFTER: Duration = Duration::from_secs(5);
 const IMBALANCE_MIN: Duration = Duration::from_secs(15);
 /// The interval between rebalancing steps.
 pub const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum number of concurrent replica moves, and of leadership transfers in one step of a
-/// small cluster.
+/// The maximum number of concurrent replica moves while the partitions' sizes are unknown, and of
+/// leadership transfers in one step of a small cluster.
 pub const MOVES_MAX: usize = 16;
 /// How long a node gets no new leaderships after it reported a slow ISR member while leading, or
 /// failed to respond during two elections within this time.
@@ -64,6 +67,8 @@ pub(super) struct Balancer {
     full: BTreeMap<DiskId, Time>,
     /// Plans moves by bytes per second.
     pub(super) load: LoadBalancer,
+    /// Plans moves by bytes on disk.
+    pub(super) stored: StoredBytes,
 }
 
 impl Balancer {
@@ -82,6 +87,7 @@ impl Balancer {
         (self.not_before, self.transfers_from) = (now + BALANCE_AFTER, Some(now));
         self.stuck.clear();
         self.load.on_nodes_changed(now);
+        self.stored.expedite();
     }
 
     /// Lets rebalancing start immediately, skipping `BALANCE_AFTER` and the full-disk cooldowns.
@@ -90,6 +96,7 @@ impl Balancer {
         self.stuck.clear();
         self.full.clear();
         self.load.expedite();
+        self.stored.expedite();
     }
 
     /// Excludes a slow node from new leaderships for `SLOW_NODE_COOLDOWN`.
@@ -136,6 +143,10 @@ impl Balancer {
             return BTreeMap::new();
         }
         if self.balanced_at == Some(view.version) {
+            let preferences = self.plan_by_stored_bytes(elector, now);
+            if !preferences.is_empty() {
+                return preferences;
+            }
             return self.plan_by_load(elector, now, out);
         }
         self.last_step_at = Some(now);
@@ -147,7 +158,10 @@ impl Balancer {
             return self.plan_by_load(elector, now, out);
         }
         let candidates = Candidates::of(view);
-        let mut preferences = self.plan_replica_moves(elector, &candidates);
+        let mut preferences = self.plan_replica_moves(elector, &candidates, now);
+        if preferences.is_empty() {
+            preferences = self.plan_by_stored_bytes(elector, now);
+        }
         if preferences.is_empty() {
             let may_take = |disk| self.may_lead(disk, view);
             preferences = LeaderBalancer::of(elector, &candidates, &may_take).plan();
@@ -161,6 +175,15 @@ impl Balancer {
         }
         self.balanced_at = preferences.is_empty().then_some(view.version);
         if preferences.is_empty() { self.plan_by_load(elector, now, out) } else { preferences }
+    }
+
+    fn plan_by_stored_bytes(
+        &mut self,
+        elector: &Elector<'_>,
+        now: Time,
+    ) -> BTreeMap<PartitionId, Preference> {
+        let was_full = |disk| self.full.contains_key(&disk);
+        with_fixed_sources(self.stored.plan(elector, &was_full, self.load.rates(now), now))
     }
 
     /// Plans moves by load, in a stable cluster (rule B4).
@@ -218,18 +241,14 @@ impl Balancer {
         &mut self,
         elector: &Elector<'_>,
         candidates: &Candidates,
+        now: Time,
     ) -> BTreeMap<PartitionId, Preference> {
         let view = elector.view;
-        let is_incoming = |partition: &&Arc<Partition>| {
-            let is_complete = |disk| partition.member(disk).is_some_and(|one| one.is_electable());
-            let is_incoming = |disk: &DiskId| {
-                elector.is_staying(*disk) && !is_complete(*disk) && !view.is_full(*disk)
-            };
-            // A leaderless partition cannot fill a new replica.
-            elector.has_leader(partition) && partition.replicas.iter().any(is_incoming)
-        };
+        let is_incoming = |one: &&Arc<Partition>| elector.incoming_replicas(one).next().is_some();
         let moving = view.partitions.values().filter(is_incoming).take(MOVES_MAX).count();
-        if moving == MOVES_MAX {
+        let sizes = self.stored.sizes(now);
+        let limit = if sizes.is_some() { STEP_MOVES_MAX } else { MOVES_MAX - moving };
+        if limit == 0 {
             return BTreeMap::new();
         }
         let replaced = replace_full_replicas(elector, candidates.clone(), MOVES_MAX - moving);
@@ -263,9 +282,14 @@ impl Balancer {
                 .get(&id)
                 .is_some_and(|one| !elector.is_unhealthy(one) && !has_full_replica(one))
         };
-        let moves = moves(&candidates, &owners, &is_healthy, MOVES_MAX - moving);
+        let mut moves = moves(&candidates, &owners, &is_healthy, limit);
         if moves.is_empty() && moving == 0 {
             self.stuck = held.collect();
+        }
+        if let Some(sizes) = sizes {
+            let mut budget = CopyBudget::new(elector, sizes, self.load.rates(now));
+            moves.retain(|step| budget.try_start(&[*step]));
+            return with_fixed_sources(moves);
         }
         let preference = |to| Preference { new_replica: Some(to), ..Preference::default() };
         moves.into_iter().map(|step| (step.partition, preference(step.to))).collect()
@@ -275,6 +299,15 @@ impl Balancer {
     pub(super) fn cooldown_len(&self) -> usize {
         self.slow.len().max(self.full.len())
     }
+}
+
+fn with_fixed_sources(moves: Vec<Move>) -> BTreeMap<PartitionId, Preference> {
+    let preference = |step: Move| Preference {
+        new_replica: Some(step.to),
+        old_replica: Some(step.from),
+        ..Preference::default()
+    };
+    moves.into_iter().map(|step| (step.partition, preference(step))).collect()
 }
 
 /// Plans up to `limit` replacements for replicas that cannot catch up because their disk is full.

@@ -1,13 +1,13 @@
 //! The failover decision for one partition: its leader, ISR removals and replica assignment.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ReplicaEnds, is_due_for_replacement};
 use crate::cluster::message::LogEnd;
 use crate::cluster::metadata::{
     IsrMember, IsrState, Partition, PartitionChange, Pins, REPLICAS_MAX, View,
 };
-use crate::cluster::placement::Candidates;
+use crate::cluster::placement::{Candidates, Move};
 use crate::ids::{DiskId, IdHash, PartitionId};
 use crate::marks::rare_branch;
 use crate::time::WallTime;
@@ -24,6 +24,8 @@ pub(super) struct Preference {
     pub(super) leader: Option<DiskId>,
     /// The node for a new replica, which will replace the one that `replicas_to_keep` omits.
     pub(super) new_replica: Option<DiskId>,
+    /// The replica that the new one replaces, if that is fixed in advance.
+    pub(super) old_replica: Option<DiskId>,
     /// Whether a replica may have reported its log end before it knew of the surplus.
     pub(super) keeps_surplus: bool,
 }
@@ -35,6 +37,8 @@ pub(super) struct Elector<'a> {
     pub(super) corrupt: &'a BTreeSet<(PartitionId, DiskId)>,
     /// The partitions that are placed by load.
     pub(super) pins: &'a Pins,
+    /// The replica moves in progress whose source this controller has fixed.
+    pub(super) moves: &'a BTreeMap<PartitionId, Move>,
 }
 
 impl Elector<'_> {
@@ -136,6 +140,17 @@ impl Elector<'_> {
             || !partition.replicas.iter().all(is_in_sync)
     }
 
+    /// Returns the nodes that are copying a partition. Without a leader, none can.
+    pub(super) fn incoming_replicas(&self, partition: &Partition) -> impl Iterator<Item = DiskId> {
+        partition.replicas.iter().copied().filter(move |disk| {
+            let is_complete = partition.member(*disk).is_some_and(|one| one.is_electable());
+            !is_complete
+                && self.is_staying(*disk)
+                && !self.view.is_full(*disk)
+                && self.has_leader(partition)
+        })
+    }
+
     /// Returns the partition's placement key.
     pub(super) fn key(partition: &Partition) -> u64 {
         crate::cluster::topic::key(&partition.topic, partition.number).slot()
@@ -156,11 +171,16 @@ impl Elector<'_> {
             let leads = |disk: &DiskId| Some(*disk) == partition.led_by();
             kept.sort_by_key(|disk| (!leads(disk), !self.is_in_sync(partition, *disk)));
         }
-        // Drop replicas on full disks first, which frees space there.
-        let full = |kept: &[DiskId]| kept.iter().rposition(|disk| self.view.is_full(*disk));
         let moved = |kept: &[DiskId]| {
-            let source = self.pins.move_source(partition.id, kept)?;
+            let planned = self.moves.get(&partition.id).filter(|step| kept.contains(&step.to));
+            let source =
+                self.pins.move_source(partition.id, kept).or(planned.map(|step| step.from))?;
             kept.iter().position(|disk| *disk == source)
+        };
+        // Drop replicas on full disks first, which frees space there.
+        let full = |kept: &[DiskId]| {
+            let source = moved(kept).filter(|at| self.view.is_full(kept[*at]));
+            source.or_else(|| kept.iter().rposition(|disk| self.view.is_full(*disk)))
         };
         while kept.len() > wanted
             && let Some(at) =

@@ -115,6 +115,11 @@ impl LoadBalancer {
         self.demand.record(report, nodes, now);
     }
 
+    /// Returns the demand of the active partitions in bytes per second, if it is known.
+    pub(super) fn rates(&self, now: Time) -> Option<&BTreeMap<PartitionId, u64>> {
+        self.demand.rates(now)
+    }
+
     pub(super) fn started(&self) -> LoadMoves {
         self.started
     }

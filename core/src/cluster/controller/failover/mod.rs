@@ -6,11 +6,13 @@
 
 mod balance;
 mod client_zones;
+mod copy_budget;
 mod demand;
 mod election;
 mod leader_balance;
 mod load_balance;
 mod node_loads;
+mod stored_bytes;
 mod surplus;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,12 +22,12 @@ use std::time::Duration;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
-use crate::cluster::load::{ClientReport, LoadMoves, LoadReport};
+use crate::cluster::load::{ClientReport, LoadMoves, LoadReport, SizeReport};
 use crate::cluster::message::{LogEnd, LogEnds, LogEndsQuery};
 use crate::cluster::metadata::{
     Change, Leaving, NODES_MAX, PARTITION_CHANGES_MAX, Partition, PartitionChange, View,
 };
-use crate::cluster::placement::Candidates;
+use crate::cluster::placement::{Candidates, Move};
 use crate::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Epoch, PartitionId};
 use crate::marks::rare_branch;
 use crate::small_limits::Limit;
@@ -145,6 +147,8 @@ pub struct Failover {
     stored: CachedPins,
     /// Planned rebalancing moves that have not been turned into metadata changes yet.
     preferences: BTreeMap<PartitionId, Preference>,
+    /// The replica moves in progress that have a fixed source (rule B10).
+    moves: BTreeMap<PartitionId, Move>,
     surplus: surplus::SurplusNotice,
 }
 
@@ -179,6 +183,12 @@ impl Failover {
     /// Records the zones of the partitions' clients.
     pub fn report_clients(&mut self, report: &ClientReport, now: Time) {
         self.balance.load.clients.record(report, now);
+    }
+
+    /// Records the sizes of the partitions.
+    #[doc(hidden)]
+    pub fn report_sizes(&mut self, report: SizeReport, now: Time) {
+        self.balance.stored.report(report, now);
     }
 
     /// Returns the moves that were started to balance load.
@@ -240,6 +250,7 @@ impl Failover {
         }
         self.elected.retain(|_, at| now.since(*at) < SLOW_ELECTION_INTERVAL);
         self.pending.retain(|_, (_, retry)| *retry > now);
+        self.forget_ended_moves(view);
         let after = self.view_after_failures(view, time);
         match self.round.take() {
             Some(round) => {
@@ -260,6 +271,17 @@ impl Failover {
         }
     }
 
+    fn forget_ended_moves(&mut self, view: &View) {
+        self.moves.retain(|id, Move { from, to, .. }| {
+            let Some(partition) = view.partitions.get(id) else { return false };
+            let replicas = &partition.replicas;
+            let has_surplus = replicas.len() > view.replicas_wanted(&partition.config);
+            // The change that adds the target may not have committed yet.
+            let is_running = has_surplus && replicas.contains(to) || self.pending.contains_key(id);
+            is_running && replicas.contains(from)
+        });
+    }
+
     /// Plans rebalancing moves if no other work is pending.
     fn plan_rebalance(
         &mut self,
@@ -268,7 +290,12 @@ impl Failover {
         out: &mut Vec<FailoverAction>,
     ) {
         if self.to_check.is_empty() && self.failing.is_empty() {
-            let elector = Elector { view, corrupt: &self.corrupt, pins: &self.stored.pins };
+            let elector = Elector {
+                view,
+                corrupt: &self.corrupt,
+                pins: &self.stored.pins,
+                moves: &self.moves,
+            };
             self.preferences = self.balance.plan(&elector, (now, time), out);
             self.to_check.extend(self.preferences.keys());
         }
@@ -331,7 +358,7 @@ impl Failover {
     }
 
     fn elector<'a>(&'a self, view: &'a View) -> Elector<'a> {
-        Elector { view, corrupt: &self.corrupt, pins: &self.stored.pins }
+        Elector { view, corrupt: &self.corrupt, pins: &self.stored.pins, moves: &self.moves }
     }
 
     /// Combines a partition's rebalancing move with its leader's report of a slow member, if that
@@ -537,6 +564,9 @@ impl Failover {
             }
             if let Some(change) = change {
                 self.pending.insert(id, (partition.version, now + RETRY_INTERVAL));
+                if let Some((from, to)) = preference.old_replica.zip(preference.new_replica) {
+                    self.moves.insert(id, Move { partition: id, from, to });
+                }
                 changes.push(change);
             }
         }
