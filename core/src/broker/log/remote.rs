@@ -151,11 +151,35 @@ impl RemoteLog {
         is_due.then_some(selected)
     }
 
-    /// Selects many small evicted segments below entry `below`, to merge them into one.
-    pub(crate) fn mergeable(&self, below: EntryIndex, segment_bytes: u64) -> Option<Vec<Segment>> {
-        let selected = self.newest_evicted(below, segment_bytes)?;
+    /// Selects many small evicted segments below entry `below`, to merge them into one (rule O8).
+    /// `start` is the first retained offset.
+    pub(crate) fn mergeable(
+        &self,
+        start: Offset,
+        below: EntryIndex,
+        segment_bytes: u64,
+    ) -> Option<Vec<Segment>> {
+        let mut selected = self.newest_evicted(below, segment_bytes)?;
+        // A merge would keep trimmed messages in the store for another retention time.
+        selected.retain(|segment| segment.start >= start);
+        // The result of a merge is merged again only if that doubles it, which bounds how often a
+        // message is rewritten. Newer segments do not wait for that.
+        let mut first = selected.len();
+        let mut bytes = 0;
+        let mut largest_merged = 0;
+        for (position, segment) in selected.iter().enumerate().rev() {
+            bytes += segment.log_bytes;
+            if segment.compaction != 0 {
+                largest_merged = segment.log_bytes.max(largest_merged);
+            }
+            if bytes >= 2 * largest_merged {
+                first = position;
+            }
+        }
+        let selected = selected.split_off(first);
         let is_due = selected.len() >= Limit::MergedSegments.get(MERGE_SEGMENTS_MIN)
-            && is_worth_rewriting(&selected, |segment| segment.compaction == 0);
+            && selected.iter().any(|segment| segment.messages > 0)
+            && !is_planted("segments-never-merged");
         is_due.then_some(selected)
     }
 
@@ -518,6 +542,36 @@ mod tests {
         segments.iter_mut().for_each(|segment| segment.compaction = 9);
         archive.replace(&segments, Epoch(1), WallTime(900));
         assert_eq!(archive.compactable(ALL, u64::MAX, true), None);
+    }
+
+    #[test]
+    fn merges_leave_few_segments_and_rewrite_each_rarely() {
+        const UPLOADS: u64 = 4_000;
+        let mut archive = RemoteLog::default();
+        let mut rewritten = 0;
+        for number in 0..UPLOADS {
+            archive.add(&segment(1, number), Epoch(1), EntryIndex(1));
+            archive.evict_below(ALL);
+            assert!(archive.segments.len() <= 32, "after {number} uploads");
+            let Some(selected) = archive.mergeable(Offset(0), ALL, u64::MAX) else { continue };
+            let Segment { last, end, to, .. } = segment(1, number);
+            let log_bytes: u64 = selected.iter().map(|one| one.log_bytes).sum();
+            let merged = Segment { last, end, to, log_bytes, compaction: number, ..selected[0] };
+            archive.replace(&[merged], Epoch(1), to);
+            rewritten += log_bytes;
+        }
+        assert!(rewritten <= 10 * 1_000 * UPLOADS, "{rewritten} bytes were rewritten");
+    }
+
+    #[test]
+    fn partly_trimmed_segment_is_not_merged() {
+        let mut archive = RemoteLog::default();
+        for number in 0..20 {
+            archive.add(&segment(1, number), Epoch(1), EntryIndex(1));
+        }
+        archive.evict_below(ALL);
+        let selected = archive.mergeable(Offset(5), ALL, u64::MAX).expect("a merge");
+        assert_eq!(selected[0], segment(1, 1));
     }
 
     #[test]

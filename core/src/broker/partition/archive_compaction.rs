@@ -104,7 +104,7 @@ impl Partition {
                 self.archive_age_max(ctx).is_some() && bytes_max <= SMALL_TABLE_BYTES;
             archive.compactable(below, bytes_max, has_short_lag || self.is_compaction_overdue(ctx))
         } else {
-            archive.mergeable(below, options.segment_bytes)
+            archive.mergeable(self.replica.state.start, below, options.segment_bytes)
         };
         let segments = segments.or_else(|| archive.smallest_pair(below, options.segment_bytes))?;
         let (view, topic) = (&ctx.resources.view, &self.view.topic);
