@@ -220,6 +220,9 @@ impl Control {
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) {
+        if let Change::DeleteTopic { name, .. } = change {
+            self.committed_starts.remove_deleted(name, &self.view, &view);
+        }
         self.set_view(view, now, effects);
         if let Change::CreateTopic { name, .. } = change {
             self.creating.remove(name);

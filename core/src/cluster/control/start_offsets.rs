@@ -11,7 +11,7 @@ use crate::cluster::event::ControlEffect;
 use crate::cluster::message::{ControlMessage, START_QUERY_PARTITIONS_MAX, SubscriptionPartitions};
 use crate::cluster::metadata::View;
 use crate::cluster::subscription::Subscription;
-use crate::ids::{ChangeIndex, DiskId, PartitionId, SubscriptionId};
+use crate::ids::{ChangeIndex, DiskId, PartitionId, SubscriptionId, TopicName};
 use crate::small_limits::Limit;
 use crate::time::{Now, Time};
 
@@ -68,8 +68,24 @@ impl CommittedStarts {
         }
     }
 
+    /// Forgets the partitions that a topic has lost between two views. A subscription with a
+    /// pattern may outlive any number of topics.
+    pub(super) fn remove_deleted(&mut self, name: &TopicName, old: &View, new: &View) {
+        let Some(topic) = old.topics.get(name) else { return };
+        let Some(subscribers) = old.subscribers.get(name) else { return };
+        for id in subscribers.iter() {
+            let Some((_, partitions)) = self.0.get_mut(id) else { continue };
+            for range in topic.partitions.iter().filter(|range| new.has_deleted(range.partition)) {
+                partitions.remove(&range.partition);
+            }
+        }
+    }
+
     pub(super) fn retain(&mut self, view: &View) {
         self.0.retain(|id, _| view.subscriptions.contains_key(id));
+        for (_, partitions) in self.0.values_mut() {
+            partitions.retain(|partition| !view.has_deleted(*partition));
+        }
     }
 }
 
