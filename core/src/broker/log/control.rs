@@ -116,6 +116,8 @@ pub enum ControlRecord {
     ThinTimeIndex {
         /// The largest merged block, in bytes that count towards the topic's size limit.
         block_bytes_max: u64,
+        /// The longest time that a merged block covers, in milliseconds.
+        block_millis_max: u64,
     },
 }
 

@@ -208,8 +208,8 @@ impl State {
                     CreateTimes::new(self.end, self.time_index.newest().unwrap_or_default());
                 self.create_times.get_or_insert(Box::new(index));
             }
-            ControlRecord::ThinTimeIndex { block_bytes_max } => {
-                self.time_index = self.time_index.thinned(*block_bytes_max);
+            ControlRecord::ThinTimeIndex { block_bytes_max, block_millis_max } => {
+                self.time_index = self.time_index.thinned(*block_bytes_max, *block_millis_max);
             }
             ControlRecord::CursorDropped { subscription } => {
                 self.cursors.remove(subscription);

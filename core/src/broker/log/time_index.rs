@@ -20,10 +20,8 @@ const BLOCK_BYTES: u64 = 1 << 20;
 const BLOCK_MILLIS: u64 = 10_000;
 
 /// A thinned block covers at most this fraction of its age, and of the bytes that follow it.
-/// Replicas must agree on this value and the next, so a change needs a feature level.
+/// Replicas must agree on this value, so a change needs a feature level.
 const THINNED_DIVISOR: u64 = 20;
-/// The longest time that a thinned block covers, in milliseconds.
-const THINNED_MILLIS: u64 = 12 * 3_600_000;
 
 /// The approximate size of a block in a checkpoint.
 const STORED_BLOCK_BYTES: u64 = 24;
@@ -144,15 +142,16 @@ impl TimeIndex {
     }
 
     /// Returns this index with its older blocks merged. No merged block has more than
-    /// `block_bytes_max` bytes that count towards the size limit.
-    pub(crate) fn thinned(&self, block_bytes_max: u64) -> Self {
+    /// `block_bytes_max` bytes that count towards the size limit, or covers more than
+    /// `block_millis_max`.
+    pub(crate) fn thinned(&self, block_bytes_max: u64, block_millis_max: u64) -> Self {
         let now = self.blocks.back().map_or(0, |block| block.to.0);
         let mut later_bytes = self.bytes;
         let mut blocks: VecDeque<Block> = VecDeque::new();
         for block in &self.blocks {
             later_bytes -= block.bytes;
             let age = now.saturating_sub(block.to.0);
-            let millis_max = THINNED_MILLIS.min(age / THINNED_DIVISOR);
+            let millis_max = block_millis_max.min(age / THINNED_DIVISOR);
             let fits = |joined: Block| {
                 joined.to.0.saturating_sub(joined.from.0) <= millis_max
                     && joined.bytes <= later_bytes / THINNED_DIVISOR
@@ -437,7 +436,7 @@ mod tests {
         for number in 0..MESSAGES {
             index.add(EntryIndex(number + 1), Offset(number), time(number), 100);
             if number.is_multiple_of(32) {
-                index = index.thinned(u64::MAX);
+                index = index.thinned(u64::MAX, u64::MAX);
             }
         }
         assert_eq!(index.check(), Ok(()));
@@ -453,7 +452,7 @@ mod tests {
     fn thinning_keeps_the_precision_of_a_size_limit_and_the_end_of_compaction() {
         let mut index = blocks(1_000, 10);
         index.clear_bytes_below(EntryIndex(104));
-        let thinned = index.thinned(300);
+        let thinned = index.thinned(300, u64::MAX);
         assert_eq!(thinned.blocks.iter().map(|block| block.bytes).max(), Some(300));
         assert_eq!(thinned.time_at(EntryIndex(104)), index.time_at(EntryIndex(104)));
     }

@@ -129,6 +129,7 @@ impl Partition {
             && ctx.resources.view.level >= AGEING_LEVEL
             && !self.view.frozen
             && ctx.may_write()
+            && !is_planted("time-index-never-thinned")
     }
 
     /// Thins the time index, if that saves enough. The blocks decide which entries a trim deletes,
@@ -138,9 +139,16 @@ impl Partition {
         self.retention.fewest_blocks = index.block_count();
         let retention_bytes = self.view.config.retention_bytes.unwrap_or(u64::MAX);
         let block_bytes_max = retention_bytes / RETENTION_BYTES_DIVISOR;
-        let saved = index.block_count() - index.thinned(block_bytes_max).block_count();
+        // Without a retention time, nothing would ever remove blocks of a fixed length.
+        let block_millis_max = match self.view.config.retention {
+            Some(_) => TRIM_INTERVAL_MAX.as_millis() as u64,
+            None => u64::MAX,
+        };
+        let thinned = index.thinned(block_bytes_max, block_millis_max);
+        let saved = index.block_count() - thinned.block_count();
         if saved >= THINNED_BLOCKS_MIN {
-            self.write_control_records(vec![ControlRecord::ThinTimeIndex { block_bytes_max }], ctx);
+            let record = ControlRecord::ThinTimeIndex { block_bytes_max, block_millis_max };
+            self.write_control_records(vec![record], ctx);
         }
     }
 
