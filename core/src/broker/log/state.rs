@@ -42,6 +42,8 @@ const RECENTLY_DUE_MAX: usize = DELAYED_MAX;
 pub const RANKED_MAX: usize = 1_000_000;
 /// Maximum bytes that a range of offsets, an attempt or a delay takes in a checkpoint.
 const ITEM_BYTES_MAX: usize = 24;
+/// The number of producers and writers up to which their size in a checkpoint does not matter.
+const FEW_PRODUCERS: usize = 32;
 
 /// A partition's state. Only committed entries change it, each exactly once and in order.
 #[derive(Clone, Debug, Default)]
@@ -358,6 +360,14 @@ impl State {
         let cursors: usize = self.cursors.values().map(items).sum();
         let items = cursors + self.delayed.len() + self.recently_due.len() + self.priorities.len();
         (items + self.transactions.ranges()) * ITEM_BYTES_MAX + self.carried.bytes()
+    }
+
+    /// The bytes that a trim should free to be worth its checkpoint, which rewrites the time index
+    /// and the tables of producers and writers.
+    pub(crate) fn trim_cost(&self) -> u64 {
+        let producers = self.producers.len() + self.writers.stored().len();
+        let producer_bytes = producers.saturating_sub(FEW_PRODUCERS) * ITEM_BYTES_MAX;
+        self.time_index.trim_cost() + producer_bytes as u64
     }
 
     /// Drops the priorities of messages that every cursor has passed.

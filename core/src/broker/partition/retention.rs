@@ -109,10 +109,11 @@ impl Partition {
     fn next_trim_by_age(&self, age: Duration, ctx: &Context<'_>) -> Time {
         let Some((trimmed_at, previous_age)) = self.retention.last_trim else { return Time(0) };
         let index = &self.replica.state.time_index;
-        if previous_age != age || index.trim_cost() == 0 {
+        let cost = self.replica.state.trim_cost();
+        if previous_age != age || cost == 0 {
             return Time(0);
         }
-        let trims = (index.bytes() / index.trim_cost()).max(TRIMS_PER_RETENTION_MIN);
+        let trims = (index.bytes() / cost).max(TRIMS_PER_RETENTION_MIN);
         let interval = age / u32::try_from(trims).unwrap_or(u32::MAX);
         let interval = interval.min(TRIM_INTERVAL_MAX);
         // The last trim may have left expired messages in a long block. They wait no longer than
@@ -156,7 +157,7 @@ impl Partition {
     fn is_over_size(&self) -> bool {
         let state = &self.replica.state;
         let bytes = state.time_index.charged_bytes() + state.survivors.bytes();
-        let bytes = bytes.saturating_sub(state.time_index.trim_cost());
+        let bytes = bytes.saturating_sub(state.trim_cost());
         self.view.config.retention_bytes.is_some_and(|max| bytes > max)
     }
 
