@@ -18,7 +18,7 @@ use sprawl_core::cluster::metadata::{Change, DeletionRule};
 use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::error::{AppendError, Refused};
 use sprawl_core::ids::*;
-use sprawl_core::level::KAFKA_LEVEL;
+use sprawl_core::level::{AGEING_LEVEL, KAFKA_LEVEL};
 use sprawl_core::time::WallTime;
 
 use crate::appends::outcome_of;
@@ -123,6 +123,43 @@ fn subscriptions_receive_only_committed_messages() {
         mark(&mut node, number, end);
         assert_eq!(pulled(&mut node), expected);
     }
+}
+
+#[test]
+fn idle_producer_expires_after_a_day_unless_its_transaction_is_open() {
+    let wait = |node: &mut Node, hours: u32| {
+        for _ in 0..hours {
+            node.advance(Duration::from_secs(3_600));
+            node.sync();
+        }
+    };
+    let mut node = with_transactions(ConfigPatch::default());
+    node.unsynced.push_back(Unsynced::Change(Change::Raise { level: AGEING_LEVEL }));
+    node.sync();
+    assert_eq!(produce(&mut node, Some(2), 0), Ok((3, false)));
+    wait(&mut node, 70);
+    assert_eq!(produce(&mut node, Some(3), 0), Ok((4, false)));
+    mark(&mut node, 2, MarkerKind::Commit);
+    wait(&mut node, 23);
+    assert_eq!(produce(&mut node, Some(3), 0), Ok((4, true)));
+    wait(&mut node, 30);
+    mark(&mut node, 3, MarkerKind::Begin);
+    assert_eq!(produce(&mut node, Some(4), 0), Err(Refused::Append(AppendError::UnknownWriter)));
+}
+
+#[test]
+fn control_records_of_a_partition_without_messages_are_trimmed() {
+    let mut node = start(ConfigPatch::default());
+    node.unsynced.push_back(Unsynced::Change(Change::Raise { level: AGEING_LEVEL }));
+    for number in 1..=1_000 {
+        mark(&mut node, number, MarkerKind::Abort);
+        node.advance(Duration::from_secs(60));
+    }
+    assert!(node.disk.log_starts[&PARTITION] > EntryIndex(500));
+    let mut node = node.crash();
+    node.sync();
+    assert_eq!(produce(&mut node, None, 0), Ok((0, false)));
+    assert_eq!(committed(&mut node), [0]);
 }
 
 #[test]

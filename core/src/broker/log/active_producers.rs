@@ -1,10 +1,10 @@
-//! Describes the Kafka producers of a partition.
+//! Describes and expires the Kafka producers of a partition.
 
 use serde::{Deserialize, Serialize};
 
 use super::state::State;
 use super::transactions::LatestTransaction;
-use crate::ids::{KafkaProducer, Offset};
+use crate::ids::{KafkaProducer, Offset, ProducerId};
 
 /// A Kafka producer that has written to a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -34,5 +34,21 @@ impl State {
             })
         });
         described.collect()
+    }
+
+    /// The Kafka producers without an open transaction whose latest message is below `below`.
+    pub(crate) fn idle_producers(&self, below: Offset) -> Vec<ProducerId> {
+        let idle = self.writers.stored().iter().filter(|(id, writer)| {
+            id.as_str().starts_with(KafkaProducer::WRITER_PREFIX)
+                && writer.last() < Some(below)
+                && !self.transactions.latest(id).is_open
+        });
+        idle.map(|(id, _)| id.clone()).collect()
+    }
+
+    pub(super) fn expire_producers(&mut self, below: Offset) {
+        for id in self.idle_producers(below) {
+            self.writers.remove(&id);
+        }
     }
 }

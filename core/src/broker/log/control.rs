@@ -119,6 +119,15 @@ pub enum ControlRecord {
         /// The longest time that a merged block covers, in milliseconds.
         block_millis_max: u64,
     },
+    /// Forgets the Kafka producers that are idle and have no open transaction.
+    #[doc(hidden)]
+    ExpireProducers {
+        /// A producer is idle if its latest message is below this offset.
+        below: Offset,
+    },
+    /// Removes the older control records of a log that has no messages.
+    #[doc(hidden)]
+    TrimEmpty,
 }
 
 impl ControlRecord {
@@ -161,7 +170,9 @@ impl Versioned for ControlRecord {
             Self::Transaction(_) | Self::OffsetCommitted(_) | Self::IndexCreateTimes => KAFKA_LEVEL,
             Self::Skip => MIRRORS_LEVEL,
             Self::Dedup(_) => PACKS_LEVEL,
-            Self::ThinTimeIndex { .. } => AGEING_LEVEL,
+            Self::ThinTimeIndex { .. } | Self::ExpireProducers { .. } | Self::TrimEmpty => {
+                AGEING_LEVEL
+            }
         }
     }
 }

@@ -213,6 +213,8 @@ impl State {
             ControlRecord::ThinTimeIndex { block_bytes_max, block_millis_max } => {
                 self.time_index = self.time_index.thinned(*block_bytes_max, *block_millis_max);
             }
+            ControlRecord::ExpireProducers { below } => self.expire_producers(*below),
+            ControlRecord::TrimEmpty => self.trim_empty(),
             ControlRecord::CursorDropped { subscription } => {
                 self.cursors.remove(subscription);
             }
@@ -330,6 +332,14 @@ impl State {
         }
         self.recently_due.retain(|(_, offset)| removed.at(*offset).is_none());
         self.priorities.retain(|offset, _| removed.at(*offset).is_none());
+    }
+
+    fn trim_empty(&mut self) {
+        // A message may have been appended before the record.
+        if self.start == self.end {
+            self.time_index.trim(self.start);
+            self.archive.trim(self.start, self.time, self.time_index.bytes());
+        }
     }
 
     fn advance_start(&mut self, below: Offset) {

@@ -126,7 +126,7 @@ impl Writers {
         self.states.get(id)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.states.is_empty()
     }
 
@@ -150,6 +150,12 @@ impl Writers {
             && let Some((_, oldest)) = self.order.pop_first()
         {
             self.states.remove(&oldest);
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: &ProducerId) {
+        if let Some(last) = self.states.remove(id).and_then(|state| state.last()) {
+            self.order.remove(&last);
         }
     }
 

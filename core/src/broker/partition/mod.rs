@@ -20,6 +20,7 @@ mod fencing;
 mod follower_read;
 mod handover;
 mod health;
+mod idle_state;
 mod integrity;
 mod isolation;
 mod late_sequences;
@@ -89,6 +90,7 @@ pub(crate) struct Partition {
     uncommitted: VecDeque<(EntryIndex, usize)>,
     uncommitted_bytes: usize,
     retention: retention::Retention,
+    idle_state: idle_state::IdleState,
     carrying: carry::CarryState,
     compaction: compaction::LocalCompaction,
     fenced: fencing::FencedResponses,
@@ -131,6 +133,7 @@ impl Partition {
             uncommitted_bytes: 0,
             dedup_record: EntryIndex(0),
             retention: retention::Retention::default(),
+            idle_state: idle_state::IdleState::default(),
             carrying: carry::CarryState::default(),
             compaction: compaction::LocalCompaction::default(),
             fenced: fencing::FencedResponses::default(),
@@ -307,6 +310,8 @@ impl Partition {
                 | ControlRecord::Released { .. }
                 | ControlRecord::IndexCreateTimes
                 | ControlRecord::ThinTimeIndex { .. }
+                | ControlRecord::ExpireProducers { .. }
+                | ControlRecord::TrimEmpty
                 | ControlRecord::Dedup(_)
                 | ControlRecord::Forgotten { .. },
             ) => {}

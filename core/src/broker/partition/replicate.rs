@@ -272,6 +272,7 @@ impl Partition {
         self.cursor_requests.abandon(ctx);
         self.deliveries.stop();
         self.retention = super::retention::Retention::default();
+        self.idle_state = super::idle_state::IdleState::default();
         self.carrying = super::carry::CarryState::default();
         self.fenced.abandon(ctx);
         self.transfers.abandon(ctx);

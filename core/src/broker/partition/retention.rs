@@ -98,7 +98,9 @@ impl Partition {
         let blocks = state.time_index.block_count();
         self.retention.fewest_blocks = self.retention.fewest_blocks.min(blocks);
         let thin_at = self.is_thinning_due(ctx).then_some(self.retention.not_before);
-        let check_at = [by_age, by_size, reclaim_at, expiry, thin_at].into_iter().flatten().min();
+        let idle_at = self.plan_idle_state(ctx);
+        let check_at =
+            [by_age, by_size, reclaim_at, expiry, thin_at, idle_at].into_iter().flatten().min();
         self.retention.check_at = check_at.map(|at| at.max(self.retention.not_before));
     }
 
@@ -225,6 +227,7 @@ impl Partition {
         if self.is_thinning_due(ctx) {
             self.thin_time_index(ctx);
         }
+        self.remove_idle_state(ctx);
         self.plan_retention(ctx);
     }
 

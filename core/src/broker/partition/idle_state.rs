@@ -1,0 +1,85 @@
+//! Removes what no trim of messages removes: idle Kafka producers, and the control records of a
+//! partition without messages. The leader's retention check does this work.
+
+use std::time::Duration;
+
+use super::Partition;
+use super::archive::minus;
+use crate::broker::context::Context;
+use crate::broker::log::ControlRecord;
+use crate::ids::{EntryIndex, Offset};
+use crate::level::AGEING_LEVEL;
+use crate::time::Time;
+use crate::zoo::is_planted;
+
+/// The shortest time for which an idle Kafka producer is remembered. It is the default of Kafka's
+/// `producer.id.expiration.ms`.
+const PRODUCER_EXPIRY: Duration = Duration::from_secs(24 * 3_600);
+/// The size and the age from which a log without messages is trimmed.
+const EMPTY_LOG_BYTES: usize = 16 << 10;
+const EMPTY_LOG_AGE: Duration = Duration::from_secs(3_600);
+
+/// The leader's schedule for the removal of idle state.
+#[derive(Debug, Default)]
+pub(super) struct IdleState {
+    /// The time at which the producers expire that have no message from this offset on. The log
+    /// cannot tell their age, because retention or a purge may have removed their messages.
+    producers_expire: Option<(Time, Offset)>,
+    /// The entry of this leader's last `TrimEmpty`.
+    trimmed_at: EntryIndex,
+}
+
+impl Partition {
+    /// Returns the time for the next call of `remove_idle_state`.
+    pub(super) fn plan_idle_state(&mut self, ctx: &Context<'_>) -> Option<Time> {
+        if !self.may_remove_idle_state(ctx) {
+            return None;
+        }
+        let now = ctx.now.since_start;
+        let state = &self.replica.state;
+        // The first Kafka producer starts the index of create times.
+        if state.create_times.is_some() && !state.writers.is_empty() {
+            self.idle_state.producers_expire.get_or_insert((now + PRODUCER_EXPIRY, state.end));
+        }
+        if self.is_empty_log_too_long(ctx) {
+            return Some(now);
+        }
+        self.idle_state.producers_expire.map(|(at, _)| at)
+    }
+
+    pub(super) fn remove_idle_state(&mut self, ctx: &mut Context<'_>) {
+        if !self.may_remove_idle_state(ctx) {
+            return;
+        }
+        let now = ctx.now.since_start;
+        if let Some((_, below)) = self.idle_state.producers_expire.take_if(|(at, _)| *at <= now)
+            && !self.replica.state.idle_producers(below).is_empty()
+            && !is_planted("idle-producers-stay")
+        {
+            self.write_control_records(vec![ControlRecord::ExpireProducers { below }], ctx);
+        }
+        if self.is_empty_log_too_long(ctx) {
+            self.write_control_records(vec![ControlRecord::TrimEmpty], ctx);
+            self.idle_state.trimmed_at = self.replica.last();
+        }
+    }
+
+    fn may_remove_idle_state(&self, ctx: &Context<'_>) -> bool {
+        ctx.resources.view.level >= AGEING_LEVEL && !self.view.frozen && ctx.may_write()
+    }
+
+    /// Whether the log has no message, and enough control records to be worth a checkpoint.
+    fn is_empty_log_too_long(&self, ctx: &Context<'_>) -> bool {
+        let state = &self.replica.state;
+        if state.start < self.replica.log_end()
+            || state.applied < self.idle_state.trimmed_at
+            || self.replica.begins_at_or_after(minus(ctx.cluster_time, EMPTY_LOG_AGE))
+            || is_planted("empty-log-never-trimmed")
+        {
+            return false;
+        }
+        // A trim leaves the newest block.
+        let removable = state.time_index.bytes() - state.time_index.bytes_from(state.applied);
+        removable >= EMPTY_LOG_BYTES.max(self.replica.state_bytes()) as u64
+    }
+}
