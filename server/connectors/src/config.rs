@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-use sprawl_core::level::{CONNECTOR_OPTIONS_LEVEL, OWNERS_LEVEL, STREAMS_LEVEL};
+use sprawl_core::level::{CHANGE_DATA_LEVEL, CONNECTOR_OPTIONS_LEVEL, OWNERS_LEVEL, STREAMS_LEVEL};
 use sprawl_core::streams::RowType;
 
 use crate::allow_list::Destination;
@@ -101,7 +101,14 @@ impl ConnectorConfig {
             Self::PostgresSource(options) => options.needs_level_9(),
             Self::S3Sink(options) => options.needs_level_9(),
         };
-        if needs_level_9 {
+        let needs_level_10 = match self {
+            Self::PostgresSource(options) => options.needs_level_10(),
+            Self::S3Sink(options) => options.needs_level_10(),
+            Self::WebhookSink(_) | Self::PostgresSink(_) => false,
+        };
+        if needs_level_10 {
+            CHANGE_DATA_LEVEL
+        } else if needs_level_9 {
             CONNECTOR_OPTIONS_LEVEL
         } else if self.sets_addressing() || self.sets_headers() {
             OWNERS_LEVEL

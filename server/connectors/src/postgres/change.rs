@@ -11,7 +11,11 @@ use crate::envelope::json_string;
 /// The maximum size of a row as JSON. Such a row and the tombstone of its old key fit one batch.
 pub(super) const ROW_BYTES_MAX: usize = 1_000_000;
 
+/// The field that holds the key of a row without a primary key, for jobs and sinks to use as one.
+pub(super) const ROW_ID_FIELD: &str = "sprawl_row_id";
+
 /// The value of one column of a row.
+#[derive(Clone, Copy)]
 pub(super) struct Field<'a> {
     pub(super) name: &'a str,
     pub(super) kind: ValueKind,
@@ -40,6 +44,14 @@ impl ChangeContext<'_> {
         }
         let payload = payload.map(Into::into);
         SourceMessage { key: Some(text), payload, headers: self.headers(), rejection: None }
+    }
+
+    /// Like [`Self::message`], for a row whose key is not in its columns.
+    pub(super) fn message_with_id(&self, id: &str, fields: Option<&[Field<'_>]>) -> SourceMessage {
+        let Some(fields) = fields else { return self.message(&[id], None) };
+        let mut all = vec![Field { name: ROW_ID_FIELD, kind: ValueKind::Text, text: Some(id) }];
+        all.extend_from_slice(fields);
+        self.message(&[id], Some(&all))
     }
 
     pub(super) fn oversized_row(&self, key: Option<&[&str]>) -> SourceMessage {
@@ -119,6 +131,9 @@ impl BatchBuilder {
 
 /// Returns a key of one column as its text, and one of several as a JSON array.
 fn message_key(table: &Table, key: &[&str]) -> String {
+    if table.key.is_empty() {
+        return key.concat();
+    }
     let kinds = table.key_columns().map(|column| column.kind);
     let parts: Vec<_> = kinds.zip(key).map(|(kind, text)| (kind, value_json(kind, text))).collect();
     match &parts[..] {
@@ -128,8 +143,8 @@ fn message_key(table: &Table, key: &[&str]) -> String {
     }
 }
 
-fn row_json(fields: &[Field<'_>]) -> String {
-    let members = fields.iter().map(|Field { name, kind, text }| {
+pub(super) fn row_json<'a>(fields: impl IntoIterator<Item = &'a Field<'a>>) -> String {
+    let members = fields.into_iter().map(|Field { name, kind, text }| {
         let value = text.map_or_else(|| "null".to_owned(), |text| value_json(*kind, text));
         format!("{}:{value}", json_string(name))
     });

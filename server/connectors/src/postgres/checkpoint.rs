@@ -65,6 +65,9 @@ pub(super) struct TableProgress {
     /// Whether a source without snapshots has yet to report that published rows are outdated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) needs_report: bool,
+    /// A hash of the options that chose the columns and rows. They need feature level 10.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) selection: Option<u64>,
 }
 
 /// The version of a publication's catalog row. Freezing, failovers and added tables preserve it.

@@ -14,6 +14,7 @@ use super::publication::Publication;
 use super::published_table::{PublishedTable, catalog_version, identify, publication_version};
 use super::reload;
 use super::replication::{Replication, unexpected};
+use super::row_id::RowId;
 use super::session::{Database, Session, timed_for};
 use super::slot::{ServerState, Slot};
 use super::snapshot::SnapshotReader;
@@ -84,7 +85,12 @@ impl Cursor {
         replication.close().await?;
         let mut cursor = Self {
             server: origin.slot.verify(&control, position.log.lsn).await?,
-            tables: PublishedTable::describe_all(&control, &origin.tables).await?,
+            tables: PublishedTable::describe_all(
+                &control,
+                origin.slot.publication(),
+                &origin.tables,
+            )
+            .await?,
             control: Arc::new(control),
             bulk: None,
             snapshot: None,
@@ -162,7 +168,8 @@ impl Cursor {
         let publication = origin.slot.publication();
         let version = catalog_version(&self.control, publication, &self.tables).await?;
         if version != self.catalog_version {
-            self.tables = PublishedTable::describe_all(&self.control, &origin.tables).await?;
+            self.tables =
+                PublishedTable::describe_all(&self.control, publication, &origin.tables).await?;
             let identities = identify(&self.control, publication, &self.tables).await?;
             for (table, identity) in self.tables.iter().zip(identities) {
                 table.check(identity, self.position.table_mut(&table.id))?;
@@ -180,12 +187,28 @@ impl Cursor {
     async fn reload_outdated(&mut self, origin: &Origin) -> Result<bool, ConnectorError> {
         let publication = publication_version(&self.control, origin.slot.publication()).await?;
         let mut has_started = false;
-        for PublishedTable { id, table, .. } in &self.tables {
-            let progress = self.position.table_mut(id);
+        for published in &self.tables {
+            let progress = self.position.table_mut(&published.id);
             let earlier = progress.publication.replace(publication);
             let may_have_gap = earlier.is_some_and(|one| publication.was_altered_since(one));
-            let has_changed =
-                Fingerprint::refresh(&mut progress.fingerprint, &self.control, table).await?;
+            // An insert is an event, which no later change of the table outdates.
+            if published.is_insert_only {
+                progress.needs_report |= may_have_gap;
+                continue;
+            }
+            let has_changed = Fingerprint::refresh(
+                &mut progress.fingerprint,
+                &self.control,
+                &published.table,
+                &published.part,
+            )
+            .await?;
+            // A dropped column changes the hashes of rows, so it must count as a renamed one.
+            if published.row_id == Some(RowId::Content)
+                && let Some(fingerprint) = &mut progress.fingerprint
+            {
+                fingerprint.condense();
+            }
             if !has_changed && !may_have_gap {
                 continue;
             }
@@ -212,7 +235,7 @@ impl Cursor {
             if progress.needs_report {
                 let reason = "the table's columns, types or partitions changed, or its replica \
                     identity or publication, so the topic may differ from it; it is not \
-                    reloaded, because snapshot is false";
+                    reloaded, because snapshot is false or insert_only is true";
                 let context = ChangeContext { table, operation: "alter", lsn };
                 let mut letters = vec![context.dead_letter(None, reason.to_owned())];
                 progress.needs_report = !batch.try_append(index, &mut letters);
@@ -242,12 +265,16 @@ impl Cursor {
         index: usize,
         batch: &mut BatchBuilder,
     ) -> Result<(), ConnectorError> {
-        let PublishedTable { id, table, .. } = &self.tables[index];
+        let published = &self.tables[index];
+        let PublishedTable { id, table, .. } = published;
         let progress = self.position.table_mut(id);
         if progress.snapshot.is_none() {
             let lsn = progress.load_lsn.take().unwrap_or_default();
             let context = ChangeContext { table, operation: "delete", lsn };
-            batch.sweeps.push(context.outdated_rows(index, progress.reload.take().is_none()));
+            // Earlier inserts stay, unless the snapshot has repeated them under other keys.
+            if !published.is_insert_only || published.row_id.is_some() {
+                batch.sweeps.push(context.outdated_rows(index, progress.reload.take().is_none()));
+            }
             self.should_describe = true;
             return Ok(());
         }
@@ -258,7 +285,7 @@ impl Cursor {
         let mut reader = match self.snapshot.take() {
             Some(reader) => reader,
             None => {
-                let reader = SnapshotReader::begin(&bulk, table, id, &mut self.position).await?;
+                let reader = SnapshotReader::begin(&bulk, published, &mut self.position).await?;
                 // The table may have been altered before the snapshot got its lock.
                 if self.refresh_tables(origin).await? {
                     return Ok(());

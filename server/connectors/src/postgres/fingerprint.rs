@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use super::selection::PublishedPart;
 use super::session::Session;
 use super::table::Table;
 use crate::error::ConnectorError;
@@ -12,7 +13,7 @@ use crate::error::ConnectorError;
 /// Within one transaction, `ATTACH` shows by writing all columns together with the link to the
 /// parent. Attaching counts unless all is empty. A partition was truncated or rewritten if its
 /// file has another number than itself. A new column that is already dropped may have had the name
-/// of a later one.
+/// of a later one. `$4` is the column list of the publication, as JSON.
 const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
     SELECT oid, relfilenode, 0 AS link, false AS attached \
     FROM pg_class WHERE oid = $1::oid UNION ALL \
@@ -25,7 +26,8 @@ const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
     JOIN pg_class c ON c.oid = h.inhrelid AND c.relispartition \
     JOIN pg_type t ON t.oid = c.reltype), \
     fields AS (SELECT attnum, attname, attisdropped, xmin::text AS writer, \
-    NOT attisdropped AND attgenerated = '' AS published \
+    NOT attisdropped AND attgenerated = '' \
+    AND ($4 = 'null' OR $4::jsonb @> to_jsonb(attnum)) AS published \
     FROM pg_attribute WHERE attrelid = $1::oid AND attnum > 0) \
     SELECT ARRAY(SELECT CASE WHEN published THEN (hashname(attname) & 8388607) + 1 ELSE 0 END \
         FROM fields ORDER BY attnum), \
@@ -38,7 +40,7 @@ const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
         AND attnum < (SELECT max(attnum) FROM fields WHERE published)) \
     OR EXISTS (SELECT FROM fields f \
         JOIN pg_attribute a USING (attname) JOIN tree part ON part.oid = a.attrelid \
-        WHERE f.attnum > $3::int AND a.atthasmissing), \
+        WHERE f.attnum > $3::int AND f.published AND a.atthasmissing), \
     coalesce(sum(link), 0), coalesce(sum(link) FILTER (WHERE oid <= $2::oid), 0), \
     pg_snapshot_xmin(pg_current_snapshot())::text::int8 FROM tree";
 
@@ -114,11 +116,13 @@ impl Fingerprint {
         stored: &mut Option<Self>,
         session: &Session,
         table: &Table,
+        part: &PublishedPart,
     ) -> Result<bool, ConnectorError> {
+        let listed = serde_json::json!(part.columns).to_string();
         let mut old = stored.clone().unwrap_or_default();
         let (oid, last_oid) = (table.oid.to_string(), old.last_oid.to_string());
         let count = old.columns().to_string();
-        let row = session.query_one(FINGERPRINT, &[&oid, &last_oid, &count]).await?;
+        let row = session.query_one(FINGERPRINT, &[&oid, &last_oid, &count, &listed]).await?;
         let has_new_types = old.refresh_types(session, table).await?;
         let mut new = Self {
             names: row.try_get(0)?,

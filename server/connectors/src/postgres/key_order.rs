@@ -45,6 +45,9 @@ struct KeyPart {
 impl KeyOrder {
     pub(super) async fn describe(session: &Session, table: &Table) -> Result<Self, ConnectorError> {
         let mut parts = Vec::new();
+        if table.key.is_empty() {
+            return Ok(Self { parts });
+        }
         for row in session.query(OPERATORS, &[&table.oid.to_string()]).await? {
             let name: String = row.try_get(0)?;
             let base_type: String = row.try_get(1)?;

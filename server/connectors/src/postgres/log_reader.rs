@@ -15,6 +15,7 @@ use super::pgoutput::{self, MalformedRecord, Record, Value};
 use super::published_table::PublishedTable;
 use super::relation::{Relation, copy_unchanged};
 use super::replication::unexpected;
+use super::row_id::RowId;
 use super::session::{POLL_INTERVAL, Session};
 use super::snapshot::visible_transactions;
 use super::stream::{ChangeStream, StreamEvent};
@@ -171,7 +172,7 @@ impl LogReader {
         let PublishedTable { id, table, .. } = &tables[index];
         let progress = checkpoint.table_mut(id);
         let identity = self.replica_identities.remove(&described.unwrap_or(table.oid));
-        if progress.reload.is_some() {
+        if progress.reload.is_some() || tables[index].is_insert_only {
             return Ok(None);
         }
         if self.labels.has_unchecked()
@@ -187,7 +188,8 @@ impl LogReader {
         // harmless, because PostgreSQL then rejects updates.
         if let Some(identity) = identity
             && !identity.is_empty()
-            && table.key_columns().any(|column| !identity.contains(&column.name))
+            && let Some(logged) = self.relations.get(&table.oid)
+            && !logged.is_identified_by(table, &identity)
         {
             return Ok(Some(LogProgress::ChangeOutdated(index)));
         }
@@ -256,8 +258,9 @@ impl LogReader {
         let xid = self.xid.ok_or_else(unexpected)?;
         let relations = pgoutput::changed_relations(bytes).map_err(malformed)?;
         let mut changed = Vec::new();
-        for (index, PublishedTable { id, table, .. }) in tables.iter().enumerate() {
+        for (index, PublishedTable { id, table, is_insert_only, .. }) in tables.iter().enumerate() {
             if relations.contains(&table.oid)
+                && (operation == "insert" || !is_insert_only)
                 && !checkpoint.has_published(id, self.transaction, xid)
             {
                 changed.push((index, ChangeContext { table, operation, lsn }));
@@ -276,18 +279,32 @@ impl LogReader {
         if let (Some(old), Some(new)) = (&old, &mut new) {
             copy_unchanged(old, new);
         }
-        // The values that are still missing are read from the table.
-        if new.as_ref().is_some_and(|row| row.contains(&Value::Unchanged)) {
+        let published = &tables[table];
+        // The table is searched for an equal row, and for the values that are still missing.
+        if (published.row_id.is_some() && old.is_some())
+            || new.as_ref().is_some_and(|row| row.contains(&Value::Unchanged))
+        {
             self.await_visibility(lookups).await?;
         }
         let relation = self.relations.get(&relation).ok_or_else(unexpected)?;
-        let published = &tables[table];
         if let Some(row) = &new
+            && !published.is_insert_only
             && checkpoint.tables[&published.id].reload.is_none()
         {
             self.labels.on_row(published, relation, row);
         }
-        let messages = relation.convert(lookups, &published.key_order, context, old, new).await?;
+        let messages = match published.row_id {
+            None => relation.convert(lookups, &published.key_order, context, old, new).await?,
+            Some(RowId::Content) => {
+                relation.convert_full_row(lookups, context, old.as_deref(), new.as_deref()).await?
+            }
+            Some(RowId::Position) => {
+                // The rows of one `COPY` share their own position in the log.
+                let id = format!("{:x}-{}", self.transaction.commit_lsn, self.transaction.changes);
+                let fields = relation.fields(context.table, &new.ok_or_else(unexpected)?);
+                vec![context.message_with_id(&id, Some(&fields))]
+            }
+        };
         Ok(Some(Pending::Messages { table, messages }))
     }
 }

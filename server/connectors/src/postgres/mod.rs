@@ -16,6 +16,8 @@ mod relation;
 mod reload;
 mod replication;
 mod row;
+mod row_id;
+mod selection;
 mod session;
 mod sink;
 mod sink_progress;

@@ -14,6 +14,8 @@ use crate::error::ConnectorError;
 /// default `deadlock_timeout`, after which autovacuum gives way.
 const BEGIN: &str = "BEGIN; SET LOCAL lock_timeout = '2s'";
 
+/// Since version 15, a publication can have column lists and row filters.
+const IS_VERSION_15: &str = "SELECT current_setting('server_version_num')::int >= 150000";
 /// Since version 18, a publication must include the generated columns of a replica identity.
 const IS_VERSION_18: &str = "SELECT current_setting('server_version_num')::int >= 180000";
 const WITH_GENERATED: &str = "publish_generated_columns = stored";
@@ -26,21 +28,31 @@ const STATE: &str = "SELECT p.pubinsert OR p.pubupdate OR p.pubdelete, \
     FROM pg_publication p WHERE p.pubname = $1::name";
 
 /// Finds the published table or partition with the worst replica identity. It reads only the
-/// catalog, whereas `pg_partition_tree` would lock every partition.
+/// catalog, whereas `pg_partition_tree` would lock every partition. Inserts need no identity.
+/// A column list must cover the identity, and the identity must cover the columns of a row filter.
+/// Only the filter's stored tree tells its columns from those of the list.
 const WORST_IDENTITY: &str = "WITH RECURSIVE tree AS (\
-    SELECT r.prrelid AS oid, r.prrelid AS root \
+    SELECT r.prrelid AS oid, r.prrelid AS root, to_jsonb(r) AS entry \
     FROM pg_publication_rel r JOIN pg_publication p ON p.oid = r.prpubid \
-    WHERE p.pubname = $1::name UNION ALL \
-    SELECT c.oid, tree.root FROM tree JOIN pg_inherits h ON h.inhparent = tree.oid \
+    WHERE p.pubname = $1::name AND (p.pubupdate OR p.pubdelete) UNION ALL \
+    SELECT c.oid, tree.root, tree.entry FROM tree JOIN pg_inherits h ON h.inhparent = tree.oid \
     JOIN pg_class c ON c.oid = h.inhrelid AND c.relispartition) \
     SELECT c.oid::regclass::text, c.relreplident <> 'f' AND i.indexrelid IS NULL, \
     c.relreplident = 'f' AND EXISTS (SELECT FROM pg_attribute a \
         WHERE a.attrelid = c.oid AND a.attgenerated = 'v' AND NOT a.attisdropped), \
-    coalesce(NOT i.indisprimary, false), tree.root \
+    coalesce(NOT i.indisprimary, false), tree.root, \
+    entry ->> 'prattrs' IS NOT NULL AND (c.relreplident = 'f' OR NOT keys.numbers \
+        <@ ARRAY(SELECT jsonb_array_elements_text(nullif(entry -> 'prattrs', 'null')))), \
+    c.relreplident <> 'f' AND NOT keys.numbers @> ARRAY(\
+        SELECT (regexp_matches(entry ->> 'prqual', ':varattno ([0-9]+)', 'g'))[1]) \
     FROM tree JOIN pg_class c ON c.oid = tree.oid AND c.relkind = 'r' AND c.relpersistence = 'p' \
     LEFT JOIN pg_index i ON i.indrelid = c.oid AND i.indisvalid AND i.indimmediate \
-    AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END \
-    ORDER BY 2 DESC, 3 DESC, 4 DESC LIMIT 1";
+    AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END, \
+    LATERAL (SELECT ARRAY(SELECT above.attnum::text FROM pg_attribute own \
+        JOIN pg_attribute above ON above.attrelid = tree.root AND above.attname = own.attname \
+        WHERE own.attrelid = c.oid AND own.attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1])) \
+        ) keys (numbers) \
+    ORDER BY 2 DESC, 3 DESC, 6 DESC, 7 DESC, 4 DESC LIMIT 1";
 
 const MEMBERS: &str = "SELECT ARRAY(SELECT r.prrelid FROM pg_publication_rel r \
     JOIN pg_publication p ON p.oid = r.prpubid WHERE p.pubname = $1::name)";
@@ -78,6 +90,16 @@ enum BadIdentity {
          DEFAULT or FULL"
     )]
     OtherIndex(String),
+    #[error(
+        "the replica identity of table {0} is FULL or has a column that is left out, so choosing \
+         columns makes UPDATE and DELETE fail; it needs REPLICA IDENTITY DEFAULT"
+    )]
+    UnlistedColumn(String),
+    #[error(
+        "the condition on table {0} uses a column outside its replica identity, which makes UPDATE \
+         and DELETE fail; use only key columns, or set REPLICA IDENTITY FULL"
+    )]
+    FilteredColumn(String),
 }
 
 impl Publication<'_> {
@@ -95,13 +117,20 @@ impl Publication<'_> {
             if session.query_value::<bool>(IS_VERSION_18, &[]).await? {
                 options.push(WITH_GENERATED);
             }
+            if tables.iter().all(|one| one.is_insert_only) {
+                options.push("publish = 'insert'");
+            }
             let create = format!("CREATE PUBLICATION {name} WITH ({})", options.join(", "));
             session.run_ddl(&create).await?;
         }
-        for PublishedTable { table, .. } in tables {
-            if !members.contains(&table.oid) {
-                let add = format!("ALTER PUBLICATION {name} ADD TABLE {}", table.own_rows());
-                session.run_ddl(&add).await?;
+        for published in tables {
+            if !members.contains(&published.table.oid) {
+                self.add(session, published).await?;
+            } else if published.is_partial() {
+                // Both statements commit together, so the log has no gap.
+                let rows = published.table.own_rows();
+                session.run_ddl(&format!("ALTER PUBLICATION {name} DROP TABLE {rows}")).await?;
+                self.add(session, published).await?;
             }
         }
         if let Some((_, problem)) = self.bad_identity(session).await? {
@@ -166,6 +195,26 @@ impl Publication<'_> {
         Ok(Some(reason))
     }
 
+    async fn add(
+        &self,
+        session: &Session,
+        published: &PublishedTable,
+    ) -> Result<(), ConnectorError> {
+        let PublishedTable { table, selection, .. } = published;
+        let add = format!("ALTER PUBLICATION {} ADD TABLE {}", quote(self.0), table.own_rows());
+        if selection.is_everything() {
+            return session.run_ddl(&add).await;
+        }
+        if !session.query_value::<bool>(IS_VERSION_15, &[]).await? {
+            return Err(ConnectorError::fatal(
+                "columns, exclude_columns and where need PostgreSQL 15 or newer, because older \
+                 versions send every column and row",
+            ));
+        }
+        let clauses = selection.clauses(table)?;
+        session.run_configured_ddl(&format!("{add}{clauses}")).await
+    }
+
     /// Returns the worst problem, with the object id of the member that has it.
     async fn bad_identity(
         &self,
@@ -175,12 +224,20 @@ impl Publication<'_> {
             return Ok(None);
         };
         let (table, root): (String, u32) = (row.try_get(0)?, row.try_get(4)?);
-        Ok(match (row.try_get(1)?, row.try_get(2)?, row.try_get(3)?) {
-            (true, _, _) => Some((root, BadIdentity::Missing(table))),
-            (_, true, _) => Some((root, BadIdentity::VirtualColumn(table))),
-            (_, _, true) => Some((root, BadIdentity::OtherIndex(table))),
-            (false, false, false) => None,
-        })
+        let problem = if row.try_get(1)? {
+            BadIdentity::Missing(table)
+        } else if row.try_get(2)? {
+            BadIdentity::VirtualColumn(table)
+        } else if row.try_get(5)? {
+            BadIdentity::UnlistedColumn(table)
+        } else if row.try_get(6)? {
+            BadIdentity::FilteredColumn(table)
+        } else if row.try_get(3)? {
+            BadIdentity::OtherIndex(table)
+        } else {
+            return Ok(None);
+        };
+        Ok(Some((root, problem)))
     }
 }
 

@@ -2,9 +2,12 @@
 
 use sprawl_core::tasks::connectors::SourceTable;
 
+use super::change::ROW_ID_FIELD;
 use super::checkpoint::{PublicationVersion, TableIdentity, TableProgress};
 use super::fingerprint::types_version;
 use super::key_order::KeyOrder;
+use super::row_id::RowId;
+use super::selection::{PublishedPart, Selection};
 use super::session::Session;
 use super::source_config::WantedTable;
 use super::table::Table;
@@ -22,17 +25,18 @@ const COLUMN_TYPES: &str = "WITH RECURSIVE chain AS (\
 const ENUM_TYPES: &str = "SELECT ARRAY(SELECT DISTINCT t.oid FROM pg_attribute a \
     JOIN pg_type t ON t.oid = a.atttypid AND t.typtype = 'e' WHERE a.attrelid = $1::oid)";
 
-/// For each table in `$2` whose changes the publication has under the table's own name: whether
-/// they are complete, and the catalog entry that includes the table or its schema.
+/// For each table in `$2` whose inserts the publication has under the table's own name: whether it
+/// has the other changes too, and the catalog entry that includes the table or its schema. Another
+/// column list or row filter is another entry.
 const MEMBERSHIPS: &str = "SELECT c.oid, \
-    p.pubinsert AND p.pubupdate AND p.pubdelete AND p.pubtruncate \
-    AND to_jsonb(r) ->> 'prqual' IS NULL AND to_jsonb(r) ->> 'prattrs' IS NULL, \
+    p.pubupdate AND p.pubdelete AND p.pubtruncate, \
     coalesce(r.oid, (SELECT min(d.objid) FROM pg_depend d JOIN pg_depend e USING (classid, objid) \
         WHERE d.refclassid = p.tableoid AND d.refobjid = p.oid \
         AND e.refclassid = 'pg_namespace'::regclass AND e.refobjid = c.relnamespace), p.oid) \
     FROM pg_publication p JOIN pg_class c ON c.oid = ANY ($2::oid[]) \
     LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = c.oid \
-    WHERE p.pubname = $1::name AND c.oid IN (SELECT relid FROM pg_get_publication_tables($1))";
+    WHERE p.pubname = $1::name AND p.pubinsert \
+    AND c.oid IN (SELECT relid FROM pg_get_publication_tables($1))";
 
 /// A value that changes with the publication `$1` and with the definitions of the tables `$2`.
 const CATALOG_VERSION: &str = "SELECT coalesce(sum(hashtextextended(entry, 0)), 0)::text FROM (\
@@ -62,6 +66,12 @@ const UNKEYED: &str = "SELECT c.oid::regclass::text FROM pg_index i \
     AND NOT (i.indkey::int2[])[0:i.indnkeyatts - 1] @> (k.indkey::int2[])[0:k.indnkeyatts - 1] \
     LIMIT 1";
 
+/// A table among table `$1` and its partitions that does not log whole old rows.
+const NOT_FULL: &str = "WITH RECURSIVE tree (id) AS (SELECT $1::oid UNION ALL \
+    SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = id) \
+    SELECT oid::regclass::text FROM pg_class WHERE oid = ANY (ARRAY(TABLE tree)) \
+    AND (relispartition AND relkind = 'r' OR oid = $1::oid) AND relreplident <> 'f' LIMIT 1";
+
 /// A table that inherits from one of the tables `$1` and is not among them, and its parent.
 const OMITTED_CHILD: &str = "SELECT inhrelid::regclass::text, inhparent::regclass::text \
     FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid \
@@ -82,6 +92,13 @@ pub(super) struct PublishedTable {
     /// The object ids of the columns' types that are enums.
     pub(super) enum_types: Vec<u32>,
     pub(super) description: SourceTable,
+    /// The columns and rows that the options ask for.
+    pub(super) selection: Selection,
+    /// The columns and rows that the publication has now.
+    pub(super) part: PublishedPart,
+    /// The origin of the message keys, unless that is the primary key.
+    pub(super) row_id: Option<RowId>,
+    pub(super) is_insert_only: bool,
 }
 
 impl PublishedTable {
@@ -89,14 +106,22 @@ impl PublishedTable {
     /// without a replica identity would make PostgreSQL refuse the application's updates.
     pub(super) async fn describe(
         session: &Session,
+        publication: &str,
         wanted: &WantedTable,
     ) -> Result<Self, ConnectorError> {
-        let table = Table::describe(session, &wanted.schema, &wanted.name).await?;
-        if !table.logs_primary_key || table.key_columns().any(|column| column.is_generated) {
+        let mut table = Table::describe(session, &wanted.schema, &wanted.name).await?;
+        let row_id = choose_key(session, &mut table, wanted).await?;
+        let part = PublishedPart::read(session, publication, &table).await?;
+        for column in &mut table.columns {
+            column.is_published &= match &part {
+                Some(part) => part.columns.as_ref().is_none_or(|all| all.contains(&column.number)),
+                None => wanted.selection.has_column(&column.name),
+            };
+        }
+        if let Some(column) = table.key_columns().find(|column| !column.is_published) {
             return Err(ConnectorError::fatal(format!(
-                "table {} needs a primary key that is neither deferrable nor generated, and \
-                 REPLICA IDENTITY DEFAULT or FULL",
-                table.quoted
+                "column {} of table {} is in the primary key, and must be published",
+                column.quoted, table.quoted
             )));
         }
         let oid = table.oid.to_string();
@@ -108,7 +133,9 @@ impl PublishedTable {
                 table.quoted
             )));
         }
-        if let Some(row) = session.query(UNKEYED, &[&oid]).await?.pop() {
+        if !wanted.is_insert_only
+            && let Some(row) = session.query(UNKEYED, &[&oid]).await?.pop()
+        {
             let name: String = row.try_get(0)?;
             return Err(ConnectorError::fatal(format!(
                 "the replica identity of table {name} is not its primary key; it needs REPLICA \
@@ -119,22 +146,43 @@ impl PublishedTable {
         for row in session.query(COLUMN_TYPES, &[&oid]).await? {
             columns.push((row.try_get(0)?, row.try_get(1)?));
         }
-        let key = table.key_columns().map(|column| column.name.clone()).collect();
+        columns.retain(|(name, _)| !table.withholds(name));
+        let mut key: Vec<String> = table.key_columns().map(|column| column.name.clone()).collect();
+        if row_id.is_some() {
+            columns.insert(0, (ROW_ID_FIELD.to_owned(), "text".to_owned()));
+            key.push(ROW_ID_FIELD.to_owned());
+        }
         let description = SourceTable::new(columns, key);
         let key_order = KeyOrder::describe(session, &table).await?;
         let enum_types: Vec<u32> = session.query_value(ENUM_TYPES, &[&oid]).await?;
-        Ok(Self { id: wanted.id.clone(), table, key_order, enum_types, description })
+        Ok(Self {
+            id: wanted.id.clone(),
+            table,
+            key_order,
+            enum_types,
+            description,
+            selection: wanted.selection.clone(),
+            part: part.unwrap_or_default(),
+            row_id,
+            is_insert_only: wanted.is_insert_only,
+        })
+    }
+
+    /// Returns whether the options or the publication leave out columns or rows.
+    pub(super) fn is_partial(&self) -> bool {
+        !self.selection.is_everything() || !self.part.is_everything()
     }
 
     /// Describes all tables of a source. A primary key does not span the tables that inherit from
     /// its own, so their rows cannot share its topic, and the source must list them too.
     pub(super) async fn describe_all(
         session: &Session,
+        publication: &str,
         wanted: &[WantedTable],
     ) -> Result<Vec<Self>, ConnectorError> {
         let mut tables = Vec::new();
         for one in wanted {
-            tables.push(Self::describe(session, one).await?);
+            tables.push(Self::describe(session, publication, one).await?);
         }
         if let Some(row) = session.query(OMITTED_CHILD, &[&oid_array(&tables)]).await?.pop() {
             let child: String = row.try_get(0)?;
@@ -180,7 +228,7 @@ pub(super) async fn identify(
 ) -> Result<Vec<Option<TableIdentity>>, ConnectorError> {
     let mut found = Vec::new();
     for row in session.query(MEMBERSHIPS, &[publication, &oid_array(tables)]).await? {
-        if row.try_get::<_, bool>(1)? {
+        if row.try_get::<_, bool>(1)? || tables.iter().all(|one| one.is_insert_only) {
             found.push(TableIdentity { oid: row.try_get(0)?, membership: row.try_get(2)? });
         }
     }
@@ -206,6 +254,44 @@ pub(super) async fn publication_version(
 ) -> Result<PublicationVersion, ConnectorError> {
     let row = session.query_one(PUBLICATION_VERSION, &[publication]).await?;
     Ok(PublicationVersion { xmin: row.try_get(0)?, owner: row.try_get(1)? })
+}
+
+/// Checks that the log identifies the table's rows. Clears its key if messages get another one.
+async fn choose_key(
+    session: &Session,
+    table: &mut Table,
+    wanted: &WantedTable,
+) -> Result<Option<RowId>, ConnectorError> {
+    let has_key = !table.key.is_empty() && table.key_columns().all(|column| !column.is_generated);
+    let row_id = if wanted.is_full_row {
+        if let Some(row) = session.query(NOT_FULL, &[&table.oid.to_string()]).await?.pop() {
+            let name: String = row.try_get(0)?;
+            return Err(ConnectorError::fatal(format!(
+                "full_row needs whole old rows in the log; run ALTER TABLE {name} REPLICA IDENTITY \
+                 FULL, and resume the connector"
+            )));
+        }
+        RowId::Content
+    } else if has_key && (table.logs_primary_key || wanted.is_insert_only) {
+        return Ok(None);
+    } else if wanted.is_insert_only {
+        RowId::Position
+    } else {
+        return Err(ConnectorError::fatal(format!(
+            "table {} needs a primary key that is neither deferrable nor generated, and REPLICA \
+             IDENTITY DEFAULT or FULL; or create the connector with insert_only or full_row",
+            table.quoted
+        )));
+    };
+    if table.position(ROW_ID_FIELD).is_some() {
+        return Err(ConnectorError::fatal(format!(
+            "table {} has a column {ROW_ID_FIELD}, which is the field for the key of its messages; \
+             rename it, or use it as the primary key",
+            table.quoted
+        )));
+    }
+    table.key.clear();
+    Ok(Some(row_id))
 }
 
 fn oid_array(tables: &[PublishedTable]) -> String {

@@ -5,6 +5,7 @@ use super::change::{ChangeContext, Field, ROW_BYTES_MAX};
 use super::fingerprint::{Fingerprint, was_never_renamed};
 use super::key_order::KeyOrder;
 use super::pgoutput::Value;
+use super::row_id::{content_id, has_equal_row};
 use super::session::Session;
 use super::table::{Table, ValueKind, text_array};
 use crate::batch::SourceMessage;
@@ -25,10 +26,13 @@ impl Relation {
         table: &Table,
         fingerprint: &Fingerprint,
     ) -> Result<bool, ConnectorError> {
-        let published = table.columns.iter().filter(|one| !one.is_generated);
-        let current: Vec<&str> = published.map(|one| one.name.as_str()).collect();
+        let current: Vec<&str> = table.published_columns().map(|one| one.name.as_str()).collect();
         let mut logged: Vec<&str> = self.columns.iter().map(|(name, _)| name.as_str()).collect();
-        logged.retain(|name| table.position(name).is_none_or(|at| !table.columns[at].is_generated));
+        logged.retain(|name| !table.withholds(name));
+        // Without a key, even a dropped column changes the hashes that identify the rows.
+        if table.key.is_empty() {
+            return Ok(!current.starts_with(&logged));
+        }
         if current.starts_with(&logged) || logged.starts_with(&current) {
             return Ok(false);
         }
@@ -73,6 +77,56 @@ impl Relation {
         Ok(messages)
     }
 
+    /// Like [`Self::convert`], for rows that their content identifies (rule F6g).
+    pub(super) async fn convert_full_row(
+        &self,
+        lookups: &Session,
+        context: ChangeContext<'_>,
+        old: Option<&[Value<'_>]>,
+        new: Option<&[Value<'_>]>,
+    ) -> Result<Vec<SourceMessage>, ConnectorError> {
+        let table = context.table;
+        let mut messages = Vec::new();
+        if let Some(row) = old
+            && old != new
+        {
+            let fields = self.fields(table, row);
+            // The deletion of a row that is still there comes later in the log.
+            if !has_equal_row(lookups, table, &fields).await? {
+                let deletion = ChangeContext { operation: "delete", ..context };
+                messages.push(deletion.message_with_id(&content_id(&fields), None));
+            }
+        }
+        if let Some(row) = new {
+            let fields = self.fields(table, row);
+            messages.push(context.message_with_id(&content_id(&fields), Some(&fields)));
+        }
+        Ok(messages)
+    }
+
+    /// Returns the published values of a row that the log has in full.
+    pub(super) fn fields<'a>(&'a self, table: &Table, row: &[Value<'a>]) -> Vec<Field<'a>> {
+        let mut fields = Vec::new();
+        for ((name, type_oid), value) in self.columns.iter().zip(row) {
+            let text = match value {
+                Value::Text(text) => Some(*text),
+                Value::Null | Value::Unchanged => None,
+            };
+            if !table.withholds(name) {
+                fields.push(Field { name, kind: value_kind(table, *type_oid), text });
+            }
+        }
+        fields
+    }
+
+    /// Returns whether a replica identity has all the columns that identify a row.
+    pub(super) fn is_identified_by(&self, table: &Table, identity: &[String]) -> bool {
+        if table.key.is_empty() {
+            return self.columns.iter().all(|(name, _)| identity.contains(name));
+        }
+        table.key_columns().all(|column| identity.contains(&column.name))
+    }
+
     /// Returns the message of a new row. Large values that the log omits are read from the table,
     /// and are left out if the row no longer exists.
     async fn row_message(
@@ -84,11 +138,8 @@ impl Relation {
         row: &[Value<'_>],
     ) -> Result<SourceMessage, ConnectorError> {
         let table = context.table;
-        // Only PostgreSQL 18 and newer log generated columns.
-        let generated: Vec<&String> =
-            table.columns.iter().filter(|one| one.is_generated).map(|one| &one.name).collect();
         let mut published: Vec<_> = self.columns.iter().zip(row).collect();
-        published.retain(|((name, _), _)| !generated.contains(&name));
+        published.retain(|((name, _), _)| !table.withholds(name));
         let omitted = published.iter().filter(|(_, value)| **value == Value::Unchanged);
         let omitted: Vec<_> = omitted.filter_map(|((name, _), _)| table.position(name)).collect();
         let mut current: Vec<Option<String>> = Vec::new();

@@ -159,6 +159,23 @@ impl Session {
         self.run(&format!("SET LOCAL search_path TO DEFAULT; {sql}; {CLEAR_SEARCH_PATH}")).await
     }
 
+    /// Like [`Self::run_ddl`], within a transaction, for a statement with text from the options.
+    /// The extended protocol refuses a second statement in that text.
+    pub(super) async fn run_configured_ddl(&self, sql: &str) -> Result<(), ConnectorError> {
+        self.run("SET LOCAL search_path TO DEFAULT").await?;
+        let Err(error) = timed(self.send_query(sql, &[])).await? else {
+            return self.run(CLEAR_SEARCH_PATH).await;
+        };
+        // The statement reads no row, so its error can be shown in full.
+        let is_invalid =
+            is_row_error(&error) || error.code() == Some(&SqlState::FEATURE_NOT_SUPPORTED);
+        let Some(report) = error.as_db_error().filter(|_| is_invalid) else {
+            return Err(error.into());
+        };
+        let detail = report.detail().map(|text| format!(" ({text})")).unwrap_or_default();
+        Err(ConnectorError::fatal(format!("PostgreSQL: {}{detail}, in: {sql}", report.message())))
+    }
+
     /// Runs a query with a small result. All parameters are of type `text`.
     pub(super) async fn query(
         &self,
@@ -175,8 +192,12 @@ impl Session {
         sql: &str,
         key: &[&str],
     ) -> Result<Option<Row>, ConnectorError> {
-        const INVALID_KEY: [SqlState; 2] =
-            [SqlState::INVALID_TEXT_REPRESENTATION, SqlState::NUMERIC_VALUE_OUT_OF_RANGE];
+        const INVALID_KEY: [SqlState; 4] = [
+            SqlState::INVALID_TEXT_REPRESENTATION,
+            SqlState::NUMERIC_VALUE_OUT_OF_RANGE,
+            SqlState::INVALID_DATETIME_FORMAT,
+            SqlState::DATETIME_FIELD_OVERFLOW,
+        ];
         match timed(self.send_query(sql, key)).await? {
             Ok(mut rows) => Ok(rows.pop()),
             Err(error) if error.code().is_some_and(|code| INVALID_KEY.contains(code)) => Ok(None),

@@ -142,8 +142,12 @@ impl Slot {
             let missing = format!("publication \"{}\" does not exist", self.publication());
             return if exists { Ok(()) } else { Err(ConnectorError::fatal(missing)) };
         }
-        // The slot can only decode changes that were made while the publication existed.
-        if !exists || identify(session, &self.own_publication, tables).await?.contains(&None) {
+        // The slot can only decode changes that were made while the publication existed. An earlier
+        // attempt may have had other columns or rows.
+        if !exists
+            || tables.iter().any(PublishedTable::is_partial)
+            || identify(session, &self.own_publication, tables).await?.contains(&None)
+        {
             self.drop_all(session).await?;
             Publication(&self.own_publication).include(session, tables).await?;
         }

@@ -1,4 +1,6 @@
 //! Reads a table's existing rows in key order, in pages, within one transaction.
+//!
+//! A table without a key is read in one page, and from its start again after an interruption.
 
 use std::pin::Pin;
 
@@ -7,10 +9,11 @@ use tokio_postgres::types::{PgLsn, Type};
 use tokio_postgres::{Row, RowStream};
 
 use super::change::{BatchBuilder, ChangeContext, Field, ROW_BYTES_MAX};
-use super::checkpoint::{Checkpoint, SnapshotOverlap, TableProgress};
+use super::checkpoint::{Checkpoint, SnapshotOverlap, SnapshotProgress, TableProgress};
 use super::published_table::PublishedTable;
+use super::row_id::{RowId, content_id};
 use super::session::{CLEAR_SEARCH_PATH, Database, Session, TextParameter, timed};
-use super::table::{Column, Table, list, text_array};
+use super::table::{list, text_array};
 use crate::batch::{KEY_BYTES_MAX, SourceMessage};
 use crate::error::ConnectorError;
 
@@ -53,15 +56,32 @@ impl SnapshotReader {
     /// Begins the transaction, to continue after the checkpoint's last key.
     pub(super) async fn begin(
         session: &Session,
-        table: &Table,
-        id: &str,
+        published: &PublishedTable,
         checkpoint: &mut Checkpoint,
     ) -> Result<Self, ConnectorError> {
+        let PublishedTable { id, table, .. } = published;
         // The lock precedes the snapshot, to which a table rewritten in between would look empty.
         let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
         session.run(&format!("{begin}; LOCK {} IN ACCESS SHARE MODE", table.own_rows())).await?;
         let (overlap, log_end) = visible_transactions(session).await?;
+        let is_numbered = published.row_id == Some(RowId::Position);
+        if is_numbered {
+            // The rows of this attempt replace those of an earlier one, whose rest is swept.
+            let progress = checkpoint.table_mut(id);
+            progress.snapshot = Some(SnapshotProgress::default());
+            progress.load_lsn = progress.load_lsn.map(|lsn| overlap.lsn.max(lsn + 1));
+            // The rows then usually get the same numbers again.
+            session.run("SET LOCAL synchronize_seqscans = off").await?;
+            session.run("SET LOCAL max_parallel_workers_per_gather = 0").await?;
+        }
         checkpoint.begin_snapshot(id, overlap, log_end);
+        // Without the overlap, the log would repeat rows under other keys.
+        if is_numbered && checkpoint.table_mut(id).overlap.is_none() {
+            return Err(ConnectorError::retryable(format!(
+                "the snapshot of table {} waits until fewer transactions are running",
+                table.quoted
+            )));
+        }
         let progress = checkpoint.table_mut(id).snapshot.clone().unwrap_or_default();
         Ok(Self { page: None, page_rows: 0, last_key: progress.last_key, pending: Vec::new() })
     }
@@ -94,7 +114,8 @@ impl SnapshotReader {
                     return session.run("COMMIT").await;
                 };
                 self.last_key = row.try_get(0)?;
-                self.pending.push(row_message(context, &self.last_key, row.try_get(1)?));
+                let message = self.row_message(context, published.row_id, row.try_get(1)?);
+                self.pending.push(message);
             }
             if !batch.try_append(index, &mut self.pending) {
                 return Ok(());
@@ -108,6 +129,31 @@ impl SnapshotReader {
         }
     }
 
+    /// Converts the last received row.
+    fn row_message(
+        &self,
+        context: ChangeContext<'_>,
+        row_id: Option<RowId>,
+        values: Option<Vec<Option<&str>>>,
+    ) -> SourceMessage {
+        let key: Vec<_> = self.last_key.iter().map(String::as_str).collect();
+        let Some(values) = values else {
+            return context.oversized_row(row_id.is_none().then_some(key.as_slice()));
+        };
+        let fields: Vec<_> = context
+            .table
+            .published_columns()
+            .zip(values)
+            .map(|(column, text)| Field { name: &column.name, kind: column.kind, text })
+            .collect();
+        let id = match row_id {
+            None => return context.message(&key, Some(&fields)),
+            Some(RowId::Content) => content_id(&fields),
+            Some(RowId::Position) => format!("snapshot-{}", self.page_rows),
+        };
+        context.message_with_id(&id, Some(&fields))
+    }
+
     async fn next_row(
         &mut self,
         session: &Session,
@@ -119,7 +165,7 @@ impl SnapshotReader {
                     self.page_rows += 1;
                     return Ok(Some(row));
                 }
-                if self.page_rows < PAGE_ROWS_MAX {
+                if self.page_rows < PAGE_ROWS_MAX || published.row_id.is_some() {
                     return Ok(None);
                 }
             }
@@ -143,43 +189,28 @@ pub(super) async fn visible_transactions(
     Ok((SnapshotOverlap::new(inserted.into(), row.try_get(1)?, &running), flushed.into()))
 }
 
-/// The columns that the log of every version has too.
-fn published_columns(table: &Table) -> impl Iterator<Item = &Column> {
-    table.columns.iter().filter(|column| !column.is_generated)
-}
-
 /// Selects each row's key, and its values unless they are far too large.
 fn page_query(published: &PublishedTable, is_first: bool) -> String {
     let PublishedTable { table, key_order, .. } = published;
-    let columns = list(published_columns(table), |column| column.quoted.clone());
+    let columns = list(table.published_columns(), |column| column.quoted.clone());
     let rows = table.own_rows();
-    let first_rows = format!("ORDER BY {} LIMIT {PAGE_ROWS_MAX}", table.key_list());
+    let filter = published.part.filter.as_deref().unwrap_or("true");
+    let scan = format!("SELECT {columns} FROM {rows} AS t WHERE ({filter})");
+    let first_rows = match published.row_id {
+        None => format!("ORDER BY {} LIMIT {PAGE_ROWS_MAX}", table.key_list()),
+        // Keeps the planner from computing the fields twice.
+        Some(_) => "OFFSET 0".to_owned(),
+    };
     let ranges = if is_first { vec!["true".to_owned()] } else { key_order.later_ranges() };
     // With `OR` in place of a union, each page would scan the index from its start.
-    let scans: Vec<String> = ranges
-        .iter()
-        .map(|range| format!("(SELECT {columns} FROM {rows} AS t WHERE {range} {first_rows})"))
-        .collect();
+    let scans: Vec<String> =
+        ranges.iter().map(|range| format!("({scan} AND {range} {first_rows})")).collect();
     format!(
         "SELECT keys, CASE WHEN pg_column_size(fields) <= {} THEN fields END \
          FROM (SELECT {} AS keys, {} AS fields FROM ({}) AS t {first_rows}) page",
         2 * ROW_BYTES_MAX,
         text_array(table.key_columns()),
-        text_array(published_columns(table)),
+        text_array(table.published_columns()),
         scans.join(" UNION ALL "),
     )
-}
-
-fn row_message(
-    context: ChangeContext<'_>,
-    key: &[String],
-    values: Option<Vec<Option<&str>>>,
-) -> SourceMessage {
-    let key: Vec<_> = key.iter().map(String::as_str).collect();
-    let Some(values) = values else { return context.oversized_row(Some(&key)) };
-    let fields: Vec<_> = published_columns(context.table)
-        .zip(values)
-        .map(|(column, text)| Field { name: &column.name, kind: column.kind, text })
-        .collect();
-    context.message(&key, Some(&fields))
 }

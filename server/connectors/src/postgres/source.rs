@@ -11,10 +11,11 @@ use super::checkpoint::{Checkpoint, SnapshotProgress, TableIdentity, TableProgre
 use super::cursor::{Cursor, Origin};
 use super::publication::Publication;
 use super::published_table::{PublishedTable, identify};
+use super::reload;
 use super::session::{Database, Session};
 use super::slot::Slot;
 use super::snapshot::SnapshotReader;
-use super::source_config::PostgresSourceConfig;
+use super::source_config::{PostgresSourceConfig, WantedTable};
 use crate::batch::{CHECKPOINT_BYTES_MAX, SourceBatch};
 use crate::changes::Changes;
 use crate::connector::{Connector, ConnectorFuture, ConnectorIdentity};
@@ -64,6 +65,12 @@ impl PostgresSource {
                 if !has_all || position.tables.len() != wanted.len() {
                     return self.apply_edit(position).await.map(without_messages);
                 }
+                let is_edited = |one: &WantedTable| {
+                    position.tables[&one.id].selection != one.selection.digest()
+                };
+                if wanted.iter().any(is_edited) {
+                    return self.apply_selections(position).await.map(without_messages);
+                }
                 Cursor::open(&self.origin, position).await?
             }
         };
@@ -76,7 +83,7 @@ impl PostgresSource {
     async fn create_slot(&mut self) -> Result<Checkpoint, ConnectorError> {
         let Origin { database, slot, tables, .. } = &self.origin;
         let session = database.connect_source().await?;
-        let tables = PublishedTable::describe_all(&session, tables).await?;
+        let tables = PublishedTable::describe_all(&session, slot.publication(), tables).await?;
         slot.prepare(&session, &tables).await?;
         let identities = require_published(&session, slot, &tables).await?;
         let mut position = Checkpoint::default();
@@ -92,7 +99,7 @@ impl PostgresSource {
         let Origin { database, slot, tables, .. } = &self.origin;
         let session = database.connect_source().await?;
         let lsn = slot.verify_exists(&session).await?.log_end;
-        let mut tables = PublishedTable::describe_all(&session, tables).await?;
+        let mut tables = PublishedTable::describe_all(&session, slot.publication(), tables).await?;
         position.tables.retain(|id, _| tables.iter().any(|one| one.id == *id));
         if slot.owns_publication() {
             position.removed = Publication(slot.publication()).members(&session).await?;
@@ -108,6 +115,40 @@ impl PostgresSource {
         let identities = require_published(&session, slot, &tables).await?;
         self.await_older_transactions(&session).await?;
         self.start_tables(&mut position, tables, identities, lsn);
+        Ok(position)
+    }
+
+    /// Gives the publication the edited columns and rows. The tables keep their pending changes.
+    async fn apply_selections(
+        &mut self,
+        mut position: Checkpoint,
+    ) -> Result<Checkpoint, ConnectorError> {
+        let Origin { database, slot, tables, takes_snapshots } = &self.origin;
+        let session = database.connect_source().await?;
+        slot.verify_exists(&session).await?;
+        let mut tables = PublishedTable::describe_all(&session, slot.publication(), tables).await?;
+        tables.retain(|one| position.tables[&one.id].selection != one.selection.digest());
+        let earlier = identify(&session, slot.publication(), &tables).await?;
+        Publication(slot.publication()).include(&session, &tables).await?;
+        let identities = require_published(&session, slot, &tables).await?;
+        for (index, table) in tables.iter().enumerate() {
+            let progress = position.table_mut(&table.id);
+            progress.selection = table.selection.digest();
+            // The table had left the publication, which its old identity lets the cursor report.
+            if earlier[index].is_none() {
+                continue;
+            }
+            progress.identity = identities[index];
+            progress.fingerprint = None;
+            if table.is_insert_only {
+                continue;
+            }
+            if *takes_snapshots {
+                reload::start(&session, progress).await?;
+            } else {
+                progress.needs_report = true;
+            }
+        }
         Ok(position)
     }
 
@@ -133,7 +174,9 @@ impl PostgresSource {
         identities: Vec<Option<TableIdentity>>,
         lsn: u64,
     ) {
-        for (PublishedTable { id, table, .. }, identity) in tables.into_iter().zip(identities) {
+        for (PublishedTable { id, table, selection, .. }, identity) in
+            tables.into_iter().zip(identities)
+        {
             let progress = TableProgress {
                 snapshot: self.origin.takes_snapshots.then(SnapshotProgress::default),
                 load_lsn: self.origin.takes_snapshots.then_some(lsn),
@@ -144,6 +187,7 @@ impl PostgresSource {
                 fingerprint: None,
                 reload: None,
                 needs_report: false,
+                selection: selection.digest(),
             };
             position.tables.insert(id, progress);
         }
@@ -174,7 +218,8 @@ impl Connector for PostgresSource {
             let session = origin.database.connect_source().await?;
             let mut tables = Vec::new();
             for wanted in &origin.tables {
-                let table = PublishedTable::describe(&session, wanted).await;
+                let table =
+                    PublishedTable::describe(&session, origin.slot.publication(), wanted).await;
                 tables.push(table.ok().map(|table| table.description));
             }
             Ok(tables)
@@ -215,8 +260,7 @@ async fn require_published(
     let Some(index) = identities.iter().position(Option::is_none) else { return Ok(identities) };
     Err(ConnectorError::fatal(format!(
         "publication \"{}\" must publish insert, update, delete and truncate of table {} under \
-         that name, without a row filter or column list; a partitioned table needs \
-         publish_via_partition_root",
+         that name; a partitioned table needs publish_via_partition_root",
         slot.publication(),
         tables[index].table.quoted
     )))

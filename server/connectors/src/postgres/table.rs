@@ -17,7 +17,7 @@ const DESCRIBE: &str = "SELECT c.oid, c.relkind = 'p', c.relreplident IN ('d', '
     SELECT b.oid, b.typbasetype FROM pg_type b JOIN chain ON b.oid = chain.typbasetype) \
     SELECT oid FROM chain WHERE typbasetype = 0), \
     a.attgenerated <> '', a.attidentity = 'a', \
-    array_position((i.indkey::int2[])[0:i.indnkeyatts - 1], a.attnum) \
+    array_position((i.indkey::int2[])[0:i.indnkeyatts - 1], a.attnum), a.attnum \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
     JOIN pg_type t ON t.oid = a.atttypid \
@@ -103,6 +103,10 @@ pub(super) struct Column {
     pub(super) type_oid: u32,
     pub(super) kind: ValueKind,
     pub(super) is_generated: bool,
+    /// Whether the messages of a source have the column. Only version 18 logs generated ones.
+    pub(super) is_published: bool,
+    /// The number in the catalog, which a rename keeps.
+    pub(super) number: i16,
     /// Whether the column is `GENERATED ALWAYS AS IDENTITY`, which cannot be updated.
     pub(super) is_identity: bool,
 }
@@ -142,6 +146,8 @@ impl Table {
                 type_oid: row.try_get(5)?,
                 kind: ValueKind::of_type(row.try_get(6)?),
                 is_generated: row.try_get(7)?,
+                is_published: !row.try_get::<_, bool>(7)?,
+                number: row.try_get(10)?,
                 is_identity: row.try_get(8)?,
             });
             key.extend(row.try_get::<_, Option<i32>>(9)?.map(|position| (position, index)));
@@ -160,6 +166,15 @@ impl Table {
 
     pub(super) fn position(&self, column: &str) -> Option<usize> {
         self.columns.iter().position(|one| one.name == column)
+    }
+
+    pub(super) fn published_columns(&self) -> impl Iterator<Item = &Column> {
+        self.columns.iter().filter(|column| column.is_published)
+    }
+
+    /// Returns whether the table has this column, and messages must leave it out.
+    pub(super) fn withholds(&self, column: &str) -> bool {
+        self.columns.iter().any(|one| !one.is_published && one.name == column)
     }
 
     pub(super) fn key_columns(&self) -> impl Iterator<Item = &Column> {

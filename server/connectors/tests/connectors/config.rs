@@ -68,6 +68,8 @@ fn invalid_option_is_refused_without_repeating_a_password() {
         (PostgresSource, "table", Value::Null, "1 to 256 different tables"),
         (PostgresSource, "tables", json!(["u", {"table": "t"}]), "different tables"),
         (PostgresSource, "tables", json!([{"name": "u"}]), "table, schema and topic"),
+        (PostgresSource, "columns", json!([]), "at least one column"),
+        (PostgresSource, "where", json!(" "), "SQL condition"),
         (PostgresSource, "schema", json!("a\0b"), "control"),
         (S3Sink, "endpoint", json!("https://a.test/path"), "endpoint"),
         (S3Sink, "bucket", json!("b.test/lake"), "bucket"),
@@ -165,4 +167,42 @@ fn edit_replaces_and_resets_options_but_never_renames_objects_in_place() {
     }
     let moved = old.edited(r#"{"format":"parquet","prefix":"new/"}"#).expect("valid");
     assert_eq!((old.level(), moved.level()), (6, 9));
+}
+
+#[test]
+fn change_data_options_need_level_10() {
+    for (option, value) in [
+        ("slot", json!("shop")),
+        ("columns", json!(["id"])),
+        ("exclude_columns", json!(["email"])),
+        ("where", json!("id > 0")),
+        ("full_row", json!(true)),
+        ("insert_only", json!(true)),
+        ("tables", json!([{"table": "u", "exclude_columns": ["email"]}])),
+    ] {
+        let config = parse(PostgresSource, option, value.clone()).expect("valid");
+        assert_eq!(config.level(), 10, "{option}");
+        assert_eq!(config.to_json()[option], value);
+    }
+    let parquet = parse(S3Sink, "format", json!("parquet")).expect("valid");
+    assert_eq!(parquet.edited(r#"{"column_prefix":"m_"}"#).expect("valid").level(), 10);
+    // An older node would refuse even the name of the option.
+    let unset = parse(PostgresSource, "insert_only", json!(false)).expect("valid");
+    assert_eq!(unset.to_json().get("insert_only"), None);
+}
+
+#[test]
+fn choice_of_columns_that_cannot_be_honoured_is_refused() {
+    let config = parse(PostgresSource, "exclude_columns", json!(["email"])).expect("valid");
+    for (changes, expected) in [
+        (json!({"columns": ["id"]}), "either columns or exclude_columns"),
+        (json!({"publication": "ours"}), "never changes a given publication"),
+        (json!({"full_row": true}), "needs all columns"),
+        (json!({"table": null, "tables": ["u"]}), "into each entry"),
+        (json!({"tables": ["u"]}), "into each entry"),
+        (json!({"insert_only": true}), "cannot change"),
+    ] {
+        let error = config.edited(&changes.to_string()).expect_err(expected).to_string();
+        assert!(error.contains(expected), "{changes}: {error}");
+    }
 }
