@@ -30,13 +30,12 @@ pub(super) struct LoggedLabels {
 impl LoggedLabels {
     pub(super) fn on_row(&mut self, table: &PublishedTable, logged: &Relation, row: &[Value<'_>]) {
         for ((_, type_oid), value) in logged.columns.iter().zip(row) {
-            if let Value::Text(label) = *value
-                && table.enum_types.contains(type_oid)
-            {
-                let seen = self.seen.entry((table.table.oid, *type_oid)).or_default();
-                if !seen.contains(label) {
-                    seen.insert(label.to_owned());
-                    self.unchecked.push((*type_oid, label.to_owned()));
+            let Value::Text(text) = *value else { continue };
+            for (enum_oid, label) in table.enum_types.labels(*type_oid, text) {
+                let seen = self.seen.entry((table.table.oid, enum_oid)).or_default();
+                if !seen.contains(&label) {
+                    seen.insert(label.clone());
+                    self.unchecked.push((enum_oid, label));
                 }
             }
         }

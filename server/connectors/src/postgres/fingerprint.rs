@@ -14,10 +14,14 @@ use crate::error::ConnectorError;
 /// parent. Attaching counts unless all is empty. A partition was truncated or rewritten if its
 /// file has another number than itself. A new column that is already dropped may have had the name
 /// of a later one. `$4` is the column list of the publication, as JSON.
+///
+/// An older table may be attached too. The last value says whether the partitions with the oldest
+/// links have the known hashes of files `$5` and links `$6`, and all others are empty.
 const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
-    SELECT oid, relfilenode, 0 AS link, false AS attached \
+    SELECT oid, relfilenode, 0 AS link, 4294967296 AS link_age, false AS attached \
     FROM pg_class WHERE oid = $1::oid UNION ALL \
-    SELECT c.oid, c.relfilenode, hashtext(h.xmin::text), tree.attached \
+    SELECT c.oid, c.relfilenode, hashtext(h.xmin::text), \
+    least(tree.link_age, age(h.xmin) & 4294967295), tree.attached \
     OR c.oid > nullif($2::oid, 0::oid) AND (NOT h.xmin = t.xmin \
         OR NOT EXISTS (SELECT FROM pg_attribute a \
         WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
@@ -42,30 +46,38 @@ const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
         JOIN pg_attribute a USING (attname) JOIN tree part ON part.oid = a.attrelid \
         WHERE f.attnum > $3::int AND f.published AND a.atthasmissing), \
     coalesce(sum(link), 0), coalesce(sum(link) FILTER (WHERE oid <= $2::oid), 0), \
-    pg_snapshot_xmin(pg_current_snapshot())::text::int8 FROM tree";
+    pg_snapshot_xmin(pg_current_snapshot())::text::int8, \
+    (SELECT NOT EXISTS (SELECT FROM tree \
+        WHERE CASE WHEN link_age < known.link_age THEN pg_relation_size(oid) > 0 END) \
+    FROM (SELECT link_age, sum(hashoid(relfilenode)) OVER older AS files, \
+        sum(link) OVER older AS links FROM tree WHERE oid <= $2::oid \
+        WINDOW older AS (ORDER BY link_age DESC)) known \
+    WHERE files = $5::int8 AND links = $6::int8 \
+    AND link_age > (SELECT min(link_age) FROM tree WHERE oid <= $2::oid) LIMIT 1) IS TRUE \
+    FROM tree";
 
 /// Hashes the enum labels and composite fields that the columns of the tables `$1` use, at any
-/// depth. Also returns what the hash was before each label of a plain enum column came into use,
-/// where the columns after number `$2` are new. Only such labels are checked in the log.
+/// depth. Also returns what the hash was before each label came into use,
+/// where the columns after number `$2` are new. The log is checked for those labels.
 /// Built-in types have object ids below 16384. `to_jsonb` reads a column that version 13 lacks.
-const TYPES: &str = "WITH RECURSIVE used (id, is_plain, place) AS (\
-    SELECT atttypid, true, greatest(attnum, $2::int) FROM pg_attribute \
+const TYPES: &str = "WITH RECURSIVE used (id, place) AS (\
+    SELECT atttypid, greatest(attnum, $2::int) FROM pg_attribute \
         WHERE attrelid = ANY ($1::oid[]) AND atttypid >= 16384 AND attgenerated = '' \
-    UNION SELECT part.id, false, 0 FROM used JOIN pg_type t ON t.oid = used.id, LATERAL (\
+    UNION SELECT part.id, place FROM used JOIN pg_type t ON t.oid = used.id, LATERAL (\
         SELECT t.typbasetype UNION ALL SELECT t.typelem \
         UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = t.typrelid \
         UNION ALL SELECT rngsubtype FROM pg_range r WHERE t.typtype IN ('r', 'm') \
         AND t.oid IN (rngtypid, (to_jsonb(r) ->> 'rngmultitypid')::oid)) part (id) \
     WHERE part.id >= 16384), \
-    entries (hash, is_plain, place, id) AS (\
-    SELECT hashtext(concat_ws(' ', e.oid, e.xmin)), is_plain, place, e.oid FROM pg_enum e \
-    JOIN (SELECT id, bool_and(is_plain), min(place) FROM used GROUP BY id) \
-        types (id, is_plain, place) ON e.enumtypid = types.id \
+    entries (hash, is_label, place, id) AS (\
+    SELECT hashtext(concat_ws(' ', e.oid, e.xmin)), true, place, e.oid FROM pg_enum e \
+    JOIN (SELECT id, min(place) FROM used GROUP BY id) \
+        types (id, place) ON e.enumtypid = types.id \
     UNION ALL SELECT hashtext(concat_ws(' ', attrelid, attnum, attisdropped)), false, 0, attrelid \
     FROM pg_attribute WHERE attnum > 0 AND attrelid = ANY (ARRAY(\
         SELECT typrelid FROM pg_type WHERE oid = ANY (ARRAY(SELECT id FROM used))))) \
     SELECT total, ARRAY(SELECT total - sum(hash) OVER (ORDER BY place DESC, id DESC) \
-        FROM entries WHERE is_plain) \
+        FROM entries WHERE is_label) \
     FROM (SELECT coalesce(sum(hash), 0) FROM entries) sums (total)";
 
 /// Hashes a JSON array of column names as [`FINGERPRINT`] does.
@@ -122,7 +134,11 @@ impl Fingerprint {
         let mut old = stored.clone().unwrap_or_default();
         let (oid, last_oid) = (table.oid.to_string(), old.last_oid.to_string());
         let count = old.columns().to_string();
-        let row = session.query_one(FINGERPRINT, &[&oid, &last_oid, &count, &listed]).await?;
+        let files = old.files.to_string();
+        let links = old.links.unwrap_or_default().to_string();
+        let row = session
+            .query_one(FINGERPRINT, &[&oid, &last_oid, &count, &listed, &files, &links])
+            .await?;
         let has_new_types = old.refresh_types(session, table).await?;
         let mut new = Self {
             names: row.try_get(0)?,
@@ -143,10 +159,10 @@ impl Fingerprint {
         let is_rewritten = known_files != old.files && (table.is_partitioned || is_altered);
         let known_links: i64 = row.try_get(7)?;
         let is_reattached = old.links.is_some_and(|links| links != known_links);
+        let has_only_gained_empty: bool = row.try_get(9)?;
         let is_outdated = has_new_values
             || has_new_types
-            || is_rewritten
-            || is_reattached
+            || ((is_rewritten || is_reattached) && !has_only_gained_empty)
             || new.reassigns_names_of(&old)
             || (is_altered && old.drop_may_hide_rename(session, &oid).await?);
         if !is_outdated {

@@ -29,8 +29,16 @@ const LINGER: Duration = Duration::from_millis(10);
 const FILL_TIME_MAX: Duration = Duration::from_millis(200);
 /// The wait for a transaction that is in the log to become visible, before the status says so.
 const VISIBILITY_WAIT: Duration = Duration::from_secs(10);
-const IS_PARTITION: &str =
-    "SELECT EXISTS (SELECT FROM pg_partition_ancestors($1::oid) WHERE relid = $2::oid)";
+/// Whether `$1` is a partition of `$2` that has kept what transaction `$3` wrote to it. One that
+/// was attached may have been detached or truncated since then, and look new and empty.
+const IS_INTACT: &str = "WITH path AS (SELECT * FROM pg_partition_ancestors($1::oid) \
+    WITH ORDINALITY steps (id, depth)), root AS (SELECT depth FROM path WHERE id = $2::oid) \
+    SELECT EXISTS (TABLE root) AND NOT EXISTS (SELECT FROM path \
+        JOIN pg_inherits h ON h.inhrelid = id JOIN pg_class c ON c.oid = id \
+        JOIN pg_type t ON t.oid = c.reltype JOIN pg_class leaf ON leaf.oid = $1::oid \
+        WHERE depth < (TABLE root) AND NOT h.xmin = t.xmin \
+        AND (age(h.xmin) BETWEEN 0 AND age($3::xid) - 1 OR pg_relation_size(leaf.oid) = 0 \
+        OR leaf.relfilenode <> leaf.oid AND age(leaf.xmin) BETWEEN 0 AND age($3::xid) - 1))";
 
 pub(super) struct LogReader {
     pub(super) stream: ChangeStream,
@@ -206,8 +214,9 @@ impl LogReader {
         }
         self.await_visibility(lookups).await?;
         let (partition, root) = (partition.to_string(), table.oid.to_string());
-        let exists: bool = lookups.query_value(IS_PARTITION, &[&partition, &root]).await?;
-        Ok((!exists).then_some(LogProgress::ChangeOutdated(index)))
+        let xid = self.xid.ok_or_else(unexpected)?.to_string();
+        let is_intact: bool = lookups.query_value(IS_INTACT, &[&partition, &root, &xid]).await?;
+        Ok((!is_intact).then_some(LogProgress::ChangeOutdated(index)))
     }
 
     /// Waits until queries see the current transaction. Its commit is in the log before they do.

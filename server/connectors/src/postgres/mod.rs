@@ -6,6 +6,7 @@ mod checkpoint;
 mod counted;
 mod cursor;
 mod enum_labels;
+mod enum_types;
 mod fingerprint;
 mod key_order;
 mod log_reader;

@@ -4,6 +4,7 @@ use sprawl_core::tasks::connectors::SourceTable;
 
 use super::change::ROW_ID_FIELD;
 use super::checkpoint::{PublicationVersion, TableIdentity, TableProgress};
+use super::enum_types::EnumTypes;
 use super::fingerprint::types_version;
 use super::key_order::KeyOrder;
 use super::row_id::RowId;
@@ -21,9 +22,6 @@ const COLUMN_TYPES: &str = "WITH RECURSIVE chain AS (\
     FROM chain JOIN pg_type t ON t.oid = chain.id AND t.typbasetype <> 0) \
     SELECT attname::text, format_type(id, modifier) \
     FROM chain JOIN pg_type t ON t.oid = chain.id AND t.typbasetype = 0 ORDER BY attnum";
-
-const ENUM_TYPES: &str = "SELECT ARRAY(SELECT DISTINCT t.oid FROM pg_attribute a \
-    JOIN pg_type t ON t.oid = a.atttypid AND t.typtype = 'e' WHERE a.attrelid = $1::oid)";
 
 /// For each table in `$2` whose inserts the publication has under the table's own name: whether it
 /// has the other changes too, and the catalog entry that includes the table or its schema. Another
@@ -89,8 +87,7 @@ pub(super) struct PublishedTable {
     pub(super) id: String,
     pub(super) table: Table,
     pub(super) key_order: KeyOrder,
-    /// The object ids of the columns' types that are enums.
-    pub(super) enum_types: Vec<u32>,
+    pub(super) enum_types: EnumTypes,
     pub(super) description: SourceTable,
     /// The columns and rows that the options ask for.
     pub(super) selection: Selection,
@@ -154,7 +151,7 @@ impl PublishedTable {
         }
         let description = SourceTable::new(columns, key);
         let key_order = KeyOrder::describe(session, &table).await?;
-        let enum_types: Vec<u32> = session.query_value(ENUM_TYPES, &[&oid]).await?;
+        let enum_types = EnumTypes::describe(session, &table).await?;
         Ok(Self {
             id: wanted.id.clone(),
             table,
