@@ -11,6 +11,7 @@ mod fingerprint;
 mod key_order;
 mod log_reader;
 pub mod pgoutput;
+mod pooler;
 mod publication;
 mod published_table;
 mod relation;

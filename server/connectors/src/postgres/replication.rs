@@ -221,6 +221,12 @@ fn reported_error(body: &ErrorResponseBody) -> ConnectorError {
             _ => {}
         }
     }
+    if code == "08P01" && message.contains("startup parameter: replication") {
+        return ConnectorError::retryable(
+            "the pooler does not pass on replication connections; use PgBouncer 1.23 or newer, or \
+             connect to PostgreSQL directly",
+        );
+    }
     let error = server_error(&code, &message);
     // Behind a proxy, this connection may have reached a standby, or one without the slot. The
     // checks of the next attempt find a slot that is really lost.

@@ -14,6 +14,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{Client, Config, NoTls, Row};
 
+use super::pooler;
 use super::transport::{CONNECT_TIMEOUT, Endpoint, tls_attempts};
 use super::url::PostgresUrl;
 use crate::environment::Environment;
@@ -27,6 +28,8 @@ const HOST_DELAY: Duration = Duration::from_millis(250);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The time to wait for an answer. It exceeds the server's `statement_timeout` below.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(70);
+/// The time for the check of a pooler.
+const POOLER_WAIT: Duration = Duration::from_secs(5);
 const ROLE: &str = "SELECT pg_catalog.pg_is_in_recovery(), \
     pg_catalog.current_setting('transaction_read_only')::boolean";
 /// Keeps the functions and operators of other roles out of a source's queries (CVE-2018-1058).
@@ -111,6 +114,7 @@ impl Database {
         if is_standby || (is_read_only && self.url.needs_writes) {
             return Err(endpoint.unreachable("the server is a standby, or read-only"));
         }
+        session.check_pooler(&config).await?;
         session.run(SETTINGS).await?;
         Ok(session)
     }
@@ -146,6 +150,25 @@ impl Session {
             while let Some(Ok(_)) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {}
         });
         Ok(Self { client, endpoint, driver })
+    }
+
+    /// Fails if a pooler would give this connection's session to other clients.
+    async fn check_pooler(&self, config: &Config) -> Result<(), ConnectorError> {
+        if !timed(pooler::is_proxied(&self.client)).await?? {
+            return Ok(());
+        }
+        let probe = async {
+            let other = Self::start(config, self.endpoint.clone()).await.ok()?;
+            pooler::shares_sessions(&self.client, &other.client).await.ok()
+        };
+        // A full pool of whole sessions serves no second client.
+        if timeout(POOLER_WAIT, probe).await.ok().flatten() != Some(true) {
+            return Ok(());
+        }
+        Err(ConnectorError::retryable(
+            "a pooler shares the session with other clients; set pool_mode = session for this user \
+             or database in PgBouncer, or connect to PostgreSQL directly",
+        ))
     }
 
     /// Runs statements that have no parameters.

@@ -122,17 +122,12 @@ impl Slot {
         self.given_publication.is_none()
     }
 
-    /// Checks the server, and creates the source's own publication unless an earlier attempt did.
+    /// Checks the slot, and creates the source's own publication unless an earlier attempt did.
     pub(super) async fn prepare(
         &self,
         session: &Session,
         tables: &[PublishedTable],
     ) -> Result<(), ConnectorError> {
-        let level: String = session.query_value("SELECT current_setting('wal_level')", &[]).await?;
-        if level != "logical" {
-            let reason = format!("PostgreSQL has wal_level = {level}; set it to logical");
-            return Err(ConnectorError::fatal(reason));
-        }
         let status = self.status(session).await?;
         if self.is_given && status.exists {
             self.check_given(session, &status).await?;
@@ -355,6 +350,15 @@ impl Slot {
             self.name
         ))
     }
+}
+
+pub(super) async fn check_wal_level(session: &Session) -> Result<(), ConnectorError> {
+    let level: String = session.query_value("SELECT current_setting('wal_level')", &[]).await?;
+    if level != "logical" {
+        let reason = format!("PostgreSQL has wal_level = {level}; set it to logical");
+        return Err(ConnectorError::fatal(reason));
+    }
+    Ok(())
 }
 
 /// Returns the position at which a new slot would start. An existing slot may hold transactions

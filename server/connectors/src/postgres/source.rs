@@ -12,8 +12,9 @@ use super::cursor::{Cursor, Origin};
 use super::publication::Publication;
 use super::published_table::{PublishedTable, identify};
 use super::reload;
+use super::replication::Replication;
 use super::session::{Database, Session};
-use super::slot::Slot;
+use super::slot::{Slot, check_wal_level};
 use super::snapshot::SnapshotReader;
 use super::source_config::{PostgresSourceConfig, WantedTable};
 use crate::batch::{CHECKPOINT_BYTES_MAX, SourceBatch};
@@ -84,6 +85,9 @@ impl PostgresSource {
         let Origin { database, slot, tables, .. } = &self.origin;
         let session = database.connect_source().await?;
         let tables = PublishedTable::describe_all(&session, slot.publication(), tables).await?;
+        check_wal_level(&session).await?;
+        // A slot that no stream can read would only retain the log.
+        Replication::connect(database, &session).await?.close().await?;
         slot.prepare(&session, &tables).await?;
         let identities = require_published(&session, slot, &tables).await?;
         let mut position = Checkpoint::default();
