@@ -71,6 +71,13 @@ pub trait Connector: Send {
     #[doc(hidden)]
     fn set_key_fields(&mut self, _key: KeyFields) {}
 
+    /// Returns whether a sink learns the meaning of keys from the messages that it sees. Before its
+    /// first tombstone, the node then passes some of the topic's messages to [`Self::row_keys`].
+    #[doc(hidden)]
+    fn needs_key_samples(&self) -> bool {
+        false
+    }
+
     /// Tells a sink whether later messages may free the unique values that a row needs.
     #[doc(hidden)]
     fn set_passing_conflicts(&mut self, _can_pass: bool) {}

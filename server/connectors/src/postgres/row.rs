@@ -10,6 +10,7 @@ use time::format_description::well_known::Rfc3339;
 use time::{OffsetDateTime, UtcOffset};
 
 use super::cascade::{KEY_CHANGED_HEADER, lock_sql};
+use super::key_evidence::KeyEvidence;
 use super::table::{Column, Table, ValueKind, list};
 use crate::batch::SinkMessage;
 use crate::column_value;
@@ -64,6 +65,10 @@ pub(super) struct RowMapping<'a> {
     pub(super) fields: Option<&'a RowType>,
     /// The reason why a message key identifies no row of the table.
     pub(super) key_mismatch: Option<String>,
+    /// What the messages show about their keys, unless a job or a source names the values.
+    pub(super) evidence: Option<&'a KeyEvidence>,
+    /// Whether message keys have the order of the table's key, where the evidence has no answer.
+    pub(super) trusts_key_order: bool,
 }
 
 impl RowStatement {
@@ -185,6 +190,60 @@ impl RowMapping<'_> {
         self.key_of(&self.values(message, true).ok()?)
     }
 
+    /// Records where the key of a message has the values that its payload gives the key columns.
+    pub(super) fn observe(&self, message: &SinkMessage, evidence: &mut KeyEvidence) {
+        let table = self.table;
+        let key = message.key.as_deref();
+        let Some(payload) = &message.payload else { return };
+        if record_key(table, key).is_some() {
+            return;
+        }
+        let Ok(parts) = key_parts(table, key) else { return };
+        let Ok(values) = payload_values(table, payload, true) else { return };
+        evidence.observe(|column, position| {
+            let index = table.key[column];
+            // A payload without the value is a dead letter, and shows nothing.
+            let value = values.get(&index).filter(|value| *value != "null");
+            value.is_none_or(|value| self.is_same(&table.columns[index], value, &parts[position]))
+        });
+    }
+
+    /// Returns whether two JSON texts give a column the same value.
+    fn is_same(&self, column: &Column, left: &str, right: &str) -> bool {
+        let normalize = |json: &str| {
+            let converted = self.convert(column, json).ok().flatten();
+            let text = column_value::text(converted.as_deref().unwrap_or(json));
+            if column.kind == ValueKind::Integer {
+                text.parse::<i64>().map_or(text, |number| number.to_string())
+            } else if column.kind == ValueKind::Decimal && text.contains('.') {
+                text.trim_end_matches('0').trim_end_matches('.').to_owned()
+            } else if column.kind == ValueKind::Json {
+                text.replace(char::is_whitespace, "")
+            } else if column.sql_type == "uuid" {
+                text.to_ascii_lowercase()
+            } else {
+                text
+            }
+        };
+        left == right || normalize(left) == normalize(right)
+    }
+
+    /// Returns the JSON of each part of a tombstone's key, by column index.
+    fn tombstone_values(&self, key: Option<&[u8]>) -> Result<BTreeMap<usize, String>, RowError> {
+        if let Some(values) = record_key(self.table, key) {
+            return Ok(values);
+        }
+        let mut parts = key_parts(self.table, key).map_err(RowError::Invalid)?;
+        if let Some(evidence) = self.evidence {
+            match evidence.arrange(&parts) {
+                Some(arranged) => parts = arranged,
+                None if self.trusts_key_order => {}
+                None => return Err(RowError::OtherKey(evidence.obstacle())),
+            }
+        }
+        Ok(self.table.key.iter().copied().zip(parts).collect())
+    }
+
     /// Joins the texts of the key's values, so that `42` and `"42"` are the same row.
     fn key_of(&self, values: &BTreeMap<usize, String>) -> Option<String> {
         let parts = self.table.key.iter().map(|index| {
@@ -212,7 +271,7 @@ impl RowMapping<'_> {
             }
             None => match &self.key_mismatch {
                 Some(reason) => return Err(RowError::OtherKey(reason.clone())),
-                None => key_values(table, key).map_err(RowError::Invalid)?,
+                None => self.tombstone_values(key)?,
             },
         };
         let is_missing = |index: &&usize| values.get(index).is_none_or(|value| value == "null");
@@ -274,11 +333,8 @@ fn record_key(table: &Table, key: Option<&[u8]>) -> Option<BTreeMap<usize, Strin
     table.key.iter().map(|index| Some((*index, value(*index)?))).collect()
 }
 
-/// Returns the JSON of each part of a tombstone's key, by column index.
-fn key_values(table: &Table, key: Option<&[u8]>) -> Result<BTreeMap<usize, String>, String> {
-    if let Some(values) = record_key(table, key) {
-        return Ok(values);
-    }
+/// Returns the JSON of each value of a message key, which must have one per key column.
+fn key_parts(table: &Table, key: Option<&[u8]>) -> Result<Vec<String>, String> {
     let key = key.and_then(|key| str::from_utf8(key).ok());
     let key = key.ok_or("a tombstone needs a key that is text")?;
     if let [index] = table.key[..] {
@@ -290,12 +346,12 @@ fn key_values(table: &Table, key: Option<&[u8]>) -> Result<BTreeMap<usize, Strin
             | ValueKind::Timestamp
             | ValueKind::Date => serde_json::from_str::<&RawValue>(key).is_ok(),
         };
-        return Ok([(index, if is_json { key.to_owned() } else { json_string(key) })].into());
+        return Ok(vec![if is_json { key.to_owned() } else { json_string(key) }]);
     }
     let count = table.key.len();
     let parts = serde_json::from_str::<Vec<&RawValue>>(key).ok().filter(|all| all.len() == count);
     let parts = parts.ok_or_else(|| format!("the key must be a JSON array of {count} values"))?;
-    Ok(table.key.iter().copied().zip(parts.iter().map(|part| part.get().to_owned())).collect())
+    Ok(parts.iter().map(|part| part.get().to_owned()).collect())
 }
 
 /// Rewrites a value of a SQL job or a decoded message that PostgreSQL would reject or misread.

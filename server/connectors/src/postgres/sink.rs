@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sprawl_core::streams::RowType;
 
+use super::key_evidence::KeyEvidence;
 use super::row::{RowError, RowMapping};
 use super::session::{Database, Session};
 use super::sink_progress::InsertProgress;
@@ -132,6 +133,8 @@ pub(crate) struct PostgresSink {
     is_derived: bool,
     /// The fields in the message keys, if they are known.
     key_fields: Option<KeyFields>,
+    /// What the messages have shown about their keys otherwise.
+    evidence: KeyEvidence,
     /// Whether later messages may free the unique values that a row needs.
     conflicts_can_pass: bool,
 }
@@ -174,6 +177,7 @@ impl PostgresSink {
             fields,
             is_derived: false,
             key_fields: None,
+            evidence: KeyEvidence::default(),
             conflicts_can_pass: false,
         }
     }
@@ -230,12 +234,13 @@ impl PostgresSink {
 
     /// Writes the unsettled messages in one transaction. Returns the first that waits, and why.
     async fn attempt(
-        &self,
+        &mut self,
         session: &Session,
         batch: &SinkBatch,
         settled: &mut Settled,
     ) -> Result<Option<(u64, String)>, ConnectorError> {
         let table = self.describe(session).await?;
+        self.observe_keys(&table, &batch.messages);
         let waits = self.config.on_error != Some(OnError::DeadLetter);
         let (mut rows, mut obstacle) = (Vec::new(), None);
         let rejected: BTreeSet<u64> = settled.rejections.iter().map(|one| one.offset).collect();
@@ -284,8 +289,23 @@ impl PostgresSink {
         let session = self.take_session()?;
         let table = self.describe(&session).await?;
         self.session = Some(session);
-        let mapping = self.mapping(&table);
+        self.observe_keys(&table, messages);
+        // A tombstone whose row is in doubt must still keep a redrive from restoring it.
+        let mapping = RowMapping { trusts_key_order: true, ..self.mapping(&table) };
         Ok(messages.iter().map(|message| mapping.key(message).map(Bytes::from)).collect())
+    }
+
+    fn observe_keys(&mut self, table: &Table, messages: &[SinkMessage]) {
+        if self.key_fields.is_some() || table.key.is_empty() {
+            return;
+        }
+        let mut evidence = std::mem::take(&mut self.evidence);
+        evidence.set_columns(table.key_columns().map(|column| column.name.clone()).collect());
+        let mapping = self.mapping(table);
+        for message in messages {
+            mapping.observe(message, &mut evidence);
+        }
+        self.evidence = evidence;
     }
 
     fn mapping<'a>(&'a self, table: &'a Table) -> RowMapping<'a> {
@@ -294,7 +314,15 @@ impl PostgresSink {
         let fields = self.fields.as_ref();
         let other_key = self.key_fields.as_ref().filter(|key| key_order(table, key).is_none());
         let key_mismatch = other_key.map(|key| key_mismatch(table, key));
-        RowMapping { table, ignores_unknown_fields, cascades, fields, key_mismatch }
+        RowMapping {
+            table,
+            ignores_unknown_fields,
+            cascades,
+            fields,
+            key_mismatch,
+            evidence: self.key_fields.is_none().then_some(&self.evidence),
+            trusts_key_order: self.config.key_columns.is_some(),
+        }
     }
 
     /// Describes the table, with the configured key columns in the order of the message keys.
@@ -362,6 +390,10 @@ impl Connector for PostgresSink {
 
     fn set_key_fields(&mut self, key: KeyFields) {
         self.key_fields = Some(key);
+    }
+
+    fn needs_key_samples(&self) -> bool {
+        self.key_fields.is_none() && !self.config.inserts()
     }
 
     fn set_passing_conflicts(&mut self, can_pass: bool) {

@@ -34,6 +34,8 @@ use crate::streams::{has_changes, key_fields, topic_columns};
 const FETCH_WAIT: Duration = Duration::from_secs(10);
 /// The size to which a parked batch can grow, as a multiple of the usual size.
 const GROWTH_MAX: usize = 16;
+/// The number of messages in one sample of keys.
+const SAMPLE_MESSAGES: usize = 500;
 
 /// A running sink. It writes one batch at a time, and takes its partitions in turn.
 pub(super) struct Sink<'a> {
@@ -63,6 +65,8 @@ pub(super) struct Sink<'a> {
     has_written: bool,
     /// The version of the view from which the connector knows the topic's keys.
     keys_version: Option<ChangeIndex>,
+    /// The partitions of which the connector has seen samples of keys.
+    sampled: BTreeSet<u32>,
 }
 
 impl<'a> Sink<'a> {
@@ -108,6 +112,7 @@ impl<'a> Sink<'a> {
             growth: 1,
             has_written: false,
             keys_version: None,
+            sampled: BTreeSet::new(),
         })
     }
 
@@ -347,6 +352,7 @@ impl<'a> Sink<'a> {
             self.describe_keys(&service.view());
             if input.batch.messages.iter().any(|message| message.payload.is_none()) {
                 self.connector.set_derived(is_derived(&service.view(), &definition.settings.topic));
+                self.sample_keys(input.batch.partition, input.batch.first_offset).await?;
             }
         }
         if !input.is_checked {
@@ -372,6 +378,32 @@ impl<'a> Sink<'a> {
         // Only a parked batch gets to see later messages.
         let may_park = view.level >= CONNECTOR_OPTIONS_LEVEL;
         self.connector.set_passing_conflicts(may_park && has_changes(view, topic));
+    }
+
+    /// Shows the connector a partition's oldest messages, and those just before `offset`. After a
+    /// restart, it may have seen nothing but tombstones.
+    async fn sample_keys(&mut self, number: u32, offset: u64) -> Result<(), Interruption> {
+        if !self.connector.needs_key_samples() || self.sampled.contains(&number) {
+            return Ok(());
+        }
+        let connectors = self.connectors;
+        let topic = self.topic();
+        for from in BTreeSet::from([0, offset.saturating_sub(SAMPLE_MESSAGES as u64)]) {
+            let read = connectors.sink_page(
+                (topic, number),
+                Offset(from),
+                SAMPLE_MESSAGES,
+                Duration::ZERO,
+            );
+            let page = read.await?;
+            let mut sample = InputBatch::new(topic, number, true);
+            for record in &page.records {
+                connectors.add_to_batch(&mut sample, record).await?;
+            }
+            self.connector.row_keys(&sample.batch.messages).await?;
+        }
+        self.sampled.insert(number);
+        Ok(())
     }
 
     /// Records that input is gone, so that the next resume accepts it (rule F7a).
