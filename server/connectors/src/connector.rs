@@ -95,6 +95,11 @@ pub trait Connector: Send {
         Box::pin(async move { self.read(checkpoint).await.map(Changes::from) })
     }
 
+    /// Tells a source the failure after which an operator has resumed it. If that reported a loss
+    /// of changes, the source may continue without them.
+    #[doc(hidden)]
+    fn accept_failure(&mut self, _reason: &str) {}
+
     /// Describes each table of a source that exists, and changes nothing in the outside system.
     fn describe_tables(&mut self) -> ConnectorFuture<'_, Vec<Option<SourceTable>>> {
         Box::pin(async { Ok(Vec::new()) })

@@ -7,6 +7,7 @@ use sprawl_core::tasks::connectors::{LogPosition, PartialTransaction, Reload, Ti
 use tokio_postgres::types::PgLsn;
 
 use super::fingerprint::Fingerprint;
+use super::gap::Gap;
 use crate::error::ConnectorError;
 
 /// The id of the table in the option `table`.
@@ -195,7 +196,12 @@ impl Checkpoint {
             Some((number, u64::from(fields.next()?.parse::<PgLsn>().ok()?)))
         });
         let fork = self.log.follow(new, &ancestors.collect::<Vec<_>>());
-        let fork = fork.map_err(|error| ConnectorError::fatal(error.to_string()))?;
+        let fork = fork.map_err(|_| {
+            Gap::AllTables.error(
+                "the server lacks transactions that were already published: it is another system, \
+                 was restored, or was promoted while it was behind",
+            )
+        })?;
         let Some(fork) = fork else { return Ok(()) };
         for table in self.tables.values_mut() {
             if let Some(overlap) = &mut table.overlap {

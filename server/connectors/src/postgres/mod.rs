@@ -8,6 +8,7 @@ mod cursor;
 mod enum_labels;
 mod enum_types;
 mod fingerprint;
+mod gap;
 mod key_evidence;
 mod key_order;
 mod log_reader;

@@ -6,6 +6,7 @@ use super::change::ROW_ID_FIELD;
 use super::checkpoint::{PublicationVersion, TableIdentity, TableProgress};
 use super::enum_types::EnumTypes;
 use super::fingerprint::types_version;
+use super::gap::Gap;
 use super::key_order::KeyOrder;
 use super::row_id::RowId;
 use super::selection::{PublishedPart, Selection};
@@ -208,9 +209,9 @@ impl PublishedTable {
         }
         progress.identity = progress.identity.or(identity);
         if identity.is_none() || identity != progress.identity {
-            return Err(ConnectorError::fatal(format!(
+            return Err(Gap::SomeTables.error(&format!(
                 "table {name} was created again, or the publication stopped including all of its \
-                 changes, so some may be missing; {REMEDY}"
+                 changes, so some may be missing"
             )));
         }
         Ok(())

@@ -3,6 +3,7 @@
 use super::cascade::KEY_CHANGED_HEADER;
 use super::change::{ChangeContext, Field, ROW_BYTES_MAX};
 use super::fingerprint::{Fingerprint, was_never_renamed};
+use super::gap::Gap;
 use super::key_order::KeyOrder;
 use super::pgoutput::Value;
 use super::row_id::{content_id, has_equal_row};
@@ -175,9 +176,8 @@ impl Relation {
             let index = self.columns.iter().position(|(name, _)| *name == column.name);
             match index.and_then(|index| row.get(index)) {
                 Some(Value::Text(text)) => Ok(*text),
-                Some(Value::Null | Value::Unchanged) | None => Err(ConnectorError::fatal(format!(
-                    "a change of table {} lacks key column {}; after a change of the primary key, \
-                     delete the connector and create it again",
+                Some(Value::Null | Value::Unchanged) | None => Err(Gap::AllTables.error(&format!(
+                    "a change of table {} lacks key column {}",
                     table.quoted, column.quoted
                 ))),
             }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio_postgres::types::PgLsn;
 
+use super::gap::Gap;
 use super::publication::Publication;
 use super::published_table::{PublishedTable, identify};
 use super::replication::Replication;
@@ -182,9 +183,8 @@ impl Slot {
         let ended = Publication(&self.own_publication).repair(session).await?;
         if self.is_given {
             let Some(reason) = ended else { return Ok(()) };
-            return Err(ConnectorError::fatal(format!(
-                "stopped publishing: {reason}; delete the connector and create it again; \
-                 replication slot \"{}\" retains the log meanwhile",
+            return Err(Gap::AllTables.error(&format!(
+                "stopped publishing: {reason}; replication slot \"{}\" still retains the log",
                 self.name
             )));
         }
@@ -192,10 +192,8 @@ impl Slot {
             self.drop_slot(session).await?;
         }
         let Some(reason) = ended else { return Ok(()) };
-        Err(ConnectorError::fatal(format!(
-            "stopped publishing and dropped the replication slot: {reason}; delete the connector \
-             and create it again"
-        )))
+        Err(Gap::AllTables
+            .error(&format!("stopped publishing and dropped the replication slot: {reason}")))
     }
 
     /// Checks that the slot and its publication can still be read.
@@ -344,9 +342,8 @@ impl Slot {
     }
 
     fn gap(&self, problem: &str) -> ConnectorError {
-        ConnectorError::fatal(format!(
-            "replication slot \"{}\" {problem}, so changes may be missing; delete the connector \
-             and create it again",
+        Gap::AllTables.error(&format!(
+            "replication slot \"{}\" {problem}, so changes may be missing",
             self.name
         ))
     }

@@ -9,6 +9,7 @@ use sprawl_core::tasks::connectors::SourceTable;
 
 use super::checkpoint::{Checkpoint, SnapshotProgress, TableIdentity, TableProgress};
 use super::cursor::{Cursor, Origin};
+use super::gap::Gap;
 use super::publication::Publication;
 use super::published_table::{PublishedTable, identify};
 use super::reload;
@@ -33,6 +34,8 @@ pub(crate) struct PostgresSource {
     barrier: Option<String>,
     /// Absent at first, and after an error.
     cursor: Option<Cursor>,
+    /// The gap that an operator has accepted, until the source has passed it.
+    accepted: Option<Gap>,
 }
 
 impl PostgresSource {
@@ -51,7 +54,52 @@ impl PostgresSource {
         };
         let slot = Slot::new(identity, config.slot, config.publication);
         let origin = Origin { database, slot, tables, takes_snapshots: config.snapshot };
-        Self { origin, barrier: None, cursor: None }
+        Self { origin, barrier: None, cursor: None, accepted: None }
+    }
+
+    /// Reads a batch, or starts tables anew if it meets the accepted gap (rule F6h).
+    async fn read_past_gap(&mut self, checkpoint: &[u8]) -> Result<Changes, ConnectorError> {
+        let error = match self.read_batch(checkpoint).await {
+            Ok(changes) => {
+                // The cause is gone if the source has caught up. Another gap needs its own consent.
+                if !changes.batch.has_more && changes.batch.lag_bytes == 0 {
+                    self.accepted = None;
+                }
+                return Ok(changes);
+            }
+            Err(error) => error,
+        };
+        let found = Gap::of_failure(&error.to_string());
+        let position = match self.accepted.filter(|gap| found == Some(*gap)) {
+            Some(Gap::AllTables) => self.restart_all().await?,
+            Some(Gap::SomeTables) => self.restart_tables(Checkpoint::decode(checkpoint)?).await?,
+            None => return Err(error),
+        };
+        self.accepted = None;
+        Ok(without_messages(position))
+    }
+
+    async fn restart_all(&mut self) -> Result<Checkpoint, ConnectorError> {
+        self.release().await?;
+        self.create_slot().await
+    }
+
+    /// Adds the tables again that have not been published without a pause.
+    async fn restart_tables(
+        &mut self,
+        mut position: Checkpoint,
+    ) -> Result<Checkpoint, ConnectorError> {
+        let Origin { database, slot, tables, .. } = &self.origin;
+        let session = database.connect_source().await?;
+        let tables = PublishedTable::describe_all(&session, slot.publication(), tables).await?;
+        let identities = identify(&session, slot.publication(), &tables).await?;
+        drop(session);
+        for (table, identity) in tables.iter().zip(identities) {
+            if identity.is_none() || position.table_mut(&table.id).identity != identity {
+                position.tables.remove(&table.id);
+            }
+        }
+        self.apply_edit(position).await
     }
 
     async fn read_batch(&mut self, checkpoint: &[u8]) -> Result<Changes, ConnectorError> {
@@ -205,7 +253,7 @@ impl Connector for PostgresSource {
 
     fn read_changes<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, Changes> {
         Box::pin(async move {
-            let result = self.read_batch(checkpoint).await.and_then(check_size);
+            let result = self.read_past_gap(checkpoint).await.and_then(check_size);
             // A change of a table that stops the source may also stop the application's writes.
             if matches!(result, Err(ConnectorError::Fatal { .. })) && !checkpoint.is_empty() {
                 // An unreadable checkpoint is fatal even if the database is unreachable.
@@ -214,6 +262,10 @@ impl Connector for PostgresSource {
             }
             result
         })
+    }
+
+    fn accept_failure(&mut self, reason: &str) {
+        self.accepted = Gap::of_failure(reason);
     }
 
     fn describe_tables(&mut self) -> ConnectorFuture<'_, Vec<Option<SourceTable>>> {

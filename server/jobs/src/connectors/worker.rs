@@ -125,7 +125,13 @@ impl Worker {
             let sink = Sink::open(connectors, definition, (&config, start), store).await?;
             return Ok(Transfer::Sink(Box::new(sink)));
         }
-        let connector = definition.open(&config, 0, &connectors.service.security().connectors);
+        let mut connector = definition.open(&config, 0, &connectors.service.security().connectors);
+        let state = store.state();
+        if definition.accepted_version == Some(state.version)
+            && let Some(failure) = &state.health.failure
+        {
+            connector.accept_failure(&failure.message);
+        }
         Ok(Transfer::Source(Box::new(Source::new(connectors, definition, connector))))
     }
 
