@@ -239,9 +239,10 @@ async fn connect<S: Sockets>(
     route: Route,
 ) -> Result<(Channel, Dialed), NotDelivered> {
     let failed = match relay::connect(hub, route, (link.class, link.address)).await {
-        Ok(connection) => {
+        Ok((channel, dialed)) => {
+            hub.on_dialed(route.to, &dialed.peer);
             hub.report(RouteInput::Connected(route));
-            return Ok(connection);
+            return Ok((channel, dialed));
         }
         Err(failed) => failed,
     };

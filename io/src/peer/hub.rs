@@ -72,6 +72,9 @@ pub(super) struct Hub<S> {
     history: BootHistory,
     /// The boots that are registered in the metadata.
     known_boots: Mutex<Arc<KnownBoots>>,
+    /// The cluster of each peer that this node has dialed while its own metadata did not list it.
+    /// Bounded by [`LINKS_MAX`].
+    dialed_clusters: Mutex<BTreeMap<SocketAddr, ClusterId>>,
     /// The new addresses of members that have moved and have not registered yet.
     relocated: Mutex<BTreeMap<DiskId, Location>>,
     /// Set when another node reports that this node's data directory is stale or a copy.
@@ -119,6 +122,7 @@ impl<S: Sockets> Hub<S> {
             versions,
             history,
             known_boots: Mutex::default(),
+            dialed_clusters: Mutex::default(),
             relocated: Mutex::default(),
             fenced: WatchSender::new(None),
             links: Mutex::default(),
@@ -156,6 +160,31 @@ impl<S: Sockets> Hub<S> {
         let is_decommissioned = |peer: &PeerIdentity| known_boots.retired.contains(&peer.disk);
         self.connections
             .close_where(|peer| known_boots.check(peer).is_err() || is_decommissioned(peer));
+    }
+
+    /// Whether this node's metadata lacks the node itself, and so may lack other members too.
+    pub(super) fn is_joining(&self) -> bool {
+        let disk = self.me.subscribe().get().disk;
+        let known = self.known_boots();
+        !known.registered.contains_key(&disk) && !known.retired.contains(&disk)
+    }
+
+    /// Notes the peer that has completed a handshake at an address that this node has dialed.
+    pub(super) fn on_dialed(&self, address: SocketAddr, peer: &PeerIdentity) {
+        let is_joining = self.is_joining();
+        let mut clusters = lock(&self.dialed_clusters);
+        clusters.remove(&address);
+        if let Some(cluster) = peer.cluster
+            && is_joining
+            && clusters.len() < LINKS_MAX
+        {
+            clusters.insert(address, cluster);
+        }
+    }
+
+    /// Returns the cluster that this node has found at an address while joining.
+    pub(super) fn cluster_at(&self, address: SocketAddr) -> Option<ClusterId> {
+        lock(&self.dialed_clusters).get(&address).copied()
     }
 
     /// Resolves the current address of a peer.

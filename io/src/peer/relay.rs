@@ -125,12 +125,20 @@ fn may_relay<S: Sockets>(
     has_tls: bool,
     to: SocketAddr,
 ) -> bool {
+    let Some(cluster) = caller.cluster else { return false };
+    if !has_tls && hub.security.tls_mode().is_some_and(PeerTlsMode::dials_tls) {
+        return false;
+    }
     let known = hub.known_boots();
-    caller.cluster.is_some()
-        && caller.cluster == hub.cluster()
+    // A node that replaces a voter may be the only path between the two others, and gets no
+    // metadata until they have a quorum. So it relies on its own handshake with the target.
+    if hub.is_joining() && hub.cluster_at(to) == Some(cluster) {
+        return hub.cluster().is_none_or(|own| own == cluster)
+            && !known.retired.contains(&caller.disk);
+    }
+    hub.cluster() == Some(cluster)
         && known.registered.contains_key(&caller.disk)
         && known.addresses.values().any(|address| *address == to)
-        && (has_tls || !hub.security.tls_mode().is_some_and(PeerTlsMode::dials_tls))
 }
 
 /// Names a link that carries no traffic, so that the handshake replaces no connection at the peer.

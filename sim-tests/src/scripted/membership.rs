@@ -1,5 +1,7 @@
 //! Nodes that return to their cluster with an empty disk, or at another address.
 
+use serde_json::json;
+
 use super::harness::{all_healthy, boot_number, has_voters, node_named, with_cluster};
 
 #[test]
@@ -15,6 +17,22 @@ fn wiped_node_replaces_its_previous_registration() {
                 && node_named(status, &name)["disk_id"] != node_named(&before, &name)["disk_id"]
         });
         assert_eq!(after["cluster_id"], before["cluster_id"]);
+    });
+}
+
+/// The other voters have no quorum without a relay, and the wiped node gets no metadata without
+/// their quorum.
+#[test]
+fn wiped_node_relays_between_the_other_voters() {
+    with_cluster(3, |nodes| {
+        nodes.kill(2);
+        nodes.wipe(2);
+        nodes.cut_link(0, 1);
+        nodes.start(2);
+        nodes.wait_until_ready(2);
+        nodes.eventually("a metadata change", || {
+            nodes.client(0).put("/topics/t", &json!({})).status < 300
+        });
     });
 }
 

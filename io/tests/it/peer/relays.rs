@@ -174,6 +174,19 @@ async fn relay_serves_only_its_members() {
 }
 
 #[tokio::test]
+async fn node_without_metadata_relays_only_to_members_that_it_has_dialed() {
+    let all = Triangle::plain(|_, _| {}).await;
+    let relay = &all.nodes[RELAY];
+    relay.know(KnownBoots::default());
+    assert!(!all.call().await);
+    wait_for_counter("declined relays", &relay.counters().relays_declined, |count| count > 0).await;
+    assert_eq!(all.nodes[TARGET].counters().bytes_received.get(), 0);
+
+    relay.tell(all.nodes[TARGET].local(), Lane::Join, Bytes::from_static(b"hello"));
+    assert!(all.connects_within(TIMEOUT).await);
+}
+
+#[tokio::test]
 async fn older_node_is_neither_relay_nor_target_and_understands_all_it_gets() {
     for old in [RELAY, TARGET] {
         let all = Triangle::plain(|number, options| {

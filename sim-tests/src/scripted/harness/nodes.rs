@@ -143,12 +143,17 @@ impl Nodes {
         self.simulation.enter(|| self.world.cut_off(at));
     }
 
+    /// Drops all packets between two nodes.
+    pub(crate) fn cut_link(&self, one: usize, other: usize) {
+        self.simulation.enter(|| self.world.cut_link(one, other));
+    }
+
     /// Sets the one-way latency between any two nodes.
     pub(crate) fn set_latency(&self, latency: Duration) {
         self.simulation.enter(|| self.world.set_latency(latency));
     }
 
-    /// Undoes `cut_off` and `set_latency`.
+    /// Undoes `cut_off`, `cut_link` and `set_latency`.
     pub(crate) fn heal_network(&self) {
         self.simulation.enter(|| self.world.heal_network());
     }

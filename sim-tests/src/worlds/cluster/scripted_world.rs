@@ -152,6 +152,12 @@ impl ScriptedWorld {
         self.net.partition(&[ip(number)], &others);
     }
 
+    /// Cuts the link between two machines, in both directions.
+    pub(crate) fn cut_link(&self, one: usize, other: usize) {
+        self.observer.log_world(&format!("the link of machines {one} and {other} is cut"));
+        self.net.partition(&[ip(one)], &[ip(other)]);
+    }
+
     /// Sets the one-way latency of all links between machines.
     pub(crate) fn set_latency(&self, latency: Duration) {
         self.observer.log_world(&format!("all links have a latency of {latency:?}"));
