@@ -152,8 +152,11 @@ impl SeedSpec {
             }
             WorldKind::Cluster => {
                 let of_seed = if short { ClusterPlan::short_of_seed } else { ClusterPlan::of_seed };
-                let features = features.unwrap_or_else(|| FeatureSet::of_seed(seed));
-                let plan = of_seed(seed, nodes.map(u32::from), calm).with_features(features);
+                let basic = of_seed(seed, nodes.map(u32::from), calm);
+                let plan = match features {
+                    Some(named) => basic.with_features(named),
+                    None => basic.with_features(FeatureSet::of_seed(seed)).with_one_ending(),
+                };
                 TestCase::Cluster(match chaos {
                     Some(duration) => plan.healed_after(duration),
                     None => plan,

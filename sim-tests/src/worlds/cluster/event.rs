@@ -124,6 +124,24 @@ pub(crate) enum RaftWriteKind {
 }
 
 impl Event {
+    /// Whether the fault only arms a trigger, which may never fire.
+    pub(super) fn is_triggered(&self) -> bool {
+        matches!(self, Self::PowerAt { .. } | Self::PowerIn { .. } | Self::CrashInStore { .. })
+    }
+
+    /// Whether the fault takes data or a node away, which the fault budget allows only at times.
+    pub(super) fn awaits_budget(&self) -> bool {
+        let destroys_disk = matches!(
+            self,
+            Self::Wipe { .. }
+                | Self::WipeFirst { .. }
+                | Self::Spoil { .. }
+                | Self::RollBack { .. }
+                | Self::FileGone { .. }
+        );
+        destroys_disk || self.corruption().is_some() || matches!(self, Self::Leave { .. })
+    }
+
     /// Returns the fault class, which swarm testing turns on and off per seed and the summary
     /// counts.
     pub(crate) fn class(&self) -> &'static str {

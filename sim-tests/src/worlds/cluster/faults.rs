@@ -34,21 +34,40 @@ impl World {
     pub(super) fn inject(&mut self, what: &Event) {
         self.observer.log_world(&format!("{what:?}"));
         if self.try_inject(what).is_some() {
-            // A triggered fault is counted when its trigger fires.
-            let is_triggered = matches!(
-                what,
-                Event::PowerAt { .. } | Event::PowerIn { .. } | Event::CrashInStore { .. }
-            );
-            *self.outcome.faults.entry(what.class()).or_insert(0) += u64::from(!is_triggered);
-            // A deferred fault records its coverage when it takes effect.
-            if !is_triggered && !matches!(what, Event::PowerAnswered { .. }) {
-                self.observer.on_fault(what.class());
-            }
+            self.count_fault(what);
         } else {
             self.outcome.faults_rejected += 1;
             self.observer.log_world("rejected by the fault budget");
+            if self.plan.defers_faults && what.awaits_budget() {
+                self.deferred_faults.push(what.clone());
+            }
         }
         self.replicas.check_disks(&self.machines);
+    }
+
+    /// Tries the rejected fault that has waited longest since its last try.
+    pub(super) fn inject_deferred(&mut self) {
+        if self.deferred_faults.is_empty() {
+            return;
+        }
+        let what = self.deferred_faults.remove(0);
+        if self.try_inject(&what).is_none() {
+            return self.deferred_faults.push(what);
+        }
+        self.observer.log_world(&format!("the fault budget now allows {what:?}"));
+        self.outcome.faults_rejected -= 1;
+        self.count_fault(&what);
+        self.replicas.check_disks(&self.machines);
+    }
+
+    fn count_fault(&mut self, what: &Event) {
+        // A triggered fault is counted when its trigger fires.
+        let is_triggered = what.is_triggered();
+        *self.outcome.faults.entry(what.class()).or_insert(0) += u64::from(!is_triggered);
+        // A fault that waits for an answer records its coverage when it takes effect.
+        if !is_triggered && !matches!(what, Event::PowerAnswered { .. }) {
+            self.observer.on_fault(what.class());
+        }
     }
 
     fn try_inject(&mut self, what: &Event) -> Option<()> {

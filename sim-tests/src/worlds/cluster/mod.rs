@@ -9,6 +9,7 @@ mod backups;
 mod congestion;
 mod connectors;
 mod connectors_plan;
+mod ending;
 mod endpoints;
 mod event;
 mod faults;

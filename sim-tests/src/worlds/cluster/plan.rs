@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::aimed::AimedFault;
 use super::connectors_plan::ConnectorsPlan;
+use super::ending::Ending;
 use super::event::{CLASSES, Event};
 use super::groups_plan::GroupsPlan;
 use super::kafka_plan::KafkaPlan;
@@ -168,6 +169,12 @@ pub(crate) struct ClusterPlan {
     /// The connectors, and their outside systems.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) connectors: Option<ConnectorsPlan>,
+    /// The only final scenario, besides those of the features. Without one, all run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ending: Option<Ending>,
+    /// Whether a fault that the fault budget rejects waits until the budget allows it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) defers_faults: bool,
     pub(crate) chaos_ms: u64,
     pub(crate) faults: Vec<ClusterFault>,
     /// The faults that wait for a node to take a rare branch.
@@ -263,6 +270,8 @@ impl ClusterPlan {
             lasting: Vec::new(),
             schemas: None,
             connectors: None,
+            ending: None,
+            defers_faults: false,
             chaos_ms: CHAOS_MS,
             faults: if calm { Vec::new() } else { faults(seed) },
         };

@@ -9,6 +9,7 @@ use madsim::runtime::Handle;
 use super::backups::BackupWorkload;
 use super::connectors::ConnectorsWorkload;
 use super::endpoints::Endpoints;
+use super::event::Event;
 use super::groups::GroupWorkload;
 use super::kafka::KafkaWorkload;
 use super::lifecycle::LifecycleWorkload;
@@ -78,6 +79,10 @@ pub(super) struct World {
     pub(super) destroyed: std::collections::BTreeSet<sprawl_core::ids::NodeId>,
     /// The tasks of ongoing faults, which healing aborts.
     pub(super) active_faults: Vec<tokio::task::JoinHandle<()>>,
+    /// The faults that wait for the fault budget.
+    pub(super) deferred_faults: Vec<Event>,
+    /// The time by which all topics were writable after healing.
+    pub(super) writable_at: Duration,
     /// The task that sends load reports, while it runs.
     pub(super) load_reports: Option<tokio::task::JoinHandle<()>>,
     pub(super) began: tokio::time::Instant,
@@ -182,6 +187,8 @@ impl World {
             outcome: Outcome::default(),
             destroyed: Default::default(),
             active_faults: Vec::new(),
+            deferred_faults: Vec::new(),
+            writable_at: Duration::ZERO,
             load_reports: None,
             began,
         }
@@ -302,6 +309,7 @@ impl World {
     pub(super) async fn run_until(&mut self, time: Duration) {
         while self.began.elapsed() < time {
             self.supervise();
+            self.inject_deferred();
             let left = time.saturating_sub(self.began.elapsed());
             tokio::time::sleep(left.min(POLL_INTERVAL)).await;
         }
@@ -381,6 +389,7 @@ impl World {
         self.outcome.stored_before_healing = self.messages.counts().0;
         self.outcome.healed_while_moving = self.is_address_change_pending();
         self.endpoints.close();
+        self.deferred_faults.clear();
         self.active_faults.drain(..).for_each(|fault| fault.abort());
         self.net.heal();
         self.object_store.iter().for_each(SimObjectStore::heal);

@@ -16,7 +16,7 @@ pub(super) async fn stop_workload(world: &mut World) {
     if poll_until(world, limit, |_| connectors.is_set_up().then_some(())).await.is_none() {
         world.findings.violated("ConnectorsDrain", "a connector cannot be created".to_owned());
     }
-    world.run_until(world.began.elapsed() + HEALED_ACTIVITY).await;
+    super::keep_active(world, HEALED_ACTIVITY).await;
     // A worker may be at its longest backoff, which is half of the usual limit.
     let mut drain = Drain::new(world, DRAIN_LIMIT * 2);
     let client = connectors.drain();

@@ -20,7 +20,7 @@ pub(super) async fn drain_workload(world: &mut World) {
         findings.violated("GroupsSettle", "the groups were never created".to_owned());
         return groups.enter(Stage::Finished);
     }
-    world.run_until(world.began.elapsed() + HEALED_ACTIVITY).await;
+    super::keep_active(world, HEALED_ACTIVITY).await;
     groups.enter(Stage::Draining);
     let mut drain = Drain::new(world, DRAIN_LIMIT);
     loop {

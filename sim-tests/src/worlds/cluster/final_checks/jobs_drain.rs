@@ -22,7 +22,7 @@ async fn drain(world: &mut World, streams: &StreamsWorkload) -> Result<(), Strin
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
     poll_until(world, limit, |_| streams.uncreated_job().is_none().then_some(())).await;
     streams.uncreated_job().map_or(Ok(()), Err)?;
-    world.run_until(world.began.elapsed() + HEALED_ACTIVITY).await;
+    super::keep_active(world, HEALED_ACTIVITY).await;
     streams.stop();
     let limit = world.began.elapsed() + DRAIN_LIMIT;
     let idle = poll_until(world, limit, |_| streams.is_idle().then_some(())).await;

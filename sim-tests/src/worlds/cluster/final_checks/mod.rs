@@ -37,7 +37,9 @@ use sprawl_io::handle::NodeHandle;
 
 pub(super) use converges::divergence;
 pub(super) use copies_are_made::under_replicated;
+pub(super) use room_returns::LOCAL_RETENTION_MIN;
 
+use super::ending::Ending;
 use super::machine::Machine;
 use super::world::World;
 
@@ -47,6 +49,8 @@ const CONVERGE_LIMIT: Duration = Duration::from_secs(60);
 const FAILOVER_LIMIT: Duration = Duration::from_secs(10);
 /// Time limit for subscriptions to receive all messages of their topics.
 const DRAIN_LIMIT: Duration = Duration::from_secs(60);
+/// Shortest time for which a workload goes on once it is known to be set up.
+const ACTIVITY_MIN: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(world: &mut World) {
     let healed = world.began.elapsed();
@@ -58,6 +62,7 @@ pub(super) async fn run(world: &mut World) {
     if !has_converged || !writable_within::await_probe(world, &probe).await {
         return;
     }
+    world.writable_at = world.began.elapsed();
     direct_links_return::wait(world).await;
     backup_restores::begin_last_backup(world).await;
     registry_serves::stop_workload(world).await;
@@ -69,16 +74,35 @@ pub(super) async fn run(world: &mut World) {
     groups_settle::drain_workload(world).await;
     backup_restores::await_last_backup(world).await;
     operations_finish::await_clients(world).await;
-    no_oscillation::stay_idle(world).await;
+    no_oscillation::settle(world).await;
+    if world.plan.ends_with(Ending::Idle) {
+        no_oscillation::stay_idle(world).await;
+    }
     operations_finish::play_calm_round(world).await;
     load_settles::await_balance(world).await;
     congestion_is_bypassed::congest_a_link(world).await;
-    goodput_returns::publish_concurrently(world).await;
-    leader_within::kill_leader(world).await;
-    serves_on_within::shut_down_one(world).await;
-    copies_are_refused::start_clone(world).await;
-    serves_again_within::kill_a_third(world).await;
-    room_returns::fill_a_disk(world).await;
+    if world.plan.ending.is_some() && running_nodes(world).len() > 1 {
+        // Every run checks the replicas, but not every scenario does.
+        copies_are_made::await_full_replication(world).await;
+    }
+    if world.plan.ends_with(Ending::Goodput) {
+        goodput_returns::publish_concurrently(world).await;
+    }
+    if world.plan.ends_with(Ending::ControllerCrash) {
+        leader_within::kill_leader(world).await;
+    }
+    if world.plan.ends_with(Ending::Shutdown) {
+        serves_on_within::shut_down_one(world).await;
+    }
+    if world.plan.ends_with(Ending::ClonedDirectory) {
+        copies_are_refused::start_clone(world).await;
+    }
+    if world.plan.ends_with(Ending::LossOfAThird) {
+        serves_again_within::kill_a_third(world).await;
+    }
+    if world.plan.ends_with(Ending::FullDisk) {
+        room_returns::fill_a_disk(world).await;
+    }
     proposals_agreed::propose_everywhere(world).await;
     replicas_heal::damage_all_replicas(world).await;
     world.repeat_corruptions();
@@ -92,8 +116,18 @@ pub(super) async fn run(world: &mut World) {
         world.metadata.check(machine.number, &node);
     }
     unclean_election::lose_the_isr(world).await;
-    restore::destroy_and_restore(world).await;
+    if world.plan.ends_with(Ending::Restore) {
+        restore::destroy_and_restore(world).await;
+    }
     backup_restores::restore_each(world).await;
+}
+
+/// Lets a workload go on in the healed cluster. In a plan with one ending, the time counts that it
+/// has already had while other workloads were stopped.
+async fn keep_active(world: &mut World, duration: Duration) {
+    let now = world.began.elapsed();
+    let since = if world.plan.ending.is_some() { world.writable_at } else { now };
+    world.run_until((since + duration).max(now + ACTIVITY_MIN)).await;
 }
 
 /// Checks AtLeastOnce and SubscribedMeansFromHere: every message that was read back reaches its

@@ -8,10 +8,13 @@ use crate::worlds::cluster::world::World;
 
 const QUIET_PERIOD: Duration = Duration::from_secs(8);
 
-pub(super) async fn stay_idle(world: &mut World) {
+/// Makes the links reliable, and lets delayed packets arrive and their effects pass.
+pub(super) async fn settle(world: &mut World) {
     world.make_links_reliable();
-    // Let delayed packets arrive and their effects pass.
     world.run_until(world.began.elapsed() + QUIET_PERIOD).await;
+}
+
+pub(super) async fn stay_idle(world: &mut World) {
     let before = world.observer.liveness_changes();
     let jumps: Vec<i64> =
         world.plan.faults.iter().filter_map(|fault| fault.what.clock_jump_ms()).collect();

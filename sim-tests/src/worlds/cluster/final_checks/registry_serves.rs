@@ -11,7 +11,7 @@ const HEALED_ACTIVITY: Duration = Duration::from_secs(2);
 
 pub(super) async fn stop_workload(world: &mut World) {
     let Some(schemas) = world.schemas.clone() else { return };
-    world.run_until(world.began.elapsed() + HEALED_ACTIVITY).await;
+    super::keep_active(world, HEALED_ACTIVITY).await;
     let (reader, limit) = (schemas.read_back(), world.began.elapsed() + CONVERGE_LIMIT);
     if poll_until(world, limit, |_| reader.is_finished().then_some(())).await.is_none() {
         let detail = "the registry accepts no change, or does not return an acknowledged schema";

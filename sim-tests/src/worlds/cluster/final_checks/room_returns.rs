@@ -10,7 +10,7 @@ use crate::worlds::cluster::world::World;
 
 /// Shortest local retention for which the check runs. It outlasts the check, so that nothing is
 /// evicted by age.
-const LOCAL_RETENTION_MIN: Duration = Duration::from_secs(600);
+pub(crate) const LOCAL_RETENTION_MIN: Duration = Duration::from_secs(600);
 /// Time limit for freeing space and completing all replicas. The entries needed to rebuild the
 /// dedup window stay for two minutes.
 const FREE_SPACE_LIMIT: Duration = Duration::from_secs(400);

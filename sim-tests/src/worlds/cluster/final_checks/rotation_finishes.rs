@@ -11,7 +11,7 @@ const HEALED_ACTIVITY: Duration = Duration::from_secs(4);
 
 pub(super) async fn stop_workload(world: &mut World) {
     let Some(security) = world.security.clone() else { return };
-    world.run_until(world.began.elapsed() + HEALED_ACTIVITY).await;
+    super::keep_active(world, HEALED_ACTIVITY).await;
     security.stop();
     let (reader, limit) = (security.read_back(), world.began.elapsed() + CONVERGE_LIMIT);
     let is_done = || reader.is_finished() && security.unfinished_rotation().is_none();

@@ -29,7 +29,7 @@ async fn drain(world: &mut World, mqtt: &MqttWorkload) {
         let detail = "an MQTT client cannot subscribe".to_owned();
         return world.findings.violated("EveryRequestResolves", detail);
     }
-    world.run_until(world.began.elapsed() + HEALED_ACTIVITY).await;
+    super::keep_active(world, HEALED_ACTIVITY).await;
     mqtt.stop();
     let limit = world.began.elapsed() + DRAIN_LIMIT;
     if poll_until(world, limit, |_| mqtt.is_idle().then_some(())).await.is_none() {

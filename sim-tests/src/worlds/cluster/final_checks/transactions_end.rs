@@ -16,7 +16,7 @@ pub(super) async fn stop_workload(world: &mut World) {
     let Some(kafka) = world.kafka.clone() else { return };
     let (findings, limit) = (world.findings.clone(), world.began.elapsed() + CONVERGE_LIMIT);
     let is_set_up = poll_until(world, limit, |_| kafka.is_set_up().then_some(())).await.is_some();
-    world.run_until(world.began.elapsed() + HEALED_ACTIVITY).await;
+    super::keep_active(world, HEALED_ACTIVITY).await;
     if world.plan.kafka.as_ref().is_some_and(KafkaPlan::has_deadlines) {
         world.make_links_reliable();
     }
