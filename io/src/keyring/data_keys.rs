@@ -31,6 +31,13 @@ impl DataKeys {
         wrapped.iter().map(unwrap).collect::<Result<_, _>>().map(Self)
     }
 
+    /// Whether these keys include each of the `earlier` ones. For the simulator's checks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn includes(&self, earlier: &Self) -> bool {
+        earlier.0.iter().all(|key| self.get(key.id()).is_some())
+    }
+
     /// The key for new writes.
     pub(crate) fn active(&self) -> &DataKey {
         self.0.last().expect("a directory has at least one data key")

@@ -23,6 +23,8 @@ pub(super) struct DiskEncryption {
     roots: RootKeys,
     /// The keys in the durable keys file, if there is one.
     keys: Option<DataKeys>,
+    /// Whether a keys file has ever lacked a key of the one before it.
+    has_dropped_key: bool,
     /// Called when a write of the keys file begins.
     on_key_write: Box<dyn Fn() + Send + Sync>,
 }
@@ -35,7 +37,8 @@ impl SimDisk {
         on_key_write: impl Fn() + Send + Sync + 'static,
     ) {
         let (mut state, on_key_write) = (self.lock(), Box::new(on_key_write));
-        state.encryption = Some(DiskEncryption { roots, keys: None, on_key_write });
+        state.encryption =
+            Some(DiskEncryption { roots, keys: None, has_dropped_key: false, on_key_write });
         state.load_data_keys();
     }
 
@@ -67,7 +70,11 @@ impl DiskState {
     pub(super) fn load_data_keys(&mut self) {
         let Some(encryption) = &mut self.encryption else { return };
         let file = self.durable.files.get(KEYS_FILE);
-        encryption.keys = file.and_then(|file| DataKeys::from_file(file, &encryption.roots).ok());
+        let keys = file.and_then(|file| DataKeys::from_file(file, &encryption.roots).ok());
+        if let Some(earlier) = &encryption.keys {
+            encryption.has_dropped_key |= keys.as_ref().is_none_or(|keys| !keys.includes(earlier));
+        }
+        encryption.keys = keys;
     }
 
     fn data_keys(&self) -> Option<&DataKeys> {
@@ -151,6 +158,10 @@ impl DiskState {
         let Some(keys) = self.data_keys() else {
             return self.undecryptable("no root key unwraps the new keys file");
         };
+        // Each write was decrypted with the keys of its time, so only a dropped key can be missing.
+        if self.encryption.as_ref().is_some_and(|encryption| !encryption.has_dropped_key) {
+            return;
+        }
         let DurableState { log, checkpoints, changes, cells, .. } = &self.durable;
         let entries = log.iter().filter_map(|(&(partition, _), stored)| {
             keys.decrypt_entry(partition, &Record::open(partition, stored.clone()).ok()?).err()
