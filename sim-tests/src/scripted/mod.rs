@@ -15,4 +15,5 @@ mod health;
 mod membership;
 mod placement;
 mod quotas;
+mod retention;
 mod under_load;

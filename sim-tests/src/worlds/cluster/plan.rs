@@ -175,6 +175,9 @@ pub(crate) struct ClusterPlan {
     /// Whether a fault that the fault budget rejects waits until the budget allows it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) defers_faults: bool,
+    /// Whether purges overtake readers, and repairs and restores meet a troubled cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) overlap: bool,
     pub(crate) chaos_ms: u64,
     pub(crate) faults: Vec<ClusterFault>,
     /// The faults that wait for a node to take a rare branch.
@@ -272,6 +275,7 @@ impl ClusterPlan {
             connectors: None,
             ending: None,
             defers_faults: false,
+            overlap: false,
             chaos_ms: CHAOS_MS,
             faults: if calm { Vec::new() } else { faults(seed) },
         };

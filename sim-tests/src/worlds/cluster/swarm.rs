@@ -203,6 +203,13 @@ pub(crate) const FEATURES: &[Feature] = &[
         },
         is_on: |plan| !plan.aimed.is_empty(),
     },
+    Feature {
+        name: "overlap",
+        help: "Purge under readers, and add clients and divergent logs to repairs and restores",
+        percent: 40,
+        enable: |plan| ClusterPlan { overlap: true, ..plan },
+        is_on: |plan| plan.overlap,
+    },
 ];
 
 /// The features that a single node has too.

@@ -294,6 +294,9 @@ impl World {
             let rng = SimRng::new(self.plan.seed, RngStream::Subscribers as u64 + number as u64);
             tokio::spawn(self.subscribers.clone().subscribe(number, plan.clone(), rng));
         }
+        if self.plan.overlap {
+            tokio::spawn(self.messages.clone().run_purger(self.plan.seed));
+        }
         self.groups.iter().for_each(|groups| groups.start(self.plan.seed));
         self.lifecycle.iter().for_each(LifecycleWorkload::start);
         self.security.iter().for_each(SecurityWorkload::start);

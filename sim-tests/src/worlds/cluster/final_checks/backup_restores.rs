@@ -11,6 +11,7 @@ use sprawl_core::ids::{Offset, TopicName};
 use sprawl_io::handle::NodeHandle;
 use tokio::time::{sleep, timeout};
 
+use super::trouble::Trouble;
 use super::{CONVERGE_LIMIT, DRAIN_LIMIT, poll_until, running_nodes};
 use crate::invariants::backups::check_holds;
 use crate::plan::SimRng;
@@ -23,6 +24,9 @@ use crate::worlds::cluster::world::World;
 
 /// RNG stream of the first restore. The others follow.
 const FIRST_STREAM: u64 = 79_100;
+/// RNG stream of the restore into the running cluster, and the topic that it creates.
+const LIVE_STREAM: u64 = 79_099;
+const CHAIN_COPY: &str = "backups.copy";
 /// Time limit for a backup or a restore. Each may move thousands of small objects.
 const OPERATION_LIMIT: Duration = Duration::from_secs(300);
 /// Longest time for which the workloads go on for the last backup.
@@ -59,10 +63,55 @@ pub(super) async fn await_last_backup(world: &mut World) {
     }
     // The chain's leaders acknowledge alone, so faults lose some of its writes.
     let Some((_, node)) = running_nodes(world).pop() else { return };
-    match timeout(CONVERGE_LIMIT, read_chain(&node)).await {
+    match timeout(CONVERGE_LIMIT, read_chain(&node, CHAIN)).await {
         Ok(kept) => backups.state().chain.0.retain(|number| kept.contains(number)),
         Err(_) => world.findings.violated("EveryRequestResolves", UNREADABLE_CHAIN.to_owned()),
     }
+}
+
+/// Restores the chain under another name into the running cluster, while that is in trouble.
+pub(super) async fn restore_beside_clients(world: &mut World) {
+    let Some(backups) = world.backups.clone().filter(|_| world.plan.overlap) else { return };
+    let Some(name) = backups.state().complete.last().cloned() else { return };
+    let promise = backups.state().requested[&name].clone();
+    // An early backup may precede the topic.
+    if promise.chain.0.is_empty() {
+        return;
+    }
+    if let Err(failure) = restore_copy(world, &backups, &name, &promise).await {
+        let detail = format!("backup {name}, into the running cluster: {failure}");
+        world.findings.violated("BackupRestores", detail);
+    }
+}
+
+async fn restore_copy(
+    world: &mut World,
+    backups: &BackupWorkload,
+    name: &str,
+    promise: &Promise,
+) -> Result<(), String> {
+    let mut rng = SimRng::new(world.plan.seed, LIVE_STREAM);
+    let (machine, _) = running_nodes(world).pop().ok_or("no node runs")?;
+    let path = format!("/backups/{name}/restore");
+    let body = json!({"topics": [{"topic": CHAIN, "as": CHAIN_COPY}]});
+    let endpoints = world.endpoints.clone();
+    let observer = world.observer.clone();
+    let begun = backups.clients.spawn(async move {
+        begin((&endpoints, &observer), machine.number, ("POST", &path, body)).await
+    });
+    let number = begun.await.expect("the clients are not killed")?;
+    sleep(Duration::from_millis(rng.log_range(10, 1_000))).await;
+    Trouble::start(world, "restore", &mut rng).end(world).await;
+
+    let endpoints = world.endpoints.clone();
+    let observer = world.observer.clone();
+    let ended = backups
+        .clients
+        .spawn(async move { await_outcome((&endpoints, &observer), number, &mut rng).await });
+    let ended = timeout(OPERATION_LIMIT, ended).await.map_err(|_| "the restore does not end")?;
+    ended.expect("the clients are not killed")?;
+    let (_, node) = running_nodes(world).pop().ok_or("no node runs")?;
+    check_chain(world, backups, promise, &node, CHAIN_COPY).await
 }
 
 pub(super) async fn restore_each(world: &World) {
@@ -128,11 +177,7 @@ impl NewCluster {
         promise: &Promise,
     ) -> Result<(), String> {
         let node = self.machine.handle().ok_or("the node has stopped")?;
-        let chain = timeout(CONVERGE_LIMIT, read_chain(&node)).await;
-        let chain = chain.map_err(|_| UNREADABLE_CHAIN)?;
-        backups.state().chain.check_cut(&chain, &world.findings);
-        let due = &promise.chain.0 & &backups.state().chain.0;
-        check_holds("the write", (&due, &chain), &world.findings);
+        check_chain(world, backups, promise, &node, CHAIN).await?;
         world.messages.check_restored(&node, &promise.messages, CONVERGE_LIMIT).await?;
         let cluster = (&self.endpoints, &self.observer, &backups.clients);
         let checks = [
@@ -158,9 +203,25 @@ impl NewCluster {
     }
 }
 
+/// Checks that a restored chain is a consistent cut, and has the promised writes.
+async fn check_chain(
+    world: &World,
+    backups: &BackupWorkload,
+    promise: &Promise,
+    node: &NodeHandle,
+    name: &str,
+) -> Result<(), String> {
+    let chain = timeout(CONVERGE_LIMIT, read_chain(node, name)).await;
+    let chain = chain.map_err(|_| UNREADABLE_CHAIN)?;
+    backups.state().chain.check_cut(&chain, &world.findings);
+    let due = &promise.chain.0 & &backups.state().chain.0;
+    check_holds("the write", (&due, &chain), &world.findings);
+    Ok(())
+}
+
 /// Returns the numbers of the chain's writes.
-async fn read_chain(node: &NodeHandle) -> BTreeSet<u64> {
-    let topic: TopicName = CHAIN.parse().expect("the topic name is valid");
+async fn read_chain(node: &NodeHandle, name: &str) -> BTreeSet<u64> {
+    let topic: TopicName = name.parse().expect("the topic name is valid");
     let partitions = node.view().topics.get(&topic).map_or(0, |it| it.partitions.len() as u32);
     let (mut all, mut number, mut from) = (BTreeSet::new(), 0, Offset(0));
     while number < partitions {

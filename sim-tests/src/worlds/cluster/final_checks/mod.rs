@@ -27,6 +27,7 @@ mod serves_again_within;
 mod serves_on_within;
 mod sessions_drain;
 mod transactions_end;
+mod trouble;
 mod unclean_election;
 mod writable_within;
 
@@ -104,6 +105,7 @@ pub(super) async fn run(world: &mut World) {
         room_returns::fill_a_disk(world).await;
     }
     proposals_agreed::propose_everywhere(world).await;
+    backup_restores::restore_beside_clients(world).await;
     replicas_heal::damage_all_replicas(world).await;
     world.repeat_corruptions();
     world.messages.verify_all(&running_nodes(world), &BTreeSet::new(), CONVERGE_LIMIT).await;

@@ -11,6 +11,7 @@ use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::ids::{EntryIndex, PartitionId};
 
 use super::copies_are_made::{await_replica_counts, first_under_replicated};
+use super::trouble::Trouble;
 use super::{CONVERGE_LIMIT, converges, poll_until, running_nodes};
 use crate::env::disk::Corruption;
 use crate::plan::SimRng;
@@ -39,6 +40,7 @@ pub(super) async fn damage_all_replicas(world: &mut World) {
     let mut rng = SimRng::new(world.plan.seed, STREAM);
     let originals = damage(world, &mut rng);
     world.observer.log_world(&format!("one intact copy is left of {:?}", originals.keys()));
+    let trouble = world.plan.overlap.then(|| Trouble::start(world, "repair", &mut rng));
     if rng.percent(40) {
         drop_replicas(world, &originals).await;
         watch(world, &originals, Duration::from_secs(3)).await;
@@ -55,6 +57,10 @@ pub(super) async fn damage_all_replicas(world: &mut World) {
             }
         }
         watch(world, &originals, Duration::from_millis(rng.range(0, 2_500))).await;
+    }
+    if let Some(trouble) = trouble {
+        scrub(world);
+        trouble.end(world).await;
     }
     let limit = world.began.elapsed() + HEAL_LIMIT;
     loop {

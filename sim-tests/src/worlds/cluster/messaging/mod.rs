@@ -6,6 +6,7 @@
 mod attributes;
 mod deliveries;
 mod pipeline;
+mod purging;
 mod reading;
 mod restored;
 mod subscribing;

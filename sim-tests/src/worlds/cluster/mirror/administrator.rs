@@ -77,7 +77,8 @@ impl Client {
         }
     }
 
-    /// Resumes a mirror that has given up before its first contact. No other failure is justified.
+    /// Resumes a mirror that has given up before its first contact, or that a purge has overtaken.
+    /// No other failure is justified.
     pub(super) async fn watch_mirror(mut self) {
         loop {
             self.pause(WATCH_PAUSE_MS).await;
@@ -89,7 +90,10 @@ impl Client {
                 |one: &Value| matches!(one["status"].as_str(), Some("failed" | "conflict"));
             // A mirror also counts as failed while its promotion is incomplete.
             let is_promoting = self.world.state().history.is_promotion_requested;
-            if has_failed(mirror) && mirror["source_cluster"].is_null() {
+            let is_overtaken = self.world.state().reports_gap(mirror);
+            self.world.count(MirrorEvent::GapReported, is_overtaken.into());
+            if is_overtaken || (has_failed(mirror) && mirror["source_cluster"].is_null()) {
+                self.world.state().on_resume();
                 self.http("/mirrors/dr/resume", Some(&json!({})), RESPONSE_TIMEOUT).await;
             } else if topics.chain((!is_promoting).then_some(mirror)).any(has_failed) {
                 let detail = format!("the mirror has stopped: {mirror}");

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::NODES;
 use super::client::Client;
 use super::events::MirrorEvent;
 use super::link::{FAR, NEAR};
@@ -76,18 +77,22 @@ impl Client {
         self.world.count(event, 1);
         match kind {
             0 => up.iter().chain([&victim]).for_each(|machine| machine.restart(true, duration)),
-            1 | 2 => {
-                self.world.log(&format!("machine {} is isolated for {duration:?}", victim.number));
-                let (own, all) = (ip(victim.number), endpoints.all());
-                let others = all.iter().map(|one| ip(one.number)).filter(|other| *other != own);
-                self.cut(others.flat_map(|other| [(own, other), (other, own)]).collect(), duration);
-            }
+            1 | 2 => self.isolate(victim.number, duration),
             _ => victim.disrupt(disruption, duration),
         }
         duration
     }
 
-    fn cut(&self, links: Vec<(IpAddr, IpAddr)>, duration: Duration) {
+    /// Cuts a machine off from the others of its cluster.
+    pub(super) fn isolate(&self, machine: usize, duration: Duration) {
+        self.world.log(&format!("machine {machine} is isolated for {duration:?}"));
+        let first = machine - machine % NODES;
+        let own = ip(machine);
+        let others = (first..first + NODES).filter(|other| *other != machine).map(ip);
+        self.cut(others.flat_map(|other| [(own, other), (other, own)]).collect(), duration);
+    }
+
+    pub(super) fn cut(&self, links: Vec<(IpAddr, IpAddr)>, duration: Duration) {
         let net = self.world.net.clone();
         links.iter().for_each(|&(from, to)| net.cut(from, to));
         tokio::spawn(async move {

@@ -20,7 +20,7 @@ use crate::time::elapsed;
 use crate::worlds::cluster::machine::Machine;
 
 /// The only partition of the last topic.
-const PARTITION: PartitionKey = (TOPICS[TOPICS.len() - 1].0, 0);
+pub(super) const PARTITION: PartitionKey = (TOPICS[TOPICS.len() - 1].0, 0);
 /// The number of keys of a compacted topic, and the percentage of its messages that have one.
 const KEYS: u64 = 5;
 const KEYED_PERCENT: u64 = 70;

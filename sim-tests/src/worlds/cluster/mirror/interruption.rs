@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{SettingScope, WriteMode};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -13,11 +14,13 @@ use super::{MirrorWorld, POLL_INTERVAL, STEP_LIMIT, TOPICS, topic_name};
 use crate::client::HttpClient;
 use crate::invariants::mirrors::Side;
 use crate::invariants::wording;
-use crate::worlds::cluster::machine::ip;
+use crate::worlds::cluster::machine::{MachineState, ip};
 use crate::worlds::cluster::secure_process::HTTP_PORT;
 
 /// The longest wait for the step at which a node is killed.
 const STEP_WAIT: Duration = Duration::from_secs(10);
+/// The time for which a node appends to its logs alone before it is killed.
+const DIVERGENCE_TIME: Duration = Duration::from_secs(1);
 /// The time for which one side must stay writable, so that delayed requests arrive.
 const STABLE_TIME: Duration = Duration::from_secs(12);
 
@@ -111,6 +114,16 @@ impl Client {
         let mut up = [world.source.endpoints.up(), world.target.endpoints.up()].concat();
         up.retain(|one| !plan.kills_asked || one.number == asked.number);
         let Some(victim) = self.rng.shuffled(up.into_iter()).pop() else { return };
+        if world.plan.diverges {
+            self.isolate(victim.number, DIVERGENCE_TIME);
+            let mut admin = world.client();
+            tokio::spawn(async move { admin.change_source(ControlRequest::Rebalance).await });
+            sleep(DIVERGENCE_TIME).await;
+            // Another fault may have struck it meanwhile.
+            if victim.state() != MachineState::Up {
+                return;
+            }
+        }
         world.log(&format!("machine {} is killed during {path}", victim.number));
         world.count(MirrorEvent::Interruption, 1);
         let down = Duration::from_millis(plan.down_ms);

@@ -11,6 +11,7 @@ mod faults;
 mod features;
 mod interruption;
 mod link;
+mod overtaking;
 mod plan;
 mod workload;
 
@@ -101,6 +102,9 @@ struct WorldState {
     is_publishing_paused: bool,
     is_failing_back: bool,
     has_open_transaction: bool,
+    /// The offset below which the last topic was purged while it was mirrored.
+    overtaken_below: Option<u64>,
+    was_resumed: bool,
     /// The mirror's latest status, for violation reports.
     status: String,
 }
@@ -169,7 +173,14 @@ impl MirrorWorld {
                 }
             })
         });
+        let overtaken_after = self.plan.overtaken_ms.map(Duration::from_millis);
+        let purge = overtaken_after.map(|after| tokio::spawn(self.client().overtake_mirror(after)));
         self.client().inject_faults().await;
+        if let Some(purge) = purge
+            && timeout(STEP_LIMIT, purge).await.is_err()
+        {
+            return self.findings.violated("MirrorCatchesUp", self.describe_delay());
+        }
         if promotion.is_none() {
             self.state().is_publishing_paused = true;
             if timeout(STEP_LIMIT, admin.await_catch_up()).await.is_err() {

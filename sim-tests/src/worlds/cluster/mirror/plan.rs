@@ -98,6 +98,13 @@ pub(crate) struct MirrorPlan {
     /// Whether transactions write to the source's last topic.
     #[serde(default)]
     pub(super) has_transactions: bool,
+    /// The time in the fault phase at which a purge of the last topic overtakes the mirror. It
+    /// needs a short retention, and a promotion after healing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) overtaken_ms: Option<u64>,
+    /// Whether the victim of an interruption is first cut off, while the source rebalances.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) diverges: bool,
 }
 
 impl MirrorPlan {
@@ -133,7 +140,7 @@ impl MirrorPlan {
         let (growth_ms, promotion_ms) = (time(50, 0), time(60, PROMOTION_MS_MIN));
         let features = &mut SimRng::new(seed, FEATURES_STREAM);
         let fault_pause_ms = rng.log_range(600, 3_000);
-        let plan = Self {
+        let mut plan = Self {
             version: VERSION,
             seed,
             link,
@@ -153,10 +160,16 @@ impl MirrorPlan {
                 .percent(30)
                 .then(|| CHAOS_MS + features.log_range(1_000, 10_000)),
             has_transactions: features.percent(50),
+            overtaken_ms: None,
+            diverges: features.percent(50),
             chaos_ms: CHAOS_MS,
             // More than twice as many as a phase draws on average.
             faults: (0..2 * CHAOS_MS / fault_pause_ms + 10).collect(),
         };
+        if plan.promotion_ms.is_none() && features.percent(50) {
+            plan.overtaken_ms = Some(features.range(0, CHAOS_MS / 2));
+            plan.retention_ms = plan.retention_ms.or(Some(4 * CHAOS_MS));
+        }
         let interruption = Interruption::of_seed(seed).filter(|_| plan.promotion_kind != Forced);
         Self { interruption, ..plan }
     }
