@@ -178,6 +178,9 @@ pub(crate) struct ClusterPlan {
     /// Whether purges overtake readers, and repairs and restores meet a troubled cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) overlap: bool,
+    /// The number of messages that a further topic gets as fast as it takes them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) backlog: Option<u64>,
     pub(crate) chaos_ms: u64,
     pub(crate) faults: Vec<ClusterFault>,
     /// The faults that wait for a node to take a rare branch.
@@ -276,6 +279,7 @@ impl ClusterPlan {
             ending: None,
             defers_faults: false,
             overlap: false,
+            backlog: None,
             chaos_ms: CHAOS_MS,
             faults: if calm { Vec::new() } else { faults(seed) },
         };

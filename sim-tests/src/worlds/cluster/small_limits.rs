@@ -61,6 +61,7 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (OutboxChunk, &[1, 3]),
     (OutboxRowBytes, &[1, 200]),
     (JobStepUnits, &[1, 3]),
+    (JobJoinCandidates, &[1, 2]),
     (JobRunMessages, &[1, 2]),
     // It counts the rows of input positions and writers too, which never go away.
     (JobOutboxBytes, &[2_000, 4_000]),
@@ -225,6 +226,13 @@ impl SmallLimits {
             rng.percent(percent).then(|| (limit, (rng.pick(values) + idle) * scale))
         };
         Self(CHOICES.iter().filter_map(choose).collect())
+    }
+
+    /// Returns those of a seed's limits that only a mirror reaches.
+    pub(super) fn of_mirror(seed: u64) -> Self {
+        let mut limits = Self::of_seed(seed, super::mirror::NODES as u64);
+        limits.0.retain(|limit, _| *limit == MirrorPage);
+        limits
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -210,6 +210,13 @@ pub(crate) const FEATURES: &[Feature] = &[
         enable: |plan| ClusterPlan { overlap: true, ..plan },
         is_on: |plan| plan.overlap,
     },
+    Feature {
+        name: "backlog",
+        help: "Give one more topic thousands of messages, and a late subscriber",
+        percent: 12,
+        enable: ClusterPlan::with_backlog,
+        is_on: |plan| plan.backlog.is_some(),
+    },
 ];
 
 /// The features that a single node has too.

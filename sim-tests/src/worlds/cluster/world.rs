@@ -294,6 +294,9 @@ impl World {
             let rng = SimRng::new(self.plan.seed, RngStream::Subscribers as u64 + number as u64);
             tokio::spawn(self.subscribers.clone().subscribe(number, plan.clone(), rng));
         }
+        if let Some(count) = self.plan.backlog {
+            tokio::spawn(self.messages.clone().publish_backlog(count, self.plan.seed));
+        }
         if self.plan.overlap {
             tokio::spawn(self.messages.clone().run_purger(self.plan.seed));
         }

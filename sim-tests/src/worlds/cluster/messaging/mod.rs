@@ -4,6 +4,7 @@
 //! partition then has no leader, and its messages are not expected in the read-back.
 
 mod attributes;
+mod backlog;
 mod deliveries;
 mod pipeline;
 mod purging;

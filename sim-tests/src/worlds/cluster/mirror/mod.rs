@@ -141,6 +141,7 @@ impl Cluster {
 impl MirrorWorld {
     fn start(plan: MirrorPlan, findings: Findings, observer: ClusterObserver) -> Self {
         let seed = plan.seed;
+        plan.limits.install();
         observer.log_world(&format!("{plan:?}"));
         // Of this plan, only the settings of the nodes and of their local links are used.
         let nodes = ClusterPlan::of_seed(seed, Some(NODES as u32), true);

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::env::net::LinkConfig;
 use crate::plan::{ShrinkableParts, SimRng, check_version};
+use crate::worlds::cluster::small_limits::SmallLimits;
 
 /// The plan format version. Plans of other versions are rejected.
 const VERSION: u32 = 1;
@@ -105,6 +106,9 @@ pub(crate) struct MirrorPlan {
     /// Whether the victim of an interruption is first cut off, while the source rebalances.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) diverges: bool,
+    /// The limits of the nodes that are smaller than in production.
+    #[serde(default, skip_serializing_if = "SmallLimits::is_empty")]
+    pub(super) limits: SmallLimits,
 }
 
 impl MirrorPlan {
@@ -162,6 +166,7 @@ impl MirrorPlan {
             has_transactions: features.percent(50),
             overtaken_ms: None,
             diverges: features.percent(50),
+            limits: SmallLimits::of_mirror(seed),
             chaos_ms: CHAOS_MS,
             // More than twice as many as a phase draws on average.
             faults: (0..2 * CHAOS_MS / fault_pause_ms + 10).collect(),
