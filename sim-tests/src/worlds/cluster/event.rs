@@ -129,6 +129,11 @@ impl Event {
         matches!(self, Self::PowerAt { .. } | Self::PowerIn { .. } | Self::CrashInStore { .. })
     }
 
+    /// Whether a cluster of three nodes rejects the fault.
+    pub(super) fn needs_four_nodes(&self) -> bool {
+        matches!(self, Self::Leave { .. } | Self::AllAtOnce { .. } | Self::Ring { .. })
+    }
+
     /// Whether the fault takes data or a node away, which the fault budget allows only at times.
     pub(super) fn awaits_budget(&self) -> bool {
         let destroys_disk = matches!(

@@ -18,6 +18,7 @@ mod groups;
 mod groups_plan;
 mod kafka;
 mod kafka_plan;
+mod lean;
 mod lifecycle;
 mod links;
 mod liveness;

@@ -181,6 +181,9 @@ pub(crate) struct ClusterPlan {
     /// The number of messages that a further topic gets as fast as it takes them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backlog: Option<u64>,
+    /// Whether `--lean` has shaped the plan. It has no effect on the run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_lean: bool,
     pub(crate) chaos_ms: u64,
     pub(crate) faults: Vec<ClusterFault>,
     /// The faults that wait for a node to take a rare branch.
@@ -280,6 +283,7 @@ impl ClusterPlan {
             defers_faults: false,
             overlap: false,
             backlog: None,
+            is_lean: false,
             chaos_ms: CHAOS_MS,
             faults: if calm { Vec::new() } else { faults(seed) },
         };

@@ -28,6 +28,13 @@ pub(crate) struct Feature {
 /// All features, in the order in which they are enabled.
 pub(crate) const FEATURES: &[Feature] = &[
     Feature {
+        name: "lean",
+        help: "Use three nodes, few clients, one ending, and one or two features by the seed",
+        percent: 0,
+        enable: ClusterPlan::lean,
+        is_on: |plan| plan.is_lean,
+    },
+    Feature {
         name: "load",
         help: "Send load reports to the controller, so that it balances by load",
         percent: 10,
@@ -298,7 +305,7 @@ mod tests {
     #[test]
     fn every_feature_is_on_in_some_seeds_and_off_in_others() {
         let plans: Vec<_> = (0..200).map(plan_of).collect();
-        for Feature { name, is_on, .. } in FEATURES {
+        for Feature { name, is_on, .. } in FEATURES.iter().filter(|feature| feature.percent > 0) {
             let on = plans.iter().filter(|plan| is_on(plan)).count();
             assert!((8..180).contains(&on), "{name} is on in {on} of 200 seeds");
         }
