@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use sprawl_core::ids::Offset;
+
 use super::Findings;
 use super::messages::ReadBack;
 use crate::history::{History, ObservedMessage, SubscriptionRecord};
@@ -16,16 +18,28 @@ pub(crate) fn check_subscriptions(
 ) {
     for (name, subscription) in &history.subscribed {
         for (topic, read) in read_back {
-            // A subscription never skips a corrupt entry (rule P8c). By its priority, that entry
-            // can hold up earlier messages too.
-            if !read.unreadable.is_empty() || !subscription.topics.contains(topic) {
+            if !subscription.topics.contains(topic) {
                 continue;
             }
-            for seen in &read.messages {
+            let blocked = first_blocked(history, *topic, read);
+            for seen in
+                read.messages.iter().filter(|seen| blocked.is_none_or(|at| seen.offset < at))
+            {
                 check_message(history, (name, subscription), seen, now_ms, findings);
             }
         }
     }
+}
+
+/// Returns the offset from which corruption may hold up the deliveries of a topic. A subscription
+/// never skips a corrupt entry (rule P8c).
+fn first_blocked(history: &History, topic: u32, read: &ReadBack) -> Option<Offset> {
+    let corrupt = *read.unreadable.first()?;
+    // Priorities and delays can put that entry before earlier messages.
+    let mut of_topic = history.published.values().filter(|message| message.topic == topic);
+    let is_reordered =
+        of_topic.any(|one| one.attributes.priority.is_some() || one.attributes.delay_ms > 0);
+    Some(if is_reordered { Offset(0) } else { corrupt })
 }
 
 fn check_message(
@@ -116,6 +130,16 @@ mod tests {
     }
 
     #[test]
+    fn corruption_excuses_earlier_messages_only_in_a_reordered_topic() {
+        let mut history = history_with(90, false, NEVER);
+        let read = ReadBack { unreadable: [Offset(5)].into(), ..ReadBack::default() };
+        assert_eq!(first_blocked(&history, 0, &ReadBack::default()), None);
+        assert_eq!(first_blocked(&history, 0, &read), Some(Offset(5)));
+        history.published.values_mut().for_each(|one| one.attributes.priority = Some(1));
+        assert_eq!(first_blocked(&history, 0, &read), Some(Offset(0)));
+    }
+
+    #[test]
     fn dead_letter_settles_a_message_only_for_its_own_subscription() {
         let with =
             |dead_letters| violations(&History { dead_letters, ..history_with(90, false, ONCE) });
@@ -138,10 +162,7 @@ mod tests {
         let ttl = |ttl| MessageAttributes { ttl_ms: Some(ttl), ..MessageAttributes::default() };
         assert_eq!(with(&|history| terms(history, ttl(900))), [""; 0]);
         assert_eq!(with(&|history| terms(history, ttl(1_001))), ["AtLeastOnce"]);
-        assert_eq!(
-            with(&|history| history.observe_start(0, sprawl_core::ids::Offset(1), 1)),
-            [""; 0]
-        );
+        assert_eq!(with(&|history| history.observe_start(0, Offset(1), 1)), [""; 0]);
         let filter = |history: &mut History| {
             let subscribed =
                 history.subscribed.get_mut("s").expect("the subscription is in the history");

@@ -12,6 +12,10 @@ const SEEDS_FOR_ALL: u64 = 100;
 /// Minimum number of plans with an added workload, such as `--kafka`, at which each of its events
 /// must have occurred.
 const SEEDS_FOR_WORKLOAD: u64 = 10;
+/// Number of plans with a fault class at which it must have occurred in a sweep of any size, and
+/// the same for a class that needs a trigger or room in the fault budget.
+const PLANS_FOR_CLASS: u64 = 8;
+const PLANS_FOR_UNSURE_CLASS: u64 = 40;
 
 /// Name of the counter of messages that were lost together with all their replicas.
 const LOST: &str = "messages lost with all their replicas";
@@ -52,6 +56,8 @@ pub(super) struct ClusterSummary {
     combined: u64,
     faults: BTreeMap<&'static str, u64>,
     faults_rejected: u64,
+    /// The number of further plans with each fault class after which it must have occurred.
+    plans_left: BTreeMap<&'static str, u64>,
     /// The number of runs that reached each small limit.
     limits_reached: BTreeMap<String, u64>,
     violations: BTreeMap<&'static str, u64>,
@@ -156,6 +162,11 @@ impl ClusterSummary {
             *self.counts.entry(what).or_insert(0) += count;
         }
         self.add_features(outcome);
+        for (&class, &is_unsure) in &outcome.planned {
+            let plans = if is_unsure { PLANS_FOR_UNSURE_CLASS } else { PLANS_FOR_CLASS };
+            let left = self.plans_left.entry(class).or_insert(plans);
+            *left = left.saturating_sub(1);
+        }
         for (&class, count) in &outcome.faults {
             *self.faults.entry(class).or_insert(0) += count;
         }
@@ -203,15 +214,18 @@ impl ClusterSummary {
         }
         let idle = self.workloads().into_iter().flat_map(|(_, workload)| workload.missing());
         if self.seeds < SEEDS_FOR_ALL {
-            return idle.collect();
+            let is_due = |class: &&'static str| self.plans_left.get(class) == Some(&0);
+            return idle.chain(self.never_injected().filter(is_due)).collect();
         }
         // These counts may be zero.
         let optional = [LOST, EXEMPT, FEW_DELIVERIES, IDLE];
         let required = self.counts.iter().filter(|(what, _)| !optional.contains(what));
         let never = required.filter(|(_, count)| **count == 0).map(|(what, _)| *what);
-        let never_injected =
-            |class: &&'static str| self.faults.get(class).is_none_or(|count| *count == 0);
-        never.chain(idle).chain(classes().into_iter().filter(never_injected)).collect()
+        never.chain(idle).chain(self.never_injected()).collect()
+    }
+
+    fn never_injected(&self) -> impl Iterator<Item = &'static str> {
+        classes().into_iter().filter(|class| self.faults.get(class).is_none_or(|count| *count == 0))
     }
 
     /// The kinds of uninformative runs that make up more than a tenth of all runs.
@@ -273,7 +287,7 @@ impl ClusterSummary {
             println!("vacuous: never occurred in any seed: {what}");
         }
         if self.has_faults && (2..SEEDS_FOR_ALL).contains(&self.seeds) {
-            println!("not checked below {SEEDS_FOR_ALL} seeds: that every fault class occurs");
+            println!("fault classes that did not occur: {}", self.never_injected().count());
         }
         for kind in self.too_frequent() {
             println!("vacuous: more than 10 % are {kind}");
@@ -367,6 +381,17 @@ mod tests {
             late(outcome);
         };
         assert_eq!([exit_code_with(10, moving), exit_code_with(10, late)], [0, exit::LIVENESS]);
+    }
+
+    #[test]
+    fn small_sweep_misses_a_class_that_is_often_planned_and_never_strikes() {
+        let planned = [("crash", false), ("wipe", true)].into();
+        let outcome = Outcome { has_faults: true, planned, ..Outcome::default() };
+        let mut summary = ClusterSummary::default();
+        (1..PLANS_FOR_CLASS).for_each(|_| summary.add(&outcome));
+        assert_eq!(summary.missing(), [""; 0]);
+        summary.add(&outcome);
+        assert_eq!(summary.missing(), ["crash"]);
     }
 
     #[test]

@@ -58,6 +58,8 @@ pub(super) struct Strike {
 #[derive(Default)]
 pub(super) struct MarkTriggers {
     pub(super) counts: MarkCounts,
+    /// Whether no fault can follow a hit, so that it does not count.
+    pub(super) is_calm: bool,
     pub(super) armed: Vec<AimedFault>,
     pub(super) due: Vec<Strike>,
     /// Notified when a fault becomes due.
@@ -102,9 +104,11 @@ impl MarkTriggers {
     /// Collects the marks of the step that a machine has just taken.
     pub(super) fn on_step(&mut self, machine: usize) {
         for (mark, partition) in sprawl_core::marks::take_hits() {
-            let hits = self.counts.entry(mark).or_default();
-            *hits += 1;
-            let is_due = |fault: &mut AimedFault| fault.mark == mark && fault.passes < *hits;
+            if !self.is_calm {
+                *self.counts.entry(mark).or_default() += 1;
+            }
+            let hits = self.counts.get(mark).copied().unwrap_or(0);
+            let is_due = |fault: &mut AimedFault| fault.mark == mark && fault.passes < hits;
             for fault in self.armed.extract_if(.., is_due) {
                 self.due.push(Strike { fault, machine, partition });
                 self.on_due.notify_one();

@@ -56,6 +56,11 @@ impl MetadataHistory {
         (state.committed, state.unknown)
     }
 
+    /// Whether these clients have created or deleted a topic.
+    pub(super) fn has_used(&self, topic: &TopicName) -> bool {
+        self.lock().changes.names().any(|name| name == topic)
+    }
+
     /// Checks a node's view against all acknowledged changes.
     pub(super) fn check(&self, machine: usize, node: &NodeHandle) {
         let (view, HistoryState { changes, .. }) = (node.view(), &*self.lock());

@@ -149,6 +149,8 @@ pub(crate) struct Outcome {
     /// Faults injected, by class, and the number rejected by the fault budget.
     pub(crate) faults: BTreeMap<&'static str, u64>,
     pub(crate) faults_rejected: u64,
+    /// The fault classes in the plan, each with whether its faults often come to nothing.
+    pub(crate) planned: BTreeMap<&'static str, bool>,
     /// The protocol phases that the faults coincided with.
     pub(crate) reached: CoverageCounts,
     /// The marked, rare branches that the nodes took.

@@ -184,6 +184,10 @@ pub(crate) struct ClusterPlan {
     /// Whether `--lean` has shaped the plan. It has no effect on the run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_lean: bool,
+    /// Whether GoodputReturns and MajorityMakesProgress use their narrower exemptions, which take
+    /// more requests. Every seed sets it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_strict: bool,
     pub(crate) chaos_ms: u64,
     pub(crate) faults: Vec<ClusterFault>,
     /// The faults that wait for a node to take a rare branch.
@@ -284,6 +288,7 @@ impl ClusterPlan {
             overlap: false,
             backlog: None,
             is_lean: false,
+            is_strict: true,
             chaos_ms: CHAOS_MS,
             faults: if calm { Vec::new() } else { faults(seed) },
         };

@@ -395,6 +395,7 @@ impl World {
         self.outcome.stored_before_healing = self.messages.counts().0;
         self.outcome.healed_while_moving = self.is_address_change_pending();
         self.endpoints.close();
+        self.observer.count_marks(false);
         self.deferred_faults.clear();
         self.active_faults.drain(..).for_each(|fault| fault.abort());
         self.net.heal();
@@ -456,6 +457,10 @@ impl World {
             *self.outcome.faults.entry(class).or_insert(0) += 1;
         }
         self.outcome.has_faults = !self.plan.faults.is_empty();
+        for what in self.plan.faults.iter().map(|fault| &fault.what) {
+            let is_unsure = what.is_triggered() || what.awaits_budget() || what.needs_four_nodes();
+            self.outcome.planned.insert(what.class(), is_unsure);
+        }
         self.outcome.nodes = self.machines.len() as u64;
         (self.outcome.changes_committed, self.outcome.changes_unknown) = self.metadata.counts();
         self.outcome.messages = self.messages.counts();

@@ -22,6 +22,8 @@ const CONCURRENT: u32 = 16;
 /// Limit on the total duration of the concurrent publishes, as a multiple of one publish's latency.
 /// Serving them sequentially would take twice this limit.
 const SLOWDOWN_MAX: u32 = CONCURRENT / 2;
+/// The same limit if small limits make the publishes take turns, and some are refused and retried.
+const CAPPED_SLOWDOWN_MAX: u32 = CONCURRENT * 4;
 /// Maximum number of measurement attempts, because a leadership move or a new replica may disturb
 /// one.
 const ATTEMPTS: u32 = 3;
@@ -35,9 +37,11 @@ const CUT_EVERY_SEEDS: u64 = 4;
 /// Compares sequential with concurrent publishes from some nodes to every other node that leads a
 /// partition. In some seeds the first node was just cut off from one of those leaders.
 pub(super) async fn publish_concurrently(world: &mut World) {
-    if world.plan.limits.caps_concurrency() {
+    let is_capped = world.plan.limits.caps_concurrency();
+    if is_capped && !world.plan.is_strict {
         return;
     }
+    let slowdown_max = if is_capped { CAPPED_SLOWDOWN_MAX } else { SLOWDOWN_MAX };
     let first = world.plan.seed as usize;
     if world.plan.seed.is_multiple_of(CUT_EVERY_SEEDS) {
         cut_link_to_leader(world, first).await;
@@ -56,8 +60,12 @@ pub(super) async fn publish_concurrently(world: &mut World) {
             let mut worst = None;
             for look in 0..ATTEMPTS {
                 let name = format!("goodput-{at}-{leader}-{look}");
-                worst = too_slow(&world.messages, entry, (&name, &partition.topic)).await;
-                if worst.is_none() {
+                let version = node.view().version;
+                let was_relayed = !node.broken_links().is_empty();
+                worst =
+                    too_slow(&world.messages, entry, &name, &partition.topic, slowdown_max).await;
+                let is_disturbed = was_relayed || world.observer.newest_view().version != version;
+                if worst.is_none() || (world.plan.is_strict && !is_disturbed) {
                     break;
                 }
             }
@@ -112,7 +120,9 @@ pub(super) fn is_workload_partition(partition: &Partition) -> bool {
 async fn too_slow(
     messages: &MessageHistory,
     entry: &Machine,
-    (name, topic): (&str, &TopicName),
+    name: &str,
+    topic: &TopicName,
+    slowdown_max: u32,
 ) -> Option<(Duration, Duration, u32)> {
     let began = tokio::time::Instant::now();
     for number in 0..SEQUENTIAL {
@@ -120,7 +130,8 @@ async fn too_slow(
         publish(messages.clone(), entry.clone(), id, topic.clone(), Duration::ZERO).await?;
     }
     let one = began.elapsed() / SEQUENTIAL;
-    let (began, limit) = (tokio::time::Instant::now(), one * SLOWDOWN_MAX);
+    let began = tokio::time::Instant::now();
+    let limit = one * slowdown_max;
     let send = |number| {
         let id = format!("{name}-t{number}");
         tokio::spawn(publish(messages.clone(), entry.clone(), id, topic.clone(), limit))
@@ -131,12 +142,7 @@ async fn too_slow(
         taken += u32::from(publish.await.ok()?.is_some());
     }
     let many = began.elapsed();
-    (taken < CONCURRENT || is_too_long(one, many)).then_some((one, many, taken))
-}
-
-/// Whether the concurrent publishes took about as long as sequential ones would.
-fn is_too_long(one: Duration, many: Duration) -> bool {
-    many > one * SLOWDOWN_MAX
+    (taken < CONCURRENT || many > limit).then_some((one, many, taken))
 }
 
 /// Publishes a message through a node, retrying for the given duration. Returns `None` if it is not
@@ -159,17 +165,4 @@ pub(super) async fn publish(
     let is_done = pending.is_empty();
     messages.end_publish(pending, &uncertain);
     is_done.then_some(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn concurrent_publishes_must_be_faster_than_sequential_ones() {
-        let one = Duration::from_millis(20);
-        assert!(!is_too_long(one, one));
-        assert!(!is_too_long(one, 3 * one));
-        assert!(is_too_long(one, CONCURRENT * one));
-    }
 }

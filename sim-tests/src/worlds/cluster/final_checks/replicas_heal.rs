@@ -38,6 +38,7 @@ pub(super) async fn damage_all_replicas(world: &mut World) {
         return;
     }
     let mut rng = SimRng::new(world.plan.seed, STREAM);
+    world.observer.count_marks(true);
     let originals = damage(world, &mut rng);
     world.observer.log_world(&format!("one intact copy is left of {:?}", originals.keys()));
     let trouble = world.plan.overlap.then(|| Trouble::start(world, "repair", &mut rng));
@@ -62,6 +63,7 @@ pub(super) async fn damage_all_replicas(world: &mut World) {
         scrub(world);
         trouble.end(world).await;
     }
+    world.observer.count_marks(false);
     let limit = world.began.elapsed() + HEAL_LIMIT;
     loop {
         scrub(world);

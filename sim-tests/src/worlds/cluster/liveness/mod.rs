@@ -135,8 +135,7 @@ async fn await_workloads(world: &mut World, availability: &Availability) -> Resu
     let stalled = |world: &World| {
         let mut counters = workload_progress(world).into_iter().zip(&before);
         let stalled = counters.find(|(now, before)| now == *before).map(|((name, _), _)| name);
-        // Any partition may be one that a workload needs.
-        stalled.filter(|_| availability.of_all())
+        stalled.filter(|_| availability.of_optional_workloads(world))
     };
     let limit = world.began.elapsed() + WORKLOAD_LIMIT;
     poll_until(world, limit, |world| stalled(world).is_none().then_some(())).await;
@@ -210,7 +209,14 @@ impl Availability {
         (0..).map_while(|number| view.partition_number(topic, number)).all(|one| self.of(one))
     }
 
-    fn of_all(&self) -> bool {
-        self.observer.newest_view().partitions.values().all(|one| self.of(one))
+    /// The optional workloads share internal topics, so each may need any partition but those of
+    /// the ordinary clients.
+    fn of_optional_workloads(&self, world: &World) -> bool {
+        let is_unused = |topic: &TopicName| {
+            let is_ordinary = topic.as_str().starts_with("mail.") || world.metadata.has_used(topic);
+            world.plan.is_strict && is_ordinary
+        };
+        let view = self.observer.newest_view();
+        view.partitions.values().all(|one| self.of(one) || is_unused(&one.topic))
     }
 }

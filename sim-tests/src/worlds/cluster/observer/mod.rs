@@ -224,6 +224,11 @@ impl ClusterObserver {
         std::mem::take(&mut self.lock().marks.due)
     }
 
+    /// Starts or stops counting marks. A hit in a calm cluster says nothing about faults.
+    pub(super) fn count_marks(&self, is_on: bool) {
+        self.lock().marks.is_calm = !is_on;
+    }
+
     pub(super) fn marks(&self) -> MarkCounts {
         self.lock().marks.counts.clone()
     }
