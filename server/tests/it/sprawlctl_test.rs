@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::Output;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 
@@ -96,6 +97,24 @@ fn drop_acks() -> Fault {
         }
         request.forward(node)
     })
+}
+
+#[test]
+fn acknowledgements_may_be_lost_with_a_leader() {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let node = Node::start(&folder.path().join("data"));
+    let address = node.address.clone();
+    let has_failed = AtomicBool::new(false);
+    let proxy = fault_proxy::start(move |request| {
+        if request.path.ends_with("/ack") && !has_failed.swap(true, Ordering::SeqCst) {
+            return drop_acks()(request, &address);
+        }
+        let actual = request.forward(&address);
+        let epoch = if has_failed.load(Ordering::SeqCst) { r#""epoch":9"# } else { r#""epoch":1"# };
+        actual.replace(r#""epoch":1"#, epoch)
+    });
+    let output = run(ctl(&proxy).args(["test", "-c", "3", "--silence", "2s"]));
+    assert!(output.status.success(), "{}", stderr_of(&output));
 }
 
 #[test]
