@@ -146,6 +146,8 @@ enum Command {
         #[command(subcommand)]
         command: Option<acls::Command>,
     },
+    /// Runs a throwaway cluster on this machine, optionally with faults or for one command
+    Sandbox(crate::sandbox::Arguments),
     /// Shows the status of a node and its cluster
     Status,
     /// Lists the nodes of the cluster with their state and role
@@ -230,14 +232,20 @@ pub fn run(version: &'static str) -> ExitCode {
         Ok(parsed) => parsed,
         Err(error) => return report_parse_error(&error),
     };
-    match execute(line, &matches, version) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            output::warn(&format!("{error:#}"));
-            ExitCode::FAILURE
+    let result = if let Command::Sandbox(arguments) = &line.command {
+        if matches.value_source("nodes") == Some(ValueSource::CommandLine) {
+            output::warn("a sandbox starts its own nodes; give their number with --size");
+            return ExitCode::from(2);
         }
-    }
+        crate::sandbox::run(arguments, line.output)
+    } else {
+        let code = |succeeded| if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+        execute(line, &matches, version).map(code)
+    };
+    result.unwrap_or_else(|error| {
+        output::warn(&format!("{error:#}"));
+        ExitCode::FAILURE
+    })
 }
 
 /// Returns the command tree with all its spellings. See [`spellings::with_positional_topic`].
@@ -397,6 +405,7 @@ async fn dispatch(client: Client, command: Command, format: Format) -> anyhow::R
         Command::Completions { .. }
         | Command::Version
         | Command::Profiles { .. }
+        | Command::Sandbox(_)
         | Command::Security(_)
         | Command::Keyring(_) => Ok(true),
     }

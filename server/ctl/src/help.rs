@@ -8,7 +8,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Topic and consumer commands", "topics subscriptions groups offsets clients mqtt"),
     ("Stream processing commands", "sql jobs functions connectors schemas"),
     ("Security commands", "auth tokens users roles acls owners quotas audit security keyring"),
-    ("Cluster commands", "status nodes dht cluster store encryption"),
+    ("Cluster commands", "sandbox status nodes dht cluster store encryption"),
     ("Recovery commands", "backup backups restore archive mirror"),
     ("Diagnostic commands", "top diagnose warnings ai test bench support-bundle"),
 ];

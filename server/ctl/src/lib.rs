@@ -41,6 +41,7 @@ mod recover;
 mod repair;
 mod restore_catalog;
 mod rows;
+mod sandbox;
 mod schemas;
 mod security;
 mod show;
