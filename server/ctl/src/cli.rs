@@ -52,9 +52,10 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Publishes messages and prints their ids
-    #[command(arg = credentials::renamed_key_option())]
+    #[command(alias = "pub", arg = credentials::renamed_key_option())]
     Publish(publish::Arguments),
     /// Prints and acknowledges the messages of topics until interrupted
+    #[command(alias = "sub")]
     Subscribe(subscribe::Arguments),
     /// Prints the messages of a partition, starting at an offset, without a subscription
     Fetch(fetch::Arguments),
@@ -65,6 +66,8 @@ enum Command {
         #[command(subcommand)]
         command: Option<topics::Command>,
     },
+    /// Lists the topics
+    Ls,
     /// Lists and manages durable subscriptions
     Subscriptions {
         #[command(subcommand)]
@@ -361,6 +364,7 @@ async fn dispatch(client: Client, command: Command, format: Format) -> anyhow::R
         Command::Fetch(arguments) => fetch::fetch(client, arguments, format).await,
         Command::Tail(arguments) => tail::tail(client, arguments, format).await,
         Command::Topics { command } => topics::topics(&client, command, format).await,
+        Command::Ls => show::topics(&client, format).await,
         Command::Subscriptions { command } => {
             subscriptions::subscriptions(&client, command, format).await
         }

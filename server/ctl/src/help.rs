@@ -5,7 +5,7 @@ use clap::Command;
 /// The headings, each with the names of its commands. Man pages rely on the last word.
 const GROUPS: [(&str, &str); 7] = [
     ("Message commands", "publish subscribe fetch tail dead-letters"),
-    ("Topic and consumer commands", "topics subscriptions groups offsets clients mqtt"),
+    ("Topic and consumer commands", "topics ls subscriptions groups offsets clients mqtt"),
     ("Stream processing commands", "sql jobs functions connectors schemas"),
     ("Security commands", "auth tokens users roles acls owners quotas audit security keyring"),
     ("Cluster commands", "sandbox status nodes dht cluster store encryption"),

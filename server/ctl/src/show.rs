@@ -29,7 +29,18 @@ pub(crate) async fn subscriptions(client: &Client, format: Format) -> anyhow::Re
 
 /// Lists the nodes of the cluster.
 pub(crate) async fn nodes(client: &Client, format: Format) -> anyhow::Result<bool> {
-    list(client, ("/cluster/status", "nodes"), NODE_TITLES, NODE_FIELDS, format).await
+    one(client, "/cluster/status", |status| node_table(&status["nodes"]), format).await
+}
+
+/// Prints nodes. The API calls the controller `leader`, which text keeps for partitions.
+fn node_table(nodes: &Value) -> anyhow::Result<()> {
+    let mut nodes = nodes.clone();
+    for node in nodes.as_array_mut().into_iter().flatten() {
+        if node["role"] == "leader" {
+            node["role"] = "controller".into();
+        }
+    }
+    items(&nodes, NODE_TITLES, NODE_FIELDS)
 }
 
 /// The fields of a node to print, in the order of `NODE_TITLES`.
@@ -139,11 +150,16 @@ pub(crate) async fn status(client: &Client, format: Format) -> anyhow::Result<bo
             let mut rows = Vec::new();
             let fields = response.as_object().into_iter().flatten();
             for (name, value) in fields.filter(|(name, _)| *name != MEMBERS) {
-                rows.push(vec![name.clone(), format_field(value)]);
+                let title = match name.as_str() {
+                    "leader" => "controller",
+                    "is_leader" => "is_controller",
+                    other => other,
+                };
+                rows.push(vec![title.to_owned(), format_field(value)]);
             }
             output::table(&rows)?;
             output::line("")?;
-            items(&response[MEMBERS], NODE_TITLES, NODE_FIELDS)?;
+            node_table(&response[MEMBERS])?;
         }
     }
     Ok(true)

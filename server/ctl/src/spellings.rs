@@ -10,7 +10,7 @@ const PLURALS: &str = "acls archives clients completions connectors dead-letters
     jobs keyrings mirrors nodes offsets owners profiles quotas roles schemas subscriptions tokens \
     topics users warnings";
 
-/// Accepts singular and plural commands, and both `show` and `describe`.
+/// Accepts singular and plural commands, both `show` and `describe`, and `ls` for `list`.
 pub(crate) fn with_aliases(program: Command) -> Command {
     program.mut_subcommands(|command| {
         let pairs = PLURALS.split(' ').map(|plural| [plural, plural.trim_end_matches('s')]);
@@ -63,7 +63,11 @@ pub(crate) fn positional_topics(matches: &ArgMatches) -> Vec<&'static str> {
 }
 
 fn with_verbs(command: Command) -> Command {
-    command.mut_subcommands(|inner| with_verbs(with_synonym(inner, ["show", "describe"])))
+    command.mut_subcommands(|inner| {
+        let lists = inner.get_name() == "list" || inner.get_all_aliases().any(|it| it == "list");
+        let inner = if lists { inner.alias("ls") } else { inner };
+        with_verbs(with_synonym(inner, ["show", "describe"]))
+    })
 }
 
 /// Gives a command that has one of two names the other as an alias.

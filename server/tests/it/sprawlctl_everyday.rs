@@ -23,11 +23,15 @@ fn alternative_spellings_mean_the_same() {
         ("topic show a", "topics describe -t a"),
         ("offset describe a -g g", "offsets show -g g -t a"),
         ("mirrors", "mirror"),
+        ("ls", "topics ls"),
         ("version", "--version"),
     ] {
         assert_eq!(succeeds(at, new), succeeds(at, old), "{new}");
     }
     assert_eq!(json_output(at, "groups show g")["topics"][1], "b");
+    succeeds(at, "pub a -2");
+    assert_eq!(succeeds(at, "sub a --from earliest --max 2"), ["one", "-2"]);
+    fails(at, "publish a x -p y", "cannot be used with");
     fails(at, "publish a -t b -p x", "cannot be used with");
     fails(at, "groups update g stray", "unexpected argument");
 }

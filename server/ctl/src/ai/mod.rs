@@ -75,7 +75,8 @@ fn items(list: &Value) -> &[Value] {
 }
 
 fn print_status(response: &Value) -> anyhow::Result<()> {
-    show::fields(["status", "coordinator"].into_iter().map(|name| (name, &response[name])))?;
+    let summary = [("status", &response["status"]), ("controller", &response["coordinator"])];
+    show::fields(summary.into_iter())?;
     output::line("")?;
     let titles = [
         "RESOURCE", "STATUS", "SAMPLES", "STEP", "PERIOD", "TREND/H", "COVERAGE", "MODEL", "ERROR",

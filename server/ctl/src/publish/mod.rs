@@ -46,6 +46,11 @@ pub(crate) struct Arguments {
         allow_hyphen_values = true
     )]
     payload: Option<String>,
+    /// The same as -p
+    // The first position is the topic's; see `spellings`.
+    #[arg(index = 2, value_name = "PAYLOAD", conflicts_with_all = ["payload", "file"])]
+    #[arg(allow_negative_numbers = true)]
+    positional_payload: Option<String>,
     /// Read the payload from this file
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
@@ -107,9 +112,12 @@ type Numbered = anyhow::Result<(u64, Vec<u8>)>;
 /// Publishes the messages. Returns whether all of them were stored.
 pub(crate) async fn publish(
     client: Client,
-    arguments: Arguments,
+    mut arguments: Arguments,
     format: Format,
 ) -> anyhow::Result<bool> {
+    if let Some(payload) = arguments.positional_payload.take() {
+        arguments.payload = Some(payload);
+    }
     if arguments.atomic {
         return atomic::append(&client, &arguments, format).await;
     }
