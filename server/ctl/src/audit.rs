@@ -68,5 +68,8 @@ pub(crate) async fn audit(
             output::table(&[titles].into_iter().chain(rows).collect::<Vec<_>>())?;
         }
     }
+    if before.is_some() {
+        output::warn("there may be older events; --limit shows more");
+    }
     Ok(true)
 }

@@ -12,6 +12,7 @@ use sprawl_core::ids::TopicName;
 
 use crate::client::{Client, RetryingClient};
 use crate::decode::{self, DecodeOption};
+use crate::deletion::Consent;
 use crate::envelope::{self, DecryptionOptions, Decryptor};
 use crate::output;
 use crate::output::{Format, plain};
@@ -59,7 +60,12 @@ pub(crate) enum Command {
         partition: Option<u32>,
     },
     /// Removes the dead letters of a topic
-    Purge(Selection),
+    Purge {
+        #[command(flatten)]
+        selection: Selection,
+        #[command(flatten)]
+        consent: Consent,
+    },
 }
 
 /// The dead letters that a command works on.
@@ -102,8 +108,8 @@ pub(crate) async fn dead_letters(
             let queue = DeadLetterQueue::find(node, selection).await?;
             return queue.redrive(node, max, chosen, format).await;
         }
-        Command::Purge(selection) => {
-            DeadLetterQueue::find(node, selection).await?.purge(node, format).await?
+        Command::Purge { selection, consent } => {
+            DeadLetterQueue::find(node, selection).await?.purge(node, consent, format).await?
         }
     }
     Ok(true)
@@ -278,9 +284,18 @@ impl DeadLetterQueue {
         Ok(not_found.is_null())
     }
 
-    async fn purge(&self, node: &RetryingClient, format: Format) -> anyhow::Result<()> {
+    async fn purge(
+        &self,
+        node: &RetryingClient,
+        consent: Consent,
+        format: Format,
+    ) -> anyhow::Result<()> {
         let (count, readers) = self.scan(node).await?;
         let topic = self.topic.as_str();
+        if count > 0 {
+            output::warn(&format!("this deletes {count} messages in topic {topic}"));
+            consent.ask()?;
+        }
         for Reader { partition, next, .. } in readers {
             let path = format!("/topics/{topic}/messages?partition={partition}&before={next}");
             node.request(Method::DELETE, &path, None, Duration::ZERO).await?;

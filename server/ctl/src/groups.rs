@@ -147,6 +147,7 @@ pub(crate) async fn groups(
     };
     let response = node.request(method, &path, body.as_ref(), Duration::ZERO).await?;
     output::result(&response, &done, format)?;
+    show::echo_units(body.as_ref(), format);
     Ok(true)
 }
 
@@ -206,7 +207,7 @@ fn describe(group: &Value, format: Format) -> anyhow::Result<bool> {
     }
     let fields = group.as_object().into_iter().flatten();
     let fields = fields.map(|(name, value)| (name.as_str(), value));
-    show::fields(fields.filter(|(name, _)| !MEMBER_FIELDS.contains(name)))?;
+    show::settings(fields.filter(|(name, _)| !MEMBER_FIELDS.contains(name)))?;
     output::line("")?;
     let mut rows =
         vec![["MEMBER", "INSTANCE", "IDLE", "PARTITIONS", "HOST"].map(str::to_owned).to_vec()];

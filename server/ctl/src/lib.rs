@@ -15,6 +15,7 @@ mod connectors;
 mod credentials;
 mod dead_letters;
 mod decode;
+mod deletion;
 mod diagnose;
 mod encryption;
 mod envelope;

@@ -7,8 +7,8 @@ use reqwest::Method;
 use serde_json::Value;
 
 use crate::client::Client;
-use crate::output;
 use crate::output::{Format, plain};
+use crate::{output, units};
 
 /// The time for which a failed deletion is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -139,6 +139,27 @@ pub(crate) fn items<const N: usize>(
 pub(crate) fn fields<'a>(fields: impl Iterator<Item = (&'a str, &'a Value)>) -> anyhow::Result<()> {
     let rows = fields.map(|(name, value)| vec![name.to_owned(), plain(value)]);
     output::table(&rows.collect::<Vec<_>>())
+}
+
+/// Like [`fields`], for a topic or a consumer, whose durations and sizes get their units.
+pub(crate) fn settings<'a>(
+    fields: impl Iterator<Item = (&'a str, &'a Value)>,
+) -> anyhow::Result<()> {
+    let rows = fields.map(|(name, value)| {
+        vec![name.to_owned(), units::setting(name, value).unwrap_or_else(|| plain(value))]
+    });
+    output::table(&rows.collect::<Vec<_>>())
+}
+
+/// Says on standard error how the durations and sizes in a request were understood.
+pub(crate) fn echo_units(body: Option<&Value>, format: Format) {
+    let fields = body.and_then(Value::as_object).into_iter().flatten();
+    let understood: Vec<String> = fields
+        .filter_map(|(name, value)| Some(format!("{name} is {}", units::setting(name, value)?)))
+        .collect();
+    if format == Format::Text && !understood.is_empty() {
+        output::warn(&understood.join(", "));
+    }
 }
 
 /// Shows a node and its cluster.

@@ -123,8 +123,9 @@ pub(crate) async fn subscriptions(
         (None, Format::Json) => output::line(&response.to_string())?,
         (None, Format::Text) => {
             let fields = response.as_object().into_iter().flatten();
-            show::fields(fields.map(|(name, value)| (name.as_str(), value)))?;
+            show::settings(fields.map(|(name, value)| (name.as_str(), value)))?;
         }
     }
+    show::echo_units(body.as_ref(), format);
     Ok(true)
 }

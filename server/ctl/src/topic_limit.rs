@@ -1,10 +1,6 @@
 //! The flags of a topic that make it drop messages, where a forgotten unit loses data.
 
-use std::io::{self, IsTerminal as _};
-
-use anyhow::{Context as _, ensure};
 use serde_json::Value;
-use sprawl_server_formats::text;
 
 use crate::{output, values};
 
@@ -41,20 +37,6 @@ impl TopicLimit {
         }
         self.assumption.is_some()
     }
-}
-
-/// Asks a user at a terminal whether to apply the limits. Scripts rely on bare numbers.
-pub(crate) fn confirm() -> anyhow::Result<()> {
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return Ok(());
-    }
-    eprint!("Messages beyond the limit will be lost. Continue? [y/N] ");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer).context("cannot read standard input")?;
-    let answer = answer.trim();
-    let agrees = answer.eq_ignore_ascii_case("y") || text::boolean(answer) == Some(true);
-    ensure!(agrees, "the topic was not changed");
-    Ok(())
 }
 
 fn bare_number(given: &str) -> Option<&str> {

@@ -9,8 +9,9 @@ use serde_json::{Map, Value, json};
 use sprawl_core::ids::TopicName;
 
 use crate::client::{Client, RetryingClient};
+use crate::deletion::{Consent, Deletion};
 use crate::output::{Format, plain};
-use crate::topic_limit::{self, TopicLimit};
+use crate::topic_limit::TopicLimit;
 use crate::{output, show, values};
 
 /// The time for which a failed request is retried.
@@ -58,6 +59,8 @@ pub(crate) enum Command {
         topic: TopicArgument,
         #[command(flatten)]
         settings: Settings,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Moves half of a partition's key range to a new or emptied partition
     Split {
@@ -88,9 +91,16 @@ pub(crate) enum Command {
         /// Remove only the messages below this offset
         #[arg(long, value_name = "OFFSET", requires = "partition")]
         before: Option<u64>,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Deletes a topic and all of its messages
-    Delete(TopicArgument),
+    Delete {
+        #[command(flatten)]
+        topic: TopicArgument,
+        #[command(flatten)]
+        consent: Consent,
+    },
 }
 
 /// The settings of a topic that can be changed.
@@ -214,13 +224,18 @@ pub(crate) async fn topics(
             fields.extend(values::object([("routing", routing.map(Value::from))]));
             (Method::PUT, topic, String::new(), Some(Value::Object(fields)), "created")
         }
-        Command::Update { topic, settings } => {
-            if settings.explain_units() {
-                topic_limit::confirm()?;
-            }
+        Command::Update { topic, settings, consent } => {
+            let topic = topic.name()?;
+            let mut needs_consent = settings.explain_units();
             let fields = settings.fields();
             anyhow::ensure!(!fields.is_empty(), "no setting was given; try --help");
-            (Method::PATCH, topic.name()?, String::new(), Some(Value::Object(fields)), "updated")
+            if let Some(deletion) = Deletion::of_settings(&fields) {
+                needs_consent |= deletion.announce(client, &topic).await;
+            }
+            if needs_consent {
+                consent.ask()?;
+            }
+            (Method::PATCH, topic, String::new(), Some(Value::Object(fields)), "updated")
         }
         Command::Split { topic, partition } => {
             let path = format!("/topics/{}/partitions/{partition}/split", topic.name()?);
@@ -230,16 +245,29 @@ pub(crate) async fn topics(
             let path = format!("/topics/{}/partitions/{partition}/merge", topic.name()?);
             return move_range(client, &path, into.map(|into| json!({"into": into})), format).await;
         }
-        Command::Purge { topic, partition, before } => {
+        Command::Purge { topic, partition, before, consent } => {
+            let topic = topic.name()?;
+            let deletion = Deletion::Range { partition, before };
+            if deletion.announce(client, &topic).await {
+                consent.ask()?;
+            }
             let partition = partition.map(|one| format!("?partition={one}")).unwrap_or_default();
             let before = before.map(|offset| format!("&before={offset}")).unwrap_or_default();
-            (Method::DELETE, topic.name()?, format!("/messages{partition}{before}"), None, "purged")
+            (Method::DELETE, topic, format!("/messages{partition}{before}"), None, "purged")
         }
-        Command::Delete(topic) => (Method::DELETE, topic.name()?, String::new(), None, "deleted"),
+        Command::Delete { topic, consent } => {
+            let topic = topic.name()?;
+            let deletion = Deletion::Range { partition: None, before: None };
+            if deletion.announce(client, &topic).await {
+                consent.ask()?;
+            }
+            (Method::DELETE, topic, String::new(), None, "deleted")
+        }
     };
     let path = format!("/topics/{topic}{suffix}");
     let response = node.request(method, &path, body.as_ref(), Duration::ZERO).await?;
     output::result(&response, &format!("{done} topic {topic}"), format)?;
+    show::echo_units(body.as_ref(), format);
     Ok(true)
 }
 
@@ -283,7 +311,7 @@ async fn describe(
     let config = config.map(|(name, value)| (name.as_str(), value));
     let route = ["dead_letter_owner", "dead_letter_paused"].into_iter();
     let route = route.filter_map(|name| Some((name, described.get(name)?)));
-    show::fields(summary.into_iter().chain(config).chain(route))?;
+    show::settings(summary.into_iter().chain(config).chain(route))?;
     output::line("")?;
     let partitions = described.get_mut("partitions").and_then(Value::as_array_mut);
     for range in partitions.into_iter().flatten().filter_map(|one| one.get_mut("key_range")) {

@@ -2,6 +2,9 @@
 
 use serde_json::Value;
 
+/// The units above the second, with their lengths in seconds.
+const TIME_UNITS: [(&str, f64); 3] = [("d", 86_400.0), ("h", 3_600.0), ("m", 60.0)];
+
 /// Formats a number with at least three significant digits, without trailing zeros.
 pub(crate) fn number(value: f64) -> String {
     let decimals = match value.abs() {
@@ -46,9 +49,32 @@ pub(crate) fn size(bytes: f64) -> String {
 
 /// Formats a number of seconds in the largest unit that fits.
 pub(crate) fn span(seconds: f64) -> String {
-    let units = [("d", 86_400.0), ("h", 3_600.0), ("m", 60.0)];
-    let (unit, size) = units.into_iter().find(|(_, size)| seconds >= *size).unwrap_or(("s", 1.0));
+    let (unit, size) =
+        TIME_UNITS.into_iter().find(|(_, size)| seconds >= *size).unwrap_or(("s", 1.0));
     format!("{}{unit}", number(seconds / size))
+}
+
+/// Formats a setting of a topic or a consumer without rounding, if it is a duration or a size.
+pub(crate) fn setting(name: &str, value: &Value) -> Option<String> {
+    match name {
+        "retention" | "ttl" | "ack_wait" | "expires" | "session_timeout" => exact_span(value),
+        "backoff" => {
+            let steps: Vec<String> = value.as_array()?.iter().filter_map(exact_span).collect();
+            (!steps.is_empty()).then(|| steps.join(","))
+        }
+        "retention_bytes" | "max_message_bytes" => {
+            value.as_u64().map(sprawl_server_formats::size::render)
+        }
+        _ => None,
+    }
+}
+
+/// Formats a number of seconds in the largest unit that divides it.
+fn exact_span(seconds: &Value) -> Option<String> {
+    let seconds = seconds.as_f64()?;
+    let divides = |(_, size): &(&str, f64)| seconds > 0.0 && seconds % size == 0.0;
+    let (unit, size) = TIME_UNITS.into_iter().find(divides).unwrap_or(("s", 1.0));
+    Some(format!("{}{unit}", seconds / size))
 }
 
 /// Formats a JSON number with `format`, and anything else as a dash.

@@ -65,10 +65,29 @@ fn topics_are_created_changed_followed_purged_and_deleted() {
     fails(at, "tail absent", "topic 'absent' does not exist");
     assert_eq!(get(at, "/subscriptions").json()["count"], 0);
 
-    succeeds(at, "topics purge t");
+    assert_eq!(notices(at, "topics update t --retention 5400"), "sprawlctl: retention is 90m\n");
+    assert!(succeeds(at, "topics describe t").iter().any(|line| line.ends_with("  4MiB")));
+    assert!(notices(at, "topics purge t").contains("deletes 30 of 30 messages"));
     assert_eq!(json_output(at, "topics describe t")["message_count"], 0);
     succeeds(at, "topics delete t");
     assert_eq!(json_output(at, "topics")["count"], 0);
+}
+
+#[test]
+fn deletions_are_counted_first() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    for (topic, change, expected) in [
+        ("a", "update a --retention 1ms", "about 4 of 4"),
+        ("b", "update b --retention-bytes 1", "about 4 of 4"),
+        ("c", "purge c --partition 0 --before 3", "about 3 of 4"),
+        ("d", "update d --compaction true", "of the 4 messages"),
+        ("e", "delete e --yes", "deletes 4 of 4"),
+    ] {
+        succeeds(at, &format!("publish {topic} x --key k -c 4"));
+        let said = stderr_of(&run(ctl(at).arg("topics").args(change.split(' '))));
+        assert!(said.contains(expected), "{change}: {said}");
+    }
 }
 
 #[test]
