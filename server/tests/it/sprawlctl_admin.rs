@@ -154,6 +154,14 @@ fn publish_sends_attributes_and_the_lines_of_a_file() {
     succeeds(at, &format!("publish -t l --records --id r --file {}", file.display()));
     assert_eq!(succeeds(at, "fetch -t l --offset 2"), [r#"{"a":1}"#, "{}"]);
     assert!(notices(at, "publish -t l --lines -p [{},{}]").contains("--records"));
+
+    std::fs::write(&file, "\u{feff}who;sum\r\nann;1.5\r\nbo;2\r\n").expect("write the file");
+    let csv = format!("publish c --csv --numbers sum --id c --file {}", file.display());
+    fails(at, &format!("{csv} --key-column name"), "line 2: it has no field 'name'");
+    succeeds(at, &format!("{csv} --key-column who"));
+    let stored = read_all(at, "c");
+    let fields = ["id", "key", "payload"].map(|name| &stored[1][name]);
+    assert_eq!(json!(fields), json!(["c-3", "bo", r#"{"who":"bo","sum":2}"#]));
 }
 
 #[test]

@@ -42,15 +42,15 @@ async fn batch(arguments: &Arguments) -> anyhow::Result<Vec<Value>> {
         fields.remove("topic");
     }
     let (mut payloads, mut messages, mut bytes) = (payloads(arguments)?, Vec::new(), 0);
-    while let Some((number, payload)) = payloads.next().await.transpose()? {
-        bytes += payload.len();
+    while let Some(item) = payloads.next().await.transpose()? {
+        bytes += item.payload.len();
         ensure!(
             messages.len() < APPEND_BATCH_MESSAGES_MAX && bytes <= APPEND_BATCH_BYTES_MAX,
             "an atomic batch holds at most {APPEND_BATCH_MESSAGES_MAX} messages and {} MiB; \
              nothing was stored",
             APPEND_BATCH_BYTES_MAX >> 20
         );
-        messages.push(message(&template, arguments, number, payload)?);
+        messages.push(message(&template, arguments, item)?);
     }
     ensure!(!messages.is_empty(), "the input has no lines; nothing was stored");
     Ok(messages)

@@ -2,6 +2,8 @@
 //! deduplicate it.
 
 mod atomic;
+mod csv;
+mod csv_rows;
 mod records;
 
 use std::fs::File;
@@ -73,9 +75,18 @@ pub(crate) struct Arguments {
     #[arg(long, conflicts_with = "count")]
     lines: bool,
     /// Publish each element of a JSON array, or each of several JSON values, as a separate message
-    #[arg(long, conflicts_with_all = ["count", "lines"])]
+    #[arg(long, group = "structured", conflicts_with_all = ["count", "lines"])]
     records: bool,
-    /// The message id, for deduplication; with --lines, --records or --count, ID-1, ID-2 and so on
+    /// Publish each row of a CSV file as a JSON object, with the names in its header
+    #[arg(long, group = "structured", conflicts_with_all = ["count", "lines"])]
+    csv: bool,
+    #[command(flatten)]
+    csv_options: csv::CsvOptions,
+    /// Take each message's key from this field of --records, or this column of --csv
+    #[arg(long, visible_alias = "key-column", value_name = "NAME", requires = "structured")]
+    #[arg(conflicts_with_all = ["key", "count", "lines"])]
+    key_field: Option<String>,
+    /// The message id, for deduplication; for several messages, ID-1, ID-2 and so on
     #[arg(long)]
     id: Option<String>,
     /// Stop delivering the message after this long, such as 1h
@@ -106,8 +117,23 @@ pub(crate) struct Arguments {
     encryption: KeyringOption,
 }
 
-/// A payload, with its line number or its position among the messages.
-type Numbered = anyhow::Result<(u64, Vec<u8>)>;
+impl Arguments {
+    /// Returns what the numbers of the items count, if the input is split.
+    fn unit(&self) -> Option<&'static str> {
+        if self.records { Some("record") } else { (self.lines || self.csv).then_some("line") }
+    }
+}
+
+/// The part of the input that becomes one message.
+struct Item {
+    /// Its line number, or its position among the messages.
+    number: u64,
+    /// The key from `--key-field`.
+    key: Option<String>,
+    payload: Vec<u8>,
+}
+
+type Items = BoxStream<'static, anyhow::Result<Item>>;
 
 /// Publishes the messages. Returns whether all of them were stored.
 pub(crate) async fn publish(
@@ -132,22 +158,20 @@ pub(crate) async fn publish(
             start
         }
     });
-    let one = |payload: Numbered| {
+    let one = |item: anyhow::Result<Item>| {
         let start = pace.as_mut().map(|pace| pace());
         async move {
-            let (number, payload) = payload?;
+            let item = item?;
+            let number = item.number;
             if let Some(start) = start {
                 tokio::time::sleep_until(start).await;
             }
-            let message = message(template, arguments, number, payload)?;
+            let message = message(template, arguments, item)?;
             let subject = format!("message {}", output::plain(&message["id"]));
             let sent = send(client, ("/publish", &message), &subject, arguments.patience).await;
-            if arguments.lines {
-                sent.with_context(|| format!("line {number}"))
-            } else if arguments.records {
-                sent.with_context(|| format!("record {number}"))
-            } else {
-                sent
+            match arguments.unit() {
+                Some(unit) => sent.with_context(|| format!("{unit} {number}")),
+                None => sent,
             }
         }
     };
@@ -198,16 +222,15 @@ fn template(arguments: &Arguments) -> anyhow::Result<Value> {
     ])))
 }
 
-fn message(
-    template: &Value,
-    arguments: &Arguments,
-    number: u64,
-    payload: Vec<u8>,
-) -> anyhow::Result<Value> {
+fn message(template: &Value, arguments: &Arguments, item: Item) -> anyhow::Result<Value> {
+    let Item { number, key, payload } = item;
     let mut message = template.clone();
+    if let Some(key) = key {
+        message["key"] = key.into();
+    }
     message["id"] = Value::String(match &arguments.id {
         // Under one id, all messages but the first would be dropped as duplicates.
-        Some(id) if arguments.lines || arguments.records || arguments.count > 1 => {
+        Some(id) if arguments.unit().is_some() || arguments.count > 1 => {
             format!("{id}-{number}")
         }
         Some(id) => id.clone(),
@@ -221,25 +244,26 @@ fn message(
 }
 
 /// Returns the payloads to send, encrypted if there is a keyring. Retries reuse the envelope.
-fn payloads(arguments: &Arguments) -> anyhow::Result<BoxStream<'static, Numbered>> {
+fn payloads(arguments: &Arguments) -> anyhow::Result<Items> {
     let Some(keyring) = arguments.encryption.load()? else { return plaintexts(arguments) };
-    let key = arguments.key.clone().unwrap_or_default();
-    let encrypt = move |plaintext: Numbered| -> Numbered {
-        let (number, payload) = plaintext?;
-        Ok((number, keyring.encrypt(&payload, key.as_bytes())?))
+    let shared_key = arguments.key.clone().unwrap_or_default();
+    let encrypt = move |plaintext: anyhow::Result<Item>| -> anyhow::Result<Item> {
+        let mut item = plaintext?;
+        let key = item.key.as_ref().unwrap_or(&shared_key);
+        item.payload = keyring.encrypt(&item.payload, key.as_bytes())?;
+        Ok(item)
     };
     Ok(plaintexts(arguments)?.map(encrypt).boxed())
 }
 
-fn plaintexts(arguments: &Arguments) -> anyhow::Result<BoxStream<'static, Numbered>> {
-    if arguments.records {
-        let payloads = records::read(arguments)?.into_iter().map(String::into_bytes);
-        let numbered: Vec<Numbered> = (1_u64..).zip(payloads).map(Ok).collect();
-        return Ok(stream::iter(numbered).boxed());
+fn plaintexts(arguments: &Arguments) -> anyhow::Result<Items> {
+    if arguments.records || arguments.csv {
+        return Ok(stream::iter(records::read(arguments)?).map(Ok).boxed());
     }
     if !arguments.lines {
         let payload = payload(arguments)?;
-        let copies = (1..=arguments.count).map(move |number| Ok((number, payload.clone())));
+        let copies = (1..=arguments.count)
+            .map(move |number| Ok(Item { number, key: None, payload: payload.clone() }));
         return Ok(stream::iter(copies).boxed());
     }
     let input: Box<dyn io::Read + Send> = match (&arguments.payload, &arguments.file) {
@@ -263,7 +287,8 @@ fn plaintexts(arguments: &Arguments) -> anyhow::Result<BoxStream<'static, Number
                 ));
             }
             let is_last = line.is_err();
-            let line = line.map(|(number, line)| (number, line.into_bytes()));
+            let line =
+                line.map(|(number, line)| Item { number, key: None, payload: line.into_bytes() });
             if sender.blocking_send(line).is_err() || is_last {
                 return;
             }

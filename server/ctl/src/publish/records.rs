@@ -1,23 +1,51 @@
-//! Splits JSON input into the payloads of `publish --records`.
+//! Splits input into the payloads of `publish --records` and `--csv`, and finds their keys.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use serde_json::Deserializer;
 use serde_json::value::RawValue;
+use sprawl_server_formats::text::with_line_feeds;
 
-use super::Arguments;
+use super::{Arguments, Item, csv};
 use crate::input_file;
 
 /// Reads the whole input, so that a syntax error does not leave it partly published.
-pub(super) fn read(arguments: &Arguments) -> anyhow::Result<Vec<String>> {
+pub(super) fn read(arguments: &Arguments) -> anyhow::Result<Vec<Item>> {
     let text = match &arguments.payload {
-        Some(text) => text.clone(),
+        Some(text) => with_line_feeds(text),
         None => input_file::text(arguments.file.as_deref().unwrap_or(Path::new("-")))?,
     };
-    let records = split(&text).context("nothing was stored, because the input is not JSON")?;
+    let records: Vec<(u64, String)> = if arguments.csv {
+        csv::objects(&text, &arguments.csv_options).context("nothing was stored")?
+    } else {
+        let records = split(&text).context("nothing was stored, because the input is not JSON")?;
+        (1..).zip(records).collect()
+    };
     ensure!(!records.is_empty(), "the input has no records; nothing was stored");
-    Ok(records)
+    let unit = arguments.unit().unwrap_or_default();
+    let mut items = Vec::with_capacity(records.len());
+    for (number, json) in records {
+        let key = arguments.key_field.as_deref().map(|name| key_of(&json, name)).transpose();
+        let key = key.with_context(|| format!("nothing was stored: {unit} {number}"))?;
+        items.push(Item { number, key, payload: json.into_bytes() });
+    }
+    Ok(items)
+}
+
+/// Returns the text of the field `name`. A record without one would lose its place in the order.
+fn key_of(json: &str, name: &str) -> anyhow::Result<String> {
+    let fields: BTreeMap<String, &RawValue> =
+        serde_json::from_str(json).ok().context("it is not an object, so it has no key field")?;
+    let value = fields.get(name).with_context(|| {
+        let names: Vec<&str> = fields.keys().map(String::as_str).collect();
+        format!("it has no field '{name}'; its fields are {}", names.join(", "))
+    })?;
+    let value = value.get();
+    ensure!(!value.starts_with(['{', '[']), "the key field '{name}' is not a text or a number");
+    ensure!(!matches!(value, "null" | r#""""#), "the key field '{name}' is empty");
+    Ok(if value.starts_with('"') { serde_json::from_str(value)? } else { value.to_owned() })
 }
 
 /// Returns the consecutive values of the text, with each array replaced by its elements.
@@ -70,6 +98,14 @@ mod tests {
     fn strings_numbers_and_field_order_are_kept() {
         let records = split(r#"[{"z": "a \" b\\", "a": 12345678901234567890123.10}]"#);
         assert_eq!(records.expect("JSON"), [r#"{"z":"a \" b\\","a":12345678901234567890123.10}"#]);
+    }
+
+    #[test]
+    fn key_is_a_text_or_a_number() {
+        let json = r#"{"a":"x\ty","b":12345678901234567890123,"c":null,"d":"","e":[1]}"#;
+        assert_eq!(key_of(json, "a").expect("a key"), "x\ty");
+        assert_eq!(key_of(json, "b").expect("a key"), "12345678901234567890123");
+        assert!(["c", "d", "e", "f"].iter().all(|name| key_of(json, name).is_err()));
     }
 
     #[test]
