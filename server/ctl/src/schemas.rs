@@ -73,7 +73,7 @@ pub(crate) struct Candidate {
     subject: Subject,
     /// The file with the schema; - is standard input
     file: PathBuf,
-    /// The format; defaults to the one for the file's extension: .avsc, .json or .proto
+    /// The format; by default, the file's content shows it, or else .avsc, .json or .proto
     #[arg(long = "type", value_name = "TYPE", ignore_case = true)]
     #[arg(value_parser = ["avro", "json", "protobuf"])]
     kind: Option<String>,
@@ -126,17 +126,46 @@ impl Candidate {
     fn body(&self) -> anyhow::Result<Value> {
         let extension = self.file.extension().and_then(|extension| extension.to_str());
         let extension = extension.map(str::to_ascii_lowercase);
-        let kind = match (&self.kind, extension.as_deref()) {
-            (Some(kind), _) => kind.as_str(),
+        let schema = input_file::text(&self.file)?;
+        let kind = match (self.kind.as_deref().or(recognize(&schema)), extension.as_deref()) {
+            (Some(kind), _) => kind,
             (None, Some("avsc")) => "avro",
             (None, Some("json")) => "json",
             (None, Some("proto")) => "protobuf",
             (None, _) => {
-                bail!("the file's name shows no format; add --type avro, json or protobuf")
+                bail!("the file shows no format; add --type avro, json or protobuf")
             }
         };
-        let (schema, kind) = (input_file::text(&self.file)?, kind.to_ascii_uppercase());
+        let kind = kind.to_ascii_uppercase();
         Ok(json!({"schema": schema, "schemaType": kind, "references": self.references}))
+    }
+}
+
+/// Returns the format of a schema, unless its text fits several, as `{"type":"string"}` does.
+fn recognize(schema: &str) -> Option<&'static str> {
+    if let Ok(json) = serde_json::from_str::<Value>(schema) {
+        return recognize_json(&json);
+    }
+    let declares = |line: &str| {
+        let keyword = line.trim_start().split([' ', '\t', '=']).next();
+        matches!(keyword, Some("syntax" | "edition" | "message"))
+    };
+    schema.lines().any(declares).then_some("protobuf")
+}
+
+fn recognize_json(schema: &Value) -> Option<&'static str> {
+    let has_any = |names: &[&str]| names.iter().any(|name| schema.get(*name).is_some());
+    match schema["type"].as_str() {
+        Some(
+            "record" | "enum" | "fixed" | "map" | "int" | "long" | "float" | "double" | "bytes",
+        ) => Some("avro"),
+        Some("object" | "integer" | "number") => Some("json"),
+        _ if has_any(&["$schema", "$ref", "properties", "allOf", "anyOf", "oneOf"]) => Some("json"),
+        // A record whose type is misspelled should get the errors of Avro.
+        _ if schema["fields"].is_array() => Some("avro"),
+        // A list of items is a union in Avro, and a tuple in JSON Schema.
+        Some("array") if !schema["items"].is_array() => recognize_json(&schema["items"]),
+        _ => (schema.is_string() || schema.is_array()).then_some("avro"),
     }
 }
 
@@ -235,5 +264,28 @@ fn ignore_missing(result: Result<Value, RequestError>) -> Result<(), RequestErro
     match result {
         Ok(_) | Err(RequestError::NotFound(_)) => Ok(()),
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn format_is_recognized_only_if_it_is_certain() {
+        for (schema, expected) in [
+            (r#"{"type":"record","name":"A","fields":[]}"#, Some("avro")),
+            (r#"{"type":"Record","name":"A","fields":[]}"#, Some("avro")),
+            (r#"["null","string"]"#, Some("avro")),
+            (r#"{"type":"array","items":"long"}"#, Some("avro")),
+            (r#"{"type":"array","items":{"type":"object"}}"#, Some("json")),
+            (r#"{"properties":{"type":{}}}"#, Some("json")),
+            ("// An order.\nsyntax=\"proto3\";", Some("protobuf")),
+            (r#"{"type":"string"}"#, None),
+            (r#"{"type":"array"}"#, None),
+            ("{\n\"message\": ", None),
+        ] {
+            assert_eq!(recognize(schema), expected, "{schema}");
+        }
     }
 }

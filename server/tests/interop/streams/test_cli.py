@@ -321,8 +321,8 @@ def test_schemas_are_registered_checked_and_deleted(cli, tmp_path):
     subject, file = "a/b c?", tmp_path / "reading.avsc"
     file.write_text(avro("int"))
     cli.run("schemas", "register", subject, file)
-    assert "--type" in cli.error("schemas", "check", subject, "-", stdin=avro("long"))
-    check = ["schemas", "check", subject, "-", "--type", "avro"]
+    assert "--type" in cli.error("schemas", "check", subject, "-", stdin='{"type":"string"}')
+    check = ["schemas", "check", subject, "-"]
     assert cli.text(*check, stdin=avro("long")) == "compatible\n"
     assert cli.text(*check, stdin=avro("string"), code=1).startswith("incompatible\n  ")
 
