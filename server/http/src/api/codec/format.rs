@@ -1,4 +1,4 @@
-//! Chooses between JSON and binary batches, by `Content-Type` and `Accept`.
+//! Chooses between JSON, NDJSON and binary batches, by `Content-Type` and `Accept`.
 
 use std::convert::Infallible;
 
@@ -8,6 +8,9 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use sprawl_server_formats::binary_batch::MEDIA_TYPE;
+
+/// The media type of one JSON value per line.
+pub(crate) const NDJSON: &str = "application/x-ndjson";
 
 /// The format in which the client wants the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +43,11 @@ impl<S: Send + Sync> FromRequestParts<S> for ResponseFormat {
 pub(crate) fn has_binary_body(headers: &HeaderMap) -> bool {
     let declared = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     declared.is_some_and(|declared| is_media_type(declared, MEDIA_TYPE))
+}
+
+/// Returns whether `Accept` prefers NDJSON to JSON. A client that takes both gets JSON.
+pub(crate) fn prefers_lines(headers: &HeaderMap) -> bool {
+    weight(headers, NDJSON) > weight(headers, "application/json")
 }
 
 /// Builds a response whose body is a binary batch.

@@ -12,7 +12,7 @@ use super::publish::{Published, outcome};
 use super::submission::Publish;
 use super::{binary_publish, submission};
 use crate::api::codec::body::BufferedBody;
-use crate::api::codec::format::{ResponseFormat, has_binary_body};
+use crate::api::codec::format::{NDJSON, ResponseFormat, has_binary_body, prefers_lines};
 use crate::api::codec::query::Query;
 use crate::api::codec::{body, decode};
 use crate::problem::{Kind, Problem, ProblemDocument, Stored};
@@ -25,7 +25,8 @@ type Outcome = Result<Published, Problem>;
 
 /// Publishes a batch of messages.
 ///
-/// Each message succeeds or fails independently, as if it had been published alone.
+/// Each message succeeds or fails independently, as if it had been published alone. With
+/// `Accept: application/x-ndjson`, the response has one result per line instead of an array.
 #[utoipa::path(
     post, path = "/publish/batch", tag = "messages",
     request_body(content = Vec<Publish>, description =
@@ -52,6 +53,7 @@ pub(crate) async fn publish_batch(
     let reject_batch = |problem: Problem| problem.of_publish(None, Stored::No);
     query.and_then(|query| query.finish("")).map_err(reject_batch)?;
     let is_binary = has_binary_body(request.headers());
+    let wants_lines = prefers_lines(request.headers());
     let buffered = body::read(&service, request).await.map_err(reject_batch)?;
     let permit = service.admit(&caller, buffered.bytes.len()).await;
     let permit = permit.map_err(Problem::from).map_err(reject_batch)?;
@@ -63,6 +65,7 @@ pub(crate) async fn publish_batch(
     };
     let outcomes = outcomes.map_err(reject_batch)?;
     Ok(match format {
+        ResponseFormat::Json if wants_lines => lines_response(&outcomes),
         ResponseFormat::Json => batch_response(&outcomes),
         ResponseFormat::Binary => binary_publish::response(&outcomes),
     })
@@ -121,25 +124,39 @@ async fn publish_all(
 /// Serializes all outcomes into one JSON array, without building an intermediate value.
 fn batch_response(outcomes: &[Outcome]) -> Response {
     let mut written = Vec::with_capacity(outcomes.len() * RESULT_BYTES);
-    let mut all_stored = true;
     written.push(b'[');
     for (at, one) in outcomes.iter().enumerate() {
         if at > 0 {
             written.push(b',');
         }
-        let result = match one {
-            Ok(published) => published.write_json(&mut written),
-            Err(problem) => {
-                all_stored = false;
-                serde_json::to_writer(&mut written, &problem.document())
-            }
-        };
-        result.expect("an outcome serializes to JSON");
+        write_outcome(one, &mut written);
     }
     written.push(b']');
+    respond(outcomes, written, "application/json")
+}
+
+/// Serializes each outcome on a line of its own.
+fn lines_response(outcomes: &[Outcome]) -> Response {
+    let mut written = Vec::with_capacity(outcomes.len() * RESULT_BYTES);
+    for one in outcomes {
+        write_outcome(one, &mut written);
+        written.push(b'\n');
+    }
+    respond(outcomes, written, NDJSON)
+}
+
+fn write_outcome(one: &Outcome, written: &mut Vec<u8>) {
+    let result = match one {
+        Ok(published) => published.write_json(written),
+        Err(problem) => serde_json::to_writer(written, &problem.document()),
+    };
+    result.expect("an outcome serializes to JSON");
+}
+
+fn respond(outcomes: &[Outcome], written: Vec<u8>, media_type: &'static str) -> Response {
+    let all_stored = outcomes.iter().all(Result::is_ok);
     let status = if all_stored { StatusCode::OK } else { StatusCode::MULTI_STATUS };
     let mut response = (status, written).into_response();
-    let json = HeaderValue::from_static("application/json");
-    response.headers_mut().insert(CONTENT_TYPE, json);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
     response
 }
