@@ -44,7 +44,8 @@ export class IdentityProvider {
       clientAuthMethods: [method],
       pkce: { required: () => true },
       claims: { openid: ["sub"], groups: ["groups"] },
-      conformIdTokenClaims: false,
+      // One provider follows the standard, and gives the groups only at its UserInfo endpoint.
+      conformIdTokenClaims: method === "client_secret_basic",
       features: { devInteractions: { enabled: false } },
       ttl: { AccessToken: 600, Grant: 600, IdToken: 600, Interaction: 600, Session: 600 },
       /** @param {unknown} _ @param {string} sub */

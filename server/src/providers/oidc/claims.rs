@@ -17,6 +17,9 @@ use crate::providers::client::GROUPS_MAX;
 /// The allowed difference between the clocks of the provider and the node, in milliseconds.
 const LEEWAY_MILLIS: u64 = 60_000;
 
+/// The claims about a token itself, which only its signature can vouch for.
+const TOKEN_CLAIMS: [&str; 7] = ["iss", "aud", "azp", "exp", "nbf", "nonce", "cnf"];
+
 const BAD_NAME: &str = "the token's user name is invalid";
 const GROUP_OVERAGE: &str = "the provider left the groups out of the token (group overage); have \
      it send only the groups that are assigned to this application";
@@ -64,6 +67,40 @@ pub(super) fn identity(
         expires: Some(expires),
         ..ClientIdentity::new(principal, Credential::External)
     })
+}
+
+/// Returns whether a token has every claim from which the provider's identities are made.
+pub(super) fn are_complete(claims: &Claims<'_>, provider: &OidcProvider) -> bool {
+    let settings = &provider.settings;
+    let has = |path: &str| find(claims, path).is_some();
+    has(&settings.username_claim)
+        && has(&settings.groups_claim)
+        && settings.roles_claim.as_deref().is_none_or(has)
+}
+
+/// Adds the claims of a UserInfo response that an ID token lacks.
+pub(super) fn merge<'a>(
+    claims: &mut Claims<'a>,
+    mut user_info: Claims<'a>,
+) -> Result<(), &'static str> {
+    let subject = string(claims, "sub");
+    if subject.is_none() || subject != string(&user_info, "sub") {
+        return Err("the provider's UserInfo describes another user than the token");
+    }
+    // The flag is about the address beside it, and says nothing about another one.
+    if let Some(flag) = user_info.remove("email_verified") {
+        if !claims.contains_key("email") {
+            claims.insert("email_verified".to_owned(), flag);
+        } else if string(claims, "email") == string(&user_info, "email") {
+            claims.entry("email_verified".to_owned()).or_insert(flag);
+        }
+    }
+    for (name, value) in user_info {
+        if !TOKEN_CLAIMS.contains(&name.as_str()) {
+            claims.entry(name).or_insert(value);
+        }
+    }
+    Ok(())
 }
 
 fn groups(claims: &Claims<'_>, provider: &OidcProvider) -> Result<Vec<String>, &'static str> {
@@ -135,4 +172,46 @@ pub(super) fn string(claims: &Claims<'_>, path: &str) -> Option<String> {
 /// Returns the strings of a claim that is a string or a list.
 fn strings(claims: &Claims<'_>, path: &str) -> Vec<String> {
     find(claims, path).map(decode::strings).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn merged(
+        token: &'static str,
+        user_info: &'static str,
+    ) -> Result<Claims<'static>, &'static str> {
+        let mut claims = parse(token.as_bytes())?;
+        merge(&mut claims, parse(user_info.as_bytes())?)?;
+        Ok(claims)
+    }
+
+    #[test]
+    fn user_info_only_adds_claims_about_the_user() {
+        let user_info = r#"{"sub":"a","name":"other","groups":["sales"],"aud":"x","exp":1}"#;
+        let claims = merged(r#"{"sub":"a","name":"ann"}"#, user_info).expect("the same user");
+        assert_eq!(strings(&claims, "groups"), ["sales"]);
+        assert_eq!(strings(&claims, "name"), ["ann"]);
+        assert_eq!(claims.len(), 3);
+    }
+
+    #[test]
+    fn user_info_of_another_user_is_rejected() {
+        assert!(merged(r#"{"sub":"a"}"#, r#"{"sub":"b"}"#).is_err());
+        assert!(merged("{}", "{}").is_err());
+    }
+
+    #[test]
+    fn address_from_user_info_keeps_its_verification() {
+        let user_info = r#"{"sub":"a","email":"boss@example.org","email_verified":false}"#;
+        for (token, is_accepted) in [
+            (r#"{"sub":"a","email_verified":true}"#, false),
+            (r#"{"sub":"a","email":"boss@example.org"}"#, false),
+            (r#"{"sub":"a","email":"ann@example.org"}"#, true),
+        ] {
+            let claims = merged(token, user_info).expect("the same user");
+            assert_eq!(user_name(&claims, "email").is_ok(), is_accepted, "{token}");
+        }
+    }
 }

@@ -92,6 +92,19 @@ impl Discovery {
         self.client.post(url).header(ACCEPT, "application/json")
     }
 
+    /// Downloads the claims of the user to whom an access token belongs.
+    pub(super) async fn fetch_user_info(&self, url: Url, token: &str) -> Result<Vec<u8>, String> {
+        if !self.is_secure(&url) {
+            return Err("its endpoint is not an https URL".to_owned());
+        }
+        let request = self.client.get(url).header(ACCEPT, "application/json").bearer_auth(token);
+        let response = request.send().await.map_err(describe)?;
+        match response.status() {
+            StatusCode::OK => read_body(response).await,
+            status => Err(format!("the status is {status}")),
+        }
+    }
+
     async fn get(&self, url: &Url) -> Result<Vec<u8>, String> {
         let origin = url.origin().ascii_serialization();
         self.download(url).await.map_err(|why| format!("GET {origin}{}: {why}", url.path()))

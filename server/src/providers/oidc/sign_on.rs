@@ -1,4 +1,5 @@
-//! The node's part of single sign-on: it exchanges an authorization code for an ID token.
+//! The node's part of single sign-on: it exchanges an authorization code for an ID token, and
+//! asks the UserInfo endpoint for the claims that this lacks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +44,7 @@ pub(super) struct SignOn {
 struct Endpoints {
     authorization: Url,
     token: Url,
+    user_info: Option<Url>,
     /// Whether the client secret goes into the `Authorization` header, and not into the body.
     takes_basic: bool,
 }
@@ -53,13 +55,21 @@ struct SignOnMetadata {
     issuer: String,
     authorization_endpoint: String,
     token_endpoint: String,
+    userinfo_endpoint: Option<String>,
     token_endpoint_auth_methods_supported: Option<Vec<String>>,
 }
 
 #[derive(Default, Deserialize)]
 struct TokenResponse {
     id_token: Option<String>,
+    access_token: Option<String>,
     error: Option<String>,
+}
+
+/// The tokens for which a code was exchanged.
+struct Tokens {
+    id: String,
+    access: Option<String>,
 }
 
 impl SignOn {
@@ -113,6 +123,7 @@ impl SignOn {
         Ok(Endpoints {
             authorization: endpoint(&metadata.authorization_endpoint)?,
             token: endpoint(&metadata.token_endpoint)?,
+            user_info: metadata.userinfo_endpoint.and_then(|text| Url::parse(&text).ok()),
             takes_basic: methods.is_none_or(|all| all.iter().any(|it| it == "client_secret_basic")),
         })
     }
@@ -144,17 +155,15 @@ impl SignOn {
         Ok(request.header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(pairs.join("&")))
     }
 
-    async fn fetch_id_token(&self, grant: &CodeGrant) -> Result<String, VerifyError> {
-        let _exchange = self.exchanges.try_acquire().map_err(|_| {
-            VerifyError::Unavailable("too many sign-ins are in progress".to_owned())
-        })?;
+    async fn fetch_tokens(&self, grant: &CodeGrant) -> Result<Tokens, VerifyError> {
         let request = self.token_request(grant).await?;
         let response = request.send().await.map_err(|error| self.failed(&describe(error)))?;
         let status = response.status();
         let body = read_body(response).await.map_err(|why| self.failed(&why))?;
-        let TokenResponse { id_token, error } = decode::parse(&body).unwrap_or_default();
+        let TokenResponse { id_token, access_token, error } =
+            decode::parse(&body).unwrap_or_default();
         match (id_token, error.as_deref().unwrap_or("no ID token")) {
-            (Some(token), _) if status.is_success() => Ok(token),
+            (Some(id), _) if status.is_success() => Ok(Tokens { id, access: access_token }),
             (_, "invalid_grant") => Err(rejected("the code is wrong, used or expired")),
             (_, error) => Err(self.failed(&format!(
                 "its token endpoint answered {status} ({error:.64}); check --oidc-client-id and \
@@ -163,11 +172,29 @@ impl SignOn {
         }
     }
 
+    /// Returns the JSON of the UserInfo endpoint. A failure is only logged, because the ID token
+    /// may suffice, and the endpoint may be on a host that the node cannot reach.
+    async fn fetch_user_info(&self, tokens: &Tokens) -> Option<Vec<u8>> {
+        let token = tokens.access.as_deref()?;
+        let url = self.endpoints().await.ok()?.user_info?;
+        let cause = match self.discovery.fetch_user_info(url, token).await {
+            Ok(json) if claims::parse(&json).is_ok() => return Some(json),
+            Ok(_) => "the response is not a JSON object; turn off its signing".to_owned(),
+            Err(cause) => cause,
+        };
+        let issuer = self.provider.settings.issuer.as_str();
+        tracing::warn!(issuer, cause = cause.as_str(), "single sign-on goes on without UserInfo");
+        None
+    }
+
     async fn identify(&self, grant: &CodeGrant) -> Result<ClientIdentity, VerifyError> {
-        let text = self.fetch_id_token(grant).await?;
-        let token = SignedToken::parse(&text).map_err(rejected)?;
+        let _exchange = self.exchanges.try_acquire().map_err(|_| {
+            VerifyError::Unavailable("too many sign-ins are in progress".to_owned())
+        })?;
+        let tokens = self.fetch_tokens(grant).await?;
+        let token = SignedToken::parse(&tokens.id).map_err(rejected)?;
         self.issuer.check_signature(&token).await?;
-        let claims = claims::parse(&token.claims).map_err(rejected)?;
+        let mut claims = claims::parse(&token.claims).map_err(rejected)?;
         let claim = |name: &str| claims::string(&claims, name);
         if !claim("iss").is_some_and(|issuer| self.provider.has_issuer(&issuer)) {
             return Err(rejected("the token is from another issuer"));
@@ -177,6 +204,12 @@ impl SignOn {
         }
         if claim("nonce").as_ref() != Some(&grant.nonce) {
             return Err(rejected("the token belongs to another sign-in"));
+        }
+        let is_complete = claims::are_complete(&claims, &self.provider);
+        let user_info = if is_complete { None } else { self.fetch_user_info(&tokens).await };
+        if let Some(json) = &user_info {
+            let more = claims::parse(json).map_err(rejected)?;
+            claims::merge(&mut claims, more).map_err(rejected)?;
         }
         claims::identity(&claims, &self.provider, &self.prefixes, wall_now()).map_err(rejected)
     }
