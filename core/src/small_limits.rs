@@ -333,6 +333,8 @@ pub enum Limit {
     /// Extents in one row of the segment store's index.
     #[doc(hidden)]
     RowExtents,
+    /// Stored rows that a job joins with one row at once.
+    JobJoinCandidates,
 }
 
 impl Limit {

@@ -133,6 +133,11 @@ impl<'a> Environment<'a> {
         Self { view, extensions, fuel: Cell::new(0), task: None, regexes: RegexCache::default() }
     }
 
+    /// The feature level of the cluster.
+    pub(super) fn level(&self) -> u32 {
+        self.view.level
+    }
+
     /// Makes the environment that of the job whose task has this partition.
     pub(crate) fn of_task(self, task: PartitionId) -> Self {
         Self { task: Some(task), ..self }

@@ -42,14 +42,14 @@ pub(super) fn key_of(
     if values.contains(&Value::Null) { Ok(None) } else { bounded_key(&values).map(Some) }
 }
 
-/// Calls `visit` with the state key and the value of each stored row that a new row of `side` can
-/// meet, until it fails.
-pub(super) fn for_each_candidate(
+/// Returns the first stored row that a new row of `side` can meet, and whose state key is not below
+/// `from`. Also returns that key.
+pub(super) fn next_candidate(
     kind: JoinKind,
     (side, key, time): (Side, &[u8], i64),
+    from: &[u8],
     state: &State<'_>,
-    mut visit: impl FnMut(Bytes, SourceRow) -> Result<(), String>,
-) -> Result<(), String> {
+) -> Option<(Bytes, Result<SourceRow, String>)> {
     let section = if side == Side::Left { Section::Right } else { Section::Left };
     let prefix = section.key(&[key]);
     let times = match (kind, side) {
@@ -57,14 +57,12 @@ pub(super) fn for_each_candidate(
         (JoinKind::Interval { lower, upper }, Side::Left) => Some((time + lower, time + upper)),
         (JoinKind::Interval { lower, upper }, Side::Right) => Some((time - upper, time - lower)),
     };
-    let from = times.map_or(Vec::new(), |(first, _)| section.key(&[key, &time_key(first)]));
-    for (key, value) in state.scan(&prefix, from) {
-        if times.is_some_and(|(_, last)| read_time(&key[prefix.len()..]) > Some(last)) {
-            break;
-        }
-        visit(key, wire::decode(&value).map_err(|error| error.to_string())?)?;
+    let first = times.map_or(Vec::new(), |(first, _)| section.key(&[key, &time_key(first)]));
+    let (key, value) = state.seek(&prefix, from.max(first.as_slice()))?;
+    if times.is_some_and(|(_, last)| read_time(&key[prefix.len()..]) > Some(last)) {
+        return None;
     }
-    Ok(())
+    Some((key, wire::decode(&value).map_err(|error| error.to_string())))
 }
 
 /// Keeps a row of an interval join for as long as a row that is not late can meet it. `arrival` is

@@ -108,6 +108,12 @@ impl QueryRun {
         input: &InputMessage,
         env: &Environment<'_>,
     ) -> Result<(), StateTooLarge> {
+        // A pipeline takes no input while it joins an earlier row.
+        let resume = |one: &mut Branch| one.pipeline.resume_one(&one.state, env);
+        while self.branches.iter_mut().any(|one| one.repeat(resume)) {
+            self.collect(env);
+            self.check_size()?;
+        }
         for Branch { pipeline, state, .. } in &mut self.branches {
             pipeline.push(input, false, state, env);
         }

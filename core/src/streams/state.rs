@@ -72,6 +72,15 @@ pub(crate) enum Section {
     Expiry = b'y',
     /// The next value of an expired group to remove, by the prefix of its values.
     Purge = b'z',
+    /// A row that is being joined over several steps, by its side. This and the next three need
+    /// feature level 10.
+    Deferred = b'q',
+    /// The mark of a left row whose matches are stored as pairs, by join key and identity.
+    Wide = b'a',
+    /// The effects of one match of such a row, by its identity and the right row's message key.
+    Pair = b'b',
+    /// The next such row to join with a changed right row, by that row's join key and message key.
+    PairRefresh = b'h',
 }
 
 /// The writes that are not stored yet.
@@ -119,6 +128,10 @@ impl Section {
         &[Self::Deadline as u8],
         &[Self::Expiry as u8],
         &[Self::Purge as u8],
+        &[Self::Deferred as u8],
+        &[Self::Wide as u8],
+        &[Self::Pair as u8],
+        &[Self::PairRefresh as u8],
     ];
 
     pub(crate) fn key(self, parts: &[&[u8]]) -> Vec<u8> {

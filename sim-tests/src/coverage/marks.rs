@@ -27,6 +27,7 @@ const WORKLOAD_MARKS: &[&str] = &[
     "classic-rebalance-begun",
     "compaction-ended",
     "ending-transaction-loaded",
+    "job-join-deferred",
     "job-replacement-advanced",
     "member-expired",
     "producer-fenced",

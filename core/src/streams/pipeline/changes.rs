@@ -26,9 +26,9 @@ use crate::zoo::is_planted;
 /// The current version of an input key. A plan uses one of the three kinds of effects. This is a
 /// stored form: add no fields.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Version {
+pub(super) struct Version {
     /// The join key under which the row is stored.
-    join_key: Option<Bytes>,
+    pub(super) join_key: Option<Bytes>,
     /// Orders the rows that have the same key in a table.
     arrival: u64,
     /// The encoded contributions to groups, and the number of each.
@@ -55,6 +55,12 @@ impl Step<'_> {
             if !self.is_own {
                 return Ok(());
             }
+        }
+        if let Ok(Some(row)) = &row
+            && self.repeats_wide_row(&identity, row)
+        {
+            self.touch(|| (identity.clone(), Subject::Input));
+            return Ok(());
         }
         let mut version = self.outdate(&identity);
         if self.plan.aggregation.is_none() {
@@ -99,8 +105,11 @@ impl Step<'_> {
         let Ok(row) = wire::decode::<SourceRow>(&row) else { return true };
         self.begin_row(row.partition);
         let identity = &key[prefix.len()..];
+        if self.is_wide(&entry[1..], identity) {
+            return true;
+        }
         let version = self.state.read(&Section::Input.key(&[identity])).unwrap_or_default();
-        let evaluated = self.look_up(join, Some(&entry[1..]), &row).map_err(failed);
+        let evaluated = self.join_version(join, (&entry[1..], identity), &row);
         let origin = (row.message_key, row.partition);
         if let Err(error) = self.replace((identity, version), evaluated, origin) {
             self.reject_values(error, &row.values);
@@ -114,7 +123,7 @@ impl Step<'_> {
         Ok([&[self.branch][..], &short_key(&self.row_key(input).ok_or_else(missing)?)].concat())
     }
 
-    fn keeps_message_keys(&self) -> bool {
+    pub(super) fn keeps_message_keys(&self) -> bool {
         self.plan.aggregation.is_none() && !self.mode.is_table()
     }
 
@@ -124,6 +133,9 @@ impl Step<'_> {
         let mut version: Version = self.state.read(&key).unwrap_or_default();
         if let Some(join_key) = version.join_key.take() {
             self.state.delete(&Section::Left.key(&[&join_key, identity]));
+            if self.state.take(&Section::Wide.key(&[&join_key, identity])).is_some() {
+                self.defer_change(identity);
+            }
         }
         version
     }
@@ -143,14 +155,15 @@ impl Step<'_> {
         timed?;
         let Some(join) = &self.plan.join else { return self.evaluate_all(&row).map_err(failed) };
         version.join_key = self.join_key(join, Side::Left, &row)?.map(Bytes::from);
-        if let Some(join_key) = &version.join_key {
-            self.state.write(Section::Left.key(&[join_key, identity]), &row);
-        }
-        self.look_up(join, version.join_key.as_deref(), &row).map_err(failed)
+        let Some(join_key) = version.join_key.as_deref() else {
+            return self.evaluate_unmatched(join, &row).map(Vec::from_iter).map_err(failed);
+        };
+        self.state.write(Section::Left.key(&[join_key, identity]), &row);
+        self.join_version(join, (join_key, identity), &row)
     }
 
     /// Replaces the effects of a version, and stores it.
-    fn replace(
+    pub(super) fn replace(
         &mut self,
         (identity, mut version): (&[u8], Version),
         evaluated: Result<Vec<Evaluated>, Rejection>,
@@ -161,13 +174,13 @@ impl Step<'_> {
             Err(error) => (Vec::new(), Err(error)),
         };
         new.retain(|one| self.keeps_message_keys() || self.owns(one));
-        let replaced = match &self.plan.aggregation {
-            Some(aggregation) => self.replace_contributions(aggregation, &mut version, new),
-            None if self.mode.is_table() => {
-                self.replace_candidates(&mut version, new);
-                Ok(())
-            }
-            None => self.replace_result(&mut version, new, origin),
+        let replaced = if self.keeps_message_keys() {
+            self.replace_result(&mut version, new, origin)
+        } else if version.join_key.is_some() && self.has_deferred() {
+            // The row is wide. Its old effects stay until its pairs have replaced them.
+            Ok(())
+        } else {
+            self.replace_effects(&mut version, new, &[])
         };
         let key = Section::Input.key(&[identity]);
         if version.is_empty() {
@@ -178,6 +191,21 @@ impl Step<'_> {
         // Only the pipeline that has a window knows that a change has missed it.
         self.is_own |= outcome.is_ok();
         outcome.and(replaced)
+    }
+
+    /// Replaces the contributions or the candidates of a version. `pair` is its key in the state if
+    /// it is a pair, and otherwise empty.
+    pub(super) fn replace_effects(
+        &mut self,
+        version: &mut Version,
+        new: Vec<Evaluated>,
+        pair: &[u8],
+    ) -> Result<(), Rejection> {
+        if let Some(aggregation) = &self.plan.aggregation {
+            return self.replace_contributions(aggregation, version, new);
+        }
+        self.replace_candidates(version, new, pair);
+        Ok(())
     }
 
     /// Applies the difference between two versions to the groups. Fails if it concerns a window
@@ -218,7 +246,7 @@ impl Step<'_> {
 
     /// Several input rows can have one key in a table. All are kept, so that the next one takes
     /// over when the best or newest leaves.
-    fn replace_candidates(&mut self, version: &mut Version, new: Vec<Evaluated>) {
+    fn replace_candidates(&mut self, version: &mut Version, new: Vec<Evaluated>, pair: &[u8]) {
         let old = std::mem::take(&mut version.candidates);
         let mut affected = BTreeMap::new();
         for evaluated in new {
@@ -228,7 +256,9 @@ impl Step<'_> {
                 Evaluated::Contribution(_) => continue,
             };
             let (values, json) = (row.key.unwrap_or_default(), row.json.unwrap_or_default());
-            let (age, hash) = ((!version.arrival).to_be_bytes(), IdHash::of(&json).0.to_be_bytes());
+            let age = (!version.arrival).to_be_bytes();
+            // Two pairs can have equal results, and leave one at a time.
+            let hash = IdHash::of(&[&json[..], pair].concat()).0.to_be_bytes();
             let table_key = sort_key(&values);
             let key = Bytes::from(Section::Candidate.key(&[&table_key, &rank, &age, &hash]));
             if !old.contains_key(&key) {
@@ -277,6 +307,23 @@ impl Step<'_> {
 }
 
 impl Version {
+    /// Gives a pair this row's arrival, and the contribution that the row has made for it before it
+    /// became wide, so that no match counts twice meanwhile. Returns whether there was one.
+    pub(super) fn hand_over(&mut self, new: &[Evaluated], pair: &mut Self) -> bool {
+        pair.arrival = self.arrival;
+        let [Evaluated::Contribution(row)] = new else { return false };
+        // If the row has changed too, the pair replaces any one of the old contributions.
+        let same = self.contributions.remove_entry(&row.encode());
+        let Some((encoded, count)) = same.or_else(|| self.contributions.pop_first()) else {
+            return false;
+        };
+        if count > 1 {
+            self.contributions.insert(encoded.clone(), count - 1);
+        }
+        *pair.contributions.entry(encoded).or_default() += 1;
+        true
+    }
+
     fn is_empty(&self) -> bool {
         self.join_key.is_none()
             && self.contributions.is_empty()

@@ -12,13 +12,18 @@ impl Pipeline {
     /// The progress of the results in event time. No later one has a window that ends by then or,
     /// without windows, a left row from before then.
     pub(crate) fn output_watermark(&self, rows: &dyn StoredRows) -> Option<i64> {
+        // A deferred row may be older than the watermark.
+        if self.changes.first(Section::Deferred, rows).is_some() {
+            return None;
+        }
         let before_due = self.next_closing(rows).map_or(i64::MAX, |due| due - 1);
         Some(window_watermark(&self.plan, self.watermark()?.min(before_due)))
     }
 
     /// Whether input that has been read has results that are still to come.
     pub(crate) fn has_backlog(&self, rows: &dyn StoredRows) -> bool {
-        self.changes.first(Section::Refresh, rows).is_some()
+        let queues = [Section::Deferred, Section::PairRefresh, Section::Refresh];
+ queues.into_iter().any(|queue| self.changes.first(queue, rows).is_some())
             || self.watermark().is_some_and(|watermark| {
                 self.next_closing(rows).is_some_and(|due| due <= watermark)
             })

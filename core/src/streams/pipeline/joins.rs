@@ -5,18 +5,25 @@ use bytes::Bytes;
 use super::evaluation::{Evaluated, FAN_OUT_BYTES_MAX, FAN_OUT_FUEL_MAX, FAN_OUT_MAX};
 use super::rows::{Decoded, Rejection, failed};
 use super::{Mode, Step};
+use crate::level::CHANGE_DATA_LEVEL;
+use crate::small_limits::Limit;
 use crate::streams::decode::InputMessage;
 use crate::streams::join::{self, Side, SourceRow};
 use crate::streams::plan::{Join, JoinKind};
 use crate::streams::results::RESULT_BYTES_MAX;
+use crate::streams::state::successor;
 use crate::streams::value::Value;
+
+/// The number of right rows up to which a changing left row is joined with all of them again when
+/// one changes.
+const NARROW_CANDIDATES_MAX: usize = 256;
 
 /// The effects of a row of a join.
 #[derive(Default)]
-struct Matches {
-    count: usize,
+pub(super) struct Matches {
+    pub(super) count: usize,
     bytes: usize,
-    evaluated: Vec<Evaluated>,
+    pub(super) evaluated: Vec<Evaluated>,
     /// The stored left rows that have their first match.
     first_matched: Vec<(Bytes, SourceRow)>,
 }
@@ -34,26 +41,55 @@ impl Step<'_> {
         if !self.is_own {
             return Ok(());
         }
-        let JoinKind::Interval { lower, upper } = join.kind else {
-            let evaluated = self.look_up(join, key.as_deref(), &row).map_err(failed)?;
-            return self.apply_in_time(evaluated, row.time);
-        };
-        if row.time < self.watermark {
+        if join.kind != JoinKind::Table && row.time < self.watermark {
             return Err(self.late(row.time));
         }
-        let mut matches = Matches::default();
-        if let Some(key) = &key {
-            matches = self.find_matches(join, (side, key, &row)).map_err(failed)?;
+        // In a join of a topic with itself, the right row must meet the left row of its message.
+        let matches = match &key {
+            Some(_) if self.has_deferred() => None,
+            Some(key) => self.find_matches(join, (side, key, &row)).map_err(failed)?,
+            None => Some(Matches::default()),
+        };
+        let time = row.time;
+        if let Some(matches) = matches {
             row.is_matched = matches.count > 0;
+            self.finish_row(join, side, key.as_deref(), &row).map_err(failed)?;
+            self.apply_matches(join, matches, time);
+        } else {
+            self.defer_row(side, key.unwrap_or_default(), row);
+        }
+        if join.kind == JoinKind::Table { self.check_windows(time) } else { Ok(()) }
+    }
+
+    /// Stores a stream's row that later rows can meet. Any other left row of a LEFT JOIN gets its
+    /// result now, if it has had no match.
+    pub(super) fn finish_row(
+        &mut self,
+        join: &Join,
+        side: Side,
+        key: Option<&[u8]>,
+        row: &SourceRow,
+    ) -> Result<(), String> {
+        if let (JoinKind::Interval { lower, upper }, Some(key)) = (join.kind, key) {
             self.progress.arrivals += 1;
-            join::store((lower, upper), (side, key, self.progress.arrivals), &row, &mut self.state);
+            join::store((lower, upper), (side, key, self.progress.arrivals), row, &mut self.state);
         } else if side == Side::Left {
-            matches.evaluated.extend(self.evaluate_unmatched(join, &row).map_err(failed)?);
+            let evaluated = Vec::from_iter(self.evaluate_unmatched(join, row)?);
+            self.apply_matches(join, Matches { evaluated, ..Matches::default() }, row.time);
+        }
+        Ok(())
+    }
+
+    /// Applies the matches of a stream's row that has this event time.
+    pub(super) fn apply_matches(&mut self, join: &Join, matches: Matches, time: i64) {
+        if join.kind == JoinKind::Table {
+            // `join` reports a late row, once for all of its matches.
+            _ = self.apply_in_time(matches.evaluated, time);
+            return;
         }
         matches.first_matched.into_iter().for_each(|(key, left)| self.state.write(key, &left));
         // Windows wait for the join, so all of them are open.
         matches.evaluated.into_iter().for_each(|evaluated| self.apply(evaluated, i64::MIN));
-        Ok(())
     }
 
     /// Replaces or deletes a row of the joined table.
@@ -72,9 +108,11 @@ impl Step<'_> {
             let follows = self.plan.follows_changes() && self.mode != Mode::Batch;
             let new = keyed.iter().flatten().find(|(key, _)| follows || self.share.owns(key));
             let new = new.map(|(key, row)| (&key[..], row));
-            let changed = join::update_table(self.row_key(input).as_deref(), new, &mut self.state);
+            let row_key = self.row_key(input);
+            let changed = join::update_table(row_key.as_deref(), new, &mut self.state);
             for key in changed.map_err(failed)?.iter().filter(|_| follows) {
                 self.schedule_refresh(key);
+                self.schedule_pair_refresh(key, row_key.as_deref().unwrap_or_default());
             }
         }
         keyed.map(drop)
@@ -95,17 +133,19 @@ impl Step<'_> {
         Ok(key)
     }
 
-    /// Evaluates a left row with the current rows of the joined table.
+    /// Evaluates a left row with the current rows of the joined table. Returns `None` if that takes
+    /// several steps.
     pub(super) fn look_up(
         &self,
         join: &Join,
-        key: Option<&[u8]>,
+        key: &[u8],
         row: &SourceRow,
-    ) -> Result<Vec<Evaluated>, String> {
-        match key.map(|key| self.find_matches(join, (Side::Left, key, row))).transpose()? {
-            Some(matches) if matches.count > 0 => Ok(matches.evaluated),
-            Some(_) | None => self.evaluate_unmatched(join, row).map(Vec::from_iter),
-        }
+    ) -> Result<Option<Vec<Evaluated>>, String> {
+        Ok(match self.find_matches(join, (Side::Left, key, row))? {
+            Some(matches) if matches.count > 0 => Some(matches.evaluated),
+            Some(_) => Some(Vec::from_iter(self.evaluate_unmatched(join, row)?)),
+            None => None,
+        })
     }
 
     /// Evaluates a left row with NULL for the right side, if the join is a LEFT JOIN and the row
@@ -123,41 +163,72 @@ impl Step<'_> {
         self.evaluate(&values, left)
     }
 
+    /// Adds a stored row to the matches of a new one, if the two meet the join's condition.
+    pub(super) fn add_match(
+        &self,
+        join: &Join,
+        (side, row): (Side, &SourceRow),
+        (state_key, other): (Bytes, SourceRow),
+        matches: &mut Matches,
+    ) -> Result<(), String> {
+        let (left, right) = if side == Side::Left { (row, &other) } else { (&other, row) };
+        let values = [&left.values[..], &right.values].concat();
+        self.env.spend(values.iter().map(Value::bytes).sum::<usize>() as u64 + 100);
+        if !join.condition.as_ref().map_or(Ok(true), |test| test.is_true(&values, self.env))? {
+            return Ok(());
+        }
+        matches.count += 1;
+        if let Some(evaluated) = self.evaluate(&values, left)? {
+            matches.bytes += evaluated.bytes();
+            matches.evaluated.push(evaluated);
+        }
+        if join.is_left && side == Side::Right && !other.is_matched {
+            matches.bytes += other.values.iter().map(Value::bytes).sum::<usize>();
+            matches.first_matched.push((state_key, SourceRow { is_matched: true, ..other }));
+        }
+        Ok(())
+    }
+
+    /// Returns all matches of a row, or `None` if they must be spread over several steps.
     fn find_matches(
         &self,
         join: &Join,
         (side, key, row): (Side, &[u8], &SourceRow),
-    ) -> Result<Matches, String> {
-        let (env, fuel_before, mut matches) = (self.env, self.env.fuel(), Matches::default());
-        let visit = |state_key: Bytes, other: SourceRow| {
-            let (left, right) = if side == Side::Left { (row, &other) } else { (&other, row) };
-            let values = [&left.values[..], &right.values].concat();
-            env.spend(values.iter().map(Value::bytes).sum::<usize>() as u64 + 100);
-            if join.condition.as_ref().map_or(Ok(true), |test| test.is_true(&values, env))? {
-                matches.count += 1;
-                if let Some(evaluated) = self.evaluate(&values, left)? {
-                    matches.bytes += evaluated.bytes();
-                    matches.evaluated.push(evaluated);
-                }
-                if join.is_left && side == Side::Right && !other.is_matched {
-                    matches.bytes += other.values.iter().map(Value::bytes).sum::<usize>();
-                    matches
-                        .first_matched
-                        .push((state_key, SourceRow { is_matched: true, ..other }));
-                }
+    ) -> Result<Option<Matches>, String> {
+        let follows = self.plan.follows_changes() && self.mode != Mode::Batch;
+        let is_change_stream = follows && self.keeps_message_keys();
+        let may_defer = self.env.level() >= CHANGE_DATA_LEVEL && !is_change_stream;
+        let candidates_max = if follows { NARROW_CANDIDATES_MAX } else { FAN_OUT_MAX };
+        let fuel_before = self.env.fuel();
+        let mut matches = Matches::default();
+        let mut from = Vec::new();
+        let mut seen = 0;
+        while let Some((state_key, other)) =
+            join::next_candidate(join.kind, (side, key, row.time), &from, &self.state)
+        {
+            if may_defer && Limit::JobJoinCandidates.is_reached(seen, candidates_max) {
+                return Ok(None);
             }
+            seen += 1;
+            from = successor(&state_key);
+            self.add_match(join, (side, row), (state_key, other?), &mut matches)?;
             if matches.evaluated.len().max(matches.first_matched.len()) > FAN_OUT_MAX
                 || matches.bytes > FAN_OUT_BYTES_MAX
-                || env.fuel() - fuel_before > FAN_OUT_FUEL_MAX
+                || self.env.fuel() - fuel_before > FAN_OUT_FUEL_MAX
             {
+                if may_defer {
+                    return Ok(None);
+                }
                 return Err(format!(
                     "the row joins too many others; the limits are {FAN_OUT_MAX} rows and \
                      {FAN_OUT_BYTES_MAX} bytes of results"
                 ));
             }
-            Ok(())
-        };
-        join::for_each_candidate(join.kind, (side, key, row.time), &self.state, visit)?;
-        self.check_state_rows(&matches.evaluated).map(|()| matches)
+        }
+        match self.check_state_rows(&matches.evaluated) {
+            Ok(()) => Ok(Some(matches)),
+            Err(_) if may_defer => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }

@@ -8,12 +8,14 @@ mod changes;
 mod clocks;
 mod closing;
 mod current_rows;
+mod deferred;
 mod distinct;
 mod emission;
 mod evaluation;
 mod expiry;
 mod formats;
 mod joins;
+mod pairs;
 mod rows;
 #[cfg(test)]
 mod tests;
@@ -165,7 +167,7 @@ impl Pipeline {
     }
 
     /// Handles a message. Does nothing and returns `false` if its schema is unknown and `may_wait`
-    /// is set, or if [`Self::close_one`] has to finish an expiry first.
+    /// is set, or if [`Self::close_one`] has to finish an expiry or a join first.
     pub(crate) fn push(
         &mut self,
         input: &InputMessage,
@@ -180,7 +182,13 @@ impl Pipeline {
     /// window. Returns whether anything was due.
     pub(crate) fn close_one(&mut self, rows: &dyn StoredRows, env: &Environment<'_>) -> bool {
         let mut step = self.step(rows, env);
-        step.refresh_one() || step.expire_one() || step.close_one()
+        // Pairs come before other refreshes, which pass over a row for as long as it is wide.
+        step.resume_one() || step.refresh_one_pair() || step.refresh_one() || step.expire_one() || step.close_one()
+    }
+
+    /// Handles one match of a row that has too many for one call. Returns whether there was one.
+    pub(super) fn resume_one(&mut self, rows: &dyn StoredRows, env: &Environment<'_>) -> bool {
+        self.plan.join.is_some() && self.step(rows, env).resume_one()
     }
 
     /// Writes the changed groups to the state. Each that has no window emits its new value.
@@ -195,7 +203,7 @@ impl Pipeline {
     /// Evaluates one of the current rows that a one-off query has kept. Returns whether there was
     /// one.
     pub(super) fn release_one(&mut self, rows: &dyn StoredRows, env: &Environment<'_>) -> bool {
-        self.step(rows, env).release_one()
+        self.resume_one(rows, env) || self.step(rows, env).release_one()
     }
 
     /// Ends the input of a one-off query, so that everything is due.

@@ -25,6 +25,9 @@ pub(super) fn failed(error: String) -> Rejection {
 impl Step<'_> {
     pub(super) fn push(&mut self, input: &InputMessage, may_wait: bool) -> bool {
         let root = self.root;
+        if self.has_deferred() {
+            return false;
+        }
         // A new group must not find the values of one that has expired.
         if root.state_ttl().is_some() && self.state.first(Section::Purge).is_some() {
             return false;

@@ -196,3 +196,43 @@ fn keys_expire_with_all_of_their_state() {
         }
     }
 }
+
+#[test]
+fn row_with_more_matches_than_fit_a_step_is_joined() {
+    let mut view = View::default();
+    view.level = crate::level::CHANGE_DATA_LEVEL;
+    let env = Environment::new(&view, &NoExtensions);
+    let order = |id: i64, row: Row| {
+        let mut input = message(false, 0, row);
+        input.message.key = Some(Bytes::from(id.to_string()));
+        input
+    };
+    let count = |rows: Vec<Bytes>| {
+        serde_json::from_slice::<serde_json::Value>(&rows[0]).expect("JSON")["c3"].as_i64()
+    };
+    let appending = plan(Some(true), [false, true, false]);
+    let mut following = appending.clone();
+    following.add(Modifier::Changes);
+    let mut query = QueryRun::once(following.clone(), Vec::new(), 1);
+    let mut tasks = [Task::new(appending), Task::new(following)];
+    let orders = (0..2_100).map(|id| order(id, Some((Some(7), Some(id)))));
+    for input in orders.chain([message(true, 1, Some((Some(1), Some(7))))]) {
+        tasks.iter_mut().for_each(|task| task.push(&input, &env));
+        query.push(&input, &env).expect("a small state");
+    }
+    assert_eq!(count(query.finish(&env).rows), Some(2_100));
+    for task in &mut tasks {
+        while task.pipeline.has_backlog(&task.state) {
+            task.commit(100, &env);
+            task.fail_over();
+        }
+        assert_eq!(count(task.rows()), Some(2_100));
+    }
+
+    // A change of one order does not visit the others.
+    let [_, mut task] = tasks;
+    task.push(&order(5, None), &env);
+    task.commit(4, &env);
+    assert!(!task.pipeline.has_backlog(&task.state));
+    assert_eq!(count(task.rows()), Some(2_099));
+}

@@ -106,15 +106,15 @@ def test_job_stops_when_its_input_was_removed(node, name):
     assert numbers[:-11] == list(range(len(numbers) - 11))
 
 
-def test_row_with_too_many_matches_is_rejected_alone(node, name):
+def test_row_with_more_matches_than_fit_a_step_is_joined(node, name):
     left, right = node.create_topic(f"{name}_l"), node.create_topic(f"{name}_r")
     publish(node, right, [{"k": 1, "ts": 0}] * 2500 + [{"k": 2, "ts": 0}])
     on = "a.k = b.k AND b.ts BETWEEN a.ts AND a.ts"
     run(node, f"CREATE STREAM {name} AS SELECT a.k AS k FROM {left} a JOIN {right} b ON {on}")
     settle(node, name)
     publish(node, left, [{"k": 1, "ts": 0}, {"k": 2, "ts": 0}])
-    assert settle(node, name)["rows_failed"] == 1
-    assert results(node, name) == [{"k": 2}]
+    assert settle(node, name)["rows_failed"] == 0
+    assert results(node, name) == [{"k": 1}] * 2500 + [{"k": 2}]
 
 
 def test_row_that_is_too_large_for_its_windows_is_rejected_alone(node, name):
