@@ -8,6 +8,7 @@ use serde::Deserializer as _;
 use serde::de::{MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use super::limit_error::limit_error;
 use super::extensions::Environment;
 use super::plan::Selected;
 use super::value::{Value, write_one_line};
@@ -23,7 +24,7 @@ pub(super) fn write_row(
         if let Some(Value::Json(json)) = row.get(*index as usize) { json.as_str() } else { "{}" }
     };
     let check = |out: &[u8]| match out.len() > bytes_max {
-        true => Err(format!("the result is larger than {bytes_max} bytes")),
+        true => Err(limit_error(format!("the result is larger than {bytes_max} bytes"))),
         false => Ok(()),
     };
     let mut out = Vec::with_capacity(128);

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::limit_error::limit_error;
 use super::extensions::Environment;
 use super::plan::{Join, JoinKind};
 use super::state::{KEY_BYTES_MAX, Section, State, bounded_key, read_time, time_key};
@@ -103,7 +104,7 @@ pub(super) fn update_table(
 ) -> Result<Vec<Bytes>, String> {
     let message_key = message_key.ok_or("a row of a joined table needs a message key")?;
     if message_key.len() > KEY_BYTES_MAX {
-        return Err(format!("the message key is longer than {KEY_BYTES_MAX} bytes"));
+        return Err(limit_error(format!("the message key is longer than {KEY_BYTES_MAX} bytes")));
     }
     let index = Section::JoinKey.key(&[message_key]);
     let new = new.map(|(key, row)| {

@@ -12,6 +12,7 @@ mod extensions;
 mod fields;
 mod groups;
 mod join;
+mod limit_error;
 mod memory_rows;
 mod modifier;
 mod pipeline;
@@ -27,6 +28,8 @@ mod watermark;
 pub use decode::{InputMessage, member_text};
 pub use expression::Expr;
 pub use extensions::{Environment, Extensions, FormatError, NoExtensions};
+#[doc(hidden)]
+pub use limit_error::limit_error;
 pub use modifier::{Distinct, Modifier};
 pub(crate) use pipeline::{Floors, Mode, Pipeline, SessionScan, Share};
 pub use plan::{

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::decode::InputMessage;
 use super::encode::message_key;
+use super::limit_error::LIMIT_NOTE;
 use super::state::{Section, State, time_key};
 use super::value::{Value, sort_key};
 use crate::wire;
@@ -156,6 +157,11 @@ pub(super) fn expire_table_row(time: i64, state: &mut State<'_>) -> bool {
 }
 
 impl Output {
+    /// Whether a row was rejected because it exceeds a limit.
+    pub(crate) fn exceeds_limit(&self) -> bool {
+        self.rejected.iter().any(|row| row.error.ends_with(LIMIT_NOTE))
+    }
+
     pub(super) fn push(&mut self, row: ResultRow, counters: &mut Counters) {
         counters.rows_out += 1;
         self.bytes += row.bytes();

@@ -6,6 +6,7 @@ use std::cmp::Ordering;
 use super::form::{Comparison, Expr, Function, Operator};
 use super::operation::Operation;
 use super::{cast, functions, numbers, typed};
+use crate::streams::limit_error::limit_error;
 use crate::streams::extensions::Environment;
 use crate::streams::value::Value;
 
@@ -314,7 +315,7 @@ impl<'a> Evaluation<'a, '_> {
         self.env.spend(work as u64);
         self.work = self.work.saturating_add(work);
         if self.work > WORK_MAX {
-            return Err(format!("the expression processes more than {} MiB", WORK_MAX >> 20));
+            return Err(limit_error(format!("the expression processes more than {} MiB", WORK_MAX >> 20)));
         }
         Ok(())
     }

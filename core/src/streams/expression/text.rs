@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use super::form::Function;
 use super::numbers::integer;
+use crate::streams::limit_error::limit_error;
 use crate::streams::value::Value;
 
 /// The maximum size of the text or JSON that a function returns, in bytes.
@@ -89,7 +90,7 @@ pub(super) fn bounded(text: String) -> Result<Value, String> {
 /// Fails if a result of this many bytes is too long.
 pub(super) fn check_size(bytes: usize) -> Result<(), String> {
     if bytes > TEXT_BYTES_MAX {
-        return Err(format!("the result is longer than {} MiB", TEXT_BYTES_MAX >> 20));
+        return Err(limit_error(format!("the result is longer than {} MiB", TEXT_BYTES_MAX >> 20)));
     }
     Ok(())
 }

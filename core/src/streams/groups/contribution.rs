@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{Form, Layout};
+use crate::streams::limit_error::limit_error;
 use crate::streams::accumulator::check_argument;
 use crate::streams::extensions::Environment;
 use crate::streams::plan::{AggregateFunction, Aggregation};
@@ -64,9 +65,9 @@ impl Contribution {
             }
             group_bytes += argument.bytes();
             if windows * group_bytes > CONTRIBUTION_BYTES_MAX {
-                return Err(format!(
+                return Err(limit_error(format!(
                     "the row adds more than {CONTRIBUTION_BYTES_MAX} bytes to its groups"
-                ));
+                )));
             }
             arguments.push(argument);
         }

@@ -12,6 +12,7 @@ use super::evaluation::{Evaluated, Origin};
 use super::expiry::Subject;
 use super::rows::{Decoded, Rejection, failed};
 use crate::ids::IdHash;
+use crate::streams::limit_error::limit_error;
 use crate::streams::accumulator::Sign;
 use crate::streams::decode::InputMessage;
 use crate::streams::groups::Contribution;
@@ -302,7 +303,7 @@ impl Step<'_> {
         }
         let error = "the row has several matches, but a change stream has one row per message \
                      key; create a table with a key from both sides";
-        Err(failed(error.to_owned()))
+        Err(failed(limit_error(error)))
     }
 }
 

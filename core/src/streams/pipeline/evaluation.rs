@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::distinct::Candidate;
 use super::twins::twin_of;
 use super::{Mode, Step};
+use crate::streams::limit_error::limit_error;
 use crate::streams::decode::InputMessage;
 use crate::streams::encode::write_row;
 use crate::streams::expression::{Expr, Operator};
@@ -66,10 +67,10 @@ impl Step<'_> {
                 || bytes > FAN_OUT_BYTES_MAX
                 || self.env.fuel() - fuel_before > FAN_OUT_FUEL_MAX
             {
-                return Err(format!(
+                return Err(limit_error(format!(
                     "the array has too many elements; the limits are {FAN_OUT_MAX} rows and \
                      {FAN_OUT_BYTES_MAX} bytes of results"
-                ));
+                )));
             }
         }
         self.check_state_rows(&evaluated).map(|()| evaluated)
@@ -192,7 +193,7 @@ impl Step<'_> {
         let versions = 1 + usize::from(plan.follows_changes());
         let rows = (keys * per_key + evaluated.len() * per_effect) * form.groups_per_row();
         if rows * versions > STATE_ROWS_MAX {
-            return Err(format!("the row would change more than {STATE_ROWS_MAX} rows of state"));
+            return Err(limit_error(format!("the row would change more than {STATE_ROWS_MAX} rows of state")));
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! The conversion of a job's results to the schema of its output topic.
 
 use super::Pipeline;
+use crate::streams::limit_error::limit_error;
 use crate::streams::extensions::Environment;
 use crate::streams::results::{Reason, Rejected, ResultRow};
 
@@ -19,7 +20,7 @@ impl Pipeline {
                     self.output.results.push(ResultRow { json, ..row });
                     continue;
                 }
-                Ok(_) => format!("the result is larger than {limit} bytes"),
+                Ok(_) => limit_error(format!("the result is larger than {limit} bytes")),
                 Err(error) => error.to_string(),
             };
             counters.rows_out -= 1;

@@ -7,6 +7,7 @@ use super::rows::{Decoded, Rejection, failed};
 use super::{Mode, Step};
 use crate::level::CHANGE_DATA_LEVEL;
 use crate::small_limits::Limit;
+use crate::streams::limit_error::limit_error;
 use crate::streams::decode::InputMessage;
 use crate::streams::join::{self, Side, SourceRow};
 use crate::streams::plan::{Join, JoinKind};
@@ -128,7 +129,7 @@ impl Step<'_> {
         let key =
             join::key_of(join, side, &row.values, self.is_revised, self.env).map_err(failed)?;
         if row.values.iter().map(Value::bytes).sum::<usize>() > RESULT_BYTES_MAX {
-            return Err(failed(format!("a joined row may have {RESULT_BYTES_MAX} bytes")));
+            return Err(failed(limit_error(format!("a joined row may have {RESULT_BYTES_MAX} bytes"))));
         }
         Ok(key)
     }
@@ -219,10 +220,10 @@ impl Step<'_> {
                 if may_defer {
                     return Ok(None);
                 }
-                return Err(format!(
+                return Err(limit_error(format!(
                     "the row joins too many others; the limits are {FAN_OUT_MAX} rows and \
                      {FAN_OUT_BYTES_MAX} bytes of results"
-                ));
+                )));
             }
         }
         match self.check_state_rows(&matches.evaluated) {

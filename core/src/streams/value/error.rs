@@ -21,7 +21,11 @@ pub(crate) enum ValueError {
     Comparison(String, String),
     #[error("{0} and {1} compare differently as times and as written; cast one to TIMESTAMPTZ")]
     AmbiguousTimes(String, String),
-    #[error("cannot compare JSON with more than {0} levels, a number out of range or invalid text")]
+    #[error(
+        "cannot compare JSON with more than {0} levels, a number out of range or invalid \
+         text{note}",
+        note = crate::streams::limit_error::LIMIT_NOTE
+    )]
     IncomparableJson(usize),
     #[error("expected {0}, found {1}")]
     Expected(&'static str, &'static str),

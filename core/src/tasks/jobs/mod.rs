@@ -3,6 +3,7 @@
 
 mod definition;
 mod exchange;
+mod incomplete;
 mod inputs;
 mod job;
 mod messages;
@@ -21,6 +22,8 @@ pub use definition::{
     JOB_PREFIX, JobControl, JobDefinition, JobRevision, LARGE_STATE_BYTES_MAX, PARALLELISM_MAX,
     STATE_BYTES_MAX, job_topic, job_topic_config,
 };
+#[doc(hidden)]
+pub use incomplete::INCOMPLETE_CAUSE;
 pub use protocol::{InputProgress, JobProgress, JobReply, JobReport, JobRequest};
 pub use query_ceilings::QueryCeilings;
 pub(super) use routes::Routes;

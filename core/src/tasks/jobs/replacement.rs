@@ -103,6 +103,7 @@ impl Job {
             rows::write(rows::INSTALLED, successor),
             rows::write(rows::STAGE, &Stage::Clearing(replay)),
             rows::deletion(&Section::Failure.key(&[])),
+            rows::deletion(rows::INCOMPLETE),
         ];
         let samples = ctx.scan(rows::SAMPLE).chain(ctx.scan(rows::UNFILTERED));
         writes.extend(samples.map(|(key, _)| rows::deletion(key)));

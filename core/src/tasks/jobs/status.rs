@@ -1,5 +1,6 @@
 //! The answers of a job's task about its progress and the rows of its table.
 
+use super::incomplete::INCOMPLETE_CAUSE;
 use super::job::Job;
 use super::protocol::{JobProgress, JobReply};
 use super::rows;
@@ -81,6 +82,7 @@ impl Job {
             (self.is_replacing(), "was replaced, and is rebuilding its state"),
             (ctx.is_cache_full(), "waits for disk space"),
             (self.upstreams.iter().any(awaits_table), "waits for the table that it joins"),
+            (self.is_incomplete(ctx), INCOMPLETE_CAUSE),
         ];
         causes.into_iter().find_map(|(applies, cause)| applies.then(|| cause.to_owned()))
     }

@@ -242,6 +242,7 @@ impl Job {
             self.pipeline.encode_results(schema, env);
         }
         let output = self.pipeline.take_output();
+        rows.extend(self.mark_incomplete(&output, ctx));
         if self.replacement.stage == Some(Stage::Rebuilding) {
             let keys = output.results.iter().filter_map(|row| row.message_key());
             rows.extend(keys.map(|key| (leftover_key(&key), None)));

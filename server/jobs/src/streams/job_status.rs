@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, future, stream};
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
-use sprawl_core::tasks::jobs::{InputProgress, JOB_PREFIX, JobProgress, JobReply, JobRequest};
+use sprawl_core::tasks::jobs::{INCOMPLETE_CAUSE, InputProgress, JOB_PREFIX, JobProgress, JobReply, JobRequest};
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::cluster::node::StatsByPartition;
 use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply};
@@ -70,9 +70,19 @@ pub struct TaskInfo {
 }
 
 /// The responses of some tasks of a job, by number.
-type TaskReports = Vec<(u32, Result<TaskInfo, ServiceError>)>;
+struct TaskReports {
+    replies: Vec<(u32, Result<TaskInfo, ServiceError>)>,
+    /// Whether one of them has left out rows because of a limit.
+    lacks_rows: bool,
+}
 
 impl JobInfo {
+    /// Returns whether the job runs, but has left out rows that exceed a limit.
+    #[doc(hidden)]
+    pub fn is_incomplete(&self) -> bool {
+        self.error.as_ref().is_some_and(|error| error.contains(INCOMPLETE_CAUSE))
+    }
+
     /// Returns the number of messages that some task has yet to read.
     pub fn lag(&self) -> u64 {
         let mut lags = BTreeMap::new();
@@ -202,7 +212,9 @@ impl Jobs {
     ) -> (JobEntry, TaskReports) {
         let calls = tasks.iter().map(|task| self.task_progress(&job, *task, deadline));
         let replies = future::join_all(calls.collect::<Vec<_>>()).await;
-        (job, tasks.into_iter().zip(replies).collect())
+        let has_errors = replies.iter().flatten().any(|one| one.progress.counters.rows_failed > 0);
+        let lacks_rows = has_errors && self.lacks_rows(&job, &tasks, deadline).await;
+        (job, TaskReports { replies: tasks.into_iter().zip(replies).collect(), lacks_rows })
     }
 
     async fn task_progress(
@@ -234,7 +246,7 @@ fn summarize(
 ) -> JobInfo {
     let (mut tasks, mut silence) = (Vec::new(), None);
     let mut is_passed = false;
-    for (number, report) in reports {
+    for (number, report) in reports.replies {
         match report {
             Ok(mut task) => {
                 for input in &mut task.progress.inputs {
@@ -263,6 +275,14 @@ fn summarize(
             None => (JobState::Running, obstacle(view, &job, &tasks)),
         },
     };
+    let missing_rows = reports.lacks_rows.then(|| {
+        format!(
+            "the job {INCOMPLETE_CAUSE}; they are in topic '{}'; replace the job, or resume it to \
+             accept its results without them",
+            job.definition.errors
+        )
+    });
+    let error = error.or(missing_rows);
     let all = [
         advice(view, &job.definition),
         lost_snapshot(view, stats, &job.definition),

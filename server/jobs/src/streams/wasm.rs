@@ -3,7 +3,7 @@
 //! Every call gets a new instance of the module, so its result depends only on its arguments. A job
 //! therefore computes the same rows when another node repeats its work.
 
-use sprawl_core::streams::Value;
+use sprawl_core::streams::{Value, limit_error};
 use sprawl_server_service::catalog::function_definition::{FunctionDefinition, FunctionType};
 use wasmi::{
     CompilationMode, Config, EnforcedLimits, Engine, ExternType, F64, Instance, Memory, Module,
@@ -263,10 +263,10 @@ fn signature(inputs: &[ValType], outputs: &[ValType]) -> String {
 
 fn describe(error: &wasmi::Error) -> String {
     match error.as_trap_code() {
-        Some(TrapCode::OutOfFuel) => format!("it used more than {FUEL_MAX} units of fuel"),
+        Some(TrapCode::OutOfFuel) => limit_error(format!("it used more than {FUEL_MAX} units of fuel")),
         Some(TrapCode::GrowthOperationLimited) => {
             let mebibytes = MEMORY_BYTES_MAX >> 20;
-            format!("it grew its memory beyond {mebibytes} MiB, or a table beyond its limit")
+            limit_error(format!("it grew its memory beyond {mebibytes} MiB, or a table beyond its limit"))
         }
         Some(TrapCode::StackOverflow) => {
             format!("its stack exceeded {CALL_DEPTH_MAX} calls or {STACK_BYTES_MAX} bytes")

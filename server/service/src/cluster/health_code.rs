@@ -102,6 +102,8 @@ pub enum HealthCode {
     LinkSlow,
     /// One key makes a partition much busier than the others.
     HotKey,
+    /// SQL jobs have left out rows that exceed a limit.
+    JobsIncomplete,
 }
 
 impl HealthCode {
@@ -145,6 +147,7 @@ impl HealthCode {
             Self::MessagesDropped => "messages_dropped",
             Self::NearLimit => "near_limit",
             Self::JobsFailed => "jobs_failed",
+            Self::JobsIncomplete => "jobs_incomplete",
             Self::ConnectorsFailing => "connectors_failing",
             Self::MirrorsFailing => "mirrors_failing",
             Self::SwitchoversStuck => "switchovers_stuck",

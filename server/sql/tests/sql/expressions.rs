@@ -20,6 +20,7 @@ fn check(cases: &str) {
     for case in cases.trim().lines() {
         let (expression, expected) = case.trim().split_once(" => ").expect("a case");
         let found = evaluate(expression, &FIELDS).unwrap_or_else(|error| format!("! {error}"));
+        let found = found.replace("; see docs/reference/limits.md", " (limit)");
         if found != expected {
             failures.push(format!("{expression} is {found}, not {expected}"));
         }
@@ -143,8 +144,9 @@ fn text_functions_count_characters() {
         SPLIT_PART('a/b/c', '/', 2) || SPLIT_PART('a/b/c', '/', -1) || SPLIT_PART(s, '/', 2) => "bc"
         'it''s \n' => "it's \\n"
         LOWER(n) => ! LOWER: expected text, found an integer
-        LPAD(s, 9223372036854775807) => ! LPAD: the result is longer than 1 MiB
-        REPLACE(LPAD('', 2e3), ' ', LPAD('', 2e3)) => ! REPLACE: the result is longer than 1 MiB"#,
+        LPAD(s, 9223372036854775807) => ! LPAD: the result is longer than 1 MiB (limit)
+        REPLACE(LPAD('',2e3),' ',LPAD('',2e3)) => ! REPLACE: the result is longer than 1 MiB (limit)
+        "#,
     );
 }
 
@@ -171,7 +173,7 @@ fn expensive_expression_fails_at_the_limit_of_work() {
     let pattern = "LPAD('', 1000000) LIKE '%' || LPAD('b', 500000)";
     for expression in [&format!("GREATEST({copies})"), pattern] {
         let error = evaluate(expression, &[]).expect_err("too much work");
-        assert!(error.ends_with("the expression processes more than 64 MiB"), "{error}");
+        assert!(error.contains("the expression processes more than 64 MiB; see docs"), "{error}");
     }
 }
 

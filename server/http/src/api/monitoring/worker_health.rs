@@ -19,7 +19,11 @@ const STATUS_WAIT: Duration = Duration::from_secs(1);
 pub(super) async fn findings(state: &ApiState, caller: &Caller) -> Vec<HealthFinding> {
     let jobs = timeout(STATUS_WAIT, state.jobs.led_jobs(caller));
     let (jobs, mirrors) = join(jobs, timeout(STATUS_WAIT, state.mirrors.mirror_metrics())).await;
-    let jobs = jobs.into_iter().flatten().flatten().filter(|it| it.state == JobState::Failed);
+    let jobs: Vec<_> = jobs.into_iter().flatten().flatten().collect();
+    let text = ("jobs have left out rows that exceed a limit", "their errors topics have the rows");
+    let names = jobs.iter().filter(|it| it.is_incomplete()).map(|it| it.job.name.clone());
+    let incomplete = HealthFinding::listing(HealthCode::JobsIncomplete, "jobs", text, names);
+    let jobs = jobs.iter().filter(|it| it.state == JobState::Failed);
     let text = ("jobs have failed", "`sprawlctl jobs` shows their errors");
     let jobs = HealthFinding::listing(
         HealthCode::JobsFailed,
@@ -43,7 +47,7 @@ pub(super) async fn findings(state: &ApiState, caller: &Caller) -> Vec<HealthFin
     let text = ("backup schedules fail or are overdue", "`sprawlctl backup operations` shows why");
     let failing = state.backups.failing_schedules().into_iter().map(|name| name.to_string());
     let backups = HealthFinding::listing(HealthCode::BackupsFailing, "backups", text, failing);
-    let found = jobs.into_iter().chain(mirrors).chain(stuck).chain(backups);
+    let found = jobs.into_iter().chain(incomplete).chain(mirrors).chain(stuck).chain(backups);
     found.chain(check_connectors(state)).collect()
 }
 

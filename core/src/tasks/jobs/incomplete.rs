@@ -1,0 +1,34 @@
+//! The mark of a task that has left out a row because of a limit (rule F2d).
+
+use super::job::Job;
+use super::rows::{self, Write};
+use crate::level::CHANGE_DATA_LEVEL;
+use crate::streams::Output;
+use crate::tasks::runtime::TaskContext;
+use crate::wire;
+
+/// The cause of staleness that such a task gives. It follows the words "its job".
+#[doc(hidden)]
+pub const INCOMPLETE_CAUSE: &str = "has left out rows that exceed a limit";
+
+impl Job {
+    /// Whether the task lacks rows, and nobody has accepted that by resuming the job.
+    pub(super) fn is_incomplete(&self, ctx: &TaskContext<'_>) -> bool {
+        rows::read::<u64>(rows::INCOMPLETE, ctx).is_some_and(|until| until >= self.control.resumes)
+    }
+
+    /// Returns the write that sets the mark, if a step's output needs it.
+    pub(super) fn mark_incomplete(&self, output: &Output, ctx: &TaskContext<'_>) -> Option<Write> {
+        let is_needed = ctx.view.level >= CHANGE_DATA_LEVEL && output.exceeds_limit();
+        is_needed.then(|| rows::write(rows::INCOMPLETE, &self.control.resumes))
+    }
+
+    /// Keeps the mark beyond the resume that only ends a pause.
+    pub(super) fn keep_mark_through_pause(&self, ctx: &mut TaskContext<'_>) {
+        let resumes = self.control.resumes;
+        if self.control.is_paused && rows::read::<u64>(rows::INCOMPLETE, ctx) == Some(resumes) {
+            // After an error, the next view tries again.
+            _ = ctx.put(rows::INCOMPLETE, wire::encode(&(resumes + 1)));
+        }
+    }
+}
