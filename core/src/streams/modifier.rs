@@ -8,6 +8,7 @@ use super::expression::Expr;
 use super::plan::{Plan, Selected};
 use super::{OutputFormat, RowType};
 use crate::ids::TopicName;
+use crate::time::WallTime;
 
 /// A clause or a property of a plan. Modifiers follow the columns in [`Plan::select`], and need
 /// feature level 9.
@@ -38,6 +39,10 @@ pub enum Modifier {
     Format(OutputFormat),
     /// The id of the schema whose names and defaults the nested records of a topic get.
     ReaderSchema(TopicName, u32),
+    /// An event time that is more than this many milliseconds ahead of the time at which its
+    /// message was stored does not move the watermark. It needs feature level 10.
+    #[doc(hidden)]
+    ClockTolerance(i64),
 }
 
 /// `DISTINCT` or `DISTINCT ON`. Its expressions are over the result row.
@@ -105,6 +110,12 @@ impl Plan {
     #[must_use]
     pub fn state_ttl(&self) -> Option<i64> {
         find!(self, Modifier::StateTtl(ttl) => *ttl)
+    }
+
+    /// Whether an event time is beyond the option `clock_tolerance`.
+    pub(super) fn is_from_fast_clock(&self, time: i64, stored: WallTime) -> bool {
+        let ahead = time.saturating_sub_unsigned(stored.0);
+        ahead > 0 && find!(self, Modifier::ClockTolerance(most) => ahead > *most) == Some(true)
     }
 
     /// The types of a job's output columns.

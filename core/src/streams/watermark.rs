@@ -11,6 +11,8 @@ use crate::zoo::is_planted;
 const AHEAD_DAYS_MAX: i64 = 7;
 /// The same in milliseconds, for a row that WHERE excludes. It allows for a producer's clock.
 const EXCLUDED_AHEAD_MAX: i64 = 60_000;
+/// The milliseconds for which an input that has only rows from fast clocks waits for other rows.
+const FAST_CLOCK_WAIT: u64 = 60_000;
 
 /// The watermark, and the newest event time of each input. This is a stored form: add no fields.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -32,6 +34,9 @@ struct InputClock {
     /// A new leader finds out for itself which inputs are idle.
     #[serde(skip)]
     is_idle: bool,
+    /// The time of storing from which all rows have come from fast clocks.
+    #[serde(skip)]
+    fast_since: Option<WallTime>,
 }
 
 impl Watermarks {
@@ -43,7 +48,7 @@ impl Watermarks {
     pub(super) fn set_partitions(&mut self, side: Side, count: u32) {
         self.inputs.retain(|input| input.side != side || input.partition < count);
         let known = self.inputs.iter().filter(|input| input.side == side).count() as u32;
-        let new = |partition| InputClock { side, partition, newest: None, is_idle: false };
+        let new = |partition| InputClock { side, partition, newest: None, is_idle: false, fast_since: None };
         self.inputs.extend((known..count).map(new));
     }
 
@@ -94,8 +99,21 @@ impl Watermarks {
         let Some(index) = self.index(side, partition) else { return };
         let input = &mut self.inputs[index];
         input.is_idle = false;
+        input.fast_since = None;
         if input.newest < Some(time) {
             input.newest = Some(time);
+            self.update(grace);
+        }
+    }
+
+    /// Notes a row from a fast clock (rule F3a). Its time says nothing about the other rows, but an
+    /// input without others must not hold back the watermark for ever.
+    pub(super) fn observe_fast(&mut self, side: Side, partition: u32, stored: WallTime, grace: i64) {
+        let Some(index) = self.index(side, partition) else { return };
+        let input = &mut self.inputs[index];
+        let since = *input.fast_since.get_or_insert(stored);
+        if stored.0.saturating_sub(since.0) >= FAST_CLOCK_WAIT {
+            input.newest = input.newest.max(i64::try_from(stored.0 - FAST_CLOCK_WAIT).ok());
             self.update(grace);
         }
     }

@@ -13,6 +13,12 @@ pub trait Catalog {
         false
     }
 
+    /// Whether plans may also use the forms of feature level 10.
+    #[doc(hidden)]
+    fn is_extended(&self) -> bool {
+        false
+    }
+
     /// Returns the columns of a topic; `None` if they are not known.
     fn columns(&self, _topic: &TopicName) -> Option<RowType> {
         None

@@ -26,6 +26,7 @@ pub(crate) const START: Location = Location { line: 1, column: 1 };
 
 /// The end of the hint for what the built-in engine leaves to a larger one.
 pub(crate) const FLINK_HINT: &str = "run the query in Flink: see docs/guide/flink.md";
+const UPGRADE_HINT: &str = "finish the upgrade of the cluster: see docs/operating/upgrade.md";
 
 /// Creates an error.
 pub(crate) fn error(at: Location, message: impl AsRef<str>, hint: impl AsRef<str>) -> SqlError {
@@ -44,8 +45,12 @@ pub(crate) fn refuse<T>(
 
 /// Refuses something that older nodes of the cluster could not run.
 pub(crate) fn needs_upgrade<T>(at: Location, what: &str) -> Result<T> {
-    let hint = "finish the upgrade of the cluster: see docs/operating/upgrade.md";
-    refuse(at, format!("{what} needs feature level 9"), hint)
+    refuse(at, format!("{what} needs feature level 9"), UPGRADE_HINT)
+}
+
+/// The same for the forms of feature level 10.
+pub(crate) fn needs_extension<T>(at: Location, what: &str) -> Result<T> {
+    refuse(at, format!("{what} needs feature level 10"), UPGRADE_HINT)
 }
 
 /// Quotes a part of the statement for a message.

@@ -123,6 +123,10 @@ impl Pipeline {
         let time = |source| event_time(source, &read_row(source, input, json, env).ok()?, env).ok();
         let time = self.timed_in(&input.topic).map(|(_, source)| time(source)).min()??;
         self.progress.watermarks.check_time(time, input.stored).ok()?;
+        if self.plan.is_from_fast_clock(time, input.stored) {
+            // The sample then allows what the rows have shown, and moves no clock further.
+            return self.newest_in(&input.topic).filter(|_| !is_excluded);
+        }
         (!is_excluded || self.progress.watermarks.trusts_excluded(time, input.stored))
             .then_some(time)
     }

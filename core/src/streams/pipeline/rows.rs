@@ -144,7 +144,9 @@ impl Step<'_> {
         let Some(input) = input.filter(|_| self.mode != Mode::Batch) else { return Ok(()) };
         let watermarks = &mut self.progress.watermarks;
         watermarks.check_time(row.time, input.stored).map_err(failed)?;
-        if !is_excluded || watermarks.trusts_excluded(row.time, input.stored) {
+        if self.root.is_from_fast_clock(row.time, input.stored) {
+            watermarks.observe_fast(side, row.partition, input.stored, self.plan.grace);
+        } else if !is_excluded || watermarks.trusts_excluded(row.time, input.stored) {
             watermarks.observe(side, row.partition, row.time, self.plan.grace);
         }
         Ok(())

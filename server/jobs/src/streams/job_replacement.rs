@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::level::CHAINS_LEVEL;
-use sprawl_core::streams::Division;
+use sprawl_core::streams::{Division, Modifier, Plan, Selected};
 use sprawl_core::tasks::jobs::{JobDefinition, JobReply, JobRequest};
 use sprawl_server_service::groups::commands::REPORT_WAIT;
 use sprawl_server_service::{Caller, ServiceError};
@@ -41,8 +41,8 @@ impl Jobs {
         check_replacement(basis, &old, &new)?;
         new.revision.schema = self.schema_of_results(caller, &new).await?;
         let (before, after) = (&old.definition, &new.definition);
-        if (&before.sql, &before.plan, old.revision.schema)
-            == (&after.sql, &after.plan, new.revision.schema)
+        if (&before.sql, without_clock_tolerance(&before.plan), old.revision.schema)
+            == (&after.sql, without_clock_tolerance(&after.plan), new.revision.schema)
         {
             return Ok((old, false));
         }
@@ -99,6 +99,14 @@ impl Jobs {
             }
         }
     }
+}
+
+/// Feature level 10 gives plans a default tolerance. That alone must not rebuild a job when a
+/// script repeats its statement, because retention may have removed some of its input.
+fn without_clock_tolerance(plan: &Plan) -> Plan {
+    let mut plan = plan.clone();
+    plan.select.retain(|item| !matches!(item, Selected::Modifier(Modifier::ClockTolerance(_))));
+    plan
 }
 
 fn check_replacement(view: &View, old: &JobEntry, new: &JobEntry) -> Result<(), ServiceError> {

@@ -22,6 +22,7 @@ pub(super) fn plan_job(create: &Create, catalog: &dyn Catalog) -> Result<CreateJ
         Context { catalog, purpose, grace: settings.grace()?, order_by: &create.select.order_by };
     let Planned { mut plan, row_type, .. } = plan_branches(&create.select, context)?;
     check_key(create, &settings, &plan)?;
+    settings.add_clock_tolerance(&mut plan, catalog)?;
     if plan.is_revised() {
         check_ttl(create, &settings, &plan)?;
         plan.add(Modifier::RowType(row_type));

@@ -50,11 +50,15 @@ fn plan_query(select: &Select, catalog: &dyn Catalog) -> Result<Query> {
     let name = &select.from.name.value;
     let may_scan = !is_live && !select.from.is_history && select.union.is_empty();
     let table = catalog.job(name).filter(|job| job.is_table && may_scan);
-    let grace = options::live_grace(select.emit.as_deref().unwrap_or_default())?;
+    let settings = options::Options::of_live_query(select.emit.as_deref().unwrap_or_default())?;
+    let grace = settings.grace()?;
     let purpose =
         if is_live { Purpose::Live } else { Purpose::Query { scans_table: table.is_some() } };
     let context = Context { catalog, purpose, grace, order_by: &select.order_by };
-    let Planned { plan, order, .. } = union::plan_branches(select, context)?;
+    let Planned { mut plan, order, .. } = union::plan_branches(select, context)?;
+    if is_live {
+ settings.add_clock_tolerance(&mut plan, catalog)?;
+ }
     let table = table.map(|table| {
         let (from, to) = bounds::key_bounds(&plan, &table.plan);
         TableScan { name: name.clone(), from, to }

@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use sprawl_core::cluster::topic::PARTITIONS_MAX;
 use sprawl_core::ids::TopicName;
-use sprawl_core::streams::{Modifier, OutputFormat};
+use sprawl_core::streams::{Modifier, OutputFormat, Plan};
 use sprawl_core::tasks::jobs::{LARGE_STATE_BYTES_MAX, PARALLELISM_MAX};
 use sprawl_server_formats::size;
 
-use crate::error::{Result, SqlError, error, quoted, refuse, suggest};
+use crate::catalog::Catalog;
+use crate::error::{Result, SqlError, error, needs_extension, quoted, refuse, suggest};
 use crate::statement::{JobOptions, Start};
 use crate::syntax::{Name, Setting};
 use crate::units::parse_duration;
 
-const JOB_OPTIONS: [&str; 12] = [
+const JOB_OPTIONS: [&str; 13] = [
     "topic",
     "partitions",
     "key",
@@ -27,22 +28,23 @@ const JOB_OPTIONS: [&str; 12] = [
     "state_ttl",
     "format",
     "errors_topic",
+    "clock_tolerance",
 ];
 const STATE_BYTES_MIN: u64 = 1 << 10;
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_CLOCK_TOLERANCE_MS: i64 = 60_000;
 const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Settings whose names are known and different.
 pub(super) struct Options<'a>(&'a [Setting]);
 
-/// Reads the only option of a live query.
-pub(super) fn live_grace(settings: &[Setting]) -> Result<i64> {
-    Options::new(settings, &["grace"])?.grace()
-}
-
 impl<'a> Options<'a> {
     pub(super) fn of_job(settings: &'a [Setting]) -> Result<Self> {
         Self::new(settings, &JOB_OPTIONS)
+    }
+
+    pub(super) fn of_live_query(settings: &'a [Setting]) -> Result<Self> {
+        Self::new(settings, &["grace", "clock_tolerance"])
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&'a Setting> {
@@ -51,6 +53,18 @@ impl<'a> Options<'a> {
 
     pub(super) fn grace(&self) -> Result<i64> {
         Ok(self.read("grace", milliseconds)?.unwrap_or(0))
+    }
+
+    /// Gives a plan that has a watermark the option `clock_tolerance`.
+    pub(super) fn add_clock_tolerance(&self, plan: &mut Plan, catalog: &dyn Catalog) -> Result<()> {
+        if let Some(setting) = self.get("clock_tolerance").filter(|_| !catalog.is_extended()) {
+            return needs_extension(setting.name.at, "the option clock_tolerance");
+        }
+        let tolerance = self.read("clock_tolerance", milliseconds)?;
+        if catalog.is_extended() && plan.source.time.is_some() {
+            plan.add(Modifier::ClockTolerance(tolerance.unwrap_or(DEFAULT_CLOCK_TOLERANCE_MS)));
+        }
+        Ok(())
     }
 
     /// Reads the options that are modifiers of the plan.

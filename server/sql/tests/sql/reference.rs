@@ -13,6 +13,10 @@ impl Catalog for Current {
         true
     }
 
+    fn is_extended(&self) -> bool {
+        true
+    }
+
     fn topic(&self, name: &TopicName) -> Option<TopicEntry> {
         Fixture.topic(name)
     }
