@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::list::List;
 use super::plan::AggregateFunction;
 use super::state::bounded_key;
 use super::value::{Sum, Value, sort_key};
@@ -27,6 +28,8 @@ pub(super) enum Accumulator {
     DistinctCount(i64),
     /// The number of rows of a group that can lose them. It follows the aggregates.
     Rows(i64),
+    /// It needs feature level 10.
+    List(List),
 }
 
 /// Whether a row enters a group or leaves it.
@@ -89,6 +92,7 @@ impl Accumulator {
                 Sign::Add => sum.add(value),
                 Sign::Retract => sum.subtract(value),
             },
+            Self::List(list) => list.update(value, sign),
             Self::Distinct(seen) => drop(seen.insert(sort_key(std::slice::from_ref(value)).into())),
             Self::Sum(total) | Self::Avg(total) => total.merge(&Total::of(value)),
             Self::Min(best) => keep_best(best, value, Ordering::Less),
@@ -106,6 +110,11 @@ impl Accumulator {
             Self::ExactSum(more) | Self::ExactAvg(more) => {
                 if let Self::ExactSum(sum) | Self::ExactAvg(sum) = self {
                     sum.merge(&more);
+                }
+            }
+            Self::List(more) => {
+                if let Self::List(list) = self {
+                    list.merge(more);
                 }
             }
             Self::Count(more) => {
@@ -131,6 +140,7 @@ impl Accumulator {
             Self::Count(count) | Self::DistinctCount(count) | Self::Rows(count) => {
                 Value::Int(*count)
             }
+            Self::List(list) => list.value(),
             Self::ExactSum(sum) => sum.total(),
             Self::ExactAvg(sum) => sum.average(),
             Self::Distinct(seen) => Value::Int(seen.len() as i64),

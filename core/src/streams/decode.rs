@@ -4,9 +4,11 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
+use super::encode::Members;
 use super::extensions::{Environment, FormatError};
 use super::fields::read_fields;
 use super::plan::{Column, Plan, Source, TIME_MAX};
+use super::row_type::DataType;
 use super::value::Value;
 use crate::broker::log::{ExtendedMessage, Record};
 use crate::ids::{Offset, TopicName};
@@ -110,6 +112,8 @@ pub(super) fn read_row(
     let number = |number: u64| i64::try_from(number).map_or(Value::Null, Value::Int);
     let InputMessage { message, .. } = input;
     let initial = |column: &Column| match column {
+        Column::Typed(field) if field.data_type == DataType::Payload => payload_value(json),
+        Column::Typed(field) if field.data_type == DataType::Headers => headers_value(message),
         Column::Field(_)
         | Column::Typed(_)
         | Column::Payload
@@ -123,10 +127,11 @@ pub(super) fn read_row(
         Column::Offset => number(input.offset.0),
     };
     let mut row: Vec<Value> = source.columns.iter().map(initial).collect();
-    if !json.trim_start().starts_with('{') {
-        return Err("the payload is not a JSON object".to_owned());
+    if json.trim_start().starts_with('{') {
+        read_fields(&source.columns, json, &mut row)?;
+    } else if !source.columns.iter().any(|one| one.message_part() == Some(DataType::Payload)) {
+        return Err("the payload is not a JSON object; read it as _payload".to_owned());
     }
-    read_fields(&source.columns, json, &mut row)?;
     if let Some(index) = source.columns.iter().position(|one| matches!(one, Column::DecodedKey))
         && let Some(key) = input.decoded_key(env)
     {
@@ -134,6 +139,22 @@ pub(super) fn read_row(
         row[index] = Value::Text(text?.to_owned());
     }
     Ok(row)
+}
+
+/// A payload as the value of its JSON, or else as text.
+fn payload_value(payload: &str) -> Value {
+    let text = Value::Text(payload.to_owned());
+    text.cast(DataType::Json).unwrap_or(text)
+}
+
+/// The headers as an object of texts. Of several with one name, the last counts.
+fn headers_value(message: &ExtendedMessage) -> Value {
+    let mut members = Members::default();
+    for (name, value) in &message.headers {
+        let text = value.as_deref().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+        members.insert(name.clone(), text.map_or(Value::Null, Value::Text).to_json().into_bytes());
+    }
+    Value::Json(members.to_json())
 }
 
 /// Returns a member of a JSON object, if it is text.

@@ -8,8 +8,8 @@ use serde::Deserializer as _;
 use serde::de::{MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::limit_error::limit_error;
 use super::extensions::Environment;
+use super::limit_error::limit_error;
 use super::plan::Selected;
 use super::value::{Value, write_one_line};
 

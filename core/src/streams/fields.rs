@@ -8,9 +8,18 @@ use serde_json::value::RawValue;
 
 use super::encode::Members;
 use super::plan::Column;
+use super::row_type::DataType;
 use super::value::Value;
 
 impl Column {
+    /// The type, if the column is `_payload` or `_headers`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn message_part(&self) -> Option<DataType> {
+        let Self::Typed(field) = self else { return None };
+        Some(field.data_type).filter(|own| matches!(own, DataType::Payload | DataType::Headers))
+    }
+
     /// The name, if the column is a field of the payload.
     #[must_use]
     pub fn field_name(&self) -> Option<&str> {
@@ -35,6 +44,7 @@ pub(super) fn read_fields(columns: &[Column], json: &str, row: &mut [Value]) -> 
         *value = match (column, member.map(|(_, json)| json)) {
             (Column::Field(_), Some(json)) => Value::from_json(json)
                 .ok_or("invalid JSON: a number is out of range, or text is invalid")?,
+            (Column::Typed(_), None) if column.message_part().is_some() => continue,
             (Column::Typed(field), json) => {
                 Value::read(json.or(field.default.as_deref()).unwrap_or("null"), field.data_type)
                     .map_err(|reason| format!("column {:?}: {reason}", field.name))?

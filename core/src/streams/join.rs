@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::limit_error::limit_error;
 use super::extensions::Environment;
+use super::limit_error::limit_error;
 use super::plan::{Join, JoinKind};
 use super::state::{KEY_BYTES_MAX, Section, State, bounded_key, read_time, time_key};
 use super::value::Value;

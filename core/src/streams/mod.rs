@@ -13,6 +13,7 @@ mod fields;
 mod groups;
 mod join;
 mod limit_error;
+mod list;
 mod memory_rows;
 mod modifier;
 mod pipeline;

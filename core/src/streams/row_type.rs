@@ -56,6 +56,13 @@ pub enum DataType {
     TextArray,
     /// The text of a PostgreSQL type whose order is not known, such as an enum.
     Other,
+    /// The type of the field `_payload`, which is the whole payload unless that has such a field.
+    /// No expression has this type or the next. Both need feature level 10.
+    #[doc(hidden)]
+    Payload,
+    /// The same for `_headers`, and the headers as a JSON object.
+    #[doc(hidden)]
+    Headers,
 }
 
 /// A top-level field of a payload.
@@ -182,7 +189,7 @@ impl DataType {
 impl fmt::Display for DataType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Any => "an untyped value",
+            Self::Any | Self::Payload | Self::Headers => "an untyped value",
             Self::Bool => "BOOLEAN",
             Self::SmallInt => "SMALLINT",
             Self::Int => "INTEGER",

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::limit_error::limit_error;
 use super::extensions::Environment;
+use super::limit_error::limit_error;
 use super::value::{Value, sort_key};
 use crate::ids::IdHash;
 use crate::wire;
@@ -293,7 +293,10 @@ pub(super) fn bounded_key(values: &[Value]) -> Result<Vec<u8>, String> {
 
 pub(super) fn check_key_length(key: &[u8]) -> Result<(), String> {
     if key.len() > KEY_BYTES_MAX {
-        return Err(limit_error(format!("the key has {} bytes; the limit is {KEY_BYTES_MAX}", key.len())));
+        return Err(limit_error(format!(
+            "the key has {} bytes; the limit is {KEY_BYTES_MAX}",
+            key.len()
+        )));
     }
     Ok(())
 }

@@ -48,7 +48,13 @@ impl Watermarks {
     pub(super) fn set_partitions(&mut self, side: Side, count: u32) {
         self.inputs.retain(|input| input.side != side || input.partition < count);
         let known = self.inputs.iter().filter(|input| input.side == side).count() as u32;
-        let new = |partition| InputClock { side, partition, newest: None, is_idle: false, fast_since: None };
+        let new = |partition| InputClock {
+            side,
+            partition,
+            newest: None,
+            is_idle: false,
+            fast_since: None,
+        };
         self.inputs.extend((known..count).map(new));
     }
 
@@ -108,7 +114,13 @@ impl Watermarks {
 
     /// Notes a row from a fast clock (rule F3a). Its time says nothing about the other rows, but an
     /// input without others must not hold back the watermark for ever.
-    pub(super) fn observe_fast(&mut self, side: Side, partition: u32, stored: WallTime, grace: i64) {
+    pub(super) fn observe_fast(
+        &mut self,
+        side: Side,
+        partition: u32,
+        stored: WallTime,
+        grace: i64,
+    ) {
         let Some(index) = self.index(side, partition) else { return };
         let input = &mut self.inputs[index];
         let since = *input.fast_since.get_or_insert(stored);

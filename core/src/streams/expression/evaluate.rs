@@ -6,8 +6,9 @@ use std::cmp::Ordering;
 use super::form::{Comparison, Expr, Function, Operator};
 use super::operation::Operation;
 use super::{cast, functions, numbers, typed};
-use crate::streams::limit_error::limit_error;
 use crate::streams::extensions::Environment;
+use crate::streams::limit_error::limit_error;
+use crate::streams::list;
 use crate::streams::value::Value;
 
 /// The maximum number of bytes that one evaluation of one expression scans and produces. It bounds
@@ -92,6 +93,18 @@ impl<'a> Evaluation<'a, '_> {
                     return Ok(left.value);
                 }
                 Value::Null
+            }
+            (Operation::Any(comparison) | Operation::All(comparison), [left, array]) => {
+                let decisive = matches!(operation, Operation::Any(_));
+                self.quantify(comparison, left, array, decisive)?
+            }
+            (Operation::ListElement { .. }, [condition, value, order @ ..]) => {
+                if self.truth(condition)? == Some(true) {
+                    let value = self.value(value)?;
+                    list::element(&value, &self.arguments(order)?)?
+                } else {
+                    Value::Null
+                }
             }
             (Operation::Cast(target) | Operation::TryCast(target), [operand]) => {
                 let value = self.value(operand)?;
@@ -244,6 +257,31 @@ impl<'a> Evaluation<'a, '_> {
         Ok(result)
     }
 
+    /// Compares a value with the elements of an array, up to the first result that is `decisive`.
+    fn quantify(
+        &mut self,
+        comparison: Comparison,
+        left: &'a Expr,
+        array: &'a Expr,
+        decisive: bool,
+    ) -> Result<Value, String> {
+        let left = self.operand(left, Operator::Compare(comparison), true)?;
+        let all = self.value(array)?;
+        if *all == Value::Null {
+            return Ok(Value::Null);
+        }
+        self.charge(text_bytes(&all))?;
+        let mut result = Value::Bool(!decisive);
+        for element in all.elements()? {
+            if *left.value == Value::Null || element == Value::Null {
+                result = Value::Null;
+            } else if holds(comparison, self.compare(&left, array, &element)?) == decisive {
+                return Ok(Value::Bool(decisive));
+            }
+        }
+        Ok(result)
+    }
+
     fn is_between(
         &mut self,
         value: &Operand<'_>,
@@ -315,7 +353,10 @@ impl<'a> Evaluation<'a, '_> {
         self.env.spend(work as u64);
         self.work = self.work.saturating_add(work);
         if self.work > WORK_MAX {
-            return Err(limit_error(format!("the expression processes more than {} MiB", WORK_MAX >> 20)));
+            return Err(limit_error(format!(
+                "the expression processes more than {} MiB",
+                WORK_MAX >> 20
+            )));
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::form::{Function, Operator};
+use super::form::{Comparison, Function, Operator};
 use crate::streams::row_type::DataType;
 
 /// An operation with PostgreSQL's rules for types, rounding and errors.
@@ -29,6 +29,29 @@ pub enum Operation {
     Element,
     /// A number without the zeros at the end of its fraction, for the output.
     Shortest,
+    /// `a || b` on JSON. This and the following operations need feature level 10.
+    Merge,
+    /// `a @> b`.
+    Contains,
+    /// A comparison with `ANY(array)`.
+    Any(Comparison),
+    /// A comparison with `ALL(array)`.
+    All(Comparison),
+    /// `MD5(text)`.
+    Md5,
+    /// `DATE_BIN(stride, time, origin)`.
+    DateBin,
+    /// `ARRAY_TO_STRING(array, separator)`.
+    ArrayToString,
+    /// The variance, from a count, a sum, a sum of squares, and 1 for a sample or else 0.
+    Variance,
+    /// An element of `ARRAY_AGG`, from a condition and a value. Each sort key adds its value,
+    /// whether it descends, and whether NULL comes first. `COUNT` of this argument stands for
+    /// `ARRAY_AGG`, because the aggregate functions are a closed set.
+    ListElement {
+        /// Whether equal elements count once.
+        is_distinct: bool,
+    },
 }
 
 /// A function of a text, a regular expression, and optional flags.
@@ -69,6 +92,15 @@ impl Operation {
             Self::ToArray(_) => "ARRAY",
             Self::Element => "[]",
             Self::Shortest => "TRIM_SCALE",
+            Self::Merge => "||",
+            Self::Contains => "@>",
+            Self::Any(_) => "ANY",
+            Self::All(_) => "ALL",
+            Self::Md5 => "MD5",
+            Self::DateBin => "DATE_BIN",
+            Self::ArrayToString => "ARRAY_TO_STRING",
+            Self::Variance => "VARIANCE",
+            Self::ListElement { .. } => "ARRAY_AGG",
         }
     }
 }

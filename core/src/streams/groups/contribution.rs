@@ -3,9 +3,10 @@
 use bytes::Bytes;
 
 use super::{Form, Layout};
-use crate::streams::limit_error::limit_error;
 use crate::streams::accumulator::check_argument;
 use crate::streams::extensions::Environment;
+use crate::streams::limit_error::limit_error;
+use crate::streams::list::List;
 use crate::streams::plan::{AggregateFunction, Aggregation};
 use crate::streams::state::bounded_key;
 use crate::streams::value::Value;
@@ -60,7 +61,9 @@ impl Contribution {
             if form.is_retractable && form.has_value_rows(aggregate.function) {
                 bounded_key(std::slice::from_ref(&argument))?;
             }
-            if aggregate.function == AggregateFunction::Count && argument != Value::Null {
+            let is_count =
+                aggregate.function == AggregateFunction::Count && List::of(aggregate).is_none();
+            if is_count && argument != Value::Null {
                 argument = Value::Bool(true);
             }
             group_bytes += argument.bytes();

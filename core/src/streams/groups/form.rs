@@ -3,6 +3,7 @@
 
 use super::hopping::Hop;
 use crate::streams::accumulator::Accumulator;
+use crate::streams::list::List;
 use crate::streams::pipeline::Mode;
 use crate::streams::plan::{AggregateFunction, Plan, Window};
 
@@ -38,8 +39,10 @@ impl Form {
         let is_retractable = plan.follows_changes() && mode != Mode::Batch;
         // Merging distinct values could take longer than one step may.
         let has_values = is_retractable
-            || (plan.aggregation.iter().flat_map(|one| &one.aggregates))
-                .any(|aggregate| aggregate.function == AggregateFunction::CountDistinct);
+            || (plan.aggregation.iter().flat_map(|one| &one.aggregates)).any(|aggregate| {
+                aggregate.function == AggregateFunction::CountDistinct
+                    || List::of(aggregate).is_some()
+            });
         let layout = match plan.window() {
             None => Layout::Unbounded,
             Some(Window::Session { gap }) => Layout::Sessions { gap },

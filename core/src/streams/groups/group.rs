@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Contribution, Form, values};
 use crate::streams::accumulator::{Accumulator, Sign};
+use crate::streams::list::List;
 use crate::streams::plan::Aggregation;
 use crate::streams::state::State;
 use crate::streams::value::Value;
@@ -50,7 +51,9 @@ impl Group {
         keys: &[Value],
         window: (i64, i64),
     ) -> Self {
-        let aggregates = aggregation.aggregates.iter().map(|one| form.accumulator(one.function));
+        let aggregates = aggregation.aggregates.iter().map(|one| {
+            List::of(one).map_or_else(|| form.accumulator(one.function), Accumulator::List)
+        });
         let rows = form.is_retractable.then_some(Accumulator::Rows(0));
         Self { keys: keys.to_vec(), window, accumulators: aggregates.chain(rows).collect() }
     }

@@ -23,7 +23,7 @@ impl Pipeline {
     /// Whether input that has been read has results that are still to come.
     pub(crate) fn has_backlog(&self, rows: &dyn StoredRows) -> bool {
         let queues = [Section::Deferred, Section::PairRefresh, Section::Refresh];
- queues.into_iter().any(|queue| self.changes.first(queue, rows).is_some())
+        queues.into_iter().any(|queue| self.changes.first(queue, rows).is_some())
             || self.watermark().is_some_and(|watermark| {
                 self.next_closing(rows).is_some_and(|due| due <= watermark)
             })

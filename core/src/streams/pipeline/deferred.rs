@@ -71,8 +71,12 @@ impl Step<'_> {
 
     fn defer(&mut self, side: Side, row: DeferredRow) {
         rare_branch("job-join-deferred", None);
-        let deferred =
-            Deferred { row, from: Vec::new(), watermark: self.watermark, timestamp: self.timestamp };
+        let deferred = Deferred {
+            row,
+            from: Vec::new(),
+            watermark: self.watermark,
+            timestamp: self.timestamp,
+        };
         self.state.write(Section::Deferred.key(&[&[side as u8]]), &deferred);
     }
 

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use super::distinct::Candidate;
 use super::twins::twin_of;
 use super::{Mode, Step};
-use crate::streams::limit_error::limit_error;
 use crate::streams::decode::InputMessage;
 use crate::streams::encode::write_row;
 use crate::streams::expression::{Expr, Operator};
 use crate::streams::groups::Contribution;
 use crate::streams::join::{Side, SourceRow};
+use crate::streams::limit_error::limit_error;
 use crate::streams::plan::Column;
 use crate::streams::results::ResultRow;
 use crate::streams::state::{bounded_key, short_key};
@@ -193,7 +193,9 @@ impl Step<'_> {
         let versions = 1 + usize::from(plan.follows_changes());
         let rows = (keys * per_key + evaluated.len() * per_effect) * form.groups_per_row();
         if rows * versions > STATE_ROWS_MAX {
-            return Err(limit_error(format!("the row would change more than {STATE_ROWS_MAX} rows of state")));
+            return Err(limit_error(format!(
+                "the row would change more than {STATE_ROWS_MAX} rows of state"
+            )));
         }
         Ok(())
     }

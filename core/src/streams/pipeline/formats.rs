@@ -1,8 +1,8 @@
 //! The conversion of a job's results to the schema of its output topic.
 
 use super::Pipeline;
-use crate::streams::limit_error::limit_error;
 use crate::streams::extensions::Environment;
+use crate::streams::limit_error::limit_error;
 use crate::streams::results::{Reason, Rejected, ResultRow};
 
 impl Pipeline {

@@ -7,9 +7,9 @@ use super::rows::{Decoded, Rejection, failed};
 use super::{Mode, Step};
 use crate::level::CHANGE_DATA_LEVEL;
 use crate::small_limits::Limit;
-use crate::streams::limit_error::limit_error;
 use crate::streams::decode::InputMessage;
 use crate::streams::join::{self, Side, SourceRow};
+use crate::streams::limit_error::limit_error;
 use crate::streams::plan::{Join, JoinKind};
 use crate::streams::results::RESULT_BYTES_MAX;
 use crate::streams::state::successor;
@@ -129,7 +129,9 @@ impl Step<'_> {
         let key =
             join::key_of(join, side, &row.values, self.is_revised, self.env).map_err(failed)?;
         if row.values.iter().map(Value::bytes).sum::<usize>() > RESULT_BYTES_MAX {
-            return Err(failed(limit_error(format!("a joined row may have {RESULT_BYTES_MAX} bytes"))));
+            return Err(failed(limit_error(format!(
+                "a joined row may have {RESULT_BYTES_MAX} bytes"
+            ))));
         }
         Ok(key)
     }

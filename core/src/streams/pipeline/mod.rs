@@ -183,7 +183,11 @@ impl Pipeline {
     pub(crate) fn close_one(&mut self, rows: &dyn StoredRows, env: &Environment<'_>) -> bool {
         let mut step = self.step(rows, env);
         // Pairs come before other refreshes, which pass over a row for as long as it is wide.
-        step.resume_one() || step.refresh_one_pair() || step.refresh_one() || step.expire_one() || step.close_one()
+        step.resume_one()
+            || step.refresh_one_pair()
+            || step.refresh_one()
+            || step.expire_one()
+            || step.close_one()
     }
 
     /// Handles one match of a row that has too many for one call. Returns whether there was one.

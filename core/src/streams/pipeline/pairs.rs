@@ -124,7 +124,8 @@ impl Step<'_> {
         if let Some((join_key, row)) = &left.current {
             let key = Section::Right.key(&[join_key, right_key]);
             if let Some(right) = self.state.read::<SourceRow>(&key) {
-                outcome = self.add_match(join, (Side::Left, row), (key.into(), right), &mut matches);
+                outcome =
+                    self.add_match(join, (Side::Left, row), (key.into(), right), &mut matches);
             }
         }
         let key = Section::Pair.key(&[left.identity, right_key]);
@@ -140,7 +141,10 @@ impl Step<'_> {
             self.state.take(&key);
         }
         if let Err(error) = outcome.map_err(failed).and(replaced) {
-            self.reject_values(error, left.current.as_ref().map_or(&[][..], |(_, row)| &row.values));
+            self.reject_values(
+                error,
+                left.current.as_ref().map_or(&[][..], |(_, row)| &row.values),
+            );
         }
     }
 

@@ -54,6 +54,7 @@ impl Value {
         let is_text = matches!(value, Self::Text(_));
         let converted = match (data_type, &value) {
             (DataType::Any | DataType::Json | DataType::Other, _)
+            | (DataType::Payload | DataType::Headers, _)
             | (DataType::NumberArray | DataType::TextArray, _)
             | (DataType::Text | DataType::Char, Self::Text(_)) => return Ok(value),
             // The column may have been widened since the job was created.
@@ -247,6 +248,7 @@ fn parse(text: &str, target: DataType) -> Option<Value> {
         T::Uuid => parse_uuid(text).map(Value::Text),
         T::Json => Value::from_exact_json(serde_json::from_str::<&RawValue>(text).ok()?.get()),
         T::Any | T::Text | T::Char | T::Other | T::NumberArray | T::TextArray => None,
+        T::Payload | T::Headers => None,
     }
 }
 

@@ -112,6 +112,11 @@ impl Value {
         if let Some(text) = self.json_string() {
             return text;
         }
+        self.to_json()
+    }
+
+    /// Returns the value as JSON.
+    pub(crate) fn to_json(&self) -> String {
         let mut json = Vec::new();
         self.write_json(&mut json);
         String::from_utf8(json).expect("JSON is UTF-8")

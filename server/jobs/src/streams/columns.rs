@@ -28,7 +28,7 @@ pub(crate) fn topic_columns(service: &Service, view: &View, topic: &TopicName) -
 pub(super) fn missing_column(view: &View, plan: &Plan) -> Option<String> {
     plan.sources().find_map(|source| {
         let table = SourceTable::find(view, &source.topic).filter(|one| !one.columns.is_empty())?;
-        source.columns.iter().find_map(|column| {
+        source.columns.iter().filter(|column| column.message_part().is_none()).find_map(|column| {
             let Column::Typed(Field { name, aliases, .. }) = column else { return None };
             let mut names = table.columns.iter().map(|one| &one.name);
             (!names.any(|known| known == name || aliases.contains(known))).then(|| {

@@ -7,7 +7,9 @@ use futures_util::{StreamExt as _, future, stream};
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
-use sprawl_core::tasks::jobs::{INCOMPLETE_CAUSE, InputProgress, JOB_PREFIX, JobProgress, JobReply, JobRequest};
+use sprawl_core::tasks::jobs::{
+    INCOMPLETE_CAUSE, InputProgress, JOB_PREFIX, JobProgress, JobReply, JobRequest,
+};
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::cluster::node::StatsByPartition;
 use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply};

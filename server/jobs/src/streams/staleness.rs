@@ -118,7 +118,12 @@ impl Jobs {
     }
 
     /// Returns whether one of these tasks has left out rows because of a limit.
-    pub(super) async fn lacks_rows(&self, job: &JobEntry, tasks: &[u32], deadline: Instant) -> bool {
+    pub(super) async fn lacks_rows(
+        &self,
+        job: &JobEntry,
+        tasks: &[u32],
+        deadline: Instant,
+    ) -> bool {
         let nothing = JobRequest::Scan { from: Vec::new(), before: Vec::new(), count_max: 0 };
         let calls = tasks.iter().map(|task| self.call_job_task(job, *task, &nothing, deadline));
         let replies = future::join_all(calls.collect::<Vec<_>>()).await;

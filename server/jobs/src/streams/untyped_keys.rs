@@ -68,5 +68,5 @@ fn input_type(plan: &Plan, key: &Expr) -> Option<DataType> {
     }
     let column = plan.sources().flat_map(|source| &source.columns).nth(index)?;
     let Column::Typed(field) = column else { return None };
-    Some(field.data_type)
+    column.message_part().is_none().then_some(field.data_type)
 }

@@ -263,10 +263,14 @@ fn signature(inputs: &[ValType], outputs: &[ValType]) -> String {
 
 fn describe(error: &wasmi::Error) -> String {
     match error.as_trap_code() {
-        Some(TrapCode::OutOfFuel) => limit_error(format!("it used more than {FUEL_MAX} units of fuel")),
+        Some(TrapCode::OutOfFuel) => {
+            limit_error(format!("it used more than {FUEL_MAX} units of fuel"))
+        }
         Some(TrapCode::GrowthOperationLimited) => {
             let mebibytes = MEMORY_BYTES_MAX >> 20;
-            limit_error(format!("it grew its memory beyond {mebibytes} MiB, or a table beyond its limit"))
+            limit_error(format!(
+                "it grew its memory beyond {mebibytes} MiB, or a table beyond its limit"
+            ))
         }
         Some(TrapCode::StackOverflow) => {
             format!("its stack exceeded {CALL_DEPTH_MAX} calls or {STACK_BYTES_MAX} bytes")

@@ -2,8 +2,10 @@
 
 use std::ops::RangeInclusive;
 
-use sprawl_core::streams::expression::{Function, Operator, RegexFunction};
+use sprawl_core::streams::expression::{Function, Operation, Operator, RegexFunction};
 use sprawl_core::streams::plan::AggregateFunction;
+
+use super::aggregates::Derived;
 
 /// The maximum number of arguments of a function.
 const ARGUMENTS_MAX: usize = 256;
@@ -21,6 +23,9 @@ pub(super) enum Builtin {
     ToChar,
     ToTimestamp,
     Date,
+    /// This kind and the next need feature level 10.
+    Operation(Operation),
+    Derived(Derived),
 }
 
 /// Each function, with the numbers of arguments that it takes. Its own name comes from the core.
@@ -80,24 +85,42 @@ const OTHERS: [(&str, Builtin, RangeInclusive<usize>); 10] = [
     ("MAX", Builtin::Aggregate(AggregateFunction::Max), 1..=1),
 ];
 /// The functions of typed plans. A custom function may have one of the new names, and then wins.
-const TYPED: [(&str, Builtin, RangeInclusive<usize>); 17] = [
+const TYPED: [(&str, Builtin, RangeInclusive<usize>); 35] = [
+    ("ARRAY_AGG", Builtin::Derived(Derived::Array), 1..=1),
+    ("ARRAY_TO_STRING", Builtin::Operation(Operation::ArrayToString), 2..=2),
+    ("BOOL_AND", Builtin::Derived(Derived::BoolAnd), 1..=1),
+    ("BOOL_OR", Builtin::Derived(Derived::BoolOr), 1..=1),
     ("BTRIM", Builtin::Function(Function::Trim), 1..=2),
     ("CARDINALITY", Builtin::Function(Function::JsonArrayLength), 1..=1),
     ("DATE", Builtin::Date, 1..=1),
+    ("DATE_BIN", Builtin::Operation(Operation::DateBin), 3..=3),
     ("DATE_TRUNC", Builtin::DateTrunc, 2..=3),
+    ("EVERY", Builtin::Derived(Derived::BoolAnd), 1..=1),
+    ("JSONB_AGG", Builtin::Derived(Derived::Json), 1..=1),
     ("JSONB_ARRAY_LENGTH", Builtin::Function(Function::JsonArrayLength), 1..=1),
+    ("JSONB_BUILD_ARRAY", Builtin::Function(Function::JsonArray), 0..=ARGUMENTS_MAX),
+    ("JSONB_BUILD_OBJECT", Builtin::Function(Function::JsonObject), 0..=ARGUMENTS_MAX),
+    ("JSON_AGG", Builtin::Derived(Derived::Json), 1..=1),
     ("JSON_BUILD_ARRAY", Builtin::Function(Function::JsonArray), 0..=ARGUMENTS_MAX),
     ("JSON_BUILD_OBJECT", Builtin::Function(Function::JsonObject), 0..=ARGUMENTS_MAX),
     ("LOG", Builtin::Function(Function::Log10), 1..=1),
+    ("MD5", Builtin::Operation(Operation::Md5), 1..=1),
     ("REGEXP_LIKE", Builtin::Regex(RegexFunction::Like), 2..=3),
     ("REGEXP_MATCH", Builtin::Regex(RegexFunction::Match), 2..=3),
     ("REGEXP_REPLACE", Builtin::Regex(RegexFunction::Replace), 3..=4),
     ("REGEXP_SPLIT_TO_ARRAY", Builtin::Regex(RegexFunction::Split), 2..=3),
     ("REGEXP_SUBSTR", Builtin::Regex(RegexFunction::Substr), 2..=2),
+    ("STDDEV", Builtin::Derived(Derived::Deviation { is_sample: true }), 1..=1),
+    ("STDDEV_POP", Builtin::Derived(Derived::Deviation { is_sample: false }), 1..=1),
+    ("STDDEV_SAMP", Builtin::Derived(Derived::Deviation { is_sample: true }), 1..=1),
+    ("STRING_AGG", Builtin::Derived(Derived::Text), 2..=2),
     ("TIMEZONE", Builtin::Timezone, 2..=2),
     ("TO_CHAR", Builtin::ToChar, 2..=2),
     ("TO_TIMESTAMP", Builtin::ToTimestamp, 1..=1),
     ("TRUNC", Builtin::Function(Function::Trunc), 1..=2),
+    ("VARIANCE", Builtin::Derived(Derived::Variance { is_sample: true }), 1..=1),
+    ("VAR_POP", Builtin::Derived(Derived::Variance { is_sample: false }), 1..=1),
+    ("VAR_SAMP", Builtin::Derived(Derived::Variance { is_sample: true }), 1..=1),
 ];
 const SYNONYMS: [(&str, &str); 7] = [
     ("CEILING", "CEIL"),
@@ -164,8 +187,13 @@ pub(super) fn alternative(name: &str) -> Option<&'static str> {
         "STRFTIME" | "TO_CHAR" | "DATE_FORMAT" => "write FORMAT_TIMESTAMP(time, '%Y-%m-%d')",
         "JSON_EXTRACT" | "JSON_VALUE" => "write a.b[0]",
         "LOG" => "use LN, LOG10 or LOG2",
-        _ if find_typed(name).is_some() => "it needs feature level 9",
-        _ => return None,
+        "GROUP_CONCAT" | "LISTAGG" => "use STRING_AGG",
+        "COLLECT_LIST" | "COLLECT_SET" => "use ARRAY_AGG",
+        "TIME_BUCKET" => "use DATE_BIN, or TUMBLE in GROUP BY",
+        _ => match find_typed(name)?.0 {
+            Builtin::Operation(_) | Builtin::Derived(_) => "it needs feature level 10",
+            _ => "it needs feature level 9",
+        },
     })
 }
 

@@ -13,6 +13,7 @@ use super::coercion::{cast, scalar};
 use super::{Binder, Clause, Slot};
 use crate::error::{FLINK_HINT, Result, SqlError, error, quoted, refuse, suggest};
 
+const UNSUPPORTED_CLAUSE: &str = "the call has a clause that is not supported";
 const CALL_HINT: &str = "write the function's name, then its arguments in parentheses";
 
 impl Binder<'_> {
@@ -34,6 +35,10 @@ impl Binder<'_> {
         let bind_arguments = |binder: &mut Self| binder.arguments(call, &upper, &arity);
         Ok(match builtin {
             Builtin::Aggregate(function) => self.aggregate(call, function, &upper)?,
+            Builtin::Derived(derived) => self.derived_aggregate(call, derived, &upper, &arity)?,
+            Builtin::Operation(operation) => {
+                bind_arguments(self).and_then(|all| self.extended_call(operation, all))?
+            }
             Builtin::Operator(operator) => Expr::Operator(operator, bind_arguments(self)?),
             Builtin::Function(function) => {
                 let arguments = bind_arguments(self)?;
@@ -127,11 +132,7 @@ impl Binder<'_> {
         mut function: AggregateFunction,
         name: &str,
     ) -> Result<Expr> {
-        if !matches!(self.clause, Clause::Select | Clause::Having | Clause::OrderBy) {
-            let message = format!("the aggregate function {name} is not allowed here");
-            let hint = "use aggregates in SELECT, HAVING and ORDER BY, and do not nest them";
-            return refuse(self.at, message, hint);
-        }
+        self.check_aggregate_is_allowed(name)?;
         let list = argument_list(call, self.at)?;
         let is_distinct = list.duplicate_treatment == Some(DuplicateTreatment::Distinct);
         let is_count = function == AggregateFunction::Count;
@@ -178,6 +179,17 @@ pub(crate) fn plain_arguments(call: &ast::Function, at: Location) -> Result<Vec<
 }
 
 fn argument_list(call: &ast::Function, at: Location) -> Result<&ast::FunctionArgumentList> {
+    let (list, []) = ordered_arguments(call, at)? else {
+        return refuse(at, UNSUPPORTED_CLAUSE, CALL_HINT);
+    };
+    Ok(list)
+}
+
+/// The arguments of a call, and the ORDER BY among them.
+pub(super) fn ordered_arguments(
+    call: &ast::Function,
+    at: Location,
+) -> Result<(&ast::FunctionArgumentList, &[ast::OrderByExpr])> {
     match call {
         ast::Function {
             name: _,
@@ -188,12 +200,16 @@ fn argument_list(call: &ast::Function, at: Location) -> Result<&ast::FunctionArg
             within_group,
             null_treatment: None,
             over: None,
-        } if within_group.is_empty() && list.clauses.is_empty() => Ok(list),
-        _ => refuse(at, "the call has a clause that is not supported", CALL_HINT),
+        } if within_group.is_empty() => match &list.clauses[..] {
+            [] => Ok((list, &[][..])),
+            [ast::FunctionArgumentClause::OrderBy(order)] => Ok((list, order.as_slice())),
+            _ => refuse(at, UNSUPPORTED_CLAUSE, CALL_HINT),
+        },
+        _ => refuse(at, UNSUPPORTED_CLAUSE, CALL_HINT),
     }
 }
 
-fn plain(argument: &FunctionArg, at: Location) -> Result<&ast::Expr> {
+pub(super) fn plain(argument: &FunctionArg, at: Location) -> Result<&ast::Expr> {
     match argument {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Ok(expr),
         FunctionArg::Unnamed(_) => {
@@ -203,7 +219,12 @@ fn plain(argument: &FunctionArg, at: Location) -> Result<&ast::Expr> {
     }
 }
 
-fn wrong_arity(name: &str, arity: &RangeInclusive<usize>, found: usize, at: Location) -> SqlError {
+pub(super) fn wrong_arity(
+    name: &str,
+    arity: &RangeInclusive<usize>,
+    found: usize,
+    at: Location,
+) -> SqlError {
     let expected = match (*arity.start(), *arity.end()) {
         (1, 1) => "1 argument".to_owned(),
         (least, most) if least == most => format!("{least} arguments"),

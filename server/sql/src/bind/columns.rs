@@ -49,11 +49,12 @@ impl Binder<'_> {
 
     pub(super) fn named_field(&mut self, source: usize, name: &Ident) -> Result<Expr> {
         let row = &self.sources[source];
-        let column = match self.known_field(source, name) {
-            Some(field) => Column::Typed(field.clone()),
-            None if !self.is_typed => Column::Field(name.value.clone()),
-            None if row.is_open => Column::Typed(spelled(name, DataType::Any)),
-            None => {
+        let column = match (self.known_field(source, name), self.message_part(source, name)) {
+            (Some(field), _) => Column::Typed(field.clone()),
+            (None, Some(part)) => Column::Typed(spelled(name, part)),
+            (None, None) if !self.is_typed => Column::Field(name.value.clone()),
+            (None, None) if row.is_open => Column::Typed(spelled(name, DataType::Any)),
+            (None, None) => {
                 let (column, source) = (quoted(&name.value), quoted(self.qualifiers[source]));
                 let known = row.fields.iter().map(|field| field.name.as_str());
                 let hint = "if messages have it, declare it: FROM topic (name TEXT)";
@@ -62,6 +63,19 @@ impl Binder<'_> {
             }
         };
         Ok(self.refer(Slot::Input(source, column)))
+    }
+
+    /// The type of `_payload` or `_headers`, if the name is one of them and the rows are messages.
+    fn message_part(&self, source: usize, name: &Ident) -> Option<DataType> {
+        let is_table_row = source == 0 && self.scans_table;
+        if is_table_row || name.quote_style.is_some() || !self.catalog.is_extended() {
+            return None;
+        }
+        match name.value.to_ascii_lowercase().as_str() {
+            "_payload" => Some(DataType::Payload),
+            "_headers" => Some(DataType::Headers),
+            _ => None,
+        }
     }
 
     pub(super) fn known_field(&self, source: usize, name: &Ident) -> Option<&Field> {

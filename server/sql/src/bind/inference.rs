@@ -6,6 +6,7 @@ use sprawl_core::streams::expression::{
 use sprawl_core::streams::plan::{AggregateFunction, Column};
 use sprawl_core::streams::{DataType as T, Expr, Value};
 
+use super::aggregates::is_list;
 use super::{Binder, Slot};
 
 const DECIMAL: T = T::Decimal(None);
@@ -29,6 +30,14 @@ impl Binder<'_> {
                 Operation::Cast(to) | Operation::TryCast(to) | Operation::ToArray(to),
                 _,
             ) => *to,
+            Expr::Typed(Operation::Merge, _) => T::Json,
+            Expr::Typed(Operation::Contains | Operation::Any(_) | Operation::All(_), _) => T::Bool,
+            Expr::Typed(Operation::Md5 | Operation::ArrayToString, _) => T::Text,
+            Expr::Typed(Operation::Variance, _) => DECIMAL,
+            Expr::Typed(Operation::DateBin, all) if self.type_of(&all[1]) == T::Timestamp => {
+                T::Timestamp
+            }
+            Expr::Typed(Operation::DateBin, _) => T::TimestampTz,
             Expr::Typed(operation, all) => match (operation, self.type_of(&all[0])) {
                 (Operation::Negate | Operation::Shortest, own) if !own.is_time() => own,
                 (Operation::AtTimeZone, T::Timestamp) => T::TimestampTz,
@@ -50,6 +59,8 @@ impl Binder<'_> {
     fn of_slot(&self, slot: &Slot) -> T {
         use AggregateFunction::{Count, CountDistinct, Max, Min, Sum};
         match slot {
+            Slot::Input(_, column) if column.message_part().is_some() => T::Any,
+            Slot::Aggregate(call) if is_list(call) => T::Json,
             Slot::Input(_, Column::Typed(field)) => field.data_type,
             Slot::Input(_, Column::Key | Column::DecodedKey) => T::Text,
             Slot::Input(_, Column::Partition | Column::Offset | Column::Ordinal) => T::BigInt,

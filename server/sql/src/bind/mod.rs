@@ -4,6 +4,8 @@
 //! holds the index of a [`Slot`]. Each operation is first bound in its untyped form, which is final
 //! below feature level 9, and then typed by `coercion`.
 
+mod aggregates;
+mod arrays;
 mod builtins;
 mod call;
 mod coercion;
@@ -21,13 +23,14 @@ use sprawl_core::streams::{Expr, RowType};
 use sqlparser::ast;
 use sqlparser::tokenizer::Location;
 
+pub(crate) use self::aggregates::is_list;
 pub use self::builtins::is_builtin_function;
 pub(crate) use self::call::{function_name, plain_arguments};
 pub(crate) use self::literal::constant;
 pub(crate) use self::names::{metadata_column, window_bound};
 pub(crate) use self::times::without_time_cast;
 use crate::catalog::Catalog;
-use crate::error::{Result, START};
+use crate::error::{Result, START, needs_extension};
 use crate::syntax::Expression;
 
 /// A value that expressions refer to.
@@ -124,6 +127,11 @@ impl<'a> Binder<'a> {
 
     pub(crate) fn is_typed(&self) -> bool {
         self.is_typed
+    }
+
+    /// Refuses a form that needs feature level 10, below that level.
+    fn check_extended(&self, form: &str) -> Result<()> {
+        if self.catalog.is_extended() { Ok(()) } else { needs_extension(self.at, form) }
     }
 
     /// Returns a reference to a slot, which is added if it is new.

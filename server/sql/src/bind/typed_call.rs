@@ -48,6 +48,17 @@ impl Binder<'_> {
                 let is_negated = matches!(op, PGRegexNotMatch | PGRegexNotIMatch);
                 if is_negated { Expr::Operator(Operator::Not, vec![test]) } else { test }
             }
+            Ast::Array(array) => self.array(&array.elem)?,
+            Ast::AnyOp { left, compare_op, right, .. } => {
+                self.quantified(Operation::Any, (&**left, compare_op, &**right))?
+            }
+            Ast::AllOp { left, compare_op, right } => {
+                self.quantified(Operation::All, (&**left, compare_op, &**right))?
+            }
+            Ast::BinaryOp { left: whole, op: BinaryOperator::AtArrow, right: part }
+            | Ast::BinaryOp { left: part, op: BinaryOperator::ArrowAt, right: whole } => {
+                self.containment(whole, part)?
+            }
             _ => return Ok(None),
         }))
     }
@@ -97,8 +108,9 @@ impl Binder<'_> {
                 return refuse(self.at, "arrays cannot be concatenated", CAST_HINT);
             }
             F::Append if self.merges_json(&all[0], &all[1]) => {
-                let hint = "build the result with JSON_OBJECT, or cast to TEXT to join the texts";
-                return refuse(self.at, "JSON values cannot be merged", hint);
+                self.check_extended("|| on JSON")?;
+                self.read_json_constants(&mut all.iter_mut().collect::<Vec<_>>());
+                return Ok(Expr::Typed(Operation::Merge, all));
             }
             F::Length | F::OctetLength | F::Substring if self.type_of(&all[0]) == T::Other => {
                 return refuse(self.at, format!("{} needs text", function.name()), CAST_HINT);
@@ -116,6 +128,30 @@ impl Binder<'_> {
         }
         let own = (function == F::Abs).then(|| self.type_of(&all[0]));
         Ok(narrowed(Expr::Typed(operation, all), own))
+    }
+
+    /// Binds a call of a scalar function that needs feature level 10.
+    pub(super) fn extended_call(&self, operation: Operation, all: Vec<Expr>) -> Result<Expr> {
+        self.check_extended(operation.name())?;
+        let mut all: Vec<_> = all.into_iter().map(|one| self.operand(one)).collect();
+        match operation {
+            Operation::ArrayToString => all[0] = self.container(all[0].clone(), T::TextArray)?,
+            Operation::DateBin => {
+                all[0] = self.typed_cast(all[0].clone(), T::Interval)?;
+                rewrite(&mut all[1], scalar);
+                if let [Expr::Literal(_), _, Expr::Literal(_)] = &all[..] {
+                    let sample = vec![all[0].clone(), all[2].clone(), all[2].clone()];
+                    let trial = Expr::Typed(operation, sample);
+                    evaluate(&trial).map_err(|reason| error(self.at, reason, FUNCTIONS_HINT))?;
+                }
+            }
+            // PostgreSQL would hash the bytes of a `bytea`, and not its text.
+            Operation::Md5 if !matches!(self.type_of(&all[0]), T::Text | T::Any) => {
+                return refuse(self.at, "MD5 needs text", CAST_HINT);
+            }
+            _ => {}
+        }
+        Ok(Expr::Typed(operation, all))
     }
 
     /// Converts an SQL array to a JSON array, and leaves any other value as it is.
@@ -149,6 +185,13 @@ impl Binder<'_> {
 
     fn typed_member(&self, function: Function, mut all: Vec<Expr>) -> Result<Expr> {
         match self.type_of(&all[0]) {
+            T::Json if matches!(all[0], Expr::Typed(Operation::ToArray(_), _)) => {
+                let element = Expr::Typed(Operation::Element, all.drain(..2).collect());
+                if all.is_empty() {
+                    return Ok(element);
+                }
+                all.insert(0, element);
+            }
             T::Any | T::Json => {}
             own if is_array(own) && all.len() == 2 => {
                 rewrite(&mut all[0], |array| self.to_array(array));
@@ -193,6 +236,6 @@ impl Binder<'_> {
     }
 }
 
-fn is_array(own: T) -> bool {
+pub(super) fn is_array(own: T) -> bool {
     matches!(own, T::NumberArray | T::TextArray)
 }

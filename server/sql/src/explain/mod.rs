@@ -229,8 +229,12 @@ fn describe(window: Window) -> String {
     }
 }
 
-fn call(Aggregate { function, argument }: &Aggregate, names: &[String]) -> String {
+fn call(aggregate: &Aggregate, names: &[String]) -> String {
+    let Aggregate { function, argument } = aggregate;
     let opening = match function {
+        AggregateFunction::Count if crate::bind::is_list(aggregate) => {
+            return render(argument, names);
+        }
         AggregateFunction::Count if *argument == Expr::Literal(Value::Int(1)) => {
             return "COUNT(*)".to_owned();
         }

@@ -60,10 +60,33 @@ fn typed_operation(typed: Operation, operands: &[Expr], names: &[String]) -> Str
         Operation::TryCast(target) => format!("TRY_CAST({} AS {target})", first()),
         Operation::Negate => format!("-{}", first()),
         Operation::AtTimeZone => infix(" AT TIME ZONE ", operands, names),
+        Operation::Merge | Operation::Contains => {
+            infix(&format!(" {} ", typed.name()), operands, names)
+        }
+        Operation::Any(comparison) | Operation::All(comparison) => {
+            let array = render(&operands[1], names);
+            format!("{} {} {}({array})", first(), comparison.symbol(), typed.name())
+        }
+        Operation::ListElement { is_distinct } => list(is_distinct, operands, names),
         Operation::ToArray(_) | Operation::Shortest => first(),
         Operation::Element => format!("{}[{}]", first(), render(&operands[1], names)),
         other => format!("{}({})", other.name(), render_list(operands, names)),
     }
+}
+
+fn list(is_distinct: bool, operands: &[Expr], names: &[String]) -> String {
+    let is_true = |flag: &Expr| *flag == Expr::Literal(Value::Bool(true));
+    let distinct = if is_distinct { "DISTINCT " } else { "" };
+    let mut call = format!("ARRAY_AGG({distinct}{}", render(&operands[1], names));
+    for (index, [key, descends, _]) in operands[2..].as_chunks::<3>().0.iter().enumerate() {
+        call += if index == 0 { " ORDER BY " } else { ", " };
+        call += &render(key, names);
+        call += if is_true(descends) { " DESC" } else { "" };
+    }
+    if is_true(&operands[0]) {
+        return call + ")";
+    }
+    format!("{call}) FILTER (WHERE {})", render(&operands[0], names))
 }
 
 fn operation(operator: Operator, operands: &[Expr], names: &[String]) -> String {
@@ -133,7 +156,10 @@ fn operand(expr: &Expr, names: &[String]) -> String {
         Expr::Function(function, _) | Expr::Typed(Operation::Function(function), _) => {
             is_infix(*function)
         }
-        Expr::Typed(typed, _) => matches!(typed, Operation::Negate | Operation::AtTimeZone),
+        Expr::Typed(typed, _) => matches!(
+            typed,
+            Operation::Negate | Operation::AtTimeZone | Operation::Merge | Operation::Contains
+        ),
         Expr::Literal(_) | Expr::Column(_) | Expr::Custom(..) => false,
     };
     if is_compound { format!("({})", render(expr, names)) } else { render(expr, names) }

@@ -57,8 +57,8 @@ fn plan_query(select: &Select, catalog: &dyn Catalog) -> Result<Query> {
     let context = Context { catalog, purpose, grace, order_by: &select.order_by };
     let Planned { mut plan, order, .. } = union::plan_branches(select, context)?;
     if is_live {
- settings.add_clock_tolerance(&mut plan, catalog)?;
- }
+        settings.add_clock_tolerance(&mut plan, catalog)?;
+    }
     let table = table.map(|table| {
         let (from, to) = bounds::key_bounds(&plan, &table.plan);
         TableScan { name: name.clone(), from, to }

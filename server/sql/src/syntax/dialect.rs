@@ -48,7 +48,9 @@ impl Dialect for StreamDialect {
     fn get_next_precedence(&self, parser: &Parser) -> Option<Result<u8, ParserError>> {
         match parser.peek_token_ref().token {
             Token::Arrow | Token::LongArrow => Some(Ok(self.prec_value(Precedence::DoubleColon))),
-            Token::StringConcat => Some(Ok(self.prec_value(Precedence::PlusMinus) - 1)),
+            Token::StringConcat | Token::AtArrow | Token::ArrowAt => {
+                Some(Ok(self.prec_value(Precedence::PlusMinus) - 1))
+            }
             Token::Tilde
             | Token::TildeAsterisk
             | Token::ExclamationMarkTilde

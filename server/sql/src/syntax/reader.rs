@@ -54,7 +54,8 @@ impl<'a> Reader<'a> {
             |two: &&[TokenWithSpan]| two[0] == Token::LParen && is_word(&two[1].token, "SELECT");
         let has_with = tokens.first().is_some_and(|first| is_word(&first.token, "WITH"));
         if let Some(subquery) = tokens.windows(2).find(is_subquery).filter(|_| !has_with) {
-            return refuse(subquery[1].span.start, "subqueries are not supported", OWN_JOB_HINT);
+            let hint = format!("{OWN_JOB_HINT}; or {FLINK_HINT}");
+            return refuse(subquery[1].span.start, "subqueries are not supported", hint);
         }
         let end = tokens.last().map_or(Location::new(1, 1), |token| token.span.end);
         // A level of an expression can take three of the parser: an operator, NOT and parentheses.

@@ -37,11 +37,21 @@ fn constant_beside_json_is_json() {
 }
 
 #[test]
-fn merging_json_is_refused() {
-    for expression in
-        ["j || '{}'", "'[1]' || j", "j || j", "(j -> 'l') || '[1]'", "COALESCE(j, '{}') || '{}'"]
-    {
-        let error = select(expression).expect_err(expression).to_string();
-        assert!(error.contains("cannot be merged"), "{error}");
+fn json_is_merged_and_searched() {
+    for (expression, value) in [
+        (r#"j || '{"n":1,"s":"b"}'"#, r#"{"s":"b","n":1}"#),
+        ("'[1]' || j", r#"[1,{"s":"a"}]"#),
+        ("j || j || '{}'", r#"{"s":"a"}"#),
+        ("(j -> 's') || '[1]'", r#"["a",1]"#),
+        ("absent || '{}'", "null"),
+        ("COALESCE(absent, '[]') || '2'", "[2]"),
+        (r#"j @> '{"s": "a"}'"#, "true"),
+        (r#"j <@ '{"s": "b"}'"#, "false"),
+        ("'[1, [2, 3.0]]'::jsonb @> '[[3]]'", "true"),
+        ("'[1, [2]]'::jsonb @> '[2]'", "false"),
+        ("'[1, 2]'::jsonb @> '2'", "true"),
+    ] {
+        let row = select(expression).expect(expression);
+        assert_eq!(row, format!(r#"{{"v":{value}}}"#), "{expression}");
     }
 }

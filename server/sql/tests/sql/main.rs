@@ -3,6 +3,7 @@
 mod clocks;
 mod expressions;
 mod fixture;
+mod functions;
 mod json;
 mod limits;
 mod plans;

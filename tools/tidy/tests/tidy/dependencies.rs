@@ -111,6 +111,7 @@ const CORE_ALLOWED: [&str; 24] = [
     "imbl",
     "jiff",
     "lz4_flex",
+    "md-5",
     "rand_chacha",
     "regex-automata",
     "regex-syntax",

@@ -3,9 +3,11 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use md5::{Digest as _, Md5};
+
 use super::arithmetic::negate;
 use super::compare::compare;
-use super::{Charge, RegexCache, math, times};
+use super::{Charge, RegexCache, jsonb, math, times};
 use crate::streams::expression::numbers::integer;
 use crate::streams::expression::text::{self, expect};
 use crate::streams::expression::{Function, Operation, calendar, functions, json, like};
@@ -36,6 +38,21 @@ pub(crate) fn call(
         }
         _ if present().count() < arguments.len() => Value::Null,
         (Operation::Shortest, [number]) => Value::clone(number).normalized(),
+        (Operation::Merge, [left, right]) => jsonb::merge(left, right)?,
+        (Operation::Contains, [left, right]) => Value::Bool(jsonb::contains(left, right, charge)?),
+        (Operation::Md5, [text]) => {
+            let digest: [u8; 16] = Md5::digest(expect(text)?.as_bytes()).into();
+            Value::Text(format!("{:032x}", u128::from_be_bytes(digest)))
+        }
+        (Operation::DateBin, [stride, time, origin]) => times::bin(stride, time, origin)?,
+        (Operation::ArrayToString, [array, separator]) => {
+            let elements = array.elements()?;
+            let texts = elements.iter().filter(|one| **one != Value::Null).map(output_text);
+            text::concatenate(expect(separator)?, texts)?
+        }
+        (Operation::Variance, [count, sum, squares, correction]) => {
+            math::variance(integer(count)?, sum, squares, integer(correction)?)?
+        }
         (Operation::Negate, [value]) => negate(value)?,
         (Operation::AtTimeZone, [time, zone]) => times::at_zone(time, zone)?,
         (Operation::Regex(function), [text, pattern, rest @ ..]) => {
@@ -71,7 +88,7 @@ fn strict(
     }
     Ok(match (function, arguments) {
         (F::Append, _) if arguments.iter().all(|one| matches!(**one, Value::Json(_))) => {
-            return Err(ValueError::Undefined("JSON values cannot be merged").into());
+            return Err(ValueError::Undefined("cast both values to JSONB to merge them").into());
         }
         (F::Append, _) => text::concatenate("", arguments.iter().map(|one| one.to_sql_text()))?,
         (F::Member | F::MemberText, [value, path @ ..]) => {

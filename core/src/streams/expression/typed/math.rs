@@ -68,6 +68,20 @@ pub(super) fn transcendental(function: Function, value: &Value) -> Outcome {
     approximate(apply(value.to_float()?), matches!(value, Value::Decimal(_)))
 }
 
+/// Computes a variance. The sums are exact, so their difference loses no digits.
+pub(super) fn variance(count: i64, sum: &Value, squares: &Value, correction: i64) -> Outcome {
+    if count <= correction {
+        return Ok(Value::Null);
+    }
+    let sum = sum.to_decimal()?;
+    let rows = Decimal::new(count, 0);
+    let spread = squares.to_decimal()?.times(&rows).plus(&sum.times(&sum).negated());
+    if spread.sign() == 0 {
+        return Ok(Value::Decimal(Decimal::new(0, 0)));
+    }
+    spread.divided(&rows.times(&Decimal::new(count - correction, 0))).map(Value::Decimal)
+}
+
 fn approximate(result: f64, is_decimal: bool) -> Outcome {
     if !is_decimal {
         return finite(result);

@@ -6,6 +6,7 @@
 mod arithmetic;
 mod compare;
 mod functions;
+mod jsonb;
 mod math;
 mod pattern;
 mod regex;

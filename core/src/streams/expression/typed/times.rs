@@ -53,6 +53,20 @@ pub(super) fn truncate(value: &Value, unit: TimeField, zone: Option<&Value>) -> 
     }))
 }
 
+/// Returns the start of the period that holds a time. One of the periods starts at `origin`.
+pub(super) fn bin(stride: &Value, time: &Value, origin: &Value) -> Outcome {
+    let stride = match stride.cast(DataType::Interval)? {
+        Value::Interval(stride) if stride.months == 0 && stride.length() > 0 => stride.length(),
+        _ => return Err(ValueError::Undefined("the stride must be positive, and have no months")),
+    };
+    let time = timestamp(time)?;
+    let Ok(micros) = time.finite().map(i128::from) else { return Ok(Value::Timestamp(time)) };
+    let origin = i128::from(origin.to_timestamp()?.finite()?);
+    let start = i64::try_from(micros - (micros - origin).rem_euclid(stride));
+    let start = start.map_err(|_| ValueError::OutOfRange(DataType::Timestamp))?;
+    Ok(Value::Timestamp(Timestamp::new(start, time.has_zone)))
+}
+
 pub(super) fn at_zone(value: &Value, zone: &Value) -> Outcome {
     timestamp(value)?.at_zone(&find_zone(zone)?).map(Value::Timestamp)
 }

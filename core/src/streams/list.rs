@@ -1,0 +1,88 @@
+//! The elements that `ARRAY_AGG` and `STRING_AGG` collect in a group.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::accumulator::Sign;
+use super::expression::{Expr, Operation, WORK_MAX};
+use super::plan::Aggregate;
+use super::state::invert;
+use super::value::Value;
+
+/// Ends the sort key of an element. No JSON text has it.
+const SEPARATOR: char = '\0';
+
+/// A sorted multiset. This is a stored form: add no fields.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct List {
+    is_distinct: bool,
+    /// The number of rows that have each [`element`].
+    counts: BTreeMap<String, i64>,
+}
+
+/// Encodes a value as text that sorts by `order`, and then by the value. The result of a group thus
+/// does not depend on the order in which its rows arrive. This is a stored form.
+pub(super) fn element(value: &Value, order: &[Cow<'_, Value>]) -> Result<Value, String> {
+    const TRUE: Value = Value::Bool(true);
+    let keys = order.as_chunks::<3>().0.iter().map(|[key, descends, is_null_first]| {
+        (&**key, **descends == TRUE, **is_null_first == TRUE)
+    });
+    let mut bytes = Vec::new();
+    for (key, descends, is_null_first) in keys.chain([(value, false, false)]) {
+        bytes.push(u8::from((*key == Value::Null) != is_null_first));
+        let start = bytes.len();
+        key.clone().canonical()?.sortable()?.write_key(&mut bytes);
+        if descends {
+            invert(&mut bytes[start..]);
+        }
+    }
+    let key: String = bytes.into_iter().map(char::from).collect();
+    Ok(Value::Text(format!("{key}{SEPARATOR}{}", value.to_json())))
+}
+
+impl List {
+    /// Creates the empty list of an aggregate, if it collects one.
+    pub(super) fn of(aggregate: &Aggregate) -> Option<Self> {
+        let Expr::Typed(Operation::ListElement { is_distinct }, _) = aggregate.argument else {
+            return None;
+        };
+        Some(Self { is_distinct, counts: BTreeMap::new() })
+    }
+
+    pub(super) fn update(&mut self, element: &Value, sign: Sign) {
+        let Value::Text(element) = element else { return };
+        let count = self.counts.entry(element.clone()).or_default();
+        *count += sign as i64;
+        if *count <= 0 {
+            self.counts.remove(element);
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        for (element, count) in other.counts {
+            *self.counts.entry(element).or_default() += count;
+        }
+    }
+
+    /// The JSON array, or NULL if it would be empty. It ends at a size that no result may have and
+    /// no function takes, because repeats cost the state nothing.
+    pub(super) fn value(&self) -> Value {
+        let mut array = String::new();
+        let mut previous = None;
+        for (element, count) in &self.counts {
+            let (key, json) = element.rsplit_once(SEPARATOR).unwrap_or_default();
+            let is_new = previous.replace(key) != Some(key);
+            let repeats = if self.is_distinct { i64::from(is_new) } else { *count };
+            for _ in 0..repeats {
+                if array.len() > WORK_MAX {
+                    break;
+                }
+                array.push(if array.is_empty() { '[' } else { ',' });
+                array.push_str(json);
+            }
+        }
+        if array.is_empty() { Value::Null } else { Value::Json(array + "]") }
+    }
+}
