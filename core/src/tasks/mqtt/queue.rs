@@ -75,11 +75,6 @@ impl Queue {
         true
     }
 
-    /// Whether there may be deliveries that no connection has been given.
-    pub(super) fn has_unsent(&self) -> bool {
-        self.len > 0 && self.sent_below < self.end
-    }
-
     /// Gives a connection the deliveries from a position on, and drops expired ones that were never
     /// sent. Those below `resend_below` were given to an earlier connection.
     pub(super) fn receive(

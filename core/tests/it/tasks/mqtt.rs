@@ -201,6 +201,20 @@ fn queue_keeps_packet_ids_and_pubrecs_across_failover() {
 }
 
 #[test]
+fn new_leader_wakes_connection_whose_delivery_went_to_a_late_copy_of_an_update() {
+    let mut fixture = Fixture::new();
+    fixture.connect(None);
+    fixture.subscribe("a", Qos::AtLeastOnce);
+    let update = fixture.next_update(Vec::new());
+    fixture.ask(update.clone());
+    fixture.publish(&message("a"));
+    fixture.cluster.advance(MOMENT);
+    fixture.ask(update);
+    fixture.fail_over();
+    assert_eq!(fixture.watch(None, vec![]).wake, [1]);
+}
+
+#[test]
 fn inbound_message_is_stored_once_despite_repeats_and_failover() {
     let mut fixture = Fixture::new();
     fixture.connect(None);
