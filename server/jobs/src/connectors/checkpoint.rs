@@ -109,6 +109,8 @@ impl CheckpointStore {
         }
         self.state.version += 1;
         self.state.checkpoint = checkpoint;
+        self.state.transferred += transferred;
+        self.state.dead_letters += dead_letters;
         let counters = &self.connectors.state.counters;
         counters.messages.fetch_add(transferred, Relaxed);
         counters.dead_letters.fetch_add(dead_letters, Relaxed);

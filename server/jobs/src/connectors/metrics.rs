@@ -37,6 +37,8 @@ pub(super) struct ConnectorCounters {
 pub(super) struct WorkerFlags {
     pub(super) is_retrying: AtomicBool,
     pub(super) is_failed: AtomicBool,
+    /// Whether a source has dead letters, so that its topics lack changes.
+    pub(super) is_incomplete: AtomicBool,
     /// The text of the latest failure.
     reason: Mutex<String>,
     /// Whether a step has succeeded since the supervisor last looked.

@@ -144,7 +144,7 @@ impl Connectors {
         Definition::all(view).any(|one| one.source_topics().contains(topic))
     }
 
-    /// Describes a source that should write one of these topics, but has stopped.
+    /// Describes a source that should write one of these topics, but has stopped or left out rows.
     pub(crate) async fn source_stop(
         service: &Service,
         caller: &Caller,
@@ -157,6 +157,12 @@ impl Connectors {
             let reader = Self { service: service.clone(), state: Arc::default() };
             let info = reader.connector_info(source).await;
             let cause = match info.status {
+                ConnectorStatus::Running
+                    if info.dead_letters.is_some_and(|count| count > 0)
+                        && reader.holds_messages(&info.dead_letter_topic).await =>
+                {
+                    "has left out changes, which its dead letters describe"
+                }
                 ConnectorStatus::Running => continue,
                 ConnectorStatus::Paused => "is paused",
                 ConnectorStatus::Suspended => "is suspended",
@@ -173,6 +179,15 @@ impl Connectors {
             });
         }
         None
+    }
+
+    /// Returns whether a topic exists, and is not known to be empty.
+    pub(super) async fn holds_messages(&self, topic: &TopicName) -> bool {
+        let count = self.service.view().topics.get(topic).map_or(0, |one| one.partitions.len());
+        match timeout(REPORT_WAIT, self.sink_bounds(topic, count as u32)).await {
+            Ok(Ok(pages)) => pages.iter().any(|page| page.start < page.end),
+            Ok(Err(_)) | Err(_) => true,
+        }
     }
 
     /// Asks a connector's task for its progress.

@@ -108,6 +108,14 @@ impl Connectors {
         self.state.lock().values().filter_map(describe).collect()
     }
 
+    /// Names the sources of this node whose dead letters show that their topics lack changes.
+    #[doc(hidden)]
+    pub fn incomplete_sources(&self) -> Vec<String> {
+        let workers = self.state.lock();
+        let incomplete = workers.values().filter(|one| one.flags.is_incomplete.load(Relaxed));
+        incomplete.map(|one| one.definition.name().to_owned()).collect()
+    }
+
     async fn supervise_connectors(&self) {
         let mut runtime = None;
         loop {

@@ -56,4 +56,14 @@ fn check_connectors(state: &ApiState) -> Option<HealthFinding> {
     let failing = failing.map(|(name, reason)| format!("{name} ({reason})"));
     let text = ("connectors have failed or are retrying", "`sprawlctl connectors` lists them");
     HealthFinding::listing(HealthCode::ConnectorsFailing, "connectors", text, failing)
+        .or_else(|| check_sources(state))
+}
+
+fn check_sources(state: &ApiState) -> Option<HealthFinding> {
+    let incomplete = state.connectors.incomplete_sources().into_iter();
+    let text = (
+        "source connectors have left out changes",
+        "correct the rows that their dead letters name, then purge the dead-letter topics",
+    );
+    HealthFinding::listing(HealthCode::ConnectorsFailing, "connectors", text, incomplete)
 }
