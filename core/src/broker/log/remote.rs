@@ -335,7 +335,7 @@ impl RemoteLog {
     }
 
     /// The segments that are still on disk.
-    fn local_segments(&self) -> impl Iterator<Item = &Segment> {
+    pub(crate) fn local_segments(&self) -> impl Iterator<Item = &Segment> {
         let below = self.local_start.map_or(EntryIndex(0), |local_start| local_start.first);
         self.segments.range(self.segments.partition_point(|segment| segment.last < below)..)
     }

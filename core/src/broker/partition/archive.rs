@@ -310,7 +310,8 @@ impl Partition {
         let segments = state.archive.evictable(until.max(self.damaged_until().unwrap_or_default()));
         let survivors = state.next_survivor_segment(epoch, options.segment_bytes);
         let survivors = survivors.filter(|_| state.archive.can_add_segment());
-        (is_allowed && (survivors.is_some() || !segments.is_empty())).then_some(())?;
+        let is_due = !segments.is_empty() && !self.is_eviction_delayed(options, ctx);
+        (is_allowed && (survivors.is_some() || is_due)).then_some(())?;
         let boot = |disk: &DiskId| {
             let node = ctx.resources.view.nodes.get(disk).filter(|node| node.down.is_none())?;
             Some((*disk, node.boot))

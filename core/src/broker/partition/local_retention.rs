@@ -15,6 +15,8 @@ use crate::zoo::is_planted;
 
 /// The local retention of archived entries of a topic that is pinned to memory or disk.
 const FOREVER: Duration = Duration::from_secs(1_000 * 365 * 86_400);
+/// A tiny segment stays longer by this fraction of the local retention.
+const EVICTION_DELAY_DIVISOR: u32 = 4;
 
 impl Partition {
     /// Whether the disk of any replica is full. The leader learns of full followers from the
@@ -54,11 +56,32 @@ impl Partition {
         options: ArchiveOptions,
         ctx: &Context<'_>,
     ) -> WallTime {
-        match self.is_tiered_by_access(ctx) {
-            _ if self.damaged_until() >= Some(to) => to,
+        let due = match self.is_tiered_by_access(ctx) {
+            _ if self.damaged_until() >= Some(to) => return to,
             true => self.access.eviction_time(options.keep, to),
             false => plus(to, self.local_retention(options, ctx)),
+        };
+        plus(due, self.eviction_delay(options, ctx))
+    }
+
+    /// Whether the oldest local segment waits to be evicted together with later ones.
+    pub(super) fn is_eviction_delayed(&self, options: ArchiveOptions, ctx: &Context<'_>) -> bool {
+        let Some(to) = self.replica.state.archive.oldest_local() else { return false };
+        !self.eviction_delay(options, ctx).is_zero()
+            && ctx.cluster_time < self.eviction_time(to, options, ctx)
+    }
+
+    /// The extra time on disk for a segment that is smaller than the checkpoint which its eviction
+    /// writes (rule P6).
+    fn eviction_delay(&self, options: ArchiveOptions, ctx: &Context<'_>) -> Duration {
+        let state = &self.replica.state;
+        let oldest = state.archive.local_segments().next();
+        let is_tiny = oldest.is_some_and(|segment| segment.log_bytes < state.trim_cost());
+        // Only evicted segments are compacted, so a delay would keep deleted values readable.
+        if !is_tiny || self.view.config.compaction || self.damaged_until().is_some() {
+            return Duration::ZERO;
         }
+        self.local_retention(options, ctx).min(options.keep) / EVICTION_DELAY_DIVISOR
     }
 
     /// Counts the eviction of the oldest local segments, if reads changed its time.
