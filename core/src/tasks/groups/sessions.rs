@@ -12,6 +12,8 @@ use crate::zoo::is_planted;
 
 /// The maximum number of ended sessions that are remembered.
 const ENDED_MAX: usize = 16_384;
+/// The time after its timeout for which an ended session is remembered.
+const ENDED_KEPT: Duration = Duration::from_secs(24 * 3_600);
 /// The maximum number of timers that one step examines.
 const TIMERS_PER_STEP_MAX: usize = 1_024;
 /// The interval at which a member's partitions are checked against the assignment.
@@ -26,9 +28,9 @@ pub(super) struct Sessions {
     live: BTreeMap<Key, Session>,
     /// One timer per live session. A heartbeat does not move it: it is set again when it fires.
     timers: BTreeSet<(Time, Key)>,
-    /// The way in which each recent session ended, and their order.
+    /// The way in which each recent session ended, and their order with the time to forget each.
     ended: BTreeMap<Key, Handoff>,
-    ended_order: VecDeque<Key>,
+    ended_order: VecDeque<(Key, Time)>,
 }
 
 #[derive(Debug)]
@@ -41,6 +43,9 @@ struct Session {
 
 impl Sessions {
     pub(super) fn begin(&mut self, key: Key, timeout: Duration, now: Time) {
+        while let Some((old, _)) = self.ended_order.pop_front_if(|(_, until)| *until <= now) {
+            self.ended.remove(&old);
+        }
         let timer = now + timeout;
         self.timers.insert((timer, key.clone()));
         self.live.insert(key, Session { timeout, heartbeat: now, timer, audited: now });
@@ -63,12 +68,12 @@ impl Sessions {
         let Some(session) = self.live.remove(&key) else { return };
         self.timers.remove(&(session.timer, key.clone()));
         if self.ended_order.len() >= ENDED_MAX
-            && let Some(oldest) = self.ended_order.pop_front()
+            && let Some((oldest, _)) = self.ended_order.pop_front()
         {
             self.ended.remove(&oldest);
         }
         self.ended.insert(key.clone(), handoff);
-        self.ended_order.push_back(key);
+        self.ended_order.push_back((key, session.deadline() + ENDED_KEPT));
     }
 
     /// The handoff with which a recent session ended.
