@@ -335,6 +335,21 @@ pub enum Limit {
     RowExtents,
     /// Stored rows that a job joins with one row at once.
     JobJoinCandidates,
+    /// Steps of key range moves per partition that wait for their commit.
+    #[doc(hidden)]
+    CommittingMoves,
+    /// Bytes of frames in one write to a peer.
+    #[doc(hidden)]
+    PeerWriteBytes,
+    /// Size of the segment store's buffer for appends.
+    #[doc(hidden)]
+    AppendBufferBytes,
+    /// Bytes in one step of the segment store's rewrite after a crash.
+    #[doc(hidden)]
+    RewriteBytes,
+    /// Bytes that a backup hashes before other tasks get their turn.
+    #[doc(hidden)]
+    BackupHashBytes,
 }
 
 impl Limit {

@@ -196,17 +196,13 @@ impl<S: Storage> Task<S> {
         from: EntryIndex,
     ) -> Result<(EntryIndex, usize), ReadFailure> {
         let failure = |reason| ReadFailure { partition, index: from, reason };
-        let records =
-            match scan::read(&self.storage, partition, from, Limit::ScrubBytes.get(READ_BYTES))
-                .await
-            {
-                Ok(records) => records,
-                Err(
-                    ReadError::Unreadable(ReadFailure { reason, .. }) | ReadError::Failed(reason),
-                ) => {
-                    return Err(failure(reason));
-                }
-            };
+        let bytes_max = Limit::ScrubBytes.get(READ_BYTES);
+        let records = match scan::read(&self.storage, partition, from, bytes_max).await {
+            Ok(records) => records,
+            Err(ReadError::Unreadable(ReadFailure { reason, .. }) | ReadError::Failed(reason)) => {
+                return Err(failure(reason));
+            }
+        };
         let count =
             (from.0..).zip(&records).take_while(|(at, it)| it.header().index.0 == *at).count();
         if count == 0 {

@@ -181,7 +181,8 @@ pub(super) async fn write<W: AsyncWrite + Unpin>(
     stop: impl Future<Output = CloseReason>,
 ) -> CloseReason {
     let mut stop = std::pin::pin!(stop);
-    let mut buffer = BytesMut::with_capacity(WRITE_BYTES_MAX);
+    let bytes_max = Limit::PeerWriteBytes.get(WRITE_BYTES_MAX);
+    let mut buffer = BytesMut::with_capacity(bytes_max);
     let mut batch = Vec::new();
     let (mut keepalive, mut compressor) =
         (Deadline::default(), compress.then(FrameCompressor::default));
@@ -190,7 +191,7 @@ pub(super) async fn write<W: AsyncWrite + Unpin>(
         tokio::select! {
             biased;
             ended = &mut stop => return ended,
-            () = outbox.wait_for_frame() => outbox.take(WRITE_BYTES_MAX, &mut batch),
+            () = outbox.wait_for_frame() => outbox.take(bytes_max, &mut batch),
             () = &mut keepalive => {
                 batch.push(QueuedFrame { frame: Frame::alive(), required_disk: None });
             }

@@ -8,6 +8,7 @@ use sprawl_core::broker::log::Segment;
 use sprawl_core::cluster::backups::BackupName;
 use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::ids::{ClusterId, EntryIndex, Offset, PartitionId, SubscriptionId, TopicName};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use sprawl_core::wire;
 
@@ -169,7 +170,7 @@ impl PartitionCopy {
 
 pub(crate) async fn hash(content: &[u8]) -> Hash {
     let mut hash = Sha256::new();
-    for step in content.chunks(HASH_STEP_BYTES) {
+    for step in content.chunks(Limit::BackupHashBytes.get(HASH_STEP_BYTES)) {
         hash.update(step);
         tokio::task::yield_now().await;
     }

@@ -71,11 +71,8 @@ impl Partition {
             // A purge may have removed some meanwhile.
             let start = self.replica.state.start;
             while trim.unread.pop_front_if(|offset| *offset < start).is_some() {}
-            let Some(&from) = trim
-                .unread
-                .front()
-                .filter(|_| trim.bytes < Limit::CarriedBytes.get(TRIM_BYTES_MAX))
-            else {
+            let bytes_max = Limit::CarriedBytes.get(TRIM_BYTES_MAX);
+            let Some(&from) = trim.unread.front().filter(|_| trim.bytes < bytes_max) else {
                 return self.finish_carrying(ctx);
             };
             let offsets = trim
@@ -84,7 +81,7 @@ impl Partition {
                 .zip(from.0..)
                 .take(Limit::CarryReadMessages.get(READ_MESSAGES_MAX));
             let count = offsets.take_while(|(offset, next)| offset.0 == *next).count();
-            match self.replica.read(from, count, Limit::CarriedBytes.get(TRIM_BYTES_MAX)) {
+            match self.replica.read(from, count, bytes_max) {
                 CacheRead::Hit(records) => self.collect_carried(&records, ctx),
                 CacheRead::Miss => return self.read(from, count, ReadPurpose::Carry(from), ctx),
             }

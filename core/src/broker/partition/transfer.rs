@@ -268,7 +268,8 @@ impl Partition {
                 Ok(None)
             }
             RangeCommand::Follow(cession) => {
-                let is_ready = self.transfers.committing.len() < COMMITTING_MAX
+                let is_ready = self.transfers.committing.len()
+                    < Limit::CommittingMoves.get(COMMITTING_MAX)
                     && !self.view.frozen
                     && ctx.may_write()
                     && self.has_room_for_barrier();
@@ -329,8 +330,8 @@ impl Partition {
     fn check_receiver(&self, transfer: &Transfer, ctx: &Context<'_>) -> Result<(), Refused> {
         let is_current =
             transfer.receiver == self.view.id && ctx.resources.view.is_transferring(transfer);
-        let has_room =
-            self.transfers.committing.len() < COMMITTING_MAX && !ctx.is_write_backlog_full();
+        let has_room = self.transfers.committing.len() < Limit::CommittingMoves.get(COMMITTING_MAX)
+            && !ctx.is_write_backlog_full();
         if is_current && has_room { Ok(()) } else { Err(Refused::NotReady) }
     }
 
@@ -348,7 +349,9 @@ impl Partition {
         if !list.fits(state.end) {
             return Err(Refused::Append(AppendError::InvalidCopy));
         }
-        if self.transfers.committing.len() >= COMMITTING_MAX || !ctx.may_write() {
+        if self.transfers.committing.len() >= Limit::CommittingMoves.get(COMMITTING_MAX)
+            || !ctx.may_write()
+        {
             return Err(Refused::NotReady);
         }
         Ok((list != state.ranges.barrier_list()).then_some(RangeRecord::Copied(list)))

@@ -189,12 +189,10 @@ impl Retained {
         self.sweep_at = now + SWEEP_INTERVAL;
         let start = || self.first_expiry.take_if(|at| *at <= wall).map(|_| Vec::new());
         let Some(from) = self.sweep_from.take().or_else(start) else { return };
-        let mut page: Vec<_> = ctx
-            .scan_paged(rows::RETAINED, &from)
-            .take(Limit::SweepRows.get(SWEEP_ROWS) + 1)
-            .collect();
-        self.sweep_from = page.get(Limit::SweepRows.get(SWEEP_ROWS)).map(|(key, _)| key.to_vec());
-        page.truncate(Limit::SweepRows.get(SWEEP_ROWS));
+        let rows_max = Limit::SweepRows.get(SWEEP_ROWS);
+        let mut page: Vec<_> = ctx.scan_paged(rows::RETAINED, &from).take(rows_max + 1).collect();
+        self.sweep_from = page.get(rows_max).map(|(key, _)| key.to_vec());
+        page.truncate(rows_max);
         for (key, value) in page {
             let Ok(RetainedMessage { position, expires_at, .. }) = wire::decode(&value) else {
                 continue;

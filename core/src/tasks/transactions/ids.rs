@@ -88,9 +88,9 @@ impl StoredIds {
         if self.sweep_at > ctx.now.since_start {
             return;
         }
-        let page: Vec<_> =
-            scan(self.swept.as_ref(), ctx).take(Limit::SweepRows.get(SWEEP_ROWS)).collect();
-        self.swept = page.get(Limit::SweepRows.get(SWEEP_ROWS) - 1).map(|(id, _)| id.clone());
+        let rows_max = Limit::SweepRows.get(SWEEP_ROWS);
+        let page: Vec<_> = scan(self.swept.as_ref(), ctx).take(rows_max).collect();
+        self.swept = page.get(rows_max - 1).map(|(id, _)| id.clone());
         for (id, row) in page {
             if row.marker().is_none() && row.time_left(ctx.now.wall).is_zero() {
                 self.delete(&id, ctx);

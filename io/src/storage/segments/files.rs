@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use sprawl_core::small_limits::Limit;
 
 use crate::storage::{CommitError, Usage};
 
@@ -175,10 +176,10 @@ impl Appender {
     }
 
     pub(super) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if self.buffer.len() + bytes.len() > APPEND_BUFFER_BYTES {
+        if self.buffer.len() + bytes.len() > Limit::AppendBufferBytes.get(APPEND_BUFFER_BYTES) {
             self.flush()?;
         }
-        if bytes.len() > APPEND_BUFFER_BYTES {
+        if bytes.len() > Limit::AppendBufferBytes.get(APPEND_BUFFER_BYTES) {
             self.file.write_at(self.written, bytes)?;
             self.written += bytes.len() as u64;
         } else {

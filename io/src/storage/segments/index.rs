@@ -210,11 +210,9 @@ impl Index {
                 !row.as_ref().is_ok_and(|row| row.indexes.start >= indexes.end)
             };
             let rows = self.stored_rows(partition, from).take_while(is_affected);
-            let rows: Vec<Row> =
-                rows.take(Limit::RemovedRows.get(REMOVED_ROWS_MAX)).collect::<Result<_, _>>()?;
-            from = rows
-                .get(Limit::RemovedRows.get(REMOVED_ROWS_MAX) - 1)
-                .map_or(u64::MAX, |last| last.indexes.end);
+            let rows_max = Limit::RemovedRows.get(REMOVED_ROWS_MAX);
+            let rows: Vec<Row> = rows.take(rows_max).collect::<Result<_, _>>()?;
+            from = rows.get(rows_max - 1).map_or(u64::MAX, |last| last.indexes.end);
             for row in rows {
                 self.remove_row(partition, &row);
                 let kept = [row.slice(0..indexes.start), row.slice(indexes.end..u64::MAX)];

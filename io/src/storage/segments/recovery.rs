@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use sprawl_core::small_limits::Limit;
 use sprawl_core::zoo::is_planted;
 
 use super::files::{File, FileId, FileSystem};
@@ -84,8 +85,9 @@ pub(super) fn write_marker(marker: &dyn File, sequence: u64) -> Result<(), OpenE
 fn make_durable(file: &dyn File, unsynced_from: Option<u64>, end: u64) -> std::io::Result<()> {
     file.truncate(end)?;
     let from = unsynced_from.filter(|_| !is_planted("recovered-frames-not-rewritten"));
-    for position in (from.unwrap_or(end)..end).step_by(REWRITE_BYTES as usize) {
-        let content = file.read_at(position, REWRITE_BYTES.min(end - position) as usize)?;
+    let step_bytes = Limit::RewriteBytes.get(REWRITE_BYTES);
+    for position in (from.unwrap_or(end)..end).step_by(step_bytes as usize) {
+        let content = file.read_at(position, step_bytes.min(end - position) as usize)?;
         file.write_at(position, &content)?;
     }
     file.sync()
