@@ -17,6 +17,7 @@ mod purity;
 mod reference;
 mod requests;
 mod size;
+mod small_limits;
 mod source;
 
 use source::Source;
