@@ -7,7 +7,6 @@ mod fencing;
 mod follower_reads;
 mod handover;
 mod leader_change;
-pub(crate) mod nodes;
 mod ordering;
 mod prefetch;
 mod ranges;
@@ -27,8 +26,8 @@ use sprawl_core::ids::*;
 use sprawl_core::state_machine::DiskSpace;
 use sprawl_core::time::WallTime;
 
+use crate::harness::nodes::{Link, Nodes, disks, id_of, message, name};
 use crate::harness::{published, subscription};
-use nodes::{Link, Nodes, disks, id_of, message, name};
 
 /// The time limit for retrying a forwarded request.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,6 +1,11 @@
-//! Single-node test harness: the control and shard state machines on an in-memory disk.
+//! The test harness: a [`Node`] runs the state machines on an in-memory disk.
+//!
+//! A node on its own has a control machine. In a cluster of [`nodes`], the test supplies the
+//! metadata and the network instead. [`tasks`] adds a task host to each of those nodes.
 
+pub(crate) mod nodes;
 mod object_store;
+pub(crate) mod tasks;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -135,7 +140,8 @@ pub(crate) enum Unsynced {
 pub(crate) struct Node {
     pub(crate) disk: Disk,
     pub(crate) now: Now,
-    pub(crate) control: Control,
+    /// `None` in a cluster.
+    control: Option<Control>,
     pub(crate) shards: Vec<Shard>,
     /// The metadata after applying the log.
     pub(crate) view: View,
@@ -146,6 +152,8 @@ pub(crate) struct Node {
     /// Selects the shard effects to defer until `perform_deferred`.
     pub(crate) defer_if: Option<fn(&ShardEffect) -> bool>,
     pub(crate) deferred: Vec<(ShardId, ShardEffect)>,
+    /// In a cluster: the effects that leave the shards and their disk.
+    outgoing: Vec<(ShardId, ShardEffect)>,
 }
 
 impl Node {
@@ -161,8 +169,25 @@ impl Node {
     }
 
     /// Starts a node without syncing, so that its registration is not committed yet.
-    pub(crate) fn start_unregistered(mut disk: Disk, options: ShardOptions) -> Self {
+    pub(crate) fn start_unregistered(disk: Disk, options: ShardOptions) -> Self {
+        let mut node = Self::recover(DiskId(1), disk, options, 0);
+        let control = Control::recover(ControlInit {
+            said: registration(DiskId(1), Boot(node.disk.boot)),
+            founds: Some(node.disk.cluster),
+            view: Arc::new(node.view.clone()),
+            origin: node.now,
+            newest: WallTime(0),
+        });
+        node.control = Some(control.with_policy(options.creation));
+        node.control(ControlInput::Woke);
+        node.control(ControlInput::Raft(RaftStatus::alone(NodeId(0), node.view.version)));
+        node
+    }
+
+    /// Recovers the shards from a disk. The node has no control machine yet.
+    fn recover(id: DiskId, mut disk: Disk, options: ShardOptions, seed: u64) -> Self {
         disk.boot += 1;
+        let now = Now { since_start: Time(1), wall: WallTime(disk.wall) };
         let mut view = View::default();
         disk.changes.iter().for_each(|change| view.apply(view.version.next(), change));
         let mut replicas: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
@@ -177,50 +202,39 @@ impl Node {
             }
             replicas.entry(shard_of(id, SHARDS)).or_default().push((recovery.finish(), Epoch(0)));
         }
-        let node = (DiskId(1), Boot(disk.boot));
-        let now = Now { since_start: Time(1), wall: WallTime(disk.wall) };
-        let shard = |me| {
-            let replicas = replicas.remove(&ShardId(me)).unwrap_or_default();
-            let (me, shards, origin) = (ShardId(me), SHARDS, now);
-            let seed = u64::from(me.0);
-            Shard::recover(ShardSeed { me, shards, node, options, origin, replicas, seed })
+        let shard = |me: u16| {
+            Shard::recover(ShardSeed {
+                me: ShardId(me),
+                shards: SHARDS,
+                node: (id, Boot(disk.boot)),
+                options,
+                origin: now,
+                replicas: replicas.remove(&ShardId(me)).unwrap_or_default(),
+                seed: seed + u64::from(me),
+            })
         };
         let shards = (0..SHARDS).map(shard).collect();
-        let (said, founds) = (registration(node.0, node.1), Some(disk.cluster));
-        let shared_view = Arc::new(view.clone());
-        let control = Control::recover(ControlInit {
-            said,
-            founds,
-            view: shared_view,
-            origin: now,
-            newest: WallTime(0),
-        })
-        .with_policy(options.creation);
-        let (unsynced, responses) = (VecDeque::new(), BTreeMap::new());
-        let (last_id, control_responses) = (RequestId(0), BTreeMap::new());
-        let (defer_if, deferred) = (None, Vec::new());
-        let mut node = Self {
+        Self {
             disk,
             now,
-            control,
+            control: None,
             shards,
             view,
-            unsynced,
-            last_id,
-            responses,
-            control_responses,
-            defer_if,
-            deferred,
-        };
-        node.control(ControlInput::Woke);
-        node.control(ControlInput::Raft(RaftStatus::alone(NodeId(0), node.view.version)));
-        node
+            unsynced: VecDeque::new(),
+            last_id: RequestId(0),
+            responses: BTreeMap::new(),
+            control_responses: BTreeMap::new(),
+            defer_if: None,
+            deferred: Vec::new(),
+            outgoing: Vec::new(),
+        }
     }
 
     pub(crate) fn control(&mut self, input: ControlInput) {
         let mut effects = Vec::new();
-        self.control.handle(self.now, input, &mut effects);
-        assert_eq!(self.control.check(), Ok(()));
+        let control = self.control.as_mut().expect("the node is on its own");
+        control.handle(self.now, input, &mut effects);
+        assert_eq!(control.check(), Ok(()));
         for effect in effects {
             match effect {
                 ControlEffect::Propose(change) | ControlEffect::Decide(change) => {
@@ -276,14 +290,18 @@ impl Node {
         }
     }
 
+    fn is_in_cluster(&self) -> bool {
+        self.control.is_none()
+    }
+
     fn perform(&mut self, at: ShardId, effect: ShardEffect) {
         match effect {
             ShardEffect::Store(store) => {
                 self.unsynced.push_back(Unsynced::Store(at, store));
             }
             ShardEffect::Read { read, partition, from, below, count_max, .. } => {
-                let messages = self.disk.messages(partition, below);
-                let wanted = messages.filter(|record| record.header().offset >= from);
+                let entries = self.disk.entries(partition, below);
+                let wanted = entries.filter(|record| record.count_from(from) > 0);
                 let result = Ok(wanted.take(count_max).collect());
                 self.shard(at, ShardInput::ReadDone { read, result });
             }
@@ -294,7 +312,11 @@ impl Node {
                 self.shard(at, ShardInput::Sought { read, result });
             }
             ShardEffect::Scan { read, partition, from, .. } => {
-                let result = Ok(self.disk.entry_from(partition, from).into_iter().collect());
+                // Another replica needs whole batches. A node on its own scans for one block.
+                let count_max = if self.is_in_cluster() { usize::MAX } else { 1 };
+                let entries = self.disk.entries(partition, EntryIndex(NUMBER_MAX));
+                let wanted = entries.filter(|record| record.header().index >= from);
+                let result = Ok(wanted.take(count_max).collect());
                 self.shard(at, ShardInput::ReadDone { read, result });
             }
             ShardEffect::Archive { partition, number, cluster, work } => {
@@ -311,10 +333,21 @@ impl Node {
                 };
                 self.unsynced.retain(|one| !is_erased(one));
                 self.disk.logs.remove(&partition);
+                self.disk.log_starts.remove(&partition);
                 self.disk.checkpoints.remove(&partition);
             }
             ShardEffect::Send { to, message } => {
                 self.shard(to, ShardInput::Received { from: at, message });
+            }
+            ShardEffect::Reply { .. }
+            | ShardEffect::Answer { .. }
+            | ShardEffect::Call { .. }
+            | ShardEffect::Tell { .. }
+            | ShardEffect::Task(_)
+            | ShardEffect::Report(_)
+                if self.is_in_cluster() =>
+            {
+                self.outgoing.push((at, effect))
             }
             ShardEffect::Reply { id, response } => {
                 assert!(self.responses.insert(id, response).is_none(), "two responses to {id}");
@@ -342,14 +375,20 @@ impl Node {
             }
             Some(Unsynced::Store(at, store)) => {
                 let partition = store.partition;
+                let may_backfill = self.is_in_cluster();
                 let log = self.disk.logs.entry(partition).or_default();
+                if let Some(last) = store.cut_after {
+                    log.truncate(last.0 as usize);
+                }
                 if let (Some(EntryIndex(0)), Some(start)) = (store.cut_after, store.cut) {
                     // Pad the log with filler entries up to its start.
-                    log.resize(start.0 as usize - 1, Bytes::new());
+                    log.resize(start.0.saturating_sub(1) as usize, Bytes::new());
                 }
                 for record in &store.records {
-                    assert_eq!(record.header().index, EntryIndex(log.len() as u64 + 1));
-                    log.push(record.bytes().clone());
+                    let index = record.header().index.0 as usize;
+                    assert!(may_backfill || index == log.len() + 1, "entry {index} is misplaced");
+                    log.resize(log.len().max(index), Bytes::new());
+                    log[index - 1] = record.bytes().clone();
                 }
                 if let Some(state) = store.checkpoint {
                     self.disk.checkpoints.insert(partition, state.bytes);
@@ -375,7 +414,8 @@ impl Node {
                 self.shard(ShardId(at), ShardInput::Woke);
             }
         }
-        if self.control.wakeup().is_some_and(|wakeup| wakeup <= self.now.since_start) {
+        let wakeup = self.control.as_ref().and_then(|control| control.wakeup());
+        if wakeup.is_some_and(|wakeup| wakeup <= self.now.since_start) {
             self.control(ControlInput::Woke);
         }
     }

@@ -2,7 +2,6 @@
 
 mod assignor;
 mod classic_groups;
-mod cluster;
 mod connectors;
 mod coordinator;
 mod mqtt;

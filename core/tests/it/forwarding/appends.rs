@@ -9,8 +9,8 @@ use sprawl_core::error::{AppendError, Refused};
 use sprawl_core::ids::DiskId;
 use sprawl_core::level::GROUPS_LEVEL;
 
-use super::nodes::Nodes;
 use crate::appends::{by, outcome_of, request};
+use crate::harness::nodes::Nodes;
 use crate::harness::topic;
 
 /// Creates a topic on three nodes, and returns its replicas with the leader first.

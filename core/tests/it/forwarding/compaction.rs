@@ -9,8 +9,8 @@ use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::*;
 use sprawl_core::level::GROUPS_LEVEL;
 
-use super::nodes::{Nodes, name};
 use crate::compaction::{command, value};
+use crate::harness::nodes::{Nodes, name};
 
 /// A payload size of which two fit in a block.
 const LARGE: usize = 100_000;

@@ -14,10 +14,10 @@ use sprawl_core::level::GROUPS_LEVEL;
 use sprawl_core::time::WallTime;
 
 use super::handover::move_leader;
-use super::nodes::{Link, Nodes, message, name};
 use super::pulled;
 use crate::cursors::{A, B, assignment, attempts, commit, cursor_request, offsets, position_of};
 use crate::delivery::NACK;
+use crate::harness::nodes::{Link, Nodes, message, name};
 use crate::harness::subscription;
 
 const MOMENT: Duration = Duration::from_millis(5);

@@ -10,7 +10,7 @@ use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::Offset;
 
-use super::nodes::{Nodes, message, name};
+use crate::harness::nodes::{Nodes, message, name};
 
 /// Creates an empty topic with three replicas. Returns the nodes and the leader.
 fn replicated() -> (Nodes, u128) {

@@ -13,7 +13,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{DiskId, KafkaProducer, Offset, RequestId, Source};
 use sprawl_core::level::KAFKA_LEVEL;
 
-use super::nodes::{Link, Nodes, name};
+use crate::harness::nodes::{Link, Nodes, name};
 
 const PRODUCER: KafkaProducer = KafkaProducer { id: 7, epoch: 0 };
 /// Longer than a leader delays a new commit index.

@@ -8,8 +8,8 @@ use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::*;
 use sprawl_core::level::SETTINGS_LEVEL;
 
-use super::nodes::{Nodes, name};
 use super::{pull, pulled, settle, subscribe};
+use crate::harness::nodes::{Nodes, name};
 use crate::harness::subscription;
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -9,8 +9,8 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{Boot, Epoch};
 use sprawl_core::time::WallTime;
 
-use super::nodes::{Link, Nodes, name};
 use super::{pull, pulled, settle, subscribe};
+use crate::harness::nodes::{Link, Nodes, name};
 use crate::harness::{published, subscription};
 
 /// The leader changes while messages are waiting for their commit on the old leader.

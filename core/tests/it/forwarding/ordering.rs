@@ -11,8 +11,8 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 use sprawl_core::time::WallTime;
 
-use super::nodes::{Link, Nodes, message, name};
 use super::{FORWARD_TIMEOUT, pull, pulled, subscribe, three_nodes};
+use crate::harness::nodes::{Link, Nodes, message, name};
 use crate::harness::published;
 
 const MILLI: Duration = Duration::from_millis(1);

@@ -22,8 +22,8 @@ use sprawl_core::level::GROUPS_LEVEL;
 use sprawl_core::state_machine::DiskSpace;
 use sprawl_core::time::WallTime;
 
-use super::nodes::{Link, Nodes, id_of};
 use super::{pull, pulled, settle, subscribe};
+use crate::harness::nodes::{Link, Nodes, id_of};
 use crate::harness::{subscription, topic};
 use crate::resize::{MERGE_BACK, SPLIT, key_in, keyed, stored};
 

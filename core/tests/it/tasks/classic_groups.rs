@@ -18,8 +18,8 @@ use sprawl_core::tasks::groups::{
 };
 use sprawl_core::time::WallTime;
 
-use super::cluster::{Cluster, reply_of};
-use crate::forwarding::nodes::name;
+use crate::harness::nodes::name;
+use crate::harness::tasks::{Cluster, reply_of};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);

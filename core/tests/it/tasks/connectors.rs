@@ -17,8 +17,8 @@ use sprawl_core::tasks::connectors::{
     OUTBOX_BYTES_MAX, OutboxMessage, RejectedCommit, connector_topic_config,
 };
 
-use super::cluster::{Cluster, Fault, is_commit, reply_of};
-use crate::forwarding::nodes::name;
+use crate::harness::nodes::name;
+use crate::harness::tasks::{Cluster, Fault, is_commit, reply_of};
 
 const LOG: &str = "_sys.connectors.c";
 /// The time in which a task loads its table and forwards its outbox.

@@ -22,8 +22,8 @@ use sprawl_core::tasks::groups::{
 };
 use sprawl_core::time::WallTime;
 
-use super::cluster::{Cluster, is_commit, reply_of};
-use crate::forwarding::nodes::name;
+use crate::harness::nodes::name;
+use crate::harness::tasks::{Cluster, is_commit, reply_of};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The time in which a rebalance without leases completes.

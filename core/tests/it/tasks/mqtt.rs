@@ -21,9 +21,9 @@ use sprawl_core::tasks::mqtt::{
     sessions_topic_config,
 };
 
-use super::cluster::{Cluster, reply_of};
 use crate::dead_letter_routes::{grant, owner};
-use crate::forwarding::nodes::{self, name};
+use crate::harness::nodes::{self, name};
+use crate::harness::tasks::{Cluster, reply_of};
 
 const CLIENT: &str = "client";
 const NODE: NodeRun = NodeRun { disk: DiskId(1), boot: Boot(1) };

@@ -16,8 +16,8 @@ use sprawl_core::tasks::{
 };
 use sprawl_core::time::Time;
 
-use super::cluster::{Cluster, Fault, is_commit, reply_of};
-use crate::forwarding::nodes::name;
+use crate::harness::nodes::name;
+use crate::harness::tasks::{Cluster, Fault, is_commit, reply_of};
 
 const LOG: &str = "_sys.test";
 const SECOND: Duration = Duration::from_secs(1);

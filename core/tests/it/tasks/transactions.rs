@@ -16,8 +16,8 @@ use sprawl_core::tasks::transactions::{
     transactions_topic_config,
 };
 
-use super::cluster::{Cluster, is_commit, reply_of};
-use crate::forwarding::nodes::name;
+use crate::harness::nodes::name;
+use crate::harness::tasks::{Cluster, is_commit, reply_of};
 
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// The time in which a coordinator loads its table and delivers its markers.

@@ -6,7 +6,7 @@ use sprawl_core::ids::IdHash;
 use super::*;
 use crate::appends::{batch, binary_message, request};
 use crate::cursors::{cursor_request, position_of};
-use crate::forwarding::nodes::name;
+use crate::harness::nodes::name;
 
 const DEAD: &str = "_dead.orders";
 

@@ -10,8 +10,8 @@ use sprawl_core::cluster::topic::{Resize, TopicConfig};
 use sprawl_core::ids::{DiskId, IdHash, RequestId};
 
 use super::{cluster_with, election, finish_moves, switches};
-use crate::forwarding::nodes::{Link, Nodes, id_of};
 use crate::forwarding::{pull, subscribe};
+use crate::harness::nodes::{Link, Nodes, id_of};
 use crate::harness::{subscription, topic};
 use crate::resize::keyed;
 

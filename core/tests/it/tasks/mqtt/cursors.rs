@@ -11,7 +11,7 @@ use sprawl_core::tasks::mqtt::{
 };
 
 use super::{CLIENT, Fixture, MOMENT, NODE, message};
-use crate::forwarding::nodes::{self, name};
+use crate::harness::nodes::{self, name};
 
 impl Fixture {
     fn try_open(&mut self, client: &str, change: impl FnOnce(&mut Connect)) -> SessionReply {

@@ -27,7 +27,7 @@ fn filled(nodes: u128, count: usize) -> (Fixture, Arc<MemoryPages>) {
     let watch = Watch { partition, node: NODE, cursor: None, topics, gone: Vec::new() };
     fixture.ask(SessionRequest::Watch(watch));
     for number in 0..count {
-        let mut request = crate::forwarding::nodes::message("t", &format!("m{number}"));
+        let mut request = crate::harness::nodes::message("t", &format!("m{number}"));
         request.draft = value(number, VALUE_BYTES).to_draft(request.draft.envelope.id.clone());
         fixture.cluster.request(1, Request::Publish(request));
     }

@@ -1,4 +1,4 @@
-//! Test harness: a task host on each node of a [`Nodes`] cluster.
+//! A task host on each node of a [`Nodes`] cluster.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,11 +19,11 @@ use sprawl_core::tasks::{
 use sprawl_core::testing::MemoryPages;
 use sprawl_core::time::{Now, WallTime};
 
-use crate::forwarding::nodes::{Nodes, name};
+use super::nodes::{Nodes, name};
 
 /// The fate of a host's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     None,
     /// The request is lost, and the host gets an unknown outcome.
     RequestLost,
@@ -31,28 +31,28 @@ pub(super) enum Fault {
     ResponseLost,
 }
 
-pub(super) struct Cluster {
-    pub(super) nodes: Nodes,
+pub(crate) struct Cluster {
+    pub(crate) nodes: Nodes,
     hosts: BTreeMap<DiskId, TaskHost>,
     /// The hosts' requests in progress, by their id in `nodes`.
     pending: BTreeMap<RequestId, (DiskId, RequestId, Fault)>,
     /// The fates of the hosts' next requests.
-    pub(super) faults: VecDeque<Fault>,
+    pub(crate) faults: VecDeque<Fault>,
     /// Selects the requests to hold back until `release`.
-    pub(super) hold_if: fn(&Request) -> bool,
-    pub(super) held: Vec<(DiskId, RequestId, Request)>,
+    pub(crate) hold_if: fn(&Request) -> bool,
+    pub(crate) held: Vec<(DiskId, RequestId, Request)>,
     /// Every command that a host has sent, with the number of its partition.
-    pub(super) commands: Vec<(u32, Command)>,
+    pub(crate) commands: Vec<(u32, Command)>,
     /// The number of messages that the hosts have fetched.
-    pub(super) fetched: usize,
+    pub(crate) fetched: usize,
 }
 
 impl Cluster {
-    pub(super) fn new(count: u128, factory: TaskFactory) -> Self {
+    pub(crate) fn new(count: u128, factory: TaskFactory) -> Self {
         Self::at_level(count, factory, FEATURE_LEVEL)
     }
 
-    pub(super) fn at_level(count: u128, factory: TaskFactory, level: u32) -> Self {
+    pub(crate) fn at_level(count: u128, factory: TaskFactory, level: u32) -> Self {
         let mut nodes = Nodes::new(count);
         nodes.commit(Change::Raise { level });
         let hosts = nodes.disks().into_iter().map(|disk| (disk, TaskHost::new(factory))).collect();
@@ -61,42 +61,42 @@ impl Cluster {
     }
 
     /// Gives the hosts a page store, and lets them follow tables. Call it before any task starts.
-    pub(super) fn with_pages(mut self, pages: &Arc<MemoryPages>) -> Self {
+    pub(crate) fn with_pages(mut self, pages: &Arc<MemoryPages>) -> Self {
         let on_node = |(disk, host): (_, TaskHost)| (disk, host.on_node(disk, Some(pages.clone())));
         self.hosts = self.hosts.into_iter().map(on_node).collect();
         self
     }
 
     /// Gives the tasks a cluster time that advances, and is `ahead` of the nodes' fixed wall clock.
-    pub(super) fn set_cluster_time(&mut self, ahead: Duration) {
+    pub(crate) fn set_cluster_time(&mut self, ahead: Duration) {
         let wall = WallTime(self.nodes.now.wall.0 + ahead.as_millis() as u64);
         let clock = ClusterClock::new(Now { wall, ..self.nodes.now });
         self.hosts.values_mut().for_each(|host| host.set_clock(clock));
     }
 
-    pub(super) fn has_damaged_host(&self) -> bool {
+    pub(crate) fn has_damaged_host(&self) -> bool {
         self.hosts.values().any(TaskHost::is_damaged)
     }
 
-    pub(super) fn commit(&mut self, change: Change) {
+    pub(crate) fn commit(&mut self, change: Change) {
         self.nodes.commit(change);
         self.advance(Duration::from_millis(2));
     }
 
-    pub(super) fn create_topic(&mut self, topic: &str, partitions: u32) {
+    pub(crate) fn create_topic(&mut self, topic: &str, partitions: u32) {
         let config = TopicConfig { partitions, ..TopicConfig::default() };
         self.commit(Change::CreateTopic { name: name(topic), config });
     }
 
     /// Returns the newest metadata of a partition that any node has.
-    pub(super) fn partition(&self, topic: &str, number: u32) -> Partition {
+    pub(crate) fn partition(&self, topic: &str, number: u32) -> Partition {
         let views = self.hosts.keys().map(|disk| self.nodes.view(disk.0));
         let newest = views.max_by_key(|view| view.version).expect("a node");
         Partition::clone(newest.partition_number(&name(topic), number).expect("known partition"))
     }
 
     /// Returns the election of a partition's next replica.
-    pub(super) fn election(partition: &Partition, removed: Vec<DiskId>) -> PartitionChange {
+    pub(crate) fn election(partition: &Partition, removed: Vec<DiskId>) -> PartitionChange {
         let position = partition.replicas.iter().position(|disk| *disk == partition.leader);
         let next = (position.expect("the leader has a replica") + 1) % partition.replicas.len();
         PartitionChange {
@@ -113,14 +113,14 @@ impl Cluster {
     }
 
     /// Moves the leadership of a partition, which drops its task with everything in memory.
-    pub(super) fn fail_over(&mut self, topic: &str, number: u32) {
+    pub(crate) fn fail_over(&mut self, topic: &str, number: u32) {
         let before = self.partition(topic, number);
         self.commit(Change::Rule { rulings: vec![Self::election(&before, Vec::new())] });
         assert_ne!(self.partition(topic, number).leader, before.leader);
     }
 
     /// Cuts a partition's leader off, and replaces it without its knowledge. Returns that node.
-    pub(super) fn cut_off_leader(&mut self, topic: &str, number: u32) -> u128 {
+    pub(crate) fn cut_off_leader(&mut self, topic: &str, number: u32) -> u128 {
         let before = self.partition(topic, number);
         let (old, at) = (before.leader, WallTime(9));
         self.nodes.isolated = Some(old);
@@ -134,7 +134,7 @@ impl Cluster {
     }
 
     /// Sends a client's request through a node, and waits up to 15 s for the response.
-    pub(super) fn request(&mut self, disk: u128, request: Request) -> Response {
+    pub(crate) fn request(&mut self, disk: u128, request: Request) -> Response {
         let id = self.nodes.send(disk, request);
         self.run();
         for _ in 0..15_000 {
@@ -146,7 +146,7 @@ impl Cluster {
         panic!("no response to request {id}");
     }
 
-    pub(super) fn advance(&mut self, duration: Duration) {
+    pub(crate) fn advance(&mut self, duration: Duration) {
         for _ in 0..duration.as_millis() {
             self.nodes.advance(Duration::from_millis(1));
             self.run();
@@ -154,7 +154,7 @@ impl Cluster {
     }
 
     /// Sends the held requests. Later ones are held only if `hold_if` selects them.
-    pub(super) fn release(&mut self, hold_if: fn(&Request) -> bool) {
+    pub(crate) fn release(&mut self, hold_if: fn(&Request) -> bool) {
         self.hold_if = hold_if;
         for (disk, id, request) in std::mem::take(&mut self.held) {
             self.submit(disk, id, request);
@@ -163,14 +163,14 @@ impl Cluster {
     }
 
     /// Returns the messages in the log of a partition's leader.
-    pub(super) fn messages(&self, partition: &Partition) -> Vec<(Header, ExtendedMessage)> {
+    pub(crate) fn messages(&self, partition: &Partition) -> Vec<(Header, ExtendedMessage)> {
         let entries = self.nodes.entries(partition.leader, partition.id);
         let entries = entries.flat_map(|one| one.expand(partition.id).expect("expands"));
         entries.filter_map(|one| Some((*one.header(), one.message().expect("decodes")?))).collect()
     }
 
     /// Returns the state of the task on a partition's leader.
-    pub(super) fn loaded(&self, topic: &str, number: u32) -> TaskStatus<'_> {
+    pub(crate) fn loaded(&self, topic: &str, number: u32) -> TaskStatus<'_> {
         let partition = self.partition(topic, number);
         let mut tasks = self.hosts[&partition.leader].tasks();
         tasks.find(|task| task.partition == partition.id).expect("a loaded task")
@@ -178,7 +178,7 @@ impl Cluster {
 
     /// Returns the table of a partition's task, after checking that it is the fold of the log, and
     /// that each batch was committed in the leader epoch of the task that wrote it.
-    pub(super) fn table(&self, topic: &str, number: u32) -> Table {
+    pub(crate) fn table(&self, topic: &str, number: u32) -> Table {
         let (partition, task) = (self.partition(topic, number), self.loaded(topic, number));
         let mut fold = Table::default();
         for (header, message) in self.messages(&partition) {
@@ -191,7 +191,7 @@ impl Cluster {
     }
 
     /// Returns the table of a partition's task. Unlike [`Self::table`], it allows a compacted log.
-    pub(super) fn loaded_table(&self, topic: &str, number: u32) -> Table {
+    pub(crate) fn loaded_table(&self, topic: &str, number: u32) -> Table {
         let partition = self.partition(topic, number);
         self.hosts[&partition.leader].whole_table(partition.id).expect("a loaded task")
     }
@@ -255,7 +255,7 @@ impl Cluster {
 }
 
 /// Returns the task's reply in a response.
-pub(super) fn reply_of(response: Response) -> TaskReply {
+pub(crate) fn reply_of(response: Response) -> TaskReply {
     if let Response::Command(command) = &response
         && let CommandResponse::Task(reply) = &**command
     {
@@ -265,7 +265,7 @@ pub(super) fn reply_of(response: Response) -> TaskReply {
 }
 
 /// Returns whether a request appends to a task's own log.
-pub(super) fn is_commit(request: &Request) -> bool {
+pub(crate) fn is_commit(request: &Request) -> bool {
     matches!(request, Request::Command(request)
         if request.topic.is_internal() && matches!(request.command, Command::Append(_)))
 }

@@ -1,18 +1,18 @@
-//! Test harness: the shards of several nodes. The test controls the network, and how much of the
+//! A cluster of several nodes. The test controls the network, and how much of the
 //! metadata log each node has applied.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use sprawl_core::broker::ShardOptions;
 use sprawl_core::broker::event::{ShardEffect, ShardInput, TaskMessage};
-use sprawl_core::broker::log::{PublishOptions, PublishRequest, Record, WriteBatch};
+use sprawl_core::broker::log::{PublishOptions, PublishRequest, Record};
 use sprawl_core::broker::replication::message::ReplicaMessage;
 use sprawl_core::broker::request::{FetchFrom, Request, Response, entry_shard};
 use sprawl_core::broker::routing::wire;
 use sprawl_core::broker::rpc::{CallFailed, PeerRequest, PeerResponse};
 use sprawl_core::broker::status::Counters;
-use sprawl_core::broker::{Shard, ShardOptions, ShardSeed};
 use sprawl_core::cluster::event::Report;
 use sprawl_core::cluster::message::LogEndsQuery;
 use sprawl_core::cluster::metadata::{Change, IsrChange, Partition, View};
@@ -23,9 +23,7 @@ use sprawl_core::level::Versioned as _;
 use sprawl_core::state_machine::{DiskSpace, Machine};
 use sprawl_core::time::{Now, Time, WallTime};
 
-use crate::harness::{draft, registration};
-
-const SHARDS: u16 = 2;
+use super::{Disk, Node, SHARDS, draft, registration};
 
 /// The fate of calls to a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,12 +42,9 @@ pub(crate) enum Link {
 }
 
 struct Member {
-    shards: Vec<Shard>,
-    view: View,
+    node: Node,
     /// The number of metadata changes that the node has applied.
     applied: usize,
-    logs: BTreeMap<PartitionId, BTreeMap<EntryIndex, Record>>,
-    unsynced: VecDeque<(ShardId, WriteBatch)>,
     link: Link,
     /// The callers of the peer requests in progress, by local request id.
     callers: BTreeMap<RequestId, (DiskId, ShardId, RequestId)>,
@@ -70,13 +65,13 @@ pub(crate) struct Nodes {
     /// Every forwarded call: sender, receiver and hop count.
     pub(crate) calls: Vec<(DiskId, DiskId, u8)>,
     /// The highest feature level that any call needed.
-    pub(super) call_level: u32,
+    pub(crate) call_level: u32,
     /// A node whose replication messages are lost, in both directions.
     pub(crate) isolated: Option<DiskId>,
     /// The shards' messages to their task hosts.
     pub(crate) task_messages: VecDeque<(DiskId, ShardId, TaskMessage)>,
     /// The reports of all shards to their control machines.
-    pub(super) reports: Vec<Report>,
+    pub(crate) reports: Vec<Report>,
 }
 
 pub(crate) fn name(text: &str) -> TopicName {
@@ -98,22 +93,9 @@ impl Nodes {
     pub(crate) fn new(count: u128) -> Self {
         let now = Now { since_start: Time(1), wall: WallTime(1_000_000) };
         let options = ShardOptions::default();
-        let member = |disk| {
-            let node = (DiskId(disk), Boot(1));
-            let shard = |me| {
-                let (seed, me, shards) = (disk as u64 * 10 + u64::from(me), ShardId(me), SHARDS);
-                let (origin, replicas) = (now, Vec::new());
-                Shard::recover(ShardSeed { me, shards, node, options, origin, replicas, seed })
-            };
-            let member = Member {
-                shards: (0..SHARDS).map(shard).collect(),
-                view: View::default(),
-                applied: 0,
-                logs: BTreeMap::new(),
-                unsynced: VecDeque::new(),
-                link: Link::Good,
-                callers: BTreeMap::new(),
-            };
+        let member = |disk: u128| {
+            let node = Node::recover(DiskId(disk), Disk::default(), options, disk as u64 * 10);
+            let member = Member { node, applied: 0, link: Link::Good, callers: BTreeMap::new() };
             (DiskId(disk), member)
         };
         let members = (1..=count).map(member).collect();
@@ -162,18 +144,18 @@ impl Nodes {
     pub(crate) fn apply_up_to(&mut self, disk: DiskId, count: usize) {
         let member = self.members.get_mut(&disk).expect("known node");
         for (at, change) in self.log.iter().enumerate().take(count).skip(member.applied) {
-            member.view.apply(ChangeIndex(at as u64 + 1), change);
+            member.node.view.apply(ChangeIndex(at as u64 + 1), change);
         }
         member.applied = count;
-        let view = Arc::new(member.view.clone());
+        let view = Arc::new(member.node.view.clone());
         for shard in 0..SHARDS {
             self.shard(disk, ShardId(shard), ShardInput::Viewed(view.clone()));
         }
     }
 
     /// Returns the metadata after all changes, whether or not any node has applied them.
-    pub(super) fn newest_view(&self) -> View {
-        let mut view = self.members[&DiskId(1)].view.clone();
+    pub(crate) fn newest_view(&self) -> View {
+        let mut view = self.members[&DiskId(1)].node.view.clone();
         for change in &self.log[view.version.0 as usize..] {
             view.apply(view.version.next(), change);
         }
@@ -203,7 +185,7 @@ impl Nodes {
             self.catch_up(disk);
         }
         self.run();
-        let view = &self.members[&leader].view;
+        let view = &self.members[&leader].node.view;
         let led = view.partition_number(&name(topic), 0).map(|partition| partition.leader);
         assert_eq!(led, Some(leader));
     }
@@ -226,7 +208,7 @@ impl Nodes {
     pub(crate) fn send(&mut self, disk: u128, request: Request) -> RequestId {
         self.last_id = self.last_id.next();
         let (id, disk) = (self.last_id, DiskId(disk));
-        let entry = entry_shard(&self.members[&disk].view, SHARDS, &request);
+        let entry = entry_shard(&self.members[&disk].node.view, SHARDS, &request);
         self.shard(disk, entry, ShardInput::Requested { id, request });
         self.run();
         id
@@ -245,7 +227,7 @@ impl Nodes {
     }
 
     /// Delivers the oldest replication message in flight, if there is one.
-    pub(super) fn replicate_next(&mut self) {
+    pub(crate) fn replicate_next(&mut self) {
         if let Some((from, to, message)) = self.in_flight.pop_front() {
             let (at, from) = (shard_of(message.0, SHARDS), (from, Boot(1)));
             self.shard(to, at, ShardInput::Replicated { from, messages: vec![message] });
@@ -291,22 +273,16 @@ impl Nodes {
 
     /// Returns the metadata of a topic's first partition, as node 1 sees it.
     pub(crate) fn partition(&self, topic: &str) -> Partition {
-        let view = &self.members[&DiskId(1)].view;
+        let view = &self.members[&DiskId(1)].node.view;
         Partition::clone(view.partition_number(&name(topic), 0).expect("topic exists"))
     }
 
     /// Syncs every disk until nothing is left to sync.
     fn sync(&mut self) {
-        while let Some((disk, (at, store))) = self.members.iter_mut().find_map(|(disk, member)| {
-            member.unsynced.pop_front().map(|unsynced| (*disk, unsynced))
-        }) {
-            let partition = store.partition;
-            let member = self.members.get_mut(&disk).expect("known node");
-            let log = member.logs.entry(partition).or_default();
-            store.cut_after.into_iter().for_each(|last| drop(log.split_off(&last.next())));
-            log.extend(store.records.iter().map(|record| (record.header().index, record.clone())));
-            store.cut.into_iter().for_each(|cut| *log = log.split_off(&cut));
-            self.shard(disk, at, ShardInput::Stored(vec![(partition, store.number)]));
+        while let Some((&disk, _)) =
+            self.members.iter().find(|(_, it)| !it.node.unsynced.is_empty())
+        {
+            self.on_node(disk, Node::sync_one);
         }
     }
 
@@ -316,7 +292,7 @@ impl Nodes {
             self.now.since_start = self.now.since_start + Duration::from_millis(1);
             for disk in self.disks() {
                 for at in 0..SHARDS {
-                    let wakeup = self.members[&disk].shards[usize::from(at)].wakeup();
+                    let wakeup = self.members[&disk].node.shards[usize::from(at)].wakeup();
                     if wakeup.is_some_and(|wakeup| wakeup <= self.now.since_start) {
                         self.shard(disk, ShardId(at), ShardInput::Woke);
                     }
@@ -328,20 +304,24 @@ impl Nodes {
 
     /// Returns a node's metadata view.
     pub(crate) fn view(&self, disk: u128) -> &View {
-        &self.members[&DiskId(disk)].view
+        &self.members[&DiskId(disk)].node.view
     }
 
     /// Returns the entries of a partition that a node has synced.
     pub(crate) fn entries(&self, disk: DiskId, id: PartitionId) -> impl Iterator<Item = Record> {
-        self.members[&disk].logs.get(&id).into_iter().flat_map(BTreeMap::values).cloned()
+        self.members[&disk].node.disk.entries(id, EntryIndex(NUMBER_MAX))
     }
 
     pub(crate) fn shard(&mut self, disk: DiskId, at: ShardId, input: ShardInput) {
-        let mut effects = Vec::new();
-        let shard = &mut self.members.get_mut(&disk).expect("known node").shards[usize::from(at.0)];
-        shard.handle(self.now, input, &mut effects);
-        assert_eq!(shard.check(), Ok(()));
-        for effect in effects {
+        self.on_node(disk, |node| node.shard(at, input));
+    }
+
+    /// Lets a node work, and performs the effects that leave it.
+    fn on_node(&mut self, disk: DiskId, work: impl FnOnce(&mut Node)) {
+        let node = &mut self.members.get_mut(&disk).expect("known node").node;
+        node.now = self.now;
+        work(node);
+        for (at, effect) in std::mem::take(&mut node.outgoing) {
             self.perform(disk, at, effect);
         }
     }
@@ -349,28 +329,6 @@ impl Nodes {
     fn perform(&mut self, disk: DiskId, at: ShardId, effect: ShardEffect) {
         let member = self.members.get_mut(&disk).expect("known node");
         match effect {
-            ShardEffect::Store(store) => member.unsynced.push_back((at, store)),
-            ShardEffect::Read { read, partition, from, below, count_max, .. } => {
-                let wanted = |record: &Record| {
-                    let header = record.header();
-                    record.count_from(from) > 0 && header.index < below
-                };
-                let result =
-                    Ok(self.entries(disk, partition).filter(wanted).take(count_max).collect());
-                self.shard(disk, at, ShardInput::ReadDone { read, result });
-            }
-            ShardEffect::Scan { read, partition, from, .. } => {
-                let is_wanted = |record: &Record| record.header().index >= from;
-                let result = Ok(self.entries(disk, partition).filter(is_wanted).collect());
-                self.shard(disk, at, ShardInput::ReadDone { read, result });
-            }
-            ShardEffect::Erase { partition } => {
-                member.logs.remove(&partition);
-                member.unsynced.retain(|(_, store)| store.partition != partition);
-            }
-            ShardEffect::Send { to, message } => {
-                self.shard(disk, to, ShardInput::Received { from: at, message });
-            }
             ShardEffect::Reply { id, response } => {
                 assert!(self.responses.insert(id, response).is_none(), "two responses to {id}");
             }
@@ -389,8 +347,15 @@ impl Nodes {
             ShardEffect::Task(message) => self.task_messages.push_back((disk, at, message)),
             ShardEffect::Report(Report::Adjust(change)) => self.isr_changes.push((disk, change)),
             ShardEffect::Report(report) => self.reports.push(report),
-            ShardEffect::Seek { .. } | ShardEffect::Archive { .. } | ShardEffect::Recall { .. } => {
-                panic!("unexpected effect: {effect:?}")
+            ShardEffect::Store(_)
+            | ShardEffect::Read { .. }
+            | ShardEffect::Scan { .. }
+            | ShardEffect::Erase { .. }
+            | ShardEffect::Send { .. }
+            | ShardEffect::Seek { .. }
+            | ShardEffect::Archive { .. }
+            | ShardEffect::Recall { .. } => {
+                unreachable!("the node performs {effect:?} itself")
             }
         }
     }
@@ -419,14 +384,14 @@ impl Nodes {
         }
         target.callers.insert(id, (disk, at, call));
         let ask = wire::decode_request(wire::encode_request(ask)).expect("round trip decodes");
-        let entry = entry_shard(&target.view, SHARDS, &ask.request);
+        let entry = entry_shard(&target.node.view, SHARDS, &ask.request);
         self.shard(to, entry, ShardInput::Asked { id, from: disk, ask });
     }
 
     /// Returns the forwarding counters of a node, summed over its shards.
     pub(crate) fn counters(&self, disk: u128) -> Counters {
         let mut all = Counters::default();
-        for shard in &self.members[&DiskId(disk)].shards {
+        for shard in &self.members[&DiskId(disk)].node.shards {
             let Counters { calls, call_retries, asked, breakers_opened, .. } =
                 shard.status().counters;
             all.calls += calls;
@@ -439,7 +404,12 @@ impl Nodes {
 
     /// Returns the number of responses that redirected the node to a newer leader.
     pub(crate) fn redirects(&self, disk: u128) -> u64 {
-        self.members[&DiskId(disk)].shards.iter().map(|one| one.status().lookups.redirects).sum()
+        self.members[&DiskId(disk)]
+            .node
+            .shards
+            .iter()
+            .map(|one| one.status().lookups.redirects)
+            .sum()
     }
 
     /// Fetches a topic's message ids through a node.
