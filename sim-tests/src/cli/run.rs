@@ -45,6 +45,8 @@ pub(super) enum WorldSelection {
     Sessions,
     /// A SQL job, without drivers; very fast
     Job,
+    /// A year of one node, or three weeks with --short; checks what it costs
+    Ageing,
 }
 
 impl WorldSelection {
@@ -54,6 +56,7 @@ impl WorldSelection {
             Self::Node => vec![WorldKind::Node],
             Self::Cluster => vec![WorldKind::Cluster],
             Self::Both => vec![WorldKind::Node, WorldKind::Cluster],
+            Self::Ageing => vec![WorldKind::Ageing],
             Self::Partitions => vec![WorldKind::Partitions],
             Self::Coordinator => vec![WorldKind::Tasks(TaskWorld::Coordinator)],
             Self::Sessions => vec![WorldKind::Tasks(TaskWorld::Sessions)],

@@ -30,6 +30,8 @@ enum WorldArg {
     Sessions,
     /// A SQL job, without drivers; very fast
     Job,
+    /// A year of one node, or three weeks with --short; checks what it costs
+    Ageing,
     /// Two clusters and a mirror between them, as in `mirror`
     Mirror,
     /// The segment store alone, as in `storage`
@@ -96,6 +98,7 @@ impl SeedOptions {
             WorldArg::Coordinator => WorldKind::Tasks(TaskWorld::Coordinator),
             WorldArg::Sessions => WorldKind::Tasks(TaskWorld::Sessions),
             WorldArg::Job => WorldKind::Tasks(TaskWorld::Job),
+            WorldArg::Ageing => WorldKind::Ageing,
             WorldArg::Mirror => WorldKind::Mirror,
             WorldArg::Storage => WorldKind::Storage,
             WorldArg::Gossip => WorldKind::Gossip,

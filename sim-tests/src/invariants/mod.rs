@@ -16,6 +16,7 @@ mod commit_never_regresses;
 mod committed_prefix_agrees;
 pub(crate) mod connectors;
 mod content;
+pub(crate) mod costs;
 mod damage_stops_the_start;
 mod dead_letters;
 pub(crate) mod failback;

@@ -11,11 +11,13 @@ use serde::{Deserialize, Serialize};
 use sprawl_core::digest::Digest;
 
 use crate::coverage::CoverageCounts;
+use crate::invariants::costs::Peaks;
 use crate::plan::{NodePlan, SegmentsPlan, ShrinkableParts};
 use crate::trace::RunOptions;
 #[cfg(zoo)]
 use crate::until::StopCondition;
 use crate::worlds::cluster::mirror::{self, MirrorCounts, MirrorEvent, MirrorPlan};
+use crate::worlds::cluster::partitions::ageing::{self, AgeingPlan};
 use crate::worlds::cluster::partitions::{self, PartitionsPlan, TaskWorld};
 use crate::worlds::cluster::{
     ADAPTIVE, ClusterPlan, FeatureSet, MassFailurePlan, MassFailureStats, SEGMENTS, Scenario,
@@ -37,6 +39,8 @@ pub(crate) enum WorldKind {
     Partitions,
     /// Tasks of one kind, on the nodes of the partitions world.
     Tasks(TaskWorld),
+    /// One node of the partitions world, for a year.
+    Ageing,
     /// Two clusters, and a mirror between them.
     Mirror,
     /// The segment store alone.
@@ -94,6 +98,8 @@ impl SeedSpec {
                     false => Ok(self),
                 }
             }
+            (WorldKind::Ageing, None) if self.chaos.is_none() => Ok(self),
+            (WorldKind::Ageing, _) => Err("--world ageing takes no --nodes or --chaos".to_owned()),
             (WorldKind::Third(_), Some(nodes)) if nodes < 3 => {
                 Err(format!("--world third needs at least 3 nodes, but --nodes is {nodes}"))
             }
@@ -168,6 +174,7 @@ impl SeedSpec {
             WorldKind::Tasks(world) => {
                 TestCase::Partitions(world.plan(seed, nodes.map(usize::from), calm))
             }
+            WorldKind::Ageing => TestCase::Ageing(AgeingPlan::of_seed(seed, short, calm)),
             WorldKind::Mirror => TestCase::Mirror(MirrorPlan::of_seed(seed)),
             WorldKind::Storage => TestCase::Storage(StoragePlan::of_seed(seed)),
             WorldKind::Gossip => TestCase::Gossip(GossipPlan::new(gossip::Settings::of_seed(seed))),
@@ -187,6 +194,7 @@ impl fmt::Display for SeedSpec {
             WorldKind::Cluster => f.write_str(" --world cluster")?,
             WorldKind::Partitions => f.write_str(" --world partitions")?,
             WorldKind::Tasks(world) => write!(f, " --world {}", world.name())?,
+            WorldKind::Ageing => f.write_str(" --world ageing")?,
             WorldKind::Mirror => f.write_str(" --world mirror")?,
             WorldKind::Storage => f.write_str(" --world storage")?,
             WorldKind::Gossip => f.write_str(" --world gossip")?,
@@ -224,6 +232,7 @@ pub(crate) enum TestCase {
     Cluster(ClusterPlan),
     Third(MassFailurePlan),
     Partitions(PartitionsPlan),
+    Ageing(AgeingPlan),
     Mirror(MirrorPlan),
     Storage(StoragePlan),
     Gossip(GossipPlan),
@@ -236,6 +245,7 @@ pub(crate) enum RunResult {
     Third(cluster::Outcome, MassFailureStats),
     Partitions(cluster::Outcome),
     Tasks(cluster::Outcome, TaskWorld),
+    Ageing(cluster::Outcome, Peaks),
     Mirror(cluster::Outcome, MirrorCounts),
     Storage(storage::Outcome),
     Gossip(gossip::Outcome),
@@ -264,6 +274,10 @@ impl TestCase {
                         None => RunResult::Partitions(outcome),
                     }
                 }
+                Self::Ageing(plan) => {
+                    let (outcome, peaks) = ageing::run(plan, options);
+                    RunResult::Ageing(outcome, peaks)
+                }
                 Self::Storage(plan) => RunResult::Storage(storage::run(plan, options)),
                 Self::Gossip(plan) => RunResult::Gossip(gossip::run(plan, options)),
             }
@@ -285,6 +299,7 @@ impl TestCase {
             Self::Node(plan) => plan.validate(),
             Self::Cluster(plan) => plan.validate(),
             Self::Partitions(plan) => plan.validate(),
+            Self::Ageing(plan) => plan.validate(),
             Self::Mirror(plan) => plan.validate(),
             Self::Storage(plan) => plan.validate(),
             Self::Gossip(plan) => plan.validate(),
@@ -300,6 +315,7 @@ impl TestCase {
             Self::Third(_) => &MassFailurePlan::PARTS,
             Self::Partitions(plan) if plan.tasks.is_some() => &partitions::TASK_PARTS,
             Self::Partitions(_) => &PartitionsPlan::PARTS,
+            Self::Ageing(_) => &AgeingPlan::PARTS,
             Self::Mirror(_) => &MirrorPlan::PARTS,
             Self::Storage(_) => &StoragePlan::PARTS,
             Self::Gossip(_) => &GossipPlan::PARTS,
@@ -312,7 +328,11 @@ impl TestCase {
             Self::Node(plan) => plan.faults.sort_by_key(|fault| fault.at_ms),
             Self::Cluster(plan) => plan.faults.sort_by_key(|fault| fault.at_ms),
             Self::Partitions(plan) => plan.faults.sort_by_key(|fault| fault.at_ms),
-            Self::Third(_) | Self::Mirror(_) | Self::Storage(_) | Self::Gossip(_) => {}
+            Self::Third(_)
+            | Self::Ageing(_)
+            | Self::Mirror(_)
+            | Self::Storage(_)
+            | Self::Gossip(_) => {}
         }
     }
 
@@ -327,7 +347,7 @@ impl TestCase {
             }
             Self::Partitions(plan) => plan.faults.retain(|fault| fault.at_ms <= plan.chaos_ms),
             Self::Gossip(plan) => plan.prune_faults(),
-            Self::Mirror(_) | Self::Storage(_) => {}
+            Self::Ageing(_) | Self::Mirror(_) | Self::Storage(_) => {}
         }
     }
 
@@ -339,7 +359,7 @@ impl TestCase {
             Self::Third(plan) => (plan.struck.len(), plan.cluster.starts_ms.len()),
             Self::Mirror(plan) => (plan.faults.len(), 2 * mirror::NODES),
             Self::Partitions(plan) => (plan.faults.len(), plan.nodes),
-            Self::Storage(_) => (0, 1),
+            Self::Ageing(_) | Self::Storage(_) => (0, 1),
             Self::Gossip(plan) => plan.size(),
         }
     }
@@ -351,6 +371,7 @@ impl TestCase {
             Self::Cluster(plan) => &mut plan.seed,
             Self::Third(plan) => &mut plan.cluster.seed,
             Self::Partitions(plan) => &mut plan.seed,
+            Self::Ageing(plan) => &mut plan.seed,
             Self::Mirror(plan) => &mut plan.seed,
             Self::Storage(plan) => &mut plan.seed,
             Self::Gossip(plan) => &mut plan.settings.seed,
@@ -371,6 +392,7 @@ impl TestCase {
                 let world = plan.tasks.as_ref().map_or("partitions", |tasks| tasks.world().name());
                 format!("{world}-{}", plan.seed)
             }
+            Self::Ageing(plan) => format!("ageing-{}", plan.seed),
             Self::Mirror(plan) => format!("mirror-{}", plan.seed),
             Self::Storage(plan) => format!("storage-{}", plan.seed),
             Self::Gossip(plan) => format!("gossip-{}", plan.settings.seed),
@@ -393,6 +415,7 @@ impl RunResult {
             | Self::Third(outcome, _)
             | Self::Partitions(outcome)
             | Self::Tasks(outcome, _)
+            | Self::Ageing(outcome, _)
             | Self::Mirror(outcome, _) => &outcome.violations,
             Self::Storage(outcome) => &outcome.violations,
             Self::Gossip(outcome) => &outcome.violations,
@@ -415,6 +438,7 @@ impl RunResult {
             | Self::Third(..)
             | Self::Partitions(_)
             | Self::Tasks(..)
+            | Self::Ageing(..)
             | Self::Gossip(_) => None,
         }
     }
@@ -426,6 +450,7 @@ impl RunResult {
             Self::Cluster(outcome)
             | Self::Partitions(outcome)
             | Self::Tasks(outcome, _)
+            | Self::Ageing(outcome, _)
             | Self::Mirror(outcome, _) => outcome.operations,
             Self::Storage(outcome) => outcome.steps,
             Self::Gossip(_) => 0,
@@ -440,6 +465,7 @@ impl RunResult {
             // The sweeps of these worlds check their events over many runs.
             Self::Partitions(_)
             | Self::Tasks(..)
+            | Self::Ageing(..)
             | Self::Mirror(..)
             | Self::Storage(_)
             | Self::Gossip(_) => None,
@@ -461,6 +487,7 @@ impl RunResult {
             | Self::Third(outcome, _)
             | Self::Partitions(outcome)
             | Self::Tasks(outcome, _)
+            | Self::Ageing(outcome, _)
             | Self::Mirror(outcome, _) => &outcome.reached,
             Self::Storage(_) | Self::Gossip(_) => &NONE,
         }
@@ -474,6 +501,7 @@ impl RunResult {
             | Self::Third(outcome, _)
             | Self::Partitions(outcome)
             | Self::Tasks(outcome, _)
+            | Self::Ageing(outcome, _)
             | Self::Mirror(outcome, _) => (outcome.chain, outcome.events),
             Self::Storage(outcome) => outcome.chain,
             Self::Gossip(outcome) => (outcome.chain, outcome.steps),
@@ -487,9 +515,17 @@ mod tests {
 
     #[test]
     fn plans_of_every_world_are_valid_and_round_trip_through_json() {
-        use WorldKind::{Cluster, Gossip, Mirror, Node, Partitions, Storage, Third};
-        let kinds =
-            [Node, Cluster, Third(Scenario::default()), Partitions, Mirror, Storage, Gossip];
+        use WorldKind::{Ageing, Cluster, Gossip, Mirror, Node, Partitions, Storage, Third};
+        let kinds = [
+            Node,
+            Cluster,
+            Third(Scenario::default()),
+            Partitions,
+            Ageing,
+            Mirror,
+            Storage,
+            Gossip,
+        ];
         for kind in kinds.into_iter().chain(TaskWorld::ALL.map(WorldKind::Tasks)) {
             for case in (0..6).map(|seed| SeedSpec::new(seed, kind).case()) {
                 assert_eq!(case.validate(), Ok(()));

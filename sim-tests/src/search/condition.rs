@@ -119,6 +119,7 @@ impl TestCase {
             all.iter().any(|(known, has)| *known == name && has(plan))
         }
         let (is_met, object_store, classes): (_, _, Vec<_>) = match self {
+            Self::Ageing(plan) => return meets(partitions::CONDITIONS, name, &plan.cluster()),
             Self::Mirror(_) | Self::Storage(_) | Self::Gossip(_) => return false,
             Self::Partitions(plan) => {
                 let classes = plan.faults.iter().map(|fault| fault.what.class());

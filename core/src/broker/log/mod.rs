@@ -361,7 +361,8 @@ impl Replica {
                     self.rebuild_uncommitted();
                 }
             }
-            DeltaKind::Control(note) if *note == ControlRecord::NO_OP => {}
+            DeltaKind::Control(note)
+                if *note == ControlRecord::NO_OP && !is_planted("no-op-checkpoints") => {}
             // Checkpoint soon, so that the removed entries can be deleted from disk.
             DeltaKind::Control(
                 ControlRecord::Trim { .. }

@@ -163,7 +163,8 @@ impl Partition {
     pub(super) fn update_unarchived(&mut self) {
         let state = &self.replica.state;
         let next = self.replica.next_archived();
-        let is_behind = state.archive.end().max(state.start) < state.end;
+        let is_behind = state.archive.end().max(state.start) < state.end
+            || is_planted("control-records-uploaded");
         self.archiving.waiting_since = state.time_index.time_at(next).filter(|_| is_behind);
     }
 

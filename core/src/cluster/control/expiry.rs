@@ -9,6 +9,7 @@ use crate::cluster::metadata::Change;
 use crate::ids::SubscriptionId;
 use crate::small_limits::Limit;
 use crate::time::Now;
+use crate::zoo::is_planted;
 
 /// The maximum interval between sweeps for expired subscriptions.
 const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(3_600);
@@ -71,7 +72,9 @@ impl Control {
             let last_used = self.last_used.get(id).copied().unwrap_or(subscription.used);
             let part = resolution_ms(lifetime);
             if last_used.0 + lifetime.as_millis() as u64 + grace * part < at.0 {
-                if self.expiring_since.is_some_and(|since| since.0 + 2 * part <= at.0) {
+                if self.expiring_since.is_some_and(|since| since.0 + 2 * part <= at.0)
+                    && !is_planted("idle-subscriptions-stay")
+                {
                     expired.push((id.clone(), last_used));
                 }
             } else if last_used.0 > subscription.used.0 + part {

@@ -1,5 +1,6 @@
 //! Summaries of many runs, one per world.
 
+mod ageing;
 mod cluster;
 mod marks;
 mod mass_failure;
@@ -31,6 +32,7 @@ pub(super) struct Summary {
     nodes: node::NodeSummary,
     clusters: cluster::ClusterSummary,
     partitions: partitions::PartitionsSummary,
+    ageing: ageing::AgeingSummary,
     tasks: BTreeMap<TaskWorld, TaskSummary>,
     cluster_marks: MarkSummary,
     partition_marks: MarkSummary,
@@ -56,6 +58,7 @@ impl Summary {
             nodes: Default::default(),
             clusters: Default::default(),
             partitions: Default::default(),
+            ageing: Default::default(),
             tasks: BTreeMap::new(),
             cluster_marks: MarkSummary::new(&all_marks()),
             partition_marks: MarkSummary::new(PARTITION_MARKS),
@@ -89,6 +92,7 @@ impl Summary {
                 self.partitions.add(outcome);
                 self.partition_marks.add(outcome);
             }
+            RunResult::Ageing(outcome, peaks) => self.ageing.add(outcome, peaks),
             RunResult::Tasks(outcome, world) => {
                 self.tasks.entry(*world).or_insert_with(|| TaskSummary::new(*world)).add(outcome);
             }
@@ -115,6 +119,9 @@ impl Summary {
         if self.partitions.seeds() > 0 {
             codes.push(self.partitions.report(elapsed));
             codes.push(self.partition_marks.report(self.requires_marks));
+        }
+        if self.ageing.seeds() > 0 {
+            codes.push(self.ageing.report(elapsed));
         }
         for summary in self.tasks.values() {
             codes.push(summary.report(elapsed, self.requires_marks));

@@ -78,6 +78,10 @@ impl BugSearch<'_> {
             }
             SearchWorld::Churn if Settings::of_seed(seed).profile != Profile::Churn => return None,
             SearchWorld::Gossip | SearchWorld::Churn => violates(WorldKind::Gossip),
+            SearchWorld::Ageing => {
+                let spec = SeedSpec { short: true, ..SeedSpec::new(seed, WorldKind::Ageing) };
+                spec.case().violates(invariant, || plant_named(Some(name)))
+            }
             SearchWorld::Storage => violates(WorldKind::Storage),
             SearchWorld::Mirror => violates(WorldKind::Mirror),
             SearchWorld::Twice => {
@@ -101,6 +105,7 @@ impl BugSearch<'_> {
             SearchWorld::Gossip
             | SearchWorld::Churn
             | SearchWorld::Storage
+            | SearchWorld::Ageing
             | SearchWorld::Mirror => return None,
         };
         // Other features would only make the search slower, and change its cached seeds.

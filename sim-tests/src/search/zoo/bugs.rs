@@ -725,6 +725,20 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     ),
     // Health ignores the partitions that the metadata shows to be unavailable.
     cluster("outage-not-reported", "–", "HealthReportsOutages", &["few-nodes", "liveness"]),
+    // The time index keeps a block for every ten seconds with an entry.
+    ageing("time-index-never-thinned", "P6", "StateFollowsLiveData"),
+    // A partition never forgets an idle Kafka producer.
+    ageing("idle-producers-stay", "A5", "CheckpointsStaySmall"),
+    // The entry that expires the dedup window causes a checkpoint.
+    ageing("no-op-checkpoints", "P6", "WritesFollowTraffic"),
+    // A partition without messages keeps all its control records.
+    ageing("empty-log-never-trimmed", "P6", "StorageFollowsLiveData"),
+    // The controller never deletes an expired subscription.
+    ageing("idle-subscriptions-stay", "S8", "MetadataFollowsLiveData"),
+    // The small segments of a slow topic are never merged.
+    ageing("segments-never-merged", "O8", "ObjectsFollowLiveData"),
+    // The record of an upload causes another upload.
+    ageing("control-records-uploaded", "O8", "RequestsFollowTraffic"),
 ];
 
 const fn node(
@@ -778,6 +792,10 @@ const fn third(name: &'static str, rule: &'static str, invariant: &'static str) 
 
 const fn storage(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
     PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Storage }
+}
+
+const fn ageing(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
+    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Ageing }
 }
 
 const fn mirror(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {

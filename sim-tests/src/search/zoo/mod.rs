@@ -36,6 +36,8 @@ pub(crate) enum SearchWorld {
     Third,
     /// Replicated partitions on the state machines alone.
     Partitions,
+    /// A node that runs for weeks.
+    Ageing,
     /// The gossip protocol alone.
     Gossip,
     /// The gossip protocol alone, only in runs with link and process failures.

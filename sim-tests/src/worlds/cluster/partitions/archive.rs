@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use sprawl_core::broker::event::{ArchiveDone, ArchiveWork, RemoteRead, ShardInput};
-use sprawl_core::broker::log::{Record, Segment};
+use sprawl_core::broker::log::{Compaction, CompactionOptions, CompactionScans, Record, Segment};
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{EntryIndex, Epoch, PartitionId, ReadId};
 
@@ -62,6 +62,13 @@ impl ArchiveModel {
         Self { objects: BTreeMap::new(), findings }
     }
 
+    /// Returns the sizes of the objects whose names start with `prefix`.
+    pub(super) fn sizes(&self, prefix: &str) -> Vec<u64> {
+        let from_first = self.objects.range(prefix.to_owned()..);
+        let objects = from_first.take_while(|(name, _)| name.starts_with(prefix));
+        objects.map(|(_, records)| records.iter().map(|one| one.len() as u64).sum()).collect()
+    }
+
     fn execute(
         &mut self,
         storage: &SimStorage,
@@ -89,7 +96,12 @@ impl ArchiveModel {
                 self.put(partition, &segment, records);
                 Ok(ArchiveDone::Put(Box::new(segment)))
             }
-            // No topic is compacted by key, so this only merges small segments.
+            ArchiveWork::Compact { epoch, segments, terms, .. } if terms.by_key => {
+                let (bounds, records) = self.compact(partition, &segments, terms)?;
+                let compacted = Segment { epoch, compaction: number, ..bounds };
+                self.put(partition, &compacted, records);
+                Ok(ArchiveDone::Compacted(vec![compacted]))
+            }
             ArchiveWork::Compact { epoch, segments, .. } => {
                 let mut records = Vec::new();
                 for segment in &segments {
@@ -120,15 +132,49 @@ impl ArchiveModel {
                 self.remove(|name| names.contains(name));
                 Ok(ArchiveDone::Done)
             }
+            ArchiveWork::Abandon => {
+                let prefix = Segment::prefix(CLUSTER, partition);
+                self.remove(|name| name.starts_with(&prefix));
+                Ok(ArchiveDone::Done)
+            }
             // Only a restore reads these checkpoints.
             ArchiveWork::Keep { .. } => Ok(ArchiveDone::Done),
             ArchiveWork::Restore { .. }
-            | ArchiveWork::Abandon
             | ArchiveWork::PutSurvivors { .. }
             | ArchiveWork::CompactWithout { .. } => {
                 panic!("no client of this world causes the operation {work:?}")
             }
         }
+    }
+
+    /// Returns the entries that a compaction by key keeps, and the bounds of their segment.
+    fn compact(
+        &self,
+        partition: PartitionId,
+        segments: &[Segment],
+        options: CompactionOptions,
+    ) -> Result<(Segment, Vec<Record>), String> {
+        let mut records = Vec::new();
+        for segment in segments {
+            records.extend_from_slice(self.get(partition, segment)?);
+        }
+        let mut scans = CompactionScans::new(Compaction::new(options), partition);
+        while scans.start_scan() {
+            for record in &records {
+                scans.scan(record).map_err(|error| error.to_string())?;
+            }
+        }
+        let mut kept = Vec::new();
+        for record in &records {
+            kept.extend(scans.survivors(record).map_err(|error| error.to_string())?);
+        }
+        let Segment { last, end, to, .. } =
+            *segments.last().ok_or("there is nothing to compact")?;
+        let log_bytes = kept.iter().map(|record| record.len() as u64).sum();
+        let messages = kept.iter().map(|record| record.end().0 - record.header().offset.0).sum();
+        let bounds =
+            Segment { last, end, to, log_bytes, object_bytes: log_bytes, messages, ..segments[0] };
+        Ok((bounds, kept))
     }
 
     fn read(

@@ -144,7 +144,10 @@ impl World {
             self.metadata.election_at = self.now + ELECTION_TIMEOUT;
             self.replicate_metadata(leader);
         }
-        self.schedule(HEARTBEAT_INTERVAL, Event::RaftHeartbeat);
+        // A single node leads until it restarts.
+        if self.nodes.len() > 1 {
+            self.schedule(HEARTBEAT_INTERVAL, Event::RaftHeartbeat);
+        }
     }
 
     /// Lets a member apply the first `count` changes, and then tells it of the new status.

@@ -6,6 +6,7 @@
 //!
 //! [`World::run`] lets clients and faults overlap, heals everything, and makes the final checks.
 
+pub(crate) mod ageing;
 mod archive;
 mod clients;
 mod faults;
@@ -29,6 +30,7 @@ use faults::{Damage, Recovery};
 use metadata::{MetadataLog, Proposal};
 use network::Network;
 use node::{Node, NodeInput};
+pub(super) use node::{clocks, read_now, scan, succeed};
 use plan::FaultKind;
 pub(crate) use plan::{CONDITIONS, NODES_MIN, PartitionsPlan};
 use tasks::{Executor, TaskRequests};
@@ -105,6 +107,8 @@ struct World {
     /// The clients of a task world, until they have made their final checks.
     workload: Option<Executor>,
     task_requests: TaskRequests,
+    /// The work of the node, in the ageing world.
+    meter: Option<ageing::Meter>,
     damage: Vec<Damage>,
     is_healed: bool,
     observer: ClusterObserver,
@@ -134,6 +138,7 @@ impl World {
             clients: Clients::new(&plan),
             workload: None,
             task_requests: TaskRequests::default(),
+            meter: None,
             damage: Vec::new(),
             is_healed: false,
             replicas: ReplicaChecker::new(findings.clone(), observer.clone()),
@@ -212,7 +217,7 @@ impl World {
             Event::RaftHeartbeat => self.on_raft_heartbeat(),
             Event::ClientTurn => self.on_client_turn(),
             Event::Send(operation) => self.send_request(operation),
-            Event::Response(id, response) if self.plan.tasks.is_some() => {
+            Event::Response(id, response) if self.plan.tasks.is_some() || self.meter.is_some() => {
                 self.route_response(id, response);
             }
             Event::Response(id, response) => self.on_response(id, response),

@@ -58,7 +58,7 @@ pub(super) struct Node {
 }
 
 pub(super) struct Process {
-    control: Control,
+    pub(super) control: Control,
     pub(super) shard: Shard,
     pub(super) storage: SimStorage,
     pub(super) tasks: TaskProcess,
@@ -395,6 +395,9 @@ impl World {
     }
 
     fn perform_shard_effect(&mut self, machine: usize, effect: ShardEffect) {
+        if let Some(meter) = &mut self.meter {
+            meter.on_effect(&effect);
+        }
         match effect {
             ShardEffect::Store(store) => {
                 self.write(machine, &Batch { stores: vec![store], ..Batch::default() });
@@ -508,13 +511,13 @@ pub(super) fn step<M: Machine>(
     effects
 }
 
-fn clocks(started: Duration, now: Duration) -> Now {
+pub(crate) fn clocks(started: Duration, now: Duration) -> Now {
     let wall = crate::env::clock::wall(now.as_millis() as u64);
     Now { since_start: Time(0) + (now - started), wall }
 }
 
 /// Reads verified entries, up to the end of an atomic batch.
-pub(super) fn scan(
+pub(crate) fn scan(
     storage: &SimStorage,
     partition: PartitionId,
     from: EntryIndex,
@@ -523,14 +526,16 @@ pub(super) fn scan(
     read_now(sprawl_io::whole_batches(storage, partition, from, bytes_max))
 }
 
-fn read_now<T>(read: impl Future<Output = Result<T, ReadError>>) -> Result<T, ReadFailure> {
+pub(crate) fn read_now<T>(
+    read: impl Future<Output = Result<T, ReadError>>,
+) -> Result<T, ReadFailure> {
     complete(read).map_err(|error| match error {
         ReadError::Unreadable(failure) => failure,
         ReadError::Failed(reason) => panic!("the model disk has failed: {reason}"),
     })
 }
 
-fn succeed<T, E: Debug>(operation: impl Future<Output = Result<T, E>>) -> T {
+pub(crate) fn succeed<T, E: Debug>(operation: impl Future<Output = Result<T, E>>) -> T {
     complete(operation).expect("no fault of this world fails the operation")
 }
 

@@ -137,7 +137,7 @@ impl World {
         machines.into_iter().find(|machine| self.nodes[*machine].process.is_some()).unwrap_or(0)
     }
 
-    pub(super) fn send_client_request(
+    pub(crate) fn send_client_request(
         &mut self,
         machine: usize,
         request: Request,

@@ -1,0 +1,209 @@
+//! The topics of the ageing world, their traffic, and a model of their live data.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprawl_core::broker::log::{Draft, Envelope, ExtendedMessage, PublishOptions, PublishRequest};
+use sprawl_core::broker::request::{LocalRequest, ProducerBatch, Request, Response, Settlement};
+use sprawl_core::cluster::metadata::Change;
+use sprawl_core::cluster::subscription::{Delivery, StartFrom};
+use sprawl_core::cluster::topic::TopicConfig;
+use sprawl_core::ids::{KafkaProducer, Offset, PartitionId, Source, TopicName};
+
+use super::{AgeingWorld, DAY, ROUNDS_PER_DAY, ROUNDS_PER_HOUR, name};
+use crate::worlds::cluster::messaging::fetch;
+
+/// A message in each round, with a retention time.
+pub(super) const SLOW: &str = "slow";
+/// The same, from a new Kafka producer each time.
+const KAFKA: &str = "kafka";
+/// About one burst a day, with a size limit.
+const BURSTY: &str = "bursty";
+/// A message each hour, kept forever.
+const LEDGER: &str = "ledger";
+/// A compacted topic that gains one key each hour, and loses its oldest.
+const TABLE: &str = "table";
+/// One message on the first day, kept forever.
+const IDLE: &str = "idle";
+/// Consumers, but never a message.
+pub(super) const EMPTY: &str = "empty";
+/// The subscription that consumes the slow topic and the temporary ones.
+const READER: &str = "reader";
+
+const PAYLOAD: &[u8] = &[b'x'; 100];
+/// The approximate size of a message in the log.
+pub(super) const MESSAGE_BYTES: u64 = 160;
+const BURSTY_BYTES: u64 = 64 << 10;
+const BURST_MESSAGES_MAX: u64 = 100;
+const TABLE_KEYS: u64 = 20;
+/// The number of temporary topics that exist at a time.
+const TEMPORARY_TOPICS: u64 = 3;
+const PAGE_MESSAGES: usize = 1_000;
+
+/// What the clients know of a topic.
+pub(super) struct TopicModel {
+    config: TopicConfig,
+    /// The time at which each message was sent, by offset.
+    sent: Vec<Duration>,
+}
+
+impl TopicModel {
+    /// Returns the offsets that the topic's configuration lets it keep.
+    pub(super) fn live(&self, now: Duration) -> Range<u64> {
+        let end = self.sent.len() as u64;
+        let mut first = 0;
+        if let Some(age) = self.config.retention {
+            first = self.sent.partition_point(|sent| *sent + age <= now) as u64;
+        }
+        if let Some(bytes) = self.config.retention_bytes {
+            first = end.saturating_sub(bytes / MESSAGE_BYTES);
+        }
+        if self.config.compaction {
+            // The live values alternate with tombstones, which stay for a day.
+            first = end.saturating_sub(2 * TABLE_KEYS);
+        }
+        first..end
+    }
+}
+
+impl AgeingWorld {
+    pub(super) fn create_topics(&mut self) -> Option<()> {
+        let forever = TopicConfig { retention: None, ..TopicConfig::default() };
+        let retention = Some(DAY * self.plan.retention_days as u32);
+        for topic in [SLOW, KAFKA, EMPTY] {
+            self.create_topic(topic, TopicConfig { retention, ..forever.clone() })?;
+        }
+        let retention_bytes = Some(BURSTY_BYTES);
+        self.create_topic(BURSTY, TopicConfig { retention_bytes, ..forever.clone() })?;
+        self.create_topic(TABLE, TopicConfig { compaction: true, ..forever.clone() })?;
+        self.create_topic(LEDGER, forever.clone())?;
+        self.create_topic(IDLE, forever)?;
+        self.commit(Change::Subscribe {
+            id: name(READER),
+            topics: vec![name(SLOW), name("temporary.*")],
+            from: StartFrom::Earliest,
+            delivery: Delivery::default(),
+            at: self.wall(),
+        })?;
+        self.publish(IDLE, None, PAYLOAD)
+    }
+
+    pub(super) fn use_topics(&mut self, round: u64) -> Option<()> {
+        self.publish(SLOW, None, PAYLOAD)?;
+        self.produce(KafkaProducer { id: round + 1, epoch: 0 })?;
+        if self.world.rng.range(1, ROUNDS_PER_DAY) == 1 {
+            for _ in 0..self.world.rng.range(1, BURST_MESSAGES_MAX) {
+                self.publish(BURSTY, None, PAYLOAD)?;
+            }
+        }
+        if !round.is_multiple_of(ROUNDS_PER_HOUR) {
+            return Some(());
+        }
+        let hour = round / ROUNDS_PER_HOUR;
+        self.publish(LEDGER, None, PAYLOAD)?;
+        self.publish(TABLE, Some(hour + TABLE_KEYS), PAYLOAD)?;
+        self.publish(TABLE, Some(hour), &[])?;
+        if hour.is_multiple_of(6) {
+            self.replace_temporary_topic(hour / 6)?;
+            self.consume()?;
+        }
+        Some(())
+    }
+
+    /// Checks that the node has not met its budgets by dropping live messages.
+    pub(super) fn read_back(&mut self) -> Option<()> {
+        for topic in [SLOW, KAFKA, LEDGER, TABLE, IDLE].map(name::<TopicName>) {
+            let mut found = BTreeSet::new();
+            let Range { start: mut from, end } = self.topics[&topic].live(self.world.now);
+            while from < end {
+                let request = fetch(&topic, 0, Offset(from), PAGE_MESSAGES, Duration::ZERO);
+                match self.request(request)? {
+                    Response::Fetched { records, next, .. } if next.0 > from => {
+                        found.extend(records.iter().map(|record| record.header().offset.0));
+                        from = next.0;
+                    }
+                    other => return self.unexpected(other),
+                }
+            }
+            let mut live = self.topics[&topic].live(self.world.now);
+            if let Some(offset) = live.find(|offset| !found.contains(offset)) {
+                let detail = format!("topic {topic} has lost the live message at offset {offset}");
+                self.world.findings.violated("NothingAckedIsLost", detail);
+            }
+        }
+        Some(())
+    }
+
+    pub(super) fn partition_of(&self, topic: &str) -> PartitionId {
+        let view = self.world.metadata.view();
+        view.partition_number(&name(topic), 0).expect("the topic exists").id
+    }
+
+    fn create_topic(&mut self, topic: &str, config: TopicConfig) -> Option<()> {
+        self.topics.insert(name(topic), TopicModel { config: config.clone(), sent: Vec::new() });
+        self.commit(Change::CreateTopic { name: name(topic), config })
+    }
+
+    fn replace_temporary_topic(&mut self, number: u64) -> Option<()> {
+        let oldest: TopicName = name(&format!("temporary.{number}"));
+        if let Some(deletion) = self.world.metadata.view().deletion(&oldest, None) {
+            self.topics.remove(&oldest);
+            self.commit(deletion)?;
+        }
+        let newest = format!("temporary.{}", number + TEMPORARY_TOPICS);
+        self.create_topic(&newest, TopicConfig::default())?;
+        self.publish(&newest, None, PAYLOAD)
+    }
+
+    fn publish(&mut self, topic: &str, key: Option<u64>, payload: &'static [u8]) -> Option<()> {
+        let envelope = Envelope {
+            id: name(&format!("m{}", self.world.next_number())),
+            key: key.map(|key| key.to_string()),
+            sequence: None,
+            content_type: None,
+            headers: Vec::new(),
+        };
+        let request = PublishRequest {
+            source: Source(1),
+            topic: name(topic),
+            draft: Draft { envelope, payload: Bytes::from_static(payload) },
+            terms: PublishOptions::default(),
+        };
+        self.send_message(&name(topic), Request::Publish(request))
+    }
+
+    fn produce(&mut self, producer: KafkaProducer) -> Option<()> {
+        let message = ExtendedMessage {
+            created: Some(self.wall()),
+            payload: Some(Bytes::from_static(PAYLOAD)),
+            ..ExtendedMessage::default()
+        };
+        let batch = ProducerBatch {
+            source: Source(1),
+            messages: vec![message],
+            producer: Some((producer, 0)),
+            is_transactional: false,
+            needs_replicas: true,
+        };
+        let request = LocalRequest::Produce(self.partition_of(KAFKA), batch);
+        self.send_message(&name(KAFKA), Request::Local(Box::new(request)))
+    }
+
+    fn send_message(&mut self, topic: &TopicName, request: Request) -> Option<()> {
+        self.topics.get_mut(topic).expect("the topic exists").sent.push(self.world.now);
+        self.request(request).map(drop)
+    }
+
+    fn consume(&mut self) -> Option<()> {
+        let wait = Duration::from_secs(1);
+        let pull = Request::Pull { subscription: name(READER), count_max: PAGE_MESSAGES, wait };
+        let tokens = match self.request(pull)? {
+            Response::Pulled(all) if !all.is_empty() => all.iter().map(|one| one.token).collect(),
+            other => return self.unexpected(other),
+        };
+        let verdict = Settlement::Ack;
+        self.request(Request::Settle { subscription: name(READER), tokens, verdict }).map(drop)
+    }
+}
