@@ -11,7 +11,7 @@ use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{DiskId, EntryIndex, PartitionId};
 
 use super::node::{Ending, Node, NodeInput};
-use super::plan::{FaultKind, REPLICAS_MAX, REPLICAS_MIN};
+use super::plan::FaultKind;
 use super::{Address, Event, World};
 use crate::env::disk::{Corruption, DiskImage};
 use crate::worlds::cluster::aimed::{AimedAction, Strike};
@@ -187,7 +187,7 @@ impl World {
             }
             FaultKind::Replicate { topic, factor } => {
                 let name = self.plan.topic(topic);
-                let replication = Some(factor.clamp(REPLICAS_MIN, REPLICAS_MAX));
+                let replication = Some(factor);
                 let patch = ConfigPatch { replication, ..ConfigPatch::default() };
                 let request = ControlRequest::ConfigureTopic { name, patch, reset: false };
                 self.administer(self.working_leader()?, request);

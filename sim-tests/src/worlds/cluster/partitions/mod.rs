@@ -15,6 +15,7 @@ mod metadata;
 mod network;
 mod node;
 mod plan;
+mod plan_ranges;
 mod tasks;
 
 use std::collections::BTreeMap;

@@ -222,12 +222,7 @@ impl PartitionsPlan {
         } else if self.topics.is_empty() {
             return Err("topics must list at least one topic".to_owned());
         }
-        if self.topics.iter().any(|it| !(REPLICAS_MIN..=REPLICAS_MAX).contains(&it.replication)) {
-            return Err(format!("replication must be from {REPLICAS_MIN} to {REPLICAS_MAX}"));
-        }
-        if self.pause_ms == 0 {
-            return Err("pause_ms must be at least 1".to_owned());
-        }
+        self.check_ranges()?;
         self.aimed.iter().try_for_each(AimedFault::validate)
     }
 
@@ -336,7 +331,7 @@ impl FaultKind {
 }
 
 /// Returns the set of all nodes.
-fn all_of(nodes: usize) -> u64 {
+pub(super) fn all_of(nodes: usize) -> u64 {
     u64::MAX >> (NODES_MAX - nodes)
 }
 

@@ -42,7 +42,7 @@ pub(crate) enum TaskWorld {
 pub(crate) struct TaskPlan {
     /// The share of the tasks' requests whose outcome they do not learn.
     #[serde(default)]
-    pub(super) unknown_permille: u64,
+    pub(crate) unknown_permille: u64,
     workload: WorkloadPlan,
 }
 
