@@ -34,10 +34,8 @@ impl RecoveryTimes {
         for (feature, recovery) in &stats.recoveries {
             let times = self.features.entry(*feature).or_default();
             match recovery {
-                Recovery::FailedOver(outage) => insert_sorted(&mut times.failed_over, *outage),
-                Recovery::AwaitedRestart(outage) => {
-                    insert_sorted(&mut times.awaited_restart, *outage);
-                }
+                Recovery::FailedOver(outage) => times.failed_over.push(*outage),
+                Recovery::AwaitedRestart(outage) => times.awaited_restart.push(*outage),
                 Recovery::Blocked => times.blocked += 1,
                 Recovery::LostPartition => times.lost_partition += 1,
                 Recovery::LostCoordinator(error) => {
@@ -46,9 +44,12 @@ impl RecoveryTimes {
                 }
             }
         }
-        if let Some(after) = stats.restored_after {
-            insert_sorted(&mut self.restored_after, after);
+        for times in self.features.values_mut() {
+            times.failed_over.sort();
+            times.awaited_restart.sort();
         }
+        self.restored_after.extend(stats.restored_after);
+        self.restored_after.sort();
     }
 
     /// Returns the longest outage of a client that failed over.
@@ -138,8 +139,4 @@ pub(super) fn seconds(sorted: &[Duration], percent: usize) -> String {
 fn distribution(sorted: &[Duration]) -> Value {
     let at = |percent| (!sorted.is_empty()).then(|| percentile(sorted, percent).as_millis() as u64);
     json!({"count": sorted.len(), "p50_ms": at(50), "p99_ms": at(99), "max_ms": at(100)})
-}
-
-fn insert_sorted(sorted: &mut Vec<Duration>, value: Duration) {
-    sorted.insert(sorted.partition_point(|other| *other <= value), value);
 }

@@ -7,8 +7,9 @@ mod verdict;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use clap::{Args, value_parser};
+use clap::{Args, ValueEnum, value_parser};
 use indicatif::{ProgressBar, ProgressStyle};
+use serde::Serialize;
 use sprawl_core::cluster::placement::OWNERS_MAX;
 
 use report::{FailedRun, Report, Results};
@@ -26,13 +27,29 @@ use crate::worlds::cluster::{Layout, MassFailurePlan, Scenario};
 
 /// The smallest cluster that can lose a node, and the largest that is simulated.
 const NODES_MIN: usize = 3;
-const NODES_MAX: usize = 60;
+const NODES_MAX: usize = 300;
+const PARTITIONS_MAX: u64 = 100_000;
+/// The largest layout that is simulated with whole nodes.
+const WHOLE_NODES_MAX: usize = 60;
+const WHOLE_PARTITIONS_MAX: u64 = 1_000;
+/// The most replicas that parallel runs hold by default, which bounds their memory.
+const PARALLEL_REPLICAS_MAX: u64 = 300_000;
+
+/// The part of each node that a run executes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+enum Depth {
+    /// Whole nodes, with clients of every feature
+    Nodes,
+    /// Gossip, the controller, the metadata and the shards, with publishers only
+    Core,
+}
 
 #[derive(Args)]
 #[command(after_help = "Exit codes: 0 the layout passes, 1 it does not, 10 to 14 a run failed, \
                         2 usage error.")]
 pub(super) struct VerifyArgs {
-    /// Number of nodes, 3 to 60
+    /// Number of nodes, 3 to 300
     #[arg(long, default_value_t = 3)]
     nodes: usize,
     /// Number of zones, over which the nodes are spread evenly
@@ -44,9 +61,15 @@ pub(super) struct VerifyArgs {
     /// Minimum ISR of the topics [default: half of the replicas, rounded up]
     #[arg(long)]
     min_in_sync: Option<u32>,
-    /// Number of partitions in the cluster, at most 1000
-    #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(1..=1_000))]
+    /// Number of partitions in the cluster, at most 100000
+    #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(1..=PARTITIONS_MAX))]
     partitions: u64,
+    /// What to simulate [default: nodes up to 60 nodes and 1000 partitions, core beyond]
+    #[arg(long, value_enum)]
+    simulate: Option<Depth>,
+    /// Simulate only this kind of failure [default: all]
+    #[arg(long, value_enum)]
+    scenario: Option<Scenario>,
     /// Failure that the layout must survive to pass [default: zone, or third with one zone]
     #[arg(long, value_enum)]
     survive: Option<Requirement>,
@@ -56,7 +79,7 @@ pub(super) struct VerifyArgs {
     /// First seed
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Number of parallel runs [default: one per core]
+    /// Number of parallel runs [default: one per core, fewer for large layouts]
     #[arg(long)]
     jobs: Option<usize>,
     /// Print the results as JSON
@@ -104,6 +127,13 @@ impl VerifyArgs {
             format!("--min-in-sync is {min_in_sync}; it must be 1 to --replication ({replication})")
         } else if requirement == Requirement::Zone && zones == 1 {
             "--survive zone needs --zones 2 or more: one zone is the whole cluster".to_owned()
+        } else if self.scenario == Some(Scenario::ByZone) && zones == 1 {
+            "--scenario by-zone needs --zones 2 or more: one zone is the whole cluster".to_owned()
+        } else if self.simulate == Some(Depth::Nodes) && !self.fits_whole_nodes() {
+            format!(
+                "--simulate nodes takes at most {WHOLE_NODES_MAX} nodes and \
+                 {WHOLE_PARTITIONS_MAX} partitions; use --simulate core"
+            )
         } else {
             return Ok((
                 Layout { nodes, zones, replication, min_in_sync, partitions },
@@ -112,21 +142,40 @@ impl VerifyArgs {
         })
     }
 
+    fn fits_whole_nodes(&self) -> bool {
+        self.nodes <= WHOLE_NODES_MAX && self.partitions <= WHOLE_PARTITIONS_MAX
+    }
+
+    fn depth(&self) -> Depth {
+        self.simulate.unwrap_or(if self.fits_whole_nodes() { Depth::Nodes } else { Depth::Core })
+    }
+
+    fn jobs(&self) -> usize {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let fitting = PARALLEL_REPLICAS_MAX / (self.partitions * u64::from(self.replication));
+        self.jobs.unwrap_or((fitting as usize).clamp(1, cores))
+    }
+
     /// Runs every seed of every scenario, and shows the progress.
     fn simulate(&self, layout: Layout) -> Results {
         let mut scenarios = vec![Scenario::ByZone, Scenario::AtRandom, Scenario::Restarts];
         scenarios.retain(|&scenario| scenario != Scenario::ByZone || layout.zones > 1);
+        scenarios.retain(|&scenario| self.scenario.is_none_or(|only| only == scenario));
         let count = scenarios.len() as u64 * self.seeds;
         let run = |number: u64| {
             // Each run has its own seed, and so its own placement.
             let seed = self.from.wrapping_add(number);
             let scenario = scenarios[(number / self.seeds) as usize];
-            let case = TestCase::Third(MassFailurePlan::of_layout(seed, scenario, layout));
+            let plan = MassFailurePlan::of_layout(seed, scenario, layout);
+            let case = TestCase::Third(match self.depth() {
+                Depth::Nodes => plan,
+                Depth::Core => plan.on_core_only(),
+            });
             let result = run_watched(&case, RunOptions::quiet(), &self.bug);
             (case, result)
         };
         let (progress, mut runs) = (Progress::start(count), BTreeMap::new());
-        run_parallel(0..count, self.jobs, None, run, |number, done| {
+        run_parallel(0..count, Some(self.jobs()), None, run, |number, done| {
             runs.insert(number, done);
             progress.advance();
             true
@@ -134,6 +183,7 @@ impl VerifyArgs {
         progress.bar.finish_and_clear();
         let mut results = Results {
             layout,
+            depth: self.depth(),
             seeds: self.seeds,
             scenarios: scenarios.iter().map(|&one| (one, RecoveryTimes::default())).collect(),
             placements: Vec::new(),
@@ -227,7 +277,10 @@ mod tests {
     fn impossible_layout_is_refused_by_its_option() {
         for options in [
             "--nodes 2",
-            "--nodes 61",
+            "--nodes 301",
+            "--simulate nodes --nodes 61",
+            "--simulate nodes --partitions 1001",
+            "--scenario by-zone",
             "--zones 0",
             "--zones 4",
             "--replication 0",

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::Depth;
 use super::risk::{self, Risk};
 use super::verdict::{Requirement, Weakness, percent};
 use crate::cli::exit;
@@ -24,6 +25,7 @@ pub(super) struct FailedRun {
 /// The results of all runs.
 pub(super) struct Results {
     pub(super) layout: Layout,
+    pub(super) depth: Depth,
     pub(super) seeds: u64,
     pub(super) scenarios: Vec<(Scenario, RecoveryTimes)>,
     pub(super) placements: Vec<Placement>,
@@ -73,6 +75,13 @@ impl Report {
             "Layout: nodes {nodes}, zones {zones}, partitions {partitions}, replication \
              {replication}, minimum ISR {min_in_sync}"
         );
+        match self.results.depth {
+            Depth::Nodes => println!("Simulated: whole nodes, with clients of every feature."),
+            Depth::Core => println!(
+                "Simulated: the core of each node (gossip, controller, metadata and one shard), \
+                 with publishers only. Raft and CPU time are models."
+            ),
+        }
         println!("Runs per failure: {}. All times are simulated.", self.results.seeds);
         for (scenario, times) in &self.results.scenarios {
             println!("\n{}", self.title(*scenario));
@@ -98,6 +107,7 @@ impl Report {
             |(scenario, times): &(Scenario, RecoveryTimes)| (scenario.name(), times.to_json());
         json!({
             "layout": self.results.layout,
+            "simulated": self.results.depth,
             "seeds": self.results.seeds,
             "recovery": serde_json::Map::from_iter(self.results.scenarios.iter().map(scenario)),
             "risk": {"zone": self.zone_risk, "third": self.third_risk},
@@ -142,9 +152,13 @@ impl Report {
         let slowest =
             self.results.scenarios.iter().filter_map(|(_, times)| times.slowest_failover());
         let slowest = slowest.max().unwrap_or(Duration::ZERO).as_secs_f64();
+        let clients = match self.results.depth {
+            Depth::Nodes => "Every feature",
+            Depth::Core => "Publishes",
+        };
         match self.exit_code() {
             0 => format!(
-                "PASS. This layout survives {failure}. Every feature resumed within \
+                "PASS. This layout survives {failure}. {clients} resumed within \
                  {slowest:.2} s; the limit is {OUTAGE_LIMIT:?}."
             ),
             exit::LAYOUT => format!("FAIL. This layout does not survive {failure}."),

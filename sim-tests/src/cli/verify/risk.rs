@@ -9,11 +9,13 @@ use crate::worlds::cluster::{Layout, Placement};
 
 /// The most sets of failed nodes that are examined. Beyond that, they are sampled.
 const FAILURES_MAX: usize = 200_000;
+/// The most nodes in all sets of a sample together, which makes that of a large cluster smaller.
+const SAMPLED_NODES_MAX: usize = 4_000_000;
 /// RNG stream of the sample.
 const SAMPLE_STREAM: u64 = 53_000;
 
-/// A set of nodes, with one bit each.
-pub(super) type NodeSet = u64;
+/// The numbers of some nodes.
+pub(super) type NodeSet = Vec<usize>;
 
 /// The consequences of a kind of failure. Each is a fraction from 0 to 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
@@ -33,23 +35,38 @@ pub(super) struct Risk {
 impl Risk {
     /// Averages over the placements and the failures, which are equally likely.
     pub(super) fn of(layout: Layout, placements: &[Placement], failures: &[NodeSet]) -> Self {
-        let (mut lost, mut partitions) = (0, 0);
+        let mut lost = 0;
+        let mut partitions = 0_usize;
         let mut counts = [0_u64; 4];
-        for placement in placements {
-            let sets = |all: &[Vec<usize>]| Vec::from_iter(all.iter().map(|nodes| set_of(nodes)));
-            let (data, coordinators) = (sets(&placement.partitions), sets(&placement.coordinators));
-            let voters = set_of(&placement.voters);
-            for &failed in failures {
-                let is_lost = |replicas: &&NodeSet| **replicas & !failed == 0;
-                let count = data.iter().filter(is_lost).count();
-                (lost, partitions) = (lost + count, partitions + data.len());
-                let happened = [
-                    count > 0,
-                    coordinators.iter().any(|replicas| is_lost(&replicas)),
-                    (voters & failed).count_ones() * 2 >= voters.count_ones(),
-                    layout.nodes as u32 - failed.count_ones() < layout.min_in_sync,
-                ];
-                counts.iter_mut().zip(happened).for_each(|(sum, has)| *sum += u64::from(has));
+        // Each bit of a word stands for one failure, so a pass over the partitions examines 64.
+        for batch in failures.chunks(u64::BITS as usize) {
+            let mut fails_in = vec![0_u64; layout.nodes];
+            for (bit, failed) in batch.iter().enumerate() {
+                failed.iter().for_each(|node| fails_in[*node] |= 1 << bit);
+            }
+            let lost_in = |replicas: &NodeSet| {
+                replicas.iter().fold(u64::MAX, |all, node| all & fails_in[*node])
+            };
+            for placement in placements {
+                let mut any_partition = 0;
+                for bits in placement.partitions.iter().map(lost_in) {
+                    lost += u64::from(bits.count_ones());
+                    any_partition |= bits;
+                }
+                partitions += placement.partitions.len() * batch.len();
+                let any_coordinator =
+                    placement.coordinators.iter().map(lost_in).fold(0, |any, bits| any | bits);
+                for (bit, failed) in batch.iter().enumerate() {
+                    let is_set = |bits: u64| (bits >> bit) & 1 == 1;
+                    let voters = placement.voters.iter().filter(|node| is_set(fails_in[**node]));
+                    let happened = [
+                        is_set(any_partition),
+                        is_set(any_coordinator),
+                        voters.count() * 2 >= placement.voters.len(),
+                        layout.nodes - failed.len() < layout.min_in_sync as usize,
+                    ];
+                    counts.iter_mut().zip(happened).for_each(|(sum, has)| *sum += u64::from(has));
+                }
             }
         }
         let cases = (placements.len() * failures.len()).max(1) as f64;
@@ -73,32 +90,29 @@ impl Risk {
 
 /// Returns the nodes of each zone.
 pub(super) fn zones(Layout { nodes, zones, .. }: Layout) -> Vec<NodeSet> {
-    (0..zones).map(|zone| set_of(&Vec::from_iter((zone..nodes).step_by(zones)))).collect()
+    (0..zones).map(|zone| (zone..nodes).step_by(zones).collect()).collect()
 }
 
 /// Returns every set of a third of the nodes, or a fixed sample if there are too many.
 pub(super) fn thirds(nodes: usize) -> Vec<NodeSet> {
     let size = nodes / 3;
     // The binomial coefficient. Each intermediate value is one too, so the divisions are exact.
-    let count = (0..size).fold(1_u128, |count, at| count * (nodes - at) as u128 / (at + 1) as u128);
-    if count > FAILURES_MAX as u128 {
+    let next = |count: usize, at: usize| Some(count.checked_mul(nodes - at)? / (at + 1));
+    if (0..size).try_fold(1, next).is_none_or(|count| count > FAILURES_MAX) {
         let mut rng = SimRng::new(0, SAMPLE_STREAM);
-        return (0..FAILURES_MAX).map(|_| set_of(&rng.shuffled(0..nodes)[..size])).collect();
+        let count = FAILURES_MAX.min(SAMPLED_NODES_MAX / size);
+        return (0..count).map(|_| rng.shuffled(0..nodes)[..size].to_vec()).collect();
     }
-    let mut sets: Vec<NodeSet> = vec![0];
+    let mut sets: Vec<NodeSet> = vec![Vec::new()];
     for _ in 0..size {
         // Adding only nodes above a set's highest builds each set once.
-        let above = |set: NodeSet| (NodeSet::BITS - set.leading_zeros()) as usize..nodes;
+        let above = |set: &NodeSet| set.last().map_or(0, |highest| highest + 1)..nodes;
         sets = sets
             .iter()
-            .flat_map(|&set| above(set).map(move |node| set | (1_u64 << node)))
+            .flat_map(|set| above(set).map(move |node| [set.as_slice(), &[node]].concat()))
             .collect();
     }
     sets
-}
-
-fn set_of(nodes: &[usize]) -> NodeSet {
-    nodes.iter().fold(0, |set, &node| set | (1_u64 << node))
 }
 
 #[cfg(test)]
@@ -137,10 +151,10 @@ mod tests {
 
     #[test]
     fn thirds_are_sampled_only_in_large_clusters() {
-        for (nodes, count) in [(3, 3), (9, 84), (21, 116_280), (60, FAILURES_MAX)] {
+        for (nodes, count) in [(3, 3), (9, 84), (21, 116_280), (60, FAILURES_MAX), (300, 40_000)] {
             let all = thirds(nodes);
             assert_eq!(all.len(), count);
-            assert!(all.iter().all(|set| set.count_ones() as usize == nodes / 3));
+            assert!(all.iter().all(|set| set.len() == nodes / 3));
         }
     }
 }

@@ -6,6 +6,7 @@
 //! report that it is unavailable. Without a metadata quorum, only partitions that lost no replica
 //! stay writable.
 
+pub(super) mod core_only;
 mod plan;
 mod probes;
 mod recovery;
@@ -111,7 +112,8 @@ async fn execute(
     clients.probes.on_failure(&damage);
     inject_failure(world, plan);
     await_resumption(world, plan, clients, &damage, stats).await;
-    check_writers(world, plan, &clients.writers, &damage, stats);
+    let outage = |number| (clients.writers.gap(number), clients.writers.longest_outage(number));
+    check_writers(&world.findings, plan, outage, &damage, stats);
     let tracks = &clients.probes.tracks;
     tracks.end_measurement(&world.findings);
     world.endpoints.close();
@@ -172,16 +174,17 @@ async fn await_resumption(
 }
 
 /// Checks WritableWithin, and that no partition without enough survivors accepted a message.
+/// `outage_of` returns the time until a partition accepted a new message, and its longest outage.
 fn check_writers(
-    world: &World,
+    findings: &Findings,
     plan: &MassFailurePlan,
-    writers: &Writers,
+    outage_of: impl Fn(u64) -> (Option<Duration>, Duration),
     damage: &Damage,
     stats: &mut MassFailureStats,
 ) {
     for number in 0..plan.partitions {
         let (class, outlook) = damage.partitions[&(topic(number), 0)];
-        let (gap, outage) = (writers.gap(number), writers.longest_outage(number));
+        let (gap, outage) = outage_of(number);
         stats.gaps.push((class, gap));
         stats.recoveries.push((Feature::Publishes, Recovery::of(outlook, outage)));
         let (invariant, what) = match (outlook.limit(), gap) {
@@ -195,7 +198,7 @@ fn check_writers(
             ),
             (Some(_), _) | (None, None) => continue,
         };
-        world.findings.violated(invariant, format!("partition {number}, with {class}, {what}"));
+        findings.violated(invariant, format!("partition {number}, with {class}, {what}"));
     }
 }
 

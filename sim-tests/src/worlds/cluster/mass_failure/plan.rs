@@ -46,6 +46,9 @@ const PARTITIONS: u64 = 60;
 const PAUSE_MS: u64 = 100;
 /// The longest such interval. More partitions are written to less often, to limit a run's cost.
 const PAUSE_MS_MAX: u64 = 250;
+/// The most messages that a node of `core` alone stores in a millisecond before the failure. It
+/// has one shard, which more would overload.
+const CORE_WRITES_PER_MS: u64 = 10;
 /// Duration of writing before the failure.
 const BEFORE_MS: u64 = 10_000;
 /// Highest one-way latency of a link.
@@ -91,6 +94,9 @@ pub(crate) struct MassFailurePlan {
     pub(crate) before_ms: u64,
     /// The machines that fail, each with its downtime in milliseconds if it restarts.
     pub(crate) struck: Vec<(usize, u64)>,
+    /// Whether the nodes are only the state machines of `core`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) core_only: bool,
 }
 
 impl MassFailurePlan {
@@ -158,7 +164,17 @@ impl MassFailurePlan {
             pause_ms: (PAUSE_MS * partitions / PARTITIONS).clamp(PAUSE_MS, PAUSE_MS_MAX),
             before_ms: BEFORE_MS,
             struck,
+            core_only: false,
         }
+    }
+
+    /// Returns the same failure for nodes that are only the state machines of `core`.
+    pub(crate) fn on_core_only(self) -> Self {
+        let cluster = ClusterPlan { segments: None, shards: 1, ..self.cluster };
+        let replicas = self.partitions * u64::from(self.replication.unwrap_or(3));
+        let per_node = replicas / cluster.starts_ms.len() as u64;
+        let pause_ms = self.pause_ms.max(per_node / CORE_WRITES_PER_MS);
+        Self { cluster, probes: 0, pause_ms, before_ms: 0, core_only: true, ..self }
     }
 }
 
@@ -181,7 +197,14 @@ impl MassFailurePlan {
     /// Checks that this build can run the plan.
     pub(crate) fn validate(&self) -> Result<(), String> {
         let has_listeners = self.cluster.kafka.is_some() && self.cluster.mqtt.is_some();
-        if self.probes > PROBES_MAX {
+        let nodes = self.cluster.starts_ms.len();
+        if let Some((number, _)) = self.struck.iter().find(|(number, _)| *number >= nodes) {
+            Err(format!("struck names machine {number}, but there are only {nodes} machines"))
+        } else if self.core_only
+            && (self.probes > 0 || self.cluster.shards > 1 || self.cluster.segments.is_some())
+        {
+            Err("a plan with core_only takes one shard, no probes and no segments".to_owned())
+        } else if self.probes > PROBES_MAX {
             Err(format!("probes is {}; it must be at most {PROBES_MAX}", self.probes))
         } else if self.probes > 0 && !has_listeners {
             Err("probes need cluster.kafka and cluster.mqtt".to_owned())

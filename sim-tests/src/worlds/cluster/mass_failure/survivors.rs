@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use sprawl_core::cluster::metadata::Partition;
+use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::ids::{DiskId, TopicName};
 
 use super::plan::MassFailurePlan;
@@ -76,12 +76,22 @@ impl Damage {
             struck().filter_map(|one| world.observer.raft_id(one.number)).collect();
         let voters = world.observer.voters();
         let has_quorum = voters.iter().all(|set| set.intersection(&dead).count() * 2 < set.len());
+        Self::in_view(&world.observer.newest_view(), plan, &disks, has_quorum)
+    }
+
+    /// Classifies the partitions of a view, given the disks that fail.
+    pub(super) fn in_view(
+        view: &View,
+        plan: &MassFailurePlan,
+        disks: &BTreeSet<DiskId>,
+        has_quorum: bool,
+    ) -> Self {
         let downtime_ms = plan.struck.iter().map(|&(_, down_ms)| down_ms).max().unwrap_or(0);
         let without_enough = match plan.is_permanent() {
             true => Outlook::Blocked,
             false => Outlook::AwaitsRestart(Duration::from_millis(downtime_ms) + OUTAGE_LIMIT),
         };
-        let remaining = world.machines.len() - plan.struck.len();
+        let remaining = plan.cluster.starts_ms.len() - plan.struck.len();
         let classify = |partition: &Partition| {
             let left = partition.members().filter(|disk| !disks.contains(disk)).count();
             // Only the controller can remove a failed member, or place a new one.
@@ -95,7 +105,6 @@ impl Damage {
                 _ => (survivors, without_enough),
             }
         };
-        let view = world.observer.newest_view();
         let all = view.partitions.values();
         let partitions = all.map(|one| ((one.topic.clone(), one.number), classify(one))).collect();
         Self { partitions, has_quorum, without_enough }
