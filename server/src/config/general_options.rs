@@ -315,7 +315,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "SPRAWL_BALANCE_BY",
         "balance_by",
         "load|count",
-        "Balance partitions by their bytes per second, or only by count [default: load]",
+        "Balance partitions by traffic and stored bytes, or only by count [default: load]",
     ),
     option(
         OptionId::NodePrice,
