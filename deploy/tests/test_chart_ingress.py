@@ -45,3 +45,10 @@ def test_extra_volume_is_mounted():
     pod = node_template(render(EVERYTHING))["spec"]
     assert EVERYTHING["extraVolumes"][0] in pod["volumes"]
     assert EVERYTHING["extraVolumeMounts"][0] in pod["containers"][0]["volumeMounts"]
+
+
+def test_sidecars_outlive_the_node() -> None:
+    sidecars = [{"name": name, "image": "busybox", "args": ["a: b"]} for name in ("one", "two")]
+    pod = node_template(render({"sidecars": sidecars}))["spec"]
+    assert pod["initContainers"] == [one | {"restartPolicy": "Always"} for one in sidecars]
+    assert "initContainers" not in node_template(render())["spec"]

@@ -30,6 +30,9 @@ extraEnvFrom: []
 extraVolumes: []
 extraVolumeMounts: []
 
+# Containers that run beside each node, such as a log shipper or a database proxy.
+sidecars: []
+
 # One volume per node. Kubernetes does not allow changes here after the installation.
 persistence:
   size: 10Gi

@@ -571,6 +571,13 @@ spec:
                 maximum: 600.0
                 minimum: 0.0
                 type: integer
+              sidecars:
+                description: Containers that run beside each node.
+                items:
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                nullable: true
+                type: array
               storage:
                 default:
                   scaleDownPolicy: Retain

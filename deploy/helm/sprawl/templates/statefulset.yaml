@@ -53,6 +53,13 @@ spec:
         {{- end }}
         {{- end }}
       {{- end }}
+      {{- with .Values.sidecars }}
+      # In this form, sidecars start before the node and stop after its controlled shutdown.
+      initContainers:
+        {{- range . }}
+        - {{- set (deepCopy .) "restartPolicy" "Always" | toYaml | nindent 10 }}
+        {{- end }}
+      {{- end }}
       containers:
         - name: sprawl
           image: {{ include "sprawl.image" . | quote }}

@@ -57,6 +57,7 @@ pub fn template(cluster: &SprawlCluster) -> Value {
     without_nulls(json!({
         "metadata": {"labels": labels, "annotations": annotations},
         "spec": {
+            "initContainers": sidecars(cluster),
             "containers": [container(cluster, &settings)],
             "volumes": volumes,
             "securityContext": security_context(cluster),
@@ -96,6 +97,18 @@ pub fn required_secrets(cluster: &SprawlCluster) -> Vec<(&str, &str)> {
         required.extend(listener.client_ca_secret_name.as_deref().map(|name| (name, "ca.crt")));
     }
     required
+}
+
+/// Returns the sidecars as init containers that keep running. In this form, they start before the
+/// node and stop after its controlled shutdown.
+fn sidecars(cluster: &SprawlCluster) -> Option<Vec<Value>> {
+    let mut containers = Vec::new();
+    for sidecar in cluster.spec.sidecars.iter().flatten() {
+        let mut container = json!(sidecar);
+        container["restartPolicy"] = json!("Always");
+        containers.push(container);
+    }
+    (!containers.is_empty()).then_some(containers)
 }
 
 fn security_context(cluster: &SprawlCluster) -> Value {
@@ -402,6 +415,15 @@ mod tests {
     fn empty_list_of_kafka_listeners_restarts_no_node() {
         let empty = cluster(json!({"kafka": {"listeners": []}}));
         assert_eq!(template(&empty), template(&cluster(json!({}))));
+    }
+
+    #[test]
+    fn sidecars_outlive_the_node_and_change_no_other_pod() {
+        let built = template(&cluster(json!({"sidecars": [{"name": "a", "image": "b"}]})));
+        let expected = json!([{"name": "a", "image": "b", "restartPolicy": "Always"}]);
+        assert_eq!(built["spec"]["initContainers"], expected);
+        let plain = template(&cluster(json!({"sidecars": []})));
+        assert_eq!(plain["spec"].get("initContainers"), None);
     }
 
     #[test]

@@ -99,6 +99,8 @@ pub struct SprawlClusterSpec {
     pub extra_volumes: Option<Vec<PodField>>,
     /// Further volume mounts, as in a container.
     pub extra_volume_mounts: Option<Vec<PodField>>,
+    /// Containers that run beside each node.
+    pub sidecars: Option<Vec<PodField>>,
     /// As in a pod.
     pub service_account_name: Option<String>,
     /// As in a pod.
