@@ -174,6 +174,12 @@ class TestTarball:
         with running_node(unpacked / "bin", tmp_path, "--config", configuration) as client:
             run(*SELF_TEST.split(), cwd=tmp_path, env=client)
 
+    def test_sandbox_passes_the_self_test_under_chaos(self, unpacked, tmp_path):
+        environment = {"PATH": str(unpacked / "bin"), "TMPDIR": str(tmp_path)}
+        command = ["sprawlctl", "sandbox", "--chaos", "--", "sprawlctl", "test"]
+        run(*command, env=environment, cwd=tmp_path)
+        assert not list(tmp_path.iterdir())
+
     def test_simulator_judges_layouts_outside_a_checkout(self, unpacked, tmp_path):
         def simulate(*arguments):
             command = [unpacked / "bin/sprawl-sim", *arguments]

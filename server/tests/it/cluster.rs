@@ -11,12 +11,12 @@ use crate::process::{Node, SPRAWL, SPRAWLCTL, command, eventually, run};
 mod multi_node {
     use super::*;
 
-    /// Runs the commands in the README on free ports, one of them with Go-style flags.
+    /// Runs the commands in the manual on free ports, one of them with Go-style flags.
     #[test]
-    fn readme_commands_form_a_cluster() {
-        let readme = include_str!("../../../README.md");
+    fn documented_commands_form_a_cluster() {
+        let manual = include_str!("../../../docs/operating/cluster.md");
         let lines: Vec<&str> =
-            readme.lines().filter(|line| line.starts_with("target/debug/sprawl --bind")).collect();
+            manual.lines().filter(|line| line.starts_with("sprawl --bind-port")).collect();
         let ports = ["7946", "7947", "7948"];
         let mut nodes = Nodes::new(ports.len());
         assert_eq!(lines.len(), ports.len());
@@ -28,7 +28,7 @@ mod multi_node {
             let (_, arguments) = line.split_once(' ').expect("arguments");
             let go = arguments.replace("--bind-port ", "-bindPort=").replace("--seeds ", "-seeds=");
             let arguments = if at == 1 { go } else { arguments.to_owned() };
-            // The HTTP ports in the README may be in use.
+            // The HTTP ports in the manual may be in use.
             let arguments = arguments.split(' ').map(|word| match word {
                 "9070" | "9071" | "9072" => "0",
                 word => word,
