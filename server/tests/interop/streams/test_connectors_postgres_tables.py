@@ -1,10 +1,9 @@
 """A source with several tables: its topics, edits, truncation, and a publication of the user."""
 
-import itertools
 import json
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 
 import pytest
 from connector_calls import (
@@ -18,59 +17,10 @@ from connector_calls import (
 )
 from nodes import Node, wait_for
 from postgres_server import Postgres
+from shop_schema import Shop
 
-NAMES = (f"s{number:02}" for number in itertools.count())
 PARTITIONED = """CREATE TABLE p (id int PRIMARY KEY) PARTITION BY LIST (id);
     CREATE TABLE rest PARTITION OF p DEFAULT; INSERT INTO p VALUES (1)"""
-
-
-class Shop:
-    """A schema with the tables a, b and c, which shares its name with its connector."""
-
-    def __init__(self, node, postgres):
-        self.node, self.postgres, self.name = node, postgres, next(NAMES)
-        self.path = f"/connectors/{self.name}"
-        tables = (f"CREATE TABLE {t} (id int PRIMARY KEY); INSERT INTO {t} SELECT 1" for t in "abc")
-        self.sql(f"CREATE SCHEMA {self.name};" + ";".join(tables))
-
-    def sql(self, statements, **login):
-        return self.postgres.run(f"SET search_path = {self.name}; {statements}", **login)
-
-    def start(self, *tables, **options):
-        config = table_config(self.postgres, None, schema=self.name, tables=tables, **options)
-        return create(self.node, self.name, "postgres_source", self.name, config)
-
-    def start_sink(self, topic, **options):
-        config = table_config(self.postgres, "b", schema=self.name, **options)
-        return create(self.node, f"{self.name}-sink", "postgres_sink", topic, config)
-
-    def edit(self, *tables):
-        self.node.call("PATCH", self.path, {"config": {"tables": tables}})
-
-    def expect(self, table, *wanted):
-        messages = read(self.node, f"{self.name}.{table}", len(wanted))
-        found = [f"{one['headers']['postgres-operation']} {one['key']}" for one in messages]
-        assert found == list(wanted)
-
-    def expect_rows(self, table, columns="*"):
-        def is_current():
-            messages = read(self.node, f"{self.name}.{table}", 1)
-            rows = {one["key"]: one["payload"] for one in messages}
-            return [json.loads(row) for _, row in sorted(rows.items()) if row] == wanted
-
-        wanted = self.postgres.rows(f"SELECT {columns} FROM {self.name}.{table} ORDER BY id")
-        wait_for(f"the topic of {table} to have {wanted}", is_current)
-
-    @contextmanager
-    def paused(self):
-        self.node.call("POST", f"{self.path}/pause")
-        sessions = f"SELECT 1 FROM pg_stat_activity WHERE application_name = 'sprawl {self.name}'"
-        wait_for("the sessions to end", lambda: not self.sql(sessions))
-        yield
-        self.node.call("POST", f"{self.path}/resume")
-
-    def error(self, status="failed"):
-        return wait_until(self.node, self.name, status=status)["error"]
 
 
 @pytest.fixture(scope="module", params=["newest", pytest.param("oldest", marks=pytest.mark.long)])
@@ -619,3 +569,83 @@ def test_crash_within_a_truncation_deletes_each_row_once(node, shop):
     node.wait_until_ready()
     shop.expect("b", "snapshot 1", "delete 1")
     assert node.get(shop.path)["messages"] == 2 * count + 2
+
+
+def test_nested_label_and_older_empty_partition_publish_no_row(shop: Shop) -> None:
+    shop.sql(f"""CREATE TYPE mood AS ENUM ('sad'); CREATE TYPE pair AS (n int, moods mood[]);
+        CREATE TABLE nine (id int PRIMARY KEY, v pair); {PARTITIONED}; ALTER TABLE p ADD v pair""")
+    shop.start("p")
+    shop.expect("p", "snapshot 1")
+    with shop.paused():
+        shop.sql("""ALTER TYPE mood ADD VALUE 'so "glad"';
+            ALTER TABLE p ATTACH PARTITION nine FOR VALUES IN (9);
+            INSERT INTO p VALUES (2, ROW(1, ARRAY['so "glad"'::mood, NULL]))""")
+    shop.expect("p", "snapshot 1", "insert 2")
+    shop.sql("INSERT INTO p VALUES (9)")
+    shop.expect("p", "snapshot 1", "insert 2", "insert 9")
+    shop.sql("DELETE FROM p WHERE id = 1")
+    shop.expect("p", "snapshot 1", "insert 2", "insert 9", "delete 1")
+
+
+def test_partition_that_is_emptied_while_detached_leaves_no_rows(shop: Shop) -> None:
+    attach = "ALTER TABLE p ATTACH PARTITION nine FOR VALUES IN (9)"
+    shop.sql(PARTITIONED)
+    shop.start("p")
+    shop.expect("p", "snapshot 1")
+    with shop.paused():
+        shop.sql(f"""CREATE TABLE nine (LIKE p); {attach}; INSERT INTO p VALUES (9);
+            ALTER TABLE p DETACH PARTITION nine; DELETE FROM nine; VACUUM nine; {attach}""")
+    shop.expect("p", "snapshot 1", "insert 9", "snapshot 1", "delete 9")
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots; TRUNCATE a",
+        "DROP TABLE a; CREATE TABLE a (id int PRIMARY KEY)",
+    ],
+)
+def test_each_loss_of_changes_needs_its_own_resume(node: Node, shop: Shop, damage: str) -> None:
+    shop.start("b", "a")
+    shop.expect("a", "snapshot 1")
+    for key in (2, 3):
+        with shop.paused():
+            shop.sql(f"{damage}; INSERT INTO a VALUES ({key})")
+        assert "resume the connector to accept the loss" in shop.error()
+        node.call("POST", f"{shop.path}/resume")
+        shop.expect_rows("a")
+
+
+def test_left_out_row_is_reported_until_the_dead_letters_are_purged(node: Node, shop: Shop) -> None:
+    def reports() -> list[bool]:
+        query = {"sql": f'SELECT id FROM "{shop.name}.a"'}
+        answers = [node.request("GET", "/health"), node.request("POST", "/sql", query)]
+        return ["left out changes" in text for _, text in answers]
+
+    shop.sql("ALTER TABLE a ADD v text; INSERT INTO a VALUES (2, repeat('x', 1100000))")
+    shop.start("a")
+    wait_for("the reports", lambda: all(reports()))
+    node.call("DELETE", f"/topics/_dead.connectors.{shop.name}/messages")
+    wait_for("the reports to end", lambda: not any(reports()))
+
+
+def test_sink_learns_the_order_of_an_application_s_keys(node: Node, shop: Shop) -> None:
+    shop.sql("DROP TABLE b; CREATE TABLE b (x int, y int, PRIMARY KEY (x, y))")
+    node.create_topic(shop.name)
+    append(node, shop.name, [("[2,1]", {"x": 1, "y": 2}), ("[1,2]", {"x": 2, "y": 1})])
+    shop.start_sink(shop.name)
+    wait_until(node, f"{shop.name}-sink", messages=2)
+    # The restarted sink gets only the tombstone.
+    node.call("POST", f"{shop.path}-sink/pause")
+    node.call("POST", f"{shop.path}-sink/resume")
+    append(node, shop.name, [("[2,1]", None)])
+    wait_until(node, f"{shop.name}-sink", messages=3)
+    assert shop.sql("TABLE b") == "2|1"
+
+
+def test_tombstone_waits_if_the_keys_are_not_those_of_the_table(node: Node, shop: Shop) -> None:
+    node.create_topic(shop.name)
+    append(node, shop.name, [("1", {"id": 7}), ("1", None)])
+    shop.start_sink(shop.name)
+    assert "set key_columns" in wait_until(node, f"{shop.name}-sink", status="retrying")["error"]
+    assert shop.sql("TABLE b ORDER BY id") == "1\n7"
