@@ -51,6 +51,7 @@ class Postgres:
                 f"port = {self.port}\nlisten_addresses = '127.0.0.1'\nssl = on\nfsync = off\n"
                 f"unix_socket_directories = '{self.folder}'\nwal_level = logical\n"
                 "password_encryption = 'scram-sha-256'\n"
+                "max_wal_senders = 30\n"
                 "max_replication_slots = 30\ntimezone = 'Asia/Tokyo'\ndatestyle = 'German'\n"
             )
         self.start()
