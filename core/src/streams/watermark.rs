@@ -12,7 +12,7 @@ const AHEAD_DAYS_MAX: i64 = 7;
 /// The same in milliseconds, for a row that WHERE excludes. It allows for a producer's clock.
 const EXCLUDED_AHEAD_MAX: i64 = 60_000;
 /// The milliseconds for which an input that has only rows from fast clocks waits for other rows.
-const FAST_CLOCK_WAIT: u64 = 60_000;
+pub(super) const FAST_CLOCK_WAIT: u64 = 60_000;
 
 /// The watermark, and the newest event time of each input. This is a stored form: add no fields.
 #[derive(Debug, Default, Serialize, Deserialize)]

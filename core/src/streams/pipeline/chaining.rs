@@ -13,6 +13,7 @@ use crate::streams::plan::{Column, Selected, Source, TIME_MAX, Window};
 use crate::streams::properties::TimeColumn;
 use crate::streams::results::ResultRow;
 use crate::streams::state::{Section, StoredRows, read_time, successor};
+use crate::streams::watermark::FAST_CLOCK_WAIT;
 
 /// The maximum number of open sessions that one report looks at.
 const SCAN_ROWS_MAX: usize = 10_000;
@@ -124,8 +125,9 @@ impl Pipeline {
         let time = self.timed_in(&input.topic).map(|(_, source)| time(source)).min()??;
         self.progress.watermarks.check_time(time, input.stored).ok()?;
         if self.plan.is_from_fast_clock(time, input.stored) {
-            // The sample then allows what the rows have shown, and moves no clock further.
-            return self.newest_in(&input.topic).filter(|_| !is_excluded);
+            // The lane counts as an input with only fast clocks, but moves no clock further.
+            let substitute = i64::try_from(input.stored.0.saturating_sub(FAST_CLOCK_WAIT)).ok();
+            return self.newest_in(&input.topic).min(substitute).filter(|_| !is_excluded);
         }
         (!is_excluded || self.progress.watermarks.trusts_excluded(time, input.stored))
             .then_some(time)
