@@ -240,6 +240,15 @@ impl SmallLimits {
         limits
     }
 
+    /// Gives each of these limits a further chance to be small.
+    pub(super) fn favour(&mut self, limits: &[Limit], rng: &mut SimRng) {
+        for &(limit, values) in CHOICES {
+            if limits.contains(&limit) && rng.percent(35) {
+                self.0.insert(limit, rng.pick(values));
+            }
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

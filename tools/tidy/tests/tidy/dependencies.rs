@@ -89,7 +89,7 @@ pub(super) const MEMBERS: [(&str, &[&str]); 27] = [
         "server/warnings",
         &["core", "io", "server-formats", "server-jobs", "server-mirrors", "server-service"],
     ),
-    ("sim-tests", &["connectors", "core", "io", "server"]),
+    ("sim-tests", &["connectors", "core", "io", "server", "sql"]),
     ("tools/bench", &["core", "io", "launcher", "server"]),
     ("tools/launcher", &[]),
     ("tools/tidy", &[]),

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use sprawl_core::streams::Extensions;
 
 use super::coordinator::CoordinatorPlan;
-use super::job::JobPlan;
+use super::job::{FAVOURED_LIMITS, JobPlan};
 use super::sessions::SessionsPlan;
 use super::{Cluster, Workload};
 use crate::plan::{ShrinkableParts, SimRng};
@@ -100,6 +100,9 @@ impl TaskWorld {
         // A task takes many round trips for one operation of a client.
         plan.link_us_max = rng.log_range(200, 5_000);
         plan.disk_us_max = rng.log_range(200, 30_000);
+        if self == Self::Job {
+            plan.limits.favour(&FAVOURED_LIMITS, &mut rng);
+        }
         let mut unknown_permille = 0;
         if !calm {
             unknown_permille = rng.pick(&[0, 0, 10, 50]);

@@ -1,0 +1,197 @@
+//! Compares what a job has written with the batch evaluation.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde_json::Value;
+use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::Offset;
+use sprawl_core::streams::{Environment, InputMessage, NoExtensions, QueryRun};
+use sprawl_core::time::WallTime;
+use sprawl_sql::Statement;
+
+use super::batch::{Batch, Choices, Outcome, columns_text};
+use super::expression::{Expr, Field};
+use super::input::{Body, END_TIME, ID_HEADER, Message, Side};
+use super::query::{Shape, Source, Window};
+use super::{JobPlan, Verdict, topic};
+
+impl JobPlan {
+    /// Checks the errors topic. Returns the watermark that each late message has met, by its id.
+    pub(super) fn check_errors(&self, errors: &[ExtendedMessage]) -> Verdict<BTreeMap<i64, i64>> {
+        let mut reports: BTreeMap<i64, Vec<(&str, &str)>> = BTreeMap::new();
+        for error in errors {
+            let text = header(error, "sprawl-error").unwrap_or_default();
+            let reason = header(error, "sprawl-error-reason").unwrap_or_default();
+            // The job `copy` passes no headers on.
+            let id = header(error, ID_HEADER).and_then(|id| id.parse().ok());
+            let Some(id) = id.or_else(|| parse(error.payload.as_ref()?)["id"].as_i64()) else {
+                return Err(("JobErrorsOnce", format!("an error names no message: {text}")));
+            };
+            reports.entry(id).or_default().push((reason, text));
+        }
+        let batch = Batch {
+            plan: self,
+            messages: &self.messages,
+            late: &BTreeMap::new(),
+            closes_all: false,
+        };
+        let readings = 1 + usize::from(self.query.is_table && self.replaced_at_ms.is_some());
+        let mut late = BTreeMap::new();
+        for message in &self.messages {
+            let found = reports.remove(&message.id).unwrap_or_default();
+            let is_right = match found[..] {
+                _ if message.body == Body::Undecodable => {
+                    (1..=readings).contains(&found.len())
+                        && found.iter().all(|(reason, _)| *reason == "undecodable")
+                }
+                _ if batch.fails(message) => matches!(found[..], [("failed", _)]),
+                [("late", text)] => {
+                    late.insert(message.id, self.check_lateness(message, text)?);
+                    true
+                }
+                _ => found.is_empty(),
+            };
+            if !is_right {
+                let id = message.id;
+                return Err(("JobErrorsOnce", format!("message {id} has the errors {found:?}")));
+            }
+        }
+        Ok(late)
+    }
+
+    /// Returns the results that a reader of the output ends up with.
+    pub(super) fn fold(&self, output: &[ExtendedMessage]) -> Verdict<Vec<Outcome>> {
+        let query = &self.query;
+        let shows_order = query.values.first() == Some(&Expr::Field(Side::Left, Field::Id))
+            && query.interval().is_none()
+            && query.source != Source::Union;
+        let is_rebuilt = query.is_table && self.replaced_at_ms.is_some();
+        let mut newest_ids = BTreeMap::new();
+        let mut results: Vec<Outcome> = Vec::new();
+        for message in output {
+            let key = message.key.as_ref().map(|key| String::from_utf8_lossy(key).into_owned());
+            let name = key.clone().unwrap_or_default();
+            let payload = message.payload.as_ref();
+            let row = payload.map(row_text);
+            if let Some(payload) = payload.filter(|_| shows_order && !is_rebuilt) {
+                let id = parse(payload)["c0"].as_i64();
+                if newest_ids.insert(key.clone(), id).is_some_and(|newest| newest > id) {
+                    return Err((
+                        "JobsKeepKeyOrder",
+                        format!("the results of {name} are out of order"),
+                    ));
+                }
+            }
+            let mut old = None;
+            if query.emits_changes() || is_rebuilt {
+                let index = results.iter().position(|(known, _)| *known == key);
+                old = index.map(|index| results.swap_remove(index).1);
+            }
+            if old == row && (query.is_table || row.is_none()) && !is_rebuilt {
+                return Err((
+                    "JobResultsOnce",
+                    format!("a result for the key {name} changes nothing"),
+                ));
+            }
+            results.extend(row.map(|row| (key, row)));
+        }
+        Ok(results)
+    }
+
+    /// Runs the SELECT as a one-off query, unless only a table gives it its meaning.
+    pub(super) fn check_one_off(&self, view: &View) -> Verdict {
+        let query = &self.query;
+        let is_stream_of_rows = query.shape == Shape::Rows && !query.is_table;
+        if !is_stream_of_rows && !matches!(query.shape, Shape::Groups { .. }) {
+            return Ok(());
+        }
+        let Statement::Select(select) = self.compile(&query.sql(None))? else {
+            panic!("not a query")
+        };
+        let env = Environment::new(view, &NoExtensions);
+        let mut run = QueryRun::once(select.plan, Vec::new(), 100_000);
+        for side in [Side::Right, Side::Left] {
+            for message in self.messages.iter().filter(|message| message.side == side) {
+                let input = InputMessage {
+                    topic: topic(side.topic()),
+                    partition: 0,
+                    offset: Offset(0),
+                    stored: WallTime(0),
+                    message: message.encode(),
+                };
+                run.push(&input, &env).expect("the state is small");
+            }
+        }
+        let batch = Batch {
+            plan: self,
+            messages: &self.messages,
+            late: &BTreeMap::new(),
+            closes_all: true,
+        };
+        compare_rows("the one-off query", &run.finish(&env).rows, batch.results())
+    }
+
+    /// Returns the watermark in the error of a late message, if the input allows it.
+    fn check_lateness(&self, message: &Message, error: &str) -> Verdict<i64> {
+        let lane = message.lane(self.partitions);
+        let earlier = self.messages.iter().take_while(|one| one.id < message.id);
+        let rows = earlier.filter(|one| one.lane(self.partitions) == lane).filter_map(Message::row);
+        let newest = rows.map(|row| row.ts).filter(|time| *time <= END_TIME).max();
+        let time = message.row().map_or(0, |row| row.ts);
+        let lowest = match self.query.window().filter(|_| self.query.interval().is_none()) {
+            // The version that the message replaces can be the late one.
+            _ if self.query.left_changes => i64::MIN,
+            Some(Window::Hop { slide, size }) => time + 1 + (size - time - 1).rem_euclid(slide),
+            Some(Window::Session { .. }) | None => time + 1,
+        };
+        let watermark = error.rsplit([' ', ';']).find_map(|word| word.parse::<i64>().ok());
+        let watermark = watermark.filter(|at| *at >= lowest && Some(at + self.grace) <= newest);
+        watermark.ok_or_else(|| {
+            ("TimelyRowIsNotLate", format!("message {} is in time, but {error}", message.id))
+        })
+    }
+}
+
+pub(super) fn compare(what: &str, mut found: Vec<Outcome>, expected: Vec<Choices>) -> Verdict {
+    let mut missing = Vec::new();
+    for choices in expected {
+        match found.iter().position(|one| choices.iter().flatten().any(|choice| choice == one)) {
+            Some(index) => drop(found.remove(index)),
+            None if choices.contains(&None) => {}
+            None => missing.extend(choices.into_iter().flatten().next()),
+        }
+    }
+    if missing.is_empty() && found.is_empty() {
+        return Ok(());
+    }
+    let detail = format!("{what} lacks {}, and wrongly has {}", listed(&missing), listed(&found));
+    Err(("JobMatchesBatch", detail))
+}
+
+/// Like [`compare`], for rows without message keys.
+pub(super) fn compare_rows(what: &str, rows: &[Bytes], mut expected: Vec<Choices>) -> Verdict {
+    expected.iter_mut().flatten().flatten().for_each(|(key, _)| *key = None);
+    compare(what, rows.iter().map(|row| (None, row_text(row))).collect(), expected)
+}
+
+fn listed(results: &[Outcome]) -> String {
+    let Some((key, row)) = results.first() else { return "nothing".to_owned() };
+    let key = key.as_ref().map_or(String::new(), |key| format!(" for the key {key}"));
+    format!("({row}){key} and {} more", results.len() - 1)
+}
+
+fn row_text(payload: &Bytes) -> String {
+    let row = parse(payload);
+    columns_text((0..).map_while(|index: u32| row.get(format!("c{index}"))))
+}
+
+fn parse(payload: &Bytes) -> Value {
+    serde_json::from_slice(payload).unwrap_or_default()
+}
+
+fn header<'a>(message: &'a ExtendedMessage, name: &str) -> Option<&'a str> {
+    let (_, value) = message.headers.iter().find(|(known, _)| known == name)?;
+    str::from_utf8(value.as_deref()?).ok()
+}

@@ -1,0 +1,110 @@
+//! The job world: a generated SQL job over generated inserts, updates and deletes. Its results are
+//! compared with those of a batch evaluator that shares no code with the product.
+
+mod aggregate;
+mod batch;
+mod checks;
+mod expression;
+mod input;
+mod query;
+mod requests;
+mod run;
+mod sampling;
+mod statements;
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use sprawl_core::ids::TopicName;
+use sprawl_core::small_limits::Limit;
+use sprawl_core::streams::{Extensions, NoExtensions};
+use sprawl_core::tasks::jobs::JOB_PREFIX;
+
+use self::input::{Message, Side};
+use self::query::Query;
+use self::run::Run;
+use super::{Cluster, Workload};
+use crate::plan::{ShrinkableParts, SimRng};
+
+/// The limits that this world shrinks more often than other worlds do.
+pub(super) const FAVOURED_LIMITS: [Limit; 3] =
+    [Limit::JobJoinCandidates, Limit::JobStepUnits, Limit::TaskPageBytes];
+
+/// The error is a violated invariant, and a sentence about it.
+type Verdict<T = ()> = Result<T, (&'static str, String)>;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(super) struct JobPlan {
+    query: Query,
+    /// The partitions of each input topic.
+    partitions: u32,
+    output_partitions: u32,
+    tasks: u32,
+    /// The grace period, in milliseconds.
+    grace: i64,
+    created_at_ms: u64,
+    replaced_at_ms: Option<u64>,
+    /// The side that reaches the job through another job.
+    copied: Option<Side>,
+    /// Whether all rows are deleted at the end.
+    deletes_all: bool,
+    messages: Vec<Message>,
+}
+
+impl Workload for JobPlan {
+    const MARKS: &'static [&'static str] = &["job-join-deferred", "job-replacement-advanced"];
+    const EVENTS: &'static [&'static str] =
+        &["deletion of all rows", "lookup during faults", "run with late rows"];
+    const PARTS: ShrinkableParts = ShrinkableParts {
+        lists: &[
+            ("/tasks/workload/job/messages", 0),
+            ("/tasks/workload/job/query/shape/groups/aggregates", 1),
+        ],
+        options: &[
+            "/tasks/workload/job/replaced_at_ms",
+            "/tasks/workload/job/copied",
+            "/tasks/workload/job/query/filter",
+            "/tasks/workload/job/query/trap",
+        ],
+        numbers: &[("/tasks/workload/job/tasks", 1), ("/tasks/workload/job/output_partitions", 1)],
+        magnitudes: &[],
+        pauses: &[],
+    };
+
+    fn sample(rng: &mut SimRng) -> Self {
+        sampling::sample_plan(rng)
+    }
+
+    fn validate(&self) -> Result<(), String> {
+        if [self.partitions, self.output_partitions, self.tasks].contains(&0) {
+            return Err("partitions, output_partitions and tasks must be at least 1".to_owned());
+        }
+        if !self.messages.is_sorted_by(|one, next| one.id < next.id) {
+            return Err("the ids of the messages must ascend".to_owned());
+        }
+        if self.messages.iter().any(|message| !self.query.sides().contains(&message.side)) {
+            return Err("a message is for a side that the query does not read".to_owned());
+        }
+        Ok(())
+    }
+
+    fn extensions(&self) -> Option<Arc<dyn Extensions>> {
+        Some(Arc::new(NoExtensions))
+    }
+
+    async fn run(self, cluster: Cluster) {
+        let statement = self.statement(&self.query);
+        if let Err((invariant, detail)) = Run::new(self, cluster.clone()).check().await {
+            cluster.violated(invariant, format!("{detail}; the job is {statement}"));
+        }
+    }
+}
+
+fn topic(name: &str) -> TopicName {
+    name.parse().expect("the topic name is valid")
+}
+
+fn job_topic(job: &str) -> TopicName {
+    topic(&format!("{JOB_PREFIX}{job}"))
+}

@@ -1,0 +1,118 @@
+//! The requests of the job world's clients. Each is repeated until it succeeds.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprawl_core::broker::command::{AppendBatch, Command, CommandResponse, PartitionCommand};
+use sprawl_core::broker::log::{ExtendedMessage, WriterSequence};
+use sprawl_core::broker::request::{FetchFrom, Request, Response};
+use sprawl_core::ids::{Offset, Source, TopicName};
+use sprawl_core::tasks::jobs::{InputProgress, JobReply, JobRequest};
+
+use super::input::{Lane, Message};
+use super::{Cluster, job_topic, topic};
+
+pub(super) const BACKOFF: Duration = Duration::from_millis(150);
+
+/// A page of a task's table.
+pub(super) struct Page {
+    pub(super) rows: Vec<Bytes>,
+    pub(super) next: Option<Vec<u8>>,
+    pub(super) inputs: Vec<InputProgress>,
+    pub(super) stale: Option<String>,
+}
+
+/// Appends a batch exactly once, and returns its first offset.
+pub(super) async fn append(
+    cluster: &Cluster,
+    lane: Lane,
+    sequence: u64,
+    messages: &[&Message],
+) -> Offset {
+    let id = "publisher".parse().expect("a valid producer id");
+    let command = Command::Append(AppendBatch {
+        source: Source(1),
+        messages: messages.iter().map(|message| message.encode()).collect(),
+        writer: Some(WriterSequence { id, epoch: 0, sequence }),
+        expected_offset: None,
+        leader_epoch: None,
+    });
+    let command = PartitionCommand { topic: topic(lane.0.topic()), partition: lane.1, command };
+    let first = |response| {
+        let Response::Command(response) = response else { return None };
+        if let CommandResponse::Appended(appended) = *response {
+            Some(appended.first)
+        } else {
+            None
+        }
+    };
+    repeat(cluster, Request::Command(Box::new(command)), first).await
+}
+
+pub(super) async fn end_of(cluster: &Cluster, topic: &TopicName, partition: u32) -> Offset {
+    let end =
+        |response| if let Response::Fetched { end, .. } = response { Some(end) } else { None };
+    // A fetch beyond the end needs proof of leadership, so its answer is not stale.
+    let from = FetchFrom::Offset(Offset(i64::MAX as u64));
+    let fetch = Request::Fetch {
+        topic: topic.clone(),
+        partition,
+        from,
+        count_max: 1,
+        wait: Duration::ZERO,
+    };
+    repeat(cluster, fetch, end).await
+}
+
+/// Returns all messages of a partition.
+pub(super) async fn read(cluster: &Cluster, name: &str, partition: u32) -> Vec<ExtendedMessage> {
+    let end = end_of(cluster, &topic(name), partition).await;
+    let mut messages = Vec::new();
+    let mut offset = Offset(0);
+    while offset < end {
+        let from = FetchFrom::Offset(offset);
+        let fetch =
+            Request::Fetch { topic: topic(name), partition, from, count_max: 1_000, wait: BACKOFF };
+        let page = |response| {
+            let Response::Fetched { records, next, .. } = response else { return None };
+            Some((records, next))
+        };
+        let (records, next) = repeat(cluster, fetch, page).await;
+        messages.extend(records.iter().filter_map(|record| record.message().ok().flatten()));
+        offset = next;
+    }
+    messages
+}
+
+pub(super) async fn call(cluster: &Cluster, job: &str, task: u32, request: JobRequest) -> JobReply {
+    let reply = |response| {
+        let Response::Command(response) = response else { return None };
+        let CommandResponse::Task(reply) = *response else { return None };
+        JobReply::decode(&reply).ok().filter(|reply| *reply != JobReply::Invalid)
+    };
+    repeat(cluster, request.to_request(&job_topic(job), task), reply).await
+}
+
+pub(super) async fn scan(cluster: &Cluster, task: u32, from: Vec<u8>, count_max: u32) -> Page {
+    let request = JobRequest::Scan { from, before: vec![u8::MAX], count_max };
+    let values = |rows: Vec<(Vec<u8>, Bytes)>| rows.into_iter().map(|(_, row)| row).collect();
+    match call(cluster, "results", task, request).await {
+        JobReply::Page { rows, next, inputs, stale } => {
+            Page { rows: values(rows), next, inputs, stale }
+        }
+        JobReply::Rows { rows, has_more, inputs } => {
+            let next = rows.last().filter(|_| has_more).map(|(key, _)| [&key[..], &[0]].concat());
+            Page { rows: values(rows), next, inputs, stale: None }
+        }
+        other => panic!("a scan is answered with {other:?}"),
+    }
+}
+
+async fn repeat<T>(cluster: &Cluster, request: Request, take: impl Fn(Response) -> Option<T>) -> T {
+    loop {
+        if let Some(result) = take(cluster.request(request.clone()).await) {
+            return result;
+        }
+        cluster.sleep(BACKOFF).await;
+    }
+}

@@ -1,0 +1,271 @@
+//! The course of a run: publishing, creating and replacing the job, and reading its results.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use sprawl_core::cluster::metadata::Change;
+use sprawl_core::cluster::topic::TopicConfig;
+use sprawl_core::ids::Offset;
+use sprawl_core::tasks::jobs::{INCOMPLETE_CAUSE, JobProgress, JobReply, JobRequest};
+
+use super::batch::Batch;
+use super::checks::{compare, compare_rows};
+use super::input::{Body, END_TIME, Lane, Message, Row, Side};
+use super::query::{Query, Shape, Trap};
+use super::requests::{BACKOFF, Page, append, call, end_of, read, scan};
+use super::{Cluster, JobPlan, Verdict, topic};
+
+/// The time without progress after which a job counts as stuck.
+const STALL_LIMIT: Duration = Duration::from_secs(60);
+const LOOKUP_INTERVAL: Duration = Duration::from_millis(1_500);
+/// The most that a task's counters take, which is less than they do with one more row.
+const EMPTY_STATE_BYTES: u64 = 130;
+/// The key of the first row that closes windows. No generated row has it.
+const END_KEY: u32 = 100;
+
+pub(super) struct Run {
+    plan: JobPlan,
+    cluster: Cluster,
+    /// The offset of each stored message, by its id.
+    offsets: RefCell<BTreeMap<i64, Offset>>,
+}
+
+impl Run {
+    pub(super) fn new(plan: JobPlan, cluster: Cluster) -> Self {
+        Self { plan, cluster, offsets: RefCell::default() }
+    }
+
+    pub(super) async fn check(mut self) -> Verdict {
+        let query = self.plan.query.clone();
+        for &side in query.sides() {
+            let config = TopicConfig { partitions: self.plan.partitions, ..TopicConfig::default() };
+            self.cluster.commit(Change::CreateTopic { name: topic(side.topic()), config }).await;
+            if query.is_timed() {
+                for key in END_KEY..END_KEY + self.plan.partitions {
+                    self.add(side, key, Body::Row(Row { ts: END_TIME, ..Row::default() }));
+                }
+            }
+        }
+        self.plan.check_one_off(&self.cluster.view())?;
+        // Unless a change of the table revises the results, they would depend on its timing.
+        if query.joins_table() && (!query.left_changes || query.is_timed()) {
+            let table = self.plan.messages.iter_mut().filter(|one| one.side == Side::Right);
+            table.for_each(|message| message.at_ms = 0);
+            self.publish(&[Side::Right]).await;
+        }
+        let ((), lookups) = join(self.publish(query.sides()), self.administer()).await;
+        lookups?.iter().try_for_each(|page| self.check_lookup(page))?;
+        self.cluster.healed().await;
+        self.check_results().await?;
+        if self.plan.deletes_all {
+            self.delete_all().await?;
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, side: Side, key: u32, body: Body) {
+        let messages = &mut self.plan.messages;
+        let id = messages.last().map_or(0, |last| last.id + 1);
+        let at_ms = messages.last().map_or(0, |last| last.at_ms);
+        messages.push(Message { id, at_ms, side, key, body });
+    }
+
+    async fn publish(&self, sides: &[Side]) {
+        let lanes = |side: &Side| std::iter::repeat(*side).zip(0..self.plan.partitions);
+        join_all(sides.iter().flat_map(lanes).map(|lane| self.publish_lane(lane))).await;
+    }
+
+    /// Appends the messages that a partition lacks, each burst at its time.
+    async fn publish_lane(&self, lane: Lane) {
+        let own = self.plan.messages.iter().filter(|one| one.lane(self.plan.partitions) == lane);
+        let (stored, new): (Vec<&Message>, Vec<_>) =
+            own.partition(|message| self.offsets.borrow().contains_key(&message.id));
+        let mut sequence = stored.len() as u64;
+        for burst in new.chunk_by(|one, next| one.at_ms == next.at_ms) {
+            self.sleep_until(burst[0].at_ms).await;
+            let first = append(&self.cluster, lane, sequence, burst).await;
+            sequence += burst.len() as u64;
+            for (message, offset) in burst.iter().zip(first.0..) {
+                self.cluster.log(|| format!("has published {}", serde_json::json!(message)));
+                self.offsets.borrow_mut().insert(message.id, Offset(offset));
+            }
+        }
+    }
+
+    /// Creates the jobs. Then either replaces the job, or returns lookups made during the faults.
+    async fn administer(&self) -> Verdict<Vec<Page>> {
+        let Self { plan, cluster, .. } = self;
+        let query = &plan.query;
+        self.sleep_until(plan.created_at_ms).await;
+        if let Some(side) = plan.copied {
+            plan.install(plan.copy_statement(side), 0, cluster).await?;
+        }
+        if let Some(at_ms) = plan.replaced_at_ms {
+            // A table must lose the keys of its first statement. A stream keeps its results.
+            let wider = Query { filter: None, trap: None, ..query.clone() };
+            let first = if query.is_table { &wider } else { query };
+            plan.install(plan.statement(first), 0, cluster).await?;
+            self.sleep_until(at_ms).await;
+            plan.install(plan.statement(query), 1, cluster).await?;
+            return Ok(Vec::new());
+        }
+        plan.install(plan.statement(query), 0, cluster).await?;
+        // In any other table, the input positions alone do not decide the rows.
+        let is_direct = plan.tasks == 1 && plan.copied.is_none() && !query.has_join();
+        let mut lookups = Vec::new();
+        while query.is_table && is_direct && !query.is_timed() && !cluster.is_healed() {
+            lookups.push(scan(cluster, 0, Vec::new(), u32::MAX).await);
+            cluster.sleep(LOOKUP_INTERVAL).await;
+        }
+        Ok(lookups)
+    }
+
+    fn check_lookup(&self, page: &Page) -> Verdict {
+        let mut messages = self.plan.messages.clone();
+        messages.retain(|message| {
+            let (side, partition) = message.lane(self.plan.partitions);
+            page.inputs.iter().any(|input| {
+                input.topic.as_str() == side.topic()
+                    && input.partition == partition
+                    && self.offsets.borrow()[&message.id] < input.offset
+            })
+        });
+        // Before its first step, a table has not even the row of an aggregate without keys.
+        if page.next.is_some() || (messages.is_empty() && page.rows.is_empty()) {
+            return Ok(());
+        }
+        self.cluster.count("lookup during faults");
+        let batch = Batch {
+            plan: &self.plan,
+            messages: &messages,
+            late: &BTreeMap::new(),
+            closes_all: false,
+        };
+        compare_rows(
+            &format!("a lookup after {} messages", messages.len()),
+            &page.rows,
+            batch.results(),
+        )
+    }
+
+    /// Waits for the results of all input, and checks them. Returns the size of the largest state.
+    async fn check_results(&self) -> Verdict<u64> {
+        let Self { plan, cluster, .. } = self;
+        if plan.copied.is_some() {
+            self.drain("copy", 0).await?;
+        }
+        let mut state_bytes = 0;
+        let mut rows = Vec::new();
+        let mut stale = None;
+        for task in 0..plan.tasks {
+            state_bytes = self.drain("results", task).await?.state_bytes.max(state_bytes);
+            let mut next = Some(Vec::new());
+            while let Some(from) = next {
+                let page = scan(cluster, task, from, 10).await;
+                rows.extend(page.rows);
+                stale = stale.or(page.stale);
+                next = page.next;
+            }
+        }
+        let late = plan.check_errors(&read(cluster, "errors", 0).await)?;
+        if !late.is_empty() {
+            cluster.count("run with late rows");
+        }
+        let reads = (0..plan.output_partitions).map(|number| read(cluster, "results", number));
+        let results = plan.fold(&join_all(reads).await.concat())?;
+        let batch = Batch { plan, messages: &plan.messages, late: &late, closes_all: false };
+        compare("the output", results.clone(), batch.results())?;
+        if plan.query.is_table {
+            compare_rows(
+                "the table",
+                &rows,
+                results.into_iter().map(|one| vec![Some(one)]).collect(),
+            )?;
+        }
+        let lacks_rows = plan.query.trap == Some(Trap::Limit)
+            && plan.messages.iter().any(|one| batch.fails(one));
+        // Replacing a stream clears the mark, and reports no earlier row again.
+        let is_cleared = !plan.query.is_table && plan.replaced_at_ms.is_some();
+        match stale {
+            None if lacks_rows && !is_cleared => Err((
+                "JobMatchesBatch",
+                "a limit has cost a row, but the job is not stale".to_owned(),
+            )),
+            Some(cause) if !lacks_rows || cause != INCOMPLETE_CAUSE => Err((
+                "JobsDrain",
+                format!("the results are complete, but the job says that it {cause}"),
+            )),
+            _ => Ok(state_bytes),
+        }
+    }
+
+    /// Waits until a task has read its inputs, and delivered their results.
+    async fn drain(&self, job: &str, task: u32) -> Verdict<JobProgress> {
+        let Self { plan, cluster, .. } = self;
+        let is_copy = job == "copy";
+        let revision = u64::from(!is_copy && plan.replaced_at_ms.is_some());
+        let watermark = (!is_copy && plan.query.is_timed()).then_some(END_TIME - plan.grace);
+        let mut most_rows = 0;
+        let mut deadline = cluster.now() + STALL_LIMIT;
+        loop {
+            // The first report shows that the status belongs to the final statement.
+            let mut is_done = self.has_delivered(job, task, revision).await;
+            let (JobReply::Status(progress) | JobReply::Waiting(progress, _)) =
+                call(cluster, job, task, JobRequest::Status).await
+            else {
+                panic!("a task does not answer with its status");
+            };
+            is_done &= progress.watermark == watermark;
+            for input in &progress.inputs {
+                is_done =
+                    is_done && input.offset >= end_of(cluster, &input.topic, input.partition).await;
+            }
+            if is_done && self.has_delivered(job, task, revision).await {
+                return Ok(progress);
+            }
+            let rows = progress.counters.rows_in + progress.counters.rows_out;
+            if rows > most_rows {
+                most_rows = rows;
+                deadline = cluster.now() + STALL_LIMIT;
+            }
+            if cluster.now() > deadline {
+                let status = serde_json::json!(progress);
+                return Err((
+                    "JobsDrain",
+                    format!("task {task} of the job {job} is stuck at {status}"),
+                ));
+            }
+            cluster.sleep(BACKOFF).await;
+        }
+    }
+
+    async fn has_delivered(&self, job: &str, task: u32, revision: u64) -> bool {
+        let reply = call(&self.cluster, job, task, JobRequest::Report).await;
+        matches!(reply, JobReply::Report(it) if it.revision == revision && it.behind.is_none())
+    }
+
+    /// Deletes every row, after which the job must have no results and no state.
+    async fn delete_all(&mut self) -> Verdict {
+        let mut keys: Vec<_> = self.plan.messages.iter().map(|one| (one.side, one.key)).collect();
+        keys.sort();
+        keys.dedup();
+        for (side, key) in keys {
+            self.add(side, key, Body::Tombstone);
+        }
+        let query = &self.plan.query;
+        self.publish(query.sides()).await;
+        self.cluster.count("deletion of all rows");
+        let bytes = self.check_results().await?;
+        let keeps_group = matches!(query.shape, Shape::Groups { .. }) && query.keys.is_empty();
+        if bytes > EMPTY_STATE_BYTES && !keeps_group {
+            return Err(("BoundsHold", format!("a task without rows has {bytes} bytes of state")));
+        }
+        Ok(())
+    }
+
+    async fn sleep_until(&self, at_ms: u64) {
+        self.cluster.sleep(Duration::from_millis(at_ms).saturating_sub(self.cluster.now())).await;
+    }
+}

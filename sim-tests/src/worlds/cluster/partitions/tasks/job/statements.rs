@@ -1,0 +1,114 @@
+//! Compiles a plan's statements with the production planner, and creates their jobs.
+
+use sprawl_core::cluster::metadata::{CatalogChange, Change};
+use sprawl_core::cluster::topic::TopicConfig;
+use sprawl_core::ids::TopicName;
+use sprawl_core::tasks::jobs::{JobControl, JobDefinition, JobRevision, job_topic_config};
+use sprawl_sql::{Catalog, JobEntry, JobKind, Statement, TopicEntry, compile};
+
+use super::input::Side;
+use super::query::{Query, Shape};
+use super::{Cluster, JobPlan, Verdict, job_topic};
+
+impl JobPlan {
+    /// Returns the statement of the job `results`.
+    pub(super) fn statement(&self, query: &Query) -> String {
+        // An idle partition would make the lateness of a row depend on the faults.
+        let mut options = format!(
+            "errors_topic = 'errors', idle_timeout = '1h', grace = '{}ms', parallelism = {}, \
+             partitions = {}",
+            self.grace, self.tasks, self.output_partitions
+        );
+        if query.shape == Shape::Keyed {
+            options += &format!(", key = '{}'", query.key_names().join(", "));
+        }
+        let kind = if query.is_table { "TABLE" } else { "STREAM" };
+        format!("CREATE {kind} results WITH ({options}) AS {}", query.sql(self.copied))
+    }
+
+    /// Returns the statement of the job `copy`.
+    pub(super) fn copy_statement(&self, side: Side) -> String {
+        let kind = if self.query.changes(side) { "TABLE" } else { "STREAM" };
+        format!(
+            "CREATE {kind} copy WITH (errors_topic = 'errors') AS SELECT * FROM {}",
+            side.topic()
+        )
+    }
+
+    pub(super) fn compile(&self, sql: &str) -> Verdict<Statement> {
+        compile(sql, self).map_err(|error| ("JobsDrain", format!("{sql} is refused: {error}")))
+    }
+
+    /// Creates a job, or with a revision above 0 replaces it.
+    pub(super) async fn install(&self, sql: String, number: u64, cluster: &Cluster) -> Verdict {
+        cluster.log(|| format!("runs {sql}"));
+        let Statement::Create(job) = self.compile(&sql)? else { panic!("not a job: {sql}") };
+        let topic = job_topic(&job.name);
+        let options = job.options;
+        // The output is not compacted, so that the checker sees every result.
+        let partitions = options.partitions.unwrap_or(1);
+        let topics = vec![
+            (options.topic.clone(), TopicConfig { partitions, ..TopicConfig::default() }),
+            (options.errors_topic.clone(), TopicConfig::default()),
+            (topic.clone(), job_topic_config(options.parallelism)),
+        ];
+        let definition = JobDefinition {
+            sql,
+            explanation: job.explanation,
+            plan: job.plan,
+            is_table: job.kind == JobKind::Table,
+            output: options.topic,
+            errors: options.errors_topic,
+            idle_timeout: options.idle_timeout,
+            retention: options.retention,
+            starts: Vec::new(),
+            created: cluster.wall(),
+        };
+        let mut revision = JobRevision::default();
+        revision.number = number;
+        let updates = vec![
+            definition.to_update(&topic),
+            JobControl::default().to_update(&topic),
+            revision.to_update(&topic),
+        ];
+        let basis = cluster.view().catalog_revision();
+        let change = CatalogChange { updates, topics };
+        cluster.commit(Change::Catalog { basis, change, asked: None }).await;
+        Ok(())
+    }
+}
+
+impl Catalog for JobPlan {
+    fn topic(&self, name: &TopicName) -> Option<TopicEntry> {
+        let mut sides = [Side::Left, Side::Right].into_iter();
+        let side = match name.as_str() {
+            "copy" => self.copied?,
+            name => sides.find(|side| side.topic() == name)?,
+        };
+        Some(TopicEntry { is_compacted: self.query.changes(side) })
+    }
+
+    fn is_typed(&self) -> bool {
+        true
+    }
+
+    fn is_extended(&self) -> bool {
+        true
+    }
+
+    fn job(&self, _: &str) -> Option<JobEntry> {
+        None
+    }
+
+    fn function_arity(&self, _: &str) -> Option<usize> {
+        None
+    }
+
+    fn source_names(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn function_names(&self) -> Vec<String> {
+        Vec::new()
+    }
+}
