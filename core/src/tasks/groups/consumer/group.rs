@@ -76,9 +76,13 @@ impl ConsumerGroup {
             self.update_targets(view);
             return Ok(ConsumerReply::Member(Box::new(member), true));
         }
-        // A delayed copy of a join says nothing about the partitions that the member has by now.
-        let owned =
-            beat.owned.take().filter(|_| epoch > ConsumerHeartbeat::JOIN || member.epoch <= 0);
+        let owned = if member.epoch <= 0 {
+            // A new process consumes nothing, also if it replaces a static member.
+            Some(PartitionSet::new())
+        } else {
+            // A delayed copy of a join says nothing about what the member has by now.
+            beat.owned.take().filter(|_| epoch > ConsumerHeartbeat::JOIN)
+        };
         let is_changed = update_profile(&mut member, beat) || known.is_none();
         if is_changed {
             check_size(&member)?;

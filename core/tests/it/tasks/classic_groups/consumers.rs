@@ -82,6 +82,20 @@ fn static_member_passes_its_partitions_to_its_successor() {
 }
 
 #[test]
+fn successor_that_lists_no_partitions_gets_an_epoch_despite_a_smaller_target() {
+    let mut fixture = Fixture::new(1);
+    let edit: fn(&mut ConsumerHeartbeat) = |beat| {
+        beat.instance = Some("a".into());
+        beat.owned = None;
+    };
+    assert_eq!(fixture.beat_with(("a", 0, &[]), edit), Ok((1, vec![0, 1])));
+    assert!(fixture.beat_with(("a", ConsumerHeartbeat::AWAY, &[]), edit).is_ok());
+    assert_eq!(fixture.beat("b", 0, &[]), Ok((2, vec![])));
+    assert_eq!(fixture.beat_with(("successor", 0, &[]), edit), Ok((2, vec![1])));
+    assert_eq!(fixture.beat("b", 2, &[]), Ok((2, vec![0])));
+}
+
+#[test]
 fn range_assignor_gives_a_member_the_same_numbers_in_a_new_topic() {
     let mut fixture = Fixture::revoking();
     fixture.cluster.create_topic("u", 2);
