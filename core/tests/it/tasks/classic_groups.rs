@@ -155,6 +155,22 @@ fn member_that_misses_a_rebalance_is_removed() {
 }
 
 #[test]
+fn member_does_not_expire_while_its_join_is_held_even_after_a_heartbeat() {
+    let mut fixture = Fixture::with_member(1, request("a", JoinKind::New));
+    let mut join = request("b", JoinKind::New);
+    join.profile.session_timeout = SECOND;
+    let disk = fixture.coordinator();
+    let created = fixture.cluster.nodes.view(disk).subscriptions[&fixture.group].created;
+    let action = GroupAction::Classic(ClassicAction::Join(Box::new(join)));
+    let held = GroupRequest { group: fixture.group.clone(), created, action };
+    fixture.cluster.nodes.send(disk, held.to_request());
+    fixture.cluster.advance(SECOND / 2);
+    assert_eq!(fixture.heartbeat("b", 1), REBALANCING);
+    fixture.cluster.advance(3 * SECOND);
+    assert_eq!(fixture.heartbeat("b", 1), REBALANCING);
+}
+
+#[test]
 fn reserved_id_starts_no_rebalance() {
     let mut fixture = Fixture::with_member(1, request("a", JoinKind::New));
     assert_eq!(fixture.join(request("b", JoinKind::Known)), UNKNOWN);

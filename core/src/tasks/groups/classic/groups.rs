@@ -162,6 +162,10 @@ impl ClassicGroups {
         };
         self.refresh(&id, ctx);
         if let Some(entry) = self.by_id.get_mut(&id) {
+            // A heartbeat or a commit since the last timer may have shortened these sessions.
+            for held in &entry.held {
+                entry.group.keep_until(&held.from.member, held.until);
+            }
             entry.group.on_timer(now);
         }
         self.settle(&id, ctx);
