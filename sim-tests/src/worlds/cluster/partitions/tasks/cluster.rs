@@ -15,6 +15,7 @@ use sprawl_core::tasks::Table;
 use sprawl_core::time::WallTime;
 use tokio::sync::oneshot;
 
+use super::coordinator::Recorder;
 use crate::invariants::Findings;
 use crate::invariants::groups::GroupChecks;
 use crate::plan::SimRng;
@@ -176,6 +177,11 @@ impl Cluster {
     pub(super) async fn fail_over(&self, topic: &TopicName, number: u32) {
         let partition = self.view().partition_number(topic, number).map(|partition| partition.id);
         self.with_world(move |world| world.fail_over(partition?, 0)).await;
+    }
+
+    /// Lets a recorder pass every later input to the task hosts.
+    pub(super) async fn record_calls(&self, recorder: Rc<RefCell<Recorder>>) {
+        self.with_world(|world| world.task_requests.recorder = Some(recorder)).await;
     }
 
     async fn with_world<T: 'static>(&self, work: impl FnOnce(&mut World) -> T + 'static) -> T {

@@ -1,6 +1,8 @@
 //! The task host of each node, and the way of its requests and those of the workload.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use sprawl_core::testing::MemoryPages;
 use tokio::sync::oneshot;
 
 use super::TaskPlan;
+use super::coordinator::Recorder;
 use crate::worlds::cluster::partitions::World;
 use crate::worlds::cluster::partitions::node::{NodeInput, step};
 
@@ -35,6 +38,8 @@ pub(crate) struct TaskProcess {
 pub(crate) struct TaskRequests {
     to_shards: BTreeMap<RequestId, (usize, Requester)>,
     to_control: BTreeMap<RequestId, (usize, oneshot::Sender<ControlResponse>)>,
+    /// The observer of all calls to tasks, in the coordinator world.
+    pub(super) recorder: Option<Rc<RefCell<Recorder>>>,
 }
 
 enum Requester {
@@ -71,8 +76,14 @@ impl TaskRequests {
 impl World {
     pub(crate) fn step_tasks(&mut self, machine: usize, input: TaskInput) {
         let now = self.now;
+        let recorder = self.task_requests.recorder.clone();
         let process = self.process(machine);
-        let effects = step(process.clocks(now), &mut process.tasks.host, input, &process.trace);
+        let clocks = process.clocks(now);
+        let host = &mut process.tasks.host;
+        let effects = match recorder {
+            Some(recorder) => recorder.borrow_mut().step(clocks, host, input, &process.trace),
+            None => step(clocks, host, input, &process.trace),
+        };
         assert!(!process.tasks.host.is_damaged(), "a task misses a page that was never lost");
         let cold = process.tasks.host.cold_tables();
         if cold != process.tasks.cold {
