@@ -66,6 +66,8 @@ pub enum Limit {
     Backfills,
     /// Snapshots that a shard receives at a time.
     SnapshotReceives,
+    /// Slots for the snapshots that a shard sends at a time.
+    SnapshotSends,
     /// Partitions with a replication message that arrived before their metadata.
     EarlyMessages,
     /// Size of a group of publishes that waited for earlier ones of their key.

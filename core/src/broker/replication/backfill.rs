@@ -17,7 +17,7 @@ use crate::backoff::Backoff;
 use crate::broker::log::{Record, Replica, WriteBatch};
 use crate::cluster::metadata::IsrState;
 use crate::error::ReadFailure;
-use crate::ids::{DiskId, EntryIndex};
+use crate::ids::{DiskId, EntryIndex, IdHash, PartitionId};
 use crate::marks::rare_branch;
 use crate::time::Time;
 
@@ -96,8 +96,12 @@ impl BackfillFetcher {
     }
 
     /// Backs off because no slot or source is available.
-    fn back_off(&mut self, now: Time) {
-        self.at = now + self.slot_backoff;
+    fn back_off(&mut self, partition: PartitionId, now: Time) {
+        // Replicas that were placed together would all try at once, and leave the slots idle until
+        // their next try.
+        let permille = (IdHash::of(&partition.0.to_le_bytes()).slot() % 500) as u32;
+        let jitter = (self.slot_backoff - SLOT_BACKOFF.min) * permille / 1_000;
+        self.at = now + (self.slot_backoff - jitter);
         self.slot_backoff = SLOT_BACKOFF.after(self.slot_backoff);
     }
 }
@@ -145,7 +149,7 @@ impl Replication {
         let sources = self.backfill_sources(ctx);
         let (slot, attempt) = (ctx.images.acquire_backfill(ctx.now), self.fetcher.failures);
         let (Some(&to), Some(slot)) = (sources.get(attempt % sources.len().max(1)), slot) else {
-            return self.fetcher.back_off(ctx.now);
+            return self.fetcher.back_off(self.id, ctx.now);
         };
         let at = ctx.now + self.fetcher.timeout;
         (self.fetcher.requested, self.fetcher.at, self.fetcher.slot_backoff) =

@@ -19,8 +19,11 @@ pub const SNAPSHOT_BYTES_MAX: usize = crate::wire::STATE_BYTES_MAX + 12;
 /// The largest snapshot that release 0.1.0 accepts. A replica that needs a larger one stays out of
 /// sync until every node is upgraded.
 pub(super) const BASE_SNAPSHOT_BYTES_MAX: usize = 64 << 20;
-/// Maximum snapshots that a shard sends at a time.
-const SENDS_MAX: usize = 1;
+/// The number of slots for the snapshots that a shard sends. After a mass failure, hundreds of its
+/// partitions may reject writes until a new replica has their snapshot.
+const SENDS_MAX: usize = 256;
+/// The bytes of a snapshot that take one of those slots.
+const SEND_SLOT_BYTES: usize = 64 << 10;
 /// Maximum backfill requests that a shard has in flight.
 const BACKFILLS_MAX: usize = 4;
 /// Maximum snapshots that a shard receives at a time.
@@ -56,7 +59,7 @@ pub(super) struct TransferSlot(
 impl TransferSlots {
     /// Acquires a slot for sending a snapshot, if one is free.
     pub(super) fn acquire_send(&self) -> Option<TransferSlot> {
-        Self::acquire(&self.sends, SENDS_MAX)
+        Self::acquire(&self.sends, Limit::SnapshotSends.get(SENDS_MAX))
     }
 
     /// Acquires a slot for a backfill request, if one is free and the rate limit allows it.
@@ -93,15 +96,16 @@ pub(super) struct SnapshotSender {
     acked_bytes: usize,
     /// The time of the last progress.
     progressed_at: Time,
-    _slot: TransferSlot,
+    _slots: Vec<TransferSlot>,
 }
 
 impl SnapshotSender {
-    /// Starts sending a snapshot.
-    pub(super) fn begin(state: Checkpoint, _slot: TransferSlot, now: Time) -> Self {
+    /// Starts sending a snapshot. It takes as many slots as its size needs, free or not.
+    pub(super) fn begin(state: Checkpoint, slot: TransferSlot, now: Time) -> Self {
         let Checkpoint { applied, from, bytes } = state;
         let meta = SnapshotMeta { applied, bytes: bytes.len() as u64 };
-        Self { bytes, meta, from, acked_bytes: 0, progressed_at: now, _slot }
+        let _slots = vec![slot; bytes.len().div_ceil(SEND_SLOT_BYTES).clamp(1, SENDS_MAX)];
+        Self { bytes, meta, from, acked_bytes: 0, progressed_at: now, _slots }
     }
 
     pub(super) fn meta(&self) -> SnapshotMeta {
@@ -178,7 +182,6 @@ mod tests {
         let whole = Checkpoint { applied, from, bytes: bytes.clone() };
         let slot = slots.acquire_send().expect("a slot is free");
         let mut sender = SnapshotSender::begin(whole, slot, Time(0));
-        assert!(slots.acquire_send().is_none(), "only one snapshot is sent at a time");
         let mut receiver = SnapshotReceiver::begin(sender.meta(), &slots).expect("a slot is free");
         let (at, first) = sender.next_chunk();
         assert_eq!(receiver.add(at, &first), None);
@@ -194,6 +197,21 @@ mod tests {
         assert!(!sender.is_stalled(Time(7)) && sender.is_stalled(Time(7) + STALL_TIMEOUT));
         let (at, third) = sender.next_chunk();
         assert_eq!(receiver.add(at, &third), Some(bytes));
+    }
+
+    #[test]
+    fn snapshots_in_flight_are_limited_by_their_bytes() {
+        let slots = TransferSlots::default();
+        for (size, expected) in [(100, SENDS_MAX), (1 << 20, 16), (20 << 20, 1)] {
+            let bytes = Bytes::from(vec![0; size]);
+            let begin = || {
+                let index = EntryIndex(1);
+                let state = Checkpoint { applied: index, from: index, bytes: bytes.clone() };
+                Some(SnapshotSender::begin(state, slots.acquire_send()?, Time(0)))
+            };
+            let senders: Vec<SnapshotSender> = std::iter::from_fn(begin).collect();
+            assert_eq!(senders.len(), expected, "{size} bytes");
+        }
     }
 
     #[test]

@@ -44,6 +44,7 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (SnapshotChunkBytes, &[200, 1_000]),
     (Backfills, &[1, 2]),
     (SnapshotReceives, &[1]),
+    (SnapshotSends, &[1]),
     (EarlyMessages, &[1]),
     (PublishGroupBytes, &[1, 500]),
     (ReadAheadStreams, &[1, 2]),

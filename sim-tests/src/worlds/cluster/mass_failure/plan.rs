@@ -170,7 +170,9 @@ impl MassFailurePlan {
 
     /// Returns the same failure for nodes that are only the state machines of `core`.
     pub(crate) fn on_core_only(self) -> Self {
-        let cluster = ClusterPlan { segments: None, shards: 1, ..self.cluster };
+        // The logs are tiny, but a new replica starts from a snapshot as if they were large.
+        let cluster =
+            ClusterPlan { segments: None, shards: 1, newest_first_bytes: 0, ..self.cluster };
         let replicas = self.partitions * u64::from(self.replication.unwrap_or(3));
         let per_node = replicas / cluster.starts_ms.len() as u64;
         let pause_ms = self.pause_ms.max(per_node / CORE_WRITES_PER_MS);
