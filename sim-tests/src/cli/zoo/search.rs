@@ -82,6 +82,7 @@ impl BugSearch<'_> {
                 let spec = SeedSpec { short: true, ..SeedSpec::new(seed, WorldKind::Ageing) };
                 spec.case().violates(invariant, || plant_named(Some(name)))
             }
+            SearchWorld::Job => violates(WorldKind::Tasks(TaskWorld::Job)),
             SearchWorld::Storage => violates(WorldKind::Storage),
             SearchWorld::Mirror => violates(WorldKind::Mirror),
             SearchWorld::Twice => {
@@ -105,6 +106,7 @@ impl BugSearch<'_> {
             SearchWorld::Gossip
             | SearchWorld::Churn
             | SearchWorld::Storage
+            | SearchWorld::Job
             | SearchWorld::Ageing
             | SearchWorld::Mirror => return None,
         };

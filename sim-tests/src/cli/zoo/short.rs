@@ -15,7 +15,7 @@ const RUNS: usize = 20;
 impl ZooArgs {
     pub(super) fn run_short(&self) -> io::Result<u8> {
         let mut bugs = self.bugs();
-        bugs.retain(|bug| bug.world.has_short_plans());
+        bugs.retain(|bug| bug.world.has_short_plans() || self.small.is_some());
         if bugs.is_empty() {
             eprintln!("--short needs a single-node or cluster bug; other worlds have no plans");
             return Ok(exit::USAGE);

@@ -596,6 +596,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster("replaced-table-keeps-keys", "F5a", "JobMatchesBatch", &["streams", "replaced-jobs"]),
     // A job adds the new version of a row to its group without retracting the old one.
     cluster("job-retraction-skipped", "F8", "JobMatchesBatch", &["streams", "chained-totals"]),
+    // A changed row with many matches keeps the results of those that it has lost.
+    job("join-keeps-old-pairs", "F2c", "JobMatchesBatch"),
     // A connector's task accepts a commit whatever checkpoint it is based on.
     cluster("connector-commit-unchecked", "F6", "SourceOnceInOrder", &["few-nodes", "streams"]),
     // Recovery of the segment files ignores the sync marker.
@@ -788,6 +790,10 @@ const fn churn(
 
 const fn third(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
     PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Third }
+}
+
+const fn job(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
+    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Job }
 }
 
 const fn storage(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
