@@ -438,3 +438,11 @@ proptest! {
         prop_assert_eq!(opened.map(|record| record.body()), Ok(Ok(body)));
     }
 }
+
+#[test]
+fn control_records_of_level_10_are_stable() {
+    let thin = ControlRecord::ThinTimeIndex { block_bytes_max: 2, block_millis_max: 3 };
+    assert_eq!(hex(&wire::encode(&thin)), "01140203");
+    assert_eq!(hex(&wire::encode(&ControlRecord::ExpireProducers { below: Offset(4) })), "011504");
+    assert_eq!(hex(&wire::encode(&ControlRecord::TrimEmpty)), "0116");
+}
