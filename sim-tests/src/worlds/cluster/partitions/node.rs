@@ -375,8 +375,7 @@ impl World {
                     self.transmit(machine, to, NodeInput::Control(heard));
                 }
             }
-            ControlEffect::Reply { id, response } => {
-                self.task_requests.on_control_response(id, response);
+            ControlEffect::Reply { id, .. } => {
                 if let Some((request, down)) = self.process(machine).shutdown
                     && request == id
                 {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use sprawl_core::broker::request::{Request, Response};
-use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::metadata::{Change, View};
 use sprawl_core::ids::{Boot, DiskId, TopicName};
 use sprawl_core::tasks::Table;
@@ -17,7 +16,6 @@ use tokio::sync::oneshot;
 
 use super::coordinator::Recorder;
 use crate::invariants::Findings;
-use crate::invariants::groups::GroupChecks;
 use crate::plan::SimRng;
 use crate::worlds::cluster::observer::ClusterObserver;
 use crate::worlds::cluster::partitions::{Event, World};
@@ -36,7 +34,6 @@ pub(super) struct Cluster {
     seed: u64,
     findings: Findings,
     observer: ClusterObserver,
-    checks: GroupChecks,
     pub(super) shared: Rc<RefCell<SharedState>>,
 }
 
@@ -61,7 +58,6 @@ impl Cluster {
             seed: world.plan.seed,
             findings: world.findings.clone(),
             observer: world.observer.clone(),
-            checks: world.observer.enable_group_checks(),
             shared: Rc::default(),
         }
     }
@@ -102,11 +98,6 @@ impl Cluster {
 
     pub(super) fn findings(&self) -> Findings {
         self.findings.clone()
-    }
-
-    /// Returns the checkers that hold the committed logs of the `_sys` topics.
-    pub(super) fn checks(&self) -> GroupChecks {
-        self.checks.clone()
     }
 
     pub(super) fn violated(&self, invariant: &'static str, detail: String) {
@@ -156,12 +147,6 @@ impl Cluster {
         sent.await.unwrap_or(Response::Unknown)
     }
 
-    /// Sends a request to the control machine of a random running node.
-    pub(super) async fn control(&self, request: ControlRequest) -> ControlResponse {
-        let sent = self.ask(|world, reply| world.send_control_request(request, reply));
-        sent.await.unwrap_or(ControlResponse::Unknown)
-    }
-
     /// Appends a change to the metadata log, whatever the faults.
     pub(super) async fn commit(&self, change: Change) {
         self.with_world(|world| world.metadata.append(change)).await;
@@ -171,12 +156,6 @@ impl Cluster {
     pub(super) async fn table(&self, topic: &TopicName, number: u32) -> Option<Table> {
         let partition = self.view().partition_number(topic, number)?.id;
         self.with_world(move |world| world.newest_table(partition)).await
-    }
-
-    /// Asks the controller to give a partition another leader, which it may fail to do.
-    pub(super) async fn fail_over(&self, topic: &TopicName, number: u32) {
-        let partition = self.view().partition_number(topic, number).map(|partition| partition.id);
-        self.with_world(move |world| world.fail_over(partition?, 0)).await;
     }
 
     /// Lets a recorder pass every later input to the task hosts.

@@ -30,6 +30,8 @@ impl Wake for WakeFlag {
 
 impl World {
     pub(crate) fn start_workload(&mut self, plan: TaskPlan) {
+        // These compare the table of each task with its committed log.
+        self.observer.enable_group_checks();
         let cluster = Cluster::new(self);
         let clients = FuturesUnordered::new();
         clients.push(plan.run(cluster.clone()).map(|()| true).boxed_local());

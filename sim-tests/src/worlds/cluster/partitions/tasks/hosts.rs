@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use sprawl_core::broker::event::ShardInput;
 use sprawl_core::broker::request::{Request, Response};
-use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::ids::{DiskId, PartitionId, RequestId};
 use sprawl_core::tasks::{Table, TaskEffect, TaskHost, TaskInput, builtin_task};
 use sprawl_core::testing::MemoryPages;
@@ -37,7 +36,6 @@ pub(crate) struct TaskProcess {
 #[derive(Default)]
 pub(crate) struct TaskRequests {
     to_shards: BTreeMap<RequestId, (usize, Requester)>,
-    to_control: BTreeMap<RequestId, (usize, oneshot::Sender<ControlResponse>)>,
     /// The observer of all calls to tasks, in the coordinator world.
     pub(super) recorder: Option<Rc<RefCell<Recorder>>>,
 }
@@ -63,13 +61,6 @@ impl TaskRequests {
     /// Ends the requests that a process has not responded to.
     pub(crate) fn disconnect(&mut self, machine: usize) {
         self.to_shards.retain(|_, (asked, _)| *asked != machine);
-        self.to_control.retain(|_, (asked, _)| *asked != machine);
-    }
-
-    pub(crate) fn on_control_response(&mut self, id: RequestId, response: ControlResponse) {
-        if let Some((_, client)) = self.to_control.remove(&id) {
-            _ = client.send(response);
-        }
     }
 }
 
@@ -121,7 +112,7 @@ impl World {
     }
 
     /// Elects the first follower that can lead, counting from the machine `first_choice`.
-    pub(super) fn fail_over(&mut self, partition: PartitionId, first_choice: usize) -> Option<()> {
+    fn fail_over(&mut self, partition: PartitionId, first_choice: usize) -> Option<()> {
         let leader = self.metadata.view().partitions.get(&partition)?.leader;
         let count = self.nodes.len();
         for machine in (0..count).map(|distance| (first_choice + distance) % count) {
@@ -158,18 +149,6 @@ impl World {
             self.outcome.operations += u64::from(!self.is_healed);
             let id = self.submit(machine, CLIENT_LATENCY, request);
             self.task_requests.to_shards.insert(id, (machine, Requester::Client(reply)));
-        }
-    }
-
-    pub(super) fn send_control_request(
-        &mut self,
-        request: ControlRequest,
-        reply: oneshot::Sender<ControlResponse>,
-    ) {
-        let machine = self.pick_running();
-        if self.nodes[machine].process.is_some() {
-            let id = self.administer(machine, request);
-            self.task_requests.to_control.insert(id, (machine, reply));
         }
     }
 
