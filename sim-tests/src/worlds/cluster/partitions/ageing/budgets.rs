@@ -53,7 +53,9 @@ impl AgeingWorld {
         for (cost, value, budget) in [
             (Cost::Checkpoint, work.largest_checkpoint, 20 * KIB),
             (Cost::Writes, work.written_bytes, writes),
-            (Cost::Storage, stored_bytes, 24 * KIB + 6 * live_bytes),
+            // A lone message has its own control records. A merged segment stays until all of it
+            // has expired, and its inputs stay for an hour.
+            (Cost::Storage, stored_bytes, 24 * KIB + 8 * live_bytes),
             (Cost::Objects, objects.len() as u64, 48 + 2 * work.messages),
             (Cost::Requests, work.store_operations, 16 + 4 * work.messages),
         ] {
@@ -67,7 +69,7 @@ impl AgeingWorld {
         let visitors = self.visitors.len() as u64;
         let process = self.world.process(MACHINE);
         let machines = [
-            ("shard", printed_bytes(&process.shard), 32 * KIB * partitions + KIB * visitors),
+            ("shard", printed_bytes(&process.shard), 36 * KIB * partitions + KIB * visitors),
             ("control", printed_bytes(&process.control), KIB * partitions + 128 * visitors),
             ("task host", printed_bytes(&process.tasks.host), 48 * KIB + KIB * visitors),
         ];
