@@ -64,7 +64,7 @@ fn blame(
     cluster: &Cluster,
 ) -> String {
     log_call(call, cluster);
-    format!("at {:.3?}: {problem}", call.at)
+    format!("in the call at {:.3?}: {problem}", call.at)
 }
 
 fn log_call(call: &Call<impl Debug, impl Debug, impl Debug>, cluster: &Cluster) {
