@@ -68,6 +68,8 @@ impl JobPlan {
             && query.interval().is_none()
             && query.source != Source::Union;
         let is_rebuilt = query.is_table && self.replaced_at_ms.is_some();
+        // The tasks of such a join divide its keys, so only equal join keys keep their order.
+        let is_divided = self.tasks > 1 && query.has_join() && !query.left_changes;
         let mut newest_ids = BTreeMap::new();
         let mut results: Vec<Outcome> = Vec::new();
         for message in output {
@@ -77,7 +79,10 @@ impl JobPlan {
             let row = payload.map(row_text);
             if let Some(payload) = payload.filter(|_| shows_order && !is_rebuilt) {
                 let id = parse(payload)["c0"].as_i64();
-                if newest_ids.insert(key.clone(), id).is_some_and(|newest| newest > id) {
+                let input = self.messages.iter().find(|one| is_divided && Some(one.id) == id);
+                let join_key = input.and_then(Message::row).map(|row| (row.k, row.v, &row.s));
+                if newest_ids.insert((key.clone(), join_key), id).is_some_and(|newest| newest > id)
+                {
                     return Err((
                         "JobsKeepKeyOrder",
                         format!("the results of {name} are out of order"),

@@ -47,9 +47,20 @@ pub(super) struct JobPlan {
     replaced_at_ms: Option<u64>,
     /// The side that reaches the job through another job.
     copied: Option<Side>,
+    ttl: Option<Ttl>,
     /// Whether all rows are deleted at the end.
     deletes_all: bool,
     messages: Vec<Message>,
+}
+
+/// The option `state_ttl`.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Ttl {
+    /// Keys expire throughout the run, and none may remain at its end.
+    Short,
+    /// No key may expire.
+    Long,
 }
 
 impl Workload for JobPlan {

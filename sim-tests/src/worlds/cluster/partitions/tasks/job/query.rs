@@ -98,6 +98,11 @@ impl Query {
         if let Shape::Groups { window, .. } = self.shape { window } else { None }
     }
 
+    /// Whether the query aggregates without keys.
+    pub(super) fn has_one_group(&self) -> bool {
+        matches!(self.shape, Shape::Groups { .. }) && self.keys.is_empty()
+    }
+
     pub(super) fn is_timed(&self) -> bool {
         self.window().is_some() || self.interval().is_some()
     }

@@ -10,12 +10,12 @@ use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::Offset;
 use sprawl_core::tasks::jobs::{INCOMPLETE_CAUSE, JobProgress, JobReply, JobRequest};
 
-use super::batch::Batch;
+use super::batch::{Batch, Outcome};
 use super::checks::{compare, compare_rows};
 use super::input::{Body, END_TIME, Lane, Message, Row, Side};
-use super::query::{Query, Shape, Trap};
+use super::query::{Query, Trap};
 use super::requests::{BACKOFF, Page, append, call, end_of, read, scan};
-use super::{Cluster, JobPlan, Verdict, topic};
+use super::{Cluster, JobPlan, Ttl, Verdict, topic};
 
 /// The time without progress after which a job counts as stuck.
 const STALL_LIMIT: Duration = Duration::from_secs(60);
@@ -56,8 +56,12 @@ impl Run {
             self.publish(&[Side::Right]).await;
         }
         let ((), lookups) = join(self.publish(query.sides()), self.administer()).await;
-        lookups?.iter().try_for_each(|page| self.check_lookup(page))?;
+        let lookups = lookups?;
         self.cluster.healed().await;
+        if self.plan.ttl == Some(Ttl::Short) {
+            return self.check_expiry().await;
+        }
+        lookups.iter().try_for_each(|page| self.check_lookup(page))?;
         self.check_results().await?;
         if self.plan.deletes_all {
             self.delete_all().await?;
@@ -173,8 +177,7 @@ impl Run {
         if !late.is_empty() {
             cluster.count("run with late rows");
         }
-        let reads = (0..plan.output_partitions).map(|number| read(cluster, "results", number));
-        let results = plan.fold(&join_all(reads).await.concat())?;
+        let results = self.read_results().await?;
         let batch = Batch { plan, messages: &plan.messages, late: &late, closes_all: false };
         compare("the output", results.clone(), batch.results())?;
         if plan.query.is_table {
@@ -199,6 +202,34 @@ impl Run {
             )),
             _ => Ok(state_bytes),
         }
+    }
+
+    /// Waits until all keys have expired, after which the output must have deleted each.
+    async fn check_expiry(&self) -> Verdict {
+        if self.plan.copied.is_some() {
+            self.drain("copy", 0).await?;
+        }
+        for task in 0..self.plan.tasks {
+            let mut deadline = None;
+            while self.drain("results", task).await?.state_bytes > EMPTY_STATE_BYTES {
+                let now = self.cluster.now();
+                if now > *deadline.get_or_insert(now + STALL_LIMIT) {
+                    return Err((
+                        "BoundsHold",
+                        format!("the state of task {task} does not expire"),
+                    ));
+                }
+                self.cluster.sleep(LOOKUP_INTERVAL).await;
+            }
+        }
+        self.plan.check_errors(&read(&self.cluster, "errors", 0).await)?;
+        compare("after its time to live, the output", self.read_results().await?, Vec::new())
+    }
+
+    async fn read_results(&self) -> Verdict<Vec<Outcome>> {
+        let numbers = 0..self.plan.output_partitions;
+        let reads = numbers.map(|number| read(&self.cluster, "results", number));
+        self.plan.fold(&join_all(reads).await.concat())
     }
 
     /// Waits until a task has read its inputs, and delivered their results.
@@ -258,8 +289,7 @@ impl Run {
         self.publish(query.sides()).await;
         self.cluster.count("deletion of all rows");
         let bytes = self.check_results().await?;
-        let keeps_group = matches!(query.shape, Shape::Groups { .. }) && query.keys.is_empty();
-        if bytes > EMPTY_STATE_BYTES && !keeps_group {
+        if bytes > EMPTY_STATE_BYTES && !query.has_one_group() {
             return Err(("BoundsHold", format!("a task without rows has {bytes} bytes of state")));
         }
         Ok(())

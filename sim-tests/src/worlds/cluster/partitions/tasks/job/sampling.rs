@@ -1,10 +1,10 @@
 //! Samples a plan from the statements that jobs accept, and whose results the input decides.
 
-use super::JobPlan;
 use super::aggregate::Aggregate;
 use super::expression::{Expr, Field, Function, Scope, Type};
 use super::input::{Body, DISORDER_MAX, Side, TIME_STEP, sample_messages};
 use super::query::{Query, Shape, Source, Trap, Window};
+use super::{JobPlan, Ttl};
 use crate::plan::SimRng;
 
 /// A grace period that keeps all windows open until the end of the input.
@@ -20,7 +20,13 @@ pub(super) fn sample_plan(rng: &mut SimRng) -> JobPlan {
     let tasks = if is_single { 1 } else { rng.pick(&[1, 1, 2]) };
     let can_be_replaced = query.is_table || (tasks == 1 && !query.emits_changes());
     let replaced_at_ms = (can_be_replaced && rng.percent(20)).then(|| rng.range(1_000, 9_000));
-    let copied = rng.percent(20).then(|| rng.pick(query.sides()));
+    let copied = if query.joins_table() && !query.left_changes && rng.percent(30) {
+        Some(Side::Right)
+    } else {
+        rng.percent(20).then(|| rng.pick(query.sides()))
+    };
+    let can_expire = query.is_table && !has_window && !query.has_join() && !query.has_one_group();
+    let ttl = (can_expire && rng.percent(30)).then(|| rng.pick(&[Ttl::Short, Ttl::Long]));
     // The checker must learn of each late message, once, from the errors topic.
     let hides_lateness = replaced_at_ms.is_some() || copied.is_some() || query.has_join();
     let grace = if query.left_changes && (hides_lateness || query.trap.is_some()) {
@@ -38,7 +44,8 @@ pub(super) fn sample_plan(rng: &mut SimRng) -> JobPlan {
         created_at_ms: rng.pick(&[0, 0, 0, 4_000]),
         replaced_at_ms,
         copied,
-        deletes_all: query.left_changes && !has_window && rng.percent(30),
+        ttl,
+        deletes_all: query.left_changes && !has_window && ttl.is_none() && rng.percent(30),
         query,
         messages: Vec::new(),
     };
@@ -66,7 +73,9 @@ fn sample_query(rng: &mut SimRng) -> Query {
             Shape::Keyed | Shape::Distinct { .. } => (rng.range(1, 2), 2),
             Shape::Groups { .. } => (rng.pick(&[0, 1, 1, 1, 2]), 0),
         };
-        let keys = (0..key_count).map(|_| scope.value(rng)).collect();
+        let mut keys: Vec<_> = (0..key_count).map(|_| scope.value(rng)).collect();
+        // GROUP BY counts a repeated key once.
+        keys.dedup();
         let mut values: Vec<_> = (0..value_count).map(|_| scope.value(rng)).collect();
         if shape == Shape::Rows && rng.percent(70) {
             values.insert(0, Expr::Field(Side::Left, Field::Id));

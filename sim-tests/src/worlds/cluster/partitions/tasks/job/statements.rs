@@ -8,7 +8,7 @@ use sprawl_sql::{Catalog, JobEntry, JobKind, Statement, TopicEntry, compile};
 
 use super::input::Side;
 use super::query::{Query, Shape};
-use super::{Cluster, JobPlan, Verdict, job_topic};
+use super::{Cluster, JobPlan, Ttl, Verdict, job_topic};
 
 impl JobPlan {
     /// Returns the statement of the job `results`.
@@ -22,6 +22,11 @@ impl JobPlan {
         if query.shape == Shape::Keyed {
             options += &format!(", key = '{}'", query.key_names().join(", "));
         }
+        options += match self.ttl {
+            Some(Ttl::Short) => ", state_ttl = '1s'",
+            Some(Ttl::Long) => ", state_ttl = '1h'",
+            None => "",
+        };
         let kind = if query.is_table { "TABLE" } else { "STREAM" };
         format!("CREATE {kind} results WITH ({options}) AS {}", query.sql(self.copied))
     }
