@@ -46,9 +46,6 @@ const PARTITIONS: u64 = 60;
 const PAUSE_MS: u64 = 100;
 /// The longest such interval. More partitions are written to less often, to limit a run's cost.
 const PAUSE_MS_MAX: u64 = 250;
-/// The most messages that a node of `core` alone stores in a millisecond before the failure. It
-/// has one shard, which more would overload.
-const CORE_WRITES_PER_MS: u64 = 10;
 /// Duration of writing before the failure.
 const BEFORE_MS: u64 = 10_000;
 /// Highest one-way latency of a link.
@@ -173,10 +170,7 @@ impl MassFailurePlan {
         // The logs are tiny, but a new replica starts from a snapshot as if they were large.
         let cluster =
             ClusterPlan { segments: None, shards: 1, newest_first_bytes: 0, ..self.cluster };
-        let replicas = self.partitions * u64::from(self.replication.unwrap_or(3));
-        let per_node = replicas / cluster.starts_ms.len() as u64;
-        let pause_ms = self.pause_ms.max(per_node / CORE_WRITES_PER_MS);
-        Self { cluster, probes: 0, pause_ms, before_ms: 0, core_only: true, ..self }
+        Self { cluster, probes: 0, before_ms: 0, core_only: true, ..self }
     }
 }
 

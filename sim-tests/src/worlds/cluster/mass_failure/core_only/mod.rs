@@ -86,6 +86,8 @@ struct World {
     now: Duration,
     /// The CPU time that the current event has taken so far. It delays all that the event causes.
     worked: Duration,
+    /// The number of cores that share that work.
+    cores: u32,
     /// The coming events, by their time and then in the order in which they were scheduled.
     events: BTreeMap<(Duration, u64), Box<Event>>,
     /// The source of the numbers of events, calls and requests.
@@ -117,6 +119,7 @@ impl World {
             rng,
             now: Duration::ZERO,
             worked: Duration::ZERO,
+            cores: 1,
             events: BTreeMap::new(),
             last_number: 0,
             chain: Digest::default(),
@@ -136,7 +139,7 @@ impl World {
     }
 
     fn work(&mut self, units: usize) {
-        self.worked += UNIT_TIME * units as u32;
+        self.worked += UNIT_TIME * units as u32 / self.cores;
     }
 
     /// Returns the time that the work on the current event has reached.

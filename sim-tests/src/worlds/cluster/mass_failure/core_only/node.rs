@@ -31,6 +31,9 @@ use crate::worlds::cluster::partitions::{clocks, succeed};
 const DISK_STREAM: u64 = 55_000;
 /// The most inputs whose effects share a batch.
 const INPUTS_MAX: usize = 256;
+/// The one shard stands for all of a node's, and works as fast as a core for each this many
+/// replicas. Otherwise the writers alone would overload a node with many partitions.
+const REPLICAS_PER_CORE: u64 = 2_500;
 /// The resolution of timers, as in Tokio.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 /// The number of addresses at which gossip looks for the cluster.
@@ -297,6 +300,13 @@ impl World {
         }
         let count = queue.inputs.len().min(INPUTS_MAX);
         let inputs: Vec<Input> = queue.inputs.drain(..count).collect();
+        self.cores = match thread {
+            Thread::Gossip | Thread::Control => 1,
+            Thread::Shard => {
+                let replicas = self.plan.partitions * u64::from(self.plan.replication.unwrap_or(3));
+                replicas.div_ceil(self.nodes.len() as u64 * REPLICAS_PER_CORE).max(1) as u32
+            }
+        };
         self.work(inputs.iter().map(Input::units).sum());
         let wakeup = self.step(address.machine, thread, inputs);
         let started = self.process(address.machine).started;
