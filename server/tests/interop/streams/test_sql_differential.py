@@ -17,6 +17,8 @@ from postgres_server import Postgres
 
 ROUNDS = math.ceil(int(os.environ.get("SQL_CASES", "500")) / CASES)
 FIRST_SEED = int(os.environ.get("SQL_FIRST_SEED", "1"))
+# The valid cases of seed 1 that Sprawl refuses, and those in which it fails rows.
+UNANSWERED = {Outcome.REFUSED: 15, Outcome.ERROR_ROWS: 0}
 # Text is ordered by code point, and letter case follows Unicode.
 DATABASE = """DROP DATABASE shop;
 CREATE DATABASE shop OWNER app TEMPLATE template0
@@ -54,3 +56,5 @@ def test_no_result_differs_silently_and_most_cases_are_answered():
     assert totals.total() == ROUNDS * CASES
     assert totals[Outcome.DIFFERENT] == 0
     assert totals[Outcome.ANSWERED] >= 0.9 * totals.total()
+    if pinned := Counter(verdict.outcome for seed, verdict in verdicts if seed == 1):
+        assert {outcome: pinned[outcome] for outcome in UNANSWERED} == UNANSWERED

@@ -101,6 +101,9 @@ FORMS = {
         "{json}->>{'vip'|'level'|'missing'}",
         "{json}->'address'->>'city'",
         "{json}->'tags'->>0",
+        "({json} || jsonb_build_object('level', {int}))->>{'vip'|'level'}",
+        "(({json}->'tags') || '[7]')->>-1",
+        "array_to_string(ARRAY[{text}, {text}], '/')",
         "COALESCE({text}, 'unknown')",
         "NULLIF({text}, '')",
         "CASE WHEN {decimal} > 100 THEN 'high' WHEN {bool} THEN 'mid' ELSE 'low' END",
@@ -134,6 +137,9 @@ FORMS = {
         "{bool} {AND|OR} {bool}",
         "{bool} OR NOT {bool} AND {bool}",
         "NOT {bool}",
+        "{int} {IS} {ANY|ALL}(ARRAY[1, {int}])",
+        "{text} = ANY(ARRAY[{TEXT}, {TEXT}])",
+        "{json} @> jsonb_build_object('level', {INT})",
         "{json}->>'vip' = 'true'",
         "({json}->>'vip')::boolean",
     ],
@@ -152,6 +158,7 @@ FORMS = {
         "DATE_TRUNC({'day'|'hour'|'minute'|'week'|'month'|'year'}, {time})",
         "{time} AT TIME ZONE {ZONE}",
         "{date}::timestamp",
+        "date_bin(INTERVAL {SPAN}, {time}, '2024-03-01 00:10')",
         "to_timestamp(1700000000 + {int})",
     ],
 }
@@ -177,6 +184,10 @@ AGGREGATES = [
     ("decimal", "COALESCE(SUM({decimal}) FILTER (WHERE {bool}), 0)"),
     ("decimal", "ROUND(100.0 * COUNT({int}) / NULLIF(COUNT(*), 0), 1)"),
     ("float", "{SUM|AVG}({float})"),
+    ("bool", "{bool_or|bool_and}({bool})"),
+    ("decimal", "ROUND({stddev|stddev_pop|variance|var_pop}({decimal}), 2)"),
+    ("text", "string_agg(DISTINCT {text}, ', ')"),
+    ("int", "cardinality(array_agg({int}))"),
 ]
 # PostgreSQL rejects these, at least for some rows.
 MISTAKES = [
