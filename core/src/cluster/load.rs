@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::event::ControlRequest;
 use super::metadata::View;
 use crate::ids::{DiskId, PartitionId};
 
@@ -40,7 +39,7 @@ pub type ClientRates = BTreeMap<PartitionId, u64>;
 #[non_exhaustive]
 pub struct ClientReport {
     pub(crate) zones: BTreeMap<String, ClientRates>,
-    /// Set in place of `zones` by [`SizeReport::into_request`].
+    /// Set in place of `zones` by [`SizeReport::into_client_report`].
     pub(crate) sizes: Option<SizeReport>,
 }
 
@@ -85,12 +84,11 @@ impl SizeReport {
         Self { bytes, evens_out }
     }
 
-    /// Returns the request that submits the report. It shares a variant with the report of the
-    /// clients, because callers match the released `ControlRequest` exhaustively.
+    /// Wraps the report for submission. It shares a request with the report of the clients, because
+    /// callers match the released `ControlRequest` exhaustively.
     #[must_use]
-    pub fn into_request(self) -> ControlRequest {
-        let report = ClientReport { zones: BTreeMap::new(), sizes: Some(self) };
-        ControlRequest::ReportClients(Arc::new(report))
+    pub fn into_client_report(self) -> Arc<ClientReport> {
+        Arc::new(ClientReport { zones: BTreeMap::new(), sizes: Some(self) })
     }
 
     pub(crate) fn of(&self, partition: PartitionId) -> u64 {

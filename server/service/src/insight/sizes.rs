@@ -1,5 +1,6 @@
 //! Tells the controller how many bytes each partition has on disk.
 
+use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::load::{LOAD_REPORT_INTERVAL, SizeReport};
 use tokio::time::sleep;
 
@@ -22,7 +23,10 @@ impl Service {
             if self.is_coordinator()
                 && let Some(report) = self.size_report().await
             {
-                self.0.node.control(report.into_request()).await;
+                self.0
+                    .node
+                    .control(ControlRequest::ReportClients(report.into_client_report()))
+                    .await;
             }
         }
     }

@@ -119,13 +119,15 @@ impl AgeingWorld {
             let Range { start: mut from, end } = self.topics[&topic].live(self.world.now);
             while from < end {
                 let request = fetch(&topic, 0, Offset(from), PAGE_MESSAGES, Duration::ZERO);
-                match self.request(request)? {
-                    Response::Fetched { records, next, .. } if next.0 > from => {
-                        found.extend(records.iter().map(|record| record.header().offset.0));
-                        from = next.0;
-                    }
-                    other => return self.unexpected(other),
+                let response = self.request(request)?;
+                let Response::Fetched { records, next, .. } = &response else {
+                    return self.unexpected(response);
+                };
+                if next.0 <= from {
+                    return self.unexpected(response);
                 }
+                found.extend(records.iter().map(|record| record.header().offset.0));
+                from = next.0;
             }
             let mut live = self.topics[&topic].live(self.world.now);
             if let Some(offset) = live.find(|offset| !found.contains(offset)) {
@@ -199,10 +201,12 @@ impl AgeingWorld {
     fn consume(&mut self) -> Option<()> {
         let wait = Duration::from_secs(1);
         let pull = Request::Pull { subscription: name(READER), count_max: PAGE_MESSAGES, wait };
-        let tokens = match self.request(pull)? {
-            Response::Pulled(all) if !all.is_empty() => all.iter().map(|one| one.token).collect(),
-            other => return self.unexpected(other),
-        };
+        let response = self.request(pull)?;
+        let Response::Pulled(all) = &response else { return self.unexpected(response) };
+        if all.is_empty() {
+            return self.unexpected(response);
+        }
+        let tokens = all.iter().map(|one| one.token).collect();
         let verdict = Settlement::Ack;
         self.request(Request::Settle { subscription: name(READER), tokens, verdict }).map(drop)
     }

@@ -151,10 +151,12 @@ impl Run {
                 count_max: FETCH_MESSAGES,
                 wait: FETCH_WAIT,
             };
-            let records = match self.cluster.request(request).await {
-                Response::Fetched { records, .. } => records,
-                _ => Vec::new(),
-            };
+            let records =
+                if let Response::Fetched { records, .. } = self.cluster.request(request).await {
+                    records
+                } else {
+                    Vec::new()
+                };
             if records.is_empty() {
                 self.cluster.sleep(RETRY_PAUSE).await;
             }
