@@ -100,6 +100,13 @@ impl ReplicaChecker {
             if view.partitions.get(partition).is_some_and(|it| view.unclean_epoch(it).is_some()) {
                 continue;
             }
+            // A leader that loads a backup reports the backup's commit index before it has the
+            // entries. It has promised nothing until it serves (rule BK6).
+            let origin = view.partitions.get(partition).and_then(|known| known.origin);
+            let has_served = held.serving || committed.contains_key(partition);
+            if !has_served && origin.is_some_and(|origin| origin.is_in_backup()) {
+                continue;
+            }
             let known = committed.entry(*partition).or_default();
             *known = (*known).max(*commit);
             chains.on_applied(machine, (*partition, *commit), *chain, &self.findings);
