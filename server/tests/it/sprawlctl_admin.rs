@@ -77,6 +77,7 @@ fn topics_are_created_changed_followed_purged_and_deleted() {
 fn deletions_are_counted_first() {
     let (_folder, node) = start();
     let at = &node.address;
+    // The node refuses the first two limits, but only after the count. Valid ones need a wait.
     for (topic, change, expected) in [
         ("a", "update a --retention 1ms", "about 4 of 4"),
         ("b", "update b --retention-bytes 1", "about 4 of 4"),
