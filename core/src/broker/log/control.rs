@@ -114,7 +114,7 @@ pub enum ControlRecord {
     /// Merges the older blocks of the time index.
     #[doc(hidden)]
     ThinTimeIndex {
-        /// The largest merged block, in bytes that count towards the topic's size limit.
+        /// The largest merged block, in bytes.
         block_bytes_max: u64,
         /// The longest time that a merged block covers, in milliseconds.
         block_millis_max: u64,

@@ -142,8 +142,8 @@ impl TimeIndex {
     }
 
     /// Returns this index with its older blocks merged. No merged block has more than
-    /// `block_bytes_max` bytes that count towards the size limit, or covers more than
-    /// `block_millis_max`.
+    /// `block_bytes_max` bytes, or covers more than `block_millis_max`. Exempt bytes count too:
+    /// replicas disagree on them, because a checkpoint may omit them.
     pub(crate) fn thinned(&self, block_bytes_max: u64, block_millis_max: u64) -> Self {
         let now = self.blocks.back().map_or(0, |block| block.to.0);
         let mut later_bytes = self.bytes;
@@ -155,7 +155,7 @@ impl TimeIndex {
             let fits = |joined: Block| {
                 joined.to.0.saturating_sub(joined.from.0) <= millis_max
                     && joined.bytes <= later_bytes / THINNED_DIVISOR
-                    && joined.bytes - joined.exempt <= block_bytes_max
+                    && joined.bytes <= block_bytes_max
             };
             // Compacted entries count as empty, and the time at which they end must stay known.
             let is_compacted = block.bytes == 0;
@@ -455,6 +455,15 @@ mod tests {
         let thinned = index.thinned(300, u64::MAX);
         assert_eq!(thinned.blocks.iter().map(|block| block.bytes).max(), Some(300));
         assert_eq!(thinned.time_at(EntryIndex(104)), index.time_at(EntryIndex(104)));
+    }
+
+    #[test]
+    fn replica_that_lost_its_exempt_bytes_thins_alike() {
+        let restarted = blocks(1_000, 10);
+        let running = restarted.clone().with_exempt_bytes(Some(vec![50; 20]));
+        assert_eq!(running.stored_exempt_bytes(), None);
+        let stored = |index: TimeIndex| crate::wire::encode(&index.thinned(300, u64::MAX));
+        assert_eq!(stored(running), stored(restarted));
     }
 
     #[test]
