@@ -236,7 +236,9 @@ impl Job {
             rows.push(rows::deletion(&failure_key));
         }
         if self.replacement.replay().is_some() {
-            self.pipeline.take_output();
+            // The results were published before, but the rebuilt state lacks the rejected rows.
+            let replayed = self.pipeline.take_output();
+            rows.extend(self.mark_incomplete(&replayed, ctx));
         }
         if let Some(schema) = self.revision.schema {
             self.pipeline.encode_results(schema, env);
