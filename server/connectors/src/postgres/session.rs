@@ -221,9 +221,19 @@ impl Session {
             SqlState::INVALID_DATETIME_FORMAT,
             SqlState::DATETIME_FIELD_OVERFLOW,
         ];
+        // A migration has overtaken the table's description, which the next attempt reads again.
+        const ALTERED: [SqlState; 4] = [
+            SqlState::UNDEFINED_COLUMN,
+            SqlState::UNDEFINED_FUNCTION,
+            SqlState::UNDEFINED_OBJECT,
+            SqlState::CANNOT_COERCE,
+        ];
         match timed(self.send_query(sql, key)).await? {
             Ok(mut rows) => Ok(rows.pop()),
             Err(error) if error.code().is_some_and(|code| INVALID_KEY.contains(code)) => Ok(None),
+            Err(error) if error.code().is_some_and(|code| ALTERED.contains(code)) => {
+                Err(ConnectorError::retryable(ConnectorError::from(error).to_string()))
+            }
             Err(error) => Err(error.into()),
         }
     }
