@@ -109,6 +109,7 @@ impl PublishedTable {
     ) -> Result<Self, ConnectorError> {
         let mut table = Table::describe(session, &wanted.schema, &wanted.name).await?;
         let row_id = choose_key(session, &mut table, wanted).await?;
+        table.former_columns = wanted.selection.clone();
         let part = PublishedPart::read(session, publication, &table).await?;
         for column in &mut table.columns {
             column.is_published &= match &part {

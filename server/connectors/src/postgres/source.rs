@@ -70,13 +70,27 @@ impl PostgresSource {
             Err(error) => error,
         };
         let found = Gap::of_failure(&error.to_string());
-        let position = match self.accepted.filter(|gap| found == Some(*gap)) {
+        let mut position = match self.accepted.filter(|gap| found == Some(*gap)) {
             Some(Gap::AllTables) => self.restart_all().await?,
             Some(Gap::SomeTables) => self.restart_tables(Checkpoint::decode(checkpoint)?).await?,
             None => return Err(error),
         };
+        self.keep_events(&Checkpoint::decode(checkpoint)?, &mut position);
         self.accepted = None;
         Ok(without_messages(position))
+    }
+
+    /// Cancels the second snapshot of insert-only tables without a key. It could not tell which
+    /// rows are published, and would replace the events that the table no longer has.
+    fn keep_events(&self, earlier: &Checkpoint, position: &mut Checkpoint) {
+        for wanted in self.origin.tables.iter().filter(|one| one.is_insert_only) {
+            let known = earlier.tables.get(&wanted.id);
+            if known.is_some_and(|table| table.key.is_empty() && !table.is_loading()) {
+                let progress = position.table_mut(&wanted.id);
+                progress.snapshot = None;
+                progress.load_lsn = None;
+            }
+        }
     }
 
     async fn restart_all(&mut self) -> Result<Checkpoint, ConnectorError> {
@@ -187,7 +201,7 @@ impl PostgresSource {
             let progress = position.table_mut(&table.id);
             progress.selection = table.selection.digest();
             // The table had left the publication, which its old identity lets the cursor report.
-            if earlier[index].is_none() {
+            if progress.identity.is_some() && earlier[index] != progress.identity {
                 continue;
             }
             progress.identity = identities[index];

@@ -5,6 +5,7 @@
 use serde::{Deserialize, Serialize};
 use tokio_postgres::types::Type;
 
+use super::selection::Selection;
 use super::session::Session;
 use crate::error::{ConfigError, ConnectorError};
 
@@ -122,6 +123,8 @@ pub(super) struct Table {
     pub(super) columns: Vec<Column>,
     /// The indexes in `columns` of the primary key, in the key's order.
     pub(super) key: Vec<usize>,
+    /// The options that decide about logged columns which have since been dropped or renamed.
+    pub(super) former_columns: Selection,
 }
 
 impl Table {
@@ -161,6 +164,7 @@ impl Table {
             logs_primary_key: first.try_get(2)?,
             columns,
             key: key.into_iter().map(|(_, index)| index).collect(),
+            former_columns: Selection::default(),
         })
     }
 
@@ -172,9 +176,12 @@ impl Table {
         self.columns.iter().filter(|column| column.is_published)
     }
 
-    /// Returns whether the table has this column, and messages must leave it out.
+    /// Returns whether messages must leave out the column that the log has under this name.
     pub(super) fn withholds(&self, column: &str) -> bool {
-        self.columns.iter().any(|one| !one.is_published && one.name == column)
+        match self.position(column) {
+            Some(index) => !self.columns[index].is_published,
+            None => !self.former_columns.has_column(column),
+        }
     }
 
     pub(super) fn key_columns(&self) -> impl Iterator<Item = &Column> {

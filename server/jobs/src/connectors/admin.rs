@@ -120,7 +120,7 @@ impl Connectors {
                 return Err(ServiceError::Conflict(detail));
             }
             let (settings, resumes) = (edited.settings.clone(), old.resumes + 1);
-            let new = Definition { settings, resumes, ..old.clone() };
+            let new = Definition { settings, resumes, accepted_version: None, ..old.clone() };
             plan_definition(view, Some(&old), &new, &tables)
         });
         let updated =

@@ -169,3 +169,26 @@ def test_interrupted_snapshot_of_a_keyless_table_keeps_each_row_once(
     shop.expect("c", "snapshot 1", "insert 2")
     newest = {one["key"]: one["payload"] for one in read(node, topic, count)}
     assert sorted(json.loads(row)["id"] for row in newest.values()) == list(range(count + 1))
+
+
+def test_pending_changes_omit_a_left_out_column_that_is_dropped(node: Node, shop: Shop) -> None:
+    shop.sql(PEOPLE)
+    shop.start("a")
+    shop.expect("a", "snapshot 1")
+    with shop.paused():
+        shop.sql("INSERT INTO a VALUES (2); ALTER TABLE a DROP email")
+        shop.edit({"table": "a", "columns": ["id", "age"]})
+    assert "private" not in str(read(node, f"{shop.name}.a", 4)[1:])
+
+
+def test_accepted_loss_keeps_the_events_of_a_keyless_table(node: Node, shop: Shop) -> None:
+    shop.sql(KEYLESS)
+    shop.start("a", "c", insert_only=True)
+    shop.expect("c", "snapshot 1")
+    with shop.paused():
+        shop.sql("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots; TRUNCATE a")
+    assert "accept the loss" in shop.error()
+    node.call("POST", f"{shop.path}/resume")
+    shop.expect("c", "snapshot 1", "snapshot 1")
+    shop.sql("INSERT INTO a VALUES (2)")
+    assert all(one["payload"] for one in read(node, f"{shop.name}.a", 3))

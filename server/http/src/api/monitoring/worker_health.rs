@@ -54,16 +54,14 @@ pub(super) async fn findings(state: &ApiState, caller: &Caller) -> Vec<HealthFin
 fn check_connectors(state: &ApiState) -> Option<HealthFinding> {
     let failing = state.connectors.failing_connectors().into_iter();
     let failing = failing.map(|(name, reason)| format!("{name} ({reason})"));
-    let text = ("connectors have failed or are retrying", "`sprawlctl connectors` lists them");
-    HealthFinding::listing(HealthCode::ConnectorsFailing, "connectors", text, failing)
-        .or_else(|| check_sources(state))
-}
-
-fn check_sources(state: &ApiState) -> Option<HealthFinding> {
-    let incomplete = state.connectors.incomplete_sources().into_iter();
-    let text = (
-        "source connectors have left out changes",
-        "correct the rows that their dead letters name, then purge the dead-letter topics",
-    );
-    HealthFinding::listing(HealthCode::ConnectorsFailing, "connectors", text, incomplete)
+    let incomplete = state.connectors.incomplete_sources();
+    let what = if incomplete.is_empty() {
+        "connectors have failed or are retrying"
+    } else {
+        "connectors have failed, are retrying or have left out changes"
+    };
+    let remedy = "correct the rows that its dead letters name, then purge those";
+    let names = failing.chain(incomplete.iter().map(|name| format!("{name} ({remedy})")));
+    let text = (what, "`sprawlctl connectors` lists them");
+    HealthFinding::listing(HealthCode::ConnectorsFailing, "connectors", text, names)
 }
