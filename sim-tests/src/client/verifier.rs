@@ -56,6 +56,7 @@ pub(crate) async fn read_back(ctx: &ClientContext, topic: u32) -> ReadBack {
                         from = *next;
                         continue;
                     }
+                    back.is_end_unreadable = true;
                 }
                 HttpResult::Response(404, _) => {}
                 other => {

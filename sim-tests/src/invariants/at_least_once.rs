@@ -35,6 +35,10 @@ pub(crate) fn check_subscriptions(
 /// never skips a corrupt entry (rule P8c).
 fn first_blocked(history: &History, topic: u32, read: &ReadBack) -> Option<Offset> {
     let corrupt = *read.unreadable.first()?;
+    // A suspended replica does not lead: it serves reads by offset, but delivers nothing.
+    if read.is_end_unreadable {
+        return Some(Offset(0));
+    }
     // Priorities and delays can put that entry before earlier messages.
     let mut of_topic = history.published.values().filter(|message| message.topic == topic);
     let is_reordered =

@@ -18,6 +18,8 @@ pub(crate) struct ReadBack {
     pub(crate) at_ms: u64,
     /// The offsets at which a read ended with a report of corruption.
     pub(crate) unreadable: BTreeSet<Offset>,
+    /// Whether the last read reported corruption, as it does at the end of a suspended log.
+    pub(crate) is_end_unreadable: bool,
 }
 
 impl ReadBack {
