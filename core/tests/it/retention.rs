@@ -293,6 +293,7 @@ fn slow_topic_is_trimmed_by_age_without_a_checkpoint_per_message() {
 fn checkpoint_of_a_slow_topic_stays_small() {
     let options = ShardOptions { checkpoint_entries: 100, ..ShardOptions::default() };
     let mut node = Node::start_with(Disk::default(), options);
+    configure(&mut node, ConfigPatch::default());
     trickle(&mut node, 1_000, 10 * SECOND);
     let node = node.crash();
     assert_eq!(status(&node).messages(), 1_000);

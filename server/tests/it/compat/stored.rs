@@ -263,7 +263,8 @@ impl Expected {
             for partition in &mut topic.partitions {
                 let (index, offset) = (&partition["partition"], &partition["end_offset"]);
                 let last = topic.messages.iter().rfind(|one| one["partition"] == *index);
-                let key = &last.expect("every partition has a message")["key"];
+                // A topic that was never archived is restored empty.
+                let key = last.map(|message| &message["key"]);
                 let id = format!("upgraded-{index}");
                 let mut message = json!({"topic": name, "id": id, "key": key, "payload": "new"});
                 let response = call(address, "POST", "/publish", &message.to_string());
