@@ -26,7 +26,7 @@ pub(crate) async fn describe_log_dirs(
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
     let response = DescribeLogDirsResponse::default();
-    let directory = DescribeLogDirsResult::default().with_log_dir(text(LOG_DIR));
+    let mut directory = DescribeLogDirsResult::default().with_log_dir(text(LOG_DIR));
     let sizes = match ctx.kafka.replica_sizes(ctx.caller).await {
         Ok(sizes) => sizes,
         // Older clients take a response without directories as a denial.
@@ -38,6 +38,9 @@ pub(crate) async fn describe_log_dirs(
             return response.with_results(vec![directory.with_error_code(code)]);
         }
     };
+    if let Some((total, free)) = ctx.service.disk_capacity() {
+        directory = directory.with_total_bytes(signed(total)).with_usable_bytes(signed(free));
+    }
     let mut named = BTreeSet::new();
     for topic in request.topics.iter().flatten() {
         named.extend(topic.partitions.iter().map(|index| (topic.topic.0.as_str(), *index)));

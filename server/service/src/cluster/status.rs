@@ -94,6 +94,17 @@ impl Service {
         })
     }
 
+    /// Returns the capacity of this node's disk and its free space in bytes, both within
+    /// `--disk-max-size`. They are unknown in simulation, and without a data directory.
+    #[doc(hidden)]
+    pub fn disk_capacity(&self) -> Option<(u64, u64)> {
+        let reading = self.0.host.as_ref().filter(|_| !self.0.in_memory)?.read();
+        let limit = reading.data_bytes_max.unwrap_or(u64::MAX);
+        let total = reading.disk_total_bytes.min(limit);
+        let free = reading.disk_available_bytes.min(limit.saturating_sub(reading.data_bytes));
+        (total > 0).then_some((total, free))
+    }
+
     /// Returns the names and values of the counters of node-to-node traffic.
     pub fn peer_counters(&self, caller: &Caller) -> Result<Vec<(&'static str, u64)>, ServiceError> {
         self.authorize(caller, Need::MONITOR)?;
