@@ -109,6 +109,10 @@ async fn administer(
             call!(input, admin::describe_user_scram_credentials)
         }
         ApiKey::AlterUserScramCredentials => call!(input, admin::alter_user_scram_credentials),
+        ApiKey::CreateDelegationToken => call!(input, admin::create_token),
+        ApiKey::RenewDelegationToken => call!(input, admin::renew_token),
+        ApiKey::ExpireDelegationToken => call!(input, admin::expire_token),
+        ApiKey::DescribeDelegationToken => call!(input, admin::describe_token),
         ApiKey::DescribeProducers => call!(input, admin::describe_producers),
         ApiKey::DescribeTransactions => call!(input, admin::describe_transactions),
         ApiKey::ListTransactions => call!(input, admin::list_transactions),

@@ -3,6 +3,7 @@
 mod acls;
 mod batch;
 mod configs;
+mod delegation_tokens;
 mod failure;
 mod log_dirs;
 mod partitions;
@@ -17,6 +18,7 @@ pub(super) use acls::{create_acls, delete_acls, describe_acls};
 pub(super) use configs::{
     alter_configs, describe_configs, incremental_alter_configs, list_config_resources,
 };
+pub(super) use delegation_tokens::{create_token, describe_token, expire_token, renew_token};
 pub(super) use log_dirs::{alter_replica_log_dirs, describe_log_dirs};
 pub(super) use partitions::describe_topic_partitions;
 pub(super) use placement::{

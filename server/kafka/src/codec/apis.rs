@@ -161,6 +161,11 @@ pub(super) static APIS: &[Api] = apis! {
     SaslAuthenticate, SaslAuthenticateRequest, 0..=2, &[Blob];
     CreatePartitions, CreatePartitionsRequest, 0..=3,
         &[Structs(&[Text, INT32, Structs(&[Array(&INT32)])]), INT32, BOOL];
+    CreateDelegationToken, CreateDelegationTokenRequest, 1..=3,
+        &[Since(3, &Text), Since(3, &Text), Structs(&[Text, Text]), INT64];
+    RenewDelegationToken, RenewDelegationTokenRequest, 1..=2, &[Blob, INT64];
+    ExpireDelegationToken, ExpireDelegationTokenRequest, 1..=2, &[Blob, INT64];
+    DescribeDelegationToken, DescribeDelegationTokenRequest, 1..=3, &[Structs(&[Text, Text])];
     DeleteGroups, DeleteGroupsRequest, 0..=2, &[Array(&Text)];
     ElectLeaders, ElectLeadersRequest, 0..=2, &[Since(1, &INT8), TOPIC_PARTITIONS, INT32];
     IncrementalAlterConfigs, IncrementalAlterConfigsRequest, 0..=1,
