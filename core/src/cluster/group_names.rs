@@ -2,28 +2,55 @@
 
 use std::fmt::Write as _;
 
-use crate::ids::SubscriptionId;
+use crate::ids::{IdHash, SubscriptionId};
 
 /// The end of an escaped name. The start is kept, so that a pattern such as `team.>` still matches.
 const SUFFIX: &str = "_-x";
+/// The most that a shortened name keeps of its id, after escaping. With the hash, it leaves room
+/// for the ending that a share group's subscriptions add. This is a stored form.
+const KEPT_BYTES_MAX: usize = 192;
+/// The length of the hash at the end of a shortened name.
+const HASH_DIGITS: usize = 32;
+/// The length of the longest character, after escaping.
+const CHARACTER_BYTES_MAX: usize = 12;
 
-/// Returns the name for an id; `None` if the id is empty or the name would be too long.
+/// Returns the name for an id; `None` if the id is empty or too long for Kafka's protocol.
 ///
 /// A valid name maps to itself, unless it is the escaped form of another id. Otherwise `_`, each
 /// invalid byte and each misplaced dot become `_` and two hexadecimal digits, and `_-x` is added.
+/// If the result is too long, only the start of the id is escaped, and a hash of all of it follows.
 #[must_use]
 pub fn escape_name(id: &str) -> Option<SubscriptionId> {
-    if id.is_empty() {
+    if id.is_empty() || i16::try_from(id.len()).is_err() {
         return None;
     }
-    if is_plain(id) { id.parse().ok() } else { encode(id).parse().ok() }
+    if is_plain(id) {
+        return id.parse().ok();
+    }
+    encode(id).parse().or_else(|_| shorten(id).parse()).ok()
 }
 
-/// Returns the id that [`escape_name`] maps to a name.
+/// Returns the id that [`escape_name`] maps to a name. A shortened name is returned as it is, and
+/// is another id of the same group.
 #[must_use]
 pub fn unescape_name(name: &SubscriptionId) -> String {
     let escaped = decode(name.as_str()).filter(|id| !is_plain(id));
     escaped.unwrap_or_else(|| name.as_str().to_owned())
+}
+
+/// Returns the start of the id that a name stands for, if the name is a shortened one.
+pub(super) fn start_of_shortened(name: &str) -> Option<String> {
+    let (kept, hash) = name.split_at_checked(name.len().checked_sub(HASH_DIGITS)?)?;
+    let is_full = kept.len() + CHARACTER_BYTES_MAX > KEPT_BYTES_MAX;
+    if is_full && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) { decode(kept) } else { None }
+}
+
+fn shorten(id: &str) -> String {
+    let ends: Vec<usize> = id.char_indices().map(|(at, _)| at).take(KEPT_BYTES_MAX).collect();
+    // The first end is 0, and the empty start always fits.
+    let fitting = ends.partition_point(|end| encode(&id[..*end]).len() <= KEPT_BYTES_MAX);
+    let kept = encode(&id[..ends[fitting - 1]]);
+    format!("{kept}{:032x}", IdHash::of(id.as_bytes()).0)
 }
 
 /// Returns whether an id maps to itself.
@@ -77,9 +104,21 @@ mod tests {
     }
 
     #[test]
-    fn empty_and_long_ids_have_no_name() {
+    fn long_ids_keep_their_start_and_stay_distinct() {
+        for filler in ["n", " ", "/_", ".", "🦀"] {
+            let id = format!("team.{}", filler.repeat(250));
+            let name = escape_name(&id).expect("is shortened");
+            let start = start_of_shortened(name.as_str()).expect("is recognized");
+            assert!(name.as_str().starts_with("team.") && id.starts_with(&start), "{name}");
+            assert_ne!(escape_name(&format!("{id}2")).as_ref(), Some(&name));
+            assert_eq!(escape_name(&unescape_name(&name)), Some(name));
+        }
+        assert_eq!(start_of_shortened(&format!("a_-x{}", "0".repeat(32))), None);
+    }
+
+    #[test]
+    fn ids_that_kafka_refuses_have_no_name() {
         assert_eq!(escape_name(""), None);
-        assert_eq!(escape_name(&"n".repeat(250)), None);
-        assert_eq!(escape_name(&" ".repeat(100)), None);
+        assert_eq!(escape_name(&"n".repeat(32_768)), None);
     }
 }

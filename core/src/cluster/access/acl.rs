@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::name::Selector;
 use super::role::Action;
+use crate::cluster::group_names::escape_name;
 use crate::cluster::pattern::TopicPattern;
 
 /// The first levels of the broker's own topics. An ACL allows one only if it spells that out.
@@ -182,6 +183,20 @@ impl Acl {
         is_covered && !is_hidden && first != "_sys"
     }
 
+    /// Returns whether the ACL decides about a shortened name, of whose id only `start` is known.
+    /// A longer prefix may or may not match the id, so it can deny but not allow.
+    pub(super) fn reaches_shortened(&self, name: &str, start: &str) -> bool {
+        match self.pattern {
+            PatternType::Literal => {
+                self.name == Self::WILDCARD
+                    || escape_name(&self.name).is_some_and(|own| own.as_str() == name)
+            }
+            PatternType::Prefixed => {
+                self.selects(start) || self.is_denial && self.name.starts_with(start)
+            }
+        }
+    }
+
     fn overlaps(&self, topics: &str) -> bool {
         let Some((start, _)) = topics.split_once(['*', '>']) else { return self.selects(topics) };
         match self.pattern {
@@ -198,6 +213,28 @@ impl Acl {
 mod tests {
     use super::PatternType::{Literal, Prefixed};
     use super::*;
+    use crate::cluster::group_names::start_of_shortened;
+
+    #[test]
+    fn shortened_id_keeps_its_denials_and_gains_no_permission() {
+        let id = "team/".repeat(60);
+        let name = escape_name(&id).expect("is shortened");
+        let start = start_of_shortened(name.as_str()).expect("is recognized");
+        for (pattern, selected, allows, denies) in [
+            (Literal, id.as_str(), true, true),
+            (Literal, "*", true, true),
+            (Literal, start.as_str(), false, false),
+            (Prefixed, "team/", true, true),
+            (Prefixed, "other/", false, false),
+            (Prefixed, &id[..290], false, true),
+        ] {
+            let resources = (ResourceType::Group, pattern, selected);
+            let mut acl = Acl::allow("User:ann", Operation::Read, resources);
+            assert_eq!(acl.reaches_shortened(name.as_str(), &start), allows, "{selected}");
+            acl.is_denial = true;
+            assert_eq!(acl.reaches_shortened(name.as_str(), &start), denies, "{selected}");
+        }
+    }
 
     #[test]
     fn permission_covers_a_whole_pattern_and_a_denial_any_part_of_it() {

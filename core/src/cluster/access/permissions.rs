@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::acl::{Acl, AclSet, Operation, PatternType, ResourceType};
 use super::name::Principal;
 use super::role::{Action, ClusterAccess, Grant, Role};
-use crate::cluster::group_names::unescape_name;
+use crate::cluster::group_names::{start_of_shortened, unescape_name};
 use crate::ids::TopicName;
 use crate::time::WallTime;
 
@@ -192,6 +192,10 @@ impl Permissions {
             return acls.filter(|acl| acl.reaches_topics(name)).map(|acl| !acl.is_denial).min();
         }
         let group = name.split_once('~').map_or(name, |(group, _)| group);
+        if let Some(start) = start_of_shortened(group) {
+            let applying = acls.filter(|acl| acl.reaches_shortened(group, &start));
+            return applying.map(|acl| !acl.is_denial).min();
+        }
         let name = group.parse().map_or_else(|_| group.to_owned(), |id| unescape_name(&id));
         acls.filter(|acl| acl.selects(&name)).map(|acl| !acl.is_denial).min()
     }

@@ -16,7 +16,6 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use sprawl_core::cluster::access::Operation;
 use sprawl_core::ids::TopicName;
-use sprawl_core::tasks::groups::unescape_name;
 use sprawl_server_service::authorization::Need;
 
 use super::batch::{distinct, run_each};
@@ -24,6 +23,7 @@ use super::failure::{Failure, check_single, existing_topic, status};
 use crate::context::{RequestContext, text};
 use crate::error::{Scope, code};
 use crate::service::admin::{AlterMode, ConfigChange, ConfigEdit, ConfigEntry};
+use crate::service::group_ids::listed_id;
 
 /// The resource type of a topic.
 const TOPIC: i8 = 2;
@@ -53,7 +53,7 @@ pub(crate) async fn list_config_resources(
     let topics =
         view.topics.keys().filter(|it| !it.is_internal()).map(|it| (TOPIC, it.to_string()));
     let brokers = ctx.kafka.brokers(&view).into_iter().map(|it| (BROKER, it.id.to_string()));
-    let all = topics.chain(brokers).chain(view.groups().map(|id| (GROUP, unescape_name(id))));
+    let all = topics.chain(brokers).chain(view.groups().map(|id| (GROUP, listed_id(&view, id))));
     // Version 0 lists only subscriptions to client metrics.
     let all =
         all.filter(|(kind, _)| ctx.version > 0 && (wanted.is_empty() || wanted.contains(kind)));

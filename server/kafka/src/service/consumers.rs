@@ -44,7 +44,7 @@ impl Kafka {
             self.service.find_group(&id).await?;
         }
         let is_shared = beat.is_shared;
-        self.extend_group(caller, &id, if is_shared { &[] } else { &topics }).await?;
+        self.ensure_kafka_group(caller, group, if is_shared { &[] } else { &topics }).await?;
         let (name, [interval, timeout]) =
             (beat.member.clone(), self.consumer_timing(&id, is_shared));
         beat.session_timeout = timeout;

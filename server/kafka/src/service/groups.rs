@@ -17,7 +17,6 @@ use sprawl_core::tasks::groups::{
     ClassicMember, ClassicReply, ClassicState, Committer, ConsumerDescription, ConsumerError,
     GroupAction, GroupReply, GroupRequest, JoinKind, JoinedGeneration, MEMBERS_MAX,
     MemberAssignment, MemberDescription, MemberProfile, PROFILES_BYTES_MAX, escape_name,
-    unescape_name,
 };
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::groups::commands::{
@@ -28,6 +27,7 @@ use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::Instant;
 
 use super::brokers::Broker;
+use super::group_ids::listed_id;
 use crate::Kafka;
 
 /// The protocol type of Kafka's consumers. Groups of HTTP clients are reported with it too.
@@ -90,7 +90,9 @@ impl Kafka {
     ) -> Result<Arc<Subscription>, ServiceError> {
         let id = parse_group(group)?;
         self.service.authorize(caller, Need::Group(Action::Consume, id.as_str()))?;
-        self.extend_group(caller, &id, topics).await
+        let found = self.extend_group(caller, &id, topics).await?;
+        self.store_group_id(&id, group).await?;
+        Ok(found)
     }
 
     /// Returns those of the topics that exist, and that the caller may consume.
@@ -148,8 +150,8 @@ impl Kafka {
             return Err(MembershipError::Rejected(ClassicError::GroupFull));
         }
         let new_instance = join.profile.instance.clone().filter(|_| join.kind != JoinKind::Known);
-        let Some(instance) = new_instance else { return self.join(caller, &id, join).await };
-        let joining = self.join(caller, &id, join);
+        let Some(instance) = new_instance else { return self.join(caller, group, &id, join).await };
+        let joining = self.join(caller, group, &id, join);
         let joined = self.state.static_joins.run((id.clone(), instance), joining).await;
         joined.unwrap_or(Err(MembershipError::Rejected(ClassicError::FencedInstance)))
     }
@@ -157,11 +159,12 @@ impl Kafka {
     async fn join(
         &self,
         caller: &Caller,
+        group: &str,
         id: &SubscriptionId,
         mut join: ClassicJoin,
     ) -> Result<JoinedGeneration, MembershipError> {
         let topics = self.consumable(caller, join.profile.topics.iter());
-        self.ensure_kafka_group(caller, id.as_str(), &topics).await?;
+        self.ensure_kafka_group(caller, group, &topics).await?;
         self.service.record_use(id).await;
         // The client may have found the real coordinator meanwhile, and joined there. A forwarded
         // join could arrive after that one, and would fence the client for good.
@@ -362,7 +365,7 @@ impl Kafka {
     ) -> Result<Option<(String, AnyGroup)>, MembershipError> {
         match self.any_description(caller, &id, false).await {
             Err(_) if !self.service.view().is_group(&id) => Ok(None),
-            found => Ok(Some((unescape_name(&id), found?))),
+            found => Ok(Some((listed_id(&self.service.view(), &id), found?))),
         }
     }
 

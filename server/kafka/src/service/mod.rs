@@ -5,6 +5,7 @@ pub(crate) mod admin;
 pub(crate) mod brokers;
 pub(crate) mod compression;
 pub(crate) mod consumers;
+pub(crate) mod group_ids;
 pub(crate) mod groups;
 pub(crate) mod offsets;
 pub(crate) mod produce;
