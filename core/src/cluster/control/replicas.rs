@@ -17,6 +17,9 @@ use crate::time::{Now, Time};
 /// The delay that batches ISR changes into one proposal. A returning node rejoins thousands of ISRs
 /// at once.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
+/// The further delay for each node beyond `SMALL_CLUSTER_NODES`.
+const BATCH_DELAY_PER_NODE: Duration = Duration::from_millis(2);
+const SMALL_CLUSTER_NODES: usize = 15;
 /// The retry interval for reporting a corrupt ISR member until the metadata reflects it.
 const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -54,7 +57,7 @@ impl Control {
     /// Queues an ISR change from a partition leader on this node.
     pub(super) fn queue_isr_change(&mut self, isr_change: IsrChange) {
         self.replicas.queued.insert(isr_change.partition, isr_change);
-        self.replicas.propose_at.get_or_insert(self.now + BATCH_DELAY);
+        self.replicas.propose_at.get_or_insert(self.now + batch_delay(&self.view));
     }
 
     /// Proposes the queued ISR changes if the batch is due.
@@ -85,7 +88,7 @@ impl Control {
         for (partition, isr_change) in std::mem::take(proposed) {
             if is_pending(&isr_change, &self.view) {
                 queued.entry(partition).or_insert(isr_change);
-                propose_at.get_or_insert(self.now + BATCH_DELAY);
+                propose_at.get_or_insert(self.now + batch_delay(&self.view));
             }
         }
         // Pending topic creations are retried too.
@@ -231,6 +234,13 @@ impl Control {
         let time = self.clock.at(now);
         self.controller.decide(&self.view, now, time, effects);
     }
+}
+
+/// Returns the batching delay. After a mass failure all nodes propose at once, and with a fixed
+/// delay a large cluster would propose faster than Raft commits.
+fn batch_delay(view: &View) -> Duration {
+    let further = view.nodes.len().saturating_sub(SMALL_CLUSTER_NODES);
+    BATCH_DELAY + BATCH_DELAY_PER_NODE * further as u32
 }
 
 /// Returns whether an ISR change can still take effect, because the partition's version is
