@@ -29,7 +29,7 @@ impl Relation {
     ) -> Result<bool, ConnectorError> {
         let current: Vec<&str> = table.published_columns().map(|one| one.name.as_str()).collect();
         let mut logged: Vec<&str> = self.columns.iter().map(|(name, _)| name.as_str()).collect();
-        logged.retain(|name| !table.withholds(name));
+        logged.retain(|name| !self.withholds(table, name));
         // Without a key, even a dropped column changes the hashes that identify the rows.
         if table.key.is_empty() {
             return Ok(!current.starts_with(&logged));
@@ -113,7 +113,7 @@ impl Relation {
                 Value::Text(text) => Some(*text),
                 Value::Null | Value::Unchanged => None,
             };
-            if !table.withholds(name) {
+            if !self.withholds(table, name) {
                 fields.push(Field { name, kind: value_kind(table, *type_oid), text });
             }
         }
@@ -128,6 +128,18 @@ impl Relation {
         table.key_columns().all(|column| identity.contains(&column.name))
     }
 
+    /// Returns whether messages must leave out a logged column. In a change that was logged before
+    /// an exclusion, a name that the table no longer has may be that of the excluded column.
+    fn withholds(&self, table: &Table, name: &str) -> bool {
+        if table.former_columns.excluded.is_some() && table.position(name).is_none() {
+            let logged = self.columns.iter().map(|(_, type_oid)| *type_oid);
+            if logged.ne(table.published_columns().map(|column| column.type_oid)) {
+                return true;
+            }
+        }
+        table.withholds(name)
+    }
+
     /// Returns the message of a new row. Large values that the log omits are read from the table,
     /// and are left out if the row no longer exists.
     async fn row_message(
@@ -140,7 +152,7 @@ impl Relation {
     ) -> Result<SourceMessage, ConnectorError> {
         let table = context.table;
         let mut published: Vec<_> = self.columns.iter().zip(row).collect();
-        published.retain(|((name, _), _)| !table.withholds(name));
+        published.retain(|((name, _), _)| !self.withholds(table, name));
         let omitted = published.iter().filter(|(_, value)| **value == Value::Unchanged);
         let omitted: Vec<_> = omitted.filter_map(|((name, _), _)| table.position(name)).collect();
         let mut current: Vec<Option<String>> = Vec::new();

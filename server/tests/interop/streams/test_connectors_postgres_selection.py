@@ -62,13 +62,16 @@ def test_left_out_column_stays_in_the_database(node: Node, shop: Shop, option: J
     assert "private" not in str(read(node, f"{shop.name}.a", 3))
 
 
-def test_edited_columns_keep_the_pending_changes(node: Node, shop: Shop) -> None:
+@pytest.mark.parametrize("column", ["email", "renamed"])
+def test_edited_columns_keep_the_pending_changes(node: Node, shop: Shop, column: str) -> None:
     shop.sql(PEOPLE)
     shop.start("a")
     shop.expect("a", "snapshot 1")
     with shop.paused():
         shop.sql("INSERT INTO a VALUES (2); DELETE FROM a WHERE id = 2")
-        shop.edit({"table": "a", "exclude_columns": ["email"]})
+        if column != "email":
+            shop.sql(f"ALTER TABLE a RENAME email TO {column}")
+        shop.edit({"table": "a", "exclude_columns": [column]})
     shop.expect("a", "snapshot 1", "insert 2", "delete 2", "snapshot 1")
     assert "private" not in str(read(node, f"{shop.name}.a", 4)[1:])
     shop.edit("a")
