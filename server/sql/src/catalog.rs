@@ -24,6 +24,12 @@ pub trait Catalog {
         None
     }
 
+    /// Returns the `sql_type` of the table's column that a column of a topic is a copy of.
+    #[doc(hidden)]
+    fn source_type(&self, _topic: &TopicName, _column: &str) -> Option<String> {
+        None
+    }
+
     /// Returns the id of a topic's schema, if it has defaults or aliases for nested records.
     fn reader_schema(&self, _topic: &TopicName) -> Option<u32> {
         None

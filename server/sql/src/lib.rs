@@ -15,8 +15,9 @@ mod units;
 
 use std::collections::BTreeSet;
 
+use sprawl_core::streams::expression::Operation;
 use sprawl_core::streams::plan::Selected;
-use sprawl_core::streams::{Expr, Plan};
+use sprawl_core::streams::{Expr, Plan, Value};
 use sqlparser::tokenizer::Location;
 
 pub use self::bind::is_builtin_function;
@@ -61,6 +62,21 @@ pub fn compile(sql: &str, catalog: &dyn Catalog) -> Result<Statement, SqlError> 
 #[must_use]
 pub fn custom_functions(plan: &Plan) -> BTreeSet<&str> {
     plan.branches().flat_map(expressions).flat_map(Expr::custom_functions).collect()
+}
+
+/// The labels of each enum that a plan orders, as JSON arrays.
+#[doc(hidden)]
+#[must_use]
+pub fn ordered_enums(plan: &Plan) -> BTreeSet<&str> {
+    let mut enums = BTreeSet::new();
+    for node in plan.branches().flat_map(expressions).flat_map(Expr::nodes) {
+        if let Expr::Typed(Operation::EnumRank, operands) = node
+            && let [_, Expr::Literal(Value::Json(labels))] = operands.as_slice()
+        {
+            enums.insert(labels.as_str());
+        }
+    }
+    enums
 }
 
 fn expressions(plan: &Plan) -> impl Iterator<Item = &Expr> {

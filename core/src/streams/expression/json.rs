@@ -15,17 +15,17 @@ pub(super) fn follow(
     path: &[Cow<'_, Value>],
     charge: &mut dyn FnMut(usize) -> Result<(), String>,
 ) -> Result<Value, String> {
-    Value::from_json(locate(value, path, charge)?)
+    Value::from_json(locate(value, path, charge)?.unwrap_or("null"))
         .ok_or_else(|| "the member is a number out of range, or not valid Unicode".to_owned())
 }
 
-/// Like [`follow`], but returns the member's JSON.
+/// Like [`follow`], but returns the member's JSON, or `None` if it is missing.
 pub(super) fn locate<'a>(
     value: &'a Value,
     path: &[Cow<'_, Value>],
     charge: &mut dyn FnMut(usize) -> Result<(), String>,
-) -> Result<&'a str, String> {
-    let Value::Json(json) = value else { return Ok("null") };
+) -> Result<Option<&'a str>, String> {
+    let Value::Json(json) = value else { return Ok(None) };
     let mut json = json.as_str();
     for (depth, step) in path.iter().enumerate() {
         if depth > 0 {
@@ -44,10 +44,10 @@ pub(super) fn locate<'a>(
                 return Err(format!("expected a name or an index, found {}", other.type_name()));
             }
         };
-        let Some(found) = found else { return Ok("null") };
+        let Some(found) = found else { return Ok(None) };
         json = found.get();
     }
-    Ok(json)
+    Ok(Some(json))
 }
 
 /// Returns the number of elements of an array.

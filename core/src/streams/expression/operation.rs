@@ -52,6 +52,12 @@ pub enum Operation {
         /// Whether equal elements count once.
         is_distinct: bool,
     },
+    /// The position of a label in the array of an enum's labels, counted from 1.
+    EnumRank,
+    /// The label at a position in the array of an enum's labels.
+    EnumLabel,
+    /// The JSON of a value, or of its member at a path. Only a missing member is NULL.
+    JsonText,
 }
 
 /// A function of a text, a regular expression, and optional flags.
@@ -101,6 +107,9 @@ impl Operation {
             Self::ArrayToString => "ARRAY_TO_STRING",
             Self::Variance => "VARIANCE",
             Self::ListElement { .. } => "ARRAY_AGG",
+            Self::EnumRank => "ENUM_RANK",
+            Self::EnumLabel => "ENUM_LABEL",
+            Self::JsonText => "JSON_TEXT",
         }
     }
 }

@@ -31,6 +31,7 @@ pub struct SourceColumn {
     /// The name of the column, and of its field in a payload.
     pub name: String,
     /// The type as PostgreSQL writes it, such as `numeric(10,2)`. A domain has its base type.
+    /// An enum is `enum`, a space and the JSON array of its labels, unless those are too long.
     pub sql_type: String,
 }
 

@@ -15,13 +15,17 @@ use super::source_config::WantedTable;
 use super::table::Table;
 use crate::error::ConnectorError;
 
-/// The names and base types of the columns that messages have.
+/// The size of the enum labels in a table's description. SQL cannot order further enums.
+const LABEL_BYTES_MAX: usize = 8 << 10;
+
+/// The names and base types of the columns that messages have, and the labels of enums.
 const COLUMN_TYPES: &str = "WITH RECURSIVE chain AS (\
     SELECT attnum, attname, atttypid AS id, atttypmod AS modifier FROM pg_attribute \
     WHERE attrelid = $1::oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '' UNION ALL \
     SELECT attnum, attname, t.typbasetype, t.typtypmod \
     FROM chain JOIN pg_type t ON t.oid = chain.id AND t.typbasetype <> 0) \
-    SELECT attname::text, format_type(id, modifier) \
+    SELECT attname::text, format_type(id, modifier), \
+    (SELECT json_agg(enumlabel ORDER BY enumsortorder)::text FROM pg_enum WHERE enumtypid = id) \
     FROM chain JOIN pg_type t ON t.oid = chain.id AND t.typbasetype = 0 ORDER BY attnum";
 
 /// For each table in `$2` whose inserts the publication has under the table's own name: whether it
@@ -142,8 +146,16 @@ impl PublishedTable {
             )));
         }
         let mut columns: Vec<(String, String)> = Vec::new();
+        let mut label_bytes = 0;
         for row in session.query(COLUMN_TYPES, &[&oid]).await? {
-            columns.push((row.try_get(0)?, row.try_get(1)?));
+            let sql_type = match row.try_get::<_, Option<String>>(2)? {
+                Some(labels) if label_bytes + labels.len() <= LABEL_BYTES_MAX => {
+                    label_bytes += labels.len();
+                    format!("enum {labels}")
+                }
+                Some(_) | None => row.try_get(1)?,
+            };
+            columns.push((row.try_get(0)?, sql_type));
         }
         columns.retain(|(name, _)| !table.withholds(name));
         let mut key: Vec<String> = table.key_columns().map(|column| column.name.clone()).collect();

@@ -8,11 +8,19 @@ use sprawl_core::tasks::connectors::SourceTable;
 use sprawl_core::tasks::jobs::JobDefinition;
 use sprawl_server_service::cluster::node::StatsByPartition;
 
+use super::source_types::orders_outdated_enum;
+
+pub(super) const OUTDATED_ENUM: &str =
+    "orders an enum whose labels have changed; run its statement again with CREATE OR REPLACE";
+
 /// Says whether planning a job's statement again would correct its results.
 pub(super) fn advice(view: &View, job: &JobDefinition) -> Option<String> {
     let plan = &job.plan;
     if let Some(missing) = super::columns::missing_column(view, plan) {
         return Some(missing);
+    }
+    if orders_outdated_enum(view, plan) {
+        return Some(format!("the job {OUTDATED_ENUM}"));
     }
     if plan.is_revised() || view.level < CHAINS_LEVEL {
         return super::untyped_keys::advice(view, job);

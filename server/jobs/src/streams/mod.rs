@@ -30,6 +30,7 @@ mod names;
 mod query;
 mod restoration;
 mod slots;
+mod source_types;
 mod staleness;
 mod statement;
 mod tables;

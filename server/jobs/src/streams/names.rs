@@ -54,6 +54,10 @@ impl Catalog for VisibleNames {
         self.visible.has_topic(topic).then(|| self.types.of(&self.view, topic))?
     }
 
+    fn source_type(&self, topic: &TopicName, column: &str) -> Option<String> {
+        super::source_types::source_type(&self.view, topic, column)
+    }
+
     fn reader_schema(&self, topic: &TopicName) -> Option<u32> {
         self.types.reader_schema(&self.view, topic)
     }

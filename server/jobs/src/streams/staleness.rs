@@ -9,9 +9,10 @@ use sprawl_server_service::Caller;
 use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT};
 use tokio::time::Instant;
 
-use super::advice::is_change_stream;
+use super::advice::{OUTDATED_ENUM, is_change_stream};
 use super::former_writers::removal;
 use super::job::JobEntry;
+use super::source_types::orders_outdated_enum;
 use crate::{Connectors, Jobs};
 
 impl Jobs {
@@ -147,6 +148,9 @@ impl Jobs {
     fn stop_in_catalog(&self, job: &JobEntry) -> Option<String> {
         if job.control.is_paused {
             return Some("is paused".to_owned());
+        }
+        if orders_outdated_enum(&self.service.view(), &job.definition.plan) {
+            return Some(OUTDATED_ENUM.to_owned());
         }
         let ownership = job.ownership(&self.service, &self.service.view());
         ownership.suspension.map(|_| "is suspended".to_owned())

@@ -118,14 +118,13 @@ impl Binder<'_> {
                 );
             }
             let key = self.row_value(&item.expr)?;
-            self.check_order(&key)?;
             if distinct.is_some_and(|value| *value != key) {
                 let message = "with DISTINCT, an aggregate can be ordered only by its argument";
                 return refuse(self.at, message, "remove DISTINCT or ORDER BY");
             }
             let descends = matches!(item.options.sort, Some(OrderBySort::Desc));
             let is_null_first = item.options.nulls_first.unwrap_or(descends);
-            operands.push(key);
+            operands.push(self.sortable(key)?);
             operands.extend([descends, is_null_first].map(|flag| Expr::Literal(Value::Bool(flag))));
         }
         Ok(operands)

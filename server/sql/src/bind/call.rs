@@ -10,6 +10,7 @@ use sqlparser::tokenizer::Location;
 
 use super::builtins::{self, Builtin};
 use super::coercion::{cast, scalar};
+use super::source_types::label_of;
 use super::{Binder, Clause, Slot};
 use crate::error::{FLINK_HINT, Result, SqlError, error, quoted, refuse, suggest};
 
@@ -144,12 +145,18 @@ impl Binder<'_> {
             return refuse(self.at, message, "only COUNT can skip duplicates");
         }
         let outer = std::mem::replace(&mut self.clause, Clause::Aggregate);
-        let argument = match &list.args[..] {
+        let mut argument = match &list.args[..] {
             [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)] if is_count && !is_distinct => {
                 Expr::Literal(Value::Int(1))
             }
             [argument] => self.expression(plain(argument, self.at)?)?,
             all => return Err(wrong_arity(name, &(1..=1), all.len(), self.at)),
+        };
+        let labels = match function {
+            AggregateFunction::Min | AggregateFunction::Max => {
+                self.rank_labels(std::slice::from_mut(&mut argument))?
+            }
+            _ => None,
         };
         let (mut argument, result_type) = self.aggregated(function, argument)?;
         if let Some(filter) = &call.filter {
@@ -159,6 +166,9 @@ impl Binder<'_> {
         }
         self.clause = outer;
         let result = self.refer(Slot::Aggregate(Aggregate { function, argument }));
+        if let Some(labels) = labels {
+            return Ok(label_of(result, labels));
+        }
         Ok(result_type.into_iter().fold(result, cast))
     }
 }

@@ -67,10 +67,11 @@ impl Binder<'_> {
         function: AggregateFunction,
         mut argument: Expr,
     ) -> Result<(Expr, Option<T>)> {
-        use AggregateFunction::{Avg, Max, Min, Sum};
+        use AggregateFunction::{Avg, Count, Max, Min, Sum};
         drop_offsets(&mut argument);
         match (function, self.type_of(&argument)) {
             _ if !self.is_typed => Ok((argument, None)),
+            (Count, _) => Ok((self.json_text(&argument).unwrap_or(argument), None)),
             (Sum, T::BigInt) => Ok((argument, Some(T::Decimal(Some((WIDE_DIGITS, 0)))))),
             (Sum, T::Real) => Ok((argument, Some(T::Real))),
             (Sum | Avg, _) => Ok((scalar(argument), None)),
@@ -85,6 +86,14 @@ impl Binder<'_> {
         let mut all: Vec<_> = all.into_iter().map(|one| self.operand(one)).collect();
         if let Operator::Arithmetic(arithmetic) = operator {
             return self.typed_arithmetic(arithmetic, all);
+        }
+        match operator {
+            Operator::CaseOf => {}
+            _ if operator.tests_equality() => self.compare_json_texts(&mut all),
+            Operator::Compare(_) | Operator::Between => {
+                self.rank_labels(&mut all)?;
+            }
+            _ => {}
         }
         let (count, mut results, mut tests) = (all.len(), Vec::new(), Vec::new());
         for (index, one) in all.iter_mut().enumerate() {

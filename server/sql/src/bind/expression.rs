@@ -30,7 +30,12 @@ impl Binder<'_> {
         }
         let typed = if self.is_typed { self.typed_form(expr)? } else { None };
         let bound = typed.map_or_else(|| self.operation(expr), Ok)?;
-        let bound = self.typed(bound)?;
+        let mut bound = self.typed(bound)?;
+        match expr {
+            Ast::BinaryOp { op: BinaryOperator::Arrow, .. } => self.record_member(&bound),
+            Ast::Function(_) => bound = self.keep_json_nulls(bound),
+            _ => {}
+        }
         self.depth -= 1;
         self.at = outer;
         Ok(bound)
@@ -276,7 +281,7 @@ impl Binder<'_> {
 fn unsupported(expr: &Ast) -> (&'static str, &'static str) {
     match expr {
         Ast::Subquery(_) | Ast::Exists { .. } | Ast::In { .. } => {
-            ("a subquery", "list the values, or join with a table")
+            ("a subquery", "make it a job of its own and join with its table, or use Flink")
         }
         Ast::SimilarTo { .. } | Ast::RLike { .. } => {
             ("this form of a regular expression", "use ~, LIKE or ILIKE")

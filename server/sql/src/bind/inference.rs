@@ -32,7 +32,11 @@ impl Binder<'_> {
             ) => *to,
             Expr::Typed(Operation::Merge, _) => T::Json,
             Expr::Typed(Operation::Contains | Operation::Any(_) | Operation::All(_), _) => T::Bool,
-            Expr::Typed(Operation::Md5 | Operation::ArrayToString, _) => T::Text,
+            Expr::Typed(Operation::Md5 | Operation::ArrayToString | Operation::JsonText, _) => {
+                T::Text
+            }
+            Expr::Typed(Operation::EnumRank, _) => T::Int,
+            Expr::Typed(Operation::EnumLabel, _) => T::Other,
             Expr::Typed(Operation::Variance, _) => DECIMAL,
             Expr::Typed(Operation::DateBin, all) if self.type_of(&all[1]) == T::Timestamp => {
                 T::Timestamp
@@ -116,7 +120,8 @@ impl Binder<'_> {
             F::Round | F::Ceil | F::Floor | F::Trunc => match self.type_of(&all[0]) {
                 T::Real | T::Double => T::Double,
                 T::Any | T::Json => T::Any,
-                _ => DECIMAL,
+                T::Decimal(Some((digits, _))) if digits > WIDE_DIGITS => DECIMAL,
+                _ => of_rounded(all.get(1)),
             },
             F::Power | F::Sqrt | F::Exp | F::Ln | F::Log10 | F::Log2 => match self.common_type(all)
             {
@@ -160,6 +165,16 @@ fn of_value(value: &Value) -> T {
         Value::Timestamp(_) => T::Timestamp,
         Value::Interval(_) => T::Interval,
     }
+}
+
+/// A rounded decimal has a fixed scale if its number of places is a constant.
+fn of_rounded(places: Option<&Expr>) -> T {
+    let scale = match places {
+        None => Some(0),
+        Some(Expr::Literal(Value::Int(places))) => u16::try_from(*places).ok(),
+        Some(_) => None,
+    };
+    T::Decimal(scale.filter(|scale| *scale <= WIDE_DIGITS / 2).map(|scale| (WIDE_DIGITS, scale)))
 }
 
 /// The scale of a result is fixed if those of the operands are, except for a quotient.

@@ -15,6 +15,7 @@ mod inference;
 mod json;
 mod literal;
 mod names;
+mod source_types;
 mod times;
 mod typed_call;
 
@@ -71,6 +72,8 @@ pub(crate) struct Binder<'a> {
     scans_table: bool,
     slots: Vec<Slot>,
     aliases: Vec<(String, Expr)>,
+    /// The members that `->` takes from the JSON of a PostgreSQL table. They stay JSON.
+    json_members: Vec<Expr>,
     /// The encoded size of the expressions that were copied for aliases and positions.
     copied_bytes: usize,
     clause: Clause,
@@ -96,6 +99,7 @@ impl<'a> Binder<'a> {
             scans_table,
             slots: Vec::new(),
             aliases: Vec::new(),
+            json_members: Vec::new(),
             copied_bytes: 0,
             clause: Clause::Select,
             at: START,

@@ -7,6 +7,7 @@ use sqlparser::ast::{self, BinaryOperator, CastKind, CharacterLength, Expr as As
 
 use super::coercion::{CAST_HINT, cast, is_quoted, narrowed, rewrite, scalar};
 use super::literal::{self, evaluate};
+use super::source_types::label_of;
 use super::{Binder, Slot};
 use crate::error::{Result, error, refuse};
 
@@ -73,6 +74,11 @@ impl Binder<'_> {
             rewrite(one, |one| self.operand(one));
         }
         let operation = Operation::Function(function);
+        if matches!(function, F::Greatest | F::Least)
+            && let Some(labels) = self.rank_labels(&mut all)?
+        {
+            return Ok(label_of(Expr::Typed(operation, all), labels));
+        }
         match function {
             F::Mod => return self.typed_arithmetic(Arithmetic::Remainder, all),
             F::Member | F::MemberText => return self.typed_member(function, all),
@@ -112,6 +118,7 @@ impl Binder<'_> {
                 self.read_json_constants(&mut all.iter_mut().collect::<Vec<_>>());
                 return Ok(Expr::Typed(Operation::Merge, all));
             }
+            F::Append => all.iter_mut().for_each(|one| rewrite(one, |one| self.with_netmask(one))),
             F::Length | F::OctetLength | F::Substring if self.type_of(&all[0]) == T::Other => {
                 return refuse(self.at, format!("{} needs text", function.name()), CAST_HINT);
             }
@@ -213,7 +220,11 @@ impl Binder<'_> {
         if target == T::Text && self.slot(&value).is_none() && is_array(self.type_of(&value)) {
             return refuse(self.at, "this array cannot be cast to TEXT", "cast it to JSON first");
         }
-        let value = if target == T::Json { self.to_array(value) } else { value };
+        let value = match target {
+            T::Json => self.json_text(&value).unwrap_or_else(|| self.to_array(value)),
+            T::Text => self.json_text(&value).unwrap_or_else(|| self.with_netmask(value)),
+            _ => value,
+        };
         let result = match kind {
             CastKind::Cast | CastKind::DoubleColon => self.typed_cast(value, target)?,
             _ => Expr::Typed(Operation::TryCast(target), vec![self.operand(value)]),

@@ -18,8 +18,13 @@ pub(super) fn plan_job(create: &Create, catalog: &dyn Catalog) -> Result<CreateJ
     let options = settings.for_job(&create.name)?;
     let purpose =
         Purpose::Job { kind: create.kind, key: settings.get("key").map(|key| &key.value) };
-    let context =
-        Context { catalog, purpose, grace: settings.grace()?, order_by: &create.select.order_by };
+    let context = Context {
+        catalog,
+        purpose,
+        grace: settings.grace()?,
+        order_by: &create.select.order_by,
+        is_union: !create.select.union.is_empty(),
+    };
     let Planned { mut plan, row_type, .. } = plan_branches(&create.select, context)?;
     check_key(create, &settings, &plan)?;
     settings.add_clock_tolerance(&mut plan, catalog)?;

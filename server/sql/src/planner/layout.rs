@@ -1,6 +1,7 @@
 //! Places the binder's slots in the rows of a plan, and rewrites expressions to match.
 
 use sprawl_core::streams::Expr;
+use sprawl_core::streams::expression::{Function, Operation};
 use sprawl_core::streams::plan::{Aggregate, Column};
 use sqlparser::tokenizer::Location;
 
@@ -68,6 +69,13 @@ impl<'a> Layout<'a> {
         if let Some(index) = keys.iter().position(|key| key == expr) {
             *expr = Expr::Column(index as u32);
             return Ok(());
+        }
+        // A group has only the value of a member that it is keyed by.
+        if let Expr::Typed(Operation::JsonText, path) = expr {
+            let member = Expr::Typed(Operation::Function(Function::Member), path.clone());
+            if keys.contains(&member) {
+                *path = vec![member];
+            }
         }
         let Expr::Column(index) = expr else {
             return expr.operands_mut().iter_mut().try_for_each(|e| self.over_group(e, keys, at));

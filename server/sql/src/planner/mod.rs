@@ -54,7 +54,13 @@ fn plan_query(select: &Select, catalog: &dyn Catalog) -> Result<Query> {
     let grace = settings.grace()?;
     let purpose =
         if is_live { Purpose::Live } else { Purpose::Query { scans_table: table.is_some() } };
-    let context = Context { catalog, purpose, grace, order_by: &select.order_by };
+    let context = Context {
+        catalog,
+        purpose,
+        grace,
+        order_by: &select.order_by,
+        is_union: !select.union.is_empty(),
+    };
     let Planned { mut plan, order, .. } = union::plan_branches(select, context)?;
     if is_live {
         settings.add_clock_tolerance(&mut plan, catalog)?;

@@ -4,6 +4,7 @@ use sprawl_core::streams::expression::Operator;
 use sprawl_core::streams::{Expr, Value};
 
 use super::output::Output;
+use super::select::Context;
 use crate::bind::Binder;
 use crate::error::{Result, refuse};
 use crate::statement::Direction;
@@ -19,13 +20,14 @@ pub(super) struct Ordering {
 }
 
 impl Ordering {
-    /// Binds a `SELECT` of a statement that is sorted by `order_by`.
+    /// Binds one `SELECT` of a statement.
     pub(super) fn bind(
         binder: &mut Binder<'_>,
         output: &Output,
-        (select, order_by): (&Select, &[SortKey]),
-        is_null_largest: bool,
+        select: &Select,
+        context: Context<'_>,
     ) -> Result<Self> {
+        let is_null_largest = context.catalog.is_typed();
         let on = select.distinct.as_ref().map(|distinct| &distinct.value[..]);
         let distinct = match on {
             None => Vec::new(),
@@ -35,10 +37,14 @@ impl Ordering {
         let mut ordering = Self { keys: Vec::new(), distinct, ranking: Vec::new() };
         let has = |all: &[Located<Expr>], key: &Expr| all.iter().any(|one| one.value == *key);
         let mut earlier = Vec::new();
-        for sort in order_by {
+        for sort in context.order_by {
             let key = output.sort_key(binder, &sort.by)?;
-            binder.check_order(&key.value)?;
-            let keys = with_null_order(key.clone(), sort, is_null_largest);
+            if context.is_union {
+                // Another branch may have plain text, or the labels of another enum.
+                binder.check_order(&key.value)?;
+            }
+            let sorted = Located { at: key.at, value: binder.sortable(key.value.clone())? };
+            let keys = with_null_order(sorted, sort, is_null_largest);
             match on {
                 None => {}
                 Some(_) if has(&ordering.distinct, &key.value) => {}

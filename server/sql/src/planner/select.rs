@@ -34,6 +34,7 @@ pub(super) struct Context<'a> {
     pub(super) purpose: Purpose<'a>,
     pub(super) grace: i64,
     pub(super) order_by: &'a [SortKey],
+    pub(super) is_union: bool,
 }
 
 /// A plan, and the description of its results.
@@ -146,8 +147,7 @@ fn bind_results(
 ) -> Result<Results> {
     let having = select.having.as_ref().map(|having| located(binder, having, Clause::Having));
     let having = having.transpose()?;
-    let ordering =
-        Ordering::bind(binder, &output, (select, context.order_by), context.catalog.is_typed())?;
+    let ordering = Ordering::bind(binder, &output, select, context)?;
     let key = match context.purpose {
         Purpose::Job { key: Some(names), .. } => output.key(binder, names)?,
         Purpose::Job { kind: JobKind::Table, .. } => ordering.distinct.clone(),

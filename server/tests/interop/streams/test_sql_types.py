@@ -13,11 +13,13 @@ TABLE = r"""
 CREATE TYPE mood AS ENUM ('sad', 'glad');
 CREATE TABLE t (id int PRIMARY KEY, big bigint, price numeric(10,2), r real, f float8, nan float8,
     s text, code char(4), ok bool, day date, ts timestamptz, wall timestamp, never timestamptz,
-    span interval, clock time, u uuid, attrs jsonb, tags text[], ns int[], m mood);
+    span interval, clock time, u uuid, attrs jsonb, tags text[], ns int[], m mood,
+    doc jsonb, ip inet, ip6 inet, net inet);
 INSERT INTO t VALUES (2, 9007199254740993, 19.90, 0.1, 2.5, 'NaN', 'Grüße 12_a', 'ab', true,
     '2026-01-31', '2026-10-25 00:30:10.123456Z', '2026-03-29 02:30', 'infinity',
     '1 year -2 days 03:04:05.5', '10:00', 'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11',
-    '{"vip": true, "n": 1.10, "o": {"a": [1, 2]}}', '{a,"b,\"c",NULL}', '{3,4}', 'glad');
+    '{"vip": true, "n": 1.10, "o": {"a": [1, 2]}}', '{a,"b,\"c",NULL}', '{3,4}', 'glad',
+    '{"s": "a", "z": null, "l": [1]}', '10.0.0.1', '::1', '10.0.0.1/8');
 CREATE FUNCTION attempt(expression text) RETURNS text LANGUAGE plpgsql SET timezone = 'UTC'
 SET datestyle = 'ISO' SET intervalstyle = 'postgres' SET extra_float_digits = 1 AS $$
 DECLARE found text;
@@ -68,6 +70,11 @@ wall - TIMESTAMP '2026-03-29 01:00-05'; ts - TIMESTAMP '2026-10-25 01:00+02'
 TIMESTAMP '2026-01-01 01:00+02'; date_trunc('day', '2026-01-01 01:00+02'::timestamp)
 max(TIMESTAMP '2026-01-01 01:00+02'); to_timestamp(id) < TIMESTAMP '1970-01-01 01:00+02'
 ts AT TIME ZONE 'UTC' < TIMESTAMP '2026-10-25 01:00+02' + INTERVAL '1 minute'
+m > 'sad'; m > 'other'; m BETWEEN 'sad' AND 'glad'; least(m, 'sad'); max(m); min(m) <= 'sad'; m > s
+ip; ip6; net; 'at ' || ip; concat(ip); doc -> 's'; doc -> 'z'; doc -> 'x'; count(doc -> 'z')
+doc -> 'z' IS NULL; doc -> 'x' IS NOT NULL; doc -> 'z' = 'null'; '"a"'::jsonb = doc -> 's'
+doc -> 's' IN ('"b"', '"a"'); coalesce(doc -> 'x', '5'); coalesce(doc -> 'z', '[7]') ->> 0
+((doc -> 'l') || (doc -> 's')) ->> 1
 """
 
 
@@ -81,6 +88,20 @@ def answer(node, topic, expression):
     body = json.loads(text)
     assert status in (200, 422), body
     return "error" if status != 200 or body["skipped"] else body["rows"][0]["v"]
+
+
+def check_enum_order(node, pg):
+    def moods():
+        return [row["m"] for row in run(node, "SELECT m FROM moods ORDER BY m")["rows"]]
+
+    pg.run("INSERT INTO t (id, m) VALUES (3, 'sad')")
+    run(node, "CREATE TABLE moods AS SELECT m, COUNT(*) AS n FROM typed GROUP BY m")
+    wait_for("the order of the enum", lambda: moods() == ["sad", "glad"])
+    run(node, "CREATE TABLE best AS SELECT MAX(m) AS m FROM moods")
+    wait_for("the last label", lambda: run(node, "SELECT m FROM best")["rows"] == [{"m": "glad"}])
+    assert "stale" not in node.get("/tables/best/rows")
+    pg.run("ALTER TYPE mood ADD VALUE 'merry'; DELETE FROM t WHERE id = 3")
+    wait_for("the notice", lambda: "labels" in node.get("/tables/best/rows").get("stale", ""))
 
 
 def test_expressions_equal_postgresql(tmp_path):
@@ -97,8 +118,9 @@ def test_expressions_equal_postgresql(tmp_path):
             found = [(one["e"], one["v"], answer(node, topic, one["e"])) for one in expected]
             wrong += [f"{topic}: {one}" for one in found if one[1] != one[2]]
         assert not wrong, "\n".join(wrong)
-        for unsupported in ("m > 'sad'", r"s ~ '(a)\1'", "lpad('', 999999) ~ ' {200}x'"):
+        for unsupported in ("ip > net", r"s ~ '(a)\1'", "lpad('', 999999) ~ ' {200}x'"):
             assert answer(node, "typed", unsupported) == "error"
+        check_enum_order(node, pg)
         run(node, "CREATE TABLE total AS SELECT SUM(price) FROM typed")
         pg.run("ALTER TABLE t RENAME price TO cost; UPDATE t SET cost = 1")
         wait_for("advice", lambda: 'no column "price"' in str(node.get("/jobs/total")["advice"]))

@@ -65,7 +65,16 @@ pub(crate) fn call(
             }
             other => other.clone(),
         },
-        (Operation::Element, [array, number]) => {
+        (Operation::JsonText, [value]) => Value::Text(value.to_json()),
+        (Operation::JsonText, [value, path @ ..]) => {
+            json::locate(value, path, charge)?.map_or(Value::Null, |json| Value::Text(json.into()))
+        }
+        (Operation::EnumRank, [label, labels]) => {
+            let index = labels.elements()?.iter().position(|known| *known == **label);
+            let unknown = || format!("{} is not a label of the enum", label.describe());
+            Value::Int(index.ok_or_else(unknown)? as i64 + 1)
+        }
+        (Operation::Element, [array, number]) | (Operation::EnumLabel, [number, array]) => {
             let index = usize::try_from(integer(number)?.saturating_sub(1)).unwrap_or(usize::MAX);
             array.elements()?.into_iter().nth(index).unwrap_or_default()
         }
@@ -93,7 +102,7 @@ fn strict(
         (F::Append, _) => text::concatenate("", arguments.iter().map(|one| one.to_sql_text()))?,
         (F::Member | F::MemberText, [value, path @ ..]) => {
             let data_type = if function == F::Member { DataType::Any } else { DataType::Text };
-            Value::read(json::locate(value, path, charge)?, data_type)?
+            Value::read(json::locate(value, path, charge)?.unwrap_or("null"), data_type)?
         }
         (F::Like | F::ILike, [value, pattern, escape @ ..]) => {
             let escape = escape.first().map_or(Ok("\\"), |escape| expect(escape))?;
