@@ -90,6 +90,37 @@ async fn slow_partition_among_thousands_does_not_pin_the_disk() {
 }
 
 #[tokio::test]
+async fn scattered_entries_are_packed_and_large_ones_stay() {
+    let data = folder::empty();
+    let storage = open_with_small_files(data.path()).await;
+    let large = TestLog::new(1, 64 << 10);
+    let small: Vec<TestLog> = (2..102).map(|number| TestLog::new(number, 256)).collect();
+    for index in 1..=16 {
+        commit(&storage, small.iter().chain([&large]).map(|log| log.append([index]))).await;
+    }
+    assert!(storage.holds_deleted(), "the first file is complete");
+    reclaim(&storage, Reclaim::Much).await;
+    assert!(!storage.holds_deleted());
+    drop(storage);
+
+    let packed = folder::files(&data.path().join(SEGMENTS), "packed");
+    let packed = fs::read(&packed[0]).expect("read file");
+    let position = |log: TestLog, index| {
+        let entry = log.entry(index);
+        packed.windows(entry.len()).position(|bytes| *bytes == entry.bytes()[..])
+    };
+    let first = position(small[50], 1).expect("the first entry is packed");
+    let tenth = position(small[50], 10).expect("the tenth entry is packed");
+    assert!(tenth - first < 4_096, "ten entries span {} bytes", tenth - first);
+    assert_eq!(position(large, 1), None);
+
+    let storage = open_with_small_files(data.path()).await;
+    for log in small.iter().chain([&large]) {
+        log.assert_holds(&storage, 1..=16).await;
+    }
+}
+
+#[tokio::test]
 async fn torn_end_after_the_sync_marker_is_dropped() {
     let image = folder::empty();
     let storage = open_with_small_files(image.path()).await;

@@ -137,6 +137,11 @@ impl File for SegmentFile {
     fn prefetch(&self, position: u64, length: u64) {
         self.advise(position, length, rustix::fs::Advice::WillNeed);
     }
+
+    #[cfg(target_os = "linux")]
+    fn disable_read_ahead(&self) {
+        self.advise(0, 0, rustix::fs::Advice::Random);
+    }
 }
 
 #[cfg(target_os = "linux")]

@@ -28,7 +28,7 @@ const ACTIVE_UNUSED_SHARE: u64 = 4;
 /// A pass on a full disk copies about this many full files. The disk may have room after that.
 const URGENT_FILES_MAX: u64 = 64;
 /// The number of rows from which no further file joins a round.
-const ROUND_ROWS_MAX: usize = 65_536;
+pub(super) const ROUND_ROWS_MAX: usize = 65_536;
 
 /// The state of a pass, reported after each copied row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,7 +73,7 @@ impl SegmentStore {
         }
         let selected = self.select(scope);
         if selected.is_empty() && scope == Reclaim::Much {
-            return Ok(());
+            return self.pack_scattered(CleanerProgress::default(), observer);
         }
         // This deletes the unused files, and moves all rows into the table.
         self.flush()?;
@@ -81,21 +81,23 @@ impl SegmentStore {
         while progress.done < selected.len() {
             let (rows, files) = self.next_round(&selected[progress.done..])?;
             if self.copy(rows, &mut progress, observer)?.is_break() {
-                break;
+                return Ok(());
             }
             self.flush()?;
             progress.done += files;
             if observer(progress).is_break() {
-                break;
+                return Ok(());
             }
         }
-        Ok(())
+        if scope == Reclaim::Much { self.pack_scattered(progress, observer) } else { Ok(()) }
     }
 
-    /// Whether a pass of the cleaner may free space or merge files.
+    /// Whether a pass of the cleaner may free space, merge files or pack scattered entries.
     #[must_use]
     pub fn needs_cleaning(&self) -> bool {
-        self.is_active_file_wasteful(Reclaim::Much) || !self.candidates(Reclaim::Much).is_empty()
+        self.is_active_file_wasteful(Reclaim::Much)
+            || !self.candidates(Reclaim::Much).is_empty()
+            || self.unsurveyed_file().is_some()
     }
 
     fn is_active_file_wasteful(&self, scope: Reclaim) -> bool {
@@ -158,28 +160,45 @@ impl SegmentStore {
     ) -> Result<(Vec<(PartitionId, u64)>, usize), CommitError> {
         let (mut rows, mut bytes, mut count) = (Vec::new(), 0, 0);
         for &id in files {
-            let index = self.index();
-            bytes += index.usage().get(id).map_or(0, |usage| usage.live_bytes);
+            bytes += self.index().usage().get(id).map_or(0, |usage| usage.live_bytes);
             if count > 0
                 && (bytes > self.options.file_bytes
                     || rows.len() >= Limit::CleanerRows.get(ROUND_ROWS_MAX))
             {
                 break;
             }
-            let key = |number| Key::RowInFile(id, PartitionId(number), number);
-            for entry in index.table().range(key(0)..=key(u64::MAX)) {
-                if let Some((Key::RowInFile(_, partition, end), _)) = unless_corrupt(entry)? {
-                    rows.push((partition, end));
-                }
-            }
+            rows.extend(self.rows_in(id)?);
             count += 1;
         }
         rows.sort_unstable();
         Ok((rows, count))
     }
 
+    /// Returns the partition and the end of each row in a file.
+    pub(super) fn rows_in(&self, id: FileId) -> Result<Vec<(PartitionId, u64)>, CommitError> {
+        let key = |number| Key::RowInFile(id, PartitionId(number), number);
+        let mut rows = Vec::new();
+        for entry in self.index().table().range(key(0)..=key(u64::MAX)) {
+            if let Some((Key::RowInFile(_, partition, end), _)) = unless_corrupt(entry)? {
+                rows.push((partition, end));
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Returns the row with this end, unless it was deleted or is corrupt.
+    pub(super) fn stored_row(
+        &self,
+        partition: PartitionId,
+        end: u64,
+    ) -> Result<Option<Row>, CommitError> {
+        let stored = self.index().table().get(Key::Row(partition, end));
+        let row = stored.and_then(|stored| stored.map(|row| Row::decode(&row)).transpose());
+        Ok(unless_corrupt(row)?.flatten())
+    }
+
     /// Copies rows into a new packed file, and points the index at the copies.
-    fn copy(
+    pub(super) fn copy(
         &self,
         rows: Vec<(PartitionId, u64)>,
         progress: &mut CleanerProgress,
@@ -226,23 +245,26 @@ impl SegmentStore {
         partition: PartitionId,
         end: u64,
     ) -> Result<Option<(Row, Vec<Record>)>, CommitError> {
-        let stored = self.index().table().get(Key::Row(partition, end));
-        let row = stored.and_then(|stored| stored.map(|row| Row::decode(&row)).transpose());
-        let Some(row) = unless_corrupt(row)?.flatten() else { return Ok(None) };
-        let demand = Demand { entries: usize::MAX, bytes: usize::MAX };
-        let mut reader = EntryReader::new(self, partition, row.indexes.clone(), demand);
-        let mut records = Vec::new();
-        loop {
-            match reader.next_record().and_then(|entry| Ok(entry.transpose()?)) {
-                Ok(Some(record)) => records.push(record),
-                Ok(None) => return Ok(Some((row, records))),
-                Err(ReadError::Unreadable(unreadable)) => {
-                    self.on_unreadable_row(&row, &unreadable);
-                    return Ok(None);
-                }
-                Err(ReadError::Failed(reason)) => return Err(CommitError::Failed(reason)),
+        let Some(row) = self.stored_row(partition, end)? else { return Ok(None) };
+        match self.read_entries(partition, &row) {
+            Ok(records) => Ok(Some((row, records))),
+            Err(ReadError::Unreadable(unreadable)) => {
+                self.on_unreadable_row(&row, &unreadable);
+                Ok(None)
             }
+            Err(ReadError::Failed(reason)) => Err(CommitError::Failed(reason)),
         }
+    }
+
+    fn read_entries(&self, partition: PartitionId, row: &Row) -> Result<Vec<Record>, ReadError> {
+        let demand = Demand { entries: usize::MAX, bytes: usize::MAX };
+        let mut reader =
+            EntryReader::new(self, partition, row.indexes.clone(), demand).prefetch()?;
+        let mut records = Vec::new();
+        while let Some(record) = reader.next_record()? {
+            records.push(record?);
+        }
+        Ok(records)
     }
 
     /// Remembers the file of a row that cannot be read, unless the row has changed meanwhile.

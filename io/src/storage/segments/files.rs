@@ -113,6 +113,10 @@ pub trait File: Send + Sync {
 
     /// Announces a read, so that the disk can serve several at once.
     fn prefetch(&self, _position: u64, _length: u64) {}
+
+    /// Makes reads through this handle fetch only the pages that they ask for.
+    #[doc(hidden)]
+    fn disable_read_ahead(&self) {}
 }
 
 /// The number of a segment file. Log files count from 1, and packed files from 2⁶³.

@@ -22,6 +22,7 @@ mod reader;
 mod recovery;
 mod row;
 mod salvage;
+mod scattered;
 mod table;
 mod usage;
 
@@ -51,6 +52,7 @@ pub use migration::LegacyLog;
 pub(crate) use reader::INDEX_UNREADABLE;
 use recovery::Recovered;
 pub use salvage::SalvagedFiles;
+use scattered::Survey;
 pub use table::{Changes, Entries, Key, Table, TableError};
 #[cfg(not(madsim))]
 pub(super) use table::{decode, encode};
@@ -82,6 +84,7 @@ pub struct SegmentStore {
     open_files: Mutex<LruCache<FileId, Arc<dyn File>>>,
     next_packed: Mutex<FileId>,
     cleaner: Mutex<CleanerState>,
+    survey: Mutex<Survey>,
     /// The first failure of a write or sync. All later ones are rejected (rule X1).
     failed: OnceLock<String>,
     written_bytes: AtomicU64,
@@ -124,6 +127,7 @@ impl SegmentStore {
             open_files: Mutex::new(LruCache::new(OPEN_FILES_MAX)),
             next_packed: Mutex::new(next_packed),
             cleaner: Mutex::default(),
+            survey: Mutex::default(),
             failed: OnceLock::new(),
             written_bytes: AtomicU64::new(0),
             cleaned_bytes: AtomicU64::new(0),
@@ -276,7 +280,9 @@ impl SegmentStore {
     }
 
     fn open_file(&self, id: FileId) -> io::Result<Arc<dyn File>> {
-        lock(&self.open_files).try_get_or_insert(id, || self.files.open(&id.to_string())).cloned()
+        // The bytes that follow an extent usually belong to other partitions.
+        let open = || self.files.open(&id.to_string()).inspect(|file| file.disable_read_ahead());
+        lock(&self.open_files).try_get_or_insert(id, open).cloned()
     }
 
     /// Deletes a file that the index does not name. After a failure, the next start deletes it.

@@ -24,8 +24,6 @@ const PLANNED_FILES_MAX: usize = 8;
 /// Extents that are at most this far apart are read with one call, up to `SPAN_BYTES_MAX`.
 const GAP_BYTES_MAX: u64 = 512;
 const SPAN_BYTES_MAX: u64 = 1 << 20;
-/// Extents that are further apart than the system's read-ahead are prefetched.
-const READ_AHEAD_BYTES: u64 = 128 << 10;
 
 /// The start of the reason of a failure that affects an unknown number of entries.
 pub(crate) const INDEX_UNREADABLE: &str = "failed to read the index";
@@ -247,12 +245,12 @@ impl<'a> EntryReader<'a> {
         }
     }
 
-    /// Looks up the first extents, and announces the reads of those that are far apart.
+    /// Looks up the first extents, and announces the reads of those that need their own call.
     pub(super) fn prefetch(mut self) -> Result<Self, ReadError> {
         self.plan()?;
         let places = || self.planned.iter().filter_map(|planned| planned.place.as_ref().ok());
         for ((_, previous), (file, extent)) in places().zip(places().skip(1)) {
-            if extent.position.abs_diff(previous.end_position()) > READ_AHEAD_BYTES {
+            if extent.position.abs_diff(previous.end_position()) > GAP_BYTES_MAX {
                 file.prefetch(extent.position, extent.bytes.into());
             }
         }
