@@ -12,7 +12,7 @@ use crate::wire;
 pub const INCOMPLETE_CAUSE: &str = "has left out rows that exceed a limit";
 
 impl Job {
-    /// Whether the task lacks rows, and nobody has accepted that by resuming the job.
+    /// Whether the task lacks rows, and no user has accepted that by resuming the job.
     pub(super) fn is_incomplete(&self, ctx: &TaskContext<'_>) -> bool {
         rows::read::<u64>(rows::INCOMPLETE, ctx).is_some_and(|until| until >= self.control.resumes)
     }

@@ -199,7 +199,7 @@ impl Sessions {
         self.broken.extend(gone.filter(|connection| self.by_connection.contains_key(connection)));
         let list = || {
             // Even a delivery that counts as sent may have gone to a late copy of an update, whose
-            // reply nobody reads (rule H3).
+            // reply is never read (rule H3).
             let has_queued = |id| self.by_id.get(id).is_some_and(|one| one.queue.len > 0);
             let open = self.by_connection.range(connections_of(node));
             open.map(|(connection, id)| (connection.number, has_queued(id))).collect()

@@ -65,7 +65,7 @@ pub(super) struct RowMapping<'a> {
     pub(super) fields: Option<&'a RowType>,
     /// The reason why a message key identifies no row of the table.
     pub(super) key_mismatch: Option<String>,
-    /// What the messages show about their keys, unless a job or a source names the values.
+    /// The messages' evidence about their keys, unless a job or a source names the values.
     pub(super) evidence: Option<&'a KeyEvidence>,
     /// Whether message keys have the order of the table's key, where the evidence has no answer.
     pub(super) trusts_key_order: bool,

@@ -133,7 +133,7 @@ pub(crate) struct PostgresSink {
     is_derived: bool,
     /// The fields in the message keys, if they are known.
     key_fields: Option<KeyFields>,
-    /// What the messages have shown about their keys otherwise.
+    /// Otherwise, the messages' evidence about their keys.
     evidence: KeyEvidence,
     /// Whether later messages may free the unique values that a row needs.
     conflicts_can_pass: bool,

@@ -1,4 +1,4 @@
-//! What the supervisor reports, and how it is printed.
+//! The supervisor's events, and their printed form.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};

@@ -13,7 +13,7 @@ use crate::random;
 /// The name of the server's executable.
 const SERVER: &str = "sprawl";
 
-/// What to start, and where.
+/// The nodes to start, and their places.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Plan {
     pub(super) server: PathBuf,

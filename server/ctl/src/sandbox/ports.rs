@@ -22,7 +22,7 @@ pub(super) struct Ports {
     pub(super) grpc: Port,
 }
 
-/// A port that the kernel assigns to nobody else, because a socket is bound to it. That socket does
+/// A port that the kernel does not assign again, because a socket is bound to it. That socket does
 /// not listen, so a node, which sets `SO_REUSEADDR`, can.
 pub(super) struct Port {
     pub(super) number: u16,

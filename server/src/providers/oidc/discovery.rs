@@ -92,7 +92,7 @@ impl Discovery {
         self.client.post(url).header(ACCEPT, "application/json")
     }
 
-    /// Downloads the claims of the user to whom an access token belongs.
+    /// Downloads the claims of an access token's user.
     pub(super) async fn fetch_user_info(&self, url: Url, token: &str) -> Result<Vec<u8>, String> {
         if !self.is_secure(&url) {
             return Err("its endpoint is not an https URL".to_owned());

@@ -64,7 +64,7 @@ pub(super) struct VerifyArgs {
     /// Number of partitions in the cluster, at most 100000
     #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(1..=PARTITIONS_MAX))]
     partitions: u64,
-    /// What to simulate [default: nodes up to 60 nodes and 1000 partitions, core beyond]
+    /// The parts to run [default: nodes up to 60 nodes and 1000 partitions, core beyond]
     #[arg(long, value_enum)]
     simulate: Option<Depth>,
     /// Simulate only this kind of failure [default: all]

@@ -38,7 +38,7 @@ const SHARDS: u16 = 2;
 /// The subnet to which a machine moves.
 const OTHER_SUBNET: u8 = 2;
 
-/// What is fixed for the whole of a scripted test.
+/// The settings for the whole of a scripted test.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setup {
     pub(crate) seed: u64,

@@ -111,7 +111,7 @@ impl<'a> LeaderBalancer<'a> {
     /// Returns the shortest chain of transfers from `first` to a less loaded node. Ties go to the
     /// least loaded destination.
     ///
-    /// `dead_ends` has the nodes that searches from more loaded nodes reached in vain. A search
+    /// `dead_ends` has the nodes that failed searches from more loaded nodes reached. A search
     /// from one of them would fail too, after another pass over all partitions.
     fn shortest_chain(
         &self,

@@ -47,7 +47,7 @@ pub(super) struct Client {
     pub(super) gap: Option<Duration>,
 }
 
-/// What a client tries until it succeeds.
+/// A step that a client tries until it succeeds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Goal {
     WriteOne,

@@ -42,7 +42,7 @@ const TABLE_KEYS: u64 = 20;
 const TEMPORARY_TOPICS: u64 = 3;
 const PAGE_MESSAGES: usize = 1_000;
 
-/// What the clients know of a topic.
+/// The clients' view of a topic.
 pub(super) struct TopicModel {
     config: TopicConfig,
     /// The time at which each message was sent, by offset.

@@ -1,4 +1,4 @@
-//! What the plan of a task world adds to that of the partitions world.
+//! The fields that a task world adds to the plan of the partitions world.
 
 use std::sync::{Arc, LazyLock};
 
