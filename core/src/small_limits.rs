@@ -130,7 +130,7 @@ pub enum Limit {
     MqttBacklogPage,
     /// Interval at which the marks that no MQTT session needs are deleted.
     MqttSweepMs,
-    /// Messages that wait for one MQTT connection with a cursor.
+    /// Messages that wait for one MQTT connection.
     MqttMailbox,
     /// Rows that one page of retained messages scans.
     RetainedScan,

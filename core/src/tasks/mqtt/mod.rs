@@ -20,6 +20,7 @@ mod message;
 mod outbox;
 mod progress;
 mod queue;
+mod replay;
 mod reply;
 mod request;
 mod retained;
@@ -44,6 +45,8 @@ pub use interest::Interest;
 pub use message::{MqttMessage, Qos};
 pub use progress::Progress;
 pub use queue::QUEUE_MESSAGES_MAX;
+#[doc(hidden)]
+pub use replay::{Replay, ReplayStep};
 pub use reply::{
     BacklogPage, Connected, Notices, Opened, QUEUE_PACKET_ID_MAX, QueuedDelivery, RetainedMessage,
     RetainedPage, RetainedRoom, SessionCounters, SessionError, SessionReply, SessionStatistics,

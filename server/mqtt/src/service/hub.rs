@@ -19,6 +19,8 @@ use super::message::StoredMessage;
 const WAITING_MESSAGES_MAX: usize = 10_000;
 /// The maximum size of the messages that wait for one connection, in bytes.
 const WAITING_BYTES_MAX: usize = 8 << 20;
+/// The maximum number of delayed messages that may fall due while a mailbox is full.
+const MISSED_DELAYED_MAX: usize = 100_000;
 /// The maximum number of lost connections that one call reports to the session task.
 const GONE_MAX: usize = 10_000;
 
@@ -28,7 +30,7 @@ pub(super) type Matched = (Arc<StoredMessage>, DeliveryOptions, (PartitionId, u3
 /// The source from which a connection gets its messages of QoS 1 and 2.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Feed {
-    /// The hub. A connection that falls behind is closed.
+    /// The hub, and the log when the connection falls behind (rule H16).
     #[default]
     Hub,
     /// The queue in the session task.
@@ -72,7 +74,20 @@ pub(super) struct Mailbox {
     pub(super) is_notified: bool,
     /// Whether a message of QoS 1 or 2 did not fit.
     pub(super) has_overflowed: bool,
+    /// The messages since the overflow, for [`Feed::Hub`].
+    pub(super) missed: Option<Box<Missed>>,
     pub(super) waker: Option<Waker>,
+}
+
+/// The places of the messages that did not fit in a mailbox.
+#[derive(Debug, Default)]
+pub(super) struct Missed {
+    /// The positions of the node's readers at the overflow.
+    pub(super) from: BTreeMap<PartitionId, Offset>,
+    /// The delayed messages that have fallen due since then. They can precede those positions.
+    pub(super) delayed: Vec<LogPosition>,
+    /// Whether there were too many of those.
+    pub(super) is_incomplete: bool,
 }
 
 impl Hub {
@@ -177,7 +192,12 @@ impl Registry {
                 continue;
             }
             let place = (position.partition, position.number);
-            if !mailbox.push((stored.clone(), options, place)) && !is_kept {
+            if mailbox.push((stored.clone(), options, place)) || is_kept {
+                continue;
+            }
+            if mailbox.feed == Feed::Hub && mailbox.has_overflowed {
+                mailbox.on_missed(stored.due().map(|_| position), &self.tailed);
+            } else {
                 statistics.dropped_messages.fetch_add(1, Ordering::Relaxed);
             }
         }
@@ -222,7 +242,7 @@ impl Mailbox {
     /// Returns `false` if the message does not fit. After an overflow none does, so that the client
     /// sees no gap, and the log has the rest in order.
     fn push(&mut self, matched: Matched) -> bool {
-        let count_max = match self.feed == Feed::Cursors && matched.1.qos > Qos::AtMostOnce {
+        let count_max = match matched.1.qos > Qos::AtMostOnce {
             true => Limit::MqttMailbox.applied_to(self.messages.len(), WAITING_MESSAGES_MAX),
             false => WAITING_MESSAGES_MAX,
         };
@@ -236,6 +256,24 @@ impl Mailbox {
         }
         self.wake();
         fits
+    }
+
+    /// Records a message that the connection must read from the log. Only a delayed one needs its
+    /// own position.
+    fn on_missed(
+        &mut self,
+        delayed: Option<&LogPosition>,
+        tailed: &BTreeMap<PartitionId, LogPosition>,
+    ) {
+        let missed = self.missed.get_or_insert_with(|| {
+            let from = tailed.iter().map(|(partition, next)| (*partition, next.offset)).collect();
+            Box::new(Missed { from, ..Missed::default() })
+        });
+        if missed.delayed.len() < MISSED_DELAYED_MAX {
+            missed.delayed.extend(delayed.cloned());
+        } else {
+            missed.is_incomplete |= delayed.is_some();
+        }
     }
 
     fn notify(&mut self) {

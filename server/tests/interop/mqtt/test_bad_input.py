@@ -150,12 +150,15 @@ def test_exceeding_the_receive_maximum_closes_the_connection(connect, name):
     client.assert_closed_with(RECEIVE_MAXIMUM_EXCEEDED)
 
 
+@pytest.mark.long
 def test_subscriber_that_does_not_acknowledge_is_disconnected(node, connect, name):
     stalled, publisher = connect(ReceiveMaximum=1), connect()
     before = node.metric("sprawl_mqtt_slow_consumers_total")
     stalled.subscribe(name)
     for _ in range(12):
         publisher.publish(name, bytes(1_000_000))
+    # The node waits for a minute.
+    stalled.socket.settimeout(180)
     stalled.assert_closed_with(QUOTA_EXCEEDED)
     wait_for("the metric", lambda: node.metric("sprawl_mqtt_slow_consumers_total") == before + 1)
 

@@ -501,6 +501,13 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "MqttAtLeastOnce",
         &["few-nodes", "mqtt", "small-limits", "frequent-sweeps"],
     ),
+    // An MQTT connection that falls behind continues one message too late in the log.
+    cluster(
+        "mqtt-replay-skips-message",
+        "H16",
+        "MqttAtLeastOnce",
+        &["few-nodes", "mqtt", "small-limits"],
+    ),
     // A changed page of a task's table leaves the cache without being written again.
     cluster(
         "changed-page-not-written",

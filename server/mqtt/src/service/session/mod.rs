@@ -9,6 +9,7 @@ mod lifecycle;
 mod outbound;
 mod outgoing;
 mod overdue;
+mod overflow;
 pub(crate) mod protocol;
 mod publish;
 mod share_groups;
@@ -33,7 +34,6 @@ use sprawl_server_service::ServiceError;
 use tokio::time::{Sleep, sleep};
 
 use crate::Mqtt;
-use crate::service::hub::Feed;
 use crate::service::pending::Pending;
 use crate::service::settings::is_system;
 use context::SessionContext;
@@ -191,13 +191,14 @@ impl MqttSession {
         self.poll_work(task)
     }
 
-    fn poll_mailbox(&mut self, task: &Context<'_>) -> Result<(), SessionFailure> {
+    fn poll_mailbox(&mut self, task: &mut Context<'_>) -> Result<(), SessionFailure> {
         let mut hub = self.context.mqtt.state.hub.lock();
         let mailbox = hub.mailbox(self.context.number);
         mailbox.waker = Some(task.waker().clone());
         self.is_notified |= std::mem::take(&mut mailbox.is_notified);
-        let is_slow = mailbox.has_overflowed && mailbox.feed != Feed::Cursors;
-        if is_slow { Err(SessionFailure::SlowConsumer) } else { Ok(()) }
+        let is_full = mailbox.missed.is_some();
+        drop(hub);
+        self.outbound.overflow.poll_stall(task, is_full)
     }
 
     fn poll_recheck(&mut self, task: &mut Context<'_>) -> Result<(), ServiceError> {

@@ -22,6 +22,7 @@ use tokio::time::Sleep;
 use super::context::{SessionContext, Wanted};
 use super::outgoing::{Content, Origin, Outgoing, RetainedCursor};
 use super::overdue::Overdue;
+use super::overflow::Overflow;
 use super::protocol::{Delivery, PacketId, Receipt, SessionEvent, SessionFailure};
 use super::shares::Shares;
 use super::stream::{Batch, Stream};
@@ -55,6 +56,7 @@ pub(super) struct Outbound {
     superseded: Superseded,
     /// `None` unless the session has cursors.
     pub(super) stream: Option<Box<Stream>>,
+    pub(super) overflow: Overflow,
     /// Whether the session task may have further deliveries. They go before those of the stream.
     pub(super) has_queued: bool,
     pub(super) shares: Shares,
@@ -95,6 +97,7 @@ impl Outbound {
             reading_for: None,
             superseded: Superseded::default(),
             stream: None,
+            overflow: Overflow::default(),
             has_queued: false,
             figures: None,
             pause: None,
@@ -168,6 +171,7 @@ impl Outbound {
                     if self.is_superseded(&stored, &origin, subscriptions) {
                         self.finish(origin, None);
                     } else if let Some(delivery) = self.start_delivery(stored, options, origin) {
+                        self.overflow.on_sent();
                         return Ok(Some(SessionEvent::Deliver(delivery)));
                     }
                 }
@@ -229,9 +233,8 @@ impl Outbound {
         let (free, context) = (self.free_slots(), &self.context);
         let has_retained = !self.retained.is_empty();
         let Some(stream) = &mut self.stream else {
-            let live = context.mqtt.state.hub.lock().mailbox(context.number).pop();
-            let Some((stored, options, _)) = live else { return Ok(false) };
-            let content = Content::Message(stored, options);
+            let next = self.overflow.poll_next(task, context, subscriptions)?;
+            let Some(content) = next else { return Ok(false) };
             self.ready.push_back(Outgoing { content, origin: Origin::Local });
             return Ok(true);
         };

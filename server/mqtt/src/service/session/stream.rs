@@ -316,7 +316,7 @@ async fn read(
 }
 
 /// The node has read the partition, so its view has had it.
-fn is_deleted(context: &SessionContext, position: &LogPosition) -> bool {
+pub(super) fn is_deleted(context: &SessionContext, position: &LogPosition) -> bool {
     let view = context.mqtt.service.view();
     view.partition_number(&position.topic, 0).is_none_or(|first| first.id > position.partition)
 }
