@@ -28,7 +28,11 @@ pub(super) struct Retries {
 
 impl Retries {
     pub(super) fn new() -> Self {
-        Self { pause: BACKOFF.min, deadline: Instant::now() + RETRY_TIME_MAX }
+        Self::starting_with(BACKOFF.min)
+    }
+
+    pub(super) fn starting_with(pause: Duration) -> Self {
+        Self { pause, deadline: Instant::now() + RETRY_TIME_MAX }
     }
 
     /// Waits for the next attempt. Returns the error instead if it is permanent, or time is up.
@@ -43,7 +47,7 @@ impl Retries {
             return Err(error);
         }
         sleep(self.pause).await;
-        self.pause = BACKOFF.after(self.pause);
+        self.pause = (2 * self.pause).min(BACKOFF.max);
         Ok(())
     }
 }

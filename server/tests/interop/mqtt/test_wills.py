@@ -105,3 +105,15 @@ def test_data_does_not_overtake_the_status_or_qos_2(
         device.send_publish(f"{name}/{level}", b"%d" % number, qos)
         device.send_publish(f"{name}/data", b"%d" % (number + 1))
     assert hub.payloads(20) == numbered(20)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("qos", [1, 2])
+def test_completed_publish_on_the_topic_of_the_will_precedes_a_subscription(connect, name, qos):
+    device = connect(name, persistent=True, will=Will(name))
+    for number in range(20):
+        watcher = connect()
+        device.publish(name, b"%d" % number, qos, retain=True)
+        watcher.subscribe(name)
+        message = watcher.receive()
+        assert (message.payload, message.retain) == (b"%d" % number, True)

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use sprawl_core::cluster::access::Action;
 use sprawl_core::tasks::mqtt::{
@@ -11,10 +12,16 @@ use sprawl_core::tasks::mqtt::{
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::mqtt::unexpected_reply;
 use sprawl_server_service::{Caller, ServiceError};
+use tokio::time::timeout;
 
 use super::protocol::SessionFailure;
 use crate::Mqtt;
 use crate::service::calls::{Retries, retry};
+
+/// The first pause between two barriers. The outbox usually needs just one commit.
+const BARRIER_PAUSE: Duration = Duration::from_millis(1);
+/// The longest time for which an answer waits for the outbox. A takeover waits longer (rule H7).
+const OUTBOX_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The state that a session shares with its operations in flight.
 pub(super) struct SessionContext {
@@ -90,7 +97,7 @@ impl SessionContext {
             return Ok(());
         }
         let barrier = SessionRequest::Update(Update::barrier(self.client.clone(), self.epoch));
-        let mut retries = Retries::new();
+        let mut retries = Retries::starting_with(BARRIER_PAUSE);
         loop {
             let reply = self.call(barrier.clone()).await?;
             if reply != SessionReply::Refused(SessionError::Lagging) {
@@ -100,6 +107,12 @@ impl SessionContext {
             let reason = "an earlier message of this client has not reached its topic".to_owned();
             retries.wait(ServiceError::Unavailable(reason)).await?;
         }
+    }
+
+    /// Like [`Self::await_outbox`], for a request that may go ahead while a topic is unavailable.
+    pub(super) async fn await_outbox_briefly(&self) {
+        // The messages are replicated already, and the next direct publish waits for them again.
+        _ = timeout(OUTBOX_WAIT_MAX, self.await_outbox()).await;
     }
 
     /// Returns the caller that performs an action on an MQTT topic or a filter.

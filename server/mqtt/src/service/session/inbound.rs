@@ -195,6 +195,17 @@ impl SessionContext {
             }
             events.push(event);
         }
+        // After PUBACK or PUBCOMP, a client counts on its message to precede all later ones, also
+        // those of another connection (rule H15).
+        let completes_publish = events.iter().any(|event| {
+            matches!(
+                event,
+                SessionEvent::Published(_, Qos::AtLeastOnce, _) | SessionEvent::Released(_)
+            )
+        });
+        if completes_publish {
+            self.await_outbox_briefly().await;
+        }
         Ok((events, updated))
     }
 }

@@ -358,6 +358,8 @@ async fn change_subscriptions(
             let parsed = filters.iter().flat_map(|one| one.filter.parse());
             let allowed = parsed.filter(|filter| context.may_subscribe(filter)).collect();
             let pending = context.mqtt.hold_publishes(context.number, allowed);
+            // The client's earlier messages must precede the start of the subscription.
+            context.await_outbox_briefly().await;
             Ok(Done::Stored(id, context.subscribe(filters, excess).await?, pending))
         }
         ClientRequest::Unsubscribe(id, texts) => {
