@@ -16,6 +16,8 @@ pub const TOPIC_LEVELS_MAX: usize = 64;
 
 /// The header that holds a Message Expiry Interval, in seconds.
 pub(crate) const EXPIRY: &str = "mqtt-message-expiry";
+/// The header that holds the retain flag.
+pub(crate) const RETAIN: &str = "mqtt-retain";
 
 const SHARE_PREFIX: &str = "$share/";
 /// The maximum number of characters of a share name that appear in its subscription's id.
@@ -212,6 +214,14 @@ pub fn message_expiry(headers: &[(String, String)]) -> Option<Duration> {
     let (_, value) = headers.iter().rfind(|(name, _)| name.eq_ignore_ascii_case(EXPIRY))?;
     let secs: u32 = value.parse().ok()?;
     Some(Duration::from_secs(secs.into()).max(Duration::from_millis(1)))
+}
+
+/// Returns whether a message's headers make it a retained message.
+#[doc(hidden)]
+#[must_use]
+pub fn has_retain_flag(headers: &[(String, String)]) -> bool {
+    let header = headers.iter().rfind(|(name, _)| name.eq_ignore_ascii_case(RETAIN));
+    header.is_some_and(|(_, value)| matches!(value.as_str(), "1" | "true"))
 }
 
 fn check_topic(text: &str) -> Result<(), MqttTopicError> {

@@ -35,6 +35,14 @@ pub(crate) enum Command {
         #[command(flatten)]
         range: Range,
     },
+    /// Prints the payload of the retained message of one MQTT topic name
+    GetRetained {
+        /// The MQTT topic name
+        name: String,
+        /// The topic in which the message was stored; by default the one to which the name maps
+        #[arg(long, value_name = "TOPIC")]
+        topic: Option<String>,
+    },
     /// Deletes the retained message of one MQTT topic name
     DeleteRetained {
         /// The MQTT topic name
@@ -75,8 +83,14 @@ pub(crate) async fn mqtt(
         }
         Command::Retained { filter, range } => {
             let messages = range.read(client, ("retained", "messages"), Some(&filter)).await?;
+            messages.iter().for_each(warn_if_unmapped);
             let titles = ["NAME", "TOPIC", "QOS", "BYTES", "EXPIRES"];
             print(messages, titles, ["name", "topic", "qos", "bytes", "expires_at"], format)?;
+        }
+        Command::GetRetained { name, topic } => {
+            let query = [("name", Some(name.as_str())), ("topic", topic.as_deref())];
+            let message = client.get(&path(&["retained", "message"], &query)).await?;
+            output::message(&message, format)?;
         }
         Command::DeleteRetained { name } => {
             let path = path(&["retained"], &[("name", Some(&name))]);
@@ -123,6 +137,15 @@ fn print<const N: usize>(
     match format {
         Format::Json => items.iter().try_for_each(|item| output::line(&item.to_string())),
         Format::Text => show::items(&Value::Array(items), titles, fields),
+    }
+}
+
+fn warn_if_unmapped(message: &Value) {
+    if let Some(mapped) = message.get("maps_to") {
+        output::warn(&format!(
+            "subscribers do not get {} from topic {}, because that name maps to topic {mapped}",
+            message["name"], message["topic"]
+        ));
     }
 }
 

@@ -7,7 +7,7 @@ use super::delayed::{Deferred, Delayed};
 use super::dispatch::COUNTED_PAGES;
 use super::fanout::Fanout;
 use super::liveness::has_ended;
-use super::message::{MqttMessage, Qos, RETAIN};
+use super::message::{MqttMessage, Qos};
 use super::reply::{
     RetainedMessage, SessionError, SessionReply, SessionStatistics, SessionSummary,
 };
@@ -22,6 +22,7 @@ use crate::broker::log::Record;
 use crate::cluster::subscription::{Condition, Filter};
 use crate::error::Refused;
 use crate::health::Occupancy;
+use crate::mqtt_topic::RETAIN;
 use crate::state_machine::InvariantViolation;
 use crate::tasks::runtime::{
     CallId, OutboxMark, TableLayout, Task, TaskContext, TaskEvent, TopicPartition,

@@ -10,11 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::broker::log::{Draft, Envelope, ExtendedMessage, Record};
 use crate::ids::{MessageId, NUMBER_MAX};
-use crate::mqtt_topic::{EXPIRY, MqttTopic};
+use crate::mqtt_topic::{EXPIRY, MqttTopic, RETAIN};
 use crate::time::WallTime;
 
 const QOS: &str = "mqtt-qos";
-pub(super) const RETAIN: &str = "mqtt-retain";
 const CLIENT_ID: &str = "mqtt-client-id";
 const PAYLOAD_FORMAT: &str = "mqtt-payload-format";
 const RESPONSE_TOPIC: &str = "mqtt-response-topic";

@@ -315,13 +315,14 @@ fn client_routes() -> Router<ApiState> {
 
 fn mqtt_routes() -> Router<ApiState> {
     use mqtt::{
-        delete_mqtt_retained, delete_mqtt_session, get_mqtt_session, list_mqtt_retained,
-        list_mqtt_sessions,
+        delete_mqtt_retained, delete_mqtt_session, get_mqtt_retained, get_mqtt_session,
+        list_mqtt_retained, list_mqtt_sessions,
     };
     Router::new()
         .route("/mqtt/sessions", get(list_mqtt_sessions))
         .route("/mqtt/sessions/{client_id}", get(get_mqtt_session).delete(delete_mqtt_session))
         .route("/mqtt/retained", get(list_mqtt_retained).delete(delete_mqtt_retained))
+        .route("/mqtt/retained/message", get(get_mqtt_retained))
 }
 
 fn registry_routes() -> Router<ApiState> {

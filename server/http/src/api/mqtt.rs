@@ -1,9 +1,12 @@
-//! /mqtt: lists, describes and deletes MQTT sessions, and lists and deletes retained messages.
+//! /mqtt: lists, shows and deletes MQTT sessions and retained messages.
 
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
+use sprawl_core::tasks::mqtt::RetainedMessage;
 use sprawl_server_formats::duration;
 use sprawl_server_service::mqtt::admin::{MqttSessionInfo, RetainedInfo};
 use sprawl_server_service::{Caller, Service};
@@ -70,6 +73,37 @@ struct MqttRetainedMessage {
     /// Time at which the message expires (RFC 3339), or `null` if it does not.
     #[schema(required = true)]
     expires_at: Option<String>,
+    /// The topic to which the node maps the name, if that is not `topic`. Subscribers then do not
+    /// get the message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    maps_to: Option<String>,
+}
+
+/// A retained MQTT message with its payload.
+#[derive(Serialize, ToSchema)]
+pub(super) struct MqttRetainedPayload {
+    /// MQTT topic name.
+    name: String,
+    /// The topic in which the message was stored.
+    topic: String,
+    /// Quality of service: 0, 1 or 2.
+    qos: u8,
+    /// The payload, if it is UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload: Option<String>,
+    /// The payload in base64, if it is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_base64: Option<String>,
+    /// Media type of the payload, or `null`.
+    #[schema(required = true)]
+    content_type: Option<String>,
+    /// The User Properties in order, each a name and a value.
+    user_properties: Vec<Vec<String>>,
+    /// Time at which the message was stored (RFC 3339).
+    stored_at: String,
+    /// Time at which the message expires (RFC 3339), or `null` if it does not.
+    #[schema(required = true)]
+    expires_at: Option<String>,
 }
 
 /// A page of retained MQTT messages.
@@ -99,9 +133,31 @@ impl From<MqttSessionInfo> for MqttSession {
     }
 }
 
-impl From<RetainedInfo> for MqttRetainedMessage {
-    fn from(RetainedInfo { name, topic, qos, bytes, expires }: RetainedInfo) -> Self {
-        Self { name, topic, qos, bytes, expires_at: expires.map(duration::rfc3339) }
+impl MqttRetainedMessage {
+    fn new(info: RetainedInfo, service: &Service) -> Self {
+        let RetainedInfo { name, topic, qos, bytes, expires } = info;
+        let mapped = service.mqtt_topic_of(&name).map(|mapped| mapped.to_string());
+        let maps_to = mapped.filter(|mapped| *mapped != topic);
+        Self { name, topic, qos, bytes, expires_at: expires.map(duration::rfc3339), maps_to }
+    }
+}
+
+impl From<RetainedMessage> for MqttRetainedPayload {
+    fn from(retained: RetainedMessage) -> Self {
+        let message = retained.message;
+        let text = std::str::from_utf8(&message.payload).ok();
+        let properties = message.user_properties.into_iter();
+        Self {
+            name: message.topic.to_string(),
+            topic: retained.position.topic.to_string(),
+            qos: message.qos.level(),
+            payload: text.map(str::to_owned),
+            payload_base64: text.is_none().then(|| STANDARD.encode(&message.payload)),
+            content_type: message.content_type,
+            user_properties: properties.map(|(name, value)| vec![name, value]).collect(),
+            stored_at: duration::rfc3339(retained.stored_at),
+            expires_at: retained.expires_at.map(duration::rfc3339),
+        }
     }
 }
 
@@ -199,8 +255,38 @@ pub(super) async fn list_mqtt_retained(
     let (after, limit) = (query.take("after"), query.number("limit", MESSAGES_DEFAULT)?);
     query.finish("filter, limit, after")?;
     let page = service.mqtt_retained(&caller, &filter, after.as_deref(), limit).await?;
-    let messages = page.items.into_iter().map(Into::into).collect();
+    let messages =
+        page.items.into_iter().map(|info| MqttRetainedMessage::new(info, &service)).collect();
     Ok(json(StatusCode::OK, &MqttRetainedMessages { messages, next: page.next }))
+}
+
+/// Returns the retained message of one MQTT topic name, with its payload.
+#[utoipa::path(
+    get, path = "/mqtt/retained/message", tag = "mqtt",
+    params(
+        ("name" = String, Query, min_length = 1, description = "MQTT topic name; no wildcards"),
+        ("topic" = Option<String>, Query, min_length = 1,
+            description = "The topic in which the message was stored; by default the one to which \
+                the node maps the name. Required on a node without an MQTT listener"),
+    ),
+    responses(
+        (status = 200, description = "The message", body = MqttRetainedPayload),
+        (status = 404, description = "No message is retained", body = ProblemDocument),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 504, description = "The request timed out; retry", body = ProblemDocument),
+    )
+)]
+pub(super) async fn get_mqtt_retained(
+    State(service): State<Service>,
+    caller: Caller,
+    mut query: Query,
+) -> Result<Response, Problem> {
+    let name = query.take("name");
+    let topic = query.take("topic");
+    query.finish("name, topic")?;
+    let name = name.ok_or_else(missing_name)?;
+    let retained = service.mqtt_retained_message(&caller, &name, topic.as_deref()).await?;
+    Ok(json(StatusCode::OK, &MqttRetainedPayload::from(retained)))
 }
 
 /// Deletes the retained message of one MQTT topic name.
@@ -223,8 +309,11 @@ pub(super) async fn delete_mqtt_retained(
 ) -> Result<Response, Problem> {
     let name = query.take("name");
     query.finish("name")?;
-    let missing = || Problem::new(Kind::Malformed, "name: the MQTT topic name is required");
-    let name = name.ok_or_else(missing)?;
+    let name = name.ok_or_else(missing_name)?;
     service.delete_mqtt_retained(&caller, &name).await?;
     Ok(json(StatusCode::OK, &Deleted::named(name)))
+}
+
+fn missing_name() -> Problem {
+    Problem::new(Kind::Malformed, "name: the MQTT topic name is required")
 }

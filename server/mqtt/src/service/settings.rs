@@ -131,6 +131,14 @@ impl TopicMapping for MqttSettings {
     fn reached_by(&self, filter: &TopicFilter) -> Vec<TopicName> {
         self.topics_of(filter)
     }
+
+    fn topic_for(&self, name: &MqttTopic) -> &TopicName {
+        self.topic_of(name)
+    }
+
+    fn is_mapped(&self, topic: &TopicName) -> bool {
+        self.topic == *topic || self.rules.iter().any(|rule| rule.topic == *topic)
+    }
 }
 
 impl FromStr for MqttRule {

@@ -122,6 +122,7 @@ impl Service {
         }
         check_envelope(&envelope)?;
         let draft = Draft { envelope, payload: message.payload };
+        self.check_retained(&topic, &draft)?;
         let request = PublishRequest { source, topic, draft, terms };
         Ok(PreparedMessage { request, verdict: None })
     }

@@ -321,7 +321,7 @@ fn check_page_limit(limit: usize) -> Result<(), ServiceError> {
     Err(ServiceError::invalid("limit", format!("{limit} is not from 1 to {PAGE_ITEMS_MAX}")))
 }
 
-fn parse_name(field: &str, name: &str) -> Result<MqttTopic, ServiceError> {
+pub(super) fn parse_name(field: &str, name: &str) -> Result<MqttTopic, ServiceError> {
     name.parse::<MqttTopic>().map_err(|error| ServiceError::invalid(field, error))
 }
 

@@ -8,8 +8,8 @@ use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
 use sprawl_core::level::MQTT_LEVEL;
 use sprawl_core::tasks::mqtt::{
-    LogPosition, PAGE_ITEMS_MAX, ReadRetained, SessionReply, SessionRequest, TopicFilter,
-    sessions_topic,
+    LogPosition, MqttTopic, PAGE_ITEMS_MAX, ReadRetained, SessionReply, SessionRequest,
+    TopicFilter, sessions_topic,
 };
 use tokio::time::{Instant, sleep};
 
@@ -23,6 +23,12 @@ use crate::{Service, ServiceError};
 pub trait TopicMapping: Debug + Send + Sync {
     /// Returns the topics that a filter can reach.
     fn reached_by(&self, filter: &TopicFilter) -> Vec<TopicName>;
+
+    /// Returns the topic that stores the messages with a name.
+    fn topic_for(&self, name: &MqttTopic) -> &TopicName;
+
+    /// Returns whether a topic is that of a rule, or the default topic.
+    fn is_mapped(&self, topic: &TopicName) -> bool;
 }
 
 impl Service {

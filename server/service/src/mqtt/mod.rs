@@ -2,6 +2,7 @@
 
 pub mod admin;
 mod catch_up;
+mod retained;
 
 use std::time::Duration;
 

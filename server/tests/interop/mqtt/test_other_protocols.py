@@ -5,6 +5,7 @@ import time
 
 import pytest
 from mqtt_nodes import MqttNode
+from nodes import wait_for
 
 RULES = ["--mqtt-topic", "devices", "--mqtt-rules", "sensors/+/alarm=alarms,sensors/#=telemetry"]
 
@@ -57,6 +58,39 @@ def test_message_whose_key_does_not_map_to_its_topic_is_skipped(node, connect, n
     for topic, key in [("devices", None), ("devices", f"{name}/+"), ("telemetry", name)]:
         node.call("POST", "/publish", {"topic": topic, "key": key, "payload": "skipped"})
     client.assert_nothing_waits(name)
+
+
+def test_http_reads_a_retained_payload(node, connect, name):
+    client = connect()
+    path = f"/mqtt/retained/message?name={name}"
+    client.publish(name, b"21.5", retain=True, ContentType="a/b", UserProperty=[("unit", "C")])
+    found = node.get(path)
+    assert (found["topic"], found["payload"], found["content_type"]) == ("devices", "21.5", "a/b")
+    assert found["user_properties"] == [["unit", "C"]]
+    assert node.sprawlctl("mqtt", "get-retained", name) == "21.5\n"
+    assert node.request("GET", f"{path}&topic=alarms")[0] == 404
+    client.publish(name, b"\xff\x00", retain=True)
+    assert base64.b64decode(node.get(path)["payload_base64"]) == b"\xff\x00"
+    client.publish(name, b"", retain=True)
+    assert node.request("GET", path)[0] == 404
+
+
+def test_retained_message_in_the_wrong_topic_is_refused_or_marked(node, connect, name):
+    def listed():
+        messages = node.get(f"/mqtt/retained?filter={name}")["messages"]
+        return {message["topic"]: message.get("maps_to") for message in messages}
+
+    connect().publish(name, b"right", retain=True)
+    stray = {"topic": "telemetry", "key": name, "headers": {"mqtt-retain": "1"}}
+    status, problem = node.request("POST", "/publish", {**stray, "payload": "wrong"})
+    assert status == 422
+    assert "maps to topic" in str(problem)
+
+    node.kcat("-P", "-t", "telemetry", "-K", ":", "-H", "mqtt-retain=1", text=f"{name}:wrong\n")
+    wait_for("the mark", lambda: listed() == {"devices": None, "telemetry": "devices"})
+    assert node.get(f"/mqtt/retained/message?name={name}")["payload"] == "right"
+    node.call("POST", "/publish", {**stray, "payload": ""})
+    assert listed() == {"devices": None}
 
 
 def test_kafka_reads_an_mqtt_message(node, connect):

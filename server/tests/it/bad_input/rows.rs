@@ -255,6 +255,9 @@ const FIELDS: [FieldCase; 59] = [
     ("GET", "/mqtt/sessions", "?limit=0", "", 422, "limit"),
     ("GET", "/mqtt/retained", "?limit=1001", "", 422, "limit"),
     ("GET", "/mqtt/retained", "?filter=a/%23/b", "", 422, "filter"),
+    ("GET", "/mqtt/retained/message", "", "", 400, "name: the MQTT topic name is required"),
+    ("GET", "/mqtt/retained/message", "?name=a/%2B", "", 422, "name"),
+    ("GET", "/mqtt/retained/message", "?name=a&topic=a/b", "", 422, "topic"),
     ("DELETE", "/mqtt/retained", "", "", 400, "name: the MQTT topic name is required"),
     ("DELETE", "/mqtt/retained", "?name=a/%2B", "", 422, "name"),
 ];

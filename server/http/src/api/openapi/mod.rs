@@ -104,6 +104,7 @@ const OPTIONAL_BODIES: [&str; 7] = [
         super::mqtt::get_mqtt_session,
         super::mqtt::delete_mqtt_session,
         super::mqtt::list_mqtt_retained,
+        super::mqtt::get_mqtt_retained,
         super::mqtt::delete_mqtt_retained,
         sql::run_sql,
         jobs::list_jobs,

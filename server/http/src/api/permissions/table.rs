@@ -63,6 +63,7 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("DELETE", "/mqtt/sessions/{client_id}", Admin),
     ("GET", "/mqtt/retained", Monitor),
     ("DELETE", "/mqtt/retained", Admin),
+    ("GET", "/mqtt/retained/message", Topic(Consume)),
     // Streaming SQL
     ("GET", "/owners", Authenticated),
     ("POST", "/sql", Authenticated),

@@ -117,6 +117,7 @@ impl Fixture {
         match (method, template) {
             (_, "/ai/predictions") => path + "?resource=message_rate",
             ("DELETE", "/mqtt/retained") => path + "?name=sample",
+            (_, "/mqtt/retained/message") => path + "?name=sample&topic=orders",
             _ => path,
         }
     }

@@ -1,0 +1,95 @@
+//! Retained messages for other protocols: reading one, and refusing one in the wrong topic.
+
+use sprawl_core::broker::log::Draft;
+use sprawl_core::cluster::access::Action;
+use sprawl_core::ids::TopicName;
+use sprawl_core::mqtt_topic::has_retain_flag;
+use sprawl_core::tasks::mqtt::{
+    MqttTopic, ReadRetained, RetainedMessage, SessionReply, SessionRequest, TopicFilter,
+};
+
+use super::admin::parse_name;
+use crate::authorization::Need;
+use crate::groups::commands::bad_reply;
+use crate::{Caller, Service, ServiceError};
+
+impl Service {
+    /// Returns the retained message of an MQTT topic name. `topic` is the topic in which it was
+    /// stored; by default, the one to which this node maps the name.
+    #[doc(hidden)]
+    pub async fn mqtt_retained_message(
+        &self,
+        caller: &Caller,
+        name: &str,
+        topic: Option<&str>,
+    ) -> Result<RetainedMessage, ServiceError> {
+        parse_name("name", name)?;
+        let filter = name.parse::<TopicFilter>();
+        let filter = filter.map_err(|error| ServiceError::invalid("name", error))?;
+        let topic = match topic.map(str::parse::<TopicName>) {
+            Some(parsed) => parsed.map_err(|error| ServiceError::invalid("topic", error))?,
+            None => self.mqtt_topic_of(name).ok_or_else(|| {
+                ServiceError::invalid("topic", "required on a node without an MQTT listener")
+            })?,
+        };
+        self.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
+        self.fetch_allowance(caller, &topic, 1)?;
+        self.await_retained(&filter).await?;
+
+        let missing =
+            || ServiceError::NotFound(format!("retained message '{name}' does not exist"));
+        // A page has all messages of a name, whatever its limit.
+        let read =
+            ReadRetained { filter: Some(filter), after: None, ends: Vec::new(), count_max: 1 };
+        let reply = self.administer_sessions(SessionRequest::ReadRetained(read)).await?;
+        let SessionReply::Retained(page) = reply.ok_or_else(missing)? else {
+            return Err(bad_reply());
+        };
+        let view = self.view();
+        let found = page.messages.into_iter().find(|one| {
+            // The messages of a deleted topic stay in the table until the next sweep.
+            let first = view.partition_number(&topic, 0);
+            let is_current = first.is_some_and(|first| first.id <= one.position.partition);
+            is_current && one.position.topic == topic && one.message.topic.as_str() == name
+        });
+        let found = found.ok_or_else(missing)?;
+        self.charge_rows(caller, &topic, 1, found.message.payload.len() as u64);
+        Ok(found)
+    }
+
+    /// Returns the topic to which this node maps an MQTT topic name. Returns `None` if the name is
+    /// invalid, or the node has no MQTT listener.
+    #[doc(hidden)]
+    pub fn mqtt_topic_of(&self, name: &str) -> Option<TopicName> {
+        let name = name.parse::<MqttTopic>().ok()?;
+        Some(self.0.mqtt_mapping.get()?.topic_for(&name).clone())
+    }
+
+    /// Returns whether a topic stores MQTT messages, unless this node has no MQTT listener.
+    #[doc(hidden)]
+    pub fn is_mqtt_topic(&self, topic: &TopicName) -> Option<bool> {
+        Some(self.0.mqtt_mapping.get()?.is_mapped(topic))
+    }
+
+    /// Refuses a retained message that the table would keep although no subscriber can get it. An
+    /// empty one is accepted, because it deletes such a message.
+    pub(crate) fn check_retained(
+        &self,
+        topic: &TopicName,
+        draft: &Draft,
+    ) -> Result<(), ServiceError> {
+        let is_retained = has_retain_flag(&draft.envelope.headers) && !draft.payload.is_empty();
+        if !is_retained || self.is_mqtt_topic(topic) != Some(true) {
+            return Ok(());
+        }
+        let key = draft.envelope.key.as_deref().unwrap_or_default();
+        let Some(mapped) = self.mqtt_topic_of(key).filter(|mapped| mapped != topic) else {
+            return Ok(());
+        };
+        let reason = format!(
+            "the MQTT topic name '{key}' maps to topic '{mapped}', so it cannot be retained in \
+             '{topic}'"
+        );
+        Err(ServiceError::invalid("key", reason))
+    }
+}
