@@ -43,6 +43,9 @@ pub enum Modifier {
     /// message was stored does not move the watermark. It needs feature level 10.
     #[doc(hidden)]
     ClockTolerance(i64),
+    /// A job's results are retained messages for MQTT. It needs feature level 10.
+    #[doc(hidden)]
+    MqttRetain,
 }
 
 /// `DISTINCT` or `DISTINCT ON`. Its expressions are over the result row.
@@ -92,6 +95,13 @@ impl Plan {
     #[must_use]
     pub fn follows_changes(&self) -> bool {
         self.modifiers().any(|modifier| matches!(modifier, Modifier::Changes))
+    }
+
+    /// The option `mqtt_retain`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn retains_for_mqtt(&self) -> bool {
+        self.modifiers().any(|modifier| matches!(modifier, Modifier::MqttRetain))
     }
 
     /// The array of `UNNEST`, and whether a row without elements is kept.

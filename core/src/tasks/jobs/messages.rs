@@ -9,6 +9,7 @@ use crate::broker::log::ExtendedMessage;
 use crate::cluster::layout::RangeTable;
 use crate::cluster::metadata::View;
 use crate::ids::{IdHash, TopicName};
+use crate::mqtt_topic::RETAIN;
 use crate::streams::{Output, RESULT_BYTES_MAX, Rejected, ResultRow};
 use crate::tasks::runtime::TopicPartition;
 use crate::time::WallTime;
@@ -32,24 +33,41 @@ pub(super) fn by_destination(
     let results = output.results.into_iter().map(result_message);
     let bytes_max = payload_bytes_max(view, &definition.errors);
     let errors = output.rejected.into_iter().map(|row| error_message(row, bytes_max));
-    let mut all = route(results, (&definition.output, routes), view);
+    let mut all = route_output(results, (definition, routes), view);
     all.extend(route(errors, (&definition.errors, None), view));
     all
 }
 
-/// Returns the messages that delete keys from a topic.
+/// Returns the messages that delete keys from a job's topic.
 pub(super) fn tombstones(
     keys: Vec<Bytes>,
-    to: (&TopicName, Option<&RangeTable>),
+    to: (&JobDefinition, Option<&RangeTable>),
     view: &View,
 ) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
     let tombstone = |key| (ExtendedMessage { key: Some(key), ..Default::default() }, 0);
-    route(keys.into_iter().map(tombstone), to, view)
+    route_output(keys.into_iter().map(tombstone), to, view)
 }
 
 /// Returns the creation time that a result takes over from its input.
 pub(super) fn created(row: &ResultRow) -> Option<WallTime> {
     WallTime::try_from(u64::try_from(row.timestamp?).ok()?).ok()
+}
+
+/// Like [`route`], for a job's output topic. With the retain flag, a tombstone also deletes the
+/// retained message of its key.
+fn route_output(
+    messages: impl Iterator<Item = (ExtendedMessage, u32)>,
+    (definition, routes): (&JobDefinition, Option<&RangeTable>),
+    view: &View,
+) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
+    let is_retained = definition.plan.retains_for_mqtt();
+    let flagged = messages.map(|(mut message, input_partition)| {
+        if is_retained {
+            message.headers.push((RETAIN.to_owned(), Some(Bytes::from_static(b"1"))));
+        }
+        (message, input_partition)
+    });
+    route(flagged, (&definition.output, routes), view)
 }
 
 /// Sends each message to the owner of its key in `routes`, or else in the view. Messages without a

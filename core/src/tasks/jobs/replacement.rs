@@ -228,8 +228,8 @@ impl Job {
         let leftovers =
             ctx.scan_paged(rows::LEFTOVER, &[]).take(Limit::ReplacementRows.get(STEP_ROWS));
         let (rows, keys): (_, Vec<_>) = leftovers.map(|(row, key)| ((row, None), key)).unzip();
-        let to = (&self.definition.output, self.routes.current.as_ref());
-        let messages = tombstones(keys, to, ctx.view);
+        let routes = self.routes.current.as_ref();
+        let messages = tombstones(keys, (&self.definition, routes), ctx.view);
         self.write(BulkStep { rows, messages, ..BulkStep::default() }, ctx).then_some(())
     }
 }

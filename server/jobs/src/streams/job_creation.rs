@@ -101,6 +101,13 @@ impl Jobs {
         check_name(&name)?;
         let outputs = [&definition.output, &definition.errors];
         outputs.into_iter().try_for_each(|topic| check_not_reserved(caller.protocol, topic))?;
+        let output = &definition.output;
+        if definition.plan.retains_for_mqtt() && self.service.is_mqtt_topic(output) == Some(false) {
+            return Err(ServiceError::Invalid(format!(
+                "mqtt_retain needs a topic that stores MQTT messages; add a rule for topic \
+                 '{output}' to --mqtt-rules"
+            )));
+        }
         if definition.is_table {
             self.service.check_compaction()?;
         }
@@ -148,9 +155,13 @@ impl Jobs {
 }
 
 pub(super) fn creation(view: &View, job: &JobEntry, partitions: Option<u32>) -> CatalogChange {
-    let (definition, default) = (&job.definition, TopicConfig::default());
+    let definition = &job.definition;
+    // A default limit on sizes would drop results.
+    let default = view.defaults().topic(None);
     let mut output = TopicConfig {
         partitions: partitions.unwrap_or(default.partitions),
+        replication: default.replication,
+        min_in_sync: default.min_in_sync,
         compaction: definition.is_table,
         retention: default.retention.filter(|_| !definition.is_table),
         ..TopicConfig::default()

@@ -119,6 +119,8 @@ fn check_replacement(view: &View, old: &JobEntry, new: &JobEntry) -> Result<(), 
         format!("it is a {}", if before.is_table { "table" } else { "stream" })
     } else if before.output != after.output {
         format!("its topic must stay '{}'", before.output)
+    } else if before.is_table && before.plan.retains_for_mqtt() && !after.plan.retains_for_mqtt() {
+        "without mqtt_retain, its retained messages would no longer follow its rows".to_owned()
     } else if old.parallelism != new.parallelism {
         format!("its parallelism must stay {}", old.parallelism)
     } else if !before.is_table && before.plan.emits_changes(false) {

@@ -38,6 +38,9 @@ pub(crate) fn explain_job(job: &CreateJob) -> String {
     if let Some(ttl) = plan.state_ttl() {
         steps.push(format!("Forget a key after {} without input", format_duration(ttl)));
     }
+    if plan.retains_for_mqtt() {
+        steps.push("Retain the newest result of each key for MQTT".to_owned());
+    }
     let has_key = job.kind == JobKind::Table || plan.aggregation.is_none() || !plan.key.is_empty();
     let key = if has_key { format!(", keyed by {key}") } else { String::new() };
     steps.push(format!("Write to topic {}{key}", options.topic));

@@ -15,7 +15,7 @@ use crate::statement::{JobOptions, Start};
 use crate::syntax::{Name, Setting};
 use crate::units::parse_duration;
 
-const JOB_OPTIONS: [&str; 13] = [
+const JOB_OPTIONS: [&str; 14] = [
     "topic",
     "partitions",
     "key",
@@ -29,6 +29,7 @@ const JOB_OPTIONS: [&str; 13] = [
     "format",
     "errors_topic",
     "clock_tolerance",
+    "mqtt_retain",
 ];
 const STATE_BYTES_MIN: u64 = 1 << 10;
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,6 +65,25 @@ impl<'a> Options<'a> {
         if catalog.is_extended() && plan.source.time.is_some() {
             plan.add(Modifier::ClockTolerance(tolerance.unwrap_or(DEFAULT_CLOCK_TOLERANCE_MS)));
         }
+        Ok(())
+    }
+
+    /// Gives the option `mqtt_retain` to a plan that has its final key.
+    pub(super) fn add_mqtt_retain(&self, plan: &mut Plan, catalog: &dyn Catalog) -> Result<()> {
+        let Some(setting) = self.get("mqtt_retain") else { return Ok(()) };
+        if !boolean(setting)? {
+            return Ok(());
+        }
+        if !catalog.is_extended() {
+            return needs_extension(setting.name.at, "the option mqtt_retain");
+        }
+        if plan.key.len() > 1 || plan.key.is_empty() && plan.aggregation.is_some() {
+            let message = "mqtt_retain needs a key of one column, which is the MQTT topic name";
+            let hint = "group by one text, such as 'stats/' || room, or name it in the option key; \
+                        with a window, write CREATE STREAM";
+            return refuse(setting.name.at, message, hint);
+        }
+        plan.add(Modifier::MqttRetain);
         Ok(())
     }
 
@@ -155,6 +175,11 @@ fn topic_name(setting: &Setting) -> Result<TopicName> {
         }
         parsed => parsed.map_err(|reason| invalid(setting, reason.to_string())),
     }
+}
+
+fn boolean(setting: &Setting) -> Result<bool> {
+    let text = setting.value.value.to_ascii_lowercase();
+    text.parse().map_err(|_| invalid(setting, "write true or false"))
 }
 
 fn start(setting: &Setting) -> Result<Start> {
