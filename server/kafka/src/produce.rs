@@ -54,6 +54,8 @@ struct PendingBatch {
     partition: i32,
     submitted: Result<SubmittedBatch, Rejection>,
     sequence: Option<(SequenceKey, u32)>,
+    /// Whether the client gave the topic by its id, and may not learn its name from an error.
+    is_hidden: bool,
 }
 
 struct SubmittedBatch {
@@ -139,17 +141,12 @@ pub(crate) async fn submit(
             });
             let resumes =
                 sequence.as_ref().is_some_and(|(key, at)| producers.begin(key, *at) && *at > 0);
-            let mut submitted = match name.and_then(|name| added.map(|()| name)) {
+            let submitted = match name.and_then(|name| added.map(|()| name)) {
                 Ok(name) => submitter.submit((&view, name), data.index, records, resumes).await,
                 Err(error) => Err(error.into()),
             };
-            if let Err(rejection) = &mut submitted
-                && topic.name.is_empty()
-                && name.is_ok_and(|name| !ctx.may_see(name))
-            {
-                rejection.message = None;
-            }
-            batches.push(PendingBatch { partition: data.index, submitted, sequence });
+            let is_hidden = topic.name.is_empty() && name.is_ok_and(|name| !ctx.may_see(name));
+            batches.push(PendingBatch { partition: data.index, submitted, sequence, is_hidden });
         }
         // A copy, because the decoded name would keep the whole frame in memory.
         let name = messages::TopicName(text(topic.name.as_str()));
@@ -304,8 +301,11 @@ impl PendingProduce {
         let (mut topics, mut has_failed) = (Vec::with_capacity(self.topics.len()), false);
         for (topic, batches) in self.topics {
             let mut partitions = Vec::with_capacity(batches.len());
-            for PendingBatch { partition, submitted, sequence } in batches {
-                let result = await_outcome(submitted).await;
+            for PendingBatch { partition, submitted, sequence, is_hidden } in batches {
+                let mut result = await_outcome(submitted).await;
+                if is_hidden && let Err(rejection) = &mut result {
+                    rejection.message = None;
+                }
                 if let Some((key, sequence)) = sequence {
                     let is_retried = result.as_ref().is_err_and(|it| it.error.is_retriable());
                     producers.end(&key, sequence, is_retried);

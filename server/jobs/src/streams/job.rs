@@ -13,6 +13,9 @@ use sprawl_server_service::{Caller, Service, ServiceError};
 
 use crate::Jobs;
 
+/// The words for a job's topic in a denial, if the caller may not see the topic.
+pub(super) const UNNAMED_TOPIC: &str = "a topic of the job";
+
 /// The maximum length of the name of a job or a function.
 const NAME_BYTES_MAX: usize = 100;
 
@@ -90,37 +93,52 @@ impl Jobs {
     ) -> Result<Option<JobEntry>, ServiceError> {
         check_name(name)?;
         let job = JobEntry::find(view, name);
-        self.service.authorize(
-            caller,
-            need(job.as_ref().map_or(name, |job| job.definition.output.as_str())),
-        )?;
+        let topic = job.as_ref().map_or(name, |job| job.definition.output.as_str());
+        self.service.authorize_unnamed(caller, need(topic), topic, UNNAMED_TOPIC)?;
         Ok(job)
     }
 
-    /// Checks that the caller may do all that a job does, as creating or resuming the job requires.
+    /// Checks that the caller may do all that a job of its own statement does.
     pub(super) fn authorize_job_change(
         &self,
         caller: &Caller,
         definition: &JobDefinition,
     ) -> Result<(), ServiceError> {
-        for source in definition.plan.sources() {
-            self.service.authorize(caller, Need::Topics(Action::Consume, source.topic.as_str()))?;
-        }
-        self.authorize_outputs(caller, definition)
-    }
-
-    /// Checks that the caller may manage and write the topics that a job writes.
-    pub(super) fn authorize_outputs(
-        &self,
-        caller: &Caller,
-        definition: &JobDefinition,
-    ) -> Result<(), ServiceError> {
-        for topic in [&definition.output, &definition.errors] {
-            self.service.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
-            self.service.authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
+        for (action, topic) in uses(definition) {
+            self.service.authorize(caller, Need::Topics(action, topic))?;
         }
         Ok(())
     }
+
+    /// Checks that the caller may manage and write the topics that an existing job writes and,
+    /// `with_inputs`, consume those that it reads.
+    pub(super) fn authorize_existing_job(
+        &self,
+        caller: &Caller,
+        definition: &JobDefinition,
+        with_inputs: bool,
+    ) -> Result<(), ServiceError> {
+        for (action, topic) in uses(definition) {
+            if with_inputs || action != Action::Consume {
+                let need = Need::Topics(action, topic);
+                self.service.authorize_unnamed(caller, need, topic, UNNAMED_TOPIC)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the actions of a job, each with its topic.
+fn uses(definition: &JobDefinition) -> Vec<(Action, &str)> {
+    let mut uses = Vec::new();
+    for source in definition.plan.sources() {
+        uses.push((Action::Consume, source.topic.as_str()));
+    }
+    for topic in [&definition.output, &definition.errors] {
+        uses.push((Action::Manage, topic.as_str()));
+        uses.push((Action::Publish, topic.as_str()));
+    }
+    uses
 }
 
 /// Checks the name of a job or a function.

@@ -144,12 +144,8 @@ impl Jobs {
             return Ok(Some(job));
         }
         let job = self.authorized_job(caller, view, name, |t| Need::Topics(Action::Manage, t))?;
-        match &job {
-            Some(job) if intent == Intent::Run => {
-                self.authorize_job_change(caller, &job.definition)?
-            }
-            Some(job) => self.authorize_outputs(caller, &job.definition)?,
-            None => {}
+        if let Some(job) = &job {
+            self.authorize_existing_job(caller, &job.definition, intent == Intent::Run)?;
         }
         Ok(job)
     }

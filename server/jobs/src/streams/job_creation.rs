@@ -23,7 +23,7 @@ use sprawl_server_service::{Caller, ServiceError};
 use sprawl_sql::{CreateJob, JobKind, Start, custom_functions};
 
 use super::advice::is_change_stream;
-use super::job::{JobEntry, check_name};
+use super::job::{JobEntry, UNNAMED_TOPIC, check_name};
 use super::job_control::check_state_limit;
 use super::query::topics_in_order;
 use crate::Jobs;
@@ -73,7 +73,13 @@ impl Jobs {
             self.service.count_pool_rejection(Pool::JOBS);
         }
         let (job, is_new) = created?;
-        self.service.authorize(caller, Need::DescribeTopic(job.definition.output.as_str()))?;
+        let output = job.definition.output.as_str();
+        self.service.authorize_unnamed(
+            caller,
+            Need::DescribeTopic(output),
+            output,
+            UNNAMED_TOPIC,
+        )?;
         Ok((job, is_new))
     }
 

@@ -77,6 +77,16 @@ impl Service {
         self.enforce(caller, |rules| check_copy(rules, topic, target))
     }
 
+    /// Checks that the caller may return a dead letter to its topic.
+    pub(crate) fn authorize_origin(
+        &self,
+        caller: &Caller,
+        origin: &TopicName,
+    ) -> Result<(), ServiceError> {
+        let description = "the topic that a dead letter came from";
+        self.authorize_unnamed(caller, Need::Publish(origin), origin.as_str(), description)
+    }
+
     /// Like [`Self::authorize_dead_letter_target`], but a denial is not counted or audited.
     pub(crate) fn may_copy_dead_letters(
         &self,

@@ -110,6 +110,26 @@ impl Service {
         self.enforce(caller, |rules| rules.check(need))
     }
 
+    /// Like [`Self::authorize`], for a permission on a topic that the request has not named. If the
+    /// caller may not see the topic, a denial calls it `description`. The audit log has its name.
+    #[doc(hidden)]
+    pub fn authorize_unnamed(
+        &self,
+        caller: &Caller,
+        need: Need<'_>,
+        topic: &str,
+        description: &str,
+    ) -> Result<(), ServiceError> {
+        let result = self.authorize(caller, need);
+        if let Err(ServiceError::Denied(detail)) = &result
+            && !self.permits(caller, Need::DescribeTopic(topic))
+        {
+            let detail = detail.replace(&format!("on topic {topic}"), &format!("on {description}"));
+            return Err(ServiceError::Denied(detail));
+        }
+        result
+    }
+
     /// Like [`Self::authorize`], but a denial is neither counted nor audited.
     pub fn permits(&self, caller: &Caller, need: Need<'_>) -> bool {
         let mut is_allowed = true;

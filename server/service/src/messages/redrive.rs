@@ -109,7 +109,7 @@ impl Service {
         if total.redriven == 0 && total.skipped as u64 == total.remaining {
             // Nothing is held up, so a missing permission is the most useful answer.
             for missing in &total.missing_topics {
-                self.authorize(caller, Need::Publish(missing))?;
+                self.authorize_origin(caller, missing)?;
             }
         }
         Ok(total)
@@ -224,7 +224,7 @@ impl Service {
                 publish.source = self.publish_source(caller, &target);
             }
             self.follow_key(&mut request);
-            let authorize = || self.authorize(caller, Need::Publish(&target));
+            let authorize = || self.authorize_origin(caller, &target);
             let is_created =
                 matches!(request, Original::Published(_)) && self.creates_implicitly(&target);
             if self.view().topics.contains_key(&target) {

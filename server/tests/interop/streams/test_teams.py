@@ -69,6 +69,24 @@ def blue(node):
     return Team(node, "blue", "_schemas.com.blue.>", "_schemas.common.>")
 
 
+def test_denial_does_not_name_the_hidden_topics_of_a_job(node: Node, red: Team) -> None:
+    node.create_topic("green.secret")
+    for name, output in [("hidden", "green.secret-copy"), ("red.fed", "red.fed")]:
+        query = 'SELECT * FROM "green.secret"'
+        sql = f"""CREATE STREAM "{name}" WITH (topic = '{output}') AS {query}"""
+        node.call("POST", "/sql", {"sql": sql})
+    for request in [
+        ("GET", "/jobs/hidden"),
+        ("DELETE", "/jobs/hidden"),
+        ("POST", "/jobs/hidden/pause"),
+        ("POST", "/jobs/red.fed/resume"),
+    ]:
+        status, text = red.send(*request)
+        assert (status, "secret" in text) == (403, False), text
+    for name in ("hidden", "red.fed"):
+        assert node.request("DELETE", f"/jobs/{name}")[0] == 204
+
+
 @pytest.mark.parametrize(
     "subject", ["blue.pay-value", "blue.pay-com.acme.Pay", "com.blue.Pay", "common/pay.avsc"]
 )
