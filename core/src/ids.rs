@@ -264,9 +264,34 @@ macro_rules! name {
 
 name! {
     /// A topic name: 1–249 characters of `[A-Za-z0-9_.-]`, in non-empty levels separated by dots.
-    TopicName
+    ///
+    /// Kafka clients can also create a topic whose name has an empty level, such as `db..orders`.
+    /// `FromStr` rejects that form; deserialization accepts it.
+    TopicName, decoded by TopicName::parse_any
 }
 impl TopicName {
+    /// Parses any name that Kafka accepts. Nodes below feature level 10 cannot decode one that
+    /// [has an empty level](Self::has_empty_level).
+    ///
+    /// # Errors
+    ///
+    /// [`BadName`] if Kafka would reject the name.
+    #[doc(hidden)]
+    pub fn parse_any(text: &str) -> Result<Self, BadName> {
+        let parsed = text.parse::<Self>();
+        if parsed == Err(BadName::EmptyLevel) && !matches!(text, "." | "..") {
+            return Ok(Self(text.into()));
+        }
+        parsed
+    }
+
+    /// Whether the name starts or ends with a dot, or has two in a row.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_empty_level(&self) -> bool {
+        self.0.split('.').any(str::is_empty)
+    }
+
     /// Whether this is a system topic, which clients can read but not publish to.
     #[must_use]
     pub fn is_system(&self) -> bool {
@@ -549,6 +574,17 @@ mod tests {
             ("a.", BadName::EmptyLevel),
         ] {
             assert_eq!(bad.parse::<TopicName>(), Err(error), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn names_of_kafka_topics_are_decoded() {
+        for text in ["a..b", ".a", "a.", "..."] {
+            let name = TopicName::try_from(text.to_owned()).expect("Kafka accepts the name");
+            assert!(name.has_empty_level(), "{text}");
+        }
+        for bad in ["", ".", "..", "a../b", &".".repeat(250)] {
+            assert!(TopicName::parse_any(bad).is_err(), "{bad}");
         }
     }
 

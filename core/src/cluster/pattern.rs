@@ -37,7 +37,7 @@ impl TopicPattern {
     /// Returns the topic name if the pattern has no wildcard.
     #[must_use]
     pub fn plain(&self) -> Option<TopicName> {
-        self.0.parse().ok()
+        TopicName::parse_any(&self.0).ok()
     }
 
     /// Returns whether the pattern matches `topic`.
@@ -91,7 +91,7 @@ impl From<TopicName> for TopicPattern {
 impl TryFrom<String> for TopicPattern {
     type Error = BadPattern;
     fn try_from(text: String) -> Result<Self, BadPattern> {
-        text.parse()
+        TopicName::parse_any(&text).map(Self::from).or_else(|_| text.parse())
     }
 }
 
@@ -129,6 +129,16 @@ mod tests {
     fn leading_wildcard_does_not_match_system_topics() {
         assert!(!matches(">", "_dead.orders") && !matches("*.orders", "_dead.orders"));
         assert!(matches("_dead.>", "_dead.orders") && !matches("_sys.>", "_sys.groups"));
+    }
+
+    #[test]
+    fn name_with_an_empty_level_is_decoded_and_matched() {
+        let topic = TopicName::parse_any("db..orders").expect("Kafka accepts the name");
+        for text in ["db..orders", "db.*.orders", "db.>"] {
+            let pattern = TopicPattern::try_from(text.to_owned()).expect("a stored pattern");
+            assert!(pattern.matches(&topic), "{text}");
+        }
+        assert_eq!(TopicPattern::from(topic.clone()).plain(), Some(topic));
     }
 
     #[test]

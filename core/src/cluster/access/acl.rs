@@ -9,6 +9,7 @@ use super::name::Selector;
 use super::role::Action;
 use crate::cluster::group_names::escape_name;
 use crate::cluster::pattern::TopicPattern;
+use crate::ids::TopicName;
 
 /// The first levels of the broker's own topics. An ACL allows one only if it spells that out.
 const BROKER_TOPICS: [&str; 3] = ["_audit", "_dead", "_events"];
@@ -201,7 +202,8 @@ impl Acl {
         let Some((start, _)) = topics.split_once(['*', '>']) else { return self.selects(topics) };
         match self.pattern {
             PatternType::Literal => {
-                let both = topics.parse::<TopicPattern>().ok().zip(self.name.parse().ok());
+                let both =
+                    topics.parse::<TopicPattern>().ok().zip(TopicName::parse_any(&self.name).ok());
                 self.name == Self::WILDCARD || both.is_some_and(|(all, one)| all.matches(&one))
             }
             PatternType::Prefixed => self.selects(start) || self.name.starts_with(start),
