@@ -157,6 +157,7 @@ impl TraceState {
             | Request::Command(_)
             | Request::Settle { .. }
             | Request::Await { .. }
+            | Request::AwaitTurn { .. }
             | Request::Local(_)
             | Request::Describe => {}
         }

@@ -10,6 +10,7 @@ mod leader_change;
 mod ordering;
 mod prefetch;
 mod ranges;
+mod sharing;
 
 use std::time::Duration;
 

@@ -133,6 +133,26 @@ fn fetch_from_corrupt_log_does_not_report_a_false_end() {
 }
 
 #[test]
+fn pull_from_an_offline_partition_reports_the_damage() {
+    let mut node = Node::start(Disk::default());
+    node.subscribe();
+    for number in 0..10 {
+        node.publish(&format!("m-{number}"));
+        node.sync();
+    }
+    let log = node.disk.logs.values_mut().next().expect("partition exists");
+    let mut flipped = log.pop().expect("log is not empty").to_vec();
+    *flipped.last_mut().expect("entry is not empty") ^= 1;
+    log.push(Bytes::from(flipped));
+    let mut node = node.crash();
+    for wait in [Duration::ZERO, Duration::from_secs(5)] {
+        let id = node.request(Request::Pull { subscription: subscription(), count_max: 1, wait });
+        let response = node.responses.get(&id);
+        assert!(matches!(response, Some(Response::Refused(Refused::Damaged(_)))), "{response:?}");
+    }
+}
+
+#[test]
 fn missing_last_entry_is_reported_as_corruption() {
     // Disable the cache, so that reads go to the disk.
     let options = ShardOptions { cache_bytes: 0, ..ShardOptions::default() };

@@ -57,6 +57,7 @@ impl Subject {
             | Request::PullAfter { .. }
             | Request::Prefetch { .. }
             | Request::Await { .. }
+            | Request::AwaitTurn { .. }
             | Request::Describe => {}
         }
         subject

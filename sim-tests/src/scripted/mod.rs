@@ -16,4 +16,5 @@ mod membership;
 mod placement;
 mod quotas;
 mod retention;
+mod sharing;
 mod under_load;

@@ -48,6 +48,12 @@ impl Partition {
         if has_copies && is_repairing { Refused::NotReady } else { Refused::Damaged(failure) }
     }
 
+    /// The error for pulls, if this is the only replica and its damage keeps it from leading.
+    pub(crate) fn offline_error(&self) -> Option<Refused> {
+        let failure = self.replica.damaged().filter(|_| self.view.replicas.len() == 1)?;
+        Some(Refused::Damaged(failure.clone()))
+    }
+
     /// The end of this replica's log as the controller should see it, if it should.
     pub(crate) fn log_end(&mut self, ctx: &Context<'_>) -> Option<LogEnd> {
         let view = &*ctx.resources.view;

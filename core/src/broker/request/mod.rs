@@ -118,6 +118,16 @@ pub enum Request {
         /// The origin of the pull.
         options: PrefetchOptions,
     },
+    /// An [`Await`](Self::Await) that takes its place among the waiting pulls (rule S12).
+    #[doc(hidden)]
+    AwaitTurn {
+        /// The subscription.
+        subscription: SubscriptionId,
+        /// Maximum time to wait.
+        lasts: Duration,
+        /// The time for which the sender's oldest pull has waited.
+        waited: Duration,
+    },
 }
 
 /// The random id of a client's stream, with which leaders label the leases of that stream.

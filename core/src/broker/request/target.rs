@@ -53,7 +53,8 @@ pub fn target(view: &View, request: &Request) -> Option<PartitionId> {
         Request::Pull { subscription, .. }
         | Request::PullAfter { subscription, .. }
         | Request::Prefetch { subscription, .. }
-        | Request::Await { subscription, .. } => {
+        | Request::Await { subscription, .. }
+        | Request::AwaitTurn { subscription, .. } => {
             let subscription = view.subscriptions.get(&subscription.without_member())?;
             view.partitions_of(subscription).next().map(|partition| partition.id)
         }

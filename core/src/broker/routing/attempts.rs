@@ -106,14 +106,14 @@ impl Forwarder {
         &mut self,
         subscription: SubscriptionId,
         node: DiskId,
-        duration: Duration,
+        request: Request,
         allocate_id: impl FnOnce() -> RequestId,
     ) -> Option<RequestId> {
         let key = (subscription, node);
         if self.watches.contains_key(&key) {
             return None;
         }
-        let request = Arc::new(Request::Await { subscription: key.0.clone(), lasts: duration });
+        let request = Arc::new(request);
         let purpose = ForwardPurpose::Await(key.0.clone(), node);
         let id = allocate_id();
         self.insert(id, ForwardedRequest::idle(purpose, request, RetryState::new(Time(u64::MAX))))

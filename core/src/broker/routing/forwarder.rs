@@ -269,6 +269,7 @@ pub(super) fn bytes_of(request: &Request) -> (usize, usize) {
         | Request::Prefetch { .. }
         | Request::Settle { .. }
         | Request::Await { .. }
+        | Request::AwaitTurn { .. }
         | Request::Local(_)
         | Request::Describe => (0, 0),
     }
@@ -295,6 +296,7 @@ pub(super) fn is_idempotent(request: &Request) -> bool {
         | Request::PullAfter { .. }
         | Request::Prefetch { .. }
         | Request::Await { .. }
+        | Request::AwaitTurn { .. }
         | Request::Local(_)
         | Request::Describe => false,
     }
@@ -312,7 +314,9 @@ pub(super) fn is_valid_response(request: &Request, response: &Response) -> bool 
             Request::Pull { .. } | Request::PullAfter { .. } | Request::Prefetch { .. }
         ),
         Response::Settled { .. } => matches!(request, Request::Settle { .. }),
-        Response::Available(_) => matches!(request, Request::Await { .. }),
+        Response::Available(_) => {
+            matches!(request, Request::Await { .. } | Request::AwaitTurn { .. })
+        }
         Response::Command(response) => {
             matches!(request, Request::Command(request) if request.command.is_answered_by(response))
         }
@@ -325,7 +329,7 @@ pub(super) fn is_valid_response(request: &Request, response: &Response) -> bool 
 pub(super) fn wait_of(request: &Request) -> Duration {
     match request {
         Request::Fetch { wait, .. } => *wait,
-        Request::Await { lasts, .. } => *lasts,
+        Request::Await { lasts, .. } | Request::AwaitTurn { lasts, .. } => *lasts,
         Request::Publish(_)
         | Request::PublishBatch(..)
         | Request::Trim { .. }

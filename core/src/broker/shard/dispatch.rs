@@ -1,5 +1,7 @@
 //! Dispatches requests to their handlers, and responses to their receivers.
 
+use std::time::Duration;
+
 use super::peer_request::Location;
 use super::pull_state::Poll;
 use super::sibling::SiblingPurpose;
@@ -44,7 +46,10 @@ impl Shard {
                 self.settle(reply, &subscription, tokens, verdict, ctx);
             }
             Request::Await { subscription, lasts } => {
-                self.serve_remote_watch(reply, subscription, lasts, ctx);
+                self.serve_remote_watch(reply, subscription, lasts, Duration::ZERO, ctx);
+            }
+            Request::AwaitTurn { subscription, lasts, waited } => {
+                self.serve_remote_watch(reply, subscription, lasts, waited, ctx);
             }
             Request::Command(request) if self.view.level < request.command.level() => {
                 let (needed, current) = (request.command.level(), self.view.level);
@@ -164,6 +169,7 @@ impl Shard {
             | Request::Prefetch { .. }
             | Request::Settle { .. }
             | Request::Await { .. }
+            | Request::AwaitTurn { .. }
             | Request::Command(_)
             | Request::Local(_)
             | Request::Describe => panic!("only fetch and trim requests name a partition"),
@@ -196,6 +202,7 @@ fn named_partition(request: Request) -> Option<(TopicName, u32)> {
         | Request::Prefetch { .. }
         | Request::Settle { .. }
         | Request::Await { .. }
+        | Request::AwaitTurn { .. }
         | Request::Local(_)
         | Request::Describe => None,
     }

@@ -68,6 +68,7 @@ impl Shard {
             | Request::Prefetch { .. }
             | Request::Settle { .. }
             | Request::Await { .. }
+            | Request::AwaitTurn { .. }
             | Request::Local(_)
             | Request::Describe => ROUTE_WAIT,
         };
@@ -146,7 +147,7 @@ impl Shard {
                 self.on_batch_attempt_done(id, part, &response, skip_backoff, ctx);
             }
             Some(AttemptOutcome::Watch { subscription, node, is_available }) => {
-                self.on_remote_watch_done(subscription, node, is_available, ctx);
+                self.on_remote_watch_done(&subscription, node, is_available, ctx);
             }
             None => {}
         }

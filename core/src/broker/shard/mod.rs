@@ -24,7 +24,9 @@ mod partitions;
 mod peer_request;
 mod publish;
 mod pull;
+mod pull_queues;
 mod pull_state;
+mod pull_turns;
 mod ranges;
 mod remote_watch;
 mod settlement;
@@ -253,8 +255,9 @@ impl Shard {
         if partition.has_leases() {
             self.keepalive.track(id);
         }
+        self.watchers.set_offline(id, partition.offline_error().is_some());
         for (subscription, is_available) in partition.refresh() {
-            self.watchers.set_available(subscription, id, is_available);
+            self.watchers.set_available(subscription, id, is_available, ctx.now.since_start);
         }
         Some(result)
     }
@@ -268,7 +271,7 @@ impl Shard {
                 }
                 self.serve(ReplyTo::Client(id), request, ctx);
             }
-            ShardInput::Asked { id, from: _, ask } => self.on_peer_request(id, ask, ctx),
+            ShardInput::Asked { id, from, ask } => self.on_peer_request(id, from, ask, ctx),
             ShardInput::Called { call, result } => self.on_call_done(call, result, ctx),
             ShardInput::Received { from, message } => self.on_sibling_message(from, message, ctx),
             ShardInput::Replicated { from, messages } => {
@@ -324,6 +327,7 @@ impl Shard {
         self.retry_due(ctx);
         self.expire_topic_waiters(ctx);
         self.expire_pulls(ctx);
+        self.expire_turns(ctx);
         self.shed_expired(ctx);
     }
 

@@ -14,7 +14,7 @@ use crate::broker::rpc::{Hops, PeerRequest, PeerResponse, RouteHint};
 use crate::cluster::dht::Route;
 use crate::cluster::metadata::Partition;
 use crate::error::Refused;
-use crate::ids::{Epoch, PartitionId, RequestId, ShardId, shard_of};
+use crate::ids::{DiskId, Epoch, PartitionId, RequestId, ShardId, shard_of};
 use crate::small_limits::Limit;
 use crate::time::Time;
 
@@ -47,6 +47,7 @@ pub(super) struct InboundRequests {
 
 #[derive(Debug)]
 struct InboundRequest {
+    from: DiskId,
     hops: Hops,
     /// The time at which the sender stops waiting.
     deadline: Time,
@@ -60,12 +61,14 @@ impl Shard {
     pub(super) fn on_peer_request(
         &mut self,
         id: RequestId,
+        from: DiskId,
         call: PeerRequest,
         ctx: &mut InputContext<'_>,
     ) {
         self.resources.counters.asked += 1;
         let is_for_replica = call.believed.is_empty();
-        let Some(request) = self.inbound_requests.accept(id, call, ctx.now.since_start) else {
+        let Some(request) = self.inbound_requests.accept(id, from, call, ctx.now.since_start)
+        else {
             let error = Refused::Overloaded("16384 requests from other nodes are in progress");
             let answer = PeerResponse::from(Response::Refused(error));
             return ctx.effects.push(ShardEffect::Answer { id, answer });
@@ -84,7 +87,12 @@ impl Shard {
                 self.pull(reply, poll, Duration::ZERO, ctx);
             }
             Request::Await { subscription, lasts } => {
-                self.serve_remote_watch(reply, subscription, lasts.min(INBOUND_WAIT_MAX), ctx);
+                let lasts = lasts.min(INBOUND_WAIT_MAX);
+                self.serve_remote_watch(reply, subscription, lasts, Duration::ZERO, ctx);
+            }
+            Request::AwaitTurn { subscription, lasts, waited } => {
+                let lasts = lasts.min(INBOUND_WAIT_MAX);
+                self.serve_remote_watch(reply, subscription, lasts, waited, ctx);
             }
             Request::Fetch { topic, partition, from, count_max, wait } => {
                 let wait = wait.min(INBOUND_WAIT_MAX);
@@ -172,6 +180,12 @@ impl Shard {
 }
 
 impl InboundRequests {
+    /// Returns the node that gets the response, if `reply` names a peer's request.
+    pub(super) fn sender(&self, reply: ReplyTo) -> Option<DiskId> {
+        let ReplyTo::Peer(id) = reply else { return None };
+        self.pending.get(&id).map(|request| request.from)
+    }
+
     /// Returns the retry state for forwarding a peer's request again.
     pub(super) fn retry_state(&self, id: RequestId) -> Option<RetryState> {
         self.pending.get(&id).map(|request| RetryState::from_peer(request.hops, request.deadline))
@@ -192,7 +206,13 @@ impl InboundRequests {
     }
 
     /// Registers a call and returns its request, or `None` if too many are in progress.
-    fn accept(&mut self, id: RequestId, call: PeerRequest, now: Time) -> Option<Request> {
+    fn accept(
+        &mut self,
+        id: RequestId,
+        from: DiskId,
+        call: PeerRequest,
+        now: Time,
+    ) -> Option<Request> {
         let PeerRequest { hops, lasts: timeout, believed: epochs, request } = call;
         if !hops.hold() {
             self.miscounted_hops = Some(hops);
@@ -201,6 +221,7 @@ impl InboundRequests {
             return None;
         }
         let inbound = InboundRequest {
+            from,
             hops,
             deadline: now + timeout.min(INBOUND_WAIT_MAX),
             sender_epochs: epochs.into_iter().collect(),

@@ -1,16 +1,15 @@
-//! Serves pulls: polls the sources of a subscription, and watches them when all are empty.
+//! Serves pulls: polls the sources of a subscription, and waits when all are empty.
 //!
 //! A subscription's partitions may be spread over several shards and nodes. The entry shard polls
 //! these sources one at a time until the pull is full. Delivered messages are leased, so polling
-//! all at once would lease messages that no client receives. If no source has messages, the shard
-//! watches all of them, and polls the first one that sends a notification. A pull from another
-//! node covers only the partitions that this node leads.
+//! all at once would lease messages that no client receives. If no source has messages, the pull
+//! waits in its subscription's queue until `pull_turns` wakes it. A pull from another node covers
+//! only the partitions that this node leads.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::pull_state::{ActivePull, Poll, PullSource, PullStep};
-use super::watchers::WatcherId;
 use super::{InputContext, Shard};
 use crate::broker::delivery::ConsumerId;
 use crate::broker::event::{Message, ShardEffect};
@@ -25,7 +24,7 @@ use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
 /// The timeout for polling another node.
-const REMOTE_POLL_WAIT: Duration = Duration::from_secs(5);
+pub(super) const REMOTE_POLL_WAIT: Duration = Duration::from_secs(5);
 /// The age from which a poll of a node that is down is abandoned. A node in a controlled shutdown
 /// counts as down too, but responds sooner, and the messages that it has leased must not be lost.
 const STRANDED_POLL_AGE: Duration = Duration::from_millis(250);
@@ -73,7 +72,7 @@ impl Shard {
         wait: Duration,
         ctx: &mut InputContext<'_>,
     ) {
-        let pull = ActivePull::new(reply, poll, ctx.now.since_start + wait);
+        let pull = ActivePull::new(reply, poll, ctx.now.since_start, ctx.now.since_start + wait);
         self.start_pull(pull, ctx);
     }
 
@@ -83,7 +82,9 @@ impl Shard {
             let error = Refused::Overloaded("16384 pulls are already waiting in one shard");
             return self.reject(pull.reply, error, ctx);
         }
-        let (subscription, is_from_peer) = (&pull.subscription, pull.is_from_peer);
+        pull.peer = self.inbound_requests.sender(pull.reply);
+        let subscription = &pull.subscription;
+        let is_from_peer = pull.is_from_peer();
         if !is_from_peer {
             self.report_use(subscription, ctx);
         }
@@ -123,8 +124,19 @@ impl Shard {
         {
             self.watchers.on_empty_source(member, source);
         }
+        let Some(pull) = self.pulls.get(id) else { return };
+        let subscription = pull.subscription.clone();
+        let peer = pull.peer;
+        let source = pull.last_source;
         let step = self.pulls.on_poll_response(id, response, &self.view, ctx.now.since_start);
+        let is_finished = matches!(step, Some(PullStep::Respond(..)));
         self.run_pull_step(id, step, ctx);
+        if let Some(PullSource::Node(node)) = source {
+            // The node may have messages for the next pull too.
+            self.watch_node(&subscription, node, ctx);
+        } else if let Some(node) = peer.filter(|_| is_finished) {
+            self.on_polled_by(&subscription, node, ctx);
+        }
     }
 
     pub(super) fn on_source_ready(
@@ -154,7 +166,7 @@ impl Shard {
             self.pulls.idle_ids(|subscription| affected.contains(&subscription.without_member()));
         for id in idle {
             let Some(pull) = self.pulls.get_idle(id) else { continue };
-            let sources = self.sources_of(&pull.subscription, pull.is_from_peer);
+            let sources = self.sources_of(&pull.subscription, pull.is_from_peer());
             self.pulls.set_sources(id, sources);
             self.poll_next_source(id, ctx);
         }
@@ -206,40 +218,24 @@ impl Shard {
                 return self.watchers.set_last_polled(subscription, id);
             }
         }
-        self.respond(reply, Response::Pulled(Vec::new()), ctx);
-    }
-
-    /// Notifies a pull when this shard has messages for it; immediately if it already has some.
-    pub(super) fn watch(
-        &mut self,
-        watcher: WatcherId,
-        subscription: SubscriptionId,
-        duration: Duration,
-        ctx: &mut InputContext<'_>,
-    ) {
-        if let Some(due) = self.watchers.add(subscription, watcher, duration, ctx.now.since_start) {
-            self.notify(due, ctx);
+        match self.offline_error(&consumer) {
+            Some(error) => self.reject(reply, error, ctx),
+            None => self.respond(reply, Response::Pulled(Vec::new()), ctx),
         }
     }
 
-    /// Notifies the watchers of subscriptions that have new messages. Returns `false` if there was
-    /// no such subscription.
-    pub(super) fn notify_watchers(&mut self, ctx: &mut InputContext<'_>) -> bool {
-        let ready = self.watchers.take_ready();
-        for subscription in &ready {
-            for watcher in self.watchers.take_watchers(subscription, ctx.now.since_start) {
-                self.notify(watcher, ctx);
-            }
-        }
-        !ready.is_empty()
-    }
-
-    fn notify(&mut self, (to, id): WatcherId, ctx: &mut InputContext<'_>) {
-        if to == self.id {
-            self.on_source_ready(id, PullSource::Shard(to), ctx);
-        } else {
-            ctx.effects.push(ShardEffect::Send { to, message: Message::Ready { id } });
-        }
+    /// Returns the error of a consumer's partition whose only replica is too damaged to lead.
+    fn offline_error(&self, consumer: &ConsumerId) -> Option<Refused> {
+        self.watchers.offline().find_map(|id| {
+            let subscription = self.view.subscriptions.get(&consumer.subscription)?;
+            let mut partitions = self.view.partitions_of(subscription);
+            let is_affected = match consumer.member {
+                // Only a leader knows a partition's owner, and the other members must go on.
+                Some(_) => partitions.map(|partition| partition.id).eq([id]),
+                None => partitions.any(|partition| partition.id == id),
+            };
+            self.partitions.get(id).filter(|_| is_affected)?.offline_error()
+        })
     }
 
     fn poll_next_source(&mut self, id: RequestId, ctx: &mut InputContext<'_>) {
@@ -247,13 +243,16 @@ impl Shard {
         self.run_pull_step(id, step, ctx);
     }
 
-    fn run_pull_step(&mut self, id: RequestId, step: Option<PullStep>, ctx: &mut InputContext<'_>) {
+    pub(super) fn run_pull_step(
+        &mut self,
+        id: RequestId,
+        step: Option<PullStep>,
+        ctx: &mut InputContext<'_>,
+    ) {
         match step {
             Some(PullStep::Poll(source, poll)) => self.poll_source(id, source, poll, ctx),
-            Some(PullStep::Watch { subscription, is_from_peer, duration }) => {
-                for source in self.sources_of(&subscription, is_from_peer) {
-                    self.watch_source(id, source, subscription.clone(), duration, ctx);
-                }
+            Some(PullStep::Watch { subscription, is_from_peer }) => {
+                self.watch_sources(&subscription, is_from_peer, ctx);
             }
             Some(PullStep::Respond(reply, response)) => self.respond(reply, response, ctx),
             None => {}
@@ -285,29 +284,9 @@ impl Shard {
         }
     }
 
-    fn watch_source(
-        &mut self,
-        id: RequestId,
-        source: PullSource,
-        subscription: SubscriptionId,
-        duration: Duration,
-        ctx: &mut InputContext<'_>,
-    ) {
-        match source {
-            PullSource::Shard(shard) if shard == self.id => {
-                self.watch((shard, id), subscription, duration, ctx);
-            }
-            PullSource::Shard(to) => {
-                let message = Message::Watch { id, subscription, lasts: duration };
-                ctx.effects.push(ShardEffect::Send { to, message });
-            }
-            PullSource::Node(node) => self.watch_node(subscription, node, ctx),
-        }
-    }
-
     /// Returns the distinct sources of a subscription. For one with many topics, returns all shards
     /// and live nodes: polling them is cheaper than computing the exact set.
-    fn sources_of(&self, id: &SubscriptionId, is_from_peer: bool) -> Vec<PullSource> {
+    pub(super) fn sources_of(&self, id: &SubscriptionId, is_from_peer: bool) -> Vec<PullSource> {
         let Some(subscription) = self.view.subscriptions.get(&id.without_member()) else {
             return Vec::new();
         };

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use super::pull_queues::{PullQueues, QueuePosition};
 use super::{Completion, check_limit};
 use crate::broker::delivery::DELIVERY_BYTES_MAX;
 use crate::broker::request::{AckToken, Delivered, PrefetchOptions, ReplyTo, Request, Response};
@@ -63,7 +64,7 @@ pub(super) enum PullStep {
     /// Request messages from one source.
     Poll(PullSource, Poll),
     /// Watch all sources, because none has messages.
-    Watch { subscription: SubscriptionId, is_from_peer: bool, duration: Duration },
+    Watch { subscription: SubscriptionId, is_from_peer: bool },
     /// Send the final response. The pull has been removed.
     Respond(ReplyTo, Response),
 }
@@ -73,9 +74,11 @@ pub(super) enum PullStep {
 pub(super) struct ActivePull {
     pub(super) reply: ReplyTo,
     pub(super) subscription: SubscriptionId,
-    /// Whether another node sent the pull, which then covers only the partitions that this node
+    /// The other node that sent the pull, which then covers only the partitions that this node
     /// leads.
-    pub(super) is_from_peer: bool,
+    pub(super) peer: Option<DiskId>,
+    /// The start of the wait, which determines the pull's place in its queue.
+    since: Time,
     /// Whether the pull only reports that messages are available, and leases none.
     pub(super) is_watch_only: bool,
     /// The sources left to poll in this round; empty while the pull waits for a notification.
@@ -88,25 +91,28 @@ pub(super) struct ActivePull {
     deadline: Time,
     /// Whether a poll is in flight.
     is_polling: bool,
-    last_source: Option<PullSource>,
+    pub(super) last_source: Option<PullSource>,
     /// The source of the latest notification. It is reachable, whatever the view says.
     last_ready: Option<PullSource>,
     /// Whether a source has responded that it has no messages.
     saw_empty: bool,
     /// Whether a source was not ready or did not respond.
     saw_not_ready: bool,
+    /// The error of a damaged source, which is the response if no other source has messages.
+    damage: Option<Refused>,
     /// The messages leased so far, and their size.
     collected: Vec<Delivered>,
     collected_bytes: usize,
 }
 
 impl ActivePull {
-    pub(super) fn new(reply: ReplyTo, poll: Poll, deadline: Time) -> Self {
+    pub(super) fn new(reply: ReplyTo, poll: Poll, since: Time, deadline: Time) -> Self {
         let Poll { subscription, count_max, received, prefetch } = poll;
         Self {
             reply,
             subscription,
-            is_from_peer: matches!(reply, ReplyTo::Peer(_)),
+            peer: None,
+            since,
             is_watch_only: false,
             sources: VecDeque::new(),
             count_max,
@@ -118,14 +124,27 @@ impl ActivePull {
             last_ready: None,
             saw_empty: false,
             saw_not_ready: false,
+            damage: None,
             collected: Vec::new(),
             collected_bytes: 0,
         }
     }
 
     /// Creates a pull that responds when messages are available, without leasing any.
-    pub(super) fn watch_only(reply: ReplyTo, subscription: SubscriptionId, deadline: Time) -> Self {
-        Self { is_watch_only: true, ..Self::new(reply, Poll::first(subscription, 0), deadline) }
+    pub(super) fn watch_only(
+        reply: ReplyTo,
+        subscription: SubscriptionId,
+        since: Time,
+        deadline: Time,
+    ) -> Self {
+        Self {
+            is_watch_only: true,
+            ..Self::new(reply, Poll::first(subscription, 0), since, deadline)
+        }
+    }
+
+    pub(super) fn is_from_peer(&self) -> bool {
+        self.peer.is_some()
     }
 
     /// Makes the further polls of a member's pull continue after `messages`: the member receives
@@ -179,6 +198,7 @@ impl ActivePull {
 pub(super) struct Pulls {
     active: BTreeMap<RequestId, ActivePull>,
     deadlines: BTreeSet<(Time, RequestId)>,
+    pub(super) queues: PullQueues,
 }
 
 impl Pulls {
@@ -197,7 +217,7 @@ impl Pulls {
 
     /// Returns the pulls that did not come from another node, with their subscriptions.
     pub(super) fn client_pulls(&self) -> impl Iterator<Item = (RequestId, &SubscriptionId)> {
-        let pulls = self.active.iter().filter(|(_, pull)| !pull.is_from_peer);
+        let pulls = self.active.iter().filter(|(_, pull)| !pull.is_from_peer());
         pulls.map(|(&id, pull)| (id, &pull.subscription))
     }
 
@@ -205,6 +225,31 @@ impl Pulls {
     pub(super) fn idle_ids(&self, is_selected: impl Fn(&SubscriptionId) -> bool) -> Vec<RequestId> {
         let idle = self.active.iter().filter(|(_, pull)| !pull.is_polling);
         idle.filter(|(_, pull)| is_selected(&pull.subscription)).map(|(&id, _)| id).collect()
+    }
+
+    /// Returns the idle pull of this node's clients that has waited longest.
+    pub(super) fn oldest_idle_client(
+        &self,
+        subscription: &SubscriptionId,
+    ) -> Option<QueuePosition> {
+        let queue = self.queues.get(subscription)?;
+        queue.clients.iter().copied().find(|(_, id)| self.get_idle(*id).is_some())
+    }
+
+    /// Returns the idle pull that has waited longest, and its node if it is another node's watch.
+    pub(super) fn oldest_idle(
+        &self,
+        subscription: &SubscriptionId,
+    ) -> Option<(RequestId, Option<DiskId>)> {
+        let peer = self.queues.get(subscription)?.peers.first_key_value();
+        let peer = peer.map(|(position, node)| (*position, Some(*node)));
+        let client = self.oldest_idle_client(subscription).map(|position| (position, None));
+        let ((_, id), node) = peer.into_iter().chain(client).min()?;
+        Some((id, node))
+    }
+
+    pub(super) fn get(&self, id: RequestId) -> Option<&ActivePull> {
+        self.active.get(&id)
     }
 
     /// Returns a pull if it has no poll in flight.
@@ -243,13 +288,16 @@ impl Pulls {
             return self.finish_with_collected(id);
         }
         pull.is_polling = false;
-        let duration = pull.deadline.since(now);
-        if duration.is_zero() {
+        if let Some(error) = pull.damage.take() {
+            return self.finish(id, Response::Refused(error));
+        }
+        if pull.deadline <= now {
             let response = pull.empty_response();
             return self.finish(id, response);
         }
         let subscription = pull.subscription.clone();
-        Some(PullStep::Watch { subscription, is_from_peer: pull.is_from_peer, duration })
+        self.queues.join(&subscription, (pull.since, id), pull.peer, pull.deadline);
+        Some(PullStep::Watch { subscription, is_from_peer: pull.is_from_peer() })
     }
 
     /// Handles a source's response to a poll.
@@ -266,6 +314,7 @@ impl Pulls {
             Response::Pulled(messages) => return self.collect(id, messages, view, now),
             // Leased messages are delivered. A lasting error is reported by a later pull.
             Response::Refused(_) if !pull.collected.is_empty() => {}
+            Response::Refused(error @ Refused::Damaged(_)) => pull.damage = Some(error),
             // Any messages that the source leased are redelivered when their leases expire.
             Response::Refused(Refused::NotReady) | Response::Unknown => pull.saw_not_ready = true,
             response @ (Response::Published { .. }
@@ -302,8 +351,7 @@ impl Pulls {
 
     /// Removes a pull, and returns the step that sends its response.
     pub(super) fn finish(&mut self, id: RequestId, response: Response) -> Option<PullStep> {
-        let pull = self.active.remove(&id)?;
-        self.deadlines.remove(&(pull.deadline, id));
+        let pull = self.remove(id)?;
         Some(PullStep::Respond(pull.reply, response))
     }
 
@@ -315,20 +363,29 @@ impl Pulls {
             self.deadlines.pop_first();
             // A pull with a poll in flight ends on the response, which may carry leased messages.
             if self.get_idle(id).is_some() {
-                return self.active.remove(&id).map(|pull| (pull.reply, pull.empty_response()));
+                return self.remove(id).map(|pull| (pull.reply, pull.empty_response()));
             }
         }
         None
     }
 
-    /// Returns the earliest deadline.
+    /// Returns the earliest deadline of a pull or a turn.
     pub(super) fn wakeup(&self) -> Option<Time> {
-        self.deadlines.first().map(|&(deadline, _)| deadline)
+        let deadline = self.deadlines.first().map(|&(deadline, _)| deadline);
+        deadline.into_iter().chain(self.queues.wakeup()).min()
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
         check_limit("pulls", self.active.len(), PULLS_MAX)?;
+        self.queues.check(self.active.len())?;
         check_limit("pull deadlines", self.deadlines.len(), self.active.len())
+    }
+
+    fn remove(&mut self, id: RequestId) -> Option<ActivePull> {
+        let pull = self.active.remove(&id)?;
+        self.deadlines.remove(&(pull.deadline, id));
+        self.queues.leave(&pull.subscription, (pull.since, id));
+        Some(pull)
     }
 
     /// Adds a source's messages to a pull, and polls for more if there is space and time.

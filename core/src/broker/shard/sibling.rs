@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::pull_state::{Poll, PullSource};
+use super::pull_state::Poll;
 use super::{InputContext, Shard, check_limit};
 use crate::broker::event::{Message, ShardEffect};
 use crate::broker::request::{ReplyTo, Request, Response};
@@ -54,7 +54,7 @@ impl Shard {
             Message::Watch { id, subscription, lasts } => {
                 self.watch((from, id), subscription, lasts, ctx);
             }
-            Message::Ready { id } => self.on_source_ready(id, PullSource::Shard(from), ctx),
+            Message::Ready { id } => self.on_shard_ready(id, from, ctx),
         }
     }
 
@@ -103,6 +103,7 @@ impl Shard {
             | Request::Command(_)
             | Request::Settle { .. }
             | Request::Await { .. }
+            | Request::AwaitTurn { .. }
             | Request::Local(_)
             | Request::Describe) => self.serve(reply, request, ctx),
         }

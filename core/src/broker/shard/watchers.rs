@@ -13,7 +13,7 @@ use crate::time::Time;
 
 /// The maximum number of watchers of one subscription in one shard. Beyond it, the watcher that
 /// expires first is evicted with a spurious notification. The limit exceeds `PULLS_MAX`: otherwise
-/// an evicted live pull would watch again and evict another, endlessly.
+/// an evicted live queue would watch again and evict another, endlessly.
 const WATCHERS_MAX: usize = 2 * PULLS_MAX;
 /// The minimum interval between two reports that a subscription is in use.
 const USE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ const MEMBER_SWEEP_MIN: usize = 1_024;
 /// The number of a member's pulls after which its empty sources get their turn again.
 const EMPTY_SOURCE_PULLS_MAX: u8 = 16;
 
-/// A waiting pull: its entry shard, and its id there.
+/// A queue of waiting pulls: its entry shard, and its id there.
 pub(super) type WatcherId = (ShardId, RequestId);
 
 /// The watch state of all subscriptions and group members in a shard.
@@ -31,8 +31,10 @@ pub(super) struct Watchers {
     by_subscription: BTreeMap<SubscriptionId, SubscriptionWatch>,
     /// The number of entries at which those of idle group members are next removed.
     sweep_at: usize,
-    /// Watched subscriptions that have received messages since the last notification round.
-    ready: Vec<SubscriptionId>,
+    /// The watchers to notify at the end of this input.
+    due: BTreeSet<WatcherId>,
+    /// The partitions whose only replica is too damaged to lead.
+    offline: BTreeSet<PartitionId>,
 }
 
 #[derive(Debug, Default)]
@@ -48,7 +50,7 @@ struct SubscriptionWatch {
     /// The sources that had no messages for a group member, and its pulls since they were cleared.
     empty_sources: BTreeSet<PullSource>,
     pulls_since_clear: u8,
-    /// The pulls to notify, and the expiry of each watch.
+    /// The queues to notify, and the expiry of each watch.
     watchers: BTreeMap<WatcherId, Time>,
     /// The number of watchers at which expired ones are next removed.
     sweep_at: usize,
@@ -63,19 +65,34 @@ impl Watchers {
         id: SubscriptionId,
         partition: PartitionId,
         is_available: bool,
+        now: Time,
     ) {
-        let watch = self.by_subscription.entry(id.clone()).or_default();
+        let watch = self.by_subscription.entry(id).or_default();
         if is_available {
             watch.available.insert(partition);
-            if !watch.watchers.is_empty() {
-                self.ready.push(id);
-            }
+            watch.sweep_at = 0;
+            let watchers = std::mem::take(&mut watch.watchers).into_iter();
+            self.due
+                .extend(watchers.filter(|&(_, expiry)| expiry > now).map(|(watcher, _)| watcher));
         } else {
             watch.available.remove(&partition);
         }
     }
 
+    pub(super) fn set_offline(&mut self, partition: PartitionId, is_offline: bool) {
+        if is_offline {
+            self.offline.insert(partition);
+        } else {
+            self.offline.remove(&partition);
+        }
+    }
+
+    pub(super) fn offline(&self) -> impl Iterator<Item = PartitionId> {
+        self.offline.iter().copied()
+    }
+
     pub(super) fn remove_partition(&mut self, partition: PartitionId) {
+        self.offline.remove(&partition);
         for watch in self.by_subscription.values_mut() {
             watch.available.remove(&partition);
         }
@@ -158,18 +175,18 @@ impl Watchers {
         is_due
     }
 
-    /// Registers a watcher for `duration`. Returns a watcher to notify immediately: this one if
-    /// messages are already available, or one evicted by [`WATCHERS_MAX`].
+    /// Registers a watcher for `duration`. It is due at once if messages are already available.
     pub(super) fn add(
         &mut self,
         id: SubscriptionId,
         watcher: WatcherId,
         duration: Duration,
         now: Time,
-    ) -> Option<WatcherId> {
+    ) {
         let watch = self.by_subscription.entry(id).or_default();
         if !watch.available.is_empty() {
-            return Some(watcher);
+            self.due.insert(watcher);
+            return;
         }
         let watchers = &mut watch.watchers;
         if watchers.len() >= watch.sweep_at {
@@ -177,25 +194,17 @@ impl Watchers {
             watch.sweep_at = (2 * watchers.len()).min(WATCHERS_MAX);
         }
         watchers.insert(watcher, now + duration);
-        if watchers.len() <= WATCHERS_MAX {
-            return None;
+        if watchers.len() > WATCHERS_MAX
+            && let Some((&evicted, _)) = watchers.iter().min_by_key(|(_, expiry)| **expiry)
+        {
+            watchers.remove(&evicted);
+            self.due.insert(evicted);
         }
-        let (&evicted, _) = watchers.iter().min_by_key(|(_, expiry)| **expiry)?;
-        watchers.remove(&evicted);
-        Some(evicted)
     }
 
-    /// Takes the subscriptions whose watchers must be notified.
-    pub(super) fn take_ready(&mut self) -> Vec<SubscriptionId> {
-        std::mem::take(&mut self.ready)
-    }
-
-    /// Removes all watchers of a subscription, and returns those that have not expired.
-    pub(super) fn take_watchers(&mut self, id: &SubscriptionId, now: Time) -> Vec<WatcherId> {
-        let Some(watch) = self.by_subscription.get_mut(id) else { return Vec::new() };
-        watch.sweep_at = 0;
-        let watchers = std::mem::take(&mut watch.watchers).into_iter();
-        watchers.filter(|&(_, expiry)| expiry > now).map(|(watcher, _)| watcher).collect()
+    /// Takes the watchers that must be notified.
+    pub(super) fn take_due(&mut self) -> BTreeSet<WatcherId> {
+        std::mem::take(&mut self.due)
     }
 
     pub(super) fn check(&self) -> Result<(), String> {

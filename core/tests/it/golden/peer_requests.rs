@@ -55,6 +55,10 @@ fn requests_have_their_bytes() {
         ("extend", settle(Settlement::Extend { by: Some(DURATION) })),
         ("release", settle(Settlement::Release)),
         ("await", Request::Await { subscription: name("s"), lasts: DURATION }),
+        (
+            "await-turn",
+            Request::AwaitTurn { subscription: name("s"), lasts: DURATION, waited: DURATION },
+        ),
     ] {
         let (believed, request) = (vec![(PartitionId(1), Epoch(2))], Arc::new(request));
         let bytes = wire::encode_request(&PeerRequest {

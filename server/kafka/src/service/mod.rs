@@ -13,6 +13,7 @@ mod racks;
 pub(crate) mod read;
 pub(crate) mod regex;
 pub(crate) mod share;
+mod share_queues;
 pub(crate) mod share_records;
 mod static_joins;
 pub(crate) mod topics;
@@ -53,6 +54,7 @@ struct KafkaState {
     compression: compression::ProducedCompression,
     redirects: racks::Redirects,
     regexes: regex::RegexCache,
+    share_queues: share_queues::ShareQueues,
     static_joins: static_joins::StaticJoins,
 }
 

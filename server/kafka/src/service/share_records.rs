@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::read::FETCH_BYTES_MAX;
 use super::share::find_share;
+use super::share_queues::{QueueKey, QueuedFetch};
 use crate::Kafka;
 
 /// The interval at which a waiting fetch looks for records that were released or have timed out.
@@ -27,6 +28,12 @@ pub(crate) struct SharePartition {
     pub(crate) subscription: SubscriptionId,
     pub(crate) lock_duration: Duration,
     max_deliver: u32,
+}
+
+impl SharePartition {
+    fn queue_key(&self) -> QueueKey {
+        (self.subscription.clone(), self.id)
+    }
 }
 
 /// The limits of one fetch.
@@ -68,10 +75,23 @@ impl Kafka {
         let mut ends: BTreeMap<_, _> = partitions.iter().map(|one| (one.id, Offset(0))).collect();
         let bytes_max = limits.bytes_max.clamp(1, FETCH_BYTES_MAX);
         let mut share = self.service.read_budget().share(caller.share_key());
+        let mut queued: Option<QueuedFetch<'_>> = None;
+        let mut next_poll = Instant::now();
         loop {
+            // The periodic poll ignores the queue, whose first fetch may be over its quota.
+            let is_poll = next_poll <= Instant::now();
+            if is_poll {
+                next_poll = deadline.min(Instant::now() + REDELIVERY_POLL);
+            }
             limits.bytes_max = share.grow_up_to(bytes_max);
             let mut results = Vec::new();
             for partition in partitions {
+                if !is_poll
+                    && queued.as_ref().is_some_and(|it| !it.is_first(&partition.queue_key()))
+                {
+                    results.push(Ok(Vec::new()));
+                    continue;
+                }
                 let is_first = limits.count_max == count_max;
                 results.push(self.acquire_from(caller, partition, &mut limits, is_first).await);
                 if limits.count_max == 0 || limits.bytes_max == 0 {
@@ -84,7 +104,17 @@ impl Kafka {
                 return results;
             }
             share.resize(0);
-            self.await_appends(limits.reader, &mut ends, wait.min(REDELIVERY_POLL)).await;
+            let fetch = queued.get_or_insert_with(|| {
+                self.state
+                    .share_queues
+                    .join(partitions.iter().map(SharePartition::queue_key).collect())
+            });
+            let until_poll = next_poll.saturating_duration_since(Instant::now());
+            tokio::select! {
+                biased;
+                () = fetch.promoted() => {}
+                () = self.await_appends(limits.reader, &mut ends, until_poll) => {}
+            }
         }
     }
 

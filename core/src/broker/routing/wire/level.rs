@@ -5,13 +5,14 @@ use super::{
     WireSettlement, split_request, split_response,
 };
 use crate::level::{
-    BASE_LEVEL, CHAINS_LEVEL, GROUPS_LEVEL, LARGE_TABLES_LEVEL, OWNERS_LEVEL, PACKS_LEVEL,
-    Versioned,
+    AGEING_LEVEL, BASE_LEVEL, CHAINS_LEVEL, GROUPS_LEVEL, LARGE_TABLES_LEVEL, OWNERS_LEVEL,
+    PACKS_LEVEL, Versioned,
 };
 
 impl Versioned for PeerRequest {
     fn level(&self) -> u32 {
         match split_request(self).0.request {
+            RequestHead::AwaitTurn { .. } => AGEING_LEVEL,
             RequestHead::Prefetch(..)
             | RequestHead::Settle {
                 verdict: WireSettlement::Probe(_) | WireSettlement::Disconnect(_),

@@ -78,6 +78,7 @@ enum RequestHead {
     Command(Box<PartitionCommand>),
     PullAfter { subscription: SubscriptionId, count_max: u32, received: Vec<WireToken> },
     Prefetch(SubscriptionId, u32, Vec<WireToken>, PrefetchOptions),
+    AwaitTurn { subscription: SubscriptionId, lasts: Duration, waited: Duration },
 }
 
 /// A message without its payload.
@@ -288,6 +289,10 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
         Request::Await { subscription, lasts } => {
             RequestHead::Await { subscription: subscription.clone(), lasts: *lasts }
         }
+        Request::AwaitTurn { subscription, lasts, waited } => {
+            let subscription = subscription.clone();
+            RequestHead::AwaitTurn { subscription, lasts: *lasts, waited: *waited }
+        }
         Request::Command(command) => RequestHead::Command(command.clone()),
         Request::Describe | Request::Local(_) => panic!("this request is never forwarded"),
     };
@@ -349,6 +354,9 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
         RequestHead::Command(command) => Request::Command(command),
         RequestHead::Await { subscription, lasts } => {
             Request::Await { subscription, lasts: cap_wait(lasts) }
+        }
+        RequestHead::AwaitTurn { subscription, lasts, waited } => {
+            Request::AwaitTurn { subscription, lasts: cap_wait(lasts), waited }
         }
     };
     let (hops, request) = (Hops { left, taken }, Arc::new(request));

@@ -95,12 +95,20 @@ impl SessionContext {
         subscription: &MqttSubscription,
         count_max: usize,
     ) -> Result<Vec<Outgoing>, ServiceError> {
-        let (service, count_max) = (&self.mqtt.service, count_max.min(PULL_MAX));
+        let service = &self.mqtt.service;
+        let mut count_max = count_max.min(PULL_MAX);
         loop {
             // The client's receive window is a buffer (rule S10).
             let caller = self.acting(Action::Consume, subscription.filter.pattern())?;
-            let pull = service.pull_or_prefetch(&caller, id, count_max, PULL_WAIT_MAX, true);
+            // Batches are for a backlog. A member waits for one message, and leaves the rest of a
+            // burst to the other members.
+            let wait = if count_max > 1 { Duration::ZERO } else { PULL_WAIT_MAX };
+            let pull = service.pull_or_prefetch(&caller, id, count_max, wait, true);
             let failure = match pull.await {
+                Ok(pulled) if pulled.messages.is_empty() && count_max > 1 => {
+                    count_max = 1;
+                    continue;
+                }
                 Ok(pulled) if pulled.messages.is_empty() => None,
                 Ok(pulled) => {
                     let outgoing = |one| self.shared_outgoing(id, subscription, one);

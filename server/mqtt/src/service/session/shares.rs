@@ -14,7 +14,7 @@ use sprawl_core::tasks::mqtt::{MqttSubscription, TopicFilter};
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::messages::consumer::PULL_MAX;
 use sprawl_server_service::messages::settle::SettleRequest;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 
 use super::context::SessionContext;
 use super::outgoing::{Origin, Outgoing};
@@ -23,6 +23,10 @@ use super::outgoing::{Origin, Outgoing};
 const LEASED_MIN: usize = 16;
 /// The longest time between two extensions of a lease. It is less if `ack_wait` is short.
 const EXTEND_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// The time without an acknowledgement after which a member that holds messages counts as busy.
+const BUSY_AFTER: Duration = Duration::from_millis(100);
+/// The pause before each pull of a busy member, in which the other members take their turns.
+const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 /// The shares of a connection, including those that it has left with messages in flight.
 pub(super) struct Shares {
@@ -40,6 +44,7 @@ struct Member {
     batch: usize,
     /// The number of messages that have ended since the latest pull was answered.
     finished: usize,
+    last_finish: Option<Instant>,
     leased: BTreeSet<AckToken>,
     acknowledged: Vec<AckToken>,
     /// The timer of the next extension, while there are leases.
@@ -60,6 +65,7 @@ impl Shares {
             pull: None,
             batch: 1,
             finished: 0,
+            last_finish: None,
             leased: BTreeSet::new(),
             acknowledged: Vec::new(),
             extension: None,
@@ -118,6 +124,7 @@ impl Shares {
         member.leased.remove(&token);
         member.acknowledged.push(token);
         member.finished += 1;
+        member.last_finish = Some(Instant::now());
         member.extension.take_if(|_| member.leased.is_empty());
     }
 
@@ -149,8 +156,14 @@ impl Member {
             self.subscription.clone().filter(|_| self.pull.is_none() && count > 0)
         {
             let (context, id) = (context.clone(), id.clone());
-            self.pull =
-                Some(Box::pin(async move { context.pull_share(&id, &subscription, count).await }));
+            let is_busy = !self.leased.is_empty()
+                && self.last_finish.is_none_or(|at| at.elapsed() >= BUSY_AFTER);
+            self.pull = Some(Box::pin(async move {
+                if is_busy {
+                    sleep(BUSY_PAUSE).await;
+                }
+                context.pull_share(&id, &subscription, count).await
+            }));
         }
     }
 
