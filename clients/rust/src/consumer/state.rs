@@ -18,6 +18,8 @@ pub(super) const TOKENS_MAX: usize = 10_000;
 /// The number of consecutive handler failures from which each one pauses the handlers.
 const PAUSE_FAILURES: u32 = 10;
 const RETRY_DELAY_FACTOR: u32 = 4;
+/// The time after which a busy consumer gives its prefetched messages back to the subscription.
+const BUFFER_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// The progress of a close.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,10 +104,15 @@ pub(super) struct State {
     pub(super) seeks: usize,
     pub(super) is_pulling: bool,
     /// Whether the last pull had one message, which a crash would cost an attempt. Its settlement
-    /// then precedes the next pull, whose message may cause one.
+    /// then precedes the next pull, whose message may cause one. Also set after messages are given
+    /// back, so that the next pull does not overtake them.
     pub(super) is_urgent: bool,
     /// The end of the pause of the handlers after repeated failures.
     pub(super) paused_until: Option<Instant>,
+    /// Whether a node lacks the route for releases, so that each would cost an attempt.
+    pub(super) is_release_missing: bool,
+    /// The time of the last prefetch of a subscription's messages.
+    prefetched_at: Option<Instant>,
     failures: u32,
     window: Window,
     /// The tickets in handlers, by number; `None` once the handler has settled its message.
@@ -140,6 +147,8 @@ impl State {
             is_pulling: false,
             is_urgent: false,
             paused_until: None,
+            is_release_missing: false,
+            prefetched_at: None,
             failures: 0,
             window: Window::new(settings.pull_messages),
             running: BTreeMap::new(),
@@ -179,13 +188,20 @@ impl State {
     }
 
     /// Buffers the messages of a pull, unless the membership has ended in the meantime.
-    pub(super) fn on_pull(&mut self, messages: Vec<(ReceivedMessage, String)>, now: Instant) {
+    pub(super) fn on_pull(
+        &mut self,
+        messages: Vec<(ReceivedMessage, String)>,
+        is_prefetch: bool,
+        now: Instant,
+    ) {
         if self.is_lost {
             return;
         }
         self.window.on_response(messages.len(), now);
         self.is_urgent = messages.len() == 1;
         let (pull, is_member) = (self.received, self.session.timeout.is_some());
+        // No other member could take the messages of this member's partitions.
+        self.prefetched_at = (is_prefetch && !is_member).then_some(now);
         for (message, token) in messages {
             let is_ordered = is_member && message.deliver_at.is_none();
             let sequence = message.key.clone().filter(|_| is_ordered).map(|key| KeySequence {
@@ -208,6 +224,26 @@ impl State {
             };
             self.leases.insert(number, lease);
             self.buffer.push_back((message, ticket));
+        }
+    }
+
+    /// Returns the time at which to give the buffer back, if the application stays busy.
+    pub(super) fn give_back_at(&self) -> Option<Instant> {
+        let is_handler_free = self.dispatchers > 0 && self.paused_until.is_none();
+        // The messages of an open pull would overtake those that are given back.
+        let is_busy = self.receivers == 0 && !is_handler_free && !self.is_pulling;
+        if !is_busy || self.buffer.is_empty() || self.is_release_missing {
+            return None;
+        }
+        Some(self.prefetched_at? + BUFFER_WAIT_MAX)
+    }
+
+    /// Releases the buffer to the other consumers, if it has waited too long.
+    pub(super) fn give_back(&mut self, now: Instant) {
+        if self.give_back_at().is_some_and(|at| at <= now) {
+            self.release(|_| true);
+            self.window.reset();
+            self.is_urgent = true;
         }
     }
 

@@ -26,7 +26,16 @@ impl Window {
     }
 
     pub(super) fn on_response(&mut self, count: usize, received: Instant) {
-        self.last = (count > 0).then_some(Response { count, received });
+        if count == 0 {
+            // The pace before a pause says little about the messages after it.
+            return self.reset();
+        }
+        self.last = Some(Response { count, received });
+    }
+
+    /// Starts again with one message.
+    pub(super) fn reset(&mut self) {
+        *self = Self::new(self.max);
     }
 
     /// Returns the size of a pull that the application needs at `now`.
@@ -47,9 +56,16 @@ mod tests {
     fn window_follows_the_pace_of_the_application() {
         let (mut window, now) = (Window::new(6), Instant::now());
         assert_eq!(window.resize(now), 1);
-        for (count, millis, expected) in
-            [(1, 0, 2), (2, 1, 4), (4, 1, 6), (0, 900, 6), (1, 1, 6), (6, 190, 3), (1, 900, 1)]
-        {
+        for (count, millis, expected) in [
+            (1, 0, 2),
+            (2, 1, 4),
+            (4, 1, 6),
+            (1, 1, 6),
+            (6, 190, 3),
+            (1, 900, 1),
+            (1, 1, 2),
+            (0, 1, 1),
+        ] {
             window.on_response(count, now);
             assert_eq!(window.resize(now + Duration::from_millis(millis)), expected);
         }

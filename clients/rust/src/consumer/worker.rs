@@ -9,7 +9,7 @@ use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::builder::Settings;
 use super::session::{Session, Subscription, UPKEEP_TIMEOUT_MIN};
@@ -121,6 +121,7 @@ impl Worker {
             biased;
             flushed = consume => flushed,
             never = self.settle_loop() => match never {},
+            never = self.give_back_loop() => match never {},
             never = self.extend_loop() => match never {},
             never = self.heartbeat_loop() => match never {},
         };
@@ -220,8 +221,15 @@ impl Worker {
                 message.decrypt(keyring, self.settings.allow_plaintext);
             }
         }
-        self.update(|state| state.on_pull(messages, received));
+        self.update(|state| state.on_pull(messages, pull.is_prefetch, received));
         Ok(())
+    }
+
+    async fn give_back_loop(&self) -> Infallible {
+        loop {
+            sleep_until(self.wait_for(State::give_back_at).await).await;
+            self.update(|state| state.give_back(Instant::now()));
+        }
     }
 
     /// Sends the settlements in the order in which the application made them.
@@ -256,6 +264,7 @@ impl Worker {
         if action == Action::Release
             && response.as_ref().is_err_and(|error| matches!(error.status(), Some(403..=405)))
         {
+            self.state().is_release_missing = true;
             let nack = token_request("nack", tickets, json!({"delay": "0ms"}));
             response = transport.call(&nack).await;
         }

@@ -365,3 +365,15 @@ async fn seek_settles_and_releases_first() {
     assert_eq!(last.json(), json!({"to": "7", "topic": "t", "partition": 0}));
     drop(next(&consumer, 7).await);
 }
+
+#[tokio::test]
+async fn busy_consumer_gives_back_its_prefetched_messages() {
+    let prefetched = pull(&[message(1, ""), message(2, ""), message(3, "")]);
+    let node = node(vec![keyed(&[""]), prefetched, pull(&[message(4, "")])]).await;
+    let consumer = start(node.client().subscription("s")).await;
+    let _held = [next(&consumer, 0).await, next(&consumer, 1).await];
+    node.wait_for("/release", 1).await;
+    assert_eq!(settlements(&node), ["release t2", "release t3"]);
+    let _next = next(&consumer, 4).await;
+    assert!(node.wait_for("/messages?", 3).await[2].line.contains("max=1&"));
+}
