@@ -76,7 +76,7 @@ pub fn scaled(default_bytes: usize) -> usize {
     scale(default_bytes, memory().map(|memory| memory.limit))
 }
 
-fn scale(bytes: usize, limit: Option<u64>) -> usize {
+pub(crate) fn scale(bytes: usize, limit: Option<u64>) -> usize {
     let limit = limit.map_or(FULL_SIZE_LIMIT, |limit| limit.min(FULL_SIZE_LIMIT));
     (bytes as u128 * u128::from(limit) / u128::from(FULL_SIZE_LIMIT)) as usize
 }

@@ -35,9 +35,12 @@ mod keyring;
 mod link_costs;
 mod load;
 pub mod membership;
+#[doc(hidden)]
+pub mod memory;
 pub mod monitoring;
 pub mod partition_stats;
 pub mod peer;
+mod queue_counters;
 pub mod raft;
 pub mod reclaim;
 #[cfg(not(madsim))]

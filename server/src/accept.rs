@@ -81,6 +81,10 @@ impl AcceptLoop {
         &self,
         listener: &TcpListener,
     ) -> std::io::Result<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
+        if matches!(self.protocol, ClientProtocol::Mqtt) {
+            let open = || self.slots.count - self.slots.free.available_permits();
+            self.service.await_memory_for_mqtt(open).await;
+        }
         let free = self.slots.free.clone();
         if free.available_permits() == 0 {
             self.service.clients().log_limit(self.protocol, self.slots.count);

@@ -36,11 +36,13 @@ impl SegmentCache {
         Self { inner: Arc::new(Mutex::new(Inner { indexes, blocks, bytes: 0 })), bytes_max }
     }
 
-    /// Like `new`, but scaled down to the cgroup memory limit.
+    /// Like `new`, but scaled down to the memory limit.
     pub(super) fn scaled(bytes_max: usize) -> Self {
-        #[cfg(not(madsim))]
-        let bytes_max = crate::cgroup::scaled(bytes_max);
-        Self::new(bytes_max)
+        Self::new(crate::memory::scaled(bytes_max))
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.lock().bytes
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {

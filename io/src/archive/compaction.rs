@@ -97,6 +97,7 @@ impl ArchiveClient {
         compacted: &mut Vec<Segment>,
     ) -> Result<(), String> {
         let mut compaction = CompactionScans::new(rules, home.partition);
+        compaction.scale_keys(crate::memory::scaled);
         while compaction.start_scan() {
             let mut reader = self.reader(home, segments);
             while let Some(records) = reader.next().await? {

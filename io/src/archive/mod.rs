@@ -174,6 +174,13 @@ impl ArchiveClient {
         self.options
     }
 
+    /// The size of the cached blocks in bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cached_bytes(&self) -> usize {
+        self.cache.bytes()
+    }
+
     /// Counts of object store requests since the node started.
     #[must_use]
     pub fn requests(&self) -> RequestCounts {
@@ -216,7 +223,8 @@ impl ArchiveClient {
             Some(store) => store.clone(),
             None => metered.clone(),
         };
-        let workers = Arc::new(Semaphore::new(WORKERS_MAX));
+        // Each worker holds a whole segment in memory.
+        let workers = Arc::new(Semaphore::new(crate::memory::scaled(WORKERS_MAX).max(1)));
         let restorers = Arc::new(Semaphore::new(WORKERS_MAX));
         let next_upload_at = Arc::new(Mutex::new(Instant::now()));
         let (cache, store_marker) =

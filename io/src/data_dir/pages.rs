@@ -16,10 +16,14 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce, U
 use sprawl_core::cipher::KEY_BYTES;
 use sprawl_core::tasks::PageStore;
 
+use crate::memory::{self, TASK_TABLES};
+
 /// The unit in which space is allocated.
 const BLOCK_BYTES: usize = 1 << 10;
 /// The number of low bits of an address that hold the page's length. The others hold its block.
 const LENGTH_BITS: u32 = 28;
+/// While all tables together exceed their share of the memory, each keeps this fraction.
+const CROWDED_DIVISOR: usize = 32;
 
 /// The scratch file of one process.
 #[derive(Debug)]
@@ -120,6 +124,15 @@ impl PageStore for PageFile {
         page.inspect_err(|error| tracing::error!(%error, "cannot read a page of task state"))
             .map(Bytes::from)
             .ok()
+    }
+
+    fn allowance(&self, wanted: usize) -> usize {
+        let allowed = memory::scaled(wanted);
+        if TASK_TABLES.free() > 0 { allowed } else { allowed / CROWDED_DIVISOR }
+    }
+
+    fn on_table_resized(&self, before: usize, after: usize) {
+        TASK_TABLES.replace(before, after);
     }
 
     fn free(&self, address: u64) {

@@ -37,6 +37,7 @@ use crate::call::{Call, ExitReason};
 use crate::clock::Clock;
 use crate::inspect::Inspection;
 use crate::load::Gauge;
+use crate::memory::ReadGrant;
 use crate::peer::{CallError, Counters, Lane, Network, Responder};
 use crate::storage::{ReadError, ReadRange, Storage};
 use crate::sync::watch::WatchReceiver;
@@ -483,7 +484,8 @@ where
     fn read(&self, read: ReadId, range: ReadRange) {
         let (storage, completions) = (self.storage.clone(), self.outbox.completions.clone());
         tokio::spawn(async move {
-            let result = storage.read(range).await;
+            let grant = ReadGrant::new(range.bytes_max);
+            let result = storage.read(ReadRange { bytes_max: grant.bytes(), ..range }).await;
             let result = result.map_err(|error| read_failure(range.partition, error));
             // The shard stops only when the node does.
             let _ = completions.send(Completion::Read(read, result));
@@ -527,8 +529,9 @@ where
             let none = || Err(failure(NO_OBJECT_STORE.to_owned()));
             let done = match (wanted, archive_client) {
                 (RemoteRead::Messages { from, count_max, bytes_max }, Some(archive_client)) => {
-                    let found =
-                        archive_client.read_messages(&place, from, (count_max, bytes_max)).await;
+                    let grant = ReadGrant::new(bytes_max);
+                    let limits = (count_max, grant.bytes());
+                    let found = archive_client.read_messages(&place, from, limits).await;
                     let is_own = place.home.partition == partition;
                     let found = found.map(|records| match is_own {
                         true => records,

@@ -202,6 +202,8 @@ enum Command {
     Diagnose,
     /// Lists what will cause harm unless you act, with causes and remedies
     Warnings,
+    /// Shows a node's memory limit, and its use by part
+    Memory,
     /// Publishes at a fixed rate and reports throughput and latency
     Bench(bench::Arguments),
     /// Runs an end-to-end check; fails if a message is lost, duplicated or altered
@@ -400,6 +402,7 @@ async fn dispatch(client: Client, command: Command, format: Format) -> anyhow::R
         Command::Top(arguments) => top::top(&client, arguments, format).await,
         Command::Diagnose => diagnose::diagnose(&client, format).await,
         Command::Warnings => crate::warnings::warnings(&client, format).await,
+        Command::Memory => crate::memory::memory(&client, format).await,
         Command::Bench(arguments) => bench::bench(client, arguments, format).await,
         Command::Test(arguments) => test::test(client, arguments, format).await,
         Command::Backups { command } => {

@@ -10,7 +10,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Security commands", "auth tokens users roles acls owners quotas audit security keyring"),
     ("Cluster commands", "sandbox status nodes dht cluster store encryption"),
     ("Recovery commands", "backup backups restore archive mirror"),
-    ("Diagnostic commands", "top diagnose warnings ai test bench support-bundle"),
+    ("Diagnostic commands", "top diagnose warnings memory ai test bench support-bundle"),
 ];
 /// The heading of the commands that are in no group.
 const OTHERS: &str = "Other commands";

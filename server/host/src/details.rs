@@ -32,7 +32,7 @@ pub struct ProcessSample {
     pub cpu_allowed_cores: f64,
     /// Resident memory. On Linux, it excludes pages of files, which the kernel can reclaim.
     pub memory_used_bytes: u64,
-    /// The cgroup limit or the physical memory, whichever is less.
+    /// The least of `--memory-limit`, the cgroup limit and the physical memory.
     pub memory_allowed_bytes: u64,
 }
 

@@ -12,6 +12,8 @@ mod details;
 #[cfg(not(madsim))]
 mod machine;
 #[cfg(not(madsim))]
+mod memory;
+#[cfg(not(madsim))]
 mod process;
 mod sample;
 #[cfg(not(madsim))]
@@ -22,6 +24,9 @@ pub use allowance::{BadCpuAllowance, CpuAllowance};
 pub use details::{HostDetails, PacketSample, ProcessSample, TcpSample};
 #[cfg(not(madsim))]
 pub use machine::{Machine, default_cache_bytes};
+#[cfg(not(madsim))]
+#[doc(hidden)]
+pub use memory::{available_memory, watch_memory};
 #[doc(hidden)]
 pub use sample::percent;
 pub use sample::{DiskSample, HostSample, HostSampler, InterfaceSample};

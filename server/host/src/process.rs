@@ -42,6 +42,12 @@ impl ProcessMeter {
     }
 }
 
+/// Returns the resident memory of this process. On Linux, the pages of files are left out.
+pub(super) fn used_bytes(system: &mut System) -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    anonymous_bytes(&status).unwrap_or_else(|| read(system).map_or(0, |(_, resident)| resident))
+}
+
 /// Returns the CPU time of this process in milliseconds, and its resident bytes.
 fn read(system: &mut System) -> Option<(u64, u64)> {
     let pid = Pid::from_u32(std::process::id());

@@ -175,7 +175,8 @@ impl HostSampler for MachineSampler {
         let memory_total_bytes = cgroup.map_or(system.total_memory(), |memory| memory.limit);
         let host_cores = system.cpus().len().max(1) as f64;
         let cores_max = self.quota.map_or(host_cores, |quota| quota.cores.min(host_cores));
-        let process = self.process.sample(cores_max, memory_total_bytes, seconds);
+        let memory_allowed_bytes = memory_total_bytes.min(sprawl_io::memory::limit() as u64);
+        let process = self.process.sample(cores_max, memory_allowed_bytes, seconds);
         self.details = Some(HostDetails { process, packets, tcp: self.tcp.sample(seconds) });
         let cores = system.cpus().iter().take(CORES_MAX);
         HostSample {

@@ -32,6 +32,7 @@ pub mod groups;
 pub(crate) mod id_generator;
 pub mod insight;
 mod key_order;
+pub mod memory;
 pub mod messages;
 pub mod monitor;
 pub mod mqtt;
@@ -94,6 +95,8 @@ struct Shared {
     gate: AdmissionGate,
     quotas: Arc<ClientQuotas>,
     read_budget: ByteBudget,
+    large_request_budget: ByteBudget,
+    memory: memory::MemoryState,
     quota_state: quotas::QuotaState,
     pools: pools::PoolState,
     actors: owners::ActorSources,
@@ -145,6 +148,8 @@ impl Service {
             gate: AdmissionGate::new(limits.bodies_bytes_max / 4),
             quotas: ClientQuotas::new(limits.bodies_bytes_max),
             read_budget: ByteBudget::new(limits.bodies_bytes_max / 2),
+            large_request_budget: ByteBudget::new(limits.bodies_bytes_max),
+            memory: memory::MemoryState::default(),
             quota_state: quotas::QuotaState::default(),
             pools: pools::PoolState::default(),
             actors: owners::ActorSources::default(),

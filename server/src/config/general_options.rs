@@ -200,12 +200,22 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          verify only on request [default: 8MiB]",
     ),
     option(
+        OptionId::MemoryLimit,
+        "memory-limit",
+        "SPRAWL_MEMORY_LIMIT",
+        "memory_limit",
+        "SIZE",
+        "Memory that the node stays within, by sizing its buffers and rejecting work: at least \
+         128MiB [default: the cgroup limit or the machine's memory]",
+    ),
+    option(
         OptionId::DedupMaxSize,
         "dedup-max-size",
         "SPRAWL_STORAGE_DEDUP_MAX_SIZE",
         "dedup_max_size",
         "SIZE",
-        "Memory for the message ids that detect duplicates [default: 64MiB per shard]",
+        "Memory for the message ids that detect duplicates [default: 64MiB per shard, and at \
+         most an eighth of --memory-limit]",
     ),
     OptionSpec {
         is_switch: true,

@@ -64,6 +64,8 @@ const DISK_BYTES_MAX: u64 = 1 << 50;
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
 /// Maximum of `--memory-max-size`.
 const MEMORY_BYTES_MAX: u64 = 1 << 40;
+/// Minimum of `--memory-limit`.
+const MEMORY_LIMIT_MIN: u64 = 128 << 20;
 /// Minimum non-zero value of `--copy-rate` and `--archive-rate`, in bytes per second.
 const RATE_MIN: NonZeroU64 = NonZeroU64::new(64 << 10).expect("non-zero constant");
 /// Minimum of `--body-max-size`.
@@ -243,6 +245,12 @@ pub struct ExtraConfig {
     pub scrub_rate: Option<NonZeroU64>,
     /// The memory budget of the dedup windows in bytes; `None` for the default.
     pub dedup_max_bytes: Option<u64>,
+    /// The memory limit in bytes; `None` for that of the cgroup or the machine.
+    #[doc(hidden)]
+    pub memory_limit: Option<u64>,
+    /// The size of the read cache in bytes, if it is set and does not follow the memory limit.
+    #[doc(hidden)]
+    pub cache_max_bytes: Option<u64>,
     /// The cores against which CPU use is measured; `None` for all that the node can use.
     pub cpu_allowance: Option<crate::host::CpuAllowance>,
     /// The named Kafka listeners.
@@ -365,6 +373,9 @@ fn validate_all(
     let proxies = raw.proxies(&config, &protocols, listeners.as_deref(), &mqtt_listeners)?;
     let rate = |text: &str| rate(text).map_err(|why| why.replace("for no limit", "to turn it off"));
     let dedup_max_bytes = raw.size(OptionId::DedupMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;
+    let cache_max_bytes = raw.size(OptionId::MemoryMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;
+    let fixed_bytes = cache_max_bytes.unwrap_or(0) + dedup_max_bytes.unwrap_or(0);
+    let memory_limit = raw.parsed(OptionId::MemoryLimit, |text| memory_limit(text, fixed_bytes))?;
     let scrub_rate =
         raw.parsed(OptionId::ScrubRate, rate)?.unwrap_or(Some(sprawl_io::scrubber::SCRUB_RATE));
     Ok((
@@ -375,6 +386,8 @@ fn validate_all(
             protocols,
             scrub_rate,
             dedup_max_bytes,
+            memory_limit,
+            cache_max_bytes,
             cpu_allowance: raw.parsed(OptionId::CpuAllowance, str::parse)?,
             kafka_listeners: listeners.unwrap_or_default(),
             kafka_transaction_timeout_max: timeout,
@@ -506,6 +519,21 @@ fn rate(text: &str) -> Result<Option<NonZeroU64>, String> {
         }
         Some(_) | None => Ok(rate),
     }
+}
+
+/// Parses a memory limit, of which other options have already assigned `fixed_bytes`.
+fn memory_limit(text: &str, fixed_bytes: u64) -> Result<u64, String> {
+    let bytes = size::parse(text)?;
+    if bytes < MEMORY_LIMIT_MIN {
+        return Err(format!("must be at least {}", size::render(MEMORY_LIMIT_MIN)));
+    }
+    if bytes < 2 * fixed_bytes {
+        return Err(format!(
+            "must be at least twice the {} of --memory-max-size and --dedup-max-size",
+            size::render(fixed_bytes)
+        ));
+    }
+    Ok(bytes)
 }
 
 fn boolean(text: &str) -> Result<bool, &'static str> {

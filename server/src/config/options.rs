@@ -58,6 +58,7 @@ pub(super) enum OptionId {
     CopyRate,
     ScrubRate,
     DedupMaxSize,
+    MemoryLimit,
     AdaptivePlacement,
     BodyMaxSize,
     CorsOrigins,

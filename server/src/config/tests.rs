@@ -46,6 +46,16 @@ fn flags_override_variables_which_override_the_file() {
 }
 
 #[test]
+fn memory_limit_must_leave_room_beside_the_fixed_caches() {
+    let cache = ["--memory-max-size=256MiB"];
+    assert!(start(&cache, &[("SPRAWL_MEMORY_LIMIT", "512MiB")]).is_ok());
+    let error = start(&cache, &[("SPRAWL_MEMORY_LIMIT", "511MiB")]).expect_err("too little");
+    assert!(error.contains("twice the 256MiB"), "{error}");
+    let error = start(&["--memory-limit=1MiB"], &[]).expect_err("too little");
+    assert!(error.contains("at least 128MiB"), "{error}");
+}
+
+#[test]
 fn invalid_flags_give_one_line_errors() {
     let cases: [(&[&str], &str); 16] = [
         (&["--http-port", "x"], "flag --http-port: 'x': must be a port number"),

@@ -49,6 +49,11 @@ impl CompactionScans {
         }
     }
 
+    /// Changes the number of keys that one scan follows. Fewer take less memory, and more scans.
+    pub fn scale_keys(&mut self, scale: impl FnOnce(usize) -> usize) {
+        self.keys_max = scale(self.keys_max).max(1);
+    }
+
     /// Returns to the first entry. Returns `false` if no further scan is needed.
     pub fn start_scan(&mut self) -> bool {
         self.position = 0;

@@ -35,6 +35,16 @@ pub trait PageStore: fmt::Debug + Send + Sync {
 
     /// Releases the space of a page.
     fn free(&self, address: u64);
+
+    /// Returns the part of `wanted` bytes that one table may now keep in memory.
+    #[doc(hidden)]
+    fn allowance(&self, wanted: usize) -> usize {
+        wanted
+    }
+
+    /// Records a change of the bytes that one table keeps in memory.
+    #[doc(hidden)]
+    fn on_table_resized(&self, _before: usize, _after: usize) {}
 }
 
 /// A key and its value.
@@ -54,6 +64,8 @@ pub(super) struct Pages {
     cached: VecDeque<usize>,
     pub(super) cached_bytes: usize,
     buffered_bytes: usize,
+    /// The size in memory that the store last learned of.
+    reported_bytes: usize,
     /// Whether the store has lost a page. The rows are then incomplete.
     pub(super) is_damaged: bool,
 }
@@ -105,17 +117,18 @@ impl Pages {
     pub(super) fn set(&mut self, key: &[u8], value: Option<&[u8]>) {
         let known = self.page_of(key).map(|(_, id)| *id);
         let id = known.unwrap_or_else(|| self.add(PageKey::LOWEST, PageRows::default()));
+        let buffers_max = self.store.as_ref().map_or(0, |it| it.allowance(BUFFER_BYTES_MAX.1));
         let (page, length) = (&mut self.pages[id], encoded_len((key, value)));
         let is_buffered = page.address.is_some()
             && page.buffer.len() + length <= BUFFER_BYTES_MAX.0
-            && self.buffered_bytes + length <= BUFFER_BYTES_MAX.1;
+            && self.buffered_bytes + length <= buffers_max;
         if is_buffered && !is_planted("changed-page-not-written") {
             append((key, value), &mut page.buffer);
             page.filter.insert(key);
             self.buffered_bytes += length;
         }
         if is_buffered && page.rows.is_none() {
-            return;
+            return self.report_size();
         }
         let rows = self.open(id);
         let before = rows.encoded().len();
@@ -219,7 +232,7 @@ impl Pages {
     fn evict(&mut self, kept: usize) {
         let Some(store) = &self.store else { return };
         while self.cached.len() > 1
-            && Limit::TaskCacheBytes.is_reached(self.cached_bytes, CACHE_BYTES)
+            && Limit::TaskCacheBytes.is_reached(self.cached_bytes, store.allowance(CACHE_BYTES))
         {
             let page = &mut self.pages[self.cached[0]];
             if std::mem::take(&mut page.is_used) || self.cached[0] == kept {
@@ -228,12 +241,23 @@ impl Pages {
             }
             let rows = page.rows.as_ref().expect("a cached page");
             if page.address.is_none() {
-                let Some(address) = store.write(rows.encoded()) else { return };
+                let Some(address) = store.write(rows.encoded()) else { break };
                 (page.address, page.filter) = (Some(address), KeyFilter::of(rows));
             }
             self.cached_bytes -= rows.encoded().len();
             page.rows = None;
             self.cached.pop_front();
+        }
+        self.report_size();
+    }
+
+    fn report_size(&mut self) {
+        let bytes = self.cached_bytes + self.buffered_bytes;
+        if let Some(store) = &self.store
+            && bytes != self.reported_bytes
+        {
+            store.on_table_resized(self.reported_bytes, bytes);
+            self.reported_bytes = bytes;
         }
     }
 
@@ -257,6 +281,9 @@ impl Pages {
 impl Drop for Pages {
     fn drop(&mut self) {
         (0..self.pages.len()).for_each(|id| self.discard_copy(id));
+        if let Some(store) = &self.store {
+            store.on_table_resized(self.reported_bytes, 0);
+        }
     }
 }
 

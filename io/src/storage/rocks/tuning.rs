@@ -99,8 +99,14 @@ impl Sizes {
     pub(super) fn families(self, is_legacy: bool) -> Vec<ColumnFamilyDescriptor> {
         let names = [DEFAULT_COLUMN_FAMILY_NAME].into_iter().chain(FAMILIES);
         let names = names.chain(is_legacy.then_some(LEGACY_LOG));
-        let cache = Cache::new_lru_cache((CACHE_BUFFERS * self.buffer) as usize);
+        let cache = Cache::new_lru_cache(CACHE_BUFFERS as usize * self.memory_buffer());
         names.map(|name| ColumnFamilyDescriptor::new(name, self.family(name, &cache))).collect()
+    }
+
+    /// The size of a write buffer under the memory limit.
+    fn memory_buffer(self) -> usize {
+        let allowed = crate::memory::scaled((FILE_BYTES_MAX / BUFFER_SHARE) as usize);
+        allowed.clamp(BUFFER_BYTES_MIN as usize, self.buffer as usize)
     }
 
     fn family(self, name: &str, cache: &Cache) -> Options {
@@ -113,7 +119,7 @@ impl Sizes {
         let mut opts = Options::default().get_options_from_string(limit).expect("a known option");
         opts.set_block_based_table_factory(&blocks);
         opts.set_compression_type(DBCompressionType::Lz4);
-        opts.set_write_buffer_size(self.buffer as usize);
+        opts.set_write_buffer_size(self.memory_buffer());
         opts.set_max_write_buffer_number(BUFFERS as i32);
         // Keep each compaction within the reserve.
         opts.set_target_file_size_base(self.buffer);

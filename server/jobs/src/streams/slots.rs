@@ -116,6 +116,7 @@ impl Jobs {
         places: Result<Vec<Place>, Pool>,
         rejection: &'static str,
     ) -> Result<QuerySlot, ServiceError> {
+        self.service.check_memory_for_state()?;
         let slots = &self.state.slots;
         let counter = if places.is_ok() { &slots.started } else { &slots.rejected };
         counter.fetch_add(1, Ordering::Relaxed);

@@ -133,6 +133,8 @@ impl Kafka {
                 // The permission may have been revoked during the wait.
                 let need = Need::Topics(Action::Consume, topic.as_str());
                 self.service.authorize(caller, need).map_err(ReadError::Failed)?;
+                let sizes = read.records.iter().map(|record| record.len());
+                self.service.check_memory_for_response(sizes).map_err(ReadError::Failed)?;
                 self.service
                     .charge_consumed(caller, read.records.iter().map(|record| (topic, record)));
                 self.service.trace_reads("kafka", (topic, position.partition), &read.records);

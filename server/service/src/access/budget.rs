@@ -47,12 +47,22 @@ impl Service {
     pub fn read_budget(&self) -> &ByteBudget {
         &self.0.read_budget
     }
+
+    /// Returns the budget of the requests that exceed the size limit of bodies.
+    pub fn large_request_budget(&self) -> &ByteBudget {
+        &self.0.large_request_budget
+    }
 }
 
 impl ByteBudget {
     /// Creates a budget of `capacity` bytes.
     pub fn new(capacity: usize) -> Self {
         Self(Arc::new(Mutex::new(State { capacity, used: 0, held: BTreeMap::new() })))
+    }
+
+    /// Returns the bytes of all shares.
+    pub(crate) fn used(&self) -> usize {
+        lock(&self.0).used
     }
 
     /// Returns an empty share for a client.

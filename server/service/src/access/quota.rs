@@ -99,6 +99,11 @@ impl ClientQuotas {
         Arc::new(Self { capacity, reserved: AtomicUsize::new(0), clients: Mutex::default() })
     }
 
+    /// Returns the bytes of all reservations.
+    pub(crate) fn reserved(&self) -> usize {
+        self.reserved.load(Ordering::Relaxed)
+    }
+
     /// Returns the number of open connections.
     pub(crate) fn connections(&self) -> usize {
         let clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);

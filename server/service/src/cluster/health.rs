@@ -94,6 +94,7 @@ impl Service {
         findings.extend(self.check_storage_type());
         findings.extend(self.check_disk(&shards));
         findings.extend(check_load(&shards));
+        findings.extend(self.check_memory(&shards).await);
         findings.extend(check_damage(view, self.identity().disk, &damage.replicas));
         findings.extend(check_concerns(view, &concerns));
         findings.extend(check_metadata(view, self.0.node.creation_policy()));

@@ -70,7 +70,7 @@ pub enum HealthCode {
     ForwardingStuck,
     /// Splits or merges do not finish.
     RangeMovesStuck,
-    /// MQTT coordinators have recently dropped messages.
+    /// MQTT coordinators have recently dropped messages, or retention has removed a retry.
     MessagesDropped,
     /// A table, or the number of topics or subscriptions, is close to its limit.
     NearLimit,
@@ -104,6 +104,10 @@ pub enum HealthCode {
     HotKey,
     /// SQL jobs have left out rows that exceed a limit.
     JobsIncomplete,
+    /// The node is close to its memory limit, and rejects work that would add state.
+    MemoryHigh,
+    /// The node is at its memory limit, and rejects publishes.
+    MemoryExhausted,
 }
 
 impl HealthCode {
@@ -160,6 +164,8 @@ impl HealthCode {
             Self::TopicSilent => "topic_silent",
             Self::DiskSlow => "disk_slow",
             Self::LinkSlow => "link_slow",
+            Self::MemoryHigh => "memory_high",
+            Self::MemoryExhausted => "memory_exhausted",
             Self::HotKey => "hot_key",
         }
     }

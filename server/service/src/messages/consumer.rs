@@ -188,7 +188,10 @@ impl Service {
         request: Request,
         wait: Duration,
     ) -> Result<Vec<Delivered>, ServiceError> {
-        let pull = self.request(request, wait).map(response::pulled);
+        let pull = async {
+            let messages = response::pulled(self.request(request, wait).await)?;
+            self.release_unless_sendable(id, messages)
+        };
         let Some(session) = session else { return pull.await };
         let pulled = tokio::select! {
             biased;
@@ -204,6 +207,20 @@ impl Service {
         } else {
             Err(member_gone(id))
         }
+    }
+
+    /// Releases leased messages if the node has no memory to send them.
+    fn release_unless_sendable(
+        &self,
+        id: &SubscriptionId,
+        messages: Vec<Delivered>,
+    ) -> Result<Vec<Delivered>, ServiceError> {
+        let sizes = messages.iter().map(|one| one.record.len());
+        if let Err(error) = self.check_memory_for_response(sizes) {
+            self.release_in_background(id, messages.iter().map(|one| one.token).collect());
+            return Err(error);
+        }
+        Ok(messages)
     }
 
     fn deliveries(

@@ -114,6 +114,7 @@ impl Service {
         if let Some(share) = share {
             fit_to_budget(&mut page, share);
         }
+        self.check_memory_for_response(page.records.iter().map(|record| record.len()))?;
         self.charge_consumed(caller, page.records.iter().map(|record| (&topic, record)));
         self.trace_reads("fetch", (&topic, page.partition), &page.records);
         Ok(page)

@@ -13,6 +13,7 @@ use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
 use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, Priority, Sequence, Source, TopicName};
 use sprawl_core::level::LARGE_TABLES_LEVEL;
 use sprawl_core::mqtt_topic::message_expiry;
+use sprawl_server_formats::duration::{SPAN_MAX, parse_time};
 
 use super::admission::Permit;
 use crate::authorization::Need;
@@ -63,6 +64,28 @@ pub struct NewMessage {
     pub expected_offset: Option<u64>,
 }
 
+impl NewMessage {
+    /// Delays the message until `deliver_at`, an RFC 3339 time. A past time is no error, because a
+    /// retry of the publish may arrive after it.
+    #[doc(hidden)]
+    pub fn scheduled(
+        self,
+        deliver_at: Option<&str>,
+        service: &Service,
+    ) -> Result<Self, ServiceError> {
+        let Some(text) = deliver_at else { return Ok(self) };
+        if !self.delay.is_zero() {
+            return Err(ServiceError::invalid("deliver_at", "cannot be used with delay"));
+        }
+        let due = parse_time(text).map_err(|error| ServiceError::invalid("deliver_at", error))?;
+        let delay = Duration::from_millis(due.0.saturating_sub(service.now().0));
+        if delay > SPAN_MAX {
+            return Err(ServiceError::invalid("deliver_at", "must be within 100 years"));
+        }
+        Ok(Self { delay, ..self })
+    }
+}
+
 /// A validated message with an id, attributed to the caller that prepared it.
 pub struct PreparedMessage {
     request: PublishRequest,
@@ -83,6 +106,7 @@ pub struct PublishOutcome {
 impl Service {
     /// Waits until a publish request of `bytes` bytes is admitted.
     pub async fn admit(&self, caller: &Caller, bytes: usize) -> Result<Permit, ServiceError> {
+        self.check_memory_for_publish()?;
         let permit = self.0.gate.acquire(caller.share_key(), bytes);
         tokio::time::timeout(ADMISSION_WAIT_MAX, permit)
             .await

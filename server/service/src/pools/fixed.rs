@@ -13,6 +13,7 @@ use sprawl_core::ids::SubscriptionId;
 
 use super::{Ledger, Place, Pool};
 use crate::authorization::uses_group;
+use crate::memory::{Pressure, pressure};
 use crate::monitor::blocking;
 use crate::quotas::{CAPACITY_RETRY_AFTER, TopicScope, lock};
 use crate::{Caller, Protocol, Service, ServiceError};
@@ -55,8 +56,11 @@ impl Service {
         self.claim(caller, (Pool::CONSUMERS, shard), FairShare::within(PULLS_MAX))
     }
 
-    /// Returns whether `wanted` new topics could reach the reserve. This is cheap.
+    /// Returns whether `wanted` new topics could reach the reserve, or lack memory. This is cheap.
     pub(crate) fn are_topics_scarce(&self, caller: &Caller, wanted: usize) -> bool {
+        if pressure() > Pressure::Normal {
+            return true;
+        }
         let share = FairShare::within(self.creation_policy().topics_max);
         caller.principal().is_some() && self.view().topics.len() + wanted > share.open()
     }
@@ -67,6 +71,9 @@ impl Service {
         caller: &Caller,
         wanted: usize,
     ) -> Result<(), ServiceError> {
+        if wanted > 0 {
+            self.check_memory_for_state()?;
+        }
         let is_scarce = wanted > 0 && self.are_topics_scarce(caller, wanted);
         let Some(tenant) = is_scarce.then(|| self.tenant(caller)).flatten() else { return Ok(()) };
         let (view, share) = (self.view(), FairShare::within(self.creation_policy().topics_max));
@@ -87,6 +94,9 @@ impl Service {
         id: &SubscriptionId,
     ) -> Result<(), ServiceError> {
         let (view, limit) = (self.view(), self.creation_policy().subscriptions_max);
+        if !view.subscriptions.contains_key(id) {
+            self.check_memory_for_state()?;
+        }
         let (used, share) = (view.subscriptions.len(), FairShare::within(limit));
         let is_scarce =
             (share.open()..limit).contains(&used) && !view.subscriptions.contains_key(id);

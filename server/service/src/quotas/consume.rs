@@ -18,6 +18,7 @@ impl Service {
         topic: &TopicName,
         count_max: usize,
     ) -> Result<usize, ServiceError> {
+        self.check_memory_for_read(caller)?;
         let mut budgets = self.budgets(caller, &CONSUME);
         budgets.retain(|budget| budget.covers(topic));
         self.allowance(&budgets, count_max)
@@ -31,6 +32,7 @@ impl Service {
         id: &SubscriptionId,
         count_max: usize,
     ) -> Result<usize, ServiceError> {
+        self.check_memory_for_read(caller)?;
         self.check_dead_letter_room(caller, id)?;
         let mut budgets = self.budgets(caller, &CONSUME);
         if !budgets.is_empty() {

@@ -17,6 +17,8 @@ mod listeners;
 #[cfg(not(madsim))]
 mod logging;
 #[cfg(not(madsim))]
+mod memory_limit;
+#[cfg(not(madsim))]
 mod node;
 #[cfg(not(madsim))]
 mod peer_security;

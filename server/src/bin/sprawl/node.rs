@@ -19,7 +19,6 @@ use sprawl_io::archive::objects::{ObjectStore, S3Options};
 use sprawl_io::archive::s3::{CaBundle, S3};
 use sprawl_io::archive::s3_layout::S3Layout;
 use sprawl_io::call::ExitReason;
-use sprawl_io::cgroup;
 use sprawl_io::data_dir::{DataDir, Name};
 use sprawl_io::encryption::EncryptedDisk;
 use sprawl_io::handle::NodeHandle;
@@ -39,6 +38,7 @@ use sprawl_server::{VERSION, config};
 
 use crate::controller_log::log_controller;
 use crate::listeners::{self, BoundProtocols, ConnectionLimits, bind_hint, listen};
+use crate::memory_limit;
 use crate::signals::{StopSignals, reload_on_hangup};
 
 /// Maximum time for which a starting node delays clients until it is ready. After that it responds
@@ -89,10 +89,11 @@ fn print_error(text: &str) {
     let _ = writeln!(io::stderr(), "sprawl: {text}");
 }
 
-fn start_runtime(config: Config, extras: ExtraConfig) -> anyhow::Result<()> {
+fn start_runtime(mut config: Config, mut extras: ExtraConfig) -> anyhow::Result<()> {
     crate::logging::init(&config)?;
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     raise_descriptor_limit();
+    memory_limit::start(&mut config, &mut extras)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .max_blocking_threads(READERS_MAX)
         .thread_keep_alive(READER_IDLE_MAX)
@@ -231,14 +232,9 @@ fn raise_descriptor_limit() {
 /// Derives the server limits from the configuration and the operating system.
 fn limits(config: &Config, connections_max: usize) -> Limits {
     let default = Limits::default();
-    let bodies_bytes_max = within_memory_limit(default.bodies_bytes_max, config);
+    let bodies_bytes_max = memory_limit::request_budget(default.bodies_bytes_max, config);
+    let connections_max = connections_max.min(memory_limit::connections_max());
     Limits { body_bytes_max: config.body_max_bytes, bodies_bytes_max, connections_max, ..default }
-}
-
-/// Scales a memory budget for requests down to fit the cgroup memory limit. Does not scale it below
-/// three times the largest body, because one client may use only half of the budget.
-fn within_memory_limit(default_bytes: usize, config: &Config) -> usize {
-    cgroup::scaled(default_bytes).max(3 * config.body_max_bytes).min(default_bytes)
 }
 
 /// Binds the peer port, or a free port if 0 is configured.
@@ -406,8 +402,8 @@ async fn start_node(
             older_rate: config.copy_rate,
             creation: config.creation,
             adaptive: config.adaptive,
-            in_flight_bytes: cgroup::scaled(default.in_flight_bytes),
-            waiting_bytes: within_memory_limit(default.waiting_bytes, config),
+            in_flight_bytes: sprawl_io::memory::scaled(default.in_flight_bytes),
+            waiting_bytes: memory_limit::request_budget(default.waiting_bytes, config),
             ..default
         },
         archive: match &config.archive {

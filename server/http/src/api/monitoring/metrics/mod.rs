@@ -17,11 +17,13 @@ mod grpc;
 mod identity_providers;
 mod insight;
 mod kafka;
+mod memory;
 mod mirrors;
 mod mqtt;
 mod object_store;
 mod owners;
 mod peer_security;
+mod queues;
 mod quotas;
 mod repair;
 mod requests;
@@ -57,6 +59,7 @@ use crate::api::codec::query::Query;
 use crate::api::{ApiState, json};
 use crate::problem::{Kind, Problem, ProblemDocument};
 use cluster::Cluster;
+use memory::NodeMemory;
 use object_store::ObjectStore;
 use requests::Router;
 use storage::Storage;
@@ -74,6 +77,8 @@ pub(crate) struct Metrics {
     router: Router,
     /// Host statistics, or `null` if they are not available.
     system: Option<Reading>,
+    /// The memory limit and its use, or `null` if the process is not measured.
+    memory: Option<NodeMemory>,
     /// Storage and load statistics.
     storage: Storage,
     /// Object store usage since the node started, or `null` if there is no object store.
@@ -118,7 +123,7 @@ pub(crate) async fn metrics(
     query.finish("format")?;
     if as_json {
         let stats = state.service.node_stats(&caller).await?;
-        return Ok(json(StatusCode::OK, &gather(&state, stats)));
+        return Ok(json(StatusCode::OK, &gather(&state, stats).await));
     }
     let format = TextFormat::accepted(accepts);
     let text = format.encode(snapshot(&state, &caller).await?).map_err(|error| {
@@ -129,7 +134,8 @@ pub(crate) async fn metrics(
     Ok(response)
 }
 
-fn gather(state: &ApiState, stats: NodeStats) -> Metrics {
+async fn gather(state: &ApiState, stats: NodeStats) -> Metrics {
+    let memory = state.service.memory_report(&stats.shards).await.map(NodeMemory::from);
     let mut pending = BTreeMap::new();
     let partitions = stats.shards.iter().flat_map(|shard| &shard.partitions);
     for backlog in partitions.flat_map(|one| &one.backlogs) {
@@ -141,6 +147,7 @@ fn gather(state: &ApiState, stats: NodeStats) -> Metrics {
         router: Router::of(&stats, state.http_metrics.counts_by_class()),
         storage: Storage::of(&stats),
         system: stats.host,
+        memory,
         object_store: stats.object_store.map(Into::into),
         pending,
     }
@@ -156,8 +163,8 @@ pub(super) async fn snapshot(
     let groups = service.group_metrics(caller, &stats.shards);
     let (sessions, jobs) = (mqtt::session_totals(state, caller), state.jobs.led_jobs(caller));
     let (groups, sessions, jobs) = future::try_join3(groups, sessions, jobs).await?;
-    let Metrics { cluster, router, storage, object_store, system, node_id, pending } =
-        &gather(state, stats);
+    let Metrics { cluster, router, storage, object_store, system, memory, node_id, pending } =
+        &gather(state, stats).await;
     let (raft, moves) = service.raft_status_and_moves().await;
     let mirrors = state.mirrors.mirror_metrics().await;
 
@@ -191,6 +198,7 @@ pub(super) async fn snapshot(
     out.warnings(&state.warnings.list(caller)?);
     out.repair(&service.damage_report(caller).await?);
     out.dedup(service.node().dedup_usage().await.unwrap_or_default());
+    out.queues(service.node().queue_counters().await.unwrap_or_default());
     out.resizes(service);
     out.schemas(service);
     out.queries(&state.jobs);
@@ -214,6 +222,9 @@ pub(super) async fn snapshot(
     out.encryption(service, caller);
     if let Some(usage) = object_store {
         out.object_store(usage);
+    }
+    if let Some(memory) = memory {
+        out.memory(memory);
     }
     if let Some(reading) = system {
         out.system(reading);
