@@ -1,12 +1,15 @@
 //! A node's reports on its damage and its health.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
 use sprawl_core::broker::integrity::{RepairCounters, ReplicaDamage};
+use sprawl_core::broker::status::CursorLag;
 use sprawl_core::health::Concern;
-use sprawl_core::ids::{EntryIndex, PartitionId};
+use sprawl_core::ids::{EntryIndex, PartitionId, SubscriptionId};
 use sprawl_core::tasks::TaskHost;
+use sprawl_core::time::WallTime;
 
 use crate::handle::NodeHandle;
 use crate::scrubber::Scrubber;
@@ -40,6 +43,22 @@ impl NodeHandle {
         }
         // The task host starts with its first task.
         all.extend(self.inspectors.tasks.run(TaskHost::concerns).await.unwrap_or_default());
+        Some(all)
+    }
+
+    /// Returns the lag of some subscriptions in the partitions that this node serves.
+    #[doc(hidden)]
+    pub async fn lags(
+        &self,
+        of: BTreeSet<SubscriptionId>,
+        now: WallTime,
+    ) -> Option<Vec<CursorLag>> {
+        let wanted = Arc::new(of);
+        let mut all = Vec::new();
+        for shard in &self.inspectors.shards {
+            let wanted = wanted.clone();
+            all.extend(shard.run(move |it, _| it.lags(now, &|id| wanted.contains(id))).await?);
+        }
         Some(all)
     }
 

@@ -95,6 +95,13 @@ impl ActivityMeter {
         self.on_consumed(partition, id, Traffic { acks: 1, ..Traffic::default() });
     }
 
+    /// Counts the messages that a Kafka commit passes. A fetch names no group, so they also stand
+    /// for the group's deliveries. Those of the partition are counted at the fetch.
+    pub(crate) fn on_committed(&mut self, partition: PartitionId, id: &SubscriptionId, count: u64) {
+        self.on_consumed(partition, id, Traffic { acks: count, ..Traffic::default() });
+        self.current.subscriptions.entry(id.clone()).or_default().deliveries += count;
+    }
+
     fn on_consumed(&mut self, partition: PartitionId, id: &SubscriptionId, traffic: Traffic) {
         *self.current.partitions.entry(partition).or_default() += traffic;
         *self.current.subscriptions.entry(id.clone()).or_default() += traffic;

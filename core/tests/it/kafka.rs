@@ -251,6 +251,37 @@ fn a_committed_offset_survives_trims_and_ignores_older_stamps() {
 }
 
 #[test]
+fn group_has_a_lag_only_while_it_has_an_offset() {
+    let mut node = start(ConfigPatch::default());
+    node.request_control(ControlRequest::ExtendGroup { id: subscription(), topics: vec![topic()] });
+    node.sync();
+    (0..5).for_each(|_| drop(produce(&mut node, None, 0)));
+    let created = node.view.subscriptions[&subscription()].created;
+    // Returns the lag, the backlog, and the acknowledgements since the previous call.
+    let measure = |node: &mut Node| {
+        let mut sums = [0; 3];
+        for shard in &mut node.shards {
+            let activity = shard.take_activity();
+            let lags = shard.lags(WallTime(0), &|_| true);
+            sums[0] += lags.iter().map(|lag| lag.messages).sum::<u64>();
+            sums[1] += activity.backlogs.values().sum::<u64>();
+            sums[2] += activity.subscriptions.values().map(|one| one.acks).sum::<u64>();
+        }
+        sums
+    };
+    assert_eq!(measure(&mut node), [0, 0, 0]);
+    let steps = [(1, Some(1), [4, 4, 0]), (2, Some(4), [1, 1, 3]), (3, None, [0, 0, 0])];
+    for (number, offset, expected) in steps {
+        let stamp = CommitStamp { number, ..CommitStamp::default() };
+        let action =
+            CursorAction::RecordOffset(stamp, offset.map(Offset).map(CommittedOffset::new));
+        let cursor = CursorCommand { subscription: subscription(), created, action };
+        call(&mut node, command(topic(), Command::Cursor(cursor)));
+        assert_eq!(measure(&mut node), expected, "after the commit of {offset:?}");
+    }
+}
+
+#[test]
 fn old_timestamps_expire_only_in_a_topic_that_asks_for_it() {
     for (is_on, kept) in [(false, vec![0, 1, 2, 3]), (true, vec![2, 3])] {
         let retention = Some(Some(Duration::from_secs(86_400)));

@@ -146,6 +146,9 @@ impl Mirrors {
         let acknowledge = CursorAction::Acknowledge(ranges.collect());
         if position.committed < acks.floor || !acks.ranges.is_empty() {
             position = self.change_cursor(&local, partition, acknowledge.clone()).await?;
+        } else if position.lag < acks.lag {
+            // Unlike the source's count, a report leaves out the messages that are not due.
+            position = self.on_cursor(&local, partition, CursorAction::Read).await?;
         }
         // An earlier attempt or an earlier filter has acknowledged more than the source has.
         let has_more = position.lag < acks.lag && position.start <= acks.floor;

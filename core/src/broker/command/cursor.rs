@@ -116,7 +116,8 @@ pub struct CursorPosition {
     pub start: Offset,
     /// The offset of the next message.
     pub end: Offset,
-    /// The number of unacknowledged messages.
+    /// The number of unacknowledged messages. After `Report` and `Reset`, this and `oldest` cover
+    /// only those that a consumer could work on now.
     pub lag: u64,
     /// The time at which the oldest unacknowledged message was stored; `None` without lag. It is
     /// an estimate after `Commit` and `Assign`, and if the message cannot be read.

@@ -5,8 +5,9 @@ use crate::broker::command::{CommandResponse, CursorCommand};
 use crate::broker::context::Context;
 use crate::broker::log::{CommitStamp, CommittedOffset, ControlRecord, Cursor, OffsetRecord};
 use crate::broker::request::{ReplyTo, Response};
+use crate::cluster::metadata::View;
 use crate::error::Refused;
-use crate::ids::SubscriptionId;
+use crate::ids::{Offset, SubscriptionId};
 use crate::zoo::is_planted;
 
 impl Partition {
@@ -25,6 +26,9 @@ impl Partition {
         }
         if !ctx.may_record() {
             return Err(Refused::DiskFull);
+        }
+        if let Some(commit) = &commit {
+            self.count_commit(id, commit.offset, ctx);
         }
         self.write_acks(ctx);
         let record =
@@ -48,7 +52,7 @@ impl Partition {
         };
         let offset = match cursor.latest_commit().filter(|latest| !latest.is_superseded) {
             Some(latest) => latest.commit.clone(),
-            None if self.lacks_offset(id, ctx) => None,
+            None if self.lacks_offset(id, &ctx.resources.view) => None,
             None => Some(CommittedOffset::new(cursor.floor())),
         };
         ctx.respond(reply, Response::Command(Box::new(CommandResponse::Offset(offset))));
@@ -59,15 +63,40 @@ impl Partition {
         let Some(cursor) = self.replica.state.cursors.get(id) else { return false };
         match cursor.latest_commit().filter(|latest| !latest.is_superseded) {
             Some(latest) => latest.commit.as_ref().is_none_or(|it| it.offset != cursor.floor()),
-            None => self.lacks_offset(id, ctx),
+            None => self.lacks_offset(id, &ctx.resources.view),
+        }
+    }
+
+    /// Whether a Kafka group has no offset here, and therefore no lag: its consumers may start at
+    /// the end, or may have left the topic. A native member would start at the cursor.
+    pub(super) fn has_no_position(&self, id: &SubscriptionId, view: &View) -> bool {
+        let Some(cursor) = self.replica.state.cursors.get(id) else { return false };
+        if !view.is_group(id) || cursor.ownership().assignment.owner.is_some() {
+            return false;
+        }
+        match cursor.latest_commit().filter(|latest| !latest.is_superseded) {
+            Some(latest) => latest.commit.is_none() && view.is_kafka_group(id),
+            None => self.lacks_offset(id, view),
+        }
+    }
+
+    /// Counts the messages that a commit passes as acknowledged.
+    fn count_commit(&self, id: &SubscriptionId, offset: Offset, ctx: &mut Context<'_>) {
+        let state = &self.replica.state;
+        let Some(cursor) = state.cursors.get(id) else { return };
+        let passed = offset.min(state.end).0.saturating_sub(cursor.floor().0);
+        // A first commit does not tell where the consumer started.
+        if passed > 0 && !self.has_no_position(id, &ctx.resources.view) {
+            ctx.counters().acknowledged += passed;
+            ctx.meter(|meter| meter.on_committed(self.view.id, id, passed));
         }
     }
 
     /// Whether nothing has moved the cursor of a group that a Kafka client created. Its consumers
     /// then choose their own start.
-    fn lacks_offset(&self, id: &SubscriptionId, ctx: &Context<'_>) -> bool {
+    fn lacks_offset(&self, id: &SubscriptionId, view: &View) -> bool {
         let state = &self.replica.state;
         let is_unmoved = |it: &Cursor| it.floor() <= state.start && it.ownership().restarts == 0;
-        state.cursors.get(id).is_some_and(is_unmoved) && ctx.resources.view.is_kafka_group(id)
+        state.cursors.get(id).is_some_and(is_unmoved) && view.is_kafka_group(id)
     }
 }

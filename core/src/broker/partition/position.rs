@@ -1,15 +1,18 @@
-//! The position and lag of a cursor, as cursor commands report them.
+//! The position and lag of a cursor, as cursor commands and metrics report them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::Partition;
 use crate::broker::command::{
     ACK_RANGES_MAX, Acknowledgements, CommandResponse, CursorAction, CursorCommand, CursorPosition,
 };
 use crate::broker::context::{Context, PendingPosition, ReadPurpose};
-use crate::broker::log::{CacheRead, Record};
+use crate::broker::log::{CacheRead, Cursor, Lag, Record};
 use crate::broker::request::{ReplyTo, Response};
-use crate::ids::Offset;
+use crate::broker::status::{Backlog, CursorLag};
+use crate::cluster::metadata::View;
+use crate::ids::{Offset, SubscriptionId};
 use crate::small_limits::Limit;
 use crate::time::WallTime;
 
@@ -21,6 +24,51 @@ const OLDEST_TIMES_MAX: usize = 256;
 pub(super) struct OldestTimes(BTreeMap<Offset, WallTime>);
 
 impl Partition {
+    /// Returns the backlog of each subscription that is served here, sorted by id.
+    pub(crate) fn backlogs(&self, view: &View) -> Vec<Backlog> {
+        let end = self.replica.state.end;
+        let mut all = self.deliveries.backlogs(end);
+        for (id, cursor) in self.led_cursors(view) {
+            // A group is not served while a commit or a change of its owner is replicated.
+            if self.deliveries.served(id).is_none() && view.is_group(id) {
+                let pending = cursor.unacked_below(end);
+                all.push(Backlog { subscription: id.clone(), pending, in_flight: 0 });
+            }
+        }
+        all.sort_by(|one, other| one.subscription.cmp(&other.subscription));
+        for backlog in &mut all {
+            if backlog.pending > 0 && self.has_no_position(&backlog.subscription, view) {
+                backlog.pending = 0;
+            }
+        }
+        all
+    }
+
+    /// Returns the lag of the selected subscriptions, if this replica leads. Reads no disk.
+    pub(crate) fn lags(
+        &self,
+        view: &View,
+        now: WallTime,
+        is_wanted: &dyn Fn(&SubscriptionId) -> bool,
+    ) -> Vec<CursorLag> {
+        let mut all = Vec::new();
+        for (id, committed) in self.led_cursors(view).filter(|(id, _)| is_wanted(id)) {
+            let cursor = self.deliveries.settled_cursor(id).unwrap_or(committed);
+            let lag = self.lag(id, cursor, view, now);
+            let known =
+                if lag.messages == 0 { Some(now) } else { self.waits_since(lag.first, now) };
+            let since = known.or(self.replica.state.time_index.time_of(lag.first)).unwrap_or(now);
+            all.push(CursorLag {
+                partition: self.view.id,
+                subscription: id.clone(),
+                messages: lag.messages,
+                age: Duration::from_millis(now.0.saturating_sub(since.0)),
+                is_estimate: known.is_none(),
+            });
+        }
+        all
+    }
+
     /// Responds with the cursor's position. Reads the oldest unacknowledged message for its time,
     /// if the command is one that clients use to learn the lag.
     pub(super) fn respond_with_position(
@@ -29,24 +77,21 @@ impl Partition {
         command: &CursorCommand,
         ctx: &mut Context<'_>,
     ) {
-        let Some(position) = self.position(command, ctx) else {
+        let Some((position, first)) = self.position(command, ctx) else {
             // The subscription was deleted after the command took effect.
             return ctx.respond(reply, Response::Unknown);
         };
-        let (floor, mut pending) = (position.committed, PendingPosition { reply, position });
-        let known = match self.replica.read(floor, 1, 0) {
-            CacheRead::Hit(records) => records.first().map(|record| record.header().time),
-            CacheRead::Miss => self.cursor_requests.oldest.0.get(&floor).copied(),
-        };
+        let mut pending = PendingPosition { first, reply, position };
+        let known = if position.lag > 0 { self.waits_since(first, position.now) } else { None };
         let needs_time = matches!(
             command.action,
             CursorAction::Report | CursorAction::Read | CursorAction::Reset(_)
         );
-        if position.lag > 0 && known.is_some() {
+        if known.is_some() {
             pending.position.oldest = known;
         } else if position.lag > 0 && needs_time {
             let purpose = ReadPurpose::Position(Box::new(pending));
-            if self.start_read(floor, (1, 1), purpose, ctx).is_ok() {
+            if self.start_read(first, (1, 1), purpose, ctx).is_ok() {
                 return;
             }
         }
@@ -88,31 +133,71 @@ impl Partition {
             if Limit::OldestTimes.is_reached(times.len(), OLDEST_TIMES_MAX) {
                 times.clear();
             }
-            times.insert(pending.position.committed, record.header().time);
+            times.insert(pending.first, record.header().time);
             pending.position.oldest = Some(record.header().time);
         }
         ctx.respond(pending.reply, pending.response());
     }
 
     /// The committed position, with an estimate of the oldest message's time. On a full disk, it
-    /// includes the acknowledgements that cannot be written.
-    fn position(&self, command: &CursorCommand, ctx: &Context<'_>) -> Option<CursorPosition> {
+    /// includes the acknowledgements that cannot be written. Also returns that message's offset.
+    fn position(
+        &self,
+        command: &CursorCommand,
+        ctx: &Context<'_>,
+    ) -> Option<(CursorPosition, Offset)> {
         let (state, id) = (&self.replica.state, &command.subscription);
         let committed = state.cursors.get(id).filter(|it| it.created() == command.created)?;
         let unwritten = self.deliveries.settled_cursor(id).filter(|_| !ctx.may_record());
         let cursor = unwritten.unwrap_or(committed);
-        let lag = cursor.unacked_below(state.end);
+        let lag = if matches!(command.action, CursorAction::Report | CursorAction::Reset(_)) {
+            self.lag(id, cursor, &ctx.resources.view, ctx.cluster_time)
+        } else {
+            Lag { messages: cursor.unacked_below(state.end), first: cursor.floor() }
+        };
         let assignment = committed.ownership().assignment;
-        Some(CursorPosition {
+        let position = CursorPosition {
             committed: cursor.floor(),
             start: state.start,
             end: state.end,
-            lag,
-            oldest: state.time_index.time_of(cursor.floor()).filter(|_| lag > 0),
+            lag: lag.messages,
+            oldest: state.time_index.time_of(lag.first).filter(|_| lag.messages > 0),
             now: ctx.cluster_time,
             in_flight: self.deliveries.leases_of(id) as u64,
             generation: assignment.generation,
             owner: assignment.owner,
+        };
+        Some((position, lag.first))
+    }
+
+    fn lag(&self, id: &SubscriptionId, cursor: &Cursor, view: &View, now: WallTime) -> Lag {
+        if self.has_no_position(id, view) {
+            return Lag::default();
+        }
+        self.replica.state.lag_of(cursor, now)
+    }
+
+    /// Returns the time at which a message was stored or became due, if that needs no read.
+    fn waits_since(&self, offset: Offset, now: WallTime) -> Option<WallTime> {
+        if let Some(due) = self.replica.state.due_since(offset, now) {
+            return Some(due);
+        }
+        match self.replica.read(offset, 1, 0) {
+            CacheRead::Hit(records) => records.first().map(|record| record.header().time),
+            CacheRead::Miss => self.cursor_requests.oldest.0.get(&offset).copied(),
+        }
+    }
+
+    /// Returns the committed cursors of the topic's subscriptions, if this replica serves.
+    fn led_cursors<'a>(
+        &'a self,
+        view: &'a View,
+    ) -> impl Iterator<Item = (&'a SubscriptionId, &'a Cursor)> {
+        let all = self.replica.serving().then_some(&self.replica.state.cursors);
+        all.into_iter().flatten().filter(move |(id, cursor)| {
+            view.subscriptions.get(*id).is_some_and(|found| {
+                found.created == cursor.created() && found.matched.contains(&self.view.topic)
+            })
         })
     }
 }

@@ -5,12 +5,24 @@ use std::ops::Range;
 
 use super::Shard;
 use crate::broker::integrity::{RepairCounters, ReplicaDamage};
+use crate::broker::status::CursorLag;
 use crate::error::ReadFailure;
 use crate::health::Concern;
-use crate::ids::{EntryIndex, PartitionId};
-use crate::time::Time;
+use crate::ids::{EntryIndex, PartitionId, SubscriptionId};
+use crate::time::{Time, WallTime};
 
 impl Shard {
+    /// Returns the lag of the selected subscriptions in the partitions that this shard serves.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lags(
+        &self,
+        now: WallTime,
+        is_wanted: &dyn Fn(&SubscriptionId) -> bool,
+    ) -> Vec<CursorLag> {
+        self.partitions.iter().flat_map(|(_, one)| one.lags(&self.view, now, is_wanted)).collect()
+    }
+
     /// Returns the next run of entries from `from` on that a replica must be able to read.
     #[must_use]
     pub fn stored_entries(&self, of: PartitionId, from: EntryIndex) -> Option<Range<EntryIndex>> {

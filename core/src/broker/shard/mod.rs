@@ -209,7 +209,7 @@ impl Shard {
         ShardStatus {
             view: self.view.version,
             disk: self.resources.disk,
-            partitions: self.partitions.iter().map(|(_, partition)| partition.status()).collect(),
+            partitions: self.partitions.iter().map(|(_, one)| one.status(&self.view)).collect(),
             counters: self.resources.counters.clone(),
             lookups: self.forwarder.dht.lookups(),
             admission: self.admission.status(),
@@ -235,7 +235,7 @@ impl Shard {
             partitions.iter().for_each(|(id, _)| meter.on_changed(id));
             meter
         });
-        meter.take(|id| partitions.get(id).map(Partition::backlogs).unwrap_or_default())
+        meter.take(|id| partitions.get(id).map(|one| one.backlogs(&self.view)).unwrap_or_default())
     }
 
     /// Runs `work` on a partition, then updates its timer, keepalive and watchers. Returns `None`

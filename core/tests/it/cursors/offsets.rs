@@ -39,6 +39,32 @@ fn oldest_is_the_time_of_the_first_unacknowledged_message() {
 }
 
 #[test]
+fn delayed_message_counts_as_lag_from_its_due_time() {
+    let mut it = plain("-");
+    it.run(commit(1));
+    it.publish_with("--", PublishOptions { delay: 60 * SECOND, ..PublishOptions::default() });
+    it.advance(50 * SECOND);
+    assert_eq!(it.run(CursorAction::Report).lag, 0);
+    it.publish("-");
+    for (seconds, messages, age) in [(3, 1, 3_000), (9, 3, 2_000)] {
+        it.advance(seconds * SECOND);
+        let CursorPosition { lag, oldest, now, .. } = it.run(CursorAction::Report);
+        assert_eq!((lag, oldest), (messages, Some(WallTime(now.0 - age))));
+    }
+}
+
+#[test]
+fn retry_is_no_lag_until_it_is_due() {
+    let mut it = plain("--");
+    let leased = it.pull_after(None, 1, &[]);
+    it.settle(None, &leased, Settlement::Nack { delay: Some(60 * SECOND), dead_letter: false });
+    it.advance(SECOND);
+    assert_eq!(it.run(CursorAction::Report).lag, 1);
+    it.advance(60 * SECOND);
+    assert_eq!(it.run(CursorAction::Report).lag, 2);
+}
+
+#[test]
 fn commit_is_answered_after_its_record_and_ends_leases_below_it() {
     let mut it = plain("----");
     it.pull_after(None, 3, &[]);

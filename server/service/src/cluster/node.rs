@@ -113,7 +113,7 @@ impl Service {
     }
 }
 
-pub(super) async fn query_shards<T>(
+pub(crate) async fn query_shards<T>(
     query: impl Future<Output = Option<T>>,
 ) -> Result<T, ServiceError> {
     timeout(SHARDS_WAIT_MAX, query).await.ok().flatten().ok_or_else(|| {

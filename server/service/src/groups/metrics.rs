@@ -1,17 +1,21 @@
 //! The group metrics of one node. Each value is reported by exactly one node of the cluster.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, future, stream};
 use sprawl_core::broker::command::CursorAction;
-use sprawl_core::broker::status::ShardStatus;
+use sprawl_core::broker::status::CursorLag;
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::{Generation, SubscriptionId};
+use sprawl_core::ids::{Generation, SubscriptionId, TopicName};
 use tokio::time::Instant;
 
 use super::commands::{CONCURRENT_COMMANDS_MAX, coordinator_of};
-use super::offsets::{CURSORS_MAX, CursorKey, CursorReport, lag_time};
+use super::offsets::{CURSORS_MAX, CursorKey, lag_time};
+use super::shares::share_of;
 use crate::authorization::Need;
+use crate::cluster::node::query_shards;
 use crate::{Caller, Service, ServiceError};
 
 /// The time after which a scrape omits the values that it has not received.
@@ -22,21 +26,23 @@ const GROUPS_MAX: usize = 10_000;
 /// The lag in the partitions that this node leads, and the groups that it coordinates.
 #[derive(Debug)]
 pub struct GroupMetrics {
-    /// The lag of each cursor.
+    /// The lag of each cursor or, if there are too many, of each group.
     pub lags: Vec<GroupLag>,
     /// The groups that this node coordinates.
     pub groups: Vec<CoordinatedGroup>,
 }
 
-/// The lag of a group in one partition.
-#[derive(Debug)]
+/// The lag of a group in one partition, or in all that this node leads.
+#[derive(Debug, PartialEq, Eq)]
 pub struct GroupLag {
-    /// The cursor that this is about.
-    pub key: CursorKey,
-    /// The lag in messages.
+    /// The id of the group.
+    pub group: String,
+    /// The topic and the partition's number; `None` for a total.
+    pub partition: Option<(TopicName, u32)>,
+    /// The number of messages that the group could work on now.
     pub messages: u64,
-    /// The age of the oldest unacknowledged message; `None` if it was not read in time.
-    pub time: Option<Duration>,
+    /// The time for which the oldest of them has waited.
+    pub time: Duration,
 }
 
 /// The membership of a group that this node coordinates.
@@ -51,13 +57,8 @@ pub struct CoordinatedGroup {
 }
 
 impl Service {
-    /// Collects the group metrics of this node, given its shards' status. Sends no request if there
-    /// is no group.
-    pub async fn group_metrics(
-        &self,
-        caller: &Caller,
-        shards: &[ShardStatus],
-    ) -> Result<GroupMetrics, ServiceError> {
+    /// Collects the group metrics of this node. Sends no request if there is no group.
+    pub async fn group_metrics(&self, caller: &Caller) -> Result<GroupMetrics, ServiceError> {
         self.authorize(caller, Need::MONITOR)?;
         let (view, node) = (self.view(), Some(self.identity().disk));
         let ids = view.groups().filter(|id| coordinator_of(&view, id) == node);
@@ -65,22 +66,35 @@ impl Service {
         let deadline = Instant::now() + SCRAPE_WAIT;
         let groups = stream::iter(ids).map(|id| self.coordinated_group(id, deadline));
         let groups = groups.buffered(CONCURRENT_COMMANDS_MAX).collect::<Vec<_>>();
-        let (lags, groups) = future::join(self.with_times(backlogs(&view, shards)), groups).await;
-        Ok(GroupMetrics { lags, groups: groups.into_iter().flatten().collect() })
+        let (lags, groups) = future::join(self.group_lags(&view), groups).await;
+        Ok(GroupMetrics { lags: lags?, groups: groups.into_iter().flatten().collect() })
     }
 
-    /// Adds the time to each lag. Only the cursors that are behind are read.
-    async fn with_times(&self, mut lags: Vec<GroupLag>) -> Vec<GroupLag> {
-        let behind = lags.iter().filter(|lag| lag.messages > 0).map(|lag| lag.key.clone());
-        let behind: Vec<CursorKey> = behind.collect();
-        let reports = self.read_cursors(behind, CursorAction::Report, SCRAPE_WAIT).await;
-        // Both lists are sorted by cursor.
-        for (lag, CursorReport { position, .. }) in
-            lags.iter_mut().filter(|lag| lag.messages > 0).zip(reports)
-        {
-            lag.time = position.as_ref().ok().map(lag_time);
+    async fn group_lags(&self, view: &View) -> Result<Vec<GroupLag>, ServiceError> {
+        let groups = groups_by_subscription(view);
+        if groups.is_empty() {
+            return Ok(Vec::new());
         }
-        lags
+        let wanted = groups.keys().cloned().collect();
+        let lags = query_shards(self.0.node.lags(wanted, self.now())).await?;
+        let unknown = estimated_cursors(view, &lags);
+        let reports = self.read_cursors(unknown, CursorAction::Report, SCRAPE_WAIT).await;
+        let mut all = Vec::new();
+        for lag in lags {
+            let Some(key) = key_of(view, &lag) else { continue };
+            let at = reports.binary_search_by(|report| report.key.order().cmp(&key.order()));
+            let position = at.ok().and_then(|at| reports[at].position.as_ref().ok());
+            all.push(GroupLag {
+                group: groups[&lag.subscription].clone(),
+                partition: Some((key.topic, key.partition)),
+                messages: lag.messages,
+                time: position.map_or(lag.age, lag_time),
+            });
+        }
+        all.sort_by(|one, other| {
+            (&one.group, &one.partition).cmp(&(&other.group, &other.partition))
+        });
+        Ok(if all.len() > CURSORS_MAX { totals(&all) } else { all })
     }
 
     async fn coordinated_group(
@@ -93,18 +107,60 @@ impl Service {
     }
 }
 
-/// Returns the backlogs of groups in the partitions that the shards serve, sorted by cursor.
-fn backlogs(view: &View, shards: &[ShardStatus]) -> Vec<GroupLag> {
-    let mut lags = Vec::new();
-    for status in shards.iter().flat_map(|shard| &shard.partitions).filter(|one| one.serving) {
-        for backlog in status.backlogs.iter().filter(|one| view.is_group(&one.subscription)) {
-            let subscription = view.subscriptions[&backlog.subscription].clone();
-            let key =
-                CursorKey { subscription, topic: status.topic.clone(), partition: status.number };
-            lags.push(GroupLag { key, messages: backlog.pending, time: Some(Duration::ZERO) });
+/// Returns the subscriptions that hold the positions of groups, each with its group's id.
+fn groups_by_subscription(view: &View) -> BTreeMap<SubscriptionId, String> {
+    let mut groups: BTreeMap<_, _> = view.groups().map(|id| (id.clone(), id.to_string())).collect();
+    for id in view.subscriptions.keys() {
+        if let Some((group, topic)) = share_of(view, id.as_str()) {
+            groups.insert(id.clone(), group.to_owned());
+            // The group's own cursors in this topic would have the same labels.
+            if let Ok(own) = group.parse::<SubscriptionId>()
+                && view.subscriptions.get(&own).is_some_and(|it| it.matched.contains(&topic))
+            {
+                groups.remove(&own);
+            }
         }
     }
-    lags.sort_by(|one, other| one.key.order().cmp(&other.key.order()));
-    lags.truncate(CURSORS_MAX);
-    lags
+    groups
+}
+
+/// Returns the cursors whose age needs a read. The oldest come first, because they raise alerts.
+fn estimated_cursors(view: &View, lags: &[CursorLag]) -> Vec<CursorKey> {
+    let mut estimated: Vec<&CursorLag> = lags.iter().filter(|lag| lag.is_estimate).collect();
+    estimated.sort_by_key(|lag| Reverse(lag.age));
+    estimated.into_iter().filter_map(|lag| key_of(view, lag)).take(CURSORS_MAX).collect()
+}
+
+fn key_of(view: &View, lag: &CursorLag) -> Option<CursorKey> {
+    let subscription = view.subscriptions.get(&lag.subscription)?.clone();
+    let partition = view.partitions.get(&lag.partition)?;
+    Some(CursorKey { subscription, topic: partition.topic.clone(), partition: partition.number })
+}
+
+/// Combines sorted lags into one for each group.
+fn totals(lags: &[GroupLag]) -> Vec<GroupLag> {
+    let total = |own: &[GroupLag]| GroupLag {
+        group: own[0].group.clone(),
+        partition: None,
+        messages: own.iter().map(|lag| lag.messages).sum(),
+        time: own.iter().map(|lag| lag.time).max().unwrap_or_default(),
+    };
+    lags.chunk_by(|one, next| one.group == next.group).map(total).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn total_of_a_group_has_all_messages_and_the_highest_age() {
+        let lag = |group: &str, messages, seconds| GroupLag {
+            group: group.to_owned(),
+            partition: None,
+            messages,
+            time: Duration::from_secs(seconds),
+        };
+        let all = [lag("a", 1, 9), lag("a", 2, 4), lag("b", 0, 0)];
+        assert_eq!(totals(&all), [lag("a", 3, 9), lag("b", 0, 0)]);
+    }
 }

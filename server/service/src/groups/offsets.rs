@@ -118,7 +118,8 @@ impl Service {
         let mut keys = self.select_cursors(caller, None, filter).await?;
         let is_truncated = keys.len() > CURSORS_MAX;
         keys.truncate(CURSORS_MAX);
-        let cursors = self.read_cursors(keys, CursorAction::Report, REPORT_WAIT).await;
+        let mut cursors = self.read_cursors(keys, CursorAction::Report, REPORT_WAIT).await;
+        self.add_kafka_owners(&mut cursors).await;
         Ok(OffsetListing { cursors, is_truncated })
     }
 
@@ -382,7 +383,7 @@ impl Service {
 
 impl CursorKey {
     /// Returns the cursors of a subscription, ordered by topic and partition.
-    fn all_of<'a>(
+    pub(super) fn all_of<'a>(
         view: &'a View,
         subscription: &'a Arc<Subscription>,
     ) -> impl Iterator<Item = Self> + 'a {

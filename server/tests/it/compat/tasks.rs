@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use serde::Deserialize as _;
+use serde_json::Value;
 
 use super::catalog::replay_all;
 use super::stored::Fixture;
@@ -24,7 +25,7 @@ fn jobs_groups_and_mqtt_sessions_continue_after_reopening() {
     for path in fixtures("tasks-") {
         let fixture = Fixture::unpack(&path);
         let node = start(&fixture, "node-1", "7101");
-        replay_all(&node.address, &fixture.recording["exchanges"]);
+        replay_all(&node.address, &exchanges(&fixture));
         assert_session_gets_backlog(&node, &fixture);
     }
 }
@@ -38,9 +39,21 @@ fn jobs_groups_and_mqtt_sessions_continue_after_restoring_a_backup() {
         restore.args(["-n", &node.address, "restore", "--backup", "fixture"]);
         let output = run(&mut restore);
         assert!(output.status.success(), "{output:?}");
-        replay_all(&node.address, &fixture.recording["exchanges"]);
+        replay_all(&node.address, &exchanges(&fixture));
         assert_session_gets_backlog(&node, &fixture);
     }
+}
+
+/// Returns the recorded exchanges with one correction: release 0.2.0 counted the two aborted
+/// messages of `receipts` as lag.
+fn exchanges(fixture: &Fixture) -> Value {
+    let mut all = fixture.recording["exchanges"].clone();
+    for exchange in all.as_array_mut().expect("a list") {
+        if exchange["path"] == "/offsets?group_id=accounting" {
+            exchange["response"]["offsets"][0]["lag"] = 2.into();
+        }
+    }
+    all
 }
 
 fn start(fixture: &Fixture, name: &str, port: &str) -> Node {

@@ -126,7 +126,7 @@ pub(super) struct ConsumerGroups {
 
 impl From<GroupInfo> for ConsumerGroup {
     fn from(info: GroupInfo) -> Self {
-        let GroupInfo { backlog, config, is_kafka, coordinator, membership } = info;
+        let GroupInfo { backlog, lag, config, is_kafka, coordinator, membership } = info;
         let (group, delivery) = (&backlog.subscription, &backlog.subscription.delivery);
         let all = membership.iter().flat_map(|found| &found.members);
         let assignments: Vec<_> = all.map(|member| GroupMember::of(&group.id, member)).collect();
@@ -147,7 +147,7 @@ impl From<GroupInfo> for ConsumerGroup {
             },
             session_timeout: config.session_timeout.as_secs_f64(),
             coordinator,
-            lag: backlog.pending,
+            lag,
             from: start_position::format(group.from),
             ack_wait: delivery.ack_wait.as_secs_f64(),
             max_deliver: delivery.max_deliver,

@@ -42,9 +42,9 @@ struct PartitionOffset {
     start_offset: Option<u64>,
     /// Offset of the next message to be published.
     end_offset: Option<u64>,
-    /// Number of unacknowledged messages.
+    /// Number of unacknowledged messages that a consumer could work on now.
     lag: Option<u64>,
-    /// Age of the oldest unacknowledged message; 0 without lag.
+    /// Seconds for which the first of them has waited; 0 without lag.
     lag_seconds: Option<f64>,
     /// Number of leased messages.
     in_flight: Option<u64>,

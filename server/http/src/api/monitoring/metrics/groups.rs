@@ -4,13 +4,16 @@ use sprawl_server_service::groups::metrics::{CoordinatedGroup, GroupLag, GroupMe
 
 use super::writer::{Described, Gauge, MetricWriter, Sample};
 
+/// The topic and the partition of a group's total. It is not a valid topic name.
+const ALL_LABEL: &str = "(all)";
+
 impl MetricWriter {
     pub(super) fn groups(&mut self, GroupMetrics { lags, groups }: &GroupMetrics) {
-        let help = "Unacknowledged messages of a group, in a partition that this node leads";
-        let messages = |lag: &GroupLag| Some(Gauge(lag.messages));
+        let help = "Messages that a group could work on now, in a partition that this node leads";
+        let messages = |lag: &GroupLag| Gauge(lag.messages);
         self.by_cursor(("sprawl_group_lag_messages", help), lags, messages);
-        let help = "Age of a group's oldest unacknowledged message, in a partition";
-        let seconds = |lag: &GroupLag| Some(Gauge(lag.time?.as_secs_f64()));
+        let help = "Time for which the first message of a group's lag has waited, in a partition";
+        let seconds = |lag: &GroupLag| Gauge(lag.time.as_secs_f64());
         self.by_cursor(("sprawl_group_lag_seconds", help), lags, seconds);
         let help = "Members of a group that this node coordinates";
         self.by_group(("sprawl_group_members", help), groups, |one| one.members as u64);
@@ -22,18 +25,17 @@ impl MetricWriter {
         &mut self,
         described: Described,
         lags: &[GroupLag],
-        gauge: fn(&GroupLag) -> Option<M>,
+        gauge: fn(&GroupLag) -> M,
     ) {
         if lags.is_empty() {
             return;
         }
-        let samples = lags.iter().filter_map(|lag| {
-            let labels = [
-                ("group", lag.key.subscription.id.as_str().to_owned()),
-                ("topic", lag.key.topic.as_str().to_owned()),
-                ("partition", lag.key.partition.to_string()),
-            ];
-            Some((labels, gauge(lag)?))
+        let samples = lags.iter().map(|lag| {
+            let (topic, partition) = match &lag.partition {
+                Some((topic, number)) => (topic.to_string(), number.to_string()),
+                None => (ALL_LABEL.to_owned(), ALL_LABEL.to_owned()),
+            };
+            ([("group", lag.group.clone()), ("topic", topic), ("partition", partition)], gauge(lag))
         });
         self.declared(described, samples);
     }

@@ -160,7 +160,7 @@ pub(super) async fn snapshot(
 ) -> Result<Vec<Family>, ServiceError> {
     let service = &state.service;
     let stats = service.node_stats(caller).await?;
-    let groups = service.group_metrics(caller, &stats.shards);
+    let groups = service.group_metrics(caller);
     let (sessions, jobs) = (mqtt::session_totals(state, caller), state.jobs.led_jobs(caller));
     let (groups, sessions, jobs) = future::try_join3(groups, sessions, jobs).await?;
     let Metrics { cluster, router, storage, object_store, system, memory, node_id, pending } =

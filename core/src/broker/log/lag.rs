@@ -1,0 +1,78 @@
+//! The lag of a cursor: the messages that its consumers could work on now.
+
+use super::cursor::Cursor;
+use super::state::State;
+use crate::ids::Offset;
+use crate::time::WallTime;
+
+/// The most delayed messages that a count of the lag visits, so that it does not hold up the shard.
+const VISITED_DELAYS_MAX: usize = 10_000;
+
+/// The unacknowledged messages of a cursor that are due, and whose transactions have committed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Lag {
+    pub(crate) messages: u64,
+    /// The lowest of their offsets. It has no meaning if there is no message.
+    pub(crate) first: Offset,
+}
+
+impl State {
+    /// Counts the lag of a cursor at the cluster time `now`.
+    pub(crate) fn lag_of(&self, cursor: &Cursor, now: WallTime) -> Lag {
+        let floor = cursor.floor();
+        let end = self.stable_end();
+        if floor >= end {
+            return Lag::default();
+        }
+        let mut skipped = self.transactions.aborted().overlapping(floor, end);
+        skipped.extend(cursor.ranges());
+        let retries = cursor.redeliveries().filter(|retry| retry.due > now);
+        skipped.extend(retries.map(|retry| (retry.offset, retry.offset.next())));
+        let not_due = (now, Offset(u64::MAX));
+        if self.delayed.len() <= VISITED_DELAYS_MAX {
+            skipped.extend(self.delayed.range(not_due..).map(|&(_, at)| (at, at.next())));
+            return count_outside(skipped, floor, end);
+        }
+        // Assumes that the cursor has passed no delayed message, and that those come first. Both
+        // the count and the age are then lower bounds, which raise no false alert.
+        let delayed = self.delayed.len() - self.delayed.range(..not_due).count();
+        let messages = count_outside(skipped, floor, end).messages.saturating_sub(delayed as u64);
+        Lag { messages, first: Offset(end.0 - messages) }
+    }
+
+    /// Returns the time at which a delayed message became due, unless that was long ago.
+    pub(crate) fn due_since(&self, offset: Offset, now: WallTime) -> Option<WallTime> {
+        let unnoticed = self.delayed.range(..(now, Offset(u64::MAX)));
+        let mut all = unnoticed.chain(self.recently_due.iter().rev());
+        all.find(|(_, at)| *at == offset).map(|&(due, _)| due)
+    }
+}
+
+/// Counts the offsets of `floor..end` that lie in none of the ranges, which may overlap.
+fn count_outside(mut skipped: Vec<(Offset, Offset)>, floor: Offset, end: Offset) -> Lag {
+    skipped.push((end, end));
+    skipped.sort();
+    let mut lag = Lag::default();
+    let mut next = floor;
+    for (from, until) in skipped {
+        if lag.messages == 0 {
+            lag.first = next;
+        }
+        lag.messages += from.min(end).0.saturating_sub(next.0);
+        next = next.max(until);
+    }
+    lag
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_may_overlap_each_other_and_both_ends() {
+        let skipped = [(6, 8), (0, 3), (7, 8), (3, 4), (9, 12), (14, 15)];
+        let skipped = skipped.map(|(from, until)| (Offset(from), Offset(until)));
+        let lag = count_outside(skipped.to_vec(), Offset(2), Offset(10));
+        assert_eq!((lag.messages, lag.first), (3, Offset(4)));
+    }
+}
