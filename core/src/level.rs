@@ -66,9 +66,24 @@ pub const AGEING_LEVEL: u32 = 10;
 /// of change data that release 0.2.0 cannot read.
 #[doc(hidden)]
 pub const CHANGE_DATA_LEVEL: u32 = AGEING_LEVEL;
+/// The feature level that adds topics whose names have empty levels, such as `db..orders`.
+#[doc(hidden)]
+pub const TOPIC_NAMES_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which nodes ask each other for the sizes of their replicas.
 #[doc(hidden)]
 pub const SIZES_LEVEL: u32 = AGEING_LEVEL;
+/// The feature level that adds the claims and recipients of redrives, and the errors of handlers.
+#[doc(hidden)]
+pub const QUEUES_LEVEL: u32 = AGEING_LEVEL;
+/// The feature level that adds the cluster's defaults for topics and groups.
+#[doc(hidden)]
+pub const DEFAULTS_LEVEL: u32 = AGEING_LEVEL;
+/// The feature level that adds quotas on the ids of Kafka clients.
+#[doc(hidden)]
+pub const CLIENT_QUOTAS_LEVEL: u32 = AGEING_LEVEL;
+/// The level from which a Kafka group may have members of the classic and the consumer protocol.
+#[doc(hidden)]
+pub const MIXED_GROUPS_LEVEL: u32 = AGEING_LEVEL;
 
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {

@@ -1,5 +1,5 @@
-//! `sprawlctl cluster`: removes nodes, rebalances partitions, and recovers from the loss of a
-//! quorum.
+//! `sprawlctl cluster`: removes nodes, rebalances partitions, sets defaults, and recovers from the
+//! loss of a quorum.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use reqwest::{Method, Url};
 
 use crate::client::Client;
 use crate::output::{Format, plain};
-use crate::{output, recover, show};
+use crate::{defaults, output, recover, show};
 
 /// Time for which a request is retried while the cluster cannot commit it.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,6 +34,8 @@ pub(crate) enum Command {
     },
     /// Moves replicas and partition leadership to less loaded nodes, and shows the distribution
     Rebalance,
+    /// Shows or changes the default settings of topics and consumer groups
+    Defaults(Box<defaults::Arguments>),
     /// Rebuilds the cluster from one node's data directory after a majority of the voters is lost
     Recover(recover::Arguments),
 }
@@ -60,6 +62,9 @@ pub(crate) async fn run(client: &Client, command: Command, format: Format) -> an
             (url.path().to_owned(), at_once)
         }
         Command::Rebalance => return rebalance(client, format).await,
+        Command::Defaults(arguments) => {
+            return defaults::run(&client.with_retries(RETRY_TIMEOUT), *arguments, format).await;
+        }
         Command::Recover(arguments) => return recover::run(arguments, format).await,
     };
     let path = format!("{path}?at_once={at_once}");

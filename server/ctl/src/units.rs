@@ -57,7 +57,9 @@ pub(crate) fn span(seconds: f64) -> String {
 /// Formats a setting of a topic or a consumer without rounding, if it is a duration or a size.
 pub(crate) fn setting(name: &str, value: &Value) -> Option<String> {
     match name {
-        "retention" | "ttl" | "ack_wait" | "expires" | "session_timeout" => exact_span(value),
+        "retention" | "ttl" | "ack_wait" | "expires" | "group_expires" | "session_timeout" => {
+            exact_span(value)
+        }
         "backoff" => {
             let steps: Vec<String> = value.as_array()?.iter().filter_map(exact_span).collect();
             (!steps.is_empty()).then(|| steps.join(","))

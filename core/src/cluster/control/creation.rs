@@ -63,7 +63,7 @@ impl Control {
                 continue;
             }
             let config = default_config(&name, &self.view);
-            if config != TopicConfig::default() {
+            if config != self.view.topic_defaults(&name, None) {
                 effects.push(ControlEffect::Propose(Change::CreateTopic { name, config }));
             }
         }
@@ -162,11 +162,11 @@ pub(super) fn propose_default_topic(name: TopicName, view: &View) -> ControlEffe
 /// as long as the messages of their topic.
 fn default_config(name: &TopicName, view: &View) -> TopicConfig {
     let origin = match name.as_str().split_once('.') {
-        Some((DEAD_LETTERS, origin)) => origin.parse::<TopicName>().ok(),
+        Some((DEAD_LETTERS, origin)) => TopicName::parse_any(origin).ok(),
         Some(_) | None => None,
     };
     let Some(origin) = origin.and_then(|origin| view.topics.get(&origin)) else {
-        return TopicConfig::default();
+        return view.topic_defaults(name, None);
     };
     let retention = origin.config.retention.map(|age| age.max(RETENTION_DEFAULT));
     TopicConfig { retention, ..TopicConfig::default() }

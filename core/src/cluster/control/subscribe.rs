@@ -104,8 +104,12 @@ impl Control {
             if Limit::PendingSubscribes.is_reached(self.pending_subscribes.len(), SUBSCRIBES_MAX) {
                 return Some(Refused::Overloaded("too many subscriptions are being created"));
             }
-            let (delivery, at) =
-                (requested.delivery.over(&Delivery::default()), self.clock.at(now));
+            let default = match requested.group {
+                Some(_) => self.view.defaults().group(),
+                None => Delivery::default(),
+            };
+            let delivery = requested.delivery.over(&default);
+            let at = self.clock.at(now);
             let (id, topics) = (requested.subscription.clone(), requested.topics.clone());
             self.create_dead_letter_topics(&topics, creatable.as_deref(), effects);
             let change = match requested.group.clone() {

@@ -84,7 +84,7 @@ impl View {
     #[must_use]
     pub fn restore_obstacle(&self) -> Option<String> {
         let topic = self.topics.keys().find(|name| !is_own_topic(name));
-        let setting = self.settings.keys().find(|key| is_of_clients(key));
+        let setting = self.settings.keys().find(|key| is_of_clients(key) && !is_default(key));
         (topic.map(|name| format!("the topic '{name}'")))
             .or(self.subscriptions.keys().next().map(|id| format!("the subscription '{id}'")))
             .or(setting.map(|key| format!("the setting '{}'", key.name)))
@@ -125,6 +125,12 @@ impl View {
             // The time without a cluster must not expire it.
             let used = restore.at;
             self.insert_subscription(Subscription { used, ..Subscription::clone(subscription) });
+        }
+        // The restored topics have inherited from the defaults of the backup.
+        let own_defaults: Vec<_> =
+            self.settings.keys().filter(|it| is_default(it)).cloned().collect();
+        for key in own_defaults {
+            self.put_setting(key, None);
         }
         for (key, value) in &source.settings {
             let is_schedule = key.name.as_str().starts_with(SCHEDULES);
@@ -188,6 +194,10 @@ pub fn is_own_topic(name: &TopicName) -> bool {
 fn is_own_setting(key: &SettingKey) -> bool {
     key.scope == SettingScope::Cluster
         && OWN_SETTINGS.iter().any(|prefix| key.name.as_str().starts_with(prefix))
+}
+
+fn is_default(key: &SettingKey) -> bool {
+    key.scope == SettingScope::Cluster && key.name.as_str().starts_with("defaults.")
 }
 
 fn is_of_clients(key: &SettingKey) -> bool {

@@ -1,17 +1,12 @@
 //! The groups of Kafka clients, which name no topics in advance. A group gains a topic when one of
 //! its members subscribes to it or commits an offset for it.
 
-use std::time::Duration;
-
 use super::{SettingKey, SettingScope, SettingValue, View};
 use crate::cluster::group::{GROUP_TOPICS_MAX, GroupConfig};
 use crate::cluster::pattern::TopicPattern;
-use crate::cluster::subscription::{Delivery, StartFrom, Subscription};
+use crate::cluster::subscription::{StartFrom, Subscription};
 use crate::ids::{SubscriptionId, TopicName};
 use crate::time::WallTime;
-
-/// The time without use after which such a group is deleted, with its offsets.
-const GROUP_RETENTION: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 impl View {
     /// Returns whether a Kafka client created this group.
@@ -23,7 +18,7 @@ impl View {
     /// Creates a group unless the name is taken, and adds those of the topics that exist.
     pub(super) fn extend_group(&mut self, id: &SubscriptionId, topics: &[TopicName], at: WallTime) {
         if !self.subscriptions.contains_key(id) {
-            let delivery = Delivery { expires: GROUP_RETENTION, ..Delivery::default() };
+            let delivery = self.defaults().group();
             let settings = (&delivery, &GroupConfig::default());
             self.create_group(id, (&[], None), StartFrom::Earliest, settings, at);
             if self.is_group(id) {

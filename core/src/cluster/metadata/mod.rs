@@ -10,10 +10,12 @@ mod change;
 mod change_level;
 mod check;
 mod cluster_restore;
+mod defaults;
 mod expiry;
 mod fingerprint;
 mod first_leader;
 mod groups;
+mod inheritance;
 mod kafka_groups;
 mod legacy_digest;
 mod nodes;
@@ -45,6 +47,8 @@ pub use change::{
     RestoredTopic,
 };
 pub use cluster_restore::{ClusterRestore, is_own_topic};
+#[doc(hidden)]
+pub use defaults::{ClusterDefault, ClusterDefaults};
 pub use fingerprint::Fingerprint;
 pub use pins::{PINS_MAX, Pins};
 pub use restore_cut::RestoreCut;

@@ -125,8 +125,12 @@ impl View {
         if self.validate_settings(updates).is_err() {
             return;
         }
+        let replaced = super::defaults::changed_at(updates).map(|at| (self.defaults(), at));
         for (key, value) in updates {
             self.put_setting(key.clone(), value.clone());
+        }
+        if let Some((old, at)) = replaced {
+            self.pass_on_defaults(&old, at);
         }
     }
 

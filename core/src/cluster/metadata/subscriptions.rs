@@ -8,7 +8,6 @@ use imbl::OrdSet;
 use super::{Change, Requester, SettingKey, SettingScope, SettingValue, View};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Subscription};
-use crate::cluster::topic::TopicConfig;
 use crate::ids::{ChangeIndex, SubscriptionId, TopicName};
 use crate::level::Versioned as _;
 use crate::time::WallTime;
@@ -193,7 +192,8 @@ impl View {
     fn create_named_topics(&mut self, (topics, creatable): RequestedTopics<'_>) {
         for name in topics.iter().filter_map(TopicPattern::plain) {
             if creatable.is_none_or(|names| names.contains(&name)) {
-                self.create_topic(&name, &TopicConfig::default());
+                let config = self.topic_defaults(&name, None);
+                self.create_topic(&name, &config);
             }
         }
     }

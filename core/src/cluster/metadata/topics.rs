@@ -216,7 +216,8 @@ impl View {
         if patch.min_in_sync.is_none() && patch.replication.is_none() {
             return None;
         }
-        let (current, default) = (self.topics.get(name).filter(|_| !reset), TopicConfig::default());
+        let current = self.topics.get(name).filter(|_| !reset);
+        let default = self.topic_defaults(name, patch.replication);
         let config = patch.apply(current.map_or(&default, |topic| &topic.config));
         let min_in_sync = config.min_in_sync.filter(|count| *count > config.replication)?;
         Some((min_in_sync, config.replication))
@@ -227,15 +228,16 @@ impl View {
             // Two patches raced, and each was valid alone.
             return;
         }
+        let default = self.topic_defaults(name, patch.replication);
         let Some(topic) = self.topics.get(name) else {
-            return self.create_topic(name, &patch.apply(&TopicConfig::default()));
+            return self.create_topic(name, &patch.apply(&default));
         };
         if patch.partitions.is_some_and(|wanted| wanted as usize != topic.partitions.len()) {
             // The topic was created meanwhile with another partition count, so the request is
             // rejected.
             return;
         }
-        let base = if reset { TopicConfig::default() } else { topic.config.clone() };
+        let base = if reset { default } else { topic.config.clone() };
         let mut config = patch.apply(&base);
         config.partitions = topic.partitions.len() as u32;
         if config == topic.config {

@@ -228,6 +228,10 @@ pub fn router(state: ApiState, origins: AllowedOrigins) -> Router {
         .route("/cluster/status", get(cluster::status))
         .route("/cluster/leave", post(cluster::admin::leave))
         .route("/cluster/nodes/{id}/decommission", post(cluster::admin::decommission))
+        .route(
+            "/cluster/defaults",
+            get(cluster::defaults::get_defaults).patch(cluster::defaults::update_defaults),
+        )
         .route("/cluster/rebalance", post(cluster::admin::rebalance))
         .route("/audit", get(audit::search_audit))
         .route("/dht", get(cluster::dht::dht))

@@ -144,7 +144,7 @@ fn parse_change(config: &AlterableConfig) -> Result<ConfigChange, Failure> {
 
 fn topics_among<'a>(resources: impl Iterator<Item = (i8, &'a StrBytes)>) -> Vec<TopicName> {
     let topics = resources.filter(|(kind, _)| *kind == TOPIC);
-    topics.filter_map(|(_, name)| name.as_str().parse().ok()).collect()
+    topics.filter_map(|(_, name)| TopicName::parse_any(name.as_str()).ok()).collect()
 }
 
 fn unsupported_type(kind: i8) -> Failure {
@@ -186,7 +186,7 @@ fn describe(
 fn describe_entry(entry: ConfigEntry, with_synonyms: bool) -> DescribeConfigsResourceResult {
     let (name, value) = (StrBytes::from_static_str(entry.name), Some(text(entry.value)));
     let source = entry.source as i8;
-    // Topics inherit nothing from brokers, so a config is its own only synonym.
+    // Only the value in effect is listed, under the name of the config itself.
     let synonym = with_synonyms.then(|| {
         let synonym = DescribeConfigsSynonym::default().with_name(name.clone());
         synonym.with_value(value.clone()).with_source(source)
@@ -233,10 +233,11 @@ async fn alter(
             );
             altered.await.map_err(|error| Failure::of(error, Scope::Group))
         }
-        (BROKER, Ok(_)) => {
-            let reason = "broker configs cannot be changed at run time; use the node's options";
-            let allowed = ctx.kafka.authorize_broker_change(ctx.caller);
-            allowed.map_err(Failure::of_cluster).and(Err(Failure::invalid(reason)))
+        (BROKER, Ok(changes)) => {
+            let id = resource.1.as_str();
+            let altered =
+                ctx.kafka.alter_broker_configs(ctx.caller, id, (mode, changes), validate_only);
+            altered.await.map_err(|error| Failure::of(error, Scope::Cluster))
         }
         (other, Ok(_)) => Err(unsupported_type(other)),
     };

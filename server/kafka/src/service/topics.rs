@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use sprawl_core::cluster::access::Operation;
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{Partition, SettingKey, SettingScope, SettingValue, View};
+use sprawl_core::cluster::metadata::{
+    ClusterDefault, Partition, SettingKey, SettingScope, SettingValue, View,
+};
 use sprawl_core::cluster::topic::{Routing, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
@@ -106,8 +108,11 @@ impl Kafka {
 
     /// Returns the settings of a topic that a Kafka client creates without giving any.
     pub(super) fn kafka_topic_defaults(&self) -> TopicConfig {
-        let default = TopicConfig::default();
-        let partitions = self.state.default_partitions;
+        let defaults = self.service.view().defaults();
+        let default = defaults.topic(None);
+        // As in Kafka, a default of the cluster takes precedence over the node's option.
+        let is_set = defaults.0.contains_key(&ClusterDefault::Partitions);
+        let partitions = self.state.default_partitions.filter(|_| !is_set);
         TopicConfig { partitions: partitions.unwrap_or(default.partitions), ..default }
     }
 

@@ -1,5 +1,6 @@
 //! Cluster status and administration.
 
+pub mod defaults;
 pub mod health;
 pub mod health_code;
 pub mod kafka_address;

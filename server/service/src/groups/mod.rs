@@ -89,7 +89,8 @@ impl Service {
         if definition.topics.is_none() {
             return Err(ServiceError::invalid("topics", "a new consumer group needs topics"));
         }
-        let wanted = (definition.delivery.over(&Delivery::default()), definition.config.clone());
+        let default = self.view().defaults().group();
+        let wanted = (definition.delivery.over(&default), definition.config.clone());
         self.ensure_group(caller, &id, definition).await?;
         let info = self.describe_group(caller, &id).await?;
         // A concurrent request may have created the group first.
@@ -129,7 +130,7 @@ impl Service {
         self.authorize(caller, Need::Subscription(Action::Manage, id))?;
         let authorized = self.authorize_auto_creation(caller, &topics).await?;
         let Delivery { ack_wait, max_deliver, backoff, filter, expires } =
-            delivery.over(&Delivery::default());
+            delivery.over(&self.view().defaults().group());
         let replacement = DeliveryPatch {
             ack_wait: Some(ack_wait),
             max_deliver: Some(max_deliver),

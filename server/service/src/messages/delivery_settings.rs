@@ -19,7 +19,7 @@ const MAX_DELIVER: RangeInclusive<u64> = 1..=10_000;
 const BACKOFF: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(24 * 3_600);
 /// The allowed range of `expires`: the idle time before a subscription is deleted. The minimum
 /// exceeds the longest wait of a pull.
-const EXPIRES: RangeInclusive<Duration> =
+pub(crate) const EXPIRES: RangeInclusive<Duration> =
     Duration::from_secs(60)..=Duration::from_secs(10 * 365 * 24 * 3_600);
 
 /// Delivery settings before validation. `None` omits a setting, and `Some(None)` resets it to its

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use sprawl_core::broker::redrive::Marks;
 use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::access::{Action, Operation};
 use sprawl_core::cluster::event::ControlRequest;
@@ -21,7 +22,6 @@ use sprawl_io::partition_stats::PartitionStats;
 
 use crate::authorization::{Need, Visibility};
 use crate::cluster::node::StatsByPartition;
-use crate::messages::redrive_marks::Marks;
 use crate::schemas::missing_subject_warning;
 use crate::topics::topic_change::TopicChange;
 use crate::topics::topic_settings::{PartitioningSettings, TopicSettings, is_dead_letter_topic};
@@ -176,6 +176,7 @@ impl Service {
         let view = self.view();
         let mut change = TopicChange::plan(&view, name.clone(), (patch, partitioning), reset)?;
         change.ownership = ownership;
+        change.keep_retention(&view);
         compression.iter().try_for_each(|name| change.compress(&view, name))?;
         if let Some(subject) = subject {
             self.authorize_requirement(caller, subject.as_deref())?;

@@ -3,9 +3,11 @@
 //!
 //! These are separate metadata changes. All are validated against one view before the first starts.
 
+use std::time::Duration;
+
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{SettingUpdate, View, compression_update};
-use sprawl_core::cluster::topic::{ConfigPatch, Resize, Routing, TopicConfig};
+use sprawl_core::cluster::topic::{ConfigPatch, Resize, Routing, TopicConfig, dead_letters};
 use sprawl_core::error::{Refused, ResizeError};
 use sprawl_core::ids::TopicName;
 use sprawl_core::insight::partitions::AutoSplit;
@@ -28,6 +30,7 @@ pub struct TopicChange {
     /// The subject that the topic is to require. `None` keeps the current one.
     subject: Option<Option<String>>,
     compression: Option<SettingUpdate>,
+    own_retention: Vec<SettingUpdate>,
     /// The write that records the owner of the dead-letter target in `patch`.
     pub(super) ownership: Option<SettingUpdate>,
 }
@@ -42,7 +45,8 @@ impl TopicChange {
     ) -> Result<Self, ServiceError> {
         let refuse = |error| Err(Refused::Resize(error).into());
         let existing = view.topics.get(&name).map(|topic| &topic.config);
-        let config = patch.apply(existing.filter(|_| !reset).unwrap_or(&TopicConfig::default()));
+        let default = view.topic_defaults(&name, patch.replication);
+        let config = patch.apply(existing.filter(|_| !reset).unwrap_or(&default));
         let named_routing = partitioning.routing.as_deref().map(parse_routing).transpose()?;
         let routing = named_routing.unwrap_or(view.routing(&name));
         let count = patch.partitions.or(existing.map(|config| config.partitions));
@@ -94,8 +98,17 @@ impl TopicChange {
             auto_split,
             subject: None,
             compression: None,
+            own_retention: Vec::new(),
             ownership: None,
         })
+    }
+
+    /// Keeps the retention limits that the request names from following the cluster's defaults.
+    pub(crate) fn keep_retention(&mut self, view: &View) {
+        let routing = self.creation.as_ref().map(|(_, routing)| *routing);
+        if routing.unwrap_or(view.routing(&self.name)) == Routing::Modulo {
+            self.own_retention = view.own_retention(&self.name, &self.patch);
+        }
     }
 
     /// Adds a change of the compression. `producer` stores batches as they arrive.
@@ -154,20 +167,46 @@ impl Service {
             stored.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
             has_begun = true;
         }
+        let extended = self.extend_dead_letter_retention(&name, &patch).await;
+        extended.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
         // After a creation, this has an effect only if another request created the topic first.
         let request = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset };
         let configured = self.change_metadata(request).await;
         configured.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
         // The view has the change above, and so every earlier change of the subject.
         let required = change.subject.and_then(|new| requirement_update(&self.view(), &name, new));
-        let updates: Vec<_> =
+        let mut updates: Vec<_> =
             change.auto_split.into_iter().chain(required).chain(change.compression).collect();
+        updates.extend(change.own_retention);
         if !updates.is_empty() {
             let stored = self.change_metadata(ControlRequest::Set(updates)).await;
             stored.map_err(|error| incomplete(&error))?;
         }
         self.await_moves(&name, &moves).await;
         Ok(())
+    }
+
+    /// Lets `_dead.TOPIC` follow a longer retention time, unless it was given a shorter one than
+    /// its topic. This precedes the topic's own change, so that a repeated request completes both.
+    async fn extend_dead_letter_retention(
+        &self,
+        name: &TopicName,
+        patch: &ConfigPatch,
+    ) -> Result<(), ServiceError> {
+        let Some(wanted) = patch.retention else { return Ok(()) };
+        let Some(dead) = dead_letters(name) else { return Ok(()) };
+        let view = self.view();
+        let retention = |topic: &TopicName| {
+            view.topics.get(topic).map(|it| it.config.retention.unwrap_or(Duration::MAX))
+        };
+        let Some(current) = retention(name) else { return Ok(()) };
+        let overtaken = current..wanted.unwrap_or(Duration::MAX);
+        if !retention(&dead).is_some_and(|age| overtaken.contains(&age)) {
+            return Ok(());
+        }
+        let patch = ConfigPatch { retention: Some(wanted), ..ConfigPatch::default() };
+        self.change_metadata(ControlRequest::ConfigureTopic { name: dead, patch, reset: false })
+            .await
     }
 
     /// Checks that no key can have values in two partitions, which are compacted separately.
@@ -190,7 +229,7 @@ impl Service {
 
 /// Returns the number of partitions that have a key range once the topic has `count` partitions.
 fn keyed_count(view: &View, name: &TopicName, count: Option<u32>) -> u32 {
-    let count = count.unwrap_or(TopicConfig::default().partitions);
+    let count = count.unwrap_or_else(|| view.topic_defaults(name, None).partitions);
     if view.topics.get(name).is_none_or(|topic| topic.config.partitions != count) {
         return count;
     }

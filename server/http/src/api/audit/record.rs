@@ -44,7 +44,7 @@ const UNRECORDED: [&str; 19] = [
 ];
 
 /// The kind of object of each route that creates, updates or deletes one.
-const OBJECTS: [(&str, &str); 32] = [
+const OBJECTS: [(&str, &str); 33] = [
     ("/topics/{topic}", "topic"),
     ("/subscribe", "subscription"),
     ("/subscriptions/{id}", "subscription"),
@@ -59,6 +59,7 @@ const OBJECTS: [(&str, &str); 32] = [
     ("/quotas", "quota"),
     ("/quotas/{name}", "quota"),
     ("/ai/thresholds", "thresholds"),
+    ("/cluster/defaults", "defaults"),
     ("/mqtt/sessions/{client_id}", "mqtt.session"),
     ("/mqtt/retained", "mqtt.retained"),
     ("/jobs/{name}", "job"),

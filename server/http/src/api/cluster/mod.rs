@@ -3,6 +3,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod config;
+pub(crate) mod defaults;
 pub(crate) mod dht;
 pub(crate) mod membership;
 pub(crate) mod nodes;

@@ -152,6 +152,8 @@ const OPTIONAL_BODIES: [&str; 7] = [
         membership::membership,
         status::status,
         super::cluster::config::start_options,
+        super::cluster::defaults::get_defaults,
+        super::cluster::defaults::update_defaults,
         cluster::status,
         admin::leave,
         admin::decommission,

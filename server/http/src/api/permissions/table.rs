@@ -151,6 +151,8 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("POST", "/cluster/leave", Admin),
     ("POST", "/cluster/nodes/{id}/decommission", Admin),
     ("POST", "/cluster/rebalance", Admin),
+    ("GET", "/cluster/defaults", Monitor),
+    ("PATCH", "/cluster/defaults", Admin),
     // Storage
     ("GET", "/store", Monitor),
     ("POST", "/store/compact", Admin),

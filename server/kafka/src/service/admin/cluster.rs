@@ -43,9 +43,4 @@ impl Kafka {
         self.service.catch_up_view().await;
         Ok(self.service.view())
     }
-
-    /// Checks that the caller may administer brokers.
-    pub(crate) fn authorize_broker_change(&self, caller: &Caller) -> Result<(), ServiceError> {
-        self.service.authorize(caller, Need::on_cluster(Operation::AlterConfigs))
-    }
 }

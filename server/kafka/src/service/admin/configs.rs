@@ -3,8 +3,8 @@
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 use sprawl_core::cluster::access::Operation;
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{SettingUpdate, View};
-use sprawl_core::cluster::topic::{ConfigPatch, RETENTION_DEFAULT, TopicConfig};
+use sprawl_core::cluster::metadata::{ClusterDefault, SettingUpdate, View};
+use sprawl_core::cluster::topic::{ConfigPatch, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
 use sprawl_core::level::KAFKA_LEVEL;
@@ -35,6 +35,8 @@ pub(crate) struct ConfigEntry {
 pub(crate) enum ConfigSource {
     /// The value is set on the topic.
     Topic = 1,
+    /// The value is set as a default of the cluster.
+    Cluster = 3,
     /// The value follows from the node's options or identity.
     Node = 4,
     Default = 5,
@@ -61,17 +63,26 @@ impl Kafka {
         stored: Overrides,
         config: &TopicConfig,
     ) -> Vec<ConfigEntry> {
-        let (view, overrides) = (self.service.view(), stored.reconcile(config));
+        let view = self.service.view();
+        let defaults = view.defaults();
+        let overrides = stored.reconcile(config, &defaults);
+        let inherited = defaults.topic(Some(config.replication));
         let describe = |definition: &Definition| {
-            let (value, source) = match (overrides.get(definition.name), definition.name) {
+            let name = definition.name;
+            let setting =
+                ClusterDefault::ALL.into_iter().find(|it| it.topic_config() == Some(name));
+            let (value, source) = match (overrides.get(name), setting) {
                 (Some(value), _) => (value.to_owned(), ConfigSource::Topic),
-                (None, MIN_IN_SYNC) => {
-                    (view.min_in_sync_wanted(config).to_string(), ConfigSource::Default)
+                (None, Some(setting)) => {
+                    // A compacted topic shows the retention that the `delete` policy would bring.
+                    let is_limit = matches!(name, MIN_IN_SYNC | MAX_MESSAGE_BYTES);
+                    let shown = if is_limit { config } else { &inherited };
+                    let is_set = defaults.0.contains_key(&setting)
+                        && setting.of_topic(shown) == setting.of_topic(&inherited);
+                    let source = if is_set { ConfigSource::Cluster } else { ConfigSource::Default };
+                    (self.setting_text(&view, setting, shown), source)
                 }
-                (None, MAX_MESSAGE_BYTES) => {
-                    (self.largest_message().to_string(), ConfigSource::Default)
-                }
-                (None, _) => (definition.default.to_owned(), ConfigSource::Default),
+                (None, None) => (definition.default.to_owned(), ConfigSource::Default),
             };
             ConfigEntry {
                 name: definition.name,
@@ -85,7 +96,7 @@ impl Kafka {
     }
 
     /// Describes the configs of a broker, which must be this node. An empty id selects the dynamic
-    /// defaults of the cluster, of which there are none.
+    /// defaults of the cluster.
     pub(crate) fn broker_configs(
         &self,
         caller: &Caller,
@@ -94,11 +105,13 @@ impl Kafka {
         use ConfigSource::{Default, Node};
 
         self.service.authorize(caller, Need::on_cluster(Operation::DescribeConfigs))?;
+        let mut entries = self.default_entries();
         if id.is_empty() {
-            return Ok(Vec::new());
+            entries.retain(|entry| entry.source == ConfigSource::Cluster);
+            return Ok(entries);
         }
-        let (view, disk, topic) =
-            (self.service.view(), self.service.identity().disk, self.kafka_topic_defaults());
+        let view = self.service.view();
+        let disk = self.service.identity().disk;
         let own = broker_id_of(&view, disk).ok_or(Refused::NotReady)?;
         if id.parse::<i32>() != Ok(own) {
             return Err(ServiceError::Invalid(format!("this is broker {own}, not '{id}'")));
@@ -112,29 +125,25 @@ impl Kafka {
         };
         let rack = view.nodes.get(&disk).map(|node| node.zone.clone()).unwrap_or_default();
         let auto_create = self.service.creation_policy().auto_create_topics;
-        Ok(vec![
+        entries.extend([
             entry("advertised.listeners", self.advertised_listeners(), Node),
             entry("auto.create.topics.enable", auto_create.to_string(), Node),
             entry("auto.leader.rebalance.enable", true.to_string(), Default),
             entry("broker.id", own.to_string(), Node),
             entry("broker.rack", rack, Node),
-            entry("default.replication.factor", topic.replication.to_string(), Default),
             entry("delete.topic.enable", true.to_string(), Default),
             entry("log.cleanup.policy", "delete".to_owned(), Default),
             entry("log.message.timestamp.type", "CreateTime".to_owned(), Default),
-            entry("log.retention.bytes", "-1".to_owned(), Default),
-            entry("log.retention.ms", RETENTION_DEFAULT.as_millis().to_string(), Default),
             entry("max.connections", self.service.limits().connections_max.to_string(), Node),
-            entry("message.max.bytes", self.largest_message().to_string(), Node),
-            entry(MIN_IN_SYNC, view.min_in_sync_wanted(&topic).to_string(), Default),
-            entry("num.partitions", topic.partitions.to_string(), Default),
             entry("socket.request.max.bytes", self.produce_bytes_max().to_string(), Node),
             entry(
                 "transaction.max.timeout.ms",
                 self.transaction_timeout_max().as_millis().to_string(),
                 Node,
             ),
-        ])
+        ]);
+        entries.sort_by_key(|entry| entry.name);
+        Ok(entries)
     }
 
     /// Changes the configs of a topic. A rejected request changes nothing.
@@ -151,12 +160,23 @@ impl Kafka {
         check_level(&view)?;
         let config = &find_topic(&view, name)?.config;
         let stored = Overrides::stored(&view, name);
+        let defaults = view.defaults();
         let (api, kept) = match mode {
             AlterMode::Replace => ("AlterConfigs", Overrides::default()),
-            AlterMode::Incremental => ("IncrementalAlterConfigs", stored.clone().reconcile(config)),
+            AlterMode::Incremental => {
+                ("IncrementalAlterConfigs", stored.clone().reconcile(config, &defaults))
+            }
         };
         let overrides = kept.edit(&changes)?;
-        let (patch, updates) = (overrides.patch(config)?, overrides.updates(&stored, name));
+        let updates = overrides.updates(&stored, name);
+        let mut patch = overrides.patch(config, &defaults)?;
+        if mode == AlterMode::Incremental {
+            // A topic may lack these limits although they have defaults, and no text can say so.
+            let is_named = |config: &str| changes.iter().any(|change| change.name == config);
+            patch.min_in_sync = patch.min_in_sync.filter(|_| is_named(MIN_IN_SYNC));
+            patch.message_bytes_max =
+                patch.message_bytes_max.filter(|_| is_named(MAX_MESSAGE_BYTES));
+        }
         if patch.compaction == Some(true) {
             self.service.check_compaction()?;
         }
@@ -189,7 +209,7 @@ impl Kafka {
     }
 
     /// Returns the size limit of messages on topics that do not set their own.
-    fn largest_message(&self) -> usize {
+    pub(super) fn largest_message(&self) -> usize {
         self.service.limits().body_bytes_max.min(PAYLOAD_BYTES_MAX)
     }
 }

@@ -1,5 +1,6 @@
 //! The administration of topics and brokers by Kafka clients.
 
+mod broker_defaults;
 mod catalog;
 mod cluster;
 mod configs;

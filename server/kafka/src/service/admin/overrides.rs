@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 use sprawl_core::cluster::metadata::{
-    DeletionRule, SettingKey, SettingScope, SettingUpdate, SettingValue, View,
+    ClusterDefault, ClusterDefaults, DeletionRule, SettingKey, SettingScope, SettingUpdate,
+    SettingValue, View,
 };
-use sprawl_core::cluster::topic::{ConfigPatch, RETENTION_DEFAULT, TopicConfig};
+use sprawl_core::cluster::topic::{ConfigPatch, TopicConfig};
 use sprawl_core::ids::TopicName;
 use sprawl_server_service::topics::topic_settings::{self, LIFETIME};
 
@@ -87,7 +88,7 @@ impl Overrides {
     }
 
     /// Replaces the stored text with the values of its counterparts.
-    pub(super) fn reconcile(mut self, config: &TopicConfig) -> Self {
+    pub(super) fn reconcile(mut self, config: &TopicConfig, defaults: &ClusterDefaults) -> Self {
         let both = [COMPACT_AND_DELETE, "delete,compact"]
             .into_iter()
             .find(|it| self.get(CLEANUP_POLICY) == Some(it));
@@ -99,16 +100,20 @@ impl Overrides {
             (false, false) if self.get(CLEANUP_POLICY) == Some("") => "",
             (false, _) => DELETE,
         };
-        self.correct(CLEANUP_POLICY, policy.to_owned());
-        // Without `delete`, the stored limits are kept for a later change of the policy.
-        if policy.contains(DELETE) {
-            let millis = config.retention.map(|retention| retention.as_millis().to_string());
-            let bytes = config.retention_bytes.map(|bytes| bytes.to_string());
-            self.correct(RETENTION_MS, millis.unwrap_or_else(|| UNLIMITED.to_owned()));
-            self.correct(RETENTION_BYTES, bytes.unwrap_or_else(|| UNLIMITED.to_owned()));
+        self.correct(CLEANUP_POLICY, Some(policy.to_owned()), policy == DELETE);
+        let inherited = defaults.topic(Some(config.replication));
+        for setting in ClusterDefault::ALL {
+            let Some(name) = setting.topic_config() else { continue };
+            let is_retention = matches!(name, RETENTION_MS | RETENTION_BYTES);
+            // Without `delete`, the stored limits are kept for a later change of the policy.
+            if is_retention && !policy.contains(DELETE) {
+                continue;
+            }
+            let value = setting.of_topic(config);
+            let text = value.map(|number| number.to_string());
+            let text = text.or(is_retention.then(|| UNLIMITED.to_owned()));
+            self.correct(name, text, value == setting.of_topic(&inherited));
         }
-        self.put(MIN_IN_SYNC, config.min_in_sync.map(|count| count.to_string()));
-        self.put(MAX_MESSAGE_BYTES, config.message_bytes_max.map(|bytes| bytes.to_string()));
         self
     }
 
@@ -148,23 +153,33 @@ impl Overrides {
 
     /// Returns the patch that gives `config` the counterparts of these configs. Limits outside the
     /// supported range move to its nearest end.
-    pub(super) fn patch(&self, config: &TopicConfig) -> Result<ConfigPatch, AdminError> {
+    pub(super) fn patch(
+        &self,
+        config: &TopicConfig,
+        defaults: &ClusterDefaults,
+    ) -> Result<ConfigPatch, AdminError> {
+        let inherited = defaults.topic(Some(config.replication));
         let policy = self.get(CLEANUP_POLICY).unwrap_or(DELETE);
         // A negative limit does not parse, and so is off.
         let number = |name: &str| self.get(name).and_then(|text| text.parse::<u64>().ok());
         let retention = match self.get(RETENTION_MS) {
             Some(_) => number(RETENTION_MS).map(Duration::from_millis),
-            None => Some(RETENTION_DEFAULT),
+            None => inherited.retention,
         };
         let retention = retention.filter(|time| policy.contains(DELETE) && time <= LIFETIME.end());
         let retention = retention.map(|time| time.max(*LIFETIME.start()));
         let (least, most) = topic_settings::RETENTION_BYTES.into_inner();
-        let bytes = number(RETENTION_BYTES).filter(|_| policy.contains(DELETE));
+        let bytes = match self.get(RETENTION_BYTES) {
+            Some(_) => number(RETENTION_BYTES),
+            None => inherited.retention_bytes,
+        };
+        let bytes = bytes.filter(|_| policy.contains(DELETE));
         let bytes = bytes.map(|bytes| bytes.clamp(least, most));
         let message_bytes_max =
             number(MAX_MESSAGE_BYTES).map(|bytes| bytes.min(PAYLOAD_BYTES_MAX as u64) as u32);
+        let message_bytes_max = message_bytes_max.or(inherited.message_bytes_max);
         let min_in_sync = number(MIN_IN_SYNC).map(|count| u32::try_from(count).unwrap_or(u32::MAX));
-        let min_in_sync = changed(config.min_in_sync, min_in_sync);
+        let min_in_sync = changed(config.min_in_sync, min_in_sync.or(inherited.min_in_sync));
         if let Some(count) = min_in_sync.flatten().filter(|count| *count > config.replication) {
             return Err(AdminError::Config(format!(
                 "{MIN_IN_SYNC} is {count}, which exceeds the replication factor {}",
@@ -197,10 +212,9 @@ impl Overrides {
     }
 
     /// Sets a config to the value in effect. The default counts as set only if it was stored.
-    fn correct(&mut self, name: &'static str, value: String) {
-        if self.get(name) != Some(value.as_str()) {
-            let is_default = catalog::find(name).is_ok_and(|found| found.default == value);
-            self.put(name, (!is_default).then_some(value));
+    fn correct(&mut self, name: &'static str, value: Option<String>, is_default: bool) {
+        if self.get(name) != value.as_deref() {
+            self.put(name, value.filter(|_| !is_default));
         }
     }
 
@@ -234,14 +248,19 @@ mod tests {
 
     fn alter(topic: Stored, name: &str, edit: ConfigEdit) -> Result<Stored, AdminError> {
         let (text, config) = topic;
-        let text = text.reconcile(&config).edit(&[ConfigChange { name: name.to_owned(), edit }])?;
-        let config = text.patch(&config)?.apply(&config);
+        let text = text
+            .reconcile(&config, &ClusterDefaults::default())
+            .edit(&[ConfigChange { name: name.to_owned(), edit }])?;
+        let config = text.patch(&config, &ClusterDefaults::default())?.apply(&config);
         Ok((text, config))
     }
 
     #[test]
     fn default_topic_has_no_overrides() {
-        assert_eq!(Overrides::default().reconcile(&TopicConfig::default()), Overrides::default());
+        assert_eq!(
+            Overrides::default().reconcile(&TopicConfig::default(), &ClusterDefaults::default()),
+            Overrides::default()
+        );
     }
 
     #[test]
@@ -261,7 +280,7 @@ mod tests {
         let topic = alter(Stored::default(), RETENTION_BYTES, set("1"))?;
         let (text, config) = alter(topic, RETENTION_MS, set(&i64::MAX.to_string()))?;
         assert_eq!((config.retention_bytes, config.retention), (Some(1 << 20), None));
-        let described = text.reconcile(&config);
+        let described = text.reconcile(&config, &ClusterDefaults::default());
         assert_eq!(described.get(RETENTION_BYTES), Some("1048576"));
         assert_eq!(described.get(RETENTION_MS), Some(UNLIMITED));
         Ok(())
@@ -302,8 +321,12 @@ mod tests {
         };
         let (overrides, before) =
             (Overrides::default().edit(&[change]).expect("valid"), TopicConfig::default());
-        let config = overrides.patch(&before).expect("valid").apply(&before);
+        let config =
+            overrides.patch(&before, &ClusterDefaults::default()).expect("valid").apply(&before);
         assert_eq!((config.retention, config.compaction), (None, false));
-        assert_eq!(overrides.reconcile(&config).get(CLEANUP_POLICY), Some(""));
+        assert_eq!(
+            overrides.reconcile(&config, &ClusterDefaults::default()).get(CLEANUP_POLICY),
+            Some("")
+        );
     }
 }

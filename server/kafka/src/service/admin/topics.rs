@@ -17,7 +17,7 @@ use sprawl_server_service::topics::{
 };
 use sprawl_server_service::{Caller, ServiceError};
 
-use super::catalog::RETENTION_MS;
+use super::catalog::{MIN_IN_SYNC, RETENTION_MS};
 use super::configs::{ConfigEntry, check_level};
 use super::error::AdminError;
 use super::overrides::{ConfigChange, Overrides};
@@ -60,14 +60,17 @@ impl Kafka {
         let default = self.kafka_topic_defaults();
         let partitions = topic.partitions.map_or(Ok(default.partitions), check_partitions)?;
         let replication = topic.replication.map_or(Ok(default.replication), check_replication)?;
-        let config = TopicConfig { partitions, replication, ..default };
+        let defaults = self.service.view().defaults();
+        let config = TopicConfig { partitions, ..defaults.topic(Some(replication)) };
         let overrides = Overrides::default().edit(&topic.configs)?;
-        let config = overrides.patch(&config)?.apply(&config);
+        let config = overrides.patch(&config, &defaults)?.apply(&config);
         if config.compaction {
             self.service.check_compaction()?;
         }
         let nodes = self.service.view().nodes.len();
-        if let Some(count) = config.min_in_sync.filter(|count| *count as usize > nodes) {
+        if let Some(count) = config.min_in_sync.filter(|count| *count as usize > nodes)
+            && overrides.get(MIN_IN_SYNC).is_some()
+        {
             return Err(AdminError::Replication(format!(
                 "min.insync.replicas is {count}, but the number of nodes is {nodes}"
             )));

@@ -27,7 +27,8 @@ const GROUPS: &str = "workers team fresh";
 /// A module that exports the function `sample`.
 const FUNCTION: &str = r#"(module (func (export "sample") (result i64) (i64.const 1)))"#;
 /// The prefixes of the GET operations that show the effects of the others.
-const STATE: [&str; 13] = [
+const STATE: [&str; 14] = [
+    "/cluster/defaults",
     "/topics/orders",
     "/subscriptions",
     "/consumer-groups",
@@ -153,6 +154,7 @@ impl Fixture {
             }
             "/backups" | "/backups/{name}/restore" | "/store/archives/plan-restore" => json!({}),
             "/backup-schedules/{name}" => json!({"every": "1h"}),
+            "/cluster/defaults" => json!({"retention": "30d"}),
             "/ai/thresholds" => json!({"cpu_scale_up_threshold": 71}),
             "/auth/login" => json!({"username": "sample", "password": "a long password"}),
             "/auth/sso" => json!({

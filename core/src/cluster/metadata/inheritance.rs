@@ -1,0 +1,233 @@
+//! Passes a change of the cluster's defaults on to the topics and groups of Kafka clients, which
+//! expect that of a broker's configs. Other topics and groups keep their settings.
+//!
+//! Topics and groups store every setting. One counts as inherited if it equals the default, and is
+//! not marked as their own. For a topic, the mark is the text of the Kafka config.
+
+use super::{
+    ClusterDefault, ClusterDefaults, SettingKey, SettingScope, SettingUpdate, SettingValue, View,
+    WriteMode,
+};
+use crate::cluster::subscription::DeliveryPatch;
+use crate::cluster::topic::{ConfigPatch, Routing, Topic};
+use crate::ids::{SubscriptionId, TopicName};
+use crate::level::DEFAULTS_LEVEL;
+use crate::time::WallTime;
+
+impl View {
+    /// Returns the marks that keep the retention limits in a patch from counting as inherited.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn own_retention(&self, name: &TopicName, patch: &ConfigPatch) -> Vec<SettingUpdate> {
+        if self.level < DEFAULTS_LEVEL {
+            return Vec::new();
+        }
+        let default = self.defaults().topic(None);
+        let limits = [
+            (ClusterDefault::Retention, patch.retention == Some(default.retention)),
+            (
+                ClusterDefault::RetentionBytes,
+                patch.retention_bytes == Some(default.retention_bytes),
+            ),
+        ];
+        let mut marks = Vec::new();
+        for (setting, equals_default) in limits {
+            if let Some(config) = setting.topic_config().filter(|_| equals_default) {
+                marks.push((config_key(name, config), Some(mark(setting.of_topic(&default)))));
+            }
+        }
+        marks
+    }
+
+    /// Updates the settings that were inherited from the defaults `old`.
+    pub(super) fn pass_on_defaults(&mut self, old: &ClusterDefaults, at: WallTime) {
+        let new = self.defaults();
+        let topics = self.topics.clone();
+        for topic in topics.values() {
+            // A mirror has the settings of its source.
+            if self.routing(&topic.name) == Routing::Modulo
+                && self.write_mode(&topic.name) == WriteMode::Writable
+                && !topic.name.is_internal()
+            {
+                self.pass_on_to_topic(topic, old, &new);
+            }
+        }
+        if old.group() != new.group() {
+            let groups: Vec<_> =
+                self.groups().filter(|id| self.is_kafka_group(id)).cloned().collect();
+            for id in &groups {
+                self.pass_on_to_group(id, old, &new, at);
+            }
+        }
+    }
+
+    fn pass_on_to_topic(&mut self, topic: &Topic, old: &ClusterDefaults, new: &ClusterDefaults) {
+        let old = old.topic(Some(topic.config.replication));
+        let new = new.topic(Some(topic.config.replication));
+        let deletes = self.has_delete_policy(topic);
+        let mut inherited = Vec::new();
+        for setting in ClusterDefault::ALL {
+            let Some(config) = setting.topic_config() else { continue };
+            let key = config_key(&topic.name, config);
+            let is_retention =
+                matches!(setting, ClusterDefault::Retention | ClusterDefault::RetentionBytes);
+            if self.settings.contains_key(&key) || is_retention && !deletes {
+                continue;
+            }
+            let value = setting.of_topic(&topic.config);
+            if value == setting.of_topic(&old) {
+                inherited.push(setting);
+            } else if value == setting.of_topic(&new) && (is_retention || value.is_some()) {
+                // The next change would otherwise take the topic's own value for an inherited one.
+                self.put_setting(key, Some(mark(value)));
+            }
+        }
+        let inherits = |setting: ClusterDefault| inherited.contains(&setting);
+        let patch = ConfigPatch {
+            min_in_sync: inherits(ClusterDefault::MinInSync).then_some(new.min_in_sync),
+            retention: inherits(ClusterDefault::Retention).then_some(new.retention),
+            retention_bytes: inherits(ClusterDefault::RetentionBytes)
+                .then_some(new.retention_bytes),
+            message_bytes_max: inherits(ClusterDefault::MessageBytesMax)
+                .then_some(new.message_bytes_max),
+            ..ConfigPatch::default()
+        };
+        self.configure_topic(&topic.name, &patch, false);
+    }
+
+    /// Returns whether retention applies to a topic. One that is only compacted has no limits,
+    /// whatever the defaults are.
+    fn has_delete_policy(&self, topic: &Topic) -> bool {
+        let policy = self.settings.get(&config_key(&topic.name, "cleanup.policy"));
+        let Some(SettingValue::Text(policy)) = policy.map(|value| &**value) else {
+            return !topic.config.compaction;
+        };
+        policy.contains("delete") && policy.contains("compact") == topic.config.compaction
+    }
+
+    fn pass_on_to_group(
+        &mut self,
+        id: &SubscriptionId,
+        old: &ClusterDefaults,
+        new: &ClusterDefaults,
+        at: WallTime,
+    ) {
+        let Some(group) = self.subscriptions.get(id).cloned() else { return };
+        let name = "own-expiry".parse().expect("a valid name");
+        let key = SettingKey { scope: SettingScope::Subscription(id.clone()), name };
+        let expires = new.group().expires;
+        if group.delivery.expires == expires {
+            self.put_setting(key, Some(SettingValue::Flag(true)));
+        } else if group.delivery.expires == old.group().expires && !self.settings.contains_key(&key)
+        {
+            // This counts as a use. The recorded use of a busy group may be older than a shorter
+            // lifetime.
+            let patch = DeliveryPatch { expires: Some(expires), ..DeliveryPatch::default() };
+            self.update_subscription(id, group.created, &patch, at);
+        }
+    }
+}
+
+fn config_key(topic: &TopicName, config: &str) -> SettingKey {
+    let name = format!("kafka.{config}").parse().expect("a valid name");
+    SettingKey { scope: SettingScope::Topic(topic.clone()), name }
+}
+
+fn mark(value: Option<u64>) -> SettingValue {
+    SettingValue::Text(value.map_or_else(|| "-1".to_owned(), |number| number.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::cluster::metadata::{Change, ClusterRestore, FEATURE_LEVEL, single_node_view};
+    use crate::cluster::topic::{RETENTION_DEFAULT, TopicConfig};
+
+    const HOUR: Duration = Duration::from_secs(3_600);
+    const NOW: WallTime = WallTime(1 << 40);
+
+    fn apply(view: &mut View, change: Change) {
+        view.apply(view.version.next(), &change);
+        assert_eq!(view.check(), Ok(()));
+    }
+
+    fn cluster() -> View {
+        let mut view = single_node_view();
+        apply(&mut view, Change::Raise { level: FEATURE_LEVEL });
+        view
+    }
+
+    fn set(view: &mut View, setting: ClusterDefault, value: Option<u64>) {
+        let mut defaults = view.defaults();
+        defaults.0.insert(setting, value);
+        apply(view, Change::Set { updates: defaults.updates(NOW) });
+    }
+
+    fn create(view: &mut View, name: &str, patch: ConfigPatch) -> TopicName {
+        let name: TopicName = name.parse().expect("a name");
+        apply(view, Change::ConfigureTopic { name: name.clone(), patch, reset: true });
+        name
+    }
+
+    fn create_modulo(view: &mut View, name: &str, config: TopicConfig) -> TopicName {
+        let name: TopicName = name.parse().expect("a name");
+        apply(view, View::creation(name.clone(), config, Routing::Modulo));
+        name
+    }
+
+    #[test]
+    fn new_topics_of_clients_take_the_defaults() {
+        let mut view = cluster();
+        set(&mut view, ClusterDefault::Partitions, Some(3));
+        set(&mut view, ClusterDefault::MinInSync, Some(2));
+        let patch = ConfigPatch { replication: Some(1), ..ConfigPatch::default() };
+        let single = create(&mut view, "single", patch);
+        let dead = create(&mut view, "_dead.single", ConfigPatch::default());
+        assert_eq!(view.topics[&single].partitions.len(), 3);
+        assert_eq!(view.topics[&single].config.min_in_sync, Some(1));
+        assert_eq!(view.topics[&dead].config, TopicConfig::default());
+    }
+
+    #[test]
+    fn shorter_default_changes_only_an_inherited_retention() {
+        let mut view = cluster();
+        let forever = TopicConfig { retention: None, ..TopicConfig::default() };
+        let native = create(&mut view, "native", ConfigPatch::default());
+        let heir = create_modulo(&mut view, "heir", TopicConfig::default());
+        let marked = create_modulo(&mut view, "marked", TopicConfig::default());
+        let own = create_modulo(&mut view, "own", forever.clone());
+        let table = create_modulo(&mut view, "table", TopicConfig { compaction: true, ..forever });
+        let week = Some(RETENTION_DEFAULT);
+        let patch = ConfigPatch { retention: Some(week), ..ConfigPatch::default() };
+        let updates = view.own_retention(&marked, &patch);
+        apply(&mut view, Change::Set { updates });
+
+        set(&mut view, ClusterDefault::Retention, None);
+        set(&mut view, ClusterDefault::Retention, Some(3_600_000));
+        let found = [native, heir, marked, own, table].map(|it| view.topics[&it].config.retention);
+        assert_eq!(found, [week, Some(HOUR), week, None, None]);
+    }
+
+    #[test]
+    fn shorter_expiry_counts_from_the_change() {
+        let mut view = cluster();
+        let id: SubscriptionId = "g".parse().expect("a name");
+        apply(&mut view, Change::ExtendGroup { id: id.clone(), topics: vec![], at: WallTime(1) });
+        set(&mut view, ClusterDefault::GroupExpiry, Some(3_600_000));
+        assert_eq!(view.subscriptions[&id].delivery.expires, HOUR);
+        assert_eq!(view.expired_by(NOW).count(), 0);
+    }
+
+    #[test]
+    fn restored_cluster_has_the_defaults_of_its_backup() {
+        let mut source = cluster();
+        set(&mut source, ClusterDefault::Retention, None);
+        let mut view = cluster();
+        set(&mut view, ClusterDefault::Partitions, Some(3));
+        let restore = ClusterRestore::new(&source, None, Vec::new(), NOW);
+        apply(&mut view, Change::RestoreCluster(Box::new(restore)));
+        assert_eq!(view.defaults(), source.defaults());
+    }
+}
