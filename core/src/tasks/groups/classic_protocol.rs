@@ -16,6 +16,8 @@ pub const ASSIGNMENTS_BYTES_MAX: usize = 896 << 10;
 /// The maximum number of protocols that a member offers.
 pub const PROTOCOLS_MAX: usize = 32;
 
+/// The maximum length of a protocol's name or type in bytes.
+const PROTOCOL_NAME_BYTES_MAX: usize = 256;
 /// An upper bound of the encoded size of a number, or of the length of a string or list.
 const NUMBER_BYTES: usize = 5;
 /// An upper bound of the encoded size of a member's fixed fields.
@@ -214,6 +216,13 @@ impl MemberProfile {
         let names = member.len() + self.instance.as_ref().map_or(0, String::len);
         let client = self.client_id.len() + self.client_host.len();
         MEMBER_BYTES + names + client + self.protocol_type.len() + lists
+    }
+
+    /// Whether the number of protocols, their names and their type are within the limits.
+    pub(super) fn has_valid_protocols(&self) -> bool {
+        (1..=PROTOCOL_NAME_BYTES_MAX).contains(&self.protocol_type.len())
+            && self.protocols.len() <= PROTOCOLS_MAX
+            && self.protocols.iter().all(|(name, _)| name.len() <= PROTOCOL_NAME_BYTES_MAX)
     }
 
     /// Copies the profile without its topics and the metadata of its protocols.

@@ -25,6 +25,9 @@ pub enum ConsumerAction {
     /// Sets the topics that a member's regular expression matches, unless it has another one by
     /// now. Replies with [`ConsumerReply::Member`].
     Match(String, TopicRegex),
+    /// Replies with [`ConsumerReply::ClassicMembers`]. Needs feature level 10.
+    #[doc(hidden)]
+    ListClassicMembers,
 }
 
 /// A member's heartbeat. Each optional field but `instance` is `None` if it has not changed.
@@ -127,6 +130,9 @@ pub enum ConsumerReply {
     Group(ConsumerDescription),
     /// The request was rejected.
     Refused(ConsumerError),
+    /// The ids of the members that use the classic protocol.
+    #[doc(hidden)]
+    ClassicMembers(BTreeSet<String>),
 }
 
 /// The membership of a group.
@@ -163,8 +169,8 @@ pub enum ConsumerError {
     /// The member with the instance id has not left.
     #[error("another member still uses the instance id")]
     UnreleasedInstance,
-    /// The group has members of another protocol.
-    #[error("the group uses another protocol; stop all its members to change that")]
+    /// The group has members of another protocol, and cannot be converted.
+    #[error("the group uses another protocol or a custom assignor; stop all its members first")]
     OtherProtocol,
     /// The group has too many members or partitions.
     #[error("the group has too many members, topics or partitions")]

@@ -5,9 +5,12 @@ mod changes;
 mod classic;
 mod classic_protocol;
 mod consumer;
+mod consumer_format;
 mod consumer_protocol;
+mod conversion;
 mod coordinator;
 mod group;
+mod mixed;
 mod offsets;
 mod protocol;
 mod requests;
@@ -23,6 +26,8 @@ pub use classic_protocol::{
     ClassicMember, ClassicReply, ClassicState, Committer, JoinKind, JoinedGeneration,
     MemberAssignment, MemberProfile, PROFILES_BYTES_MAX, PROTOCOLS_MAX,
 };
+#[doc(hidden)]
+pub use consumer_format::{encode_assignment, parse_assignment, parse_subscription};
 pub use consumer_protocol::{
     Assignor, ConsumerAction, ConsumerDescription, ConsumerError, ConsumerHeartbeat,
     ConsumerMember, ConsumerReply, PartitionSet, TopicRegex,

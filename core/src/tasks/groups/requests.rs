@@ -62,19 +62,11 @@ impl Groups {
                 return self.on_offsets(call, (id.clone(), request.created), offsets, ctx);
             }
             GroupAction::Classic(action) => {
-                let has_others = self.has_http_members(id) || self.consumer.has_members(id);
-                self.classic.on_call(
-                    (id, request.created),
-                    (call, action.clone()),
-                    has_others,
-                    ctx,
-                );
+                self.on_classic(id, request.created, call, action.clone(), ctx)?;
                 return Ok(None);
             }
             GroupAction::Consumer(action) => {
-                let (group, has_others) =
-                    ((id, request.created), self.has_classic_or_http_members(id));
-                self.consumer.on_call(group, (call, action.clone()), has_others, ctx)?;
+                self.on_consumer(id, request.created, call, action, ctx)?;
                 return Ok(None);
             }
         };

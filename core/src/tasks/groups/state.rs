@@ -83,8 +83,11 @@ impl Groups {
 
     /// Rebalances at most one group, so that the step stays within its limits.
     pub(super) fn on_timer(&mut self, ctx: &mut TaskContext<'_>) {
-        if self.classic.on_timer(ctx) || self.consumer.on_timer(ctx) {
+        if self.classic.on_timer(ctx) {
             return;
+        }
+        if let Some(id) = self.consumer.on_timer(ctx) {
+            return self.try_downgrade(&id, ctx);
         }
         if let Some((id, members)) = self.sessions.expire_group(ctx.now.since_start) {
             let group = self.by_id.get_mut(&id).expect("every session has a group");

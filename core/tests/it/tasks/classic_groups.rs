@@ -1,6 +1,7 @@
 //! The groups of Kafka clients: rebalances, sessions, static members and failover.
 
 mod consumers;
+mod mixed;
 mod offsets;
 
 use std::time::Duration;

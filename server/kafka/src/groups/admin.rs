@@ -11,9 +11,10 @@ use kafka_protocol::messages::{
     GroupId, ListGroupsRequest, ListGroupsResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use sprawl_core::tasks::groups::{ClassicMember, ClassicState, MemberAssignment};
+use sprawl_core::tasks::groups::{
+    ClassicMember, ClassicState, MemberAssignment, encode_assignment,
+};
 
-use super::consumer_protocol::encode_assignment;
 use super::consumers::consumer_state;
 use super::error::group_error;
 use crate::context::{RequestContext, text};

@@ -12,6 +12,7 @@ use kafka_protocol::messages::{
     ConsumerGroupHeartbeatResponse,
 };
 use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::groups::{
     Assignor, ConsumerDescription, ConsumerHeartbeat, ConsumerMember, PartitionSet,
 };
@@ -23,6 +24,8 @@ use crate::operations::authorized_on_group;
 use crate::service::groups::{AnyGroup, MembershipError};
 use crate::topic_ids::{first_partition, id_of, name_of};
 
+/// The type of a member that uses the classic protocol.
+const CLASSIC_MEMBER: i8 = 0;
 /// The type of a member that uses this protocol.
 const CONSUMER_MEMBER: i8 = 1;
 
@@ -67,8 +70,7 @@ pub(crate) async fn consumer_group_describe(
 ) -> ConsumerGroupDescribeResponse {
     let mut groups = Vec::new();
     for id in BTreeSet::from_iter(request.group_ids) {
-        let found = describe_if(ctx, ctx.kafka.describe_kafka_group(ctx.caller, &id).await, false)
-            .map(|found| describe_group(ctx, found));
+        let found = describe_group(ctx, &id).await;
         let group =
             found.unwrap_or_else(|error| DescribedGroup::default().with_error_code(error.code()));
         let operations = authorized_on_group(ctx, request.include_authorized_operations, &id);
@@ -101,7 +103,8 @@ fn parse_heartbeat(
     beat.client = ctx.client();
     beat.rebalance_timeout = Some(request.rebalance_timeout_ms).filter(|it| *it >= 0).map(duration);
     let names = request.subscribed_topic_names.as_ref();
-    beat.topics = names.map(|all| all.iter().filter_map(|name| name.parse().ok()).collect());
+    beat.topics =
+        names.map(|all| all.iter().filter_map(|name| TopicName::parse_any(name).ok()).collect());
     beat.regex =
         request.subscribed_topic_regex.as_ref().map(|it| (it.to_string(), BTreeSet::new()));
     beat.owned = request.topic_partitions.as_ref().map(|topics| {
@@ -161,10 +164,25 @@ pub(crate) fn describe_if(
     if is_visible { Ok(group) } else { Err(ResponseError::TopicAuthorizationFailed) }
 }
 
-fn describe_group(ctx: &RequestContext<'_>, group: ConsumerDescription) -> DescribedGroup {
+async fn describe_group(
+    ctx: &RequestContext<'_>,
+    id: &str,
+) -> Result<DescribedGroup, ResponseError> {
+    let group = describe_if(ctx, ctx.kafka.describe_kafka_group(ctx.caller, id).await, false)?;
+    let classic = match ctx.kafka.classic_members(ctx.caller, id).await {
+        Ok(ids) => ids,
+        // The group has just become a classic one.
+        Err(MembershipError::Consumer(_)) => return Err(ResponseError::GroupIdNotFound),
+        Err(error) => return Err(group_error(&error)),
+    };
     let view = ctx.service.view();
-    DescribedGroup::default()
-        .with_group_state(text(consumer_state(&group)))
+    let state = consumer_state(&group);
+    let members = group.members.into_iter().map(|member| {
+        let kind = if classic.contains(&member.0) { CLASSIC_MEMBER } else { CONSUMER_MEMBER };
+        describe_member(&view, member).with_member_type(kind)
+    });
+    Ok(DescribedGroup::default()
+        .with_group_state(text(state))
         .with_group_epoch(group.epoch)
         .with_assignment_epoch(group.epoch)
         .with_assignor_name(text(if group.assignor == Assignor::Range {
@@ -172,7 +190,7 @@ fn describe_group(ctx: &RequestContext<'_>, group: ConsumerDescription) -> Descr
         } else {
             "uniform"
         }))
-        .with_members(group.members.into_iter().map(|one| describe_member(&view, one)).collect())
+        .with_members(members.collect()))
 }
 
 fn describe_member(
@@ -188,7 +206,6 @@ fn describe_member(
     };
     Member::default()
         .with_member_id(text(id))
-        .with_member_type(CONSUMER_MEMBER)
         .with_member_epoch(member.epoch)
         .with_instance_id(member.instance.map(text))
         .with_rack_id(member.rack.map(text))

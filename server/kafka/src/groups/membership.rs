@@ -10,9 +10,9 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use sprawl_core::tasks::groups::{
     ClassicError, ClassicJoin, Committer, JoinKind, MemberAssignment, MemberProfile,
+    parse_assignment, parse_subscription,
 };
 
-use super::consumer_protocol::{parse_assignment, parse_subscription};
 use super::error::{classic_error, member_error};
 use crate::context::{RequestContext, duration, text};
 use crate::service::groups::{CONSUMER_PROTOCOL, MembershipError};

@@ -1,7 +1,6 @@
 //! The requests for group membership, and for describing, listing and deleting groups.
 
 mod admin;
-mod consumer_protocol;
 mod consumers;
 mod error;
 mod membership;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use sprawl_core::ids::{SubscriptionId, TopicName};
-use sprawl_core::level::KAFKA_4_LEVEL;
+use sprawl_core::level::{KAFKA_4_LEVEL, MIXED_GROUPS_LEVEL};
 use sprawl_core::tasks::groups::{
     ClassicError, ConsumerAction, ConsumerDescription, ConsumerError, ConsumerHeartbeat,
     ConsumerMember, ConsumerReply, GroupAction, GroupReply,
@@ -14,7 +14,7 @@ use sprawl_server_service::authorization::Need;
 use sprawl_server_service::groups::commands::{CHANGE_WAIT, bad_reply};
 use tokio::time::Instant;
 
-use super::groups::{MembershipError, check_identity};
+use super::groups::{MembershipError, check_identity, parse_group};
 use crate::Kafka;
 
 /// The longest heartbeat interval of a member that waits for partitions.
@@ -80,6 +80,23 @@ impl Kafka {
             Ok(_) | Err(MembershipError::Consumer(ConsumerError::OtherProtocol)) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns the ids of the members of a consumer group that use the classic protocol.
+    pub(crate) async fn classic_members(
+        &self,
+        caller: &Caller,
+        group: &str,
+    ) -> Result<BTreeSet<String>, MembershipError> {
+        let id = parse_group(group)?;
+        self.service.authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        if self.service.view().level < MIXED_GROUPS_LEVEL {
+            return Ok(BTreeSet::new());
+        }
+        let deadline = Instant::now() + CHANGE_WAIT;
+        let reply = self.call_consumer(&id, ConsumerAction::ListClassicMembers, deadline).await?;
+        let ConsumerReply::ClassicMembers(ids) = reply else { return Err(bad_reply().into()) };
+        Ok(ids)
     }
 
     /// Removes members for an administrator, and returns the error for each.

@@ -1,6 +1,6 @@
 //! The state machine of one group: joins, syncs, sessions and rebalances (rules Q3 to Q5).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,17 +13,14 @@ use crate::marks::rare_branch;
 use crate::tasks::groups::classic_protocol::{
     ASSIGNMENTS_BYTES_MAX, ClassicDescription, ClassicError, ClassicJoin, ClassicMember,
     ClassicReply, ClassicState, Committer, JoinKind, JoinedGeneration, MemberAssignment,
-    MemberProfile, PROFILES_BYTES_MAX, PROTOCOLS_MAX,
+    MemberProfile, PROFILES_BYTES_MAX,
 };
+use crate::tasks::groups::conversion::Departed;
 use crate::tasks::groups::group::MEMBERS_MAX;
 use crate::tasks::groups::protocol::{GroupDescription, MemberDescription};
 use crate::time::Time;
 use crate::zoo::is_planted;
 
-/// The maximum number of removed members that a group remembers.
-const DEPARTED_MAX: usize = 64;
-/// The maximum length of a protocol's name or type in bytes.
-const PROTOCOL_NAME_BYTES_MAX: usize = 256;
 /// The maximum total size of the members' ids and profiles in memory, in bytes.
 const GROUP_BYTES_MAX: usize = 16 << 20;
 
@@ -37,8 +34,7 @@ pub(super) struct ClassicGroup {
     sessions: BTreeMap<String, Session>,
     /// The end of the current phase of a rebalance.
     phase_end: Option<Time>,
-    /// The ids of the latest members that were removed.
-    departed: VecDeque<String>,
+    pub(super) departed: Departed,
 }
 
 #[derive(Debug)]
@@ -73,12 +69,9 @@ impl ClassicGroup {
         };
         let all = self.row.members.iter().map(|(id, member)| (id, &member.profile));
         let others: Vec<_> = all.filter(|(id, other)| is_other(id, other)).collect();
-        let is_valid = |name: &str| (1..=PROTOCOL_NAME_BYTES_MAX).contains(&name.len());
         let is_shared = |name: &str| others.iter().all(|(_, one)| one.metadata(name).is_some());
-        let is_consistent = is_valid(&profile.protocol_type)
+        let is_consistent = profile.has_valid_protocols()
             && (others.is_empty() || profile.protocol_type == self.row.protocol_type)
-            && profile.protocols.len() <= PROTOCOLS_MAX
-            && profile.protocols.iter().all(|(name, _)| name.len() <= PROTOCOL_NAME_BYTES_MAX)
             && profile.protocols.iter().any(|(name, _)| is_shared(name));
         if !is_consistent {
             return Err(ClassicError::InconsistentProtocol);
@@ -397,10 +390,7 @@ impl ClassicGroup {
     fn take(&mut self, id: &str) -> Option<StoredMember> {
         let (id, member) = self.row.members.remove_entry(id)?;
         self.sessions.remove(&id);
-        if self.departed.len() >= DEPARTED_MAX {
-            self.departed.pop_front();
-        }
-        self.departed.push_back(id);
+        self.departed.insert(id);
         Some(member)
     }
 

@@ -13,10 +13,12 @@ use crate::ids::{ChangeIndex, SubscriptionId, TopicName};
 use crate::tasks::groups::classic_protocol::{
     ClassicAction, ClassicError, ClassicJoin, ClassicReply, Committer, JoinKind, PROFILES_BYTES_MAX,
 };
+use crate::tasks::groups::conversion::ConvertedGroup;
 use crate::tasks::groups::protocol::{GroupDescription, GroupReply};
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::time::Time;
 use crate::wire;
+use crate::zoo::is_planted;
 
 /// The longest time that a join or sync is held. It is well below the limit of a forwarded call.
 const HOLD: Duration = Duration::from_secs(3);
@@ -154,6 +156,78 @@ impl ClassicGroups {
         }
     }
 
+    /// Reserves the id of a join that asks for that, and marks a join with a reserved id as new.
+    pub(in crate::tasks::groups) fn apply_reservation(
+        &mut self,
+        id: &SubscriptionId,
+        join: &mut ClassicJoin,
+        now: Time,
+    ) -> Result<(), ClassicError> {
+        while self.reserved.pop_front_if(|(.., expires)| *expires <= now).is_some() {}
+        if join.kind == JoinKind::Reserve {
+            if self.reserved.len() >= RESERVED_MAX {
+                self.reserved.pop_front();
+            }
+            self.reserved.push_back((
+                id.clone(),
+                join.member.clone(),
+                now + join.profile.session_timeout,
+            ));
+            return Err(ClassicError::MemberIdRequired);
+        }
+        let is_reservation = |(group, member, expires): &(SubscriptionId, String, Time)| {
+            group == id && *member == join.member && now < *expires
+        };
+        if let Some(index) = self.reserved.iter().position(is_reservation) {
+            self.reserved.remove(index);
+            join.kind = JoinKind::New;
+        }
+        Ok(())
+    }
+
+    /// Returns the members of a group that can be upgraded.
+    pub(in crate::tasks::groups) fn convert(&self, id: &SubscriptionId) -> Option<ConvertedGroup> {
+        self.by_id.get(id)?.group.convert()
+    }
+
+    /// Removes a group whose members are now stored as those of a consumer group.
+    pub(in crate::tasks::groups) fn remove_upgraded(
+        &mut self,
+        id: &SubscriptionId,
+        ctx: &mut TaskContext<'_>,
+    ) -> Result<(), Refused> {
+        if !is_planted("upgrade-keeps-classic-row") {
+            ctx.delete(&ClassicRow::key(id)).map_err(|_| TABLE_FULL)?;
+        }
+        if let Some(mut entry) = self.by_id.remove(id) {
+            entry.set_timer(id, None, &mut self.timers);
+            // The callers repeat these, and so reach the consumer group.
+            for held in entry.held {
+                reply(id, held.call, ClassicReply::Waiting, ctx);
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores a downgraded group. Returns whether it fits.
+    pub(in crate::tasks::groups) fn adopt(
+        &mut self,
+        id: &SubscriptionId,
+        converted: ConvertedGroup,
+        ctx: &mut TaskContext<'_>,
+    ) -> bool {
+        let Some(group) = ClassicGroup::from_converted(converted, ctx.now.since_start) else {
+            return false;
+        };
+        let is_stored = is_planted("downgrade-not-stored")
+            || ctx.put(&ClassicRow::key(id), group.row.encode()).is_ok();
+        if is_stored {
+            self.by_id.entry(id.clone()).or_default().group = group;
+            self.settle(id, ctx);
+        }
+        is_stored
+    }
+
     /// Handles the timer of at most one group. Returns whether one was due.
     pub(in crate::tasks::groups) fn on_timer(&mut self, ctx: &mut TaskContext<'_>) -> bool {
         let now = ctx.now.since_start;
@@ -278,21 +352,8 @@ impl ClassicGroups {
         let group = ClassicGroup::new(ClassicRow { created, ..ClassicRow::default() });
         let entry = self.by_id.entry(id.clone()).or_insert(Entry { group, ..Entry::default() });
         entry.group.check_join(&join)?;
-        while self.reserved.pop_front_if(|(.., expires)| *expires <= now).is_some() {}
-        if join.kind == JoinKind::Reserve {
-            if self.reserved.len() >= RESERVED_MAX {
-                self.reserved.pop_front();
-            }
-            self.reserved.push_back((id.clone(), join.member, now + join.profile.session_timeout));
-            return Err(ClassicError::MemberIdRequired);
-        }
-        let is_reservation = |(group, member, expires): &(SubscriptionId, String, Time)| {
-            group == id && *member == join.member && now < *expires
-        };
-        if let Some(index) = self.reserved.iter().position(is_reservation) {
-            self.reserved.remove(index);
-            join.kind = JoinKind::New;
-        }
+        self.apply_reservation(id, &mut join, now)?;
+        let entry = self.by_id.get_mut(id).expect("the group was inserted above");
         let (member, instance) = (join.member.clone(), join.profile.instance.clone());
         entry.group.join(join, now)?;
         entry.hold(call, Committer { generation: -1, member, instance }, true, now);
@@ -351,7 +412,12 @@ impl Entry {
 }
 
 /// Replies once the group's row is committed (rule Q2).
-fn reply(id: &SubscriptionId, call: CallId, reply: ClassicReply, ctx: &mut TaskContext<'_>) {
+pub(in crate::tasks::groups) fn reply(
+    id: &SubscriptionId,
+    call: CallId,
+    reply: ClassicReply,
+    ctx: &mut TaskContext<'_>,
+) {
     // A replaced coordinator must not hand out a generation or declare a member gone.
     let is_report = matches!(
         reply,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::rows::TargetRow;
+use super::rows::{TargetRow, Value};
 use super::targets;
 use crate::cluster::group_names::escape_name;
 use crate::cluster::metadata::View;
@@ -12,6 +12,7 @@ use crate::tasks::groups::consumer_protocol::{
     ConsumerDescription, ConsumerError, ConsumerHeartbeat, ConsumerMember, ConsumerReply,
     PartitionSet, TopicRegex,
 };
+use crate::tasks::groups::conversion::Departed;
 use crate::tasks::groups::group::MEMBERS_MAX;
 use crate::tasks::groups::protocol::{GroupDescription, MemberDescription};
 use crate::time::Time;
@@ -23,19 +24,30 @@ use crate::zoo::is_planted;
 pub(super) struct ConsumerGroup {
     pub(super) row: TargetRow,
     pub(super) members: BTreeMap<String, ConsumerMember>,
+    /// The members that use the classic protocol, each with the names of its protocols.
+    pub(super) classic: BTreeMap<String, Vec<String>>,
+    pub(super) departed: Departed,
     /// The members whose rows must be written before the next reply. The empty id, which sorts
     /// first, stands for the group's row.
     pub(super) dirty: BTreeSet<String>,
-    sessions: BTreeMap<String, Session>,
+    pub(super) sessions: BTreeMap<String, Session>,
     /// Whether the members or their subscriptions have changed since the targets were computed.
-    is_outdated: bool,
+    pub(super) is_outdated: bool,
 }
 
 #[derive(Debug)]
-struct Session {
-    heartbeat: Time,
+pub(super) struct Session {
+    pub(super) heartbeat: Time,
     /// The time at which the member was told to give up partitions.
     revoked: Time,
+    /// The time since which a classic member owes a join or a sync.
+    pub(super) awaited: Option<Time>,
+}
+
+impl Session {
+    fn new(now: Time) -> Self {
+        Self { heartbeat: now, revoked: now, awaited: None }
+    }
 }
 
 impl ConsumerGroup {
@@ -48,23 +60,36 @@ impl ConsumerGroup {
         // The deletion of these rows did not fit the step that removed their members.
         let removed = self.members.extract_if(.., |id, _| !self.row.targets.contains_key(id));
         self.dirty.extend(removed.map(|(id, _)| id));
+        self.classic.retain(|id, _| self.members.contains_key(id));
         self.is_outdated = self.members.len() < self.row.targets.len();
-        let session = |id: &String| (id.clone(), Session { heartbeat: now, revoked: now });
+        let session = |id: &String| (id.clone(), Session::new(now));
         self.sessions = self.members.keys().map(session).collect();
     }
 
     pub(super) fn heartbeat(
         &mut self,
-        mut beat: ConsumerHeartbeat,
+        beat: ConsumerHeartbeat,
         view: &View,
         now: Time,
     ) -> Result<ConsumerReply, ConsumerError> {
-        let (id, epoch) = (beat.member.clone(), beat.epoch);
         let predecessor = self.check_identity(&beat)?;
         if beat.is_shared != self.row.is_shared && !self.members.is_empty() {
             return Err(ConsumerError::OtherProtocol);
         }
         self.row.is_shared = beat.is_shared;
+        self.apply(beat, predecessor, view, now)
+    }
+
+    /// Applies a heartbeat whose ids are valid. It replaces the static member `predecessor`.
+    pub(super) fn apply(
+        &mut self,
+        mut beat: ConsumerHeartbeat,
+        predecessor: Option<String>,
+        view: &View,
+        now: Time,
+    ) -> Result<ConsumerReply, ConsumerError> {
+        let id = beat.member.clone();
+        let epoch = beat.epoch;
         let known = self.members.get(predecessor.as_ref().unwrap_or(&id));
         let mut member = known.cloned().unwrap_or_default();
         if epoch < ConsumerHeartbeat::JOIN {
@@ -75,6 +100,10 @@ impl ConsumerGroup {
             }
             self.update_targets(view);
             return Ok(ConsumerReply::Member(Box::new(member), true));
+        }
+        if predecessor.is_some() {
+            // In the classic protocol, a static member is replaced without having left.
+            member.epoch = ConsumerHeartbeat::AWAY;
         }
         let owned = if member.epoch <= 0 {
             // A new process consumes nothing, also if it replaces a static member.
@@ -92,10 +121,11 @@ impl ConsumerGroup {
             self.row.targets.insert(id.clone(), target);
             self.members.remove(&old);
             self.sessions.remove(&old);
+            self.classic.remove(&old);
+            self.departed.insert(old.clone());
             self.dirty.extend([String::new(), old]);
         }
-        let session = Session { heartbeat: now, revoked: now };
-        self.sessions.entry(id.clone()).or_insert(session).heartbeat = now;
+        self.sessions.entry(id.clone()).or_insert(Session::new(now)).heartbeat = now;
         self.is_outdated |= is_changed;
         self.put(&id, member.clone());
         self.update_targets(view);
@@ -127,7 +157,25 @@ impl ConsumerGroup {
         let member = self.members.get(&from.member).ok_or(ClassicError::UnknownMember)?;
         let is_current = (member.commit_epoch..=member.epoch).contains(&from.generation)
             || is_planted("stale-epoch-commits");
-        if is_current { Ok(()) } else { Err(ClassicError::StaleEpoch) }
+        if is_current {
+            Ok(())
+        } else if self.classic.contains_key(&from.member) {
+            Err(ClassicError::IllegalGeneration)
+        } else {
+            Err(ClassicError::StaleEpoch)
+        }
+    }
+
+    /// Returns the row of a member or, for the empty id, of the group; `None` for a removed member.
+    pub(super) fn stored(&self, id: &str) -> Option<Value> {
+        if id.is_empty() {
+            return Some(Value::Group(self.row.clone()));
+        }
+        let member = Box::new(self.members.get(id)?.clone());
+        Some(match self.classic.get(id) {
+            Some(protocols) => Value::ClassicMember(member, protocols.clone()),
+            None => Value::Member(member),
+        })
     }
 
     /// Removes the members that are silent, or have not given up partitions in time.
@@ -190,6 +238,9 @@ impl ConsumerGroup {
 
     /// Checks a heartbeat's ids and epoch. Returns the static member that a join replaces.
     fn check_identity(&self, beat: &ConsumerHeartbeat) -> Result<Option<String>, ConsumerError> {
+        if self.classic.contains_key(&beat.member) {
+            return Err(ConsumerError::UnknownMember);
+        }
         let own = self.members.get(&beat.member);
         let is_namesake = |(id, other): &(&String, &ConsumerMember)| {
             **id != beat.member && other.instance == beat.instance
@@ -198,6 +249,12 @@ impl ConsumerGroup {
         if beat.epoch == ConsumerHeartbeat::JOIN {
             return match (own, namesake) {
                 (None, Some((id, old))) if old.epoch == ConsumerHeartbeat::AWAY => {
+                    Ok(Some(id.clone()))
+                }
+                // A classic static member does not announce that it stops.
+                (None, Some((id, _)))
+                    if self.classic.contains_key(id) && !self.departed.contains(&beat.member) =>
+                {
                     Ok(Some(id.clone()))
                 }
                 (_, Some(_)) => Err(ConsumerError::UnreleasedInstance),
@@ -257,7 +314,7 @@ impl ConsumerGroup {
     }
 
     /// Starts a new epoch if the members, their subscriptions or their topics have changed.
-    fn update_targets(&mut self, view: &View) {
+    pub(super) fn update_targets(&mut self, view: &View) {
         if !self.is_outdated && self.row.view == view.version {
             return;
         }
@@ -287,7 +344,10 @@ impl ConsumerGroup {
 
     fn deadlines(&self) -> impl Iterator<Item = (&String, Time)> {
         self.members.iter().zip(self.sessions.values()).map(|((id, member), session)| {
-            let expiry = session.heartbeat + member.session_timeout;
+            let mut expiry = session.heartbeat + member.session_timeout;
+            if let Some(since) = session.awaited {
+                expiry = expiry.min(since + member.rebalance_timeout);
+            }
             match member.revoking.is_empty() {
                 true => (id, expiry),
                 false => (id, expiry.min(session.revoked + member.rebalance_timeout)),
@@ -302,7 +362,10 @@ impl ConsumerGroup {
         }
     }
 
-    fn remove(&mut self, id: &str) {
+    pub(super) fn remove(&mut self, id: &str) {
+        if self.classic.remove(id).is_some() {
+            self.departed.insert(id.to_owned());
+        }
         self.members.remove(id);
         self.sessions.remove(id);
         self.dirty.insert(id.to_owned());

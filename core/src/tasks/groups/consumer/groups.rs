@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::classic_members::protocol_names;
 use super::group::ConsumerGroup;
 use super::rows::{self, PREFIX, TargetRow, Value};
 use crate::broker::command::TaskReply;
@@ -10,16 +11,21 @@ use crate::broker::event::Freshness;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, SubscriptionId, TopicName};
-use crate::tasks::groups::classic_protocol::{ClassicError, Committer};
+use crate::tasks::groups::classic_protocol::{
+    ClassicAction, ClassicError, ClassicJoin, ClassicReply, Committer,
+};
 use crate::tasks::groups::consumer_protocol::{
     ConsumerAction, ConsumerError, ConsumerHeartbeat, ConsumerReply,
 };
+use crate::tasks::groups::conversion::ConvertedGroup;
 use crate::tasks::groups::protocol::{GroupDescription, GroupReply};
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::time::Time;
 use crate::wire;
 use crate::zoo::is_planted;
 
+/// The maximum size of the rows that an upgrade writes, in bytes. They must fit one step.
+const UPGRADE_BYTES_MAX: usize = 3 << 20;
 /// The interval at which a write that exceeded a limit is retried.
 const WRITE_RETRY: Duration = Duration::from_millis(200);
 /// The error while the table has no space for a group's rows.
@@ -43,6 +49,10 @@ impl ConsumerGroups {
             match value {
                 Value::Group(row) => group.row = row,
                 Value::Member(row) => drop(group.members.insert(member.to_owned(), *row)),
+                Value::ClassicMember(row, protocols) => {
+                    group.members.insert(member.to_owned(), *row);
+                    group.classic.insert(member.to_owned(), protocols);
+                }
             }
         }
         loaded
@@ -104,7 +114,9 @@ impl ConsumerGroups {
                 (beat.member.as_str(), beat.epoch == ConsumerHeartbeat::JOIN, grows)
             }
             ConsumerAction::Match(member, _) => (member.as_str(), false, true),
-            ConsumerAction::Describe { .. } => ("", false, false),
+            ConsumerAction::Describe { .. } | ConsumerAction::ListClassicMembers => {
+                ("", false, false)
+            }
         };
         let key = rows::key(id, member);
         let growth =
@@ -131,6 +143,9 @@ impl ConsumerGroups {
             (Some((group, _)), ConsumerAction::Describe { with_members }) => {
                 Ok(ConsumerReply::Group(group.describe(with_members)))
             }
+            (Some((group, _)), ConsumerAction::ListClassicMembers) => {
+                Ok(ConsumerReply::ClassicMembers(group.classic.keys().cloned().collect()))
+            }
         };
         self.flush(id, ctx)?;
         // A replaced coordinator must not declare a member gone.
@@ -140,12 +155,114 @@ impl ConsumerGroups {
         Ok(())
     }
 
-    /// Handles the timer of at most one group. Returns whether one was due.
-    pub(in crate::tasks::groups) fn on_timer(&mut self, ctx: &mut TaskContext<'_>) -> bool {
+    /// Whether a request of the classic protocol is for one of these groups.
+    pub(in crate::tasks::groups) fn serves_classic(
+        &self,
+        id: &SubscriptionId,
+        action: &ClassicAction,
+    ) -> bool {
+        self.get(id).is_some_and(|group| match action {
+            ClassicAction::Join(_) | ClassicAction::Sync(..) | ClassicAction::Heartbeat(_) => {
+                !group.members.is_empty() && !group.row.is_shared
+            }
+            // From any other group, the caller's node removes members by heartbeats.
+            ClassicAction::Leave(_) => !group.classic.is_empty(),
+            ClassicAction::Describe { .. } => false,
+        })
+    }
+
+    pub(in crate::tasks::groups) fn check_classic_join(
+        &self,
+        id: &SubscriptionId,
+        join: &ClassicJoin,
+    ) -> Result<(), ClassicError> {
+        self.get(id).ok_or(ClassicError::UnknownMember)?.check_classic_join(join)
+    }
+
+    /// Executes a request that has passed [`Self::serves_classic`], and replies to it.
+    pub(in crate::tasks::groups) fn on_classic_call(
+        &mut self,
+        id: &SubscriptionId,
+        call: CallId,
+        action: ClassicAction,
+        ctx: &mut TaskContext<'_>,
+    ) -> Result<(), Refused> {
+        if let ClassicAction::Join(join) = &action {
+            let stored = ctx.get(&rows::key(id, &join.member)).map_or(0, |row| row.len());
+            let profile = &join.profile;
+            let bytes =
+                wire::length(&(&profile.topics, &profile.client_id, protocol_names(profile)));
+            if !ctx.has_room_for(id.as_str(), bytes.saturating_sub(stored)) {
+                return Err(TABLE_FULL);
+            }
+            ctx.check_writable()?;
+        }
+        self.flush(id, ctx)?;
+        let (group, timer) = self.by_id.get_mut(id).ok_or(Refused::NotReady)?;
+        let answer = group.on_classic(action, ctx.view, ctx.now.since_start);
+        let must_join = answer == ClassicReply::Refused(ClassicError::RebalanceInProgress);
+        if must_join {
+            // The time for that join may end before the session does.
+            let next = group.wakeup().into_iter().chain(*timer).min();
+            self.set_timer(id, next);
+        }
+        self.flush(id, ctx)?;
+        let is_report = must_join || answer == ClassicReply::Done;
+        let reply = TaskReply(wire::encode(&GroupReply::Classic(answer)).into());
+        if is_report {
+            ctx.reply_from(&rows::key(id, ""), call, reply, Freshness::Recent);
+        } else {
+            // A replaced coordinator must not hand out partitions or declare a member gone.
+            ctx.reply(call, reply);
+        }
+        Ok(())
+    }
+
+    /// Stores an upgraded group with the member that joins it, and returns the reply to that join.
+    /// If the reply is a refusal, nothing has changed.
+    pub(in crate::tasks::groups) fn adopt(
+        &mut self,
+        id: &SubscriptionId,
+        converted: ConvertedGroup,
+        join: ConsumerHeartbeat,
+        ctx: &mut TaskContext<'_>,
+    ) -> Result<ConsumerReply, Refused> {
         let now = ctx.now.since_start;
-        let Some((_, id)) = self.timers.first().filter(|(at, _)| *at <= now).cloned() else {
-            return false;
+        let mut group = ConsumerGroup::from_converted(converted, ctx.view, now);
+        let reply = match group.heartbeat(join, ctx.view, now) {
+            Ok(reply) => reply,
+            Err(error) => return Ok(ConsumerReply::Refused(error)),
         };
+        let row_bytes =
+            |member: &String| rows::key(id, member).len() + wire::length(&group.stored(member));
+        let bytes: usize = group.dirty.iter().map(row_bytes).sum();
+        if bytes > UPGRADE_BYTES_MAX {
+            return Ok(ConsumerReply::Refused(ConsumerError::GroupFull));
+        }
+        if !ctx.has_room_for(id.as_str(), bytes) {
+            return Err(TABLE_FULL);
+        }
+        self.by_id.entry(id.clone()).or_default().0 = group;
+        self.flush(id, ctx)?;
+        Ok(reply)
+    }
+
+    /// Returns the members of a group that is ready for a downgrade.
+    pub(in crate::tasks::groups) fn convert(
+        &self,
+        id: &SubscriptionId,
+        view: &View,
+    ) -> Option<ConvertedGroup> {
+        self.get(id)?.convert(view)
+    }
+
+    /// Handles the timer of at most one group. Returns that group, if one was due.
+    pub(in crate::tasks::groups) fn on_timer(
+        &mut self,
+        ctx: &mut TaskContext<'_>,
+    ) -> Option<SubscriptionId> {
+        let now = ctx.now.since_start;
+        let (_, id) = self.timers.first().filter(|(at, _)| *at <= now).cloned()?;
         self.refresh(&id, false, ctx);
         if let Some((group, _)) = self.by_id.get_mut(&id) {
             group.on_timer(ctx.view, now);
@@ -153,7 +270,7 @@ impl ConsumerGroups {
             self.set_timer(&id, next);
             self.flush(&id, ctx).ok();
         }
-        true
+        Some(id)
     }
 
     /// Checks a member's commit, if the group uses this protocol.
@@ -207,12 +324,9 @@ impl ConsumerGroups {
         let Some((group, _)) = found else { return Ok(()) };
         while let Some(member) = group.dirty.first() {
             let key = rows::key(id, member);
-            let written = match group.members.get(member) {
-                Some(_) if is_planted("assignment-not-stored") => Ok(()),
-                Some(row) => ctx.put(&key, wire::encode(&Value::Member(Box::new(row.clone())))),
-                None if member.is_empty() => {
-                    ctx.put(&key, wire::encode(&Value::Group(group.row.clone())))
-                }
+            let written = match group.stored(member) {
+                Some(Value::Member(_)) if is_planted("assignment-not-stored") => Ok(()),
+                Some(row) => ctx.put(&key, wire::encode(&row)),
                 None => ctx.delete(&key),
             };
             if written.is_err() {

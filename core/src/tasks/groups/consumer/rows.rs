@@ -15,6 +15,8 @@ pub(super) const PREFIX: u8 = 3;
 pub(super) enum Value {
     Group(TargetRow),
     Member(Box<ConsumerMember>),
+    /// A member that uses the classic protocol, and its protocols' names. Needs feature level 10.
+    ClassicMember(Box<ConsumerMember>, Vec<String>),
 }
 
 /// The stored state of a group.

@@ -10,11 +10,11 @@ use super::*;
 type Outcome = Result<(i32, Vec<u32>), ConsumerError>;
 
 impl Fixture {
-    fn beat(&mut self, member: &str, epoch: i32, owned: &[u32]) -> Outcome {
+    pub(super) fn beat(&mut self, member: &str, epoch: i32, owned: &[u32]) -> Outcome {
         self.beat_with((member, epoch, owned), |_| {})
     }
 
-    fn beat_with(
+    pub(super) fn beat_with(
         &mut self,
         (member, epoch, owned): (&str, i32, &[u32]),
         edit: fn(&mut ConsumerHeartbeat),
