@@ -168,6 +168,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         }
         let (head, arrived) = (codec::decode_head(&mut body)?, Instant::now());
         self.permit.connection.set_name(&head.client_id);
+        self.session.set_client_id(&head.client_id);
         let Some(api) = head.supported() else {
             count(&self.kafka.service.kafka_statistics().unsupported, 1);
             return self.respond(vec![codec::encode_unsupported(&head, body)]).await;

@@ -82,7 +82,14 @@ impl Service {
             false => None,
         };
         let address = Ipv4Addr::UNSPECIFIED.into();
-        Some(Caller { source: Source(0), protocol: Protocol::Http, address, identity, lent: None })
+        Some(Caller {
+            source: Source(0),
+            protocol: Protocol::Http,
+            address,
+            identity,
+            lent: None,
+            client_id: None,
+        })
     }
 
     /// Checks an actor's grants against this node's newest view. A check between reading messages

@@ -96,6 +96,15 @@ impl Session {
         if let State::Idle(caller) = &self.state { caller.as_ref() } else { None }
     }
 
+    /// Records the client id of the current request, by which quotas may select the client.
+    pub(crate) fn set_client_id(&mut self, id: &str) {
+        if let State::Idle(Some(caller)) = &mut self.state
+            && caller.client_id.as_deref() != Some(id)
+        {
+            caller.client_id = Some(id.into());
+        }
+    }
+
     /// Returns whether the connection must close after the current response.
     pub(crate) fn has_failed(&self) -> bool {
         matches!(self.state, State::Failed | State::Interrupted)

@@ -48,6 +48,8 @@ pub struct Caller {
     pub identity: Option<Arc<ClientIdentity>>,
     /// Further grants for one operation, which its front end has authorized by a finer rule.
     pub lent: Option<Arc<Role>>,
+    /// The id that a Kafka client gives itself. Only quotas use it.
+    pub client_id: Option<Arc<str>>,
 }
 
 impl Caller {

@@ -89,7 +89,14 @@ impl ConnectionPermit {
 
     /// Returns the caller for requests that arrive on this connection.
     pub fn caller(&self, protocol: Protocol) -> Caller {
-        Caller { source: self.source, protocol, address: self.address, identity: None, lent: None }
+        Caller {
+            source: self.source,
+            protocol,
+            address: self.address,
+            identity: None,
+            lent: None,
+            client_id: None,
+        }
     }
 }
 
@@ -277,6 +284,7 @@ mod tests {
             address,
             identity: Some(identity.into()),
             lent: None,
+            client_id: None,
         };
         assert_eq!(proxied.assign(&caller, || Ok(None)), Ok(()));
         assert!(proxied.try_reserve(200).is_some());

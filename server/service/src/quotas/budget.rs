@@ -2,16 +2,14 @@
 
 use std::sync::Arc;
 
-use sprawl_core::cluster::access::{
-    AccessName, ClientIdentity, GrantPattern, Principal, PrincipalKind, Quota, QuotaLimits,
-};
+use sprawl_core::cluster::access::{AccessName, GrantPattern, Principal, Quota, QuotaLimits};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::topic::DEAD_LETTERS;
-use sprawl_core::ids::TopicName;
+use sprawl_core::ids::{IdHash, TopicName};
 
-/// The names of Kafka's default quotas. A quota whose name adds `.USER` replaces one for a user.
-pub const KAFKA_QUOTAS: [&str; 2] = ["kafka.producer_byte_rate", "kafka.consumer_byte_rate"];
+use super::kafka::KafkaQuota;
+use crate::Caller;
 
 /// The principal's name while authentication is off.
 const ANONYMOUS: &str = "anonymous";
@@ -78,6 +76,8 @@ pub(super) struct BudgetKey {
     pub(super) quota: AccessName,
     /// `None` for a shared quota, and while authentication is off.
     pub(super) owner: Option<Principal>,
+    /// The hash of the client id, if each id has its own budget.
+    pub(super) client: Option<u64>,
 }
 
 /// A quota, as it applies to one client.
@@ -85,23 +85,21 @@ pub(super) struct BudgetKey {
 pub(super) struct Budget {
     pub(super) quota: Arc<Quota>,
     principal: Option<Principal>,
+    client: Option<u64>,
 }
 
 impl Budget {
     pub(super) fn new(quota: Arc<Quota>, principal: Option<Principal>) -> Self {
-        Self { quota, principal }
+        Self { quota, principal, client: None }
     }
 
     /// Returns the quotas that select a client, and set at least one of `limits`.
-    pub(super) fn select(
-        view: &View,
-        identity: Option<&ClientIdentity>,
-        limits: &[Limit],
-    ) -> Vec<Self> {
+    pub(super) fn select(view: &View, caller: &Caller, limits: &[Limit]) -> Vec<Self> {
         let quotas = &view.access().quotas;
         if quotas.is_empty() {
             return Vec::new();
         }
+        let identity = caller.identity.as_deref();
         let applies = |quota: &&Arc<Quota>| {
             limits.iter().any(|limit| limit.of(&quota.limits).is_some())
                 && match identity {
@@ -109,21 +107,32 @@ impl Budget {
                     None => quota.principal.matches(ANONYMOUS),
                 }
         };
-        let principal = identity.map(|identity| &identity.principal);
-        let user = principal.filter(|it| it.kind() == PrincipalKind::User).map(Principal::name);
-        let is_replaced = |quota: &Quota| {
-            KAFKA_QUOTAS.contains(&quota.name.as_str())
-                && user.is_some_and(|user| {
-                    quotas.contains_key(format!("{}.{user}", quota.name).as_str())
-                })
-        };
-        let selected = quotas.values().filter(applies).filter(|quota| !is_replaced(quota));
-        selected.map(|quota| Self::new(quota.clone(), principal.cloned())).collect()
+        let client_id = caller.client_id.as_deref();
+        let mut selected = Vec::new();
+        // Of Kafka's quotas, only the most specific one of each rate applies.
+        let mut of_kafka: [Option<(u8, Self)>; 2] = [None, None];
+        for quota in quotas.values().filter(applies) {
+            let mut budget = Self::new(quota.clone(), caller.principal().cloned());
+            let Some(kafka) = KafkaQuota::parse(quota.name.as_str()) else {
+                selected.push(budget);
+                continue;
+            };
+            let best = &mut of_kafka[kafka.rate];
+            if kafka.selects(client_id)
+                && best.as_ref().is_none_or(|(rank, _)| kafka.rank() > *rank)
+            {
+                let counted = client_id.filter(|_| kafka.client.is_some());
+                budget.client = counted.map(|id| IdHash::of(id.as_bytes()).slot());
+                *best = Some((kafka.rank(), budget));
+            }
+        }
+        selected.extend(of_kafka.into_iter().flatten().map(|(_, budget)| budget));
+        selected
     }
 
     pub(super) fn key(&self) -> BudgetKey {
         let owner = self.principal.clone().filter(|_| !self.quota.is_shared);
-        BudgetKey { quota: self.quota.name.clone(), owner }
+        BudgetKey { quota: self.quota.name.clone(), owner, client: self.client }
     }
 
     pub(super) fn limit(&self, limit: Limit) -> Option<u64> {

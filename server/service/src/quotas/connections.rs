@@ -102,7 +102,7 @@ impl ConnectionCounts {
     /// Returns the connections of all principals under a quota.
     pub(super) fn total(&self, quota: &AccessName) -> u64 {
         let counts = lock(&self.0);
-        let from = counts.range(BudgetKey { quota: quota.clone(), owner: None }..);
+        let from = counts.range(BudgetKey { quota: quota.clone(), owner: None, client: None }..);
         from.take_while(|(key, _)| key.quota == *quota).map(|(_, count)| count).sum()
     }
 }

@@ -139,6 +139,7 @@ impl Ledger {
         // Evicting another principal's bucket would forgive its debt.
         if self.buckets.len() >= BUCKETS_MAX && !self.buckets.contains_key(&key) {
             key.0.owner = None;
+            key.0.client = None;
         }
         key
     }

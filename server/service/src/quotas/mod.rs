@@ -11,6 +11,7 @@ mod consume;
 mod creation;
 mod dead_letters;
 pub mod definitions;
+pub mod kafka;
 mod ledger;
 mod publish;
 mod storage;
@@ -22,7 +23,6 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::time::Time;
 
 use crate::{Caller, Service};
-pub use budget::KAFKA_QUOTAS;
 pub(crate) use budget::TopicScope;
 use budget::{Budget, Limit};
 pub(crate) use connections::ConnectionClaims;
@@ -63,7 +63,7 @@ impl Service {
 
     /// Returns the quotas that select the caller, and set at least one of `limits`.
     fn budgets(&self, caller: &Caller, limits: &[Limit]) -> Vec<Budget> {
-        Budget::select(&self.view(), caller.identity.as_deref(), limits)
+        Budget::select(&self.view(), caller, limits)
     }
 
     /// Locks the usage. The view and the time are read under the lock, so that neither is older

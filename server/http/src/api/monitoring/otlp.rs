@@ -45,6 +45,7 @@ async fn scrape(state: &ApiState) -> Result<Vec<Family>, String> {
     let identity = ClientIdentity::new(Principal::bootstrap_admin(), Credential::AdminToken);
     let caller = Caller {
         lent: None,
+        client_id: None,
         source: Source::NODE,
         protocol: Protocol::Http,
         address: Ipv4Addr::LOCALHOST.into(),

@@ -1,56 +1,71 @@
-//! Kafka's byte rates for users. Each is an ordinary quota, named after its key and its user.
+//! Describing and changing the byte rates of users and client ids.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use sprawl_core::cluster::access::{
     AccessEdit, AccessKey, AccessName, AccessRecord, Operation, Quota, QuotaLimits,
 };
+use sprawl_core::error::Refused;
 use sprawl_core::ids::NUMBER_MAX;
+use sprawl_core::level::CLIENT_QUOTAS_LEVEL;
 use sprawl_server_service::authorization::Need;
-use sprawl_server_service::quotas::KAFKA_QUOTAS;
+use sprawl_server_service::quotas::kafka::{KafkaQuota, RATES};
 use sprawl_server_service::{Caller, ServiceError};
 
 use crate::Kafka;
 
-/// Kafka's keys, in the order of [`KAFKA_QUOTAS`].
-const KEYS: [&str; 2] = ["producer_byte_rate", "consumer_byte_rate"];
+/// The clients to which a quota applies. An empty name stands for the default.
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct QuotaEntity {
+    pub(crate) user: Option<String>,
+    pub(crate) client: Option<String>,
+}
 
-/// The keys and rates of each user. `None` stands for the default of all users.
-pub(crate) type RatesByUser = BTreeMap<Option<String>, Vec<(&'static str, u64)>>;
+/// The keys and rates of each entity.
+pub(crate) type RatesByEntity = BTreeMap<QuotaEntity, Vec<(&'static str, u64)>>;
 
 impl Kafka {
     /// Returns the quotas that Kafka clients have set.
-    pub(crate) async fn client_quotas(&self, caller: &Caller) -> Result<RatesByUser, ServiceError> {
+    pub(crate) async fn client_quotas(
+        &self,
+        caller: &Caller,
+    ) -> Result<RatesByEntity, ServiceError> {
         self.service.authorize(caller, Need::on_cluster(Operation::DescribeConfigs))?;
         self.service.catch_up_view().await;
-        let mut all = RatesByUser::new();
+        let mut all = RatesByEntity::new();
         for quota in self.service.view().access().quotas.values() {
             let rates = [quota.limits.publish_byte_rate, quota.limits.consume_byte_rate];
-            for ((prefix, key), rate) in KAFKA_QUOTAS.into_iter().zip(KEYS).zip(rates) {
-                let rest = quota.name.as_str().strip_prefix(prefix);
-                if let Some((rest, rate)) =
-                    rest.filter(|it| it.is_empty() || it.starts_with('.')).zip(rate)
-                {
-                    all.entry(rest.get(1..).map(str::to_owned)).or_default().push((key, rate));
-                }
-            }
+            let Some(kafka) = KafkaQuota::parse(quota.name.as_str()) else { continue };
+            let Some(rate) = rates[kafka.rate] else { continue };
+            let entity = QuotaEntity {
+                user: kafka.user.map(str::to_owned),
+                client: kafka.client.map(Cow::into_owned),
+            };
+            all.entry(entity).or_default().push((RATES[kafka.rate], rate));
         }
         Ok(all)
     }
 
-    /// Sets or removes rates of one user, or of the default. Changes nothing if one is invalid.
+    /// Sets or removes rates of one entity. Changes nothing if one is invalid.
     pub(crate) async fn alter_client_quotas(
         &self,
         caller: &Caller,
-        user: Option<&str>,
+        entity: &QuotaEntity,
         changes: Vec<(&str, Option<f64>)>,
         validate_only: bool,
     ) -> Result<(), ServiceError> {
         let need = Need::on_cluster(Operation::AlterConfigs);
         self.service.authorize(caller, need)?;
+        // An earlier release would apply such a quota to all clients.
+        let current = self.service.view().level;
+        if entity.client.is_some() && current < CLIENT_QUOTAS_LEVEL {
+            let refused = Refused::FeatureLevel { needed: CLIENT_QUOTAS_LEVEL, current };
+            return Err(ServiceError::invalid("client-id", refused));
+        }
         let mut edits = BTreeMap::new();
         for (key, rate) in changes {
-            let (name, edit) = plan(user, key, rate)?;
+            let (name, edit) = plan(entity, key, rate)?;
             if edits.insert(name, edit).is_some() {
                 return Err(ServiceError::invalid(key, "is given more than once"));
             }
@@ -74,19 +89,24 @@ impl Kafka {
 }
 
 fn plan(
-    user: Option<&str>,
+    entity: &QuotaEntity,
     key: &str,
     rate: Option<f64>,
 ) -> Result<(AccessName, AccessEdit), ServiceError> {
     let unknown =
-        || ServiceError::invalid(key, format!("only {} are supported", KEYS.join(" and ")));
-    let place = KEYS.iter().position(|own| *own == key).ok_or_else(unknown)?;
+        || ServiceError::invalid(key, format!("only {} are supported", RATES.join(" and ")));
+    let place = RATES.iter().position(|own| *own == key).ok_or_else(unknown)?;
     let invalid = |error| ServiceError::invalid("user", error);
-    let (name, principal) = match user.map(str::parse::<AccessName>).transpose().map_err(invalid)? {
-        Some(user) => (format!("{}.{user}", KAFKA_QUOTAS[place]), format!("user:{user}")),
-        None => (KAFKA_QUOTAS[place].to_owned(), "*".to_owned()),
+    let user = entity.user.as_deref();
+    let principal = match user {
+        None | Some("") => "*".to_owned(),
+        Some(user) => format!("user:{}", user.parse::<AccessName>().map_err(invalid)?),
     };
-    let name: AccessName = name.parse().map_err(invalid)?;
+    let client = entity.client.as_deref().map(Cow::Borrowed);
+    let name = KafkaQuota { rate: place, user, client }.name();
+    let Ok(name) = name.parse::<AccessName>() else {
+        return Err(ServiceError::invalid("entity", "the user and the client id are too long"));
+    };
     let Some(rate) = rate else {
         return Ok((name.clone(), AccessEdit::Remove(AccessKey::Quota(name))));
     };
@@ -99,7 +119,7 @@ fn plan(
         name: name.clone(),
         principal: principal.parse().map_err(invalid)?,
         topics: vec![">".parse().expect("a valid pattern")],
-        is_shared: false,
+        is_shared: user.is_none(),
         limits: QuotaLimits { publish_byte_rate, consume_byte_rate, ..QuotaLimits::default() },
     };
     Ok((name, AccessRecord::Quota(quota).into()))
