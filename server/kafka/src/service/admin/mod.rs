@@ -9,6 +9,7 @@ mod group_configs;
 mod offset_reset;
 mod overrides;
 pub(crate) mod quotas;
+mod replication;
 mod topics;
 mod transactions;
 pub(crate) mod users;

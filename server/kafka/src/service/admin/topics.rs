@@ -224,7 +224,7 @@ fn check_partitions(count: i32) -> Result<u32, AdminError> {
     })
 }
 
-fn check_replication(factor: i32) -> Result<u32, AdminError> {
+pub(super) fn check_replication(factor: i32) -> Result<u32, AdminError> {
     let (min, max) = REPLICATION.into_inner();
     u32::try_from(factor).ok().filter(|factor| REPLICATION.contains(factor)).ok_or_else(|| {
         AdminError::Replication(format!("the replication factor must be from {min} to {max}"))
