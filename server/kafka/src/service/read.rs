@@ -137,6 +137,7 @@ impl Kafka {
                 self.service.check_memory_for_response(sizes).map_err(ReadError::Failed)?;
                 self.service
                     .charge_consumed(caller, read.records.iter().map(|record| (topic, record)));
+                self.service.count_fetched(read.id, &read.records);
                 self.service.trace_reads("kafka", (topic, position.partition), &read.records);
             }
             Ok(read)

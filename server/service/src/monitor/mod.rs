@@ -9,6 +9,7 @@ use crate::Service;
 
 mod file;
 mod merge;
+mod reads;
 pub mod report;
 mod rpc;
 pub(crate) mod sample;

@@ -74,8 +74,9 @@ impl Sampler {
     }
 
     /// Records the `seconds` that ended with the second at `time`.
-    fn sample(&mut self, time: WallTime, activity: Activity, seconds: f64) {
+    fn sample(&mut self, time: WallTime, mut activity: Activity, seconds: f64) {
         let view = self.service.view();
+        lock(&self.monitor.reads).drain_into(&mut activity, &view);
         let mut sample = self.node_sample(time, &activity, &view, seconds);
         let mut topics: BTreeMap<TopicName, Traffic> = BTreeMap::new();
         for (id, &traffic) in &activity.partitions {

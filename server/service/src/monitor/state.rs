@@ -8,6 +8,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::reads::Reads;
 use super::sample::{ClusterSample, NodeSample};
 use super::topic_counters::TopicCounters;
 use super::usage::NodeUsage;
@@ -29,6 +30,7 @@ pub struct Monitor {
     /// The latest sample, and the time at which it was taken.
     pub(super) latest: Mutex<Option<(Arc<NodeSample>, Instant)>>,
     pub(super) usage: Mutex<NodeUsage>,
+    pub(super) reads: Mutex<Reads>,
     pub(super) topics: Mutex<TopicCounters>,
     /// Held during a save, so that two saves never write the same file.
     pub(super) saving: Mutex<()>,
@@ -47,6 +49,7 @@ impl Monitor {
             history: Mutex::new(History::new(settings.history_bytes_max)),
             latest: Mutex::default(),
             usage: Mutex::default(),
+            reads: Mutex::default(),
             topics: Mutex::new(TopicCounters::new(settings.topic_series_max)),
             saving: Mutex::default(),
             sampled: CancellationToken::new(),

@@ -104,6 +104,7 @@ def test_metrics_count_connections_messages_and_errors(node, connect, dial):
         )
     assert node.metric("sprawl_mqtt_received_bytes_total") > 257
     assert node.metric("sprawl_mqtt_sent_bytes_total") > 0
+    assert node.metric("sprawl_delivered_total") == 1
 
 
 def test_state_survives_a_controlled_shutdown(node, connect):

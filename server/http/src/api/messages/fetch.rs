@@ -133,6 +133,7 @@ pub(crate) async fn fetch(
         FetchRequest { topic: topic.clone(), partition, from, partition_id, count_max, wait };
     let mut share = budget.share(client);
     let page = service.fetch_in_zone(&caller, request, zone.as_deref(), Some(&mut share)).await?;
+    service.count_fetched(page.partition_id, &page.records);
     drop(expected);
     let response = page_response(&service, &caller, (format, decode), &topic, &page).await?;
     #[cfg(not(madsim))]

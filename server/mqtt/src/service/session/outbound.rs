@@ -370,6 +370,10 @@ impl Outbound {
         }
         let seconds =
             |millis: u64| u32::try_from(millis.div_ceil(1_000)).unwrap_or(u32::MAX).max(1);
+        // A pull has counted its own messages, and the figures below `$SYS` are no traffic.
+        if !matches!(origin, Origin::Share(..)) && !stored.message.topic.as_str().starts_with('$') {
+            self.context.mqtt.service.count_pushed(&stored.topic);
+        }
         let packet_id = match options.qos {
             Qos::AtMostOnce => {
                 self.finish(origin, None);

@@ -144,7 +144,11 @@ async fn gather(state: &ApiState, stats: NodeStats) -> Metrics {
     Metrics {
         node_id: state.service.node_id().to_owned(),
         cluster: Cluster::of(&stats.view),
-        router: Router::of(&stats, state.http_metrics.counts_by_class()),
+        router: Router::of(
+            &stats,
+            state.service.direct_deliveries(),
+            state.http_metrics.counts_by_class(),
+        ),
         storage: Storage::of(&stats),
         system: stats.host,
         memory,

@@ -23,7 +23,7 @@ pub(super) struct Router {
     duplicates: u64,
     /// Messages read without a subscription.
     fetched: u64,
-    /// Messages delivered to subscribers, including redeliveries.
+    /// Messages delivered to consumers, including redeliveries.
     delivered: u64,
     /// Deliveries after the first attempt.
     redelivered: u64,
@@ -80,9 +80,13 @@ pub(super) struct Router {
 }
 
 impl Router {
-    /// Sums the counters of all shards.
-    pub(super) fn of(stats: &NodeStats, http_responses: BTreeMap<u16, u64>) -> Self {
-        let mut router = Self { http_answers: http_responses, ..Self::default() };
+    /// Sums the counters of all shards. `delivered` counts the deliveries that they do not see.
+    pub(super) fn of(
+        stats: &NodeStats,
+        delivered: u64,
+        http_responses: BTreeMap<u16, u64>,
+    ) -> Self {
+        let mut router = Self { delivered, http_answers: http_responses, ..Self::default() };
         for shard in &stats.shards {
             router.add(&shard.counters);
             router.add_lookups(shard.lookups);
@@ -135,7 +139,7 @@ impl MetricWriter {
         self.counter("sprawl_appended_batches", help, router.appended_batches);
         self.counter("sprawl_duplicates", "Publishes recognized as duplicates", router.duplicates);
         self.counter("sprawl_fetched", "Messages read without a subscription", router.fetched);
-        let help = "Messages delivered to subscribers, including redeliveries";
+        let help = "Messages delivered to consumers, including redeliveries";
         self.counter("sprawl_delivered", help, router.delivered);
         let help = "Deliveries after the first attempt";
         self.counter("sprawl_redelivered", help, router.redelivered);
