@@ -72,6 +72,9 @@ pub const TOPIC_NAMES_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which nodes ask each other for the sizes of their replicas.
 #[doc(hidden)]
 pub const SIZES_LEVEL: u32 = AGEING_LEVEL;
+/// The level from which nodes keep copies of each other's metrics history.
+#[doc(hidden)]
+pub const HISTORY_COPIES_LEVEL: u32 = AGEING_LEVEL;
 /// The feature level that adds the claims and recipients of redrives, and the errors of handlers.
 #[doc(hidden)]
 pub const QUEUES_LEVEL: u32 = AGEING_LEVEL;

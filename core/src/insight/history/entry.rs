@@ -66,6 +66,19 @@ impl Entry {
         }
     }
 
+    /// Adds the samples that only another version of this entry has.
+    pub(super) fn merge(&mut self, other: &Self) {
+        if other.usefulness.second > self.usefulness.second {
+            self.usefulness = other.usefulness;
+        }
+        for (metric, rings) in &other.series {
+            match self.series.iter_mut().find(|(one, _)| one == metric) {
+                Some((_, own)) => own.merge(rings),
+                None => self.series.push((*metric, rings.clone())),
+            }
+        }
+    }
+
     /// The approximate memory of the entry, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let rings: usize = self.series.iter().map(|(_, rings)| rings.bytes()).sum();

@@ -4,6 +4,7 @@
 //! so a series reads as zero where it was idle, and has a gap where the node was down or the series
 //! was evicted.
 
+mod copy;
 mod entry;
 mod file;
 mod ring;
@@ -253,6 +254,35 @@ mod tests {
         let key = SeriesKey { subject: topic(1), metric: Metric::MessageRate };
         let hour = StepSum { time: WallTime(START * 1_000), sum: 15.0, samples: 3.0 };
         assert_eq!(history.sums(&key, Resolution::Hour, WallTime(0)), [hour]);
+    }
+
+    #[test]
+    fn copy_follows_its_original_and_returns_the_samples_that_a_crash_lost() {
+        let mut original = History::new(1 << 20);
+        let mut copy = History::new(1 << 20);
+        for second in 0..=140 {
+            sample(&mut original, second, &[(topic(second as u32 / 100), 2.0)]);
+            if second % 7 == 0 {
+                copy.follow(&original.excerpt(copy.latest(), 1 << 20));
+            }
+        }
+        assert_eq!(copy.encode(), original.encode());
+
+        let mut restarted = History::new(1 << 20);
+        sample(&mut restarted, 200, &[(topic(1), 5.0)]);
+        restarted.merge(&copy);
+        let minutes = read(&restarted, topic(1), Resolution::Minute);
+        assert_eq!(minutes[2..], [(120, 2.0), (180, 5.0)]);
+    }
+
+    #[test]
+    fn subject_that_does_not_fit_a_copy_is_unknown_there() {
+        let mut original = History::new(1 << 20);
+        sample(&mut original, 0, &[(Subject::Node, 2.0), (topic(1), 2.0)]);
+        let mut copy = History::new(1 << 20);
+        copy.follow(&original.excerpt(WallTime(0), 0));
+        assert_eq!(read(&copy, Subject::Node, Resolution::Second), [(0, 2.0)]);
+        assert_eq!(read(&copy, topic(1), Resolution::Second), []);
     }
 
     #[test]

@@ -33,11 +33,28 @@ impl Rings {
                 *sum = (*sum + value).min(f32::MAX);
                 continue;
             }
-            if ring.len() == ring.capacity() {
-                // Doubling would leave up to half of the byte limit unused.
-                ring.reserve_exact(ring.len() / 4 + 1);
-            }
+            make_room(ring);
             ring.push_back((step, value));
+        }
+    }
+
+    /// Copies the steps that contain `second` or follow it.
+    pub(super) fn excerpt(&self, second: u32) -> Self {
+        Self(Resolution::ALL.map(|one| self.since(one, step_of(second, one)).collect()))
+    }
+
+    /// Adds another version of this series. A step's sum only grows, so the higher one is newer.
+    pub(super) fn merge(&mut self, other: &Self) {
+        for (ring, slots) in self.0.iter_mut().zip(&other.0) {
+            for &(step, sum) in slots {
+                match ring.binary_search_by_key(&step, |slot| slot.0) {
+                    Ok(at) => ring[at].1 = ring[at].1.max(sum),
+                    Err(at) => {
+                        make_room(ring);
+                        ring.insert(at, (step, sum));
+                    }
+                }
+            }
         }
     }
 
@@ -84,5 +101,12 @@ impl Rings {
             ring.iter().is_sorted_by(|earlier, later| earlier.0 < later.0)
                 && ring.iter().all(|&(step, sum)| step <= last && sum.is_finite() && sum > 0.0)
         })
+    }
+}
+
+/// Makes room for one slot. Doubling would leave up to half of the byte limit unused.
+fn make_room(ring: &mut VecDeque<Slot>) {
+    if ring.len() == ring.capacity() {
+        ring.reserve_exact(ring.len() / 4 + 1);
     }
 }

@@ -40,7 +40,7 @@ pub(super) struct NodeSeries {
     pub(super) steps: Vec<StepSum>,
 }
 
-/// The series of the nodes that responded.
+/// The series of the nodes that responded, and the copies of the others' series.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterHistory {
     /// The nodes that are down, did not respond, or run an older release.
@@ -56,6 +56,12 @@ impl ClusterHistory {
         let newest = latest().max().unwrap_or_default();
         let until = latest().filter(|time| newest.0 - time.0 <= LAG_MILLIS_MAX).min();
         Self { missing, until: until.unwrap_or_default(), nodes }
+    }
+
+    /// The last second that is known of a node that did not respond; `None` if it did.
+    pub(super) fn silent_after(&self, disk: DiskId) -> Option<WallTime> {
+        let copied = self.nodes.get(&disk).map(|copy| copy.latest);
+        self.missing.contains(&disk).then_some(copied.unwrap_or_default())
     }
 
     /// The sum over the nodes, at each time for which any has a point.

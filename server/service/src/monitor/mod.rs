@@ -7,6 +7,7 @@ use sprawl_core::broker::activity::Traffic;
 
 use crate::Service;
 
+mod copies;
 mod file;
 mod merge;
 mod reads;
@@ -57,6 +58,7 @@ impl Service {
                 biased;
                 _ = service.0.node.ended() => {}
                 ((), ()) = futures_util::future::join(serve, save) => {}
+                () = service.copy_histories() => {}
             }
         });
     }

@@ -300,8 +300,12 @@ fn aligned_series(
     for key in keys {
         let points = match key.metric {
             Metric::Disk => history.max(key),
-            Metric::Backlog if lacks_leader(history, view, &key.subject) => Vec::new(),
-            Metric::Backlog => history.known_sum(key),
+            Metric::Backlog => {
+                let until = backlog_known_until(history, view, &key.subject);
+                let mut points = history.known_sum(key);
+                points.retain(|point| until.is_none_or(|until| point.time <= until));
+                points
+            }
             metric if metric.is_percent() => history.mean(key),
             _summed => history.sum(key),
         };
@@ -319,12 +323,15 @@ fn aligned_series(
     series
 }
 
-/// Returns whether a node that holds part of a subscription's backlog sent no history.
-fn lacks_leader(history: &ClusterHistory, view: &View, subject: &Subject) -> bool {
-    let Subject::Subscription(id) = subject else { return false };
-    view.subscriptions.get(id).is_some_and(|subscription| {
-        view.partitions_of(subscription).any(|one| history.missing.contains(&one.leader))
-    })
+/// Returns the time after which a node that holds part of a subscription's backlog is silent.
+fn backlog_known_until(
+    history: &ClusterHistory,
+    view: &View,
+    subject: &Subject,
+) -> Option<WallTime> {
+    let Subject::Subscription(id) = subject else { return None };
+    let partitions = view.partitions_of(view.subscriptions.get(id)?);
+    partitions.filter_map(|one| history.silent_after(one.leader)).min()
 }
 
 /// Returns up to `limit` topics, or `only` one. Only those get a list of their partitions.

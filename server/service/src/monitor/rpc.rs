@@ -20,6 +20,7 @@ use sprawl_server_formats::duration::wall_now;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use super::copies::keepers_of;
 use super::merge::{ClusterHistory, HistoryQuery, NodeHistory, NodeSeries};
 use super::sample::{ClusterSample, NodeSample};
 use super::state::{Monitor, lock};
@@ -64,6 +65,18 @@ enum PeerQuery {
     ClientRates,
     /// Returns the bytes on disk of the node's largest replicas. From feature level 10.
     ReplicaSizes,
+    /// Returns the latest steps of the node's history, or of a copy. From feature level 10.
+    Excerpt {
+        of: DiskId,
+        since: WallTime,
+    },
+    /// Like `History`, for the copy of another node's history. From feature level 10.
+    CopiedHistory {
+        of: DiskId,
+        keys: Vec<SeriesKey>,
+        resolution: Resolution,
+        since: WallTime,
+    },
 }
 
 impl Service {
@@ -97,9 +110,29 @@ impl Service {
 
     /// Returns some series from every node, or from the node that the query names.
     pub(crate) async fn cluster_history(&self, query: HistoryQuery) -> ClusterHistory {
-        let ask = |disk| self.history_of(disk, &query);
-        let (nodes, missing) = self.ask_nodes(query.node, ask).await;
+        let ask = |disk| self.history_of(disk, disk, &query);
+        let (mut nodes, missing) = self.ask_nodes(query.node, ask).await;
+        let mut calls = Vec::new();
+        for &disk in &missing {
+            calls.push(self.copied_history_of(disk, &missing, &query));
+        }
+        let copies = futures_util::future::join_all(calls).await;
+        nodes.extend(missing.iter().zip(copies).filter_map(|(&disk, copy)| Some((disk, copy?))));
         ClusterHistory::new(nodes, missing)
+    }
+
+    /// Asks `holder` for the encoded steps of a node's history from `since` on, unless it is down.
+    pub(super) async fn fetch_excerpt(
+        &self,
+        holder: DiskId,
+        of: DiskId,
+        since: WallTime,
+    ) -> Option<Bytes> {
+        if !self.view().is_up(holder) {
+            return None;
+        }
+        let request = wire::encode(&PeerQuery::Excerpt { of, since });
+        self.0.node.monitor().call(holder, &request, CALL_TIMEOUT).await
     }
 
     /// Returns the highest version of any node's view; `None` unless every node reports its own.
@@ -152,10 +185,19 @@ impl Service {
     async fn on_peer_query(&self, body: &[u8]) -> Option<Bytes> {
         match wire::decode(body).ok()? {
             PeerQuery::Sample => Some(wire::encode(&self.own_sample().await?).into()),
-            PeerQuery::History { keys, .. } if keys.len() > KEYS_MAX => None,
-            PeerQuery::History { keys, resolution, since } => {
-                Some(wire::encode(&self.own_history(keys, resolution, since).await?).into())
+            PeerQuery::History { keys, .. } | PeerQuery::CopiedHistory { keys, .. }
+                if keys.len() > KEYS_MAX =>
+            {
+                None
             }
+            PeerQuery::History { keys, resolution, since } => {
+                let me = self.identity().disk;
+                Some(wire::encode(&self.held_history(me, keys, resolution, since).await?).into())
+            }
+            PeerQuery::CopiedHistory { of, keys, resolution, since } => {
+                Some(wire::encode(&self.held_history(of, keys, resolution, since).await?).into())
+            }
+            PeerQuery::Excerpt { of, since } => self.encode_excerpt(of, since).await,
             PeerQuery::Insight(request) => self.on_insight_call(request.into()).await,
             PeerQuery::Clients(request) => {
                 Some(wire::encode(&self.own_clients(request).await?).into())
@@ -256,15 +298,42 @@ impl Service {
         }
     }
 
-    async fn history_of(&self, disk: DiskId, query: &HistoryQuery) -> Option<NodeHistory> {
+    /// Returns the series of a node from the first of its keepers that has a copy.
+    async fn copied_history_of(
+        &self,
+        of: DiskId,
+        silent: &[DiskId],
+        query: &HistoryQuery,
+    ) -> Option<NodeHistory> {
+        let view = self.view();
+        for keeper in keepers_of(&view, of) {
+            if view.is_up(keeper)
+                && !silent.contains(&keeper)
+                && let Some(copy) = self.history_of(of, keeper, query).await
+            {
+                return Some(copy);
+            }
+        }
+        None
+    }
+
+    async fn history_of(
+        &self,
+        of: DiskId,
+        holder: DiskId,
+        query: &HistoryQuery,
+    ) -> Option<NodeHistory> {
         let (resolution, since) = (query.resolution, query.since);
         let mut all: Option<NodeHistory> = None;
         for keys in query.keys.chunks(KEYS_MAX) {
             let keys = keys.to_vec();
-            let mut part: NodeHistory = if disk == self.identity().disk {
-                self.own_history(keys, resolution, since).await?
+            let mut part: NodeHistory = if holder == self.identity().disk {
+                self.held_history(of, keys, resolution, since).await?
+            } else if holder == of {
+                self.call_monitor(holder, PeerQuery::History { keys, resolution, since }).await?
             } else {
-                self.call_monitor(disk, PeerQuery::History { keys, resolution, since }).await?
+                let query = PeerQuery::CopiedHistory { of, keys, resolution, since };
+                self.call_monitor(holder, query).await?
             };
             let first = || NodeHistory { latest: part.latest, series: BTreeMap::new() };
             all.get_or_insert_with(first).series.append(&mut part.series);
@@ -278,7 +347,7 @@ impl Service {
     }
 
     /// Returns the monitor once it has taken its first sample.
-    async fn sampled_monitor(&self) -> Option<&std::sync::Arc<Monitor>> {
+    pub(super) async fn sampled_monitor(&self) -> Option<&std::sync::Arc<Monitor>> {
         let monitor = self.0.monitor.as_ref()?;
         timeout(FIRST_SAMPLE_TIMEOUT, monitor.sampled.cancelled()).await.ok()?;
         Some(monitor)
@@ -290,8 +359,9 @@ impl Service {
         (taken.elapsed() <= SAMPLE_AGE_MAX).then(|| NodeSample::clone(&sample))
     }
 
-    async fn own_history(
+    async fn held_history(
         &self,
+        of: DiskId,
         keys: Vec<SeriesKey>,
         resolution: Resolution,
         since: WallTime,
@@ -304,6 +374,6 @@ impl Service {
             };
             NodeHistory { latest: history.latest(), series: keys.into_iter().map(read).collect() }
         };
-        self.sampled_monitor().await?.read_history(query).await
+        self.read_history_of(of, query).await
     }
 }

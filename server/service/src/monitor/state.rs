@@ -1,8 +1,10 @@
 //! The state that the sampler writes and requests read.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use sprawl_core::ids::DiskId;
 use sprawl_core::insight::history::History;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -27,6 +29,8 @@ pub struct Monitor {
     pub(super) settings: MonitorSettings,
     /// Locked only on blocking threads, because a save holds the lock while it encodes.
     pub(super) history: Mutex<History>,
+    /// The histories of the nodes whose keeper this one is.
+    pub(super) copies: Mutex<BTreeMap<DiskId, History>>,
     /// The latest sample, and the time at which it was taken.
     pub(super) latest: Mutex<Option<(Arc<NodeSample>, Instant)>>,
     pub(super) usage: Mutex<NodeUsage>,
@@ -47,6 +51,7 @@ impl Monitor {
     pub(crate) fn new(settings: MonitorSettings) -> Arc<Self> {
         Arc::new(Self {
             history: Mutex::new(History::new(settings.history_bytes_max)),
+            copies: Mutex::default(),
             latest: Mutex::default(),
             usage: Mutex::default(),
             reads: Mutex::default(),
@@ -60,10 +65,18 @@ impl Monitor {
         })
     }
 
-    /// Runs `read` on a blocking thread. Returns `None` if it does not get its turn in time.
+    /// Runs a [`query`](Self::query) of this node's history.
     pub(super) async fn read_history<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce(&History) -> T + Send + 'static,
+    ) -> Option<T> {
+        self.query(move |monitor| read(&lock(&monitor.history))).await
+    }
+
+    /// Runs `read` on a blocking thread. Returns `None` if it does not get its turn in time.
+    pub(super) async fn query<T: Send + 'static>(
+        self: &Arc<Self>,
+        read: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Option<T> {
         let permit =
             timeout(QUERY_WAIT_MAX, self.queries.clone().acquire_owned()).await.ok()?.ok()?;
@@ -71,8 +84,7 @@ impl Monitor {
         blocking(move || {
             // The thread holds the permit, because it keeps running if the caller gives up.
             let _permit = permit;
-            let history = lock(&monitor.history);
-            read(&history)
+            read(&monitor)
         })
         .await
     }
