@@ -49,6 +49,10 @@ pub enum ConcernKind {
     TransactionHanging,
     /// The memory budget has cut a dedup window to a fraction of its normal length.
     DedupWindowShort,
+    /// Retention has recently removed messages that waited for a retry.
+    RetriesLost,
+    /// A compaction in the object store has been due for a long time.
+    CompactionBehind,
 }
 
 /// The use of a limited resource.

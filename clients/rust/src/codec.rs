@@ -76,7 +76,7 @@ fn encode_message(out: &mut Vec<u8>, message: &Message, with_topic: bool) {
             put_bytes(out, value.as_bytes());
         }
     }
-    for (flag, duration) in [(DELAY, message.delay), (TTL, message.ttl)] {
+    for (flag, duration) in [(DELAY, message.remaining_delay()), (TTL, message.ttl)] {
         if let Some(duration) = duration {
             flags |= flag;
             out.put_u64_le(millis(duration));

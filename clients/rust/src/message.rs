@@ -34,6 +34,7 @@ pub struct Message {
     pub(crate) content_type: Option<String>,
     pub(crate) headers: BTreeMap<String, String>,
     pub(crate) delay: Option<Duration>,
+    pub(crate) deliver_at: Option<SystemTime>,
     pub(crate) ttl: Option<Duration>,
     pub(crate) priority: Option<u8>,
 }
@@ -120,6 +121,7 @@ impl Message {
             content_type: None,
             headers: BTreeMap::new(),
             delay: None,
+            deliver_at: None,
             ttl: None,
             priority: None,
         }
@@ -148,7 +150,17 @@ impl Message {
 
     /// Sets the time before which the message is not delivered.
     pub fn delay(self, delay: Duration) -> Self {
-        Self { delay: Some(delay).filter(|delay| !delay.is_zero()), ..self }
+        Self { delay: Some(delay).filter(|delay| !delay.is_zero()), deliver_at: None, ..self }
+    }
+
+    /// Schedules the message for a time on this machine's clock, instead of after a delay.
+    pub fn deliver_at(self, time: SystemTime) -> Self {
+        Self { deliver_at: Some(time), delay: None, ..self }
+    }
+
+    /// The delay for a request that is sent now.
+    pub(crate) fn remaining_delay(&self) -> Option<Duration> {
+        self.delay.or_else(|| self.deliver_at?.duration_since(SystemTime::now()).ok())
     }
 
     /// Sets the time after which the message is no longer delivered.

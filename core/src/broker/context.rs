@@ -14,13 +14,14 @@ use super::delivery::{
 };
 use super::event::{RemoteRead, ShardEffect};
 use super::expansions::{Expansions, KeptPacks, PageRequest};
+use super::handler_errors::HandlerErrors;
 use super::log::{ExtendedMessage, Isolation, PublishRequest, Record, Segment};
 use super::options::ShardOptions;
 use super::range_calls::RangeCalls;
 use super::read_ahead::ReadAhead;
 use super::replication::{Action, SourcePolicy, TransferSlots};
 use super::request::{ReplyTo, Response};
-use super::status::{AdaptiveCounters, Counters};
+use super::status::{AdaptiveCounters, Counters, QueueCounters};
 use crate::cluster::ClusterClock;
 use crate::cluster::metadata::View;
 use crate::cluster::subscription::Filter;
@@ -229,6 +230,8 @@ pub(crate) struct ShardResources {
     pub(crate) view: Arc<View>,
     pub(crate) dead_letters: DeadLetters,
     pub(crate) dead_letter_gate: DeadLetterGate,
+    pub(crate) handler_errors: HandlerErrors,
+    pub(crate) queue_counters: QueueCounters,
     pub(crate) range_calls: RangeCalls,
     pub(crate) clock: ClusterClock,
 }

@@ -8,6 +8,7 @@ pub mod dead_letter_gate;
 pub mod delivery;
 pub mod event;
 mod expansions;
+mod handler_errors;
 pub mod integrity;
 pub mod log;
 pub mod options;
@@ -15,6 +16,8 @@ pub mod origin_headers;
 mod partition;
 mod range_calls;
 mod read_ahead;
+#[doc(hidden)]
+pub mod redrive;
 pub mod replication;
 pub mod request;
 pub mod routing;

@@ -64,6 +64,16 @@ impl Hash for AdaptiveCounters {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
+/// A shard's counters of redriven and lost messages, as their partitions' leader.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QueueCounters {
+    /// Copies of dead letters that were appended.
+    pub redriven: u64,
+    /// Messages that retention removed, once for each subscription that had not acknowledged them.
+    pub trimmed_unacked: u64,
+}
+
 /// A shard's counters of compaction without an object store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactionCounters {

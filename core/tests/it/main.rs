@@ -30,6 +30,7 @@ mod overload;
 mod partitions;
 mod placement;
 mod raft_model;
+mod redrive;
 mod replication;
 mod resize;
 mod retention;

@@ -6,6 +6,7 @@ use sprawl_core::broker::request::Settlement;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::subscription::{DeliveryPatch, EXPIRES_NEVER};
 use sprawl_core::cluster::topic::ConfigPatch;
+use sprawl_core::health::ConcernKind;
 
 use crate::dead_letters::read_topic;
 use crate::delivery::{NACK, settle, subscribed, tokens};
@@ -35,6 +36,13 @@ fn retry_after(delay: Duration) -> Settlement {
     Settlement::Nack { delay: Some(delay), dead_letter: false }
 }
 
+/// Returns the number of lost messages, and whether health reports a loss.
+fn losses(node: &Node) -> (u64, bool) {
+    let count = node.shards.iter().map(|shard| shard.queue_counters().trimmed_unacked).sum();
+    let mut concerns = node.shards.iter().flat_map(|shard| shard.concerns(node.now.since_start));
+    (count, concerns.any(|concern| concern.kind == ConcernKind::RetriesLost))
+}
+
 fn advance(node: &mut Node, duration: Duration) {
     node.advance(duration);
     node.sync();
@@ -50,6 +58,7 @@ fn nack_delay_outlasts_retention_and_a_crash() {
     pull_and_settle(&mut node, Settlement::Ack);
     advance(&mut node, MINUTE / 10);
     assert_eq!(node.read_all(), [""; 0], "the acknowledgement ends the extension");
+    assert_eq!(losses(&node), (0, false));
 }
 
 #[test]
@@ -72,13 +81,16 @@ fn backoff_that_outlasts_retention_ends_in_a_dead_letter() {
 }
 
 #[test]
-fn retry_that_no_consumer_takes_is_removed() {
+fn retry_that_no_consumer_takes_is_removed_and_reported() {
     let mut node = node_with_job(DeliveryPatch::default());
     pull_and_settle(&mut node, retry_after(5 * MINUTE));
     advance(&mut node, 5 * MINUTE);
     assert_eq!(node.read_all(), ["job"]);
     advance(&mut node, 2 * MINUTE);
     assert_eq!(node.read_all(), [""; 0]);
+    assert_eq!(losses(&node), (1, true));
+    advance(&mut node, 15 * MINUTE);
+    assert_eq!(losses(&node), (1, false));
 }
 
 #[test]

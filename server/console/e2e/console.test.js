@@ -119,6 +119,7 @@ scenario("a dead letter is shown and redriven", async () => {
   await cluster.call("POST", "/subscriptions/post/nack", {
     tokens: [messages[0].ack_token],
     dead_letter: true,
+    error: "no such mailbox",
   });
   await eventually(
     "the dead letter",
@@ -129,6 +130,7 @@ scenario("a dead letter is shown and redriven", async () => {
   await row("_dead.mail").waitFor();
   await ui.inspect("dead-letters");
   await ui.page.getByRole("link", { name: "_dead.mail" }).click();
+  await ui.see("no such mailbox");
   await ui.click("Offset 0 of partition 0");
   await ui.see("Sprawl-Dead-Reason");
   await ui.inspect("dead-letter");

@@ -10,7 +10,7 @@ use sprawl_core::cluster::topic;
 use sprawl_core::cluster::topic::DEAD_LETTERS;
 use sprawl_core::ids::TopicName;
 
-use crate::client::{Client, RetryingClient};
+use crate::client::{Client, RequestError, RetryingClient};
 use crate::decode::{self, DecodeOption};
 use crate::deletion::Consent;
 use crate::envelope::{self, DecryptionOptions, Decryptor};
@@ -25,7 +25,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const MOVE_WAIT: Duration = Duration::from_secs(300);
 /// The most messages that one redrive request takes.
 const REDRIVE_MAX: u64 = 1_000;
-/// The most characters of a payload in the table.
+/// The most characters of a payload or an error in the table.
 const PREVIEW_CHARS: usize = 60;
 /// The header that names the topic a dead letter came from.
 const SOURCE_HEADER: &str = "Sprawl-Dead-Topic";
@@ -58,6 +58,9 @@ pub(crate) enum Command {
         /// The partition of --offsets [default: 0]
         #[arg(long, requires = "offsets", conflicts_with = "max")]
         partition: Option<u32>,
+        /// Deliver to every subscription of the topic, not only to the one that failed
+        #[arg(long)]
+        to_all: bool,
     },
     /// Removes the dead letters of a topic
     Purge {
@@ -102,11 +105,11 @@ pub(crate) async fn dead_letters(
             queue.list(node, max, &mut decryptor, decode, format).await?;
             return Ok(decryptor.accepted_all());
         }
-        Command::Redrive { selection, max, offsets, partition } => {
+        Command::Redrive { selection, max, offsets, partition, to_all } => {
             let chosen = (!offsets.is_empty())
                 .then(|| json!({"partition": partition.unwrap_or(0), "offsets": offsets}));
             let queue = DeadLetterQueue::find(node, selection).await?;
-            return queue.redrive(node, max, chosen, format).await;
+            return queue.redrive(node, max, chosen, to_all, format).await;
         }
         Command::Purge { selection, consent } => {
             DeadLetterQueue::find(node, selection).await?.purge(node, consent, format).await?
@@ -183,6 +186,7 @@ impl DeadLetterQueue {
             "ATTEMPTS",
             "PARTITION",
             "OFFSET",
+            "ERROR",
             "PAYLOAD",
         ];
         let mut rows = vec![titles.map(str::to_owned).to_vec()];
@@ -229,6 +233,7 @@ impl DeadLetterQueue {
         node: &RetryingClient,
         max: Option<u64>,
         chosen: Option<Value>,
+        mut to_all: bool,
         format: Format,
     ) -> anyhow::Result<bool> {
         // A message that fails again is dead-lettered again, so stop at the initial count.
@@ -239,9 +244,19 @@ impl DeadLetterQueue {
         let (mut has_unverified, mut not_found) = (false, Value::Null);
         while chosen.is_some() || (redriven < wanted && left > 0) {
             let oldest = || json!({ "max": (wanted - redriven).min(REDRIVE_MAX) });
-            let body = chosen.clone().unwrap_or_else(oldest);
+            let mut body = chosen.clone().unwrap_or_else(oldest);
+            if !to_all {
+                body["to"] = json!("failed");
+            }
             let wait = if chosen.is_some() { MOVE_WAIT } else { Duration::ZERO };
             let response = node.request(Method::POST, &path, Some(&body), wait).await;
+            if !to_all && response.as_ref().is_err_and(lacks_recipients) {
+                output::warn(
+                    "the cluster is below feature level 10, so all subscriptions get these",
+                );
+                to_all = true;
+                continue;
+            }
             let response = response.map_err(|why| {
                 anyhow::anyhow!("redrive failed after {redriven} messages: {why}")
             })?;
@@ -305,6 +320,12 @@ impl DeadLetterQueue {
     }
 }
 
+/// Whether a redrive was refused because the cluster is too old for its field `to`.
+fn lacks_recipients(error: &RequestError) -> bool {
+    let text = error.to_string();
+    text.contains("unknown field 'to'") || text.contains("needs feature level 10")
+}
+
 fn row(message: &Value, partition: u32) -> Vec<String> {
     let origin = ["Topic", "Id", "Subscription", "Reason", "Attempts"];
     let origin = origin.map(|name| plain(&message["headers"][format!("Sprawl-Dead-{name}")]));
@@ -312,11 +333,16 @@ fn row(message: &Value, partition: u32) -> Vec<String> {
     let other = if message[envelope::ERROR_FIELD].is_string() { "(unreadable)" } else { other };
     let decoded = decode::decoded(message);
     let payload = decoded.as_deref().or(message["payload"].as_str()).unwrap_or(other);
+    let error = message["headers"]["Sprawl-Dead-Error"].as_str().unwrap_or("-");
+    let rest = [partition.to_string(), plain(&message["offset"]), preview(error), preview(payload)];
+    [plain(&message["timestamp"])].into_iter().chain(origin).chain(rest).collect()
+}
+
+fn preview(text: &str) -> String {
     let mut preview: String =
-        payload.lines().next().unwrap_or_default().chars().take(PREVIEW_CHARS).collect();
-    if preview.len() < payload.len() {
+        text.lines().next().unwrap_or_default().chars().take(PREVIEW_CHARS).collect();
+    if preview.len() < text.len() {
         preview.push('…');
     }
-    let rest = [partition.to_string(), plain(&message["offset"]), preview];
-    [plain(&message["timestamp"])].into_iter().chain(origin).chain(rest).collect()
+    preview
 }

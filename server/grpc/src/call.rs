@@ -24,6 +24,10 @@ pub(crate) struct Call {
     pub(crate) deadline: Option<Instant>,
     /// The value of the metadata `sprawl-prefetch`.
     pub(crate) prefetch: Option<bool>,
+    /// The value of the metadata `sprawl-error` or `sprawl-error-bin`.
+    pub(crate) handler_error: Option<String>,
+    /// The value of the metadata `sprawl-deliver-at`.
+    pub(crate) deliver_at: Option<String>,
     pub(crate) liveness: Liveness,
 }
 

@@ -43,6 +43,7 @@ pub(crate) async fn ack(call: &Call, request: pb::AckRequest) -> CallResult<pb::
 pub(crate) async fn nack(call: &Call, request: pb::NackRequest) -> CallResult<pb::NackResponse> {
     let delay = optional_duration("delay", request.delay)?;
     let settlement = SettleRequest::nack(&request.tokens, delay, request.dead_letter)?;
+    let settlement = settlement.with_error(call.handler_error.as_deref());
     let (accepted, expired) = settle(call, &request.subscription, settlement).await?;
     Ok(pb::NackResponse { accepted, expired })
 }

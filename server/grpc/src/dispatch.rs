@@ -121,7 +121,15 @@ async fn begin(
         }
         let prefetch = metadata::prefetch(&head.headers)?;
         let liveness = head.extensions.get().cloned().expect("every HTTP/2 connection is watched");
-        let call = Call { service: service.clone(), caller, deadline, prefetch, liveness };
+        let call = Call {
+            service: service.clone(),
+            caller,
+            deadline,
+            prefetch,
+            handler_error: metadata::handler_error(&head.headers)?,
+            deliver_at: metadata::text(&head.headers, "sprawl-deliver-at"),
+            liveness,
+        };
         let requests = RequestReader::new(service, &connection.quota, body, bytes_max)?;
         Ok(match handler {
             Handler::Unary(handler) => {

@@ -10,6 +10,7 @@ use sprawl_server_service::auth::header::Authorization;
 use sprawl_server_service::authentication::Presented;
 use sprawl_server_service::{Caller, Protocol, Service};
 use tonic::Code;
+use tonic::metadata::MetadataMap;
 
 use crate::error::{CallError, CallResult};
 
@@ -48,6 +49,22 @@ pub(crate) fn prefetch(metadata: &HeaderMap) -> CallResult<Option<bool>> {
     let Some(value) = metadata.get("sprawl-prefetch") else { return Ok(None) };
     let parsed = value.to_str().ok().and_then(|text| text.to_ascii_lowercase().parse().ok());
     parsed.map(Some).ok_or_else(|| CallError::invalid("sprawl-prefetch", "must be true or false"))
+}
+
+/// Returns the error that explains a nack. Clients can send only ASCII without the suffix `-bin`.
+pub(crate) fn handler_error(metadata: &HeaderMap) -> CallResult<Option<String>> {
+    const BINARY: &str = "sprawl-error-bin";
+    if !metadata.contains_key(BINARY) {
+        return Ok(text(metadata, "sprawl-error"));
+    }
+    let metadata = MetadataMap::from_headers(metadata.clone());
+    let bytes = metadata.get_bin(BINARY).and_then(|value| value.to_bytes().ok());
+    let bytes = bytes.ok_or_else(|| CallError::invalid(BINARY, "must be base64"))?;
+    Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
+}
+
+pub(crate) fn text(metadata: &HeaderMap, name: &str) -> Option<String> {
+    metadata.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
 }
 
 /// Authenticates a call by its `authorization` metadata or, without any, by the certificate of its

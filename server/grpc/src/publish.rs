@@ -189,6 +189,7 @@ fn prepare(call: &Call, message: pb::NewMessage) -> CallResult<PreparedMessage> 
         sequence: message.sequence,
         expected_offset: message.expected_offset,
     };
+    let message = message.scheduled(call.deliver_at.as_deref(), &call.service)?;
     Ok(call.service.prepare(&call.caller, message)?)
 }
 

@@ -9,6 +9,7 @@ mod backup;
 mod compact;
 mod cursor;
 mod cut;
+mod failure;
 mod load;
 mod mirror;
 mod range;
@@ -21,7 +22,7 @@ use crate::cluster::remote::Origin;
 use crate::ids::TopicName;
 use crate::level::{
     BACKUPS_LEVEL, CHAINS_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL,
-    OWNERS_LEVEL, SWITCHOVER_LEVEL, Versioned,
+    OWNERS_LEVEL, QUEUES_LEVEL, SWITCHOVER_LEVEL, Versioned,
 };
 pub(crate) use append::is_one_large_payload;
 pub use append::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX, AppendBatch, Appended};
@@ -32,6 +33,8 @@ pub use cursor::{
     Handoff,
 };
 pub use cut::{CutCommand, CutResponse};
+#[doc(hidden)]
+pub use failure::FailureReport;
 pub use load::{LoadProgress, LoadStep};
 pub use mirror::{MirrorCommand, MirrorCopy, MirrorEnd};
 pub use range::{RangeCommand, RangeResponse};
@@ -71,6 +74,9 @@ pub enum Command {
     Cut(CutCommand),
     /// Load the partition, which has this origin, from a backup.
     Load(Origin, LoadStep),
+    /// Remember a handler's error for the dead letters that may follow.
+    #[doc(hidden)]
+    Failure(FailureReport),
 }
 
 /// The result of a successful [`Command`].
@@ -86,7 +92,7 @@ pub enum CommandResponse {
     Task(TaskReply),
     /// Whether a requested compaction is in progress.
     Compacting(bool),
-    /// The marker, or a later one of its producer, is committed.
+    /// The marker, or a later one of its producer, is committed; or the failure is noted.
     Marked,
     /// The offset that a Kafka client sees, if the group has one in the partition.
     Offset(Option<CommittedOffset>),
@@ -118,6 +124,7 @@ impl Command {
             Self::Task(call) => call.request.len(),
             Self::Cut(_) => 0,
             Self::Load(_, step) => step.bytes(),
+            Self::Failure(report) => report.bytes(),
         }
     }
 
@@ -131,7 +138,7 @@ impl Command {
             | Self::Marker(_)
             | Self::Mirror(_)
             | Self::Backup(_) => true,
-            Self::Cut(_) | Self::Load(..) => true,
+            Self::Cut(_) | Self::Load(..) | Self::Failure(_) => true,
             Self::Task(call) => call.is_idempotent,
         }
     }
@@ -147,7 +154,7 @@ impl Command {
             CommandResponse::Range(_) => matches!(self, Self::Range(_)),
             CommandResponse::Task(_) => matches!(self, Self::Task(_)),
             CommandResponse::Compacting(_) => matches!(self, Self::Compact(_)),
-            CommandResponse::Marked => matches!(self, Self::Marker(_)),
+            CommandResponse::Marked => matches!(self, Self::Marker(_) | Self::Failure(_)),
             CommandResponse::Offset(_) | CommandResponse::Acks(_) => {
                 matches!(self, Self::Cursor(_))
             }
@@ -180,6 +187,7 @@ impl Versioned for Command {
             }
             Self::Range(RangeCommand::Follow(_)) => CHAINS_LEVEL,
             Self::Marker(_) => KAFKA_LEVEL,
+            Self::Failure(_) => QUEUES_LEVEL,
             Self::Cut(_) | Self::Load(..) => BACKUPS_LEVEL,
             Self::Mirror(_) | Self::Backup(_) => MIRRORS_LEVEL,
             Self::Append(_)

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Deliveries, Subscriber};
+use super::{AckToken, ConsumerId, Deliveries, Subscriber};
+use crate::broker::handler_errors::FailedMessage;
 use crate::ids::{ChangeIndex, Offset, SubscriptionId};
 use crate::time::Time;
 
@@ -29,6 +30,25 @@ impl Deliveries {
     pub(crate) fn dead_letters_failing_since(&self, now: Time) -> Option<Time> {
         let (first, last) = self.dead_letter_failures?;
         (now.since(last) <= crate::broker::PUBLISH_ANSWER_MAX).then_some(first)
+    }
+
+    /// Identifies the message of a token, if `consumer` holds its lease.
+    pub(crate) fn failed_message(
+        &self,
+        consumer: &ConsumerId,
+        token: AckToken,
+    ) -> Option<FailedMessage> {
+        let subscriber = self.subscribers.get(&consumer.subscription)?;
+        let is_held = subscriber.is_owned_by(consumer.member)
+            && subscriber.stamp.is_epoch_of(token)
+            && subscriber.is_leased(token);
+        is_held.then(|| FailedMessage {
+            partition: token.partition,
+            offset: token.offset,
+            subscription: consumer.subscription.clone(),
+            created: subscriber.subscription().created,
+            restarts: subscriber.cursor().ownership().restarts,
+        })
     }
 
     pub(crate) fn next_dead_letter(&mut self) -> Option<DeadLetter> {

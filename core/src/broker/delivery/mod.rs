@@ -443,6 +443,15 @@ impl Deliveries {
         served.chain(changing).min()
     }
 
+    /// The unacknowledged messages below `end`, and those of them that have failed an attempt, each
+    /// summed over all subscriptions.
+    pub(crate) fn unacked_and_retried(&self, end: Offset) -> (u64, usize) {
+        let cursors = self.subscribers.values().map(Subscriber::cursor);
+        let unacked = cursors.clone().map(|cursor| cursor.unacked_below(end)).sum();
+        let retried = cursors.map(|cursor| cursor.redeliveries().count()).sum();
+        (unacked, retried)
+    }
+
     pub(crate) fn backlogs(&self, end: Offset) -> Vec<Backlog> {
         let backlog = |(id, subscriber): (&SubscriptionId, &Subscriber)| Backlog {
             subscription: id.clone(),

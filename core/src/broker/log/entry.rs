@@ -405,6 +405,14 @@ impl Record {
         Ok(Body::Extended(message, position))
     }
 
+    /// Whether the id of a message may start with `prefix`. It is cheap enough for every delivery.
+    pub(crate) fn may_have_id_prefix(&self, prefix: &str) -> bool {
+        // Only the frame's version, an option tag and a length precede the id.
+        const ID_POSITIONS: usize = 6;
+        let frame = &self.bytes[HEADER_BYTES + 4..];
+        frame.windows(prefix.len()).take(ID_POSITIONS).any(|bytes| bytes == prefix.as_bytes())
+    }
+
     pub(super) fn frame_and_payload(&self) -> Result<(&[u8], Bytes), BadEntry> {
         let frame_bytes = u32::from_le_bytes(array(&self.bytes, HEADER_BYTES)) as usize;
         let frame_start = HEADER_BYTES + 4;

@@ -5,12 +5,13 @@
 use bytes::Bytes;
 
 use super::Partition;
-use super::redrive::take_target;
+use super::redrive::{check_period, take_target};
 use crate::broker::command::{AppendBatch, Appended, CommandResponse};
 use crate::broker::context::Context;
 use crate::broker::log::{
     DedupStatus, ExtendedMessage, Pack, Packing, PublishOptions, WriterBatch,
 };
+use crate::broker::redrive::Period;
 use crate::broker::request::{ReplyTo, Response};
 use crate::error::{AppendError, Refused};
 use crate::ids::{IdHash, MessageId, Offset, Source};
@@ -96,6 +97,12 @@ impl Partition {
         let largest = if is_size_checked { 0 } else { sizes.clone().max().unwrap_or(0) };
         self.validate_publish(source, largest, &options, ctx)?;
         let bytes = pack.as_ref().map_or_else(|| sizes.sum(), Pack::payload_bytes);
+        if let [message] = &mut messages[..]
+            && let Some(period) = Period::take_header(&mut message.headers)
+        {
+            check_period(&period.unwrap_or_default(), ctx)?;
+            ctx.resources.queue_counters.redriven += 1;
+        }
         ctx.counters().published_bytes += bytes as u64;
         ctx.meter(|meter| meter.on_appended(self.view.id, count.into(), bytes));
         // The messages of a pack expire together.

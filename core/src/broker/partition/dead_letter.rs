@@ -1,16 +1,21 @@
 //! Dead letters: an undeliverable message is published to another topic, and is acknowledged only
 //! after that publish is committed.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::Partition;
+use crate::broker::command::{CommandResponse, FailureReport};
 use crate::broker::context::{Context, DeadLetterMessage, DeadLetterSource, ReadPurpose};
-use crate::broker::delivery::DeadLetter;
+use crate::broker::delivery::{ConsumerId, DeadLetter};
 use crate::broker::expansions::PageRequest;
+use crate::broker::handler_errors::FailedMessage;
 use crate::broker::log::{
     Body, CacheRead, Draft, Envelope, ExtendedMessage, Header, PublishOptions, PublishRequest,
     Record, Timing,
 };
+use crate::broker::request::{AckToken, ReplyTo, Response};
 use crate::cluster::dead_letter_route::DeadLetterRoute;
 use crate::cluster::topic::dead_letters;
 use crate::ids::{IdHash, MessageId, Sequence, Source, TopicName};
@@ -19,7 +24,7 @@ use crate::zoo::is_planted;
 /// The maximum dead letters in flight per shard. Further ones wait.
 pub(in crate::broker) const DEAD_LETTERS_MAX: usize = 1_024;
 /// The headers that record the origin of a dead letter.
-const HEADERS: [&str; 7] = [
+const HEADERS: [&str; 8] = [
     "Sprawl-Dead-Reason",
     "Sprawl-Dead-Topic",
     "Sprawl-Dead-Partition",
@@ -27,6 +32,7 @@ const HEADERS: [&str; 7] = [
     "Sprawl-Dead-Id",
     "Sprawl-Dead-Subscription",
     "Sprawl-Dead-Attempts",
+    "Sprawl-Dead-Error",
 ];
 /// The headers for attributes that must not apply to the dead letter itself: it would expire, or
 /// count as a duplicate of its producer's message. Each is present if the original had it.
@@ -37,6 +43,27 @@ impl Partition {
     fn dead_letter_topic(&self) -> Option<TopicName> {
         let own = dead_letters(&self.view.topic)?;
         Some(self.view.config.dead_letter_topic.clone().unwrap_or(own))
+    }
+
+    /// Remembers a handler's error for the messages that its consumer still holds.
+    pub(in crate::broker) fn on_failure_report(
+        &self,
+        reply: ReplyTo,
+        report: &FailureReport,
+        ctx: &mut Context<'_>,
+    ) {
+        if !self.replica.serving() {
+            return ctx.refuse(reply, self.not_serving());
+        }
+        let consumer = ConsumerId::of(&report.consumer);
+        let error: Arc<str> = FailureReport::shorten(&report.error).into();
+        for &(offset, attempt) in &report.deliveries {
+            let token = AckToken { partition: self.view.id, offset, attempt };
+            if let Some(message) = self.deliveries.failed_message(&consumer, token) {
+                ctx.resources.handler_errors.insert(message, error.clone());
+            }
+        }
+        ctx.respond(reply, Response::Command(CommandResponse::Marked.into()));
     }
 
     /// Starts storing queued dead letters, up to `DEAD_LETTERS_MAX`.
@@ -89,8 +116,15 @@ impl Partition {
             return self.deliveries.on_dead_letter_done(&dead_letter, false, now);
         };
         let body = original.map(|record| (*record.header(), record.body()));
+        let error = ctx.resources.handler_errors.get(&FailedMessage {
+            partition: self.view.id,
+            offset: dead_letter.offset,
+            subscription: dead_letter.subscription.clone(),
+            created: dead_letter.created,
+            restarts: dead_letter.restarts,
+        });
         let made = body.and_then(|(header, body)| {
-            Some((header, self.dead_letter_of(&dead_letter, &header, body.ok()?)?))
+            Some((header, self.dead_letter_of(&dead_letter, &header, body.ok()?, error)?))
         });
         let (Some((header, (draft, extended))), Some(topic)) = (made, self.dead_letter_topic())
         else {
@@ -130,17 +164,19 @@ impl Partition {
         dead_letter: &DeadLetter,
         header: &Header,
         body: Body,
+        error: Option<&str>,
     ) -> Option<(Draft, Option<ExtendedMessage>)> {
         match body {
             Body::Message(Draft { mut envelope, payload }) => {
                 let (original, sequence) = (Some(&envelope.id), envelope.sequence.take());
-                let origin = self.origin_headers(dead_letter, header, original, sequence);
+                let origin = self.origin_headers(dead_letter, header, original, sequence, error);
                 add_origin(&mut envelope.headers, origin);
                 envelope.id = self.dead_letter_id(dead_letter, header, original);
                 Some((Draft { envelope, payload }, None))
             }
             Body::Extended(mut message, _) => {
-                let origin = self.origin_headers(dead_letter, header, message.id.as_ref(), None);
+                let origin =
+                    self.origin_headers(dead_letter, header, message.id.as_ref(), None, error);
                 let origin = origin.map(|(name, value)| (name, Some(Bytes::from(value))));
                 add_origin(&mut message.headers, origin);
                 let id = self.dead_letter_id(dead_letter, header, message.id.as_ref());
@@ -165,6 +201,7 @@ impl Partition {
         header: &Header,
         id: Option<&MessageId>,
         sequence: Option<Sequence>,
+        error: Option<&str>,
     ) -> impl Iterator<Item = (String, String)> + use<> {
         let reason = if dead_letter.rejected { "rejected" } else { "max_deliver" };
         let values = [
@@ -175,6 +212,7 @@ impl Partition {
             id.map(MessageId::to_string),
             Some(dead_letter.subscription.to_string()),
             Some(dead_letter.attempts.to_string()),
+            error.map(str::to_owned),
         ];
         let attributes = [
             header.timing.expires.map(|at| format!("{}ms", at.0.saturating_sub(header.time.0))),

@@ -13,8 +13,12 @@ use crate::time::Time;
 
 /// The time after which a key range move, or a replica that catches up, is reported.
 const SLOW_WORK_AFTER: Duration = Duration::from_secs(60);
+/// The time for which the loss of a retry is reported.
+const LOSS_REPORTED_FOR: Duration = Duration::from_secs(15 * 60);
 /// A minute more than the longest timeout of a transaction.
 const HANGING_AFTER: Duration = Duration::from_secs(16 * 60);
+/// The time after which a compaction in the object store that is due is reported.
+const COMPACTION_BEHIND_AFTER: Duration = Duration::from_secs(3_600);
 
 /// The start times of the conditions that matter only if they last.
 #[derive(Debug, Default)]
@@ -62,6 +66,12 @@ impl Partition {
         if lasts(self.deliveries.dead_letters_failing_since(now), STUCK_AFTER) {
             let detail = "the dead-letter topic rejects its dead letters";
             all.push(Concern::new(ConcernKind::ForwardingStuck, id, detail));
+        }
+        if self.retention.retry_lost_at.is_some_and(|at| now.since(at) < LOSS_REPORTED_FOR) {
+            all.push(Concern::new(ConcernKind::RetriesLost, id, ""));
+        }
+        if lasts(self.archiving.compaction_due_since, COMPACTION_BEHIND_AFTER) {
+            all.push(Concern::new(ConcernKind::CompactionBehind, id, ""));
         }
         if lasts(self.transfers.donating_since(), SLOW_WORK_AFTER) {
             all.push(Concern::new(ConcernKind::MoveStuck, id, ""));

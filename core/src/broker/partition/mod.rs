@@ -102,6 +102,7 @@ pub(crate) struct Partition {
     loaded_state: Vec<u8>,
     access: access::AccessHistory,
     waits: health::Waits,
+    marks: redrive::CachedMarks,
     /// The entry of this leader's last record about the dedup window.
     dedup_record: EntryIndex,
     /// The time at which to retry a failed seek for the start of a subscription.
@@ -144,6 +145,7 @@ impl Partition {
             loaded_state: Vec::new(),
             access: access::AccessHistory::default(),
             waits: health::Waits::default(),
+            marks: redrive::CachedMarks::default(),
             seek_retry_at: None,
             reserve_again_at: None,
             timer: None,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Partition;
 use super::origin_sequences::origin_of;
-use super::redrive::take_target;
+use super::redrive::{check_period, take_target};
 use super::transfer::SlotFilter;
 use crate::broker::command::{Appended, CommandResponse};
 use crate::broker::context::Context;
@@ -14,6 +14,7 @@ use crate::broker::log::{
     DELAYED_MAX, DedupStatus, Draft, Header, Original, Packing, PublishOptions, PublishRequest,
     Record, Run,
 };
+use crate::broker::redrive::Period;
 use crate::broker::replication::message::EntryId;
 use crate::broker::request::{ReplyTo, Response, slot};
 use crate::cluster::metadata::WriteMode;
@@ -173,6 +174,10 @@ impl Partition {
                     self.pass_other_keys(target.as_bytes(), key.as_bytes(), expected)?;
                 }
                 self.validate_publish(source, draft.payload.len(), &options, ctx)?;
+                if let Some(period) = Period::take_header(&mut draft.envelope.headers) {
+                    check_period(period.as_bytes(), ctx)?;
+                    ctx.resources.queue_counters.redriven += 1;
+                }
                 ctx.counters().published_bytes += draft.payload.len() as u64;
                 ctx.meter(|meter| meter.on_appended(self.view.id, 1, draft.payload.len()));
                 let (ttl, now) = (self.view.config.ttl, ctx.cluster_time);

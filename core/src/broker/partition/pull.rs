@@ -128,6 +128,7 @@ impl Partition {
         let transactions = &self.replica.state.transactions;
         let aborted = records.extract_if(.., |one| transactions.is_aborted(one.header().offset));
         superseded.extend(aborted.map(|one| one.header().offset));
+        superseded.extend(self.take_redriven(&mut records, &subscription, ctx));
         let (now, ttl_time) = (ctx.input_time(), ctx.ttl_time());
         self.record_access(&records, ctx);
         let read = (records, superseded);

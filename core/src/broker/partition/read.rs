@@ -104,6 +104,10 @@ impl Partition {
 
     pub(super) fn fetch_now(&mut self, mut fetch: Fetch, ctx: &mut Context<'_>) {
         fetch.from = fetch.from.max(self.replica.state.start);
+        if !self.redriven(ctx).is_empty() {
+            // A pack may hold both redriven letters and others.
+            fetch.packs = KeptPacks::None;
+        }
         loop {
             let asked = fetch.from;
             fetch.from = self.skip_aborted(asked, fetch.isolation);
@@ -181,6 +185,8 @@ impl Partition {
         records.retain(|one| {
             self.skip_aborted(one.header().offset, fetch.isolation) == one.header().offset
         });
+        let redriven = self.redriven(ctx);
+        records.retain(|record| !redriven.covers(record));
         fetch.from = match before > 1 && is_planted("last-read-again") {
             true => Offset(next.0 - 1),
             false => next,

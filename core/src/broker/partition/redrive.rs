@@ -1,12 +1,16 @@
-//! The condition of a redrive into a compacted topic: its key has no newer message (rule F7c).
+//! A partition's part in redrives: it checks the conditions of copies, and hides redriven letters.
 //!
-//! The redrive has searched the log below its expected offset. A busy log never ends there, so the
-//! leader searches the rest in its cache.
+//! A copy in a compacted topic requires that its key has no newer message (rule F7c). The redrive
+//! has searched the log below its expected offset. A busy log never ends there, so the leader
+//! searches the rest in its cache.
 
 use super::Partition;
+use crate::broker::context::Context;
 use crate::broker::log::{CacheRead, Record};
+use crate::broker::origin_headers::is_for_other;
+use crate::broker::redrive::{Marks, Period};
 use crate::error::Refused;
-use crate::ids::{EntryIndex, Offset};
+use crate::ids::{ChangeIndex, EntryIndex, Offset, SubscriptionId};
 use crate::zoo::is_planted;
 
 /// The request header that limits an expected offset to the message's key. Its value is the number
@@ -21,7 +25,49 @@ pub(super) fn take_target<V>(headers: &mut Vec<(String, V)>) -> Option<V> {
     headers.pop_if(|(name, _)| name.as_str() == REDRIVEN_INTO).map(|(_, value)| value)
 }
 
+/// Checks that a copy arrives within the period that a later redrive would search (rule S7a).
+pub(super) fn check_period(header: &[u8], ctx: &Context<'_>) -> Result<(), Refused> {
+    match Period::parse(header) {
+        Some(period) if (period.from..=period.until).contains(&ctx.cluster_time) => Ok(()),
+        Some(_) | None => Err(Refused::Overloaded("the redrive has taken too long; repeat it")),
+    }
+}
+
+/// The marks of a partition, decoded once per version of the metadata.
+#[derive(Debug, Default)]
+pub(super) struct CachedMarks {
+    version: ChangeIndex,
+    marks: Marks,
+}
+
 impl Partition {
+    /// Returns the dead letters that are redriven, but still in this log.
+    pub(super) fn redriven(&mut self, ctx: &Context<'_>) -> &Marks {
+        let view = &ctx.resources.view;
+        if self.marks.version != view.version {
+            let marks = Marks::of(view, &self.view.topic, self.view.number);
+            self.marks = CachedMarks { version: view.version, marks };
+        }
+        &self.marks.marks
+    }
+
+    /// Removes the redriven letters, and the copies for other subscriptions than `id`. Returns
+    /// their offsets.
+    pub(super) fn take_redriven(
+        &mut self,
+        records: &mut Vec<Record>,
+        id: &SubscriptionId,
+        ctx: &Context<'_>,
+    ) -> Vec<Offset> {
+        // Compaction keeps only the copy, so a subscription that skipped it could miss the key.
+        let has_recipients = !self.view.config.compaction;
+        let marks = self.redriven(ctx);
+        records
+            .extract_if(.., |one| marks.covers(one) || (has_recipients && is_for_other(one, id)))
+            .map(|one| one.header().offset)
+            .collect()
+    }
+
     /// Moves `expected` to the end of the log if no message from there on has `key`.
     pub(super) fn pass_other_keys(
         &self,

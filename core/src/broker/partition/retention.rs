@@ -60,6 +60,8 @@ pub(super) struct Retention {
     carried_at: EntryIndex,
     /// The offset up to which trimmed messages have been counted in the metrics.
     counted: Offset,
+    /// The last time at which retention removed a message that a subscription was retrying.
+    pub(super) retry_lost_at: Option<Time>,
     /// Trim requests that wait for a commit, each with its entry and deadline.
     waiting: VecDeque<(EntryIndex, ReplyTo, Time)>,
 }
@@ -365,9 +367,20 @@ impl Partition {
     pub(super) fn on_trim_committed(&mut self, dropped: &[Offset], ctx: &mut Context<'_>) {
         let state = &self.replica.state;
         let start = state.start;
+        let has_removed = start > self.retention.counted || !dropped.is_empty();
+        let is_purge = self.retention.waiting.iter().any(|(index, ..)| *index == state.applied);
+        let before =
+            (has_removed && !is_purge).then(|| self.deliveries.unacked_and_retried(state.end));
         self.deliveries.trim(state.first_deliverable());
         if !state.carried.is_empty() {
             self.deliveries.discard(&state.removed_since(self.retention.counted, dropped));
+        }
+        if let Some((unacked_before, retried_before)) = before {
+            let (unacked, retried) = self.deliveries.unacked_and_retried(state.end);
+            ctx.resources.queue_counters.trimmed_unacked += unacked_before.saturating_sub(unacked);
+            if retried < retried_before {
+                self.retention.retry_lost_at = Some(ctx.now.since_start);
+            }
         }
         let removed = start.0.saturating_sub(self.retention.counted.0);
         ctx.counters().trimmed += removed;

@@ -50,6 +50,9 @@ impl Shard {
             Command::Load(origin, step) => {
                 self.with_partition(id, ctx, |it, ctx| it.on_load(reply, origin, step, ctx));
             }
+            Command::Failure(report) => {
+                self.with_partition(id, ctx, |it, ctx| it.on_failure_report(reply, &report, ctx));
+            }
             Command::Task(call) => self.call_task(id, reply, call, ctx),
         }
     }

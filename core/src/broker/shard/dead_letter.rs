@@ -7,6 +7,7 @@ use crate::broker::event::ShardEffect;
 use crate::broker::log::{ExtendedMessage, PublishRequest};
 use crate::broker::partition::DEAD_LETTERS_MAX;
 use crate::broker::request::{ReplyTo, Request, Response};
+use crate::broker::status::QueueCounters;
 use crate::cluster::event::Report;
 use crate::error::Refused;
 use crate::ids::{IdHash, RequestId};
@@ -16,6 +17,13 @@ impl Shard {
     /// previous call. Those that have waited start with the next input.
     pub fn renew_dead_letter_allowances(&mut self, allowances: Allowances) -> UsageByTopic {
         self.resources.dead_letter_gate.renew(allowances)
+    }
+
+    /// Returns the numbers of redriven and lost messages.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn queue_counters(&self) -> QueueCounters {
+        self.resources.queue_counters
     }
 
     /// Retries the partitions whose dead letters have waited for a grant or an allowance.

@@ -45,6 +45,7 @@ function Row({ topic, message, selection }: Props & { message: Message }) {
   const [isOpen, setOpen] = useState(false);
   const { partition, offset, payload, decoded, headers } = message;
   const reason = headers["Sprawl-Dead-Reason"];
+  const error = headers["Sprawl-Dead-Error"];
   const onClick = ({ target }: MouseEvent) => {
     // Selecting text, such as a key to copy, also ends with a click.
     if (getSelection()?.isCollapsed === false) return;
@@ -95,6 +96,7 @@ function Row({ topic, message, selection }: Props & { message: Message }) {
           {payload === null && <Badge>Null</Badge>}
           {payload === "" && <Badge>Empty</Badge>}
           <code>{(decoded ?? payload ?? message.payload_base64)?.slice(0, PREVIEW_CHARS_MAX)}</code>
+          {error && <div class="muted">{error.slice(0, PREVIEW_CHARS_MAX)}</div>}
         </td>
       </tr>
       {isOpen && (

@@ -50,6 +50,7 @@ function PublishForm({ initialTopic }: { initialTopic: string }) {
       headers: parseHeaders(read("headers")),
       ttl: scalar(read("ttl")) ?? undefined,
       delay: scalar(read("delay")) ?? undefined,
+      deliver_at: read("deliver_at") ? new Date(read("deliver_at")).toISOString() : undefined,
     };
     const content = JSON.stringify([topic, partition, message]);
     if (content !== attempt.current.content) {
@@ -103,6 +104,7 @@ function PublishForm({ initialTopic }: { initialTopic: string }) {
           <>
             <Field name="ttl" label="Time to live" placeholder="The topic's default" />
             <Field name="delay" label="Delay" placeholder="None" />
+            <Field name="deliver_at" label="Deliver at" isTime />
           </>
         )}
       </div>

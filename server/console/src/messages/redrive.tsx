@@ -49,15 +49,30 @@ async function redrive(name: string, requests: object[]): Promise<string> {
   }
 }
 
+function Recipients() {
+  return (
+    <Field
+      name="to"
+      label="Deliver to"
+      initial="failed"
+      options={[
+        ["failed", "The subscription that failed"],
+        ["all", "Every subscription of the topic"],
+      ]}
+      hint="Kafka consumers, jobs and sinks read them in either case."
+    />
+  );
+}
+
 export function openRedrive(name: string): void {
-  const action = (read: Read) => redrive(name, [{ max: scalar(read("max")) }]);
+  const action = (read: Read) => redrive(name, [{ max: scalar(read("max")), to: read("to") }]);
   openDialog(
     `Redrive ${name}`,
     <Form submit="Redrive" action={action}>
       <p>
         Publishes the oldest dead letters to their original topic again, and removes them here.
-        Every subscription of that topic receives them, including those that already processed them.
       </p>
+      <Recipients />
       <Field
         name="max"
         label="Maximum number of messages"
@@ -74,13 +89,18 @@ export function openRedriveChosen(name: string, chosen: Chosen[]): void {
     partition,
     offsets: chosen.filter((one) => one.partition === partition).map((one) => one.offset),
   }));
+  const action = (read: Read) => {
+    const bodies = requests.map((request) => ({ ...request, to: read("to") }));
+    return redrive(name, bodies);
+  };
   openDialog(
     `Redrive ${plural(chosen.length, "message")}`,
-    <Form submit="Redrive" action={() => redrive(name, requests)}>
+    <Form submit="Redrive" action={action}>
       <p>
         Publishes the selected dead letters to their original topic again, and removes them here.
-        Every subscription of that topic receives them. The other dead letters stay.
+        The other dead letters stay.
       </p>
+      <Recipients />
     </Form>,
   );
 }

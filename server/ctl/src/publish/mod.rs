@@ -95,6 +95,9 @@ pub(crate) struct Arguments {
     /// Deliver the message to subscriptions only after this long
     #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
     delay: Option<Value>,
+    /// Deliver the message to subscriptions only from this time, such as 2030-01-31T09:00:00Z
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["delay", "atomic"])]
+    deliver_at: Option<String>,
     /// The priority, from 0 to 9; higher is more urgent, and the default is 4
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=9))]
     priority: Option<u8>,
@@ -217,6 +220,7 @@ fn template(arguments: &Arguments) -> anyhow::Result<Value> {
         ("key", arguments.key.as_deref().map(Value::from)),
         ("ttl", arguments.ttl.clone()),
         ("delay", arguments.delay.clone()),
+        ("deliver_at", arguments.deliver_at.as_deref().map(Value::from)),
         ("priority", arguments.priority.map(Value::from)),
         ("headers", (!headers.is_empty()).then_some(Value::Object(headers))),
     ])))

@@ -70,7 +70,7 @@ pub enum HealthCode {
     ForwardingStuck,
     /// Splits or merges do not finish.
     RangeMovesStuck,
-    /// MQTT coordinators have recently dropped messages, or retention has removed a retry.
+    /// MQTT coordinators have recently dropped messages.
     MessagesDropped,
     /// A table, or the number of topics or subscriptions, is close to its limit.
     NearLimit,
@@ -88,6 +88,8 @@ pub enum HealthCode {
     TransactionsHanging,
     /// The memory budget has made dedup windows much shorter than normal.
     DedupWindowsShort,
+    /// Retention has recently removed messages that waited for a retry.
+    RetriesLost,
     /// A disk will be full if its trend continues.
     DiskFilling,
     /// Retention will delete unread messages, or does already.
@@ -108,6 +110,8 @@ pub enum HealthCode {
     MemoryHigh,
     /// The node is at its memory limit, and rejects publishes.
     MemoryExhausted,
+    /// Compactions in the object store have been due for an hour.
+    CompactionBehind,
 }
 
 impl HealthCode {
@@ -158,6 +162,7 @@ impl HealthCode {
             Self::BackupsFailing => "backups_failing",
             Self::TransactionsHanging => "transactions_hanging",
             Self::DedupWindowsShort => "dedup_windows_short",
+            Self::RetriesLost => "retries_lost",
             Self::DiskFilling => "disk_filling",
             Self::UnreadExpiring => "unread_expiring",
             Self::ConsumerStalled => "consumer_stalled",
@@ -166,6 +171,7 @@ impl HealthCode {
             Self::LinkSlow => "link_slow",
             Self::MemoryHigh => "memory_high",
             Self::MemoryExhausted => "memory_exhausted",
+            Self::CompactionBehind => "compaction_behind",
             Self::HotKey => "hot_key",
         }
     }

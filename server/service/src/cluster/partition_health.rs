@@ -11,7 +11,7 @@ use super::health_code::HealthCode;
 use super::repair::{describe_loss, name_entries};
 
 /// Each kind of concern, with its code, its severity, what it means and what to do.
-const CONCERNS: [(ConcernKind, HealthCode, Severity, &str, &str); 11] = [
+const CONCERNS: [(ConcernKind, HealthCode, Severity, &str, &str); 13] = [
     (
         ConcernKind::TransactionHanging,
         HealthCode::TransactionsHanging,
@@ -76,6 +76,13 @@ const CONCERNS: [(ConcernKind, HealthCode, Severity, &str, &str); 11] = [
         "the metrics sprawl_mqtt_* give the reasons, such as retention or a deleted topic",
     ),
     (
+        ConcernKind::RetriesLost,
+        HealthCode::RetriesLost,
+        Severity::Warning,
+        "partitions have deleted messages that waited for a retry",
+        "raise the topic's retention, or run more consumers; sprawl_trimmed_unacked counts them",
+    ),
+    (
         ConcernKind::NearLimit,
         HealthCode::NearLimit,
         Severity::Warning,
@@ -88,6 +95,13 @@ const CONCERNS: [(ConcernKind, HealthCode, Severity, &str, &str); 11] = [
         Severity::Warning,
         "partitions forget message ids early, so a late retry is stored twice",
         "raise --dedup-max-size",
+    ),
+    (
+        ConcernKind::CompactionBehind,
+        HealthCode::CompactionBehind,
+        Severity::Warning,
+        "partitions are over an hour behind with compaction, and keep old values",
+        "check the object store and --archive-rate, or spread the keys over more partitions",
     ),
 ];
 

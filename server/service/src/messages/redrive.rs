@@ -10,18 +10,20 @@ use sprawl_core::broker::log::{
     Body, Draft, Envelope, ExtendedMessage, PublishOptions, PublishRequest, Record,
 };
 use sprawl_core::broker::origin_headers::{
-    ORIGIN_PARTITION, ORIGIN_TOPIC, ORIGIN_TTL, Origin, REDRIVEN_CONNECTOR, first_position, header,
-    redriven_from, restore_headers,
+    ORIGIN_PARTITION, ORIGIN_TOPIC, ORIGIN_TTL, Origin, REDRIVEN_CONNECTOR, REDRIVEN_ID_PREFIX,
+    REDRIVEN_SUBSCRIPTION, REDRIVEN_TO, first_position, header, redriven_from, restore_headers,
 };
+use sprawl_core::broker::redrive::{Marks, RedriveInput};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
-use sprawl_core::ids::{IdHash, MessageId, Offset, Source, TopicName};
+use sprawl_core::ids::{IdHash, MessageId, Offset, Source, SubscriptionId, TopicName};
+use sprawl_core::level::QUEUES_LEVEL;
 use sprawl_server_formats::duration;
 
 use super::origin::{Recency, RecencySearch};
 use super::redrive_chosen::Choice;
-use super::redrive_marks::Marks;
+use super::redrive_claims::{ClaimDriver, Clearance, PlannedCopy};
 use crate::authorization::Need;
 use crate::quotas::Write;
 use crate::schemas::Incoming;
@@ -34,6 +36,16 @@ pub const REDRIVE_MAX: usize = 1_000;
 const CATCH_UPS_MAX: usize = 16;
 /// The number of offsets of a partition in which a redrive of the oldest looks for one to move.
 const PASSED_MAX: u64 = 100_000;
+
+/// The subscriptions that receive a redriven message.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recipients {
+    /// Every subscription of the original topic.
+    All,
+    /// The subscription that the dead letter names; all, if it names none.
+    Failed,
+}
 
 /// The result of a redrive.
 #[derive(Debug, Default)]
@@ -88,6 +100,18 @@ impl Service {
         topic: &TopicName,
         max: usize,
     ) -> Result<RedriveOutcome, ServiceError> {
+        self.redrive_to(caller, topic, max, Recipients::All).await
+    }
+
+    /// Like [`Self::redrive`], with a choice of recipients.
+    #[doc(hidden)]
+    pub async fn redrive_to(
+        &self,
+        caller: &Caller,
+        topic: &TopicName,
+        max: usize,
+        to: Recipients,
+    ) -> Result<RedriveOutcome, ServiceError> {
         self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
         crate::topics::check_not_internal(topic)?;
         if !(1..=REDRIVE_MAX).contains(&max) {
@@ -98,7 +122,7 @@ impl Service {
         self.catch_up_view().await;
         let mut total = RedriveOutcome::default();
         for partition in 0..self.partition_count(topic) {
-            let redrive = |max| self.redrive_partition(caller, topic, partition, max);
+            let redrive = |max| self.redrive_partition(caller, topic, partition, max, to);
             let done = match redrive(max - total.redriven).await {
                 // A rejection would claim that nothing was moved, so only count the rest.
                 Err(ServiceError::QuotaExceeded { .. }) if total.redriven > 0 => redrive(0).await?,
@@ -122,11 +146,12 @@ impl Service {
         topic: &TopicName,
         partition: u32,
         max: usize,
+        to: Recipients,
     ) -> Result<RedriveOutcome, ServiceError> {
         let (mut total, mut from) = (RedriveOutcome::default(), Offset(0));
         loop {
             let (done, page) =
-                self.redrive_page(caller, (topic, partition), from, max, None).await?;
+                self.redrive_page(caller, (topic, partition), from, max, None, to).await?;
             total.remaining = 0;
             total.include(done);
             let has_more = |page: &Page| page.next.0 < page.end.0.min(page.start.0 + PASSED_MAX);
@@ -137,7 +162,7 @@ impl Service {
         }
     }
 
-    /// Handles the page at `from`. Also returns it, if it has messages and all were handled.
+    /// Handles the page at `from`. Also returns it, if it advances and all of it was handled.
     pub(super) async fn redrive_page(
         &self,
         caller: &Caller,
@@ -145,6 +170,7 @@ impl Service {
         from: Offset,
         max: usize,
         choice: Option<&Choice>,
+        to: Recipients,
     ) -> Result<(RedriveOutcome, Option<Page>), ServiceError> {
         let (count_max, wait) = (if max == 0 { 1 } else { REDRIVE_MAX }, Duration::ZERO);
         let at = FetchFrom::Offset(from);
@@ -153,10 +179,11 @@ impl Service {
         // Marks are forgotten after a trim, so they must be read before the page.
         let (read_from, marks) = (partition_id(), Marks::of(&self.view(), topic, partition));
         let mut page = response::fetched(self.read_from_leader(request, wait).await)?;
-        let (records, is_oldest) = (std::mem::take(&mut page.records), from <= page.start);
+        let records = page.records.clone();
+        let is_oldest = from <= page.start;
         let mut letters = records.clone();
         letters.retain(|it| !marks.covers(it) && choice.is_none_or(|all| all.has(&page, it)));
-        let mut steps = self.plan_redrive(caller, (topic, partition), &letters, max).await?;
+        let mut steps = self.plan_redrive(caller, (topic, partition), &letters, max, to).await?;
         let searches = self.start_searches(&mut steps).await?;
         let held = if choice.is_none() { stop_at_unverified(&mut steps) } else { 0 };
         let mut outcome = RedriveOutcome::of(&steps, held);
@@ -172,17 +199,35 @@ impl Service {
                 return Err(error);
             }
         }
+        let mut claim = ClaimDriver::new(self, topic, &page);
+        let planned = steps.len();
         if !steps.is_empty() {
             // The grant may have been revoked during the read.
             self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
             let charge =
                 self.charge_writes(caller, steps.iter().map(|step| step.request.write()))?;
             // Count only the stored prefix, so that every removed message has been stored again.
-            let (all, mut done) = (0..steps.len(), 0);
-            let result =
-                self.store_originals(steps, searches, &mut done, &mut outcome.outdated).await;
-            self.settle_writes(charge, all.map(|at| result.as_ref().err().filter(|_| at >= done)));
+            let mut done = 0;
+            let copies = planned_copies(topic, partition, &letters, &steps);
+            let result = match claim.begin(&copies).await {
+                Ok(clearance) => {
+                    self.store_cleared(
+                        steps,
+                        searches,
+                        &clearance,
+                        &mut done,
+                        &mut outcome.outdated,
+                    )
+                    .await
+                }
+                Err(error) => Err(error),
+            };
+            self.settle_writes(
+                charge,
+                (0..planned).map(|at| result.as_ref().err().filter(|_| at >= done)),
+            );
             if done == 0 {
+                claim.finish(RedriveInput::Interrupted, page.start).await;
                 result?;
             }
             outcome.redriven = done;
@@ -193,17 +238,23 @@ impl Service {
         }
         let stored = &offsets[..outcome.redriven];
         let (trimmed, marked) = split_finished(&records, &marks, stored, is_oldest);
-        if trimmed > 0 {
-            let below = records.get(trimmed).map_or(page.next, |next| next.header().offset);
+        let below = records.get(trimmed).map_or(page.next, |next| next.header().offset);
+        // The leader leaves marked letters out of the page.
+        let begins_with_marked = is_oldest && marks.count(page.start, below) > 0;
+        if trimmed > 0 || begins_with_marked {
             page.start = self.trim(topic, partition, below).await?;
         }
         let updated = marks.clone().with(&marked, page.start);
         if updated != marks {
             self.store_marks(topic, &page, &marked).await?;
         }
+        let is_moved = outcome.redriven == planned;
+        let result = if is_moved { RedriveInput::Moved } else { RedriveInput::Interrupted };
+        claim.finish(result, page.start).await;
         outcome.remaining = updated.remaining(page.start, page.end);
         let is_handled = held == 0 && outcome.redriven + outcome.skipped == letters.len();
-        Ok((outcome, (is_handled && !records.is_empty()).then_some(page)))
+        outcome.redriven -= stored.iter().filter(|offset| claim.gone.contains(*offset)).count();
+        Ok((outcome, (is_handled && page.next > from).then_some(page)))
     }
 
     /// Plans the redrive of up to `max` of `records`. Stops before the first that is rejected, and
@@ -214,6 +265,7 @@ impl Service {
         (topic, partition): (&TopicName, u32),
         records: &[Record],
         max: usize,
+        to: Recipients,
     ) -> Result<Vec<Step>, ServiceError> {
         let plan = |record: &Record| {
             let offset = record.header().offset;
@@ -236,6 +288,9 @@ impl Service {
                     kept: Some(Kept::Missing(target)),
                     search: None,
                 });
+            }
+            if to == Recipients::Failed && !self.is_compacted(&target) {
+                self.address_to_failed(&mut request, offset)?;
             }
             Ok::<_, ServiceError>(Step { offset, request, kept: None, search: None })
         };
@@ -260,6 +315,28 @@ impl Service {
             rejection = Some(error);
         }
         rejection.filter(|_| steps.iter().all(|step| step.kept.is_some())).map_or(Ok(steps), Err)
+    }
+
+    /// Limits a copy to the subscription that failed (rule S7b).
+    fn address_to_failed(&self, copy: &mut Original, offset: Offset) -> Result<(), ServiceError> {
+        let message = copy.message();
+        let Some(name) = header(&message, REDRIVEN_SUBSCRIPTION) else { return Ok(()) };
+        let view = self.view();
+        if view.level < QUEUES_LEVEL {
+            return Err(Refused::FeatureLevel { needed: QUEUES_LEVEL, current: view.level }.into());
+        }
+        let topic = copy.topic();
+        let id = name.parse::<SubscriptionId>().ok();
+        let subscription = id.and_then(|id| view.subscriptions.get(&id));
+        if !subscription.is_some_and(|it| it.matched.contains(topic)) {
+            // Every subscription would skip the copy, and the job would be lost.
+            return Err(ServiceError::Conflict(format!(
+                "the dead letter at offset {offset} failed in subscription '{name}', which no \
+                 longer reads '{topic}'; subscribe it again, or redrive to all subscriptions"
+            )));
+        }
+        copy.add_header((REDRIVEN_TO.to_owned(), name.to_owned()));
+        Ok(())
     }
 
     /// Sends a sink's dead letter to the partition that has its key now, so that it precedes the
@@ -308,6 +385,34 @@ impl Service {
 
     fn is_compacted(&self, topic: &TopicName) -> bool {
         self.view().partition_number(topic, 0).is_some_and(|first| first.config.compaction)
+    }
+
+    /// Stores the copies that are still needed. `done` counts all steps before the first failure.
+    async fn store_cleared(
+        &self,
+        steps: Vec<Step>,
+        searches: Searches,
+        clearance: &Clearance,
+        done: &mut usize,
+        outdated: &mut usize,
+    ) -> Result<(), ServiceError> {
+        let count = steps.len();
+        let mut needed = Vec::new();
+        let mut positions = Vec::new();
+        for (position, mut step) in steps.into_iter().enumerate() {
+            if clearance.except.contains(&step.offset) {
+                continue;
+            }
+            if let Some(period) = clearance.period {
+                step.request.add_header(period.to_header());
+            }
+            needed.push(step);
+            positions.push(position);
+        }
+        let mut stored = 0;
+        let result = self.store_originals(needed, searches, &mut stored, outdated).await;
+        *done = positions.get(stored).copied().unwrap_or(count);
+        result
     }
 
     /// Stores messages in order up to the first failure. `done` also counts the outdated ones.
@@ -398,6 +503,24 @@ impl Service {
     }
 }
 
+/// Describes the copies that `steps` store of some of `letters`.
+fn planned_copies(
+    topic: &TopicName,
+    partition: u32,
+    letters: &[Record],
+    steps: &[Step],
+) -> Vec<PlannedCopy> {
+    let describe = |step: &Step| {
+        let letter = &letters[letters.partition_point(|it| it.header().offset < step.offset)];
+        PlannedCopy {
+            letter: letter.clone(),
+            target: step.request.topic().clone(),
+            id: derived_id(topic, partition, letter).hash(),
+        }
+    };
+    steps.iter().map(describe).collect()
+}
+
 /// Divides the records that are marked or `stored`: returns the number that a trim can remove, and
 /// the others. `is_oldest` says whether `records` begin their log.
 fn split_finished<'a>(
@@ -460,6 +583,13 @@ impl Original {
         match self {
             Self::Published(request) => request.draft.clone().into(),
             Self::Appended(.., batch) => batch.messages[0].clone(),
+        }
+    }
+
+    fn add_header(&mut self, (name, value): (String, String)) {
+        match self {
+            Self::Published(request) => request.draft.envelope.headers.push((name, value)),
+            Self::Appended(.., batch) => batch.messages[0].headers.push((name, Some(value.into()))),
         }
     }
 
@@ -528,7 +658,7 @@ fn restore_original(
 fn derived_id(topic: &TopicName, partition: u32, record: &Record) -> MessageId {
     let header = record.header();
     let position = format!("{topic} {partition} {} {}", header.offset, header.time.0);
-    let id = format!("redriven-{:032x}", IdHash::of(position.as_bytes()).0);
+    let id = format!("{REDRIVEN_ID_PREFIX}{:032x}", IdHash::of(position.as_bytes()).0);
     id.parse().expect("hexadecimal digits form a valid message id")
 }
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use sprawl_core::broker::log::Record;
+use sprawl_core::broker::redrive::Marks;
 use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::level::KAFKA_4_LEVEL;
 
 use super::origin::peek;
-use super::redrive::{REDRIVE_MAX, RedriveOutcome};
-use super::redrive_marks::Marks;
+use super::redrive::{REDRIVE_MAX, Recipients, RedriveOutcome};
 use crate::authorization::Need;
 use crate::{Caller, Page, Service, ServiceError};
 
@@ -37,6 +37,19 @@ impl Service {
         partition: u32,
         offsets: Vec<Offset>,
     ) -> Result<RedriveOutcome, ServiceError> {
+        self.redrive_chosen_to(caller, topic, partition, offsets, Recipients::All).await
+    }
+
+    /// Like [`Self::redrive_chosen`], with a choice of recipients.
+    #[doc(hidden)]
+    pub async fn redrive_chosen_to(
+        &self,
+        caller: &Caller,
+        topic: &TopicName,
+        partition: u32,
+        offsets: Vec<Offset>,
+        to: Recipients,
+    ) -> Result<RedriveOutcome, ServiceError> {
         self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
         crate::topics::check_not_internal(topic)?;
         if !(1..=REDRIVE_MAX).contains(&offsets.len()) {
@@ -48,7 +61,7 @@ impl Service {
             self.sync_catalog().await?;
         }
         let offsets = BTreeSet::from_iter(offsets);
-        let choice = self.choose(caller, topic, partition, &offsets).await?;
+        let choice = self.choose(caller, topic, partition, &offsets, to).await?;
         let not_found = offsets.difference(&choice.offsets).copied().collect();
         let mut total = RedriveOutcome { not_found, ..RedriveOutcome::default() };
         let (place, mut next) = ((topic, partition), Offset(0));
@@ -56,7 +69,7 @@ impl Service {
             let stopped = |why: &str| {
                 ServiceError::Unavailable(format!("the redrive stopped after offset {from}: {why}"))
             };
-            match self.redrive_page(caller, place, from, REDRIVE_MAX, Some(&choice)).await {
+            match self.redrive_page(caller, place, from, REDRIVE_MAX, Some(&choice), to).await {
                 Ok((done, Some(page))) => {
                     total.include(done);
                     next = page.next;
@@ -83,6 +96,7 @@ impl Service {
         topic: &TopicName,
         partition: u32,
         wanted: &BTreeSet<Offset>,
+        to: Recipients,
     ) -> Result<Choice, ServiceError> {
         let marks = Marks::of(&self.view(), topic, partition);
         let log = peek(self, topic, partition, FetchFrom::Offset(Offset(0))).await?;
@@ -94,7 +108,7 @@ impl Service {
                 .first()
                 .is_some_and(|it| it.header().offset == offset && !marks.covers(it))
             {
-                self.plan_redrive(caller, (topic, partition), &page.records[..1], 1).await?;
+                self.plan_redrive(caller, (topic, partition), &page.records[..1], 1, to).await?;
                 offsets.insert(offset);
             }
         }

@@ -1,12 +1,15 @@
 //! Settlement of delivered messages: ack, nack, release and lease extension.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use sprawl_core::broker::command::{Command, FailureReport, PartitionCommand};
 use sprawl_core::broker::request::{AckToken, ClientToken, Request, Settlement, TokenScope};
 use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::SubscriptionId;
+use sprawl_core::level::QUEUES_LEVEL;
 
 use crate::authorization::Need;
 use crate::{Caller, Service, ServiceError, response};
@@ -15,11 +18,14 @@ use crate::{Caller, Service, ServiceError, response};
 const TOKENS_MAX: usize = 10_000;
 /// The longest redelivery delay or lease extension.
 const SPAN_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
+/// The longest time for which the report of a handler's error holds up its nack.
+const REPORT_WAIT: Duration = Duration::from_secs(2);
 
 /// A validated request to settle messages.
 pub struct SettleRequest {
     tokens: Vec<ClientToken>,
     settlement: Settlement,
+    error: Option<String>,
 }
 
 /// The result of a settlement.
@@ -49,6 +55,13 @@ impl SettleRequest {
         Self::new(tokens, Settlement::Nack { delay, dead_letter })
     }
 
+    /// Adds the handler's error to a nack. A dead letter carries the last one of its message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_error(self, error: Option<&str>) -> Self {
+        Self { error: error.filter(|text| !text.is_empty()).map(FailureReport::shorten), ..self }
+    }
+
     /// Returns messages that no handler has seen, without counting an attempt.
     pub fn release(tokens: &[String]) -> Result<Self, ServiceError> {
         Self::new(tokens, Settlement::Release)
@@ -63,7 +76,7 @@ impl SettleRequest {
     /// Acknowledges deliveries whose tokens the front end kept on behalf of its client.
     pub fn ack_tracked(tokens: Vec<AckToken>) -> Self {
         let tokens = tokens.into_iter().map(|token| ClientToken { token, scope: None });
-        Self { tokens: tokens.collect(), settlement: Settlement::Ack }
+        Self { tokens: tokens.collect(), settlement: Settlement::Ack, error: None }
     }
 
     /// Extends the leases of such deliveries by the subscription's `ack_wait`.
@@ -80,7 +93,11 @@ impl SettleRequest {
             text.parse::<ClientToken>()
                 .map_err(|error| ServiceError::invalid("tokens", format!("'{text}': {error}")))
         };
-        Ok(Self { tokens: tokens.iter().map(parse).collect::<Result<_, _>>()?, settlement })
+        Ok(Self {
+            tokens: tokens.iter().map(parse).collect::<Result<_, _>>()?,
+            settlement,
+            error: None,
+        })
     }
 }
 
@@ -93,12 +110,15 @@ impl Service {
         request: SettleRequest,
     ) -> Result<SettleOutcome, ServiceError> {
         self.authorize(caller, Need::Group(Action::Consume, subscription.as_str()))?;
-        let SettleRequest { mut tokens, settlement } = request;
+        let SettleRequest { mut tokens, settlement, error } = request;
         let _session = self.member_session(caller, subscription).await?;
         self.authorize(caller, Need::Subscription(Action::Consume, subscription))?;
         let scope = self.token_scope(subscription);
         let in_scope = |one: &ClientToken| one.scope.is_none_or(|its| its == scope);
         let own: Vec<_> = tokens.iter().filter(|one| in_scope(one)).map(|one| one.token).collect();
+        if let Some(error) = error {
+            self.report_failure(subscription, &own, &error).await;
+        }
         let request = Request::Settle {
             subscription: subscription.clone(),
             tokens: own.clone(),
@@ -119,6 +139,32 @@ impl Service {
             }
         };
         Ok(SettleOutcome { accepted, expired: tokens, finished })
+    }
+
+    /// Passes a handler's error to the leaders of the tokens' partitions. The nack matters more
+    /// than its explanation, so it goes ahead even if this fails.
+    async fn report_failure(&self, consumer: &SubscriptionId, tokens: &[AckToken], error: &str) {
+        let view = self.view();
+        if view.level < QUEUES_LEVEL {
+            return;
+        }
+        let mut by_partition = BTreeMap::<_, Vec<_>>::new();
+        for token in tokens {
+            by_partition.entry(token.partition).or_default().push((token.offset, token.attempt));
+        }
+        let mut requests = Vec::new();
+        for (id, deliveries) in by_partition {
+            let Some(partition) = view.partitions.get(&id) else { continue };
+            let report =
+                FailureReport { consumer: consumer.clone(), deliveries, error: error.to_owned() };
+            let command = PartitionCommand {
+                topic: partition.topic.clone(),
+                partition: partition.number,
+                command: Command::Failure(report),
+            };
+            requests.push(self.request(Request::Command(command.into()), Duration::ZERO));
+        }
+        let _ = tokio::time::timeout(REPORT_WAIT, join_all(requests)).await;
     }
 
     /// Makes leased messages available again at once, without counting an attempt. If this fails,

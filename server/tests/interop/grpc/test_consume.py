@@ -1,6 +1,19 @@
 """Pulls, settlement, streams and consumer groups."""
 
-from calls import EARLIEST, Code, fails, numbered, payloads, seconds, subscribe, tokens
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from calls import (
+    EARLIEST,
+    Client,
+    Code,
+    fails,
+    numbered,
+    payloads,
+    seconds,
+    subscribe,
+    tokens,
+)
 from nodes import wait_for
 from sprawl.v1.consumer_pb2 import SubscribeRequest
 
@@ -25,6 +38,24 @@ def test_ack_nack_and_extend(client, topic):
     assert expired.payload == third.payload
     client.Nack(subscription=name, tokens=tokens([again, expired]), dead_letter=True)
     wait_for("an empty backlog", lambda: backlog(client, name) == (0, 0))
+
+
+@pytest.mark.parametrize(
+    ("field", "error"), [("sprawl-error", "full"), ("sprawl-error-bin", b"full")]
+)
+def test_metadata_schedules_a_job_and_explains_its_nack(
+    client: Client, topic: str, monkeypatch: pytest.MonkeyPatch, field: str, error: str | bytes
+) -> None:
+    name = client.subscription(topic)
+    tomorrow = (datetime.now(UTC) + timedelta(days=1)).isoformat()
+    monkeypatch.setattr(client, "metadata", [("sprawl-deliver-at", tomorrow)])
+    client.publish(topic, [b"later"])
+    monkeypatch.setattr(client, "metadata", [(field, error)])
+    client.publish(topic, [b"now"])
+    client.Nack(subscription=name, tokens=tokens(client.pull(name, 1)), dead_letter=True)
+    wait_for("the dead letter", lambda: backlog(client, name) == (1, 0))
+    (letter,) = client.fetch_all(f"_dead.{topic}")
+    assert (letter.payload, letter.headers["Sprawl-Dead-Error"]) == (b"now", "full")
 
 
 def test_long_poll_ends_before_the_deadline(client, topic):

@@ -434,18 +434,13 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         &["few-nodes", "kafka", "coordinator-faults"],
     ),
     // A cursor accepts an offset commit that a later one has overtaken.
-    cluster("commit-stamp-ignored", "Q6", "FetchedOffsetIsCurrent", &["few-nodes", "kafka"]),
+    coordinator("commit-stamp-ignored", "Q6", "FetchedOffsetIsCurrent"),
     // The group coordinator accepts a Kafka client's commit from an earlier generation.
     cluster("zombie-commits-offset", "Q5", "ZombieCommitIsRefused", &["few-nodes", "kafka"]),
     // Offsets are reported while a transaction has undecided offsets for them.
     cluster("unstable-offset-served", "Y7", "StableOffsetIsCurrent", &["few-nodes", "kafka"]),
     // A Kafka group does not rebalance when a member's session expires.
-    cluster(
-        "expiry-starts-no-rebalance",
-        "Q3",
-        "KafkaGroupSettles",
-        &["few-nodes", "kafka-groups"],
-    ),
+    coordinator("expiry-starts-no-rebalance", "Q3", "ClassicGroupFollowsProtocol"),
     // The session of a static member lasts ten times its timeout.
     cluster(
         "static-member-outlives-session",
@@ -570,6 +565,10 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     ),
     // A redrive overlooks the messages that arrive after its search.
     cluster("redrive-misses-late-message", "F7c", "RedriveIsNewest", &["few-nodes", "connectors"]),
+    // A redrive stores the copies that an unfinished one has stored already.
+    cluster("redrive-ignores-copies", "S7a", "RedrivenOnce", &["few-nodes", "connectors"]),
+    // A redrive that has failed halfway leaves no claim.
+    cluster("failed-redrive-drops-claim", "S7a", "RedrivenOnce", &["few-nodes", "connectors"]),
     // A sink inserts the messages that its record lists again.
     cluster("sink-repeats-inserts", "F7d", "SinkInsertsOnce", &["few-nodes", "connectors"]),
     // A sink repeats only a part of a batch that it had parked.
@@ -707,6 +706,18 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "UnacceptedRecordStays",
         &["few-nodes", "kafka-4"],
     ),
+    // An upgraded group treats the partitions of its classic members as free.
+    coordinator("upgrade-forgets-assignments", "Q14", "MixedGroupKeepsOwners"),
+    // An upgraded group frees the partitions that cooperative members are still giving up.
+    coordinator("upgrade-forgets-revocations", "Q14", "MixedGroupKeepsOwners"),
+    // An upgrade leaves the classic row, to which the next coordinator returns.
+    coordinator("upgrade-keeps-classic-row", "Q14", "MixedGroupKeepsOwners"),
+    // The join of a classic member releases the partitions that it still lists.
+    coordinator("classic-join-releases-all", "Q15", "MixedGroupKeepsOwners"),
+    // A downgraded group is stored only after its first rebalance.
+    coordinator("downgrade-not-stored", "Q16", "MixedGroupKeepsOwners"),
+    // A share group makes a record's last delivery together with other records.
+    coordinator("last-attempt-in-batch", "Q17", "PoisonRecordFailsAlone"),
     // A partition starts an unknown producer with a batch that has overtaken a refused one.
     cluster("later-batch-resumes", "Q9", "ProducedOnceInOrder", &["few-nodes", "kafka-4"]),
     // A full transaction coordinator evicts an id whose transaction is open.
@@ -797,6 +808,14 @@ const fn churn(
 
 const fn third(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
     PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Third }
+}
+
+const fn coordinator(
+    name: &'static str,
+    rule: &'static str,
+    invariant: &'static str,
+) -> PlantedBug {
+    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Coordinator }
 }
 
 const fn job(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {

@@ -25,6 +25,8 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/time.rs", Some("WallTime")),
     // Partition leaders send a subscription's backlog to the node that received the request.
     ("core/src/broker/status.rs", Some("Backlog")),
+    ("core/src/broker/command/failure.rs", None),
+    ("core/src/broker/redrive/claims.rs", None),
     ("core/src/insight/series.rs", None),
     ("core/src/insight/history/entry.rs", None),
     ("core/src/insight/history/ring.rs", None),

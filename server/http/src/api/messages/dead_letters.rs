@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use sprawl_core::ids::{Offset, TopicName};
-use sprawl_server_service::messages::redrive::REDRIVE_MAX;
+use sprawl_server_service::messages::redrive::{REDRIVE_MAX, Recipients};
 use sprawl_server_service::{Caller, Service, ServiceError};
 use utoipa::ToSchema;
 
@@ -29,6 +29,10 @@ pub(crate) struct Redrive {
     /// The partition of `offsets`. Defaults to 0.
     #[serde(default, deserialize_with = "integer::optional")]
     partition: Option<u32>,
+    /// The subscriptions that receive each message: `all` (the default), or only the one in which
+    /// it `failed`.
+    #[schema(pattern = "^(all|failed)$")]
+    to: Option<String>,
 }
 
 /// The result of a redrive.
@@ -59,7 +63,7 @@ pub(crate) struct Redriven {
 
 /// Republishes the oldest or the chosen dead letters to their original topics.
 ///
-/// Every subscription of the original topic receives them again.
+/// Every subscription of the original topic receives them again, unless `to` is `failed`.
 #[utoipa::path(
     post, path = "/topics/{topic}/redrive", tag = "topics",
     params(("topic" = inline(schema::Name), Path, description = "Name of the dead-letter topic")),
@@ -86,11 +90,16 @@ pub(crate) async fn redrive(
         true => Redrive::default(),
         false => decode::parse(&buffered.bytes)?,
     };
+    let to = match params.to.as_deref() {
+        None | Some("all") => Recipients::All,
+        Some("failed") => Recipients::Failed,
+        Some(_) => return Err(ServiceError::invalid("to", "must be all or failed").into()),
+    };
     let outcome = match (params.max, params.offsets, params.partition) {
-        (max, None, None) => service.redrive(&caller, &topic, max.unwrap_or(100)).await,
+        (max, None, None) => service.redrive_to(&caller, &topic, max.unwrap_or(100), to).await,
         (None, Some(offsets), partition) => {
             let offsets = offsets.0.into_iter().map(|offset| Offset(offset.0)).collect();
-            service.redrive_chosen(&caller, &topic, partition.unwrap_or(0), offsets).await
+            service.redrive_chosen_to(&caller, &topic, partition.unwrap_or(0), offsets, to).await
         }
         (Some(_), Some(_), _) => Err(ServiceError::invalid("max", "cannot be used with offsets")),
         (_, None, Some(_)) => Err(ServiceError::invalid("partition", "needs offsets")),

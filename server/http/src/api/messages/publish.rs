@@ -158,6 +158,8 @@ pub(crate) fn outcome(
         ("Sprawl-Ttl" = inline(Option<schema::SpanText>), Header, description = "Time to live"),
         ("Sprawl-Delay" = inline(Option<schema::SpanText>), Header,
             description = "Delay before delivery to subscriptions"),
+        ("Sprawl-Deliver-At" = Option<String>, Header,
+            description = "RFC 3339 time of delivery to subscriptions, instead of a delay"),
         ("Sprawl-Priority" = Option<u8>, Header, minimum = 0, maximum = 9,
             description = "Delivery priority from 0 to 9. Defaults to 4"),
         ("Sprawl-Producer" = inline(Option<schema::Name>), Header,
@@ -193,6 +195,9 @@ pub(crate) async fn publish_raw(
     let permit = service.admit(&caller, buffered.bytes.len()).await;
     let permit = permit.map_err(Problem::from).map_err(reject)?;
     let message = parse_headers(&headers).map_err(reject)?;
+    let deliver_at = header_value(&headers, "sprawl-deliver-at").map_err(reject)?;
+    let message = message.scheduled(deliver_at.as_deref(), &service);
+    let message = message.map_err(Problem::from).map_err(reject)?;
     let (topic, id, payload) = (topic.0, client_id.clone(), buffered.bytes.clone());
     let message = service.prepare(&caller, NewMessage { topic, id, payload, ..message });
     let message = message.map_err(Problem::from).map_err(reject)?;
@@ -225,7 +230,7 @@ fn parse_headers(headers: &HeaderMap) -> Result<NewMessage, Problem> {
         let Some(field) = name.as_str().strip_prefix("sprawl-") else { continue };
         let value = header_value(headers, name.as_str())?.unwrap_or_default();
         match field {
-            "id" => {}
+            "id" | "deliver-at" => {}
             "key" => message.key = Some(value),
             "ttl" => message.ttl = Some(parse_duration(name, &value)?),
             "delay" => message.delay = parse_duration(name, &value)?,

@@ -58,6 +58,9 @@ pub(crate) struct Publish<'a> {
     #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     delay: Option<Span>,
+    /// RFC 3339 time from which the message is delivered to subscriptions, instead of `delay`.
+    #[serde(default)]
+    deliver_at: Option<String>,
     /// Delivery priority for subscriptions, from 0 to 9. Defaults to 4.
     #[serde(default, deserialize_with = "integer::optional")]
     #[schema(minimum = 0, maximum = 9)]
@@ -138,6 +141,7 @@ pub(super) fn prepare(
         sequence: publish.sequence,
         expected_offset: publish.expected_offset,
     };
+    let message = message.scheduled(publish.deliver_at.as_deref(), service)?;
     Ok(service.prepare(caller, message)?)
 }
 

@@ -38,6 +38,10 @@ pub(crate) struct GiveBack {
     /// If `true`, dead-letters the messages instead of redelivering them.
     #[serde(default)]
     dead_letter: bool,
+    /// The handler's error, which is cut to 1,024 bytes. A dead letter has the last one in its
+    /// header `Sprawl-Dead-Error`.
+    #[serde(default)]
+    error: Option<String>,
 }
 
 /// A request to release messages.
@@ -82,11 +86,9 @@ impl TryFrom<Acknowledge> for SettleRequest {
 impl TryFrom<GiveBack> for SettleRequest {
     type Error = Problem;
     fn try_from(requested: GiveBack) -> Result<Self, Problem> {
-        Ok(Self::nack(
-            &requested.tokens,
-            requested.delay.map(|span| span.0),
-            requested.dead_letter,
-        )?)
+        let delay = requested.delay.map(|span| span.0);
+        let nack = Self::nack(&requested.tokens, delay, requested.dead_letter)?;
+        Ok(nack.with_error(requested.error.as_deref()))
     }
 }
 

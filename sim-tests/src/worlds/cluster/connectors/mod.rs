@@ -6,6 +6,7 @@ mod database_operator;
 mod operator;
 mod redrive_chosen;
 mod redrive_race;
+mod redrive_repeat;
 mod systems;
 
 use std::collections::BTreeMap;

@@ -95,6 +95,7 @@ impl Operator {
             self.redrive().await;
             self.next_round().await;
         }
+        super::redrive_repeat::repeat_failed_redrive(&mut self).await;
         for (name, _) in CONNECTORS {
             self.insist("DELETE", &format!("/connectors/{name}"), &Value::Null).await;
         }

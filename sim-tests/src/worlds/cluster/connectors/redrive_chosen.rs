@@ -67,7 +67,7 @@ pub(super) async fn redrive_all(shared: ConnectorsWorkload, stream: u64) {
 }
 
 /// Repeats a request until it succeeds.
-async fn answer(client: &mut Operator, method: &str, path: &str, body: &Value) -> Value {
+pub(super) async fn answer(client: &mut Operator, method: &str, path: &str, body: &Value) -> Value {
     loop {
         if let Some(answer) = client.call(method, path, body).await.ok() {
             return answer.clone();

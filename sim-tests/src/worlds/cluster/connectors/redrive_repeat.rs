@@ -1,0 +1,61 @@
+//! RedrivenOnce: a redrive that has failed halfway is repeated where no dedup window can help.
+//!
+//! The topic refuses the first copy and stores the others, so no letter is removed. It then grows,
+//! which sends keys to a partition that has never seen their ids.
+
+use serde_json::{Value, json};
+use sprawl_core::level::QUEUES_LEVEL;
+
+use super::operator::Operator;
+use super::redrive_chosen::answer;
+use crate::client::HttpResult;
+
+const LETTERS: usize = 8;
+const TOPIC: &str = "/topics/repeated";
+const REDRIVE: &str = "/topics/repeated-rejected/redrive";
+
+pub(super) async fn repeat_failed_redrive(client: &mut Operator) {
+    if client.shared.observer.newest_view().level < QUEUES_LEVEL {
+        return;
+    }
+    let config =
+        json!({"partitions": 1, "routing": "modulo", "max_message_bytes": 1024, "retention": null});
+    client.insist("PUT", TOPIC, &config).await;
+    let config = json!({"partitions": 1, "retention": null});
+    client.insist("PUT", "/topics/repeated-rejected", &config).await;
+    let keys: Vec<String> = (0..LETTERS).map(|number| number.to_string()).collect();
+    for key in &keys {
+        let payload = "x".repeat(if key == "0" { 1025 } else { 1 });
+        let letter = json!({
+            "topic": "repeated-rejected", "id": key, "key": key, "payload": payload,
+            "headers": {"Sprawl-Dead-Topic": "repeated"},
+        });
+        client.insist("POST", "/publish", &letter).await;
+    }
+    let oldest = json!({});
+    while !matches!(client.call("POST", REDRIVE, &oldest).await, HttpResult::Response(..500, _)) {
+        client.next_round().await;
+    }
+    client.insist("PATCH", TOPIC, &json!({"partitions": 2, "max_message_bytes": 2048})).await;
+    while answer(client, "POST", REDRIVE, &oldest).await["left"] != 0 {}
+    let mut stored = read_keys(client, 0).await;
+    stored.extend(read_keys(client, 1).await);
+    stored.sort_unstable();
+    if stored != keys {
+        let detail = format!("after a repeated redrive, the topic holds {stored:?}");
+        client.shared.findings.violated("RedrivenOnce", detail);
+    }
+}
+
+async fn read_keys(client: &mut Operator, partition: u32) -> Vec<String> {
+    let mut keys = Vec::new();
+    loop {
+        let path = format!("{TOPIC}/messages?partition={partition}&offset={}", keys.len());
+        let page = answer(client, "GET", &path, &Value::Null).await;
+        let messages = page["messages"].as_array().expect("a page has messages");
+        if messages.is_empty() {
+            return keys;
+        }
+        keys.extend(messages.iter().map(|it| it["key"].as_str().unwrap_or_default().to_owned()));
+    }
+}
