@@ -16,6 +16,7 @@ mod protocol;
 mod requests;
 mod rows;
 mod sessions;
+mod share_fetch;
 mod state;
 mod transfers;
 
@@ -42,3 +43,5 @@ pub use protocol::{
     GROUPS_PARTITIONS, GROUPS_TOPIC, GroupAction, GroupDescription, GroupReply, GroupRequest,
     MemberDescription,
 };
+#[doc(hidden)]
+pub use share_fetch::redelivery_limit;
