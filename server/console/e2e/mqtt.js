@@ -54,6 +54,10 @@ export function mqttScenarios() {
     await ui.click("Retained messages");
     await row(NAME).waitFor();
     await ui.inspect("mqtt-retained");
+    await ui.click(`Show ${NAME}`);
+    assert.equal(await ui.page.getByRole("group", { name: "Payload" }).textContent(), "42");
+    await ui.inspect("mqtt-retained-payload");
+    await ui.click("Close");
     await ui.click(`Delete ${NAME}`);
     await ui.submit({ [`Type ${NAME} to confirm`]: NAME });
     await ui.see("No retained messages");

@@ -27,9 +27,18 @@ export interface RetainedMessage {
   qos: number;
   bytes: number;
   expires_at: string | null;
+  maps_to?: string;
 }
 
 export interface RetainedMessages {
   messages: RetainedMessage[];
   next: string | null;
+}
+
+export interface RetainedPayload {
+  payload?: string;
+  payload_base64?: string;
+  content_type: string | null;
+  user_properties: [string, string][];
+  stored_at: string;
 }

@@ -11,6 +11,7 @@ import { usePoll } from "../../lib/poll";
 import { href, route, setParams } from "../../lib/route";
 import { hasAccess } from "../../lib/session";
 import { RowActions, textColumn } from "../security/parts";
+import { showRetained } from "./Retained";
 import { sessionState } from "./Session";
 
 /** The rows that one request loads. */
@@ -65,11 +66,24 @@ const RETAINED_COLUMNS: Column<RetainedMessage>[] = [
   {
     title: "Stored in",
     value: ({ topic }) => topic,
-    cell: ({ topic }) => <a href={href("topics", topic)}>{topic}</a>,
+    cell: ({ topic, maps_to }) => (
+      <>
+        <a href={href("topics", topic)}>{topic}</a>{" "}
+        {maps_to && <Badge tone="bad">Not sent: maps to {maps_to}</Badge>}
+      </>
+    ),
   },
   numberColumn("QoS", ({ qos }) => qos),
   numberColumn("Size", (message) => message.bytes, bytes),
   textColumn("Expires", ({ expires_at }) => (expires_at ? dateTime(expires_at) : "Never")),
+  {
+    title: "Payload",
+    cell: (message) => (
+      <button aria-label={`Show ${message.name}`} onClick={() => showRetained(message)}>
+        Show
+      </button>
+    ),
+  },
   {
     title: "Actions",
     cell: ({ name }) => (
@@ -114,7 +128,7 @@ function Retained({ search }: { search: string }) {
         <Table<RetainedMessage>
           label="retained messages"
           rows={messages}
-          id={({ name }) => name}
+          id={({ name, topic }) => `${topic} ${name}`}
           filter={({ name, topic }) => `${name} ${topic}`}
           tools={<Parts next={next} />}
           columns={permitted(RETAINED_COLUMNS)}
