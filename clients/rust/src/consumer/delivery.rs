@@ -12,6 +12,8 @@ use crate::message::ReceivedMessage;
 
 /// The node's limit. A longer delay would fail the other nacks of its request.
 pub(super) const NACK_DELAY_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// The node keeps no more of an error than this.
+const ERROR_CHARS_MAX: usize = 1_024;
 
 /// A [`ReceivedMessage`] that waits to be settled. Until then, the consumer extends its lease.
 ///
@@ -32,6 +34,15 @@ pub struct Delivery {
 impl Delivery {
     pub(super) fn new(worker: Arc<Worker>, (message, ticket): Buffered, taker: Taker) -> Self {
         Self { message, worker, ticket: Some(ticket), taker }
+    }
+
+    /// Gives the reason for the nack or dead letter that follows. A dead letter has the last one of
+    /// its message in the header `Sprawl-Dead-Error`, cut to 1,024 bytes and never encrypted.
+    pub fn with_error(self, error: impl fmt::Display) -> Self {
+        if let Some(ticket) = &self.ticket {
+            ticket.explain(&error);
+        }
+        self
     }
 
     /// Acknowledges the message.
@@ -58,6 +69,13 @@ impl Delivery {
     fn settle(&mut self, action: Action) -> Result<(), Error> {
         let Some(ticket) = self.ticket.take() else { return Ok(()) };
         self.worker.update(|state| state.settle(ticket, action))
+    }
+}
+
+impl Ticket {
+    /// Sets the error, unless the delivery has one.
+    pub(super) fn explain(&self, error: &impl fmt::Display) {
+        self.error.get_or_init(|| error.to_string().chars().take(ERROR_CHARS_MAX).collect());
     }
 }
 

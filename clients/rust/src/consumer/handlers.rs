@@ -90,6 +90,10 @@ impl Consumer {
                 Err(panic) => Err(panic),
             };
             let cause = result.unwrap_or_else(|panic| Err(panic_error(panic.as_ref()))).err();
+            // An error may quote the plaintext of an encrypted message.
+            if let Some(cause) = cause.as_ref().filter(|_| job.worker.settings.keyring.is_none()) {
+                job.ticket.explain(cause);
+            }
             let error = cause.map(|it| Error::Handler {
                 topic,
                 partition,

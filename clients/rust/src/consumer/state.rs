@@ -1,7 +1,7 @@
 //! The bookkeeping of a consumer: its buffer, leases and settlements. It does no I/O.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -68,6 +68,8 @@ pub(super) struct Ticket {
     key: Option<(String, Bytes)>,
     /// `None` if the message is in no order with others.
     sequence: Option<KeySequence>,
+    /// The reason for a nack, which a dead letter carries.
+    pub(super) error: OnceLock<String>,
 }
 
 /// The messages of one pull that a group keeps in offset order.
@@ -214,7 +216,15 @@ impl State {
             self.received += 1;
             let (number, session, offset) = (self.received, self.session.clone(), message.offset);
             let key = message.key.clone().map(|key| (message.topic.clone(), key));
-            let ticket = Arc::new(Ticket { number, token, session, offset, key, sequence });
+            let ticket = Arc::new(Ticket {
+                number,
+                token,
+                session,
+                offset,
+                key,
+                sequence,
+                error: OnceLock::new(),
+            });
             let lease = Lease {
                 ticket: ticket.clone(),
                 received: now,
@@ -325,7 +335,9 @@ impl State {
     pub(super) fn next_settlements(&self) -> Option<(Action, Vec<Arc<Ticket>>)> {
         let (first, action) = self.settlements.front()?;
         let alike = self.settlements.iter().take(TOKENS_MAX).take_while(|(ticket, other)| {
-            other == action && Arc::ptr_eq(&ticket.session, &first.session)
+            other == action
+                && ticket.error == first.error
+                && Arc::ptr_eq(&ticket.session, &first.session)
         });
         Some((*action, alike.map(|(ticket, _)| ticket.clone()).collect()))
     }

@@ -259,7 +259,18 @@ impl Worker {
             Action::Release => ("release", json!({})),
         };
         let transport = &self.subscription.transport;
-        let mut response = transport.call(&token_request(verb, tickets, options)).await;
+        let mut explained = options.clone();
+        let reason = tickets[0].error.get().filter(|_| verb == "nack");
+        if let Some(reason) = reason {
+            explained["error"] = json!(reason);
+        }
+        let mut response = transport.call(&token_request(verb, tickets, explained)).await;
+        // Older nodes refuse the field.
+        if reason.is_some()
+            && response.as_ref().is_err_and(|error| matches!(error.status(), Some(400 | 422)))
+        {
+            response = transport.call(&token_request(verb, tickets, options)).await;
+        }
         // Older nodes lack the route. A nack costs an attempt, but so would their lease expiry.
         if action == Action::Release
             && response.as_ref().is_err_and(|error| matches!(error.status(), Some(403..=405)))

@@ -70,6 +70,7 @@ pub(super) fn settlements(node: &Mock) -> Vec<String> {
             let Value::Object(mut options) = request.json() else { panic!("expected an object") };
             let tokens: Vec<String> =
                 serde_json::from_value(options.remove("tokens").into()).expect("tokens");
+            options.sort_keys();
             let options: String =
                 options.iter().map(|(it, value)| format!(" {it}={value}")).collect();
             found.extend(tokens.iter().map(|token| format!("{verb} {token}{options}")));

@@ -54,10 +54,10 @@ async fn retry_delay_grows_until_the_subscription_has_a_backoff() {
     drop(last);
     soon(consumer.close()).await.expect("closed");
     let expected = [
-        r#"nack t0 delay="2000ms""#,
-        r#"nack t2 delay="32000ms""#,
-        r#"nack t9999 delay="300000ms""#,
-        "nack t3",
+        r#"nack t0 delay="2000ms" error="no database""#,
+        r#"nack t2 delay="32000ms" error="no database""#,
+        r#"nack t9999 delay="300000ms" error="no database""#,
+        r#"nack t3 error="no database""#,
     ];
     assert_eq!(settlements(&node)[..4], expected);
     assert_eq!(errors()[0], "handler: t/0, offset 0, attempt 1: no database");
@@ -99,13 +99,21 @@ async fn handler_can_panic_settle_and_close() {
         async move {
             match message.offset {
                 0 => panic!("a bug"),
-                1 => Ok(message.dead_letter()?),
+                1 => Ok(message.with_error("bad").dead_letter()?),
                 _ => Ok(consumer.close().await?),
             }
         }
     });
     soon(run).await.expect("closed");
-    assert_eq!(settlements(&node), ["nack t0", "nack t1 dead_letter=true", "ack t2", "release t3"]);
+    assert_eq!(
+        settlements(&node),
+        [
+            r#"nack t0 error="panicked: a bug""#,
+            r#"nack t1 dead_letter=true error="bad""#,
+            "ack t2",
+            "release t3"
+        ]
+    );
     assert!(errors()[0].ends_with("panicked: a bug"));
 }
 
