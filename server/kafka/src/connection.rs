@@ -307,7 +307,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         if key != ApiKey::Produce as i16 {
             return Err(Closed::FrameSize(length as i32, self.kafka.request_bytes_max()));
         }
-        let mut share = self.kafka.large_requests.share(client);
+        let mut share = self.kafka.service.large_request_budget().share(client);
         let deadline = Instant::now() + wait_max;
         while !share.try_grow(length) {
             if Instant::now() >= deadline {

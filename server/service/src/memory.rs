@@ -12,7 +12,7 @@ use std::time::Duration;
 use sprawl_core::broker::status::ShardStatus;
 use sprawl_core::error::Refused;
 use sprawl_io::memory::{self, READS, TASK_TABLES};
-pub use sprawl_io::memory::{Pressure, pressure, scaled};
+pub use sprawl_io::memory::{Pressure, pressure};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::health::{HealthFinding, Severity};

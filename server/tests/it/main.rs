@@ -35,6 +35,7 @@ mod load;
 mod load_balancing;
 mod log_redaction;
 mod many_connections;
+mod memory_limit;
 mod migration;
 mod monitoring;
 mod mqtt_listener;

@@ -7,7 +7,7 @@ const PAUSE_PER_LATENCY = 5;
 const PAUSE_MAX_MS = 30_000;
 const REFRESH = "sprawl:refresh";
 /** The endpoints that need monitor access. Polling them without it would fill the audit log. */
-const MONITORING = /^(cluster|health|ai|status|mqtt|connectors|functions|backups?)\b/;
+const MONITORING = /^(cluster|health|ai|status|metrics|mqtt|connectors|functions|backups?)\b/;
 const NO_MONITORING = new ApiError(403, "This needs a role with monitor access to the cluster.");
 
 /** The latest response of an endpoint. After a failure, `data` is the last good response. */

@@ -45,6 +45,7 @@ impl Jobs {
         let mut job = self.define_job(caller, sql, statement).await?;
         let exists = basis.topics.contains_key(&job.topic);
         if !exists {
+            self.service.check_memory_for_state()?;
             job.revision.schema = self.schema_of_results(caller, &job).await?;
         }
         // Only jobs record a topic's columns, so these are the rows of a dropped one (rule F5a).

@@ -24,7 +24,6 @@ use std::time::Duration;
 
 use sprawl_core::tasks::transactions::TRANSACTION_TIMEOUT_MAX;
 use sprawl_server_service::Service;
-use sprawl_server_service::access::budget::ByteBudget;
 use sprawl_server_service::cluster::kafka_address::DEFAULT_LISTENER;
 
 use crate::Authentication;
@@ -40,8 +39,6 @@ const REQUEST_LIMIT_MIN: usize = 64 << 10;
 pub struct Kafka {
     pub(crate) service: Service,
     state: Arc<KafkaState>,
-    /// The budget of the produce requests that exceed the size limit of other requests.
-    pub(crate) large_requests: ByteBudget,
     /// The name of the listener on which requests arrive.
     listener: Arc<str>,
     pub(crate) authentication: Arc<Authentication>,
@@ -71,14 +68,7 @@ impl Kafka {
             transaction_timeout_max,
             ..KafkaState::default()
         });
-        let large_requests = ByteBudget::new(service.limits().bodies_bytes_max);
-        Self {
-            service,
-            state,
-            large_requests,
-            listener: DEFAULT_LISTENER.into(),
-            authentication: Arc::default(),
-        }
+        Self { service, state, listener: DEFAULT_LISTENER.into(), authentication: Arc::default() }
     }
 
     /// Returns the same operations for the clients of another listener.

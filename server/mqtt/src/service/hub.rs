@@ -11,6 +11,7 @@ use sprawl_core::tasks::mqtt::{
     DeliveryOptions, FilterTrie, Interest, LogPosition, MqttSubscription, Notices, Qos,
     SessionRequest, TopicFilter,
 };
+use sprawl_server_service::memory::{Pressure, pressure};
 use sprawl_server_service::statistics::mqtt::MqttStatistics;
 
 use super::message::StoredMessage;
@@ -19,6 +20,8 @@ use super::message::StoredMessage;
 const WAITING_MESSAGES_MAX: usize = 10_000;
 /// The maximum size of the messages that wait for one connection, in bytes.
 const WAITING_BYTES_MAX: usize = 8 << 20;
+/// The same while the node is short of memory.
+const REDUCED_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of delayed messages that may fall due while a mailbox is full.
 const MISSED_DELAYED_MAX: usize = 100_000;
 /// The maximum number of lost connections that one call reports to the session task.
@@ -246,7 +249,11 @@ impl Mailbox {
             true => Limit::MqttMailbox.applied_to(self.messages.len(), WAITING_MESSAGES_MAX),
             false => WAITING_MESSAGES_MAX,
         };
-        let is_full = self.messages.len() >= count_max || self.bytes >= WAITING_BYTES_MAX;
+        let bytes_max = match pressure() {
+            Pressure::Normal => WAITING_BYTES_MAX,
+            Pressure::High | Pressure::Exhausted => REDUCED_BYTES_MAX,
+        };
+        let is_full = self.messages.len() >= count_max || self.bytes >= bytes_max;
         let fits = !is_full && !self.has_overflowed;
         if fits {
             self.bytes += matched.0.bytes();

@@ -12,6 +12,7 @@ import { href } from "../../lib/route";
 import { openDecommission, openRebalance } from "./actions";
 import { ClusterMap } from "./ClusterMap";
 import { Listeners } from "./Listeners";
+import { Memory } from "./Memory";
 
 const PARTITIONS_LISTED_MAX = 8;
 
@@ -125,6 +126,7 @@ export function Topology() {
               <Nodes status={status} metrics={metrics.data} />
             </Card>
             <Listeners />
+            <Memory />
           </>
         )}
       </Loaded>
