@@ -283,6 +283,7 @@ impl Acceptor<'_> {
             return None;
         }
         let kafka = Kafka::new(self.service.clone(), partitions, options.transaction_timeout_max);
+        let kafka = kafka.with_request_limit(options.request_bytes_max);
         let mut loops = Vec::new();
         for listener in all {
             let kafka = kafka.on_listener(&listener.name, listener.authentication);

@@ -41,6 +41,9 @@ const SHUTDOWN_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The maximum size of a frame before authentication, in bytes.
 const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 64 << 10;
 
+/// The size above which a frame is taken for another protocol, whose first letters are no length.
+const FRAME_BYTES_MAX: usize = 1 << 30;
+
 /// The size up to which a frame does not count towards its client's quota of buffered bytes, so
 /// that heartbeats pass under overload.
 const SMALL_FRAME_BYTES: usize = 8 << 10;
@@ -64,8 +67,14 @@ enum Outgoing {
 
 /// The memory that a frame holds until its request has run.
 enum FrameCharge {
-    Ordinary { _reservation: Option<Reservation> },
-    Large { _share: BudgetShare },
+    Ordinary {
+        _reservation: Option<Reservation>,
+    },
+    Large {
+        _share: BudgetShare,
+    },
+    /// A produce request of this size, whose records were discarded.
+    Oversized(usize),
 }
 
 /// The reason why a connection ends.
@@ -144,6 +153,9 @@ fn log_end(service: &Service, permit: &ConnectionPermit, reason: &Closed) {
         count(&service.kafka_statistics().protocol_errors, 1);
         permit.connection.refuse(Refusal::Protocol, reason);
     }
+    if matches!(reason, Closed::Codec(CodecError::TooManyElements(_))) {
+        service.report_kafka_too_large(permit.address, &reason.to_string());
+    }
     tracing::debug!(address = %permit.address, %reason, "closing a Kafka connection");
 }
 
@@ -160,7 +172,9 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
     }
 
     async fn serve_next(&mut self) -> Result<(), Closed> {
-        let (mut body, _charge) = self.read_frame().await?;
+        let (mut body, charge) = self.read_frame().await?;
+        let sent_bytes =
+            if let FrameCharge::Oversized(bytes) = &charge { *bytes } else { body.len() };
         if self.session.expects_raw_token() {
             let token = self.session.on_raw_token(body).await.ok_or(Closed::Unauthenticated)?;
             let length = u32::try_from(token.len()).map_err(|_| Closed::Unauthenticated)?;
@@ -198,7 +212,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
                 }
                 vec![codec::encode_response(&head, &response)?]
             }
-            ApiKey::Produce => return self.produce(head, body, arrived).await,
+            ApiKey::Produce => return self.produce(head, body, sent_bytes, arrived).await,
             key => self.dispatch(key, &head, body).await?,
         };
         self.kafka.service.kafka_statistics().record(api.name, arrived.elapsed());
@@ -233,12 +247,17 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         response
     }
 
-    async fn produce(&mut self, head: RequestHead, body: Bytes, at: Instant) -> Result<(), Closed> {
+    async fn produce(
+        &mut self,
+        head: RequestHead,
+        body: Bytes,
+        sent_bytes: usize,
+        at: Instant,
+    ) -> Result<(), Closed> {
         let ctx = self.context(&head)?;
-        let is_large = body.len() > self.kafka.request_bytes_max();
         let request = codec::decode_body(&head, body)?;
         let pending =
-            produce::submit(&ctx, request, is_large, &self.permit.quota, self.producers).await;
+            produce::submit(&ctx, request, sent_bytes, &self.permit.quota, self.producers).await;
         let has_bomb = pending.has_bomb;
         let sent = self.outgoing.send(Outgoing::Produce(head, pending, at)).await;
         sent.map_err(|_| Closed::Ended)?;
@@ -276,7 +295,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
     async fn read_frame(&mut self) -> Result<(Bytes, FrameCharge), Closed> {
         let limits = self.kafka.service.limits();
         let (idle_max, bytes_max) = match self.session.caller() {
-            Some(_) => (IDLE_WAIT_MAX, self.kafka.produce_bytes_max()),
+            Some(_) => (IDLE_WAIT_MAX, FRAME_BYTES_MAX),
             None => (limits.head_wait_max, UNAUTHENTICATED_FRAME_BYTES_MAX),
         };
         let declared = tokio::select! {
@@ -287,7 +306,11 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         let length = usize::try_from(declared).ok().filter(|length| *length <= bytes_max);
         let length = length.ok_or(Closed::FrameSize(declared, bytes_max))?;
         count(&self.kafka.service.kafka_statistics().received_bytes, length + 4);
-        if length > self.kafka.request_bytes_max()
+        if length > self.kafka.request_bytes_max() {
+            let read = timeout(limits.body_wait_max, Box::pin(self.read_oversized(length)));
+            return read.await.map_err(|_| Closed::Ended)?;
+        }
+        if self.kafka.is_large_request(length)
             && let Some(client) = self.session.caller().map(|caller| caller.share_key())
         {
             return Box::pin(self.read_large_body(client, length)).await;
@@ -295,18 +318,33 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         timeout(limits.body_wait_max, self.read_body(length)).await.map_err(|_| Closed::Ended)?
     }
 
-    /// Reads a produce request that exceeds the limit of other requests. It first waits for room
-    /// for all of its bytes, because a few partly read ones would use up the budget.
+    /// Reads a produce request above the size limit without its records. Any other request of that
+    /// size ends the connection, as in Kafka.
+    async fn read_oversized(&mut self, length: usize) -> Result<(Bytes, FrameCharge), Closed> {
+        let key = self.input.read_i16().await?;
+        let version = self.input.read_i16().await?;
+        let head = RequestHead { key, version, correlation_id: 0, client_id: String::new() };
+        let api = head.supported().map(|api| api.key);
+        if api.is_some() {
+            let reason = self.kafka.describe_oversized(length);
+            self.kafka.service.report_kafka_too_large(self.permit.address, &reason);
+        }
+        if api != Some(ApiKey::Produce) {
+            return Err(Closed::FrameSize(length as i32, self.kafka.request_bytes_max()));
+        }
+        let unread = length.saturating_sub(2 * size_of::<i16>());
+        let frame = codec::read_without_records(&mut self.input, version, unread).await?;
+        Ok((frame, FrameCharge::Oversized(length)))
+    }
+
+    /// Reads a large request. It first waits for room for all of its bytes, because a few partly
+    /// read ones would use up the budget.
     async fn read_large_body(
         &mut self,
         client: Source,
         length: usize,
     ) -> Result<(Bytes, FrameCharge), Closed> {
         let wait_max = self.kafka.service.limits().body_wait_max;
-        let key = timeout(wait_max, self.input.read_i16()).await.map_err(|_| Closed::Ended)??;
-        if key != ApiKey::Produce as i16 {
-            return Err(Closed::FrameSize(length as i32, self.kafka.request_bytes_max()));
-        }
         let mut share = self.kafka.service.large_request_budget().share(client);
         let deadline = Instant::now() + wait_max;
         while !share.try_grow(length) {
@@ -316,9 +354,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
             sleep(QUOTA_RETRY_INTERVAL).await;
         }
         let mut body = vec![0_u8; length];
-        let (start, rest) = body.split_at_mut(size_of::<i16>());
-        start.copy_from_slice(&key.to_be_bytes());
-        timeout(wait_max, self.input.read_exact(rest)).await.map_err(|_| Closed::Ended)??;
+        timeout(wait_max, self.input.read_exact(&mut body)).await.map_err(|_| Closed::Ended)??;
         Ok((body.into(), FrameCharge::Large { _share: share }))
     }
 

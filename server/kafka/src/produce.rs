@@ -12,6 +12,7 @@ use kafka_protocol::messages::produce_response::{
 };
 use kafka_protocol::messages::{self, ProduceRequest, ProduceResponse};
 use sprawl_core::broker::command::Appended;
+use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::access::quota::ClientQuota;
@@ -95,8 +96,8 @@ struct Submitter<'a> {
     ctx: &'a RequestContext<'a>,
     quota: &'a Arc<ClientQuota>,
     acks: i16,
-    /// Whether the request exceeds the size limit of other requests.
-    is_large: bool,
+    /// The size of the request as it was sent.
+    request_bytes: usize,
     transactional_id: Option<&'a str>,
     /// The time until which a batch may wait for a publish quota.
     deadline: Instant,
@@ -110,7 +111,7 @@ struct Submitter<'a> {
 pub(crate) async fn submit(
     ctx: &RequestContext<'_>,
     request: ProduceRequest,
-    is_large: bool,
+    request_bytes: usize,
     quota: &Arc<ClientQuota>,
     producers: &Producers,
 ) -> PendingProduce {
@@ -123,7 +124,7 @@ pub(crate) async fn submit(
         ctx,
         quota,
         acks,
-        is_large,
+        request_bytes,
         transactional_id,
         deadline,
         throttle,
@@ -213,13 +214,10 @@ impl Submitter<'_> {
             _ => error.into(),
         })?;
         target.check_size(batch.len())?;
-        let bytes_max = self.ctx.kafka.request_bytes_max();
-        if batch.len() > bytes_max {
-            let reason = format!("the batch exceeds {bytes_max} bytes; raise --body-max-size");
-            return Err(Rejection::new(ResponseError::MessageTooLarge, &reason));
-        }
+        self.check_node_limits(&target, batch.len())?;
+        let is_large = self.ctx.kafka.is_large_request(self.request_bytes);
         // A slice would keep the whole frame in memory after it has left its budget.
-        let batch = if self.is_large { Bytes::copy_from_slice(&batch) } else { batch };
+        let batch = if is_large { Bytes::copy_from_slice(&batch) } else { batch };
         self.wasted += 1;
         loop {
             let mut records = self.decode(&target, batch.clone())?;
@@ -238,9 +236,43 @@ impl Submitter<'_> {
                 Err(error) if error.kind() == ErrorKind::Invalid => {
                     return Err(Rejection { records: invalid, ..error.into() });
                 }
+                Err(error)
+                    if error::classify(&error, Scope::Produce)
+                        == ResponseError::MessageTooLarge =>
+                {
+                    return Err(self.too_large(&error.to_string()));
+                }
                 Err(error) => self.await_quota(error).await?,
             }
         }
+    }
+
+    fn check_node_limits(&self, target: &ProduceTarget, bytes: usize) -> Result<(), Rejection> {
+        let kafka = self.ctx.kafka;
+        if self.request_bytes > kafka.request_bytes_max() {
+            // The connection has reported the request, and has discarded its records.
+            let reason = kafka.describe_oversized(self.request_bytes);
+            return Err(Rejection::new(ResponseError::MessageTooLarge, &reason));
+        }
+        let limit = kafka.batch_bytes_max(target.bytes_max);
+        if bytes <= limit {
+            return Ok(());
+        }
+        let remedy = if bytes > PAYLOAD_BYTES_MAX {
+            "send smaller ones"
+        } else if bytes > kafka.batch_room() {
+            "raise --memory-limit"
+        } else {
+            "raise the topic's max.message.bytes"
+        };
+        let reason = format!("a batch has {bytes} bytes, above the limit of {limit}; {remedy}");
+        Err(self.too_large(&reason))
+    }
+
+    /// Rejects a batch with an error that clients do not retry, and shows that in health.
+    fn too_large(&self, reason: &str) -> Rejection {
+        self.ctx.service.report_kafka_too_large(self.ctx.caller.address, reason);
+        Rejection::new(ResponseError::MessageTooLarge, &reason)
     }
 
     /// Checks that the producer may still use the transactional id that its request names.
@@ -252,11 +284,15 @@ impl Submitter<'_> {
 
     fn decode(&mut self, target: &ProduceTarget, batch: Bytes) -> Result<NewRecords, Rejection> {
         // What the node takes uncompressed, it also takes compressed.
-        let limit = self.ctx.service.limits().body_bytes_max;
+        let kafka = self.ctx.kafka;
+        let limit = kafka.batch_bytes_max(target.bytes_max).max(kafka.batch_bytes_max(None));
         let sent_bytes = batch.len();
         let opened = open_batch(batch, limit).map_err(|error| {
             self.has_bomb |= error == BatchError::DecompressedTooLarge;
-            Rejection::new(error.response_error(), &error)
+            match error.response_error() {
+                ResponseError::MessageTooLarge => self.too_large(&error.to_string()),
+                code => Rejection::new(code, &error),
+            }
         })?;
         Ok(self.ctx.kafka.new_records(target, (opened, sent_bytes), self.acks == -1))
     }

@@ -8,6 +8,8 @@ use sprawl_server_service::cluster::kafka_address::DEFAULT_LISTENER;
 use super::{Config, ListenerConfig, addresses, listener_text};
 use crate::tls_options::ClientTlsOptions;
 
+pub(super) const REQUEST_BYTES_MIN: u64 = 1 << 20;
+pub(super) const REQUEST_BYTES_MAX: u64 = 256 << 20;
 const LISTENERS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 32;
 const KEYS: [&str; 7] = ["advertise", "auth", "tls", "cert", "key", "client-ca", "client-auth"];

@@ -106,6 +106,14 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Longest transaction timeout that a Kafka producer may request [default: 15m]",
     ),
     option(
+        OptionId::KafkaMaxRequestSize,
+        "kafka-max-request-size",
+        "SPRAWL_KAFKA_MAX_REQUEST_SIZE",
+        "kafka_max_request_size",
+        "SIZE",
+        "Largest request of a Kafka client [default: 100MiB, or less with little memory]",
+    ),
+    option(
         OptionId::MqttPort,
         "mqtt-port",
         "SPRAWL_MQTT_PORT",

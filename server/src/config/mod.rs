@@ -257,6 +257,9 @@ pub struct ExtraConfig {
     pub kafka_listeners: Vec<KafkaListenerConfig>,
     /// The longest timeout of a Kafka transaction; `None` for the default.
     pub kafka_transaction_timeout_max: Option<Duration>,
+    /// The maximum size of a Kafka request in bytes; `None` for the default.
+    #[doc(hidden)]
+    pub kafka_request_bytes_max: Option<usize>,
     /// The further MQTT listeners.
     pub mqtt_listeners: Vec<MqttListenerConfig>,
     /// The limits on what MQTT clients store.
@@ -369,6 +372,11 @@ fn validate_all(
     let protocols = raw.protocols(config.http.ip())?;
     let listeners = raw.parsed(OptionId::KafkaListeners, |text| kafka::listeners(text, &config))?;
     let timeout = raw.parsed(OptionId::KafkaMaxTransactionTimeout, kafka::transaction_timeout)?;
+    let request_bytes_max = raw.size(
+        OptionId::KafkaMaxRequestSize,
+        kafka::REQUEST_BYTES_MIN,
+        kafka::REQUEST_BYTES_MAX,
+    )?;
     let (mqtt_listeners, mqtt_limits) = (raw.mqtt_listeners(&config)?, raw.mqtt_limits()?);
     let proxies = raw.proxies(&config, &protocols, listeners.as_deref(), &mqtt_listeners)?;
     let rate = |text: &str| rate(text).map_err(|why| why.replace("for no limit", "to turn it off"));
@@ -391,6 +399,7 @@ fn validate_all(
             cpu_allowance: raw.parsed(OptionId::CpuAllowance, str::parse)?,
             kafka_listeners: listeners.unwrap_or_default(),
             kafka_transaction_timeout_max: timeout,
+            kafka_request_bytes_max: request_bytes_max.map(|bytes| bytes as usize),
             mqtt_listeners,
             mqtt_limits,
             proxies,

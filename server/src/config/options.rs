@@ -17,6 +17,7 @@ pub(super) enum OptionId {
     KafkaDefaultPartitions,
     KafkaListeners,
     KafkaMaxTransactionTimeout,
+    KafkaMaxRequestSize,
     MqttPort,
     MqttAddr,
     MqttListeners,

@@ -6,6 +6,7 @@
 mod apis;
 mod batch;
 mod error;
+mod oversized;
 mod request;
 mod response;
 mod sample;
@@ -19,6 +20,7 @@ pub use apis::Api;
 pub use batch::{DecodedBatch, decode_batch, peek_producer};
 pub(crate) use batch::{OpenedBatch, open_batch};
 pub use error::{BatchError, CodecError};
+pub(crate) use oversized::read_without_records;
 pub use request::{RequestHead, decode_body, decode_head, decode_request};
 pub(crate) use response::{api_versions, encode_fetch};
 pub use response::{encode_api_versions, encode_response, encode_unsupported};

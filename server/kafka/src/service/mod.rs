@@ -15,6 +15,7 @@ pub(crate) mod regex;
 pub(crate) mod share;
 mod share_queues;
 pub(crate) mod share_records;
+mod sizes;
 mod static_joins;
 pub(crate) mod topics;
 pub(crate) mod transactions;
@@ -28,17 +29,13 @@ use sprawl_server_service::cluster::kafka_address::DEFAULT_LISTENER;
 
 use crate::Authentication;
 
-/// The maximum size of a produce request in bytes. Clients fill requests up to this default of
-/// Kafka, and do not ask the broker for its limit.
-const PRODUCE_BYTES_MAX: usize = 100 << 20;
-/// The size up to which requests are accepted however low the limit on HTTP bodies is.
-const REQUEST_LIMIT_MIN: usize = 64 << 10;
-
 /// The Kafka operations of one node. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Kafka {
     pub(crate) service: Service,
     state: Arc<KafkaState>,
+    /// The value of `--kafka-max-request-size`.
+    request_limit: Option<usize>,
     /// The name of the listener on which requests arrive.
     listener: Arc<str>,
     pub(crate) authentication: Arc<Authentication>,
@@ -68,7 +65,13 @@ impl Kafka {
             transaction_timeout_max,
             ..KafkaState::default()
         });
-        Self { service, state, listener: DEFAULT_LISTENER.into(), authentication: Arc::default() }
+        Self {
+            service,
+            state,
+            request_limit: None,
+            listener: DEFAULT_LISTENER.into(),
+            authentication: Arc::default(),
+        }
     }
 
     /// Returns the same operations for the clients of another listener.
@@ -80,17 +83,6 @@ impl Kafka {
     /// Returns the longest transaction timeout that a producer may request.
     pub(crate) fn transaction_timeout_max(&self) -> Duration {
         self.state.transaction_timeout_max.unwrap_or(TRANSACTION_TIMEOUT_MAX)
-    }
-
-    /// Returns the maximum size of a produce request, which is lower on a node with little memory.
-    pub(crate) fn produce_bytes_max(&self) -> usize {
-        let limits = self.service.limits();
-        PRODUCE_BYTES_MAX.min(limits.bodies_bytes_max).max(limits.body_bytes_max)
-    }
-
-    /// Returns the maximum size of any other request, and of a record batch as it is sent.
-    pub(crate) fn request_bytes_max(&self) -> usize {
-        self.service.limits().body_bytes_max.max(REQUEST_LIMIT_MIN)
     }
 
     /// Returns this node's listeners as `NAME://HOST:PORT,...`.

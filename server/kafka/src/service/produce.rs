@@ -29,7 +29,7 @@ pub(crate) struct ProduceTarget {
     partition: PartitionId,
     is_compacted: bool,
     /// The topic's `max.message.bytes`.
-    bytes_max: Option<u32>,
+    pub(crate) bytes_max: Option<u32>,
     /// The time that replaces the producer's timestamps, if the topic uses append times.
     pub(crate) append_time: Option<WallTime>,
     /// The timestamps that records may have.

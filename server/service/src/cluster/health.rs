@@ -112,6 +112,7 @@ impl Service {
         }));
         findings.extend(self.check_certificates());
         findings.extend(self.check_audit());
+        findings.extend(self.check_kafka_sizes());
         findings.extend(self.check_actors());
         findings.extend(self.check_object_store().await);
         findings

@@ -106,6 +106,8 @@ pub enum HealthCode {
     HotKey,
     /// SQL jobs have left out rows that exceed a limit.
     JobsIncomplete,
+    /// Requests or batches of Kafka clients have recently exceeded a size limit of the node.
+    KafkaRequestsTooLarge,
     /// The node is close to its memory limit, and rejects work that would add state.
     MemoryHigh,
     /// The node is at its memory limit, and rejects publishes.
@@ -172,6 +174,7 @@ impl HealthCode {
             Self::MemoryHigh => "memory_high",
             Self::MemoryExhausted => "memory_exhausted",
             Self::CompactionBehind => "compaction_behind",
+            Self::KafkaRequestsTooLarge => "kafka_requests_too_large",
             Self::HotKey => "hot_key",
         }
     }

@@ -1,11 +1,19 @@
 //! The counters of the Kafka listener.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use super::count;
 use crate::Service;
+use crate::cluster::health::{HealthFinding, Severity};
+use crate::cluster::health_code::HealthCode;
+use crate::quotas::lock;
+
+/// The time for which health reports a request that was too large.
+const REPORTED_FOR: Duration = Duration::from_secs(300);
 
 /// The traffic of this node's Kafka listener since its start.
 #[derive(Debug, Default)]
@@ -16,6 +24,10 @@ pub struct KafkaStatistics {
     pub protocol_errors: AtomicU64,
     /// The requests for an unsupported API or version.
     pub unsupported: AtomicU64,
+    /// The requests and batches that exceeded a size limit of the node.
+    pub too_large: AtomicU64,
+    /// The node's uptime at the latest of them, and its description.
+    latest_too_large: Mutex<Option<(Duration, String)>>,
     pub received_bytes: AtomicU64,
     pub sent_bytes: AtomicU64,
     /// Bounded by the number of supported APIs.
@@ -49,5 +61,19 @@ impl Service {
     /// Returns the counters of the Kafka listener.
     pub fn kafka_statistics(&self) -> &KafkaStatistics {
         &self.0.kafka
+    }
+
+    /// Records that a client has exceeded a size limit of the node. `reason` must name no topic.
+    pub fn report_kafka_too_large(&self, client: IpAddr, reason: &str) {
+        count(&self.0.kafka.too_large, 1);
+        let detail = format!("rejected a request of the Kafka client at {client}: {reason}");
+        *lock(&self.0.kafka.latest_too_large) = Some((self.uptime(), detail));
+    }
+
+    pub(crate) fn check_kafka_sizes(&self) -> Option<HealthFinding> {
+        let (at, detail) = lock(&self.0.kafka.latest_too_large).clone()?;
+        let code = HealthCode::KafkaRequestsTooLarge;
+        let finding = HealthFinding { code, subject: "kafka", severity: Severity::Warning, detail };
+        (self.uptime() < at + REPORTED_FOR).then_some(finding)
     }
 }

@@ -397,7 +397,7 @@ fn warnings(view: &View, topic: &Topic, body_bytes_max: usize) -> Vec<String> {
     if let Some(wanted) = config.message_bytes_max.filter(|max| *max as usize > body_bytes_max) {
         warnings.push(format!(
             "max_message_bytes is {wanted}, but this node accepts requests of at most \
-             {body_bytes_max} bytes; raise --body-max-size"
+             {body_bytes_max} bytes, except from Kafka clients; raise --body-max-size"
         ));
     }
     warnings.extend(missing_subject_warning(view, &topic.name));

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use anyhow::{Context as _, ensure};
 use sprawl_server::config::{Config, ExtraConfig, KafkaListenerConfig, ListenerConfig};
 use sprawl_server::kafka::{KafkaListener, KafkaOptions};
-use sprawl_server::settings::{AdvertisedAddress, SecuritySettings};
+use sprawl_server::settings::{AdvertisedAddress, Limits, SecuritySettings};
 
 /// Binds the named listeners. `resolved` is the IP address of `--advertise-addr`.
 pub(super) fn bind(
@@ -14,12 +14,14 @@ pub(super) fn bind(
     resolved: IpAddr,
     security: &mut SecuritySettings,
 ) -> anyhow::Result<KafkaOptions> {
+    check_request_size(extras, config)?;
     let mut options = KafkaOptions::default();
     for own in &extras.kafka_listeners {
         let context = || format!("listener {} of --kafka-listeners", own.name);
         options.listeners.push(open(own, config, resolved, security).with_context(context)?);
     }
     options.transaction_timeout_max = extras.kafka_transaction_timeout_max;
+    options.request_bytes_max = extras.kafka_request_bytes_max;
     Ok(options)
 }
 
@@ -55,6 +57,18 @@ pub(super) fn check_reachable(address: &AdvertisedAddress) -> anyhow::Result<()>
     ensure!(
         !address.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()),
         "clients cannot reach {address}; add advertise=HOST"
+    );
+    Ok(())
+}
+
+/// Fails if the node's memory has no room for a request of `--kafka-max-request-size`.
+fn check_request_size(extras: &ExtraConfig, config: &Config) -> anyhow::Result<()> {
+    let room = crate::memory_limit::request_budget(Limits::default().bodies_bytes_max, config);
+    ensure!(
+        extras.kafka_request_bytes_max.is_none_or(|bytes| bytes <= room),
+        "--kafka-max-request-size: the node's memory has room for {} MiB; lower the size, or raise \
+         --memory-limit",
+        room >> 20
     );
     Ok(())
 }

@@ -6,14 +6,15 @@ import pytest
 from confluent_kafka import KafkaError
 from nodes import Node, wait_for
 
-from clients import deliver, producer, read_all, send, values
+from clients import deliver, produce_error, producer, read_all, send, values
 
 LARGE = {"message.max.bytes": 20_000_000}
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    with Node(tmp_path_factory.mktemp("sizes"), ["--body-max-size", "32MiB"]) as started:
+    flags = ["--body-max-size", "64KiB", "--kafka-max-request-size", "16MiB"]
+    with Node(tmp_path_factory.mktemp("sizes"), flags) as started:
         yield started
 
 
@@ -28,7 +29,7 @@ def test_limit_counts_headers_and_applies_after_compression(node, topic):
 
 @pytest.mark.parametrize("codec", ["none", "zstd"])
 def test_large_record_is_read_and_dead_lettered(node, topic, codec):
-    dead, value = node.create_topic(f"{topic}-dead"), b"x" * 10_000_000
+    dead, value = node.create_topic(f"{topic}-dead"), b"x" * 11_000_000
     settings = {"max_message_bytes": 20_000_000, "dead_letter_topic": dead}
     node.call("PATCH", f"/topics/{topic}", settings)
     client = producer(node, {**LARGE, "compression.type": codec})
@@ -40,3 +41,13 @@ def test_large_record_is_read_and_dead_lettered(node, topic, codec):
     assert len(node.get(f"/subscriptions/{topic}/messages?wait=10s")["messages"]) == 1
     (letter,) = wait_for("the dead letter", lambda: read_all(node, dead))
     assert (letter.key(), letter.value()) == (b"\xff", value)
+
+
+def test_oversized_request_fails_at_once_and_shows_in_health(node: Node, topic: str) -> None:
+    node.call("PATCH", f"/topics/{topic}", {"max_message_bytes": 20_000_000})
+    client = producer(node, LARGE)
+    assert produce_error(client, topic, bytes(17_000_000)) == KafkaError.MSG_SIZE_TOO_LARGE
+    assert send(client, topic, [b"next"]) == [0]
+    _, health = node.request("GET", "/health")
+    assert "kafka_requests_too_large" in health
+    assert "--kafka-max-request-size" in health

@@ -91,8 +91,8 @@ def zstd_bomb():
 
 MALFORMED = {
     "oversized-frame": lambda: struct.pack(">i", INT32_MAX),
-    "oversized-metadata": lambda: struct.pack(">ih", 11 * MIB, METADATA),
-    "oversized-produce": lambda: struct.pack(">ih", 100 * MIB + 1, PRODUCE),
+    "oversized-metadata": lambda: struct.pack(">ihh", 100 * MIB + 1, METADATA, 1),
+    "oversized-produce": lambda: struct.pack(">ihh", 100 * MIB + 1, PRODUCE, 99),
     "negative-frame-size": lambda: struct.pack(">i", -5),
     "truncated-header": lambda: sized(b"\x00\x03"),
     "huge-array": lambda: frame(METADATA, 1, struct.pack(">i", INT32_MAX)),

@@ -56,7 +56,7 @@ impl Kafka {
                 None => i32::MAX.to_string(),
             },
             (ClusterDefault::MinInSync, None) => view.min_in_sync_wanted(topic).to_string(),
-            (ClusterDefault::MessageBytesMax, None) => self.largest_message().to_string(),
+            (ClusterDefault::MessageBytesMax, None) => self.batch_bytes_max(None).to_string(),
             (_, None) => "-1".to_owned(),
         }
     }

@@ -1,6 +1,5 @@
 //! Describing the configs of topics and of this broker, and changing those of topics.
 
-use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 use sprawl_core::cluster::access::Operation;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{ClusterDefault, SettingUpdate, View};
@@ -135,7 +134,7 @@ impl Kafka {
             entry("log.cleanup.policy", "delete".to_owned(), Default),
             entry("log.message.timestamp.type", "CreateTime".to_owned(), Default),
             entry("max.connections", self.service.limits().connections_max.to_string(), Node),
-            entry("socket.request.max.bytes", self.produce_bytes_max().to_string(), Node),
+            entry("socket.request.max.bytes", self.request_bytes_max().to_string(), Node),
             entry(
                 "transaction.max.timeout.ms",
                 self.transaction_timeout_max().as_millis().to_string(),
@@ -206,11 +205,6 @@ impl Kafka {
         let Some(change) = change else { return Ok(()) };
         let changed = self.service.change_topic(change).await;
         changed.map_err(|error| if has_begun { incomplete(&error) } else { error })
-    }
-
-    /// Returns the size limit of messages on topics that do not set their own.
-    pub(super) fn largest_message(&self) -> usize {
-        self.service.limits().body_bytes_max.min(PAYLOAD_BYTES_MAX)
     }
 }
 

@@ -20,6 +20,8 @@ impl MetricWriter {
         self.counter("sprawl_kafka_sent_bytes", help, counters.sent_bytes.load(Relaxed));
         let help = "Kafka connections closed because of a malformed or oversized request";
         self.counter("sprawl_kafka_protocol_errors", help, counters.protocol_errors.load(Relaxed));
+        let help = "Kafka requests and batches that exceeded a size limit of the node";
+        self.counter("sprawl_kafka_too_large", help, counters.too_large.load(Relaxed));
         let help = "Kafka requests for an unsupported API or version";
         let unsupported = counters.unsupported.load(Relaxed);
         self.counter("sprawl_kafka_unsupported_requests", help, unsupported);

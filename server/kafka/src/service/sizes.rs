@@ -1,0 +1,53 @@
+//! The size limits of requests and batches. All are lower on a node with little memory.
+
+use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
+
+use crate::Kafka;
+
+/// Clients fill requests up to this default of Kafka, and do not ask the broker for its limit.
+const REQUEST_BYTES_DEFAULT: usize = 100 << 20;
+/// The limit on the batches of a topic without `max.message.bytes`.
+const BATCH_BYTES_DEFAULT: usize = 10 << 20;
+
+impl Kafka {
+    /// Replaces the default limit on the size of a request.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_request_limit(self, request_limit: Option<usize>) -> Self {
+        Self { request_limit, ..self }
+    }
+
+    /// Returns the maximum size of a request.
+    pub(crate) fn request_bytes_max(&self) -> usize {
+        let wanted = self.request_limit.unwrap_or(REQUEST_BYTES_DEFAULT);
+        wanted.min(self.service.limits().bodies_bytes_max)
+    }
+
+    /// Explains that a request exceeds [`request_bytes_max`](Self::request_bytes_max).
+    pub(crate) fn describe_oversized(&self, bytes: usize) -> String {
+        let limit = self.request_bytes_max();
+        let option = match limit < self.request_limit.unwrap_or(REQUEST_BYTES_DEFAULT) {
+            true => "--memory-limit",
+            false => "--kafka-max-request-size",
+        };
+        format!("the request has {bytes} bytes, above the limit of {limit}; raise {option}")
+    }
+
+    /// Returns whether a request counts towards the budget of large ones.
+    pub(crate) fn is_large_request(&self, bytes: usize) -> bool {
+        bytes > BATCH_BYTES_DEFAULT.min(self.batch_room())
+    }
+
+    /// Returns the maximum size of a batch in a topic with this `max.message.bytes`.
+    pub(crate) fn batch_bytes_max(&self, of_topic: Option<u32>) -> usize {
+        // Deployments of earlier releases have raised this limit with that of HTTP.
+        let default = BATCH_BYTES_DEFAULT.max(self.service.limits().body_bytes_max);
+        of_topic.map_or(default, |bytes| bytes as usize).min(self.batch_room())
+    }
+
+    /// Returns the size up to which a batch and its request both fit in an idle client's quota of
+    /// buffered bytes. A larger one would wait for ever.
+    pub(crate) fn batch_room(&self) -> usize {
+        PAYLOAD_BYTES_MAX.min(self.service.limits().bodies_bytes_max / 3)
+    }
+}
