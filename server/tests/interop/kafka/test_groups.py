@@ -1,9 +1,11 @@
 """Consumer groups with confluent-kafka, and the HTTP API's view of them."""
 
+import contextlib
+
 import pytest
-from confluent_kafka import KafkaError, TopicPartition
+from confluent_kafka import Consumer, KafkaError, TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
-from nodes import wait_for
+from nodes import Node, wait_for
 
 from clients import (
     TIMEOUT,
@@ -156,6 +158,45 @@ def test_consumer_protocol_moves_only_the_partitions_of_the_new_member(node, top
         send(producer(node), topic, spread(numbered(8)))
         assert sorted(values(receive(first, 8))) == numbered(8)
         assert [one.offset for one in first.commit(asynchronous=False)] == [2] * PARTITIONS
+
+
+@pytest.mark.parametrize("assignor", ["range", "cooperative-sticky"])
+def test_group_rolls_to_the_consumer_protocol_and_back(
+    node: Node, topic: str, assignor: str
+) -> None:
+    interval = ConfigEntry(
+        "consumer.heartbeat.interval.ms", "200", incremental_operation=AlterConfigOpType.SET
+    )
+    client = admin(node)
+    group = ConfigResource("group", topic, incremental_configs=[interval])
+    result(client.incremental_alter_configs([group]))
+    writer = producer(node)
+    old = {**FAST_HEARTBEATS, "partition.assignment.strategy": assignor}
+    new = {"group.protocol": "consumer"}
+    lost: list[TopicPartition] = []
+    stack = contextlib.ExitStack()
+
+    def start(settings: dict[str, object]) -> Consumer:
+        member = stack.enter_context(consumer(node, topic, {**settings, "fetch.wait.max.ms": 20}))
+        member.subscribe([topic], on_lost=lambda _, partitions: lost.extend(partitions))
+        return member
+
+    with stack:
+        members = [start(old)]
+        settle(*members)
+        steps = [(new, "CONSUMER"), (new, "CONSUMER"), (old, "CONSUMER"), (old, "CLASSIC")]
+        for step, (settings, group_type) in enumerate(steps):
+            members.append(start(settings))
+            # This also fails if a member reads a record again, because a commit was refused.
+            settle(*members)
+            assert result(client.describe_consumer_groups([topic])).type.name == group_type
+            records = numbered(8, first=8 * step)
+            send(writer, topic, spread(records))
+            received = [value for member in members for value in values(receive(member, 4))]
+            assert sorted(received) == records
+            members.pop(0).close()
+            settle(*members)
+        assert lost == []
 
 
 def test_consumer_that_never_joins_commits_with_the_consumer_protocol(node, topic):

@@ -167,7 +167,8 @@ impl ConsumerGroup {
     /// that waits for partitions joins only when all of them are free.
     fn must_join(&self, id: &str) -> bool {
         let member = &self.members[id];
-        if member.epoch != self.row.epoch {
+        // A member that owes a sync may not know that, if a delayed copy of its join has arrived.
+        if member.epoch != self.row.epoch || self.sessions[id].awaited.is_some() {
             return true;
         }
         let missing = &self.row.targets[id] - &member.assigned;
