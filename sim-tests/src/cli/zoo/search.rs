@@ -73,6 +73,7 @@ impl BugSearch<'_> {
             SearchWorld::Node
             | SearchWorld::Cluster
             | SearchWorld::Third
+            | SearchWorld::Coordinator
             | SearchWorld::Partitions => {
                 self.case(seed)?.violates(invariant, || plant_named(Some(name)))
             }
@@ -100,6 +101,7 @@ impl BugSearch<'_> {
     fn case(self, seed: u64) -> Option<TestCase> {
         let kind = match self.bug.world {
             SearchWorld::Node => WorldKind::Node,
+            SearchWorld::Coordinator => WorldKind::Tasks(TaskWorld::Coordinator),
             SearchWorld::Partitions => WorldKind::Partitions,
             SearchWorld::Cluster | SearchWorld::Twice => WorldKind::Cluster,
             SearchWorld::Third => WorldKind::Third(crate::worlds::cluster::Scenario::AtRandom),

@@ -434,13 +434,13 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         &["few-nodes", "kafka", "coordinator-faults"],
     ),
     // A cursor accepts an offset commit that a later one has overtaken.
-    coordinator("commit-stamp-ignored", "Q6", "FetchedOffsetIsCurrent"),
+    coordinator("commit-stamp-ignored", "Q6", "FetchedOffsetIsCurrent", &[]),
     // The group coordinator accepts a Kafka client's commit from an earlier generation.
     cluster("zombie-commits-offset", "Q5", "ZombieCommitIsRefused", &["few-nodes", "kafka"]),
     // Offsets are reported while a transaction has undecided offsets for them.
     cluster("unstable-offset-served", "Y7", "StableOffsetIsCurrent", &["few-nodes", "kafka"]),
     // A Kafka group does not rebalance when a member's session expires.
-    coordinator("expiry-starts-no-rebalance", "Q3", "ClassicGroupFollowsProtocol"),
+    coordinator("expiry-starts-no-rebalance", "Q3", "ClassicGroupFollowsProtocol", &[]),
     // The session of a static member lasts ten times its timeout.
     cluster(
         "static-member-outlives-session",
@@ -707,17 +707,17 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         &["few-nodes", "kafka-4"],
     ),
     // An upgraded group treats the partitions of its classic members as free.
-    coordinator("upgrade-forgets-assignments", "Q14", "MixedGroupKeepsOwners"),
+    coordinator("upgrade-forgets-assignments", "Q14", "MixedGroupKeepsOwners", &["mixed-groups"]),
     // An upgraded group frees the partitions that cooperative members are still giving up.
-    coordinator("upgrade-forgets-revocations", "Q14", "MixedGroupKeepsOwners"),
+    coordinator("upgrade-forgets-revocations", "Q14", "MixedGroupKeepsOwners", &["mixed-groups"]),
     // An upgrade leaves the classic row, to which the next coordinator returns.
-    coordinator("upgrade-keeps-classic-row", "Q14", "MixedGroupKeepsOwners"),
+    coordinator("upgrade-keeps-classic-row", "Q14", "MixedGroupKeepsOwners", &["mixed-groups"]),
     // The join of a classic member releases the partitions that it still lists.
-    coordinator("classic-join-releases-all", "Q15", "MixedGroupKeepsOwners"),
+    coordinator("classic-join-releases-all", "Q15", "MixedGroupKeepsOwners", &["mixed-groups"]),
     // A downgraded group is stored only after its first rebalance.
-    coordinator("downgrade-not-stored", "Q16", "MixedGroupKeepsOwners"),
+    coordinator("downgrade-not-stored", "Q16", "MixedGroupKeepsOwners", &["mixed-groups"]),
     // A share group makes a record's last delivery together with other records.
-    coordinator("last-attempt-in-batch", "Q17", "PoisonRecordFailsAlone"),
+    coordinator("last-attempt-in-batch", "Q17", "PoisonRecordFailsAlone", &["share-fetches"]),
     // A partition starts an unknown producer with a batch that has overtaken a refused one.
     cluster("later-batch-resumes", "Q9", "ProducedOnceInOrder", &["few-nodes", "kafka-4"]),
     // A full transaction coordinator evicts an id whose transaction is open.
@@ -814,8 +814,9 @@ const fn coordinator(
     name: &'static str,
     rule: &'static str,
     invariant: &'static str,
+    needs: RequiredConditions,
 ) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Coordinator }
+    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Coordinator }
 }
 
 const fn job(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {

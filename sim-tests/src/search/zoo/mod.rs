@@ -36,6 +36,8 @@ pub(crate) enum SearchWorld {
     Third,
     /// Replicated partitions on the state machines alone.
     Partitions,
+    /// Kafka's coordinators on the state machines alone.
+    Coordinator,
     /// A generated SQL job on the state machines alone.
     Job,
     /// A node that runs for weeks.

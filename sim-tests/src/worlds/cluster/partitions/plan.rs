@@ -156,6 +156,8 @@ type Condition = fn(&PartitionsPlan) -> bool;
 
 /// The named conditions on plans, other than those of the fault classes.
 pub(crate) const CONDITIONS: &[(&str, Condition)] = &[
+    ("mixed-groups", |plan| plan.tasks.as_ref().is_some_and(TaskPlan::has_rolling_members)),
+    ("share-fetches", |plan| plan.tasks.as_ref().is_some_and(TaskPlan::has_share_fetches)),
     ("object-store", |plan| plan.archive.is_some()),
     ("no-object-store", |plan| plan.archive.is_none()),
     ("early-answers", |plan| plan.topics.iter().any(|topic| topic.acknowledges_early)),

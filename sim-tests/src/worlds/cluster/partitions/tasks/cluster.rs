@@ -158,6 +158,17 @@ impl Cluster {
         self.with_world(move |world| world.newest_table(partition)).await
     }
 
+    /// Moves the first task to another node, unless the run is without faults at this time.
+    pub(super) async fn move_first_task(&self) {
+        self.with_world(|world| {
+            if !world.is_healed && !world.plan.faults.is_empty() {
+                let machine = world.pick_running();
+                world.move_task(0, machine);
+            }
+        })
+        .await;
+    }
+
     /// Lets a recorder pass every later input to the task hosts.
     pub(super) async fn record_calls(&self, recorder: Rc<RefCell<Recorder>>) {
         self.with_world(|world| world.task_requests.recorder = Some(recorder)).await;

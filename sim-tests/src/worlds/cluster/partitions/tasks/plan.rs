@@ -123,6 +123,14 @@ impl TaskPlan {
         }
     }
 
+    pub(crate) fn has_rolling_members(&self) -> bool {
+        matches!(&self.workload, WorkloadPlan::Coordinator(plan) if plan.has_rolling_members())
+    }
+
+    pub(crate) fn has_share_fetches(&self) -> bool {
+        matches!(&self.workload, WorkloadPlan::Coordinator(plan) if plan.has_share_fetches())
+    }
+
     /// Checks this part of `plan`, and that the rest suits a task world.
     pub(crate) fn validate(&self, plan: &PartitionsPlan) -> Result<(), String> {
         if !plan.topics.is_empty() || plan.archive.is_some() {

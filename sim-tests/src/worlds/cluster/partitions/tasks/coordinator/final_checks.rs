@@ -30,6 +30,7 @@ pub(super) async fn run(scene: &Scene) {
             cluster.violated("EveryRequestResolves", problem);
         }
     }
+    repeat_offset_writes(scene).await;
     let histories = scene.recorder.borrow().histories();
     for (id, calls) in &histories.transactions {
         if let Err(problem) = rules::check_transactions(calls, cluster) {
@@ -41,11 +42,17 @@ pub(super) async fn run(scene: &Scene) {
         // Once a group is deleted, each coordinator drops it when its own view says so.
         let deleted_at = scene.deleted.borrow().get(&group).copied();
         calls.retain(|call| deleted_at.is_none_or(|at| call.at < at));
-        if let Err(problem) = rules::check_classic(&calls, &scene.plan, cluster) {
-            cluster.violated("ClassicGroupFollowsProtocol", format!("group '{name}' {problem}"));
-        }
-        if let Err(problem) = rules::check_consumers(&calls, &scene.plan, cluster) {
-            cluster.violated("ConsumerGroupFollowsProtocol", format!("group '{name}' {problem}"));
+        if scene.plan.rolling.is_empty() {
+            if let Err(problem) = rules::check_classic(&calls, &scene.plan, cluster) {
+                cluster
+                    .violated("ClassicGroupFollowsProtocol", format!("group '{name}' {problem}"));
+            }
+            if let Err(problem) = rules::check_consumers(&calls, &scene.plan, cluster) {
+                cluster
+                    .violated("ConsumerGroupFollowsProtocol", format!("group '{name}' {problem}"));
+            }
+        } else if let Err(problem) = rules::check_mixed(&calls, &scene.plan, cluster) {
+            cluster.violated("MixedGroupKeepsOwners", format!("group '{name}' {problem}"));
         }
         let checked = match OffsetsModel::after(&calls, cluster) {
             Ok(model) if deleted_at.is_none() => {
@@ -97,6 +104,15 @@ async fn read_back(scene: &Scene) -> Result<(), String> {
     }
     scene.records.borrow_mut().read_back = visible;
     Ok(())
+}
+
+/// Delivers late copies of some writes to the cursors. During the run, the next commit would hide
+/// the effect of such a copy.
+async fn repeat_offset_writes(scene: &Scene) {
+    let writes = scene.recorder.borrow().offset_writes.clone();
+    for request in scene.cluster.rng().shuffled(writes.into_iter()).into_iter().take(3) {
+        scene.cluster.request(request).await;
+    }
 }
 
 /// Gives the rules a last look at a group.

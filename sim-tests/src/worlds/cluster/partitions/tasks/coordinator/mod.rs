@@ -19,7 +19,7 @@ use futures_util::future::join_all;
 
 use clients::{ClassicClient, ConsumerClient, ProducerClient, Scene};
 pub(super) use plan::CoordinatorPlan;
-use plan::Protocol;
+use plan::{Protocol, RollingPlan, ShareFetchPlan};
 pub(super) use recorder::Recorder;
 
 use super::{Cluster, Workload};
@@ -36,9 +36,12 @@ impl Workload for CoordinatorPlan {
         "committed record",
         "consumer expired",
         "consumer replaced",
+        "group downgraded",
+        "group upgraded",
         "offset of a transaction",
         "offset read",
         "partition released",
+        "poison record dead-lettered",
         "share heartbeat",
         "transaction timed out",
     ];
@@ -46,8 +49,9 @@ impl Workload for CoordinatorPlan {
         lists: &[
             ("/tasks/workload/coordinator/members", 0),
             ("/tasks/workload/coordinator/producers", 0),
+            ("/tasks/workload/coordinator/rolling", 0),
         ],
-        options: &[],
+        options: &["/tasks/workload/coordinator/share_fetches"],
         numbers: &[("/tasks/workload/coordinator/partitions", 1)],
         magnitudes: &[],
         pauses: &["/tasks/workload/coordinator/pause_ms"],
@@ -76,6 +80,12 @@ impl Workload for CoordinatorPlan {
         }
         for id in &scene.plan.producers {
             clients.push(ProducerClient::new(&scene, *id).run().boxed_local());
+        }
+        if !scene.plan.rolling.is_empty() {
+            clients.push(clients::roll_group(&scene).boxed_local());
+        }
+        if let Some(plan) = scene.plan.share_fetches {
+            clients.push(clients::fetch_shares(&scene, plan).boxed_local());
         }
         join_all(clients).await;
         final_checks::run(&scene).await;

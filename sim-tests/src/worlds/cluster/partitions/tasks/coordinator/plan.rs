@@ -27,6 +27,26 @@ pub(crate) struct CoordinatorPlan {
     /// Whether the administrator deletes groups, and creates them again.
     #[serde(default)]
     pub(super) deletes_groups: bool,
+    /// The members that change their protocol when they restart. They take the place of `members`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) rolling: Vec<RollingPlan>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) share_fetches: Option<ShareFetchPlan>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RollingPlan {
+    pub(super) is_static: bool,
+    /// Whether the member keeps its partitions during a classic join.
+    pub(super) is_cooperative: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ShareFetchPlan {
+    pub(super) consumers: u64,
+    pub(super) max_deliver: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -63,7 +83,7 @@ impl CoordinatorPlan {
             let instance = is_static.then(|| rng.range(0, 19));
             members.push(MemberPlan { group: usize::from(rng.percent(5)), protocol, instance });
         }
-        Self {
+        let mut plan = Self {
             members,
             producers: (0..producer_count).map(|_| rng.range(0, 3) as usize).collect(),
             partitions: rng.pick(&[1, 2, 2, 3]),
@@ -72,14 +92,36 @@ impl CoordinatorPlan {
             rebalance_ms: rng.pick(&[1_000, 1_000, 1_500, 3_500]),
             mischief_percent: rng.pick(&[5, 15, 30]),
             deletes_groups: rng.percent(15),
+            rolling: Vec::new(),
+            share_fetches: None,
+        };
+        if rng.percent(25) {
+            plan.members.clear();
+            plan.producers.clear();
+            plan.mischief_percent = rng.pick(&[15, 30]);
+            plan.partitions = rng.pick(&[2, 3, 4]);
+            for _ in 0..rng.range(2, 4) {
+                let is_static = rng.percent(static_percent / 2);
+                plan.rolling.push(RollingPlan { is_static, is_cooperative: rng.percent(80) });
+            }
+        } else if rng.percent(10) {
+            let consumers = rng.range(1, 3);
+            plan.share_fetches =
+                Some(ShareFetchPlan { consumers, max_deliver: rng.pick(&[2, 3, 5]) });
         }
+        plan
     }
 
     pub(super) fn check_ranges(&self) -> Result<(), String> {
         if self.members.iter().any(|member| member.group >= GROUPS_MAX) {
             return Err(format!("the group of a member must be below {GROUPS_MAX}"));
         }
+        if !self.rolling.is_empty() && !self.members.is_empty() {
+            return Err("a plan with rolling members takes no other members".to_owned());
+        }
         for (name, value, min, max) in [
+            ("consumers", self.share_fetches.map_or(1, |it| it.consumers), 1, 16),
+            ("max_deliver", self.share_fetches.map_or(2, |it| it.max_deliver.into()), 2, 10),
             ("partitions", u64::from(self.partitions), 1, 64),
             ("pause_ms", self.pause_ms, 1, 60_000),
             ("session_ms", self.session_ms, 1_000, 60_000),
@@ -90,6 +132,14 @@ impl CoordinatorPlan {
             }
         }
         Ok(())
+    }
+
+    pub(crate) fn has_rolling_members(&self) -> bool {
+        !self.rolling.is_empty()
+    }
+
+    pub(crate) fn has_share_fetches(&self) -> bool {
+        self.share_fetches.is_some()
     }
 
     pub(super) fn groups(&self) -> usize {

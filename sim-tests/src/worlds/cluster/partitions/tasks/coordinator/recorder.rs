@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sprawl_core::broker::command::{Command, TaskCall};
+use sprawl_core::broker::command::{Command, CursorAction, TaskCall};
 use sprawl_core::broker::event::{TaskMessage, TaskOutcome};
 use sprawl_core::broker::log::{MarkerKind, TransactionMarker};
 use sprawl_core::broker::request::Request;
@@ -41,6 +41,8 @@ pub(crate) struct Recorder {
     pub(super) terms: Vec<(usize, Term)>,
     /// Every marker that a transaction coordinator has sent.
     pub(super) markers: Vec<TransactionMarker>,
+    /// Every request with which a group coordinator has copied a commit to a cursor.
+    pub(super) offset_writes: Vec<Request>,
     views: BTreeMap<usize, Arc<View>>,
     /// The place in `answers` of each open call, by its machine and its id there.
     open: BTreeMap<(usize, RequestId), usize>,
@@ -212,7 +214,12 @@ impl Recorder {
                         self.answers[place] = answer;
                     }
                 }
-                TaskEffect::Request { request, .. } => self.markers.extend(marker_in(request)),
+                TaskEffect::Request { request, .. } => {
+                    self.markers.extend(marker_in(request));
+                    if is_offset_write(request) {
+                        self.offset_writes.push(Request::clone(request));
+                    }
+                }
             }
             host.effects.push(effect);
         }
@@ -248,6 +255,12 @@ impl CoordinatorRequest {
             }
         }
     }
+}
+
+fn is_offset_write(request: &Request) -> bool {
+    let Request::Command(request) = request else { return false };
+    let Command::Cursor(command) = &request.command else { return false };
+    matches!(command.action, CursorAction::RecordOffset(..))
 }
 
 fn marker_in(request: &Request) -> Option<TransactionMarker> {

@@ -169,7 +169,8 @@ impl<'a> ClassicClient<'a> {
     }
 }
 
-/// Draws a profile, which may be invalid. The rules recognize it by its client id.
+/// Draws a profile, which may be invalid. The rules recognize it by its client id. Its metadata is
+/// opaque, so its group never mixes the protocols.
 fn draw_profile(scene: &Scene, instance: Option<String>, rng: &mut SimRng) -> MemberProfile {
     let client_id = format!("c{}", scene.next_number());
     let mut names = rng.shuffled(["range", "roundrobin", "sticky"].into_iter());

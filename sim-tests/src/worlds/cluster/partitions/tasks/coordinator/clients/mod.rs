@@ -7,6 +7,8 @@ mod administrator;
 mod classic;
 mod consumer;
 mod producer;
+mod rolling;
+mod share_fetches;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,10 +37,14 @@ pub(super) use administrator::administer;
 pub(super) use classic::ClassicClient;
 pub(super) use consumer::ConsumerClient;
 pub(super) use producer::ProducerClient;
+pub(super) use rolling::roll_group;
+pub(super) use share_fetches::fetch_shares;
 
 use super::calls::GroupId;
-use super::rules::{ProducedRecords, committed_offset, forgets_idle_ids};
-use super::{Cluster, CoordinatorPlan, Protocol, Recorder};
+use super::rules::{
+    ProducedRecords, committed_offset, forgets_idle_ids, owned_in, subscription_owning,
+};
+use super::{Cluster, CoordinatorPlan, Protocol, Recorder, RollingPlan, ShareFetchPlan};
 use crate::plan::SimRng;
 
 /// The topic that exists from the start, and one that the administrator may create later.

@@ -245,6 +245,16 @@ impl<'a> ClassicRules<'a> {
                 self.check_offsets(&request.action, call)
             }
             _ if call.is_refused() => Ok(()),
+            GroupAction::Classic(ClassicAction::Sync(from, _) | ClassicAction::Heartbeat(from))
+                if call.before.consumers.iter().any(|(id, member)| {
+                    *id != from.member
+                        && from.instance.is_some()
+                        && member.instance == from.instance
+                }) =>
+            {
+                let fenced = ClassicReply::Refused(ClassicError::FencedInstance);
+                call.only_replies(&GroupReply::Classic(fenced))
+            }
             GroupAction::Classic(ClassicAction::Join(join)) => {
                 let Some(rebalances) = self.joins.check_join(join, call, self.cluster)? else {
                     return Ok(());

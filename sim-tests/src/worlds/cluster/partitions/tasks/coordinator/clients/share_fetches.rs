@@ -1,0 +1,199 @@
+//! The consumers of a share group. A poison record crashes each one that fetches it, before that
+//! consumer has processed any record of the fetch.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use sprawl_core::broker::log::{Body, Record};
+use sprawl_core::broker::request::{
+    Delivered, LocalRequest, Request, Response, Routed, Settlement,
+};
+use sprawl_core::cluster::metadata::Change;
+use sprawl_core::cluster::subscription::{Delivery, StartFrom};
+use sprawl_core::cluster::topic::dead_letters;
+use sprawl_core::ids::{Offset, Source, SubscriptionId, TopicName};
+use sprawl_core::tasks::groups::redelivery_limit;
+
+use super::{Scene, ShareFetchPlan, topic};
+use crate::history::MessageAttributes;
+use crate::plan::SimRng;
+use crate::worlds::cluster::messaging::{build_request, fetch};
+
+const TOPIC: &str = "jobs";
+const PARTITIONS: u32 = 2;
+/// The start of the payload of a poison record.
+const POISON: &str = "poison";
+const LOCK_DURATION: Duration = Duration::from_secs(1);
+const DRAIN_LIMIT: Duration = Duration::from_secs(120);
+const DRAIN_PAUSE: Duration = Duration::from_millis(50);
+
+/// A share group, and the fate of its records. Each is known by its payload.
+struct ShareGroup<'a> {
+    scene: &'a Scene,
+    max_deliver: u32,
+    published: RefCell<BTreeSet<String>>,
+    processed: RefCell<BTreeSet<String>>,
+    /// The healthy records whose last attempt was in a fetch with a poison record.
+    bystanders: RefCell<BTreeSet<String>>,
+}
+
+/// Publishes and consumes records, and checks what has become of each after the faults.
+pub(crate) async fn fetch_shares(scene: &Scene, plan: ShareFetchPlan) {
+    scene.create_topic(TOPIC, PARTITIONS).await;
+    scene.create_topic(dead_letter_topic().as_str(), 1).await;
+    let max_deliver = plan.max_deliver;
+    let subscribe = Change::Subscribe {
+        id: subscription(),
+        topics: vec![topic(TOPIC).into()],
+        from: StartFrom::Earliest,
+        delivery: Delivery { ack_wait: LOCK_DURATION, max_deliver, ..Delivery::default() },
+        at: scene.cluster.wall(),
+    };
+    scene.cluster.commit(subscribe).await;
+    let group = ShareGroup {
+        scene,
+        max_deliver,
+        published: RefCell::default(),
+        processed: RefCell::default(),
+        bystanders: RefCell::default(),
+    };
+    join(group.publish(), join_all((0..plan.consumers).map(|_| group.consume()))).await;
+    for record in group.drain().await {
+        if record.starts_with(POISON) {
+            scene.cluster.count("poison record dead-lettered");
+        } else if group.bystanders.borrow().contains(&record) {
+            let problem =
+                format!("{record} is a dead letter because of another record of its fetch");
+            scene.cluster.violated("PoisonRecordFailsAlone", problem);
+        }
+    }
+}
+
+impl ShareGroup<'_> {
+    async fn publish(&self) {
+        let mut rng = self.scene.cluster.rng();
+        while self.scene.next_turn(&mut rng).await {
+            if rng.percent(85) {
+                continue;
+            }
+            let mut ids = Vec::new();
+            for _ in 0..rng.range(2, 6) {
+                let kind = if rng.percent(12) { POISON } else { "job" };
+                ids.push(format!("{kind}-{}", self.scene.next_number()));
+            }
+            let attributes = MessageAttributes::default();
+            let items =
+                ids.iter().map(|id| build_request(Source(1), id, &topic(TOPIC), &attributes));
+            let request = Request::PublishBatch(items.collect(), Routed::default());
+            let Response::Batch(outcomes) = self.scene.cluster.request(request).await else {
+                continue;
+            };
+            for (id, outcome) in ids.into_iter().zip(outcomes) {
+                if matches!(outcome, Response::Published { .. }) {
+                    self.published.borrow_mut().insert(id);
+                }
+            }
+        }
+    }
+
+    async fn consume(&self) {
+        let mut rng = self.scene.cluster.rng();
+        while self.scene.next_turn(&mut rng).await {
+            self.poll(&mut rng).await;
+        }
+    }
+
+    /// Consumes until every record is processed or a dead letter. Returns the dead letters.
+    async fn drain(&self) -> BTreeSet<String> {
+        let cluster = &self.scene.cluster;
+        let mut rng = cluster.rng();
+        let deadline = cluster.now() + DRAIN_LIMIT;
+        let mut dead = BTreeSet::new();
+        let mut from = Offset(0);
+        loop {
+            self.poll(&mut rng).await;
+            let read = fetch(&dead_letter_topic(), 0, from, 100, Duration::ZERO);
+            if let Response::Fetched { records, next, .. } = cluster.request(read).await {
+                dead.extend(records.iter().map(payload_of));
+                from = next;
+            }
+            let unprocessed = &*self.published.borrow() - &*self.processed.borrow();
+            let Some(missing) = unprocessed.iter().find(|id| !dead.contains(*id)) else {
+                return dead;
+            };
+            if cluster.now() >= deadline {
+                let problem = format!("a share group has not processed or dead-lettered {missing}");
+                cluster.violated("AtLeastOnce", problem);
+                return dead;
+            }
+            cluster.sleep(DRAIN_PAUSE).await;
+        }
+    }
+
+    async fn poll(&self, rng: &mut SimRng) {
+        let fetched = self.acquire(rng).await;
+        let payloads = Vec::from_iter(fetched.iter().map(|one| payload_of(&one.record)));
+        if !payloads.iter().any(|payload| payload.starts_with(POISON)) {
+            self.processed.borrow_mut().extend(payloads);
+            return self.settle(&fetched, Settlement::Ack).await;
+        }
+        for (one, payload) in fetched.iter().zip(payloads) {
+            if one.token.attempt_number() >= self.max_deliver && !payload.starts_with(POISON) {
+                self.bystanders.borrow_mut().insert(payload);
+            }
+        }
+        // The node nacks the records of a connection that closes. Otherwise their locks expire.
+        if rng.percent(80) {
+            self.settle(&fetched, Settlement::Nack { delay: None, dead_letter: false }).await;
+        }
+    }
+
+    /// Builds one fetch from all partitions, as the Kafka front end does.
+    async fn acquire(&self, rng: &mut SimRng) -> Vec<Delivered> {
+        let view = self.scene.cluster.view();
+        let partitions = view.partitions.values().filter(|it| it.topic.as_str() == TOPIC);
+        let mut fetched = Vec::new();
+        for id in rng.shuffled(partitions.map(|it| it.id)) {
+            let request = LocalRequest::Acquire(id, subscription(), rng.pick(&[2, 20]));
+            let Some(Response::Pulled(mut leased)) = self.scene.ask_leader(id, request).await
+            else {
+                continue;
+            };
+            leased.sort_by_key(|one| one.token.offset);
+            let attempts = Vec::from_iter(leased.iter().map(|one| one.token.attempt_number()));
+            let limit = redelivery_limit(&attempts, self.max_deliver, fetched.is_empty());
+            let surplus = leased.split_off(limit.unwrap_or(attempts.len()));
+            self.settle(&surplus, Settlement::Release).await;
+            fetched.extend(leased);
+            if limit.is_some() {
+                break;
+            }
+        }
+        fetched
+    }
+
+    async fn settle(&self, records: &[Delivered], verdict: Settlement) {
+        if records.is_empty() {
+            return;
+        }
+        let tokens = records.iter().map(|one| one.token).collect();
+        let request = Request::Settle { subscription: subscription(), tokens, verdict };
+        self.scene.cluster.log(|| format!("share group: {request:?}"));
+        self.scene.cluster.request(request).await;
+    }
+}
+
+fn subscription() -> SubscriptionId {
+    "workers".parse().expect("the subscription name is valid")
+}
+
+fn dead_letter_topic() -> TopicName {
+    dead_letters(&topic(TOPIC)).expect("the topic name is short")
+}
+
+fn payload_of(record: &Record) -> String {
+    let Ok(Body::Message(draft)) = record.body() else { panic!("a record is not a message") };
+    String::from_utf8_lossy(&draft.payload).into_owned()
+}
