@@ -15,6 +15,7 @@ use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
 use sprawl_core::cluster::topic::{ConfigPatch, Tier, TopicConfig};
 use sprawl_core::error::ReadFailure;
+use sprawl_core::health::ConcernKind;
 use sprawl_core::ids::*;
 use sprawl_core::time::WallTime;
 
@@ -443,6 +444,78 @@ fn failed_compaction_is_retried_with_backoff() {
     node.disk.objects = objects;
     advance(&mut node, 600);
     assert_eq!(read_from(&mut node, Offset(0)), [Offset(2)]);
+}
+
+fn enable_compaction(node: &mut Node) {
+    let patch = ConfigPatch { compaction: Some(true), ..ConfigPatch::default() };
+    node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
+}
+
+fn pass_hours(node: &mut Node, hours: u64) {
+    node.advance(Duration::from_secs(hours * 3_600));
+    advance(node, 200);
+}
+
+#[test]
+fn compaction_that_is_an_hour_behind_is_reported() {
+    let is_reported = |node: &Node| {
+        let mut concerns = node.shards.iter().flat_map(|it| it.concerns(node.now.since_start));
+        concerns.any(|it| it.kind == ConcernKind::CompactionBehind)
+    };
+    let mut node = Node::start_with(Disk::default(), options());
+    publish_values(&mut node, &[("a", "1"), ("a", "2")]);
+    advance(&mut node, 300);
+    let objects = std::mem::take(&mut node.disk.objects);
+    enable_compaction(&mut node);
+    advance(&mut node, 60);
+    assert!(!is_reported(&node));
+    pass_hours(&mut node, 1);
+    assert!(is_reported(&node));
+    node.disk.objects = objects;
+    pass_hours(&mut node, 1);
+    assert!(!is_reported(&node));
+    pass_hours(&mut node, 2);
+    assert!(!is_reported(&node), "an idle table is not behind");
+}
+
+#[test]
+fn new_leader_continues_the_wait_for_compaction() {
+    let mut node = Node::start_with(Disk::default(), options());
+    enable_compaction(&mut node);
+    for key in 0..100 {
+        publish_values(&mut node, &[(&key.to_string(), "value")]);
+    }
+    advance(&mut node, 200);
+    pass_hours(&mut node, 24);
+    publish_values(&mut node, &[("0", "")]);
+    advance(&mut node, 200);
+    pass_hours(&mut node, 20);
+
+    let mut node = node.crash_with(options());
+    advance(&mut node, 200);
+    assert_eq!(read_from(&mut node, Offset(0))[0], Offset(0));
+    pass_hours(&mut node, 4);
+    assert_eq!(read_from(&mut node, Offset(0))[0], Offset(1));
+}
+
+#[test]
+fn restored_values_are_compacted_and_the_source_keeps_its_objects() {
+    let mut node = Node::start_with(Disk::default(), options());
+    publish_values(&mut node, &[("gone", "1"), ("kept", "1"), ("changed", "1")]);
+    advance(&mut node, 300);
+    let source = node.disk.cluster;
+    let objects: Vec<String> = node.disk.objects.keys().cloned().collect();
+    let mut node = Node::start_with(only_objects(node.disk), options());
+    restore(&mut node, source);
+    publish_values(&mut node, &[("gone", ""), ("changed", "2")]);
+    advance(&mut node, 300);
+
+    enable_compaction(&mut node);
+    advance(&mut node, 300);
+    assert_eq!(read_from(&mut node, Offset(0)), [Offset(1), Offset(4)]);
+    assert!(objects.iter().all(|name| node.disk.objects.contains_key(name)));
+    let mut node = node.crash_with(options());
+    assert_eq!(read_from(&mut node, Offset(0)), [Offset(1), Offset(4)]);
 }
 
 /// Simulates the loss of all nodes and their disks: only the object store remains.

@@ -246,8 +246,7 @@ impl ArchiveClient {
     ) -> Result<VerifiedSegment, ArchiveReadError> {
         let (mut reader, mut messages) = (self.reader(home, &[segment]), 0);
         while let Some(records) = reader.next().await? {
-            let kept = records.iter().filter(|record| record.header().offset < segment.end);
-            messages += kept.map(Record::count).sum::<u64>();
+            messages += records.iter().map(Record::count).sum::<u64>();
         }
         let expected = segment.messages;
         match messages == expected {

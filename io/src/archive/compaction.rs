@@ -18,6 +18,8 @@ pub(super) struct SegmentReader<'a> {
     client: &'a ArchiveClient,
     home: RemotePartition,
     remaining: VecDeque<Segment>,
+    /// The locations of the first remaining segments, if a restore has inherited them.
+    sources: VecDeque<RemotePartition>,
     /// The current segment and the number of its next block.
     open: Option<(Arc<str>, SegmentLocation, SegmentIndex, usize)>,
 }
@@ -32,10 +34,18 @@ impl SegmentReader<'_> {
                 let (at, bytes_max) = ((&*index, *number), READ_AHEAD_BYTES as usize);
                 let blocks = self.client.read_blocks(name, location, at, bytes_max).await?;
                 *number += blocks.len();
-                return Ok(Some(blocks.into_iter().flatten().collect()));
+                // A point-in-time restore ends a segment before the end of its object.
+                let end = location.segment.end;
+                let kept = blocks.into_iter().flatten().filter(|one| one.header().offset < end);
+                if location.home == self.home {
+                    return Ok(Some(kept.collect()));
+                }
+                let partition = self.home.partition;
+                return Ok(Some(kept.map(|record| record.moved_to(partition)).collect()));
             }
             let Some(segment) = self.remaining.pop_front() else { return Ok(None) };
-            let location = SegmentLocation { home: self.home, segment };
+            let home = self.sources.pop_front().unwrap_or(self.home);
+            let location = SegmentLocation { home, segment };
             let name = location.name();
             let index = self.client.read_index(&name, &location).await?;
             self.open = Some((name, location, index, 0));
@@ -49,23 +59,27 @@ impl ArchiveClient {
             client: self,
             home,
             remaining: segments.iter().copied().collect(),
+            sources: VecDeque::new(),
             open: None,
         }
     }
 
-    /// Uploads compacted segments that are to replace `segments`.
+    /// Uploads compacted segments that are to replace `segments`. The first of those are at
+    /// `sources`, and the others at `home`.
     pub(super) async fn compact(
         &self,
         home: RemotePartition,
         generation: (Epoch, u64),
         segments: &[Segment],
+        sources: &[RemotePartition],
         (terms, aborted): (CompactionOptions, &[(Offset, Offset)]),
         bytes_max: u64,
     ) -> Result<Vec<Segment>, String> {
         let mut uploaded = Vec::new();
         let rules = Compaction::new(terms).without(aborted);
-        let result =
-            self.rewrite((home, generation), segments, rules, bytes_max, &mut uploaded).await;
+        let result = self
+            .rewrite((home, generation), segments, sources, rules, bytes_max, &mut uploaded)
+            .await;
         self.clean_up_on_error(home, result, uploaded).await
     }
 
@@ -92,14 +106,19 @@ impl ArchiveClient {
         &self,
         (home, generation): (RemotePartition, (Epoch, u64)),
         segments: &[Segment],
+        sources: &[RemotePartition],
         rules: Compaction,
         bytes_max: u64,
         compacted: &mut Vec<Segment>,
     ) -> Result<(), String> {
+        let read_all = || SegmentReader {
+            sources: sources.iter().copied().collect(),
+            ..self.reader(home, segments)
+        };
         let mut compaction = CompactionScans::new(rules, home.partition);
         compaction.scale_keys(crate::memory::scaled);
         while compaction.start_scan() {
-            let mut reader = self.reader(home, segments);
+            let mut reader = read_all();
             while let Some(records) = reader.next().await? {
                 for record in &records {
                     compaction.scan(record).map_err(|error| error.to_string())?;
@@ -115,7 +134,7 @@ impl ArchiveClient {
         // still cover the same range.
         let mut packer = SegmentBuilder::new(home.partition);
         packer.start = segments.first().map(SegmentBound::first);
-        let mut reader = self.reader(home, segments);
+        let mut reader = read_all();
         while let Some(records) = reader.next().await? {
             for record in &records {
                 let kept = compaction.survivors(record).map_err(|error| error.to_string())?;

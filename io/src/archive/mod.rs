@@ -301,12 +301,28 @@ impl ArchiveClient {
             }
             ArchiveWork::Compact { epoch, segments, terms, bytes_max } => {
                 let (home, generation) = (RemotePartition { cluster, partition }, (epoch, number));
-                let compacted = self.compact(home, generation, &segments, (terms, &[]), bytes_max);
+                let compacted =
+                    self.compact(home, generation, &segments, &[], (terms, &[]), bytes_max);
                 compacted.await.map(ArchiveDone::Compacted)
             }
             ArchiveWork::CompactWithout { epoch, segments, terms, bytes_max, aborted } => {
                 let (home, rules) = (RemotePartition { cluster, partition }, (terms, &aborted[..]));
-                let compacted = self.compact(home, (epoch, number), &segments, rules, bytes_max);
+                let compacted =
+                    self.compact(home, (epoch, number), &segments, &[], rules, bytes_max);
+                compacted.await.map(ArchiveDone::Compacted)
+            }
+            ArchiveWork::CompactRestored {
+                epoch,
+                segments,
+                sources,
+                terms,
+                bytes_max,
+                aborted,
+            } => {
+                let home = RemotePartition { cluster, partition };
+                let rules = (terms, &aborted[..]);
+                let compacted =
+                    self.compact(home, (epoch, number), &segments, &sources, rules, bytes_max);
                 compacted.await.map(ArchiveDone::Compacted)
             }
             ArchiveWork::Sweep { epoch, named: referenced } => {

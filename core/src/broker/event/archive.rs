@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::broker::log::{CompactionOptions, Segment};
-use crate::cluster::remote::Origin;
+use crate::cluster::remote::{Origin, RemotePartition};
 use crate::error::ReadFailure;
 use crate::ids::{Boot, DiskId, EntryIndex, Epoch, Offset};
 use crate::time::WallTime;
@@ -92,6 +92,22 @@ pub enum ArchiveWork {
         epoch: Epoch,
         /// The segments to compact.
         segments: Vec<Segment>,
+        /// The rules for which messages to keep.
+        terms: CompactionOptions,
+        /// Approximate maximum bytes of entries per new segment.
+        bytes_max: u64,
+        /// The half-open ranges of aborted offsets.
+        aborted: Vec<(Offset, Offset)>,
+    },
+    /// Like `CompactWithout`, for segments that begin with those of a restore's source.
+    #[doc(hidden)]
+    CompactRestored {
+        /// The leader epoch.
+        epoch: Epoch,
+        /// The segments to compact.
+        segments: Vec<Segment>,
+        /// The locations of the first segments. The others are the partition's own.
+        sources: Vec<RemotePartition>,
         /// The rules for which messages to keep.
         terms: CompactionOptions,
         /// Approximate maximum bytes of entries per new segment.

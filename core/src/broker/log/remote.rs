@@ -123,7 +123,13 @@ impl RemoteLog {
         }
         self.segments.drain(from..until);
         by.iter().rev().for_each(|segment| self.segments.insert(from, *segment));
-        self.retired.extend(replaced.into_iter().map(|segment| (segment, time)));
+        // Inherited segments come first. Their objects belong to the source, and stay.
+        let inherited = replaced.iter().take_while(|segment| self.home(segment).is_some()).count();
+        self.retired.extend(replaced[inherited..].iter().map(|segment| (*segment, time)));
+        if inherited > 0 {
+            let before = EntryIndex(first.first.0.saturating_sub(1));
+            self.inherited.iter_mut().for_each(|(until, _)| *until = before.min(*until));
+        }
         self.version += 1;
     }
 
@@ -131,21 +137,21 @@ impl RemoteLog {
     /// `bytes_max`.
     ///
     /// Selects none until half of their bytes or `UNCOMPACTED_MAX` of them are new, which bounds
-    /// how often data is rewritten. With `is_eager`, one new segment is enough.
+    /// how often data is rewritten. With `is_eager`, one new segment is enough. The segments of a
+    /// restore's source are selected only `with_inherited`.
     pub(crate) fn compactable(
         &self,
         below: EntryIndex,
         bytes_max: u64,
         is_eager: bool,
+        with_inherited: bool,
     ) -> Option<Vec<Segment>> {
-        let selected = self.newest_evicted(below, bytes_max)?;
-        // A segment of another compaction was never compared with the oldest one.
+        // The result is the partition's own, and no inherited segment may follow an own one.
+        let next = self.segments.get(self.evicted_below(below));
+        let with_inherited = with_inherited && next.is_none_or(|next| self.home(next).is_none());
+        let selected = self.newest_evicted(below, bytes_max, with_inherited)?;
         let oldest = selected[0];
-        let is_new = |segment: &Segment| {
-            segment.compaction == 0
-                || segment.compaction != oldest.compaction
-                || segment.epoch != oldest.epoch
-        };
+        let is_new = |segment: &Segment| !segment.is_compacted_with(&oldest);
         let is_due =
             is_worth_rewriting(&selected, is_new) || is_eager && selected.iter().any(is_new);
         is_due.then_some(selected)
@@ -159,7 +165,7 @@ impl RemoteLog {
         below: EntryIndex,
         segment_bytes: u64,
     ) -> Option<Vec<Segment>> {
-        let mut selected = self.newest_evicted(below, segment_bytes)?;
+        let mut selected = self.newest_evicted(below, segment_bytes, false)?;
         // A merge would keep trimmed messages in the store for another retention time.
         selected.retain(|segment| segment.start >= start);
         // The result of a merge is merged again only if that doubles it, which bounds how often a
@@ -189,15 +195,20 @@ impl RemoteLog {
         self.segments.partition_point(|segment| segment.last < below)
     }
 
-    /// The partition's own newest evicted segments below entry `below`, up to `bytes_max` and as
-    /// many as there is room to replace. `None` if they hold no message.
-    fn newest_evicted(&self, below: EntryIndex, bytes_max: u64) -> Option<Vec<Segment>> {
+    /// The newest evicted segments below entry `below`, up to `bytes_max` and as many as there is
+    /// room to replace. `None` if they hold no message.
+    fn newest_evicted(
+        &self,
+        below: EntryIndex,
+        bytes_max: u64,
+        with_inherited: bool,
+    ) -> Option<Vec<Segment>> {
         let mut selected = Vec::new();
         let mut bytes = 0;
         for segment in self.segments.range(..self.evicted_below(below)).rev() {
             bytes += segment.log_bytes;
             let is_too_large = bytes > bytes_max && !selected.is_empty();
-            if self.home(segment).is_some()
+            if !with_inherited && self.home(segment).is_some()
                 || is_too_large
                 || !self.has_room_for(selected.len() + 2)
             {
@@ -455,7 +466,7 @@ mod tests {
     use crate::ids::{ClusterId, PartitionId};
 
     fn compactable(archive: &RemoteLog) -> Vec<Segment> {
-        archive.compactable(ALL, u64::MAX, false).unwrap_or_default()
+        archive.compactable(ALL, u64::MAX, false, false).unwrap_or_default()
     }
 
     /// Three segments of ten messages each.
@@ -541,7 +552,7 @@ mod tests {
         assert_eq!(segments.len(), 6);
         segments.iter_mut().for_each(|segment| segment.compaction = 9);
         archive.replace(&segments, Epoch(1), WallTime(900));
-        assert_eq!(archive.compactable(ALL, u64::MAX, true), None);
+        assert_eq!(archive.compactable(ALL, u64::MAX, true, false), None);
     }
 
     #[test]
@@ -679,6 +690,29 @@ mod tests {
         assert_eq!((archive.retired(WallTime(500)).len(), archive.inherited.len()), (0, 1));
         archive.trim(Offset(40), WallTime(500), 0);
         assert_eq!((archive.retired(WallTime(500)).len(), archive.inherited.len()), (1, 0));
+    }
+
+    #[test]
+    fn compaction_of_inherited_segments_retires_only_own_ones() {
+        let mut archive = archive();
+        let home = RemotePartition { cluster: ClusterId(5), partition: PartitionId(6) };
+        let local_start =
+            LocalLogStart { first: EntryIndex(31), offset: Offset(30), time: WallTime(290) };
+        archive.inherit(home, local_start);
+        let own = segment(7, 3);
+        archive.add(&own, Epoch(7), EntryIndex(1));
+        archive.evict_below(ALL);
+        assert_eq!(compactable(&archive), [own], "an older replica would misplace the result");
+        assert_eq!(archive.compactable(EntryIndex(21), u64::MAX, true, true), None);
+
+        let selected = archive.compactable(ALL, 3_000, true, true).expect("three segments");
+        let Segment { first, start, from, .. } = selected[0];
+        let made = Segment { first, start, from, compaction: 1, ..own };
+        archive.replace(&[made], Epoch(7), WallTime(500));
+        let homes: Vec<_> = archive.segments().map(|one| archive.home(one)).collect();
+        assert_eq!(homes, [Some(home), None]);
+        assert_eq!(archive.referenced(), [own, made]);
+        assert_eq!(archive.check(), Ok(()));
     }
 
     #[test]

@@ -39,6 +39,11 @@ impl Segment {
         self.messages < self.end.0 - self.start.0
     }
 
+    /// Whether one compaction wrote both segments, and so has compared their keys.
+    pub(crate) fn is_compacted_with(&self, other: &Self) -> bool {
+        self.compaction != 0 && self.compaction == other.compaction && self.epoch == other.epoch
+    }
+
     /// Returns the part below the offset `end`, whose messages are no newer than `until`; `None` if
     /// it is empty. The object stays as it is, and readers stop at the new end (rule O13).
     pub(crate) fn cut(mut self, end: Offset, until: WallTime) -> Option<Self> {

@@ -114,6 +114,8 @@ pub(super) struct ArchiveState {
     pub(super) compacted: Option<CompactionInputs>,
     /// The time at which evicted segments are compacted by key, however few of them are new.
     pub(super) compact_by: Option<Time>,
+    /// The time since which a compaction by key has been waiting for its turn, or running.
+    pub(super) compaction_due_since: Option<Time>,
     /// The state last uploaded in this leader epoch.
     pub(super) uploaded_state: Option<UploadedState>,
     /// The furthest target of a backup in this leader epoch.
@@ -238,6 +240,11 @@ impl Partition {
             self.changed_compaction_inputs(ctx).map(|_| self.archiving.compactions.not_before);
         if compacts_at.is_none() {
             self.archiving.compactions.problem = None;
+        }
+        if compacts_at.is_some() && self.view.config.compaction {
+            self.archiving.compaction_due_since.get_or_insert(ctx.now.since_start);
+        } else {
+            self.archiving.compaction_due_since = None;
         }
         let by_time = by_time.into_iter().chain(compacts_at).chain(self.lag_end(ctx)).min();
         let check_at = if is_due { Some(not_before) } else { by_time };
@@ -395,6 +402,9 @@ impl Partition {
             }
             self.archiving.compaction_permit = Some(ctx.resources.large_compactions.clone());
         }
+        if self.view.config.compaction {
+            self.archiving.compaction_due_since.get_or_insert(ctx.now.since_start);
+        }
         Some((Operation::Compact { by_key: self.view.config.compaction }, work))
     }
 
@@ -464,6 +474,7 @@ impl Partition {
             }
             (Operation::Compact { by_key }, ArchiveDone::Compacted(segments)) => {
                 self.archiving.compact_by = None;
+                self.archiving.compaction_due_since = None;
                 match ctx.resources.view.cluster {
                     Some(cluster) if by_key && !self.view.config.compaction => {
                         let work = ArchiveWork::Remove { segments };

@@ -9,6 +9,7 @@ use crate::broker::event::ArchiveWork;
 use crate::broker::log::{CompactionOptions, Segment};
 use crate::broker::options::ArchiveOptions;
 use crate::ids::EntryIndex;
+use crate::level::AGEING_LEVEL;
 use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 
@@ -24,8 +25,9 @@ impl ArchiveWork {
     #[doc(hidden)]
     #[must_use]
     pub fn is_large_compaction(&self) -> bool {
-        let (Self::Compact { segments, terms, .. } | Self::CompactWithout { segments, terms, .. }) =
-            self
+        let (Self::Compact { segments, terms, .. }
+        | Self::CompactWithout { segments, terms, .. }
+        | Self::CompactRestored { segments, terms, .. }) = self
         else {
             return false;
         };
@@ -56,15 +58,40 @@ impl Partition {
     /// compaction get a deadline.
     pub(super) fn on_nothing_to_compact(&mut self, ctx: &Context<'_>) {
         let Some(inputs) = self.changed_compaction_inputs(ctx) else { return };
-        self.archiving.compacted = Some(inputs);
+        let is_first_check = self.archiving.compacted.replace(inputs).is_none();
         let (_, below, by_key) = inputs;
-        let archive = &self.replica.state.archive;
-        if by_key && archive.compactable(below, self.lasting_bytes(below, ctx), true).is_some() {
-            let delay = self.archive_age_max(ctx).unwrap_or(DELAY_MAX).min(DELAY_MAX);
-            self.archiving.compact_by.get_or_insert(ctx.now.since_start + delay);
-        } else {
+        let waiting = if by_key { self.compactable(below, true, ctx) } else { None };
+        let Some(waiting) = waiting else {
             self.archiving.compact_by = None;
+            return;
+        };
+        let mut delay = self.archive_age_max(ctx).unwrap_or(DELAY_MAX).min(DELAY_MAX);
+        if is_first_check {
+            // Otherwise each new leader would start the wait again.
+            delay = delay.saturating_sub(self.time_uncompacted(&waiting, ctx));
         }
+        self.archiving.compact_by.get_or_insert(ctx.now.since_start + delay);
+    }
+
+    /// The time since the oldest new one of these segments was due for eviction.
+    fn time_uncompacted(&self, segments: &[Segment], ctx: &Context<'_>) -> Duration {
+        let Some(options) = ctx.resources.options.archive else { return Duration::ZERO };
+        let oldest_new = segments.iter().find(|one| !one.is_compacted_with(&segments[0]));
+        let age = oldest_new.map_or(0, |segment| ctx.cluster_time.0.saturating_sub(segment.to.0));
+        Duration::from_millis(age).saturating_sub(self.local_retention(options, ctx))
+    }
+
+    /// The segments below entry `below` to compact by key, if that is due.
+    fn compactable(
+        &self,
+        below: EntryIndex,
+        is_eager: bool,
+        ctx: &Context<'_>,
+    ) -> Option<Vec<Segment>> {
+        // An older replica would look for the result among the objects of the restore's source.
+        let with_inherited = ctx.resources.view.level >= AGEING_LEVEL;
+        let bytes_max = self.lasting_bytes(below, ctx);
+        self.replica.state.archive.compactable(below, bytes_max, is_eager, with_inherited)
     }
 
     /// The most bytes to compact by key, counted back from entry `below`.
@@ -102,7 +129,7 @@ impl Partition {
             // A maximum lag must not make a large table be rewritten for every new segment.
             let has_short_lag =
                 self.archive_age_max(ctx).is_some() && bytes_max <= SMALL_TABLE_BYTES;
-            archive.compactable(below, bytes_max, has_short_lag || self.is_compaction_overdue(ctx))
+            self.compactable(below, has_short_lag || self.is_compaction_overdue(ctx), ctx)
         } else {
             archive.mergeable(self.replica.state.start, below, options.segment_bytes)
         };
@@ -147,7 +174,11 @@ impl Partition {
         let (epoch, first) = (self.replica.epoch(), segments.first().map(|first| first.start));
         let aborted = self.replica.state.transactions.aborted();
         let aborted = aborted.overlapping(first.unwrap_or_default(), terms.end);
-        if aborted.is_empty() {
+        let archive = &self.replica.state.archive;
+        let sources: Vec<_> = segments.iter().map_while(|one| archive.home(one)).collect();
+        if !sources.is_empty() {
+            ArchiveWork::CompactRestored { epoch, segments, sources, terms, bytes_max, aborted }
+        } else if aborted.is_empty() {
             ArchiveWork::Compact { epoch, segments, terms, bytes_max }
         } else {
             ArchiveWork::CompactWithout { epoch, segments, terms, bytes_max, aborted }

@@ -54,11 +54,14 @@ impl Disk {
         (cluster, partition): (ClusterId, PartitionId),
         (epoch, number): (Epoch, u64),
         segments: &[Segment],
+        sources: &[RemotePartition],
         rules: Compaction,
     ) -> ArchiveDone {
-        let objects = segments.iter().map(|one| one.name(cluster, partition));
-        let records: Vec<Record> =
-            objects.flat_map(|name| self.objects[&name].iter().cloned()).collect();
+        let mut records: Vec<Record> = Vec::new();
+        for (at, segment) in segments.iter().enumerate() {
+            let home = sources.get(at).copied().unwrap_or(RemotePartition { cluster, partition });
+            records.extend_from_slice(&self.objects[&segment.name(home.cluster, home.partition)]);
+        }
         let mut scans = CompactionScans::new(rules, partition);
         while scans.start_scan() {
             records.iter().for_each(|record| scans.scan(record).expect("record decodes"));
@@ -175,11 +178,15 @@ impl Disk {
             }
             ArchiveWork::Compact { epoch, segments, terms, .. } => {
                 let rules = Compaction::new(terms);
-                Ok(self.compact((cluster, partition), (epoch, number), &segments, rules))
+                Ok(self.compact((cluster, partition), (epoch, number), &segments, &[], rules))
             }
             ArchiveWork::CompactWithout { epoch, segments, terms, aborted, .. } => {
                 let rules = Compaction::new(terms).without(&aborted);
-                Ok(self.compact((cluster, partition), (epoch, number), &segments, rules))
+                Ok(self.compact((cluster, partition), (epoch, number), &segments, &[], rules))
+            }
+            ArchiveWork::CompactRestored { epoch, segments, sources, terms, aborted, .. } => {
+                let rules = Compaction::new(terms).without(&aborted);
+                Ok(self.compact((cluster, partition), (epoch, number), &segments, &sources, rules))
             }
             ArchiveWork::Sweep { epoch, named } => {
                 Ok(self.sweep((cluster, partition), epoch, &named))

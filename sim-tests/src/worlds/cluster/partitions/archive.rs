@@ -141,6 +141,7 @@ impl ArchiveModel {
             ArchiveWork::Keep { .. } => Ok(ArchiveDone::Done),
             ArchiveWork::Restore { .. }
             | ArchiveWork::PutSurvivors { .. }
+            | ArchiveWork::CompactRestored { .. }
             | ArchiveWork::CompactWithout { .. } => {
                 panic!("no client of this world causes the operation {work:?}")
             }
