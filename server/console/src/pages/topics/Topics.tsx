@@ -9,7 +9,9 @@ import { byteRate, bytes, plural, rate } from "../../lib/format";
 import { unlistedRate, useRates } from "../../lib/metrics";
 import { usePoll } from "../../lib/poll";
 import { href } from "../../lib/route";
+import { hasAccess } from "../../lib/session";
 import { openCreateTopic } from "./actions";
+import { Defaults } from "./Defaults";
 
 export function Topics() {
   const list = usePoll<TopicList>("topics?internal=true", 10_000);
@@ -90,6 +92,7 @@ export function Topics() {
           )}
         </Loaded>
       </Card>
+      {hasAccess("monitor") && <Defaults />}
     </Page>
   );
 }

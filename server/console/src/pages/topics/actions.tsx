@@ -34,9 +34,9 @@ export function openCreateTopic(): void {
     // PUT would replace the settings of an existing topic.
     if (await exists(name)) throw new Error(`Topic ${name} already exists.`);
     const config = await send<TopicConfig>("PUT", path`topics/${name}`, {
-      partitions: scalar(read("partitions")),
-      replication: scalar(read("replication")),
-      retention: scalar(read("retention")),
+      partitions: scalar(read("partitions")) ?? undefined,
+      replication: scalar(read("replication")) ?? undefined,
+      retention: read("retention").trim().toLowerCase() === "forever" ? null : (scalar(read("retention")) ?? undefined),
       durability: read("durability"),
       // The default is left out, so that a cluster with nodes of an older release accepts it.
       routing: read("routing") || undefined,
@@ -52,17 +52,13 @@ export function openCreateTopic(): void {
         <Field
           name="partitions"
           label="Partitions"
-          initial="1"
-          hint="You can add more later."
-          isRequired
+          placeholder="Cluster default" hint="You can add more later."
         />
-        <Field name="replication" label="Replication factor" initial="3" isRequired />
+        <Field name="replication" label="Replication factor" placeholder="Cluster default" />
         <Field
           name="retention"
           label="Retention"
-          initial="7d"
-          placeholder="Forever"
-          hint="Such as 12h or 30d."
+          placeholder="Cluster default" hint="Such as 12h, 30d or forever."
         />
         <Field name="durability" label="Acknowledge when" initial="fsync" options={DURABILITY} />
       </div>
