@@ -163,6 +163,9 @@ impl Kafka {
         let reply = self.service.call_group(id, GroupAction::Consumer(action), deadline).await?;
         let GroupReply::Consumer(reply) = reply else { return Err(bad_reply().into()) };
         if let ConsumerReply::Refused(error) = reply {
+            if matches!(error, ConsumerError::GroupFull) {
+                self.report_group_limit(id, "its members");
+            }
             return Err(MembershipError::Consumer(error));
         }
         Ok(reply)

@@ -147,6 +147,7 @@ impl Kafka {
         let id = self.authorize_member(caller, group)?;
         check_identity(&join.member, join.profile.instance.as_deref())?;
         if join.profile.bytes(&join.member) > PROFILES_BYTES_MAX {
+            self.report_group_limit(&id, "the topics of a member");
             return Err(MembershipError::Rejected(ClassicError::GroupFull));
         }
         let new_instance = join.profile.instance.clone().filter(|_| join.kind != JoinKind::Known);
@@ -203,6 +204,7 @@ impl Kafka {
         let id = self.authorize_member(caller, group)?;
         check_identity(&from.member, from.instance.as_deref())?;
         if MemberAssignment::total_bytes(&assignments) > ASSIGNMENTS_BYTES_MAX {
+            self.report_group_limit(&id, "its assignments");
             return Err(MembershipError::Rejected(ClassicError::AssignmentsTooLarge));
         }
         self.service.find_group(&id).await?;
@@ -410,6 +412,9 @@ impl Kafka {
         let reply = self.service.call_group(id, GroupAction::Classic(action), deadline).await?;
         let GroupReply::Classic(reply) = reply else { return Err(bad_reply().into()) };
         if let ClassicReply::Refused(error) = reply {
+            if matches!(error, ClassicError::GroupFull) {
+                self.report_group_limit(id, "its members");
+            }
             return Err(MembershipError::Rejected(error));
         }
         Ok(reply)

@@ -283,6 +283,9 @@ impl Kafka {
         let GroupReply::Offsets(reply) = reply.map_err(OffsetFailure::Group)? else {
             return Err(OffsetFailure::Group(bad_reply()));
         };
+        if matches!(reply, OffsetsReply::Rejected(OffsetsError::TooLarge)) {
+            self.report_group_limit(group, "the offsets of a commit");
+        }
         match reply {
             OffsetsReply::Rejected(error) => Err(OffsetFailure::Rejected(error)),
             OffsetsReply::Stored | OffsetsReply::Pending(_) => Ok(reply),

@@ -1,6 +1,7 @@
 //! The size limits of requests and batches. All are lower on a node with little memory.
 
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
+use sprawl_core::ids::SubscriptionId;
 
 use crate::Kafka;
 
@@ -31,6 +32,12 @@ impl Kafka {
             false => "--kafka-max-request-size",
         };
         format!("the request has {bytes} bytes, above the limit of {limit}; raise {option}")
+    }
+
+    /// Shows in health that `what` of a group exceed their limit.
+    pub(super) fn report_group_limit(&self, group: &SubscriptionId, what: &str) {
+        let reason = format!("{what} exceed their limit; divide its topics among several groups");
+        self.service.report_kafka_too_large(format!("group {group}"), &reason);
     }
 
     /// Returns whether a request counts towards the budget of large ones.

@@ -1,7 +1,7 @@
 //! The counters of the Kafka listener.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::fmt::Display;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -64,9 +64,9 @@ impl Service {
     }
 
     /// Records that a client has exceeded a size limit of the node. `reason` must name no topic.
-    pub fn report_kafka_too_large(&self, client: IpAddr, reason: &str) {
+    pub fn report_kafka_too_large(&self, sender: impl Display, reason: &str) {
         count(&self.0.kafka.too_large, 1);
-        let detail = format!("rejected a request of the Kafka client at {client}: {reason}");
+        let detail = format!("rejected a Kafka request from {sender}: {reason}");
         *lock(&self.0.kafka.latest_too_large) = Some((self.uptime(), detail));
     }
 

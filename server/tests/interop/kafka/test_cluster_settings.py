@@ -8,7 +8,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
+from confluent_kafka.admin import (
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    NewTopic,
+)
 from kafka import KafkaAdminClient, TopicPartition
 from nodes import BINARIES, Node, running_cluster, wait_for
 from test_wire import RECORD, TOPIC, batch, connect, exchange, frame, sized, string
