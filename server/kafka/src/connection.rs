@@ -48,8 +48,8 @@ const FRAME_BYTES_MAX: usize = 1 << 30;
 /// that heartbeats pass under overload.
 const SMALL_FRAME_BYTES: usize = 8 << 10;
 
-/// The most memory that is allocated for a frame before that much of it has arrived, in bytes.
-const FRAME_CAPACITY_STEP: usize = 2 << 20;
+/// The size up to which a frame is read before there is room for all of it, in bytes.
+const EAGER_FRAME_BYTES_MAX: usize = UNAUTHENTICATED_FRAME_BYTES_MAX;
 
 /// The interval at which a frame retries to get space in its client's quota.
 const QUOTA_RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -310,7 +310,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
             let read = timeout(limits.body_wait_max, Box::pin(self.read_oversized(length)));
             return read.await.map_err(|_| Closed::Ended)?;
         }
-        if self.kafka.is_large_request(length)
+        if length > EAGER_FRAME_BYTES_MAX
             && let Some(client) = self.session.caller().map(|caller| caller.share_key())
         {
             return Box::pin(self.read_large_body(client, length)).await;
@@ -345,7 +345,12 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         length: usize,
     ) -> Result<(Bytes, FrameCharge), Closed> {
         let wait_max = self.kafka.service.limits().body_wait_max;
-        let mut share = self.kafka.service.large_request_budget().share(client);
+        // One of the largest requests may take a whole budget, so the others have their own.
+        let budget = match self.kafka.is_large_request(length) {
+            true => self.kafka.service.large_request_budget(),
+            false => self.kafka.service.frame_budget(),
+        };
+        let mut share = budget.share(client);
         let deadline = Instant::now() + wait_max;
         while !share.try_grow(length) {
             if Instant::now() >= deadline {
@@ -360,13 +365,10 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
 
     /// Reads a frame's bytes, and charges them to the client's quota as they arrive.
     async fn read_body(&mut self, length: usize) -> Result<(Bytes, FrameCharge), Closed> {
-        let mut body = BytesMut::with_capacity(length.min(FRAME_CAPACITY_STEP));
+        let mut body = BytesMut::with_capacity(length);
         let mut reservation: Option<Reservation> = None;
         while body.len() < length {
             let missing = length - body.len();
-            if body.len() == body.capacity() {
-                body.reserve(missing);
-            }
             let read = self.input.read_buf(&mut (&mut body).limit(missing)).await?;
             if read == 0 {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());

@@ -113,12 +113,13 @@ impl Service {
         let dedup = dedup.ok().flatten().unwrap_or_default();
         let cached: u64 = shards.iter().map(|shard| shard.cached_bytes).sum();
         let replicas: usize = shards.iter().map(|shard| shard.partitions.len()).sum();
+        let frames = self.frame_budget().used() + self.large_request_budget().used();
         let mut parts = vec![
             ("log_cache", cached as usize),
             ("archive_cache", self.node().archive().map_or(0, |client| client.cached_bytes())),
             ("dedup", dedup.bytes as usize),
             ("task_tables", TASK_TABLES.bytes()),
-            ("requests", self.0.quotas.reserved() + self.large_request_budget().used()),
+            ("requests", self.0.quotas.reserved() + frames),
             ("reads", READS.bytes()),
             ("responses", self.read_budget().used()),
             ("connections", self.0.quotas.connections() * CONNECTION_BYTES),

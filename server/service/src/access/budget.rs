@@ -48,6 +48,11 @@ impl Service {
         &self.0.read_budget
     }
 
+    /// Returns the budget of the requests that wait for room before they are read.
+    pub fn frame_budget(&self) -> &ByteBudget {
+        &self.0.frame_budget
+    }
+
     /// Returns the budget of the requests that exceed the size limit of bodies.
     pub fn large_request_budget(&self) -> &ByteBudget {
         &self.0.large_request_budget
