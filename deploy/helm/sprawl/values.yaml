@@ -40,7 +40,7 @@ persistence:
   storageClass: ""
   annotations: {}
 
-# A memory limit below 2Gi shrinks the node's buffers. A CPU limit sets its number of threads.
+# The memory limit is the node's --memory-limit. A CPU limit sets its number of threads.
 resources:
   requests:
     cpu: 500m
