@@ -491,6 +491,8 @@ impl Fetch {
 /// The response to a cursor command, in which the time of the oldest message is still an estimate.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PendingPosition {
+    /// The offset of the message whose time is read.
+    pub(crate) first: Offset,
     pub(crate) reply: ReplyTo,
     pub(crate) position: CursorPosition,
 }

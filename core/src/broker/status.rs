@@ -144,6 +144,22 @@ pub struct Backlog {
     pub in_flight: u64,
 }
 
+/// The messages of one partition that the consumers of a subscription could work on now.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct CursorLag {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The subscription.
+    pub subscription: SubscriptionId,
+    /// The number of messages.
+    pub messages: u64,
+    /// The time for which the first of them has waited.
+    pub age: Duration,
+    /// Whether `age` comes from the time index, and so may be too high.
+    pub is_estimate: bool,
+}
+
 /// The status of a partition's replica on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PartitionStatus {

@@ -82,6 +82,7 @@ pub(crate) async fn fetch(call: &Call, request: pb::FetchRequest) -> CallResult<
         wait: wait(call, request.wait)?,
     };
     let page = call.service.fetch(&call.caller, read).await?;
+    call.service.count_fetched(page.partition_id, &page.records);
     let messages = page.records.iter().map(|one| message::fetched(&topic, page.partition, one));
     let mut messages: Vec<_> = messages.collect::<Result<_, _>>()?;
     let fitting = message::count_fitting(&messages);

@@ -58,7 +58,7 @@ use super::log::{
 };
 use super::replication::Replication;
 use super::request::{AckToken, ReplyTo, Settlement};
-use super::status::{Backlog, PartitionStatus, TierUsage};
+use super::status::{PartitionStatus, TierUsage};
 use crate::cluster::event::Report;
 use crate::cluster::metadata;
 use crate::cluster::subscription::{StartFrom, Subscription};
@@ -545,12 +545,7 @@ impl Partition {
         self.replica.cache.evict(self.replica.commit())
     }
 
-    /// The backlog of each subscription that is served here.
-    pub(crate) fn backlogs(&self) -> Vec<Backlog> {
-        self.deliveries.backlogs(self.replica.state.end)
-    }
-
-    pub(crate) fn status(&self) -> PartitionStatus {
+    pub(crate) fn status(&self, view: &metadata::View) -> PartitionStatus {
         let state = &self.replica.state;
         PartitionStatus {
             partition: self.view.id,
@@ -571,7 +566,7 @@ impl Partition {
             memory: self.replica.cache.usage(state.time_index.newest()),
             archive: self.archive_status(),
             delayed: state.delayed.len() as u64,
-            backlogs: self.backlogs(),
+            backlogs: self.backlogs(view),
             window_ids: state.dedup.len() as u64,
             chain: state.chain,
             damaged: self.replica.corruption(),

@@ -5,6 +5,7 @@ pub mod commands;
 pub mod members;
 pub mod metrics;
 pub mod offsets;
+mod progress;
 pub mod sessions;
 pub mod shares;
 
@@ -52,6 +53,8 @@ pub struct GroupSettings {
 pub struct GroupInfo {
     /// The group's subscription, with its backlog.
     pub backlog: SubscriptionInfo,
+    /// The messages that its members could work on now; `None` if a leader did not report.
+    pub lag: Option<u64>,
     /// The settings of its membership.
     pub config: GroupConfig,
     /// Whether a Kafka client created the group.
@@ -163,7 +166,8 @@ impl Service {
         self.find_group(id).await?;
         let backlog = self.describe_subscription(caller, id).await?;
         let visible = self.visibility(caller)?;
-        let info = self.group_info(backlog, &visible, Instant::now() + REPORT_WAIT).await;
+        let mut info = self.group_info(backlog, &visible, Instant::now() + REPORT_WAIT).await;
+        self.add_lags(info.as_mut_slice(), &visible).await;
         info.ok_or_else(|| GroupError::NoGroup(id.clone()).into())
     }
 
@@ -177,7 +181,9 @@ impl Service {
         let infos =
             stream::iter(backlogs).map(|backlog| self.group_info(backlog, &visible, deadline));
         let infos: Vec<_> = infos.buffered(CONCURRENT_COMMANDS_MAX).collect().await;
-        Ok(infos.into_iter().flatten().collect())
+        let mut infos: Vec<GroupInfo> = infos.into_iter().flatten().collect();
+        self.add_lags(&mut infos, &visible).await;
+        Ok(infos)
     }
 
     /// Deletes a group, with its offsets and members.
@@ -239,7 +245,7 @@ impl Service {
         let mut membership = self.group_membership(id, deadline).await.ok();
         let members = membership.iter_mut().flat_map(|found| &mut found.members);
         members.for_each(|member| visible.filter_member(member));
-        Some(GroupInfo { backlog, config, is_kafka, coordinator, membership })
+        Some(GroupInfo { lag: backlog.pending, backlog, config, is_kafka, coordinator, membership })
     }
 }
 
