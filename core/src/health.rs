@@ -1,9 +1,11 @@
 //! The conditions of partitions and tasks that health checks report.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::metadata::{Partition, View};
-use crate::ids::PartitionId;
+use crate::cluster::metadata::{Node, Partition, View};
+use crate::ids::{DiskId, PartitionId};
+use crate::time::WallTime;
 use crate::zoo::is_planted;
 
 /// The time without progress after which work counts as stuck.
@@ -65,6 +67,24 @@ pub struct Occupancy {
     pub used: usize,
     /// The amount from which requests are refused or data is dropped.
     pub limit: usize,
+}
+
+/// Returns a view for reports only, in which the unreachable nodes are down as well. Without a
+/// controller, the metadata keeps showing them as running.
+#[doc(hidden)]
+#[must_use]
+pub fn with_nodes_down(
+    view: &View,
+    now: WallTime,
+    is_unreachable: impl Fn(DiskId) -> bool,
+) -> View {
+    let mut observed = view.clone();
+    for (&disk, node) in view.nodes.iter() {
+        if node.down.is_none() && is_unreachable(disk) && !is_planted("dead-leaders-look-alive") {
+            observed.nodes.insert(disk, Arc::new(Node { down: Some(now), ..Node::clone(node) }));
+        }
+    }
+    observed
 }
 
 impl Concern {

@@ -71,6 +71,7 @@ pub struct NodeHandle {
     pub(crate) traffic: Arc<Counters>,
     pub(crate) router: crate::peer::RouterLink,
     pub(crate) reclaimer: Reclaimer,
+    pub(crate) disk_wait: crate::writer::DiskWait,
     pub(crate) archive: Option<ArchiveClient>,
     pub(crate) keyring: Option<Keyring>,
     pub(crate) creation: CreationPolicy,
@@ -90,6 +91,13 @@ impl NodeHandle {
     pub async fn view_after(&self, version: ChangeIndex) -> Arc<View> {
         self.view_version.clone().wait_for(|newest| *newest > version).await;
         self.view()
+    }
+
+    /// The time for which the oldest unfinished write or sync has waited for the disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn disk_wait(&self) -> Duration {
+        self.disk_wait.longest()
     }
 
     /// The node's identity.

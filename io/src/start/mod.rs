@@ -449,6 +449,7 @@ where
             traffic,
             router: links.router,
             reclaimer: self.to_writer.reclaimer.clone(),
+            disk_wait: self.to_writer.disk_wait.clone(),
             archive,
             keyring: self.keys.clone(),
             creation,

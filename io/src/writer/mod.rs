@@ -6,6 +6,7 @@
 //! an entry that was assigned an index is never dropped. Jobs that free space or change the
 //! metadata may overtake it ([`queue`]), and the storage reclaims deleted data.
 
+mod disk_wait;
 mod queue;
 
 use std::io::ErrorKind;
@@ -24,6 +25,8 @@ use crate::data_dir::Directory;
 use crate::reclaim::Reclaimer;
 use crate::storage::{Batch, CommitError, Disk, Reclaim, Storage, Usage};
 use crate::sync::watch::{WatchReceiver, WatchSender};
+pub(crate) use disk_wait::DiskWait;
+use disk_wait::Waiter;
 pub(crate) use queue::Job;
 use queue::{Callbacks, Queue};
 
@@ -67,6 +70,7 @@ pub(crate) struct WriterHandle {
     awaited: Arc<Notify>,
     pub(crate) room: WatchReceiver<Room>,
     pub(crate) reclaimer: Reclaimer,
+    pub(crate) disk_wait: DiskWait,
 }
 
 impl WriterHandle {
@@ -107,6 +111,7 @@ pub(crate) struct Writer<D: Disk> {
     reclaimer: Reclaimer,
     /// The earliest time of the next reclaim request.
     reclaim_at: Instant,
+    disk_wait: DiskWait,
 }
 
 /// Syncs written batches, and then runs their callbacks.
@@ -115,6 +120,7 @@ pub(crate) struct Syncer<S> {
     written: mpsc::Receiver<Callbacks>,
     unsynced: Arc<AtomicUsize>,
     ended: oneshot::Sender<()>,
+    disk_wait: DiskWait,
     stop: WatchSender<Option<ExitReason>>,
 }
 
@@ -123,9 +129,11 @@ impl<S: Storage> Syncer<S> {
     pub(crate) async fn run(mut self) {
         let mut batches = Vec::new();
         while self.written.recv_many(&mut batches, UNSYNCED_BATCHES_MAX).await > 0 {
+            self.disk_wait.begin(Waiter::Syncer);
             if let Err(reason) = sync(&self.storage).await {
                 return fail(&self.stop, reason);
             }
+            self.disk_wait.end(Waiter::Syncer);
             let count = batches.len();
             batches.drain(..).flatten().for_each(|callback| callback());
             self.unsynced.fetch_sub(count, Ordering::Release);
@@ -162,7 +170,9 @@ impl<D: Disk> Writer<D> {
         let followed = room.subscribe();
         let next_usage_check = Instant::now();
         let unsynced = Arc::new(AtomicUsize::new(0));
+        let disk_wait = DiskWait::default();
         let syncer = Syncer {
+            disk_wait: disk_wait.clone(),
             storage: storage.clone(),
             written: to_sync,
             unsynced: unsynced.clone(),
@@ -176,6 +186,7 @@ impl<D: Disk> Writer<D> {
             awaited: awaited.clone(),
             room: followed,
             reclaimer: reclaimer.clone(),
+            disk_wait: disk_wait.clone(),
         };
         let writer = Self {
             storage,
@@ -195,6 +206,7 @@ impl<D: Disk> Writer<D> {
             next_usage_check,
             reclaimer,
             reclaim_at: next_usage_check,
+            disk_wait,
         };
         (writer, syncer, handle)
     }
@@ -253,7 +265,9 @@ impl<D: Disk> Writer<D> {
                 self.queue.unblock_all();
             }
             while let Some(job) = self.queue.next() {
+                self.disk_wait.begin(Waiter::Writer);
                 self.write(job).await?;
+                self.disk_wait.end(Waiter::Writer);
                 self.check_disk_usage().await;
             }
         }
@@ -350,7 +364,10 @@ impl<D: Disk> Writer<D> {
             return;
         }
         (self.next_usage_check, self.unchecked_bytes) = (now + USAGE_INTERVAL, UNCHECKED_BYTES_MIN);
-        match self.storage.usage().await {
+        self.disk_wait.begin(Waiter::Writer);
+        let usage = self.storage.usage().await;
+        self.disk_wait.end(Waiter::Writer);
+        match usage {
             Ok(usage @ Usage { used, capacity }) => {
                 self.capacity = if self.is_full { self.capacity } else { capacity };
                 // Once a configured limit has room again, the usage may be that of a much larger

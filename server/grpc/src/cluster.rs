@@ -24,8 +24,9 @@ pub(crate) async fn status(
         voter: cluster.raft.voters.contains(&node.id),
         partitions: view.partitions_held(*disk) as u64,
     });
+    let observed = call.service.observed_view(&control.raft);
     let count = |predicate: fn(&View, &Partition) -> bool| {
-        view.partitions.values().filter(|one| predicate(view, one)).count() as u64
+        observed.partitions.values().filter(|one| predicate(&observed, one)).count() as u64
     };
     let controller = control.raft.leader.and_then(|id| view.disk_of(id));
     Ok(pb::GetClusterStatusResponse {

@@ -1,6 +1,7 @@
 //! `sprawlctl diagnose`: checks the endpoints of each node, and reports problems with advice.
 
 mod cluster;
+mod incidents;
 
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use serde_json::{Value, json};
 use crate::client::{Client, NodeResponse, RequestError};
 use crate::output;
 use crate::output::Format;
+use incidents::Incident;
 
 /// The endpoint that shows the whole cluster.
 const CLUSTER_STATUS: &str = "/cluster/status";
@@ -48,6 +50,15 @@ const CHECKS: [(&str, &str); 12] = [
     ("/openapi.json", "another program is listening on this address; check --nodes"),
 ];
 
+/// The codes of the health findings that explain why a node fails a request.
+const NODE_FAILURES: &[&str] = &[
+    "node_stopped",
+    "disk_stalled",
+    "shards_unresponsive",
+    "node_not_registered",
+    "partitions_not_served",
+];
+
 /// The result of one check.
 struct Finding {
     node: String,
@@ -57,12 +68,15 @@ struct Finding {
     code: Option<String>,
     detail: String,
     advice: String,
+    /// For a result without a code, the codes of the health findings that would explain it.
+    causes: &'static [&'static str],
 }
 
 /// Runs all checks. Returns whether none is critical; warnings do not count.
 pub(crate) async fn diagnose(client: &Client, format: Format) -> anyhow::Result<bool> {
     let mut findings = Vec::new();
     let mut clusters = Vec::new();
+    let mut incidents = Vec::new();
     for node in client.nodes() {
         for (path, advice) in CHECKS {
             let result = client.request_once(node, Method::GET, path, None, Duration::ZERO).await;
@@ -75,6 +89,9 @@ pub(crate) async fn diagnose(client: &Client, format: Format) -> anyhow::Result<
                 && path == CLUSTER_STATUS
             {
                 clusters.push((node.as_str(), response.body.clone()));
+            }
+            if let Ok(response) = &result {
+                incidents::collect(&mut incidents, node, &response.body);
             }
             findings.extend(endpoint_findings(node, path, advice, result));
             if is_unusable {
@@ -100,23 +117,40 @@ pub(crate) async fn diagnose(client: &Client, format: Format) -> anyhow::Result<
     match format {
         Format::Json => {
             let checks: Vec<Value> = findings.iter().map(Finding::to_json).collect();
-            output::line(&json!({ "ok": critical == 0, "checks": checks }).to_string())?;
+            let incidents: Vec<Value> = incidents.iter().map(Incident::to_json).collect();
+            let report = json!({ "ok": critical == 0, "incidents": incidents, "checks": checks });
+            output::line(&report.to_string())?;
         }
-        Format::Text => {
-            for finding in &findings {
-                finding.print()?;
-            }
-            let mut codes = findings.iter().filter_map(|finding| finding.code.as_deref());
-            let has_warnings = codes.any(|code| WARNING_CODES.contains(&code));
-            output::line(&match critical {
-                0 if has_warnings => "attention needed; see `sprawlctl warnings`".to_owned(),
-                0 => "no problems found".to_owned(),
-                1 => "1 problem found".to_owned(),
-                _ => format!("{critical} problems found"),
-            })?;
-        }
+        Format::Text => print_report(&incidents, findings)?,
     }
     Ok(critical == 0)
+}
+
+/// Prints the incidents, and then the checks that they do not explain.
+fn print_report(incidents: &[Incident], mut findings: Vec<Finding>) -> anyhow::Result<()> {
+    let mut codes = findings.iter().filter_map(|finding| finding.code.as_deref());
+    let has_warnings = codes.any(|code| WARNING_CODES.contains(&code));
+    let mut problems = 0;
+    for incident in incidents {
+        let own: Vec<Finding> = findings.extract_if(.., |one| incident.explains(one)).collect();
+        let is_critical = own.iter().any(|finding| finding.level == "critical");
+        problems += usize::from(is_critical);
+        incident.print(if is_critical { "critical" } else { "warning" }, &own)?;
+    }
+    if problems > 0 {
+        // The passed checks of a few nodes would push the explanation off the screen.
+        findings.retain(|finding| finding.level != "ok");
+    }
+    for finding in &findings {
+        problems += usize::from(finding.level == "critical");
+        finding.print()?;
+    }
+    output::line(&match problems {
+        0 if has_warnings => "attention needed; see `sprawlctl warnings`".to_owned(),
+        0 => "no problems found".to_owned(),
+        1 => "1 problem found".to_owned(),
+        _ => format!("{problems} problems found"),
+    })
 }
 
 /// Returns a warning for each actor without an owner. An older node lists none.
@@ -137,12 +171,13 @@ async fn ownerless_actors(client: &Client, node: &str) -> Vec<Finding> {
             code: Some("no_owner".to_owned()),
             detail: format!("{kind} {name} has no owner, so no grant or quota limits it"),
             advice: format!("as the principal that should own it, {advice}"),
+            causes: &[],
         }
     };
     actors.into_iter().flatten().filter(|actor| actor["owner"].is_null()).map(finding).collect()
 }
 
-fn cluster_finding(node: &str, (detail, advice): (String, &str)) -> Finding {
+fn cluster_finding(node: &str, (detail, advice, causes): cluster::Problem) -> Finding {
     Finding {
         node: node.to_owned(),
         subject: CLUSTER_STATUS.to_owned(),
@@ -150,6 +185,7 @@ fn cluster_finding(node: &str, (detail, advice): (String, &str)) -> Finding {
         code: None,
         detail,
         advice: advice.to_owned(),
+        causes,
     }
 }
 
@@ -166,6 +202,7 @@ fn endpoint_findings(
         code: None,
         detail,
         advice: advice.to_owned(),
+        causes: &[],
     };
     let response = match result {
         Ok(response) if response.is_denied() => {
@@ -176,7 +213,8 @@ fn endpoint_findings(
         Err(RequestError::Rejected(why)) => return vec![finding("critical", why, "")],
         Err(failure) => {
             let advice = "start a node with `sprawl`, or choose another with -n http://HOST:PORT";
-            return vec![finding("critical", failure.to_string(), advice)];
+            let unreachable = finding("critical", failure.to_string(), advice);
+            return vec![Finding { causes: &["nodes_down"], ..unreachable }];
         }
     };
     let mut all = Vec::new();
@@ -192,7 +230,9 @@ fn endpoint_findings(
     if all.is_empty() {
         all.push(match response.status.is_success() {
             true => finding("ok", String::new(), ""),
-            false => finding("critical", response.detail(), advice),
+            false => {
+                Finding { causes: NODE_FAILURES, ..finding("critical", response.detail(), advice) }
+            }
         });
     }
     all
@@ -200,7 +240,7 @@ fn endpoint_findings(
 
 impl Finding {
     fn print(&self) -> anyhow::Result<()> {
-        let Self { node, subject, level, code, detail, advice } = self;
+        let Self { node, subject, level, code, detail, advice, .. } = self;
         let mut text = format!("{level:8}  {node}{subject}");
         if !detail.is_empty() {
             text.push_str(&format!("  {detail}"));
@@ -213,7 +253,7 @@ impl Finding {
     }
 
     fn to_json(&self) -> Value {
-        let Self { node, subject, level, code, detail, advice } = self;
+        let Self { node, subject, level, code, detail, advice, .. } = self;
         json!({
             "node": node, "check": subject, "status": level, "detail": detail, "advice": advice,
             "code": code,

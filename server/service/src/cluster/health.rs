@@ -7,10 +7,11 @@ use futures_util::future::try_join3;
 use sprawl_core::broker::status::{LoadLevel, PartitionStatus, ShardStatus};
 use sprawl_core::cluster::gossip::MemberState;
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::health::STUCK_AFTER;
+use sprawl_core::health::{Concern, ConcernKind, STUCK_AFTER};
 use sprawl_core::state_machine::DiskSpace;
 use sprawl_io::call::ExitReason;
 
+use super::availability::Availability;
 use super::node::SHARDS_WAIT_MAX;
 use super::partition_health::{check_concerns, check_damage, check_metadata};
 use crate::authorization::Need;
@@ -21,12 +22,12 @@ use crate::{Caller, Service, ServiceError};
 const DISK_WARNING: f64 = 0.8;
 /// The maximum number of partitions or nodes that a finding names.
 const NAMED_MAX: usize = 3;
-/// The remedy for a cluster without a leader.
-const RESTORE_QUORUM: &str =
-    "start the nodes that are down; more than half of the voters are needed";
+/// The remedy for a cluster without a controller.
+const RESTORE_QUORUM: &str = "start the nodes that are down, or repair the network to them: \
+                              more than half of the voters are needed";
 
 /// The severity of a finding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// Everything works, but something needs attention.
     Warning,
@@ -42,7 +43,7 @@ pub struct HealthFinding {
     pub subject: &'static str,
     /// The severity of the finding.
     pub severity: Severity,
-    /// The problem and its remedy.
+    /// The problem and, after a semicolon, its remedy.
     pub detail: String,
 }
 
@@ -67,30 +68,41 @@ pub struct HealthReport {
     pub cluster_size: usize,
     /// Everything that needs attention.
     pub findings: Vec<HealthFinding>,
+    /// The state of the partitions, which gives the effect of a failure on clients.
+    pub availability: Availability,
 }
 
 impl Service {
     /// Runs all health checks.
     pub async fn health(&self, caller: &Caller) -> Result<HealthReport, ServiceError> {
         self.authorize(caller, Need::MONITOR)?;
-        let view = self.view();
-        Ok(HealthReport { cluster_size: view.nodes.len(), findings: self.findings(&view).await })
+        let raft = self.raft_status().await;
+        let view = self.observed_view(&raft);
+        let availability = Availability::of(&view, &raft);
+        let findings = self.findings(&view, availability.has_controller).await;
+        Ok(HealthReport { cluster_size: view.nodes.len(), findings, availability })
     }
 
-    async fn findings(&self, view: &View) -> Vec<HealthFinding> {
+    async fn findings(&self, view: &View, has_controller: bool) -> Vec<HealthFinding> {
         if let Some(reason) = self.exit_reason() {
             return vec![critical(HealthCode::NodeStopped, "node", reason)];
         }
         let concerns = super::node::query_shards(self.0.node.concerns());
         let reports = try_join3(self.shard_statuses(), self.damage(), concerns);
-        let Ok((shards, damage, concerns)) = reports.await else {
+        let mut findings = Vec::from_iter(self.check_disk_wait());
+        let Ok((shards, damage, mut concerns)) = reports.await else {
             let detail = format!(
-                "the shards do not respond within {} s: the host is overloaded, or the disk hangs",
+                "the shards do not respond within {} s; check for an overloaded host or hung disk",
                 SHARDS_WAIT_MAX.as_secs()
             );
-            return vec![critical(HealthCode::ShardsUnresponsive, "shards", detail)];
+            findings.push(critical(HealthCode::ShardsUnresponsive, "shards", detail));
+            return findings;
         };
-        let mut findings = Vec::new();
+        if !has_controller {
+            // The node took these from the metadata, which knows of no failure since then.
+            concerns.retain(|it| !matches!(it.kind, ConcernKind::Leaderless | ConcernKind::Frozen));
+            concerns.extend(Concern::of_view(view));
+        }
         findings.extend(self.check_storage_type());
         findings.extend(self.check_disk(&shards));
         findings.extend(check_load(&shards));
@@ -101,8 +113,8 @@ impl Service {
         findings.extend(self.check_serving(view, &shards));
         findings.extend(self.check_archiving(&shards));
         findings.extend(self.check_archive_reads());
-        findings.extend(self.check_quorum(view).await);
-        findings.extend(self.check_nodes(view));
+        findings.extend(self.check_quorum(view, has_controller));
+        findings.extend(self.check_nodes(view, has_controller));
         findings.extend(self.check_links(view));
         findings.extend(self.check_clock().await);
         findings.extend(self.check_seeds());
@@ -135,6 +147,17 @@ impl Service {
         self.0.in_memory.then(|| warning(HealthCode::StorageInMemory, "storage", detail))
     }
 
+    pub(super) fn check_disk_wait(&self) -> Option<HealthFinding> {
+        let wait = Some(self.0.node.disk_wait()).filter(|wait| *wait >= STUCK_AFTER)?;
+        let detail = format!(
+            "the disk of {} hangs: a write has waited for {} s; check its volume and the kernel's \
+             log, and stop no other node",
+            self.node_id(),
+            wait.as_secs()
+        );
+        Some(critical(HealthCode::DiskStalled, "disk", detail))
+    }
+
     fn check_disk(&self, shards: &[ShardStatus]) -> Option<HealthFinding> {
         let fullness = self.0.host.as_ref().map_or(0.0, |host| host.read().disk_fullness());
         if shards.iter().any(|shard| shard.disk == DiskSpace::Full) {
@@ -150,7 +173,7 @@ impl Service {
 
     fn check_serving(&self, view: &View, shards: &[ShardStatus]) -> Option<HealthFinding> {
         let count = self.unserved_count(view, shards);
-        let detail = format!("{count} partitions are not served yet; publishes to them get 503");
+        let detail = format!("{count} partitions are not served yet: publishes to them get 503");
         (count > 0).then(|| warning(HealthCode::PartitionsNotServed, "partitions", detail))
     }
 
@@ -183,9 +206,8 @@ impl Service {
         Some(warning(HealthCode::ArchiveObjectsUnreadable, "archive", detail))
     }
 
-    async fn check_quorum(&self, view: &View) -> Option<HealthFinding> {
+    fn check_quorum(&self, view: &View, has_leader: bool) -> Option<HealthFinding> {
         let me = self.identity();
-        let has_leader = self.raft_status().await.leader.is_some();
         if !view.has_registered(me.disk, me.boot) {
             let (code, detail) =
                 (HealthCode::NodeNotRegistered, self.unregistered_reason(view, has_leader));
@@ -193,14 +215,11 @@ impl Service {
             let finding = if is_stuck { critical } else { warning };
             return Some(finding(code, "cluster", detail));
         }
-        let detail = format!(
-            "the cluster has no leader: partitions keep serving, but the metadata cannot change; \
-             {RESTORE_QUORUM}"
-        );
+        let detail = format!("the cluster has no controller; {RESTORE_QUORUM}");
         (!has_leader).then(|| critical(HealthCode::NoClusterLeader, "cluster", detail))
     }
 
-    fn check_nodes(&self, view: &View) -> Option<HealthFinding> {
+    fn check_nodes(&self, view: &View, has_controller: bool) -> Option<HealthFinding> {
         let membership = self.0.node.membership();
         let has_failed = |disk| {
             let member = membership.members.find(disk);
@@ -208,9 +227,16 @@ impl Service {
         };
         let down =
             view.nodes.iter().filter(|(disk, node)| node.down.is_some() || has_failed(**disk));
-        let down: Vec<&str> = down.map(|(_, node)| node.name.as_str()).collect();
+        let mut down: Vec<&str> = down.map(|(_, node)| node.name.as_str()).collect();
+        down.sort_unstable();
+        // A decommission needs a controller.
+        let remedy = if has_controller {
+            "start them, or decommission those that never come back"
+        } else {
+            RESTORE_QUORUM
+        };
         let detail = format!(
-            "{} of {} nodes down: {}; start them, or decommission those that never come back",
+            "{} of {} nodes down: {}; {remedy}",
             down.len(),
             view.nodes.len(),
             down[..down.len().min(NAMED_MAX)].join(", ")
@@ -240,7 +266,7 @@ impl Service {
     async fn check_clock(&self) -> Option<HealthFinding> {
         let skew = self.try_control_status().await?.clock_off?;
         let detail = format!(
-            "this node's clock differs by {:.1} s from cluster time: correct it; if it is \
+            "this node's clock differs by {:.1} s from cluster time; correct it; if it is \
              right, stop all nodes and then start them",
             skew.as_secs_f64()
         );
@@ -285,7 +311,7 @@ impl Service {
         match self.0.node.waits() {
             Some(reason) => format!("the node belongs to no cluster yet: {reason}"),
             None if view.cluster.is_some() && !has_leader => {
-                format!("the node waits for its cluster, which has no leader: {RESTORE_QUORUM}")
+                format!("the node waits for its cluster, which has no controller; {RESTORE_QUORUM}")
             }
             None => "the node has not registered with the cluster yet".to_owned(),
         }

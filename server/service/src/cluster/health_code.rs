@@ -14,6 +14,8 @@ pub enum HealthCode {
     DiskNearlyFull,
     /// The disk is full, so publishes are rejected.
     DiskFull,
+    /// A write to the disk does not finish.
+    DiskStalled,
     /// Publishes wait for the disk.
     Overloaded,
     /// Replicas are corrupt, and are being repaired.
@@ -126,6 +128,7 @@ impl HealthCode {
             Self::StorageInMemory => "storage_in_memory",
             Self::DiskNearlyFull => "disk_nearly_full",
             Self::DiskFull => "disk_full",
+            Self::DiskStalled => "disk_stalled",
             Self::Overloaded => "overloaded",
             Self::ReplicasDamaged => "replicas_damaged",
             Self::PartitionsDamaged => "partitions_damaged",

@@ -1,8 +1,10 @@
 //! Cluster status and administration.
 
+pub mod availability;
 pub mod defaults;
 pub mod health;
 pub mod health_code;
+pub mod incident;
 pub mod kafka_address;
 pub mod node;
 mod partition_health;

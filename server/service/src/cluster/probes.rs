@@ -43,10 +43,14 @@ impl Service {
     }
 
     /// Fails unless the node is registered, serves every partition that it leads, and has caught
-    /// up since its start.
+    /// up since its start or since its disk last hung.
     pub async fn check_ready(&self) -> Result<(), ServiceError> {
         if self.0.shutdown.is_cancelled() {
             return Err(ServiceError::Unavailable("the node is shutting down".to_owned()));
+        }
+        if let Some(stall) = self.check_disk_wait() {
+            self.0.has_caught_up.store(false, Ordering::Relaxed);
+            return Err(ServiceError::Unavailable(stall.detail));
         }
         let view = self.view();
         let shards = self.shard_statuses().await?;

@@ -126,7 +126,7 @@ pub(super) async fn status(
         metadata_version: view.version.0,
         nodes: nodes::describe_all(&cluster),
         sessions: sessions.collect(),
-        partitions: PartitionsShown::of(view),
+        partitions: PartitionsShown::of(&service.observed_view(&control.raft)),
     };
     Ok(json(StatusCode::OK, &shown))
 }

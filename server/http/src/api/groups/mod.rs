@@ -51,7 +51,8 @@ pub(super) struct ConsumerGroup {
     /// Name of the node that tracks the members.
     #[schema(required = true)]
     coordinator: Option<String>,
-    /// Number of unacknowledged messages. `null` while a partition's leader is unavailable.
+    /// Number of unacknowledged messages that members could work on now. `null` while a
+    /// partition's leader is unavailable.
     #[schema(required = true)]
     lag: Option<u64>,
     /// The position at which the group started.

@@ -8,6 +8,7 @@ use axum::response::Response;
 use serde::Serialize;
 use sprawl_server_formats::duration;
 use sprawl_server_service::cluster::health::{HealthFinding, Severity};
+use sprawl_server_service::cluster::incident::Incident;
 use sprawl_server_service::{Caller, Service, VERSION};
 use utoipa::ToSchema;
 
@@ -43,6 +44,23 @@ pub(crate) struct Finding {
     detail: String,
 }
 
+/// A root cause, with the findings that follow from it.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct HealthIncident {
+    /// The code of the finding that is the root cause.
+    code: &'static str,
+    /// Highest severity among that finding and the symptoms.
+    status: Level,
+    /// Description of the root cause.
+    cause: String,
+    /// The effect on clients, or `null` if `cause` states it.
+    effect: Option<String>,
+    /// The recommended action, or `null` if none is known.
+    remedy: Option<String>,
+    /// The findings that should clear with the root cause.
+    symptoms: Vec<Finding>,
+}
+
 /// The health of a node.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Health<'a> {
@@ -59,6 +77,8 @@ pub(crate) struct Health<'a> {
     cluster_size: usize,
     /// Time of the check (RFC 3339).
     timestamp: String,
+    /// The findings, grouped by root cause. The most serious incident is first.
+    incidents: Vec<HealthIncident>,
     /// The problems found. Empty if the node is healthy.
     findings: Vec<Finding>,
 }
@@ -87,7 +107,7 @@ pub(crate) async fn health(
     let mut report = service.health(&caller).await?;
     report.findings.extend(super::worker_health::findings(&state, &caller).await);
     report.findings.extend(state.warnings.findings(&caller));
-    let findings: Vec<Finding> = report.findings.into_iter().map(Finding::from).collect();
+    let findings: Vec<Finding> = report.findings.iter().map(Finding::from).collect();
     let status = findings.iter().map(|finding| finding.status).max().unwrap_or(Level::Ok);
     let health = Health {
         status,
@@ -96,6 +116,7 @@ pub(crate) async fn health(
         version: VERSION,
         cluster_size: report.cluster_size,
         timestamp: duration::rfc3339(duration::wall_now()),
+        incidents: report.incidents().into_iter().map(HealthIncident::from).collect(),
         findings,
     };
     Ok(match status {
@@ -157,7 +178,7 @@ pub(crate) async fn live(State(service): State<Service>, _: NoQuery) -> Result<R
 /// Readiness probe: reports whether the node should receive client traffic.
 ///
 /// A node is ready when it is registered with the cluster, serves every partition that it leads,
-/// and has copied the entries that it lacked at its start.
+/// and has copied the entries that it lacked at its start. A node whose disk hangs is not ready.
 #[utoipa::path(
     get, path = "/health/ready", tag = "health",
     responses(
@@ -171,12 +192,35 @@ pub(crate) async fn ready(State(service): State<Service>, _: NoQuery) -> Result<
     Ok(json(StatusCode::OK, &Probe { status: "ready" }))
 }
 
-impl From<HealthFinding> for Finding {
-    fn from(HealthFinding { code, subject, severity, detail }: HealthFinding) -> Self {
-        let status = match severity {
-            Severity::Warning => Level::Warning,
-            Severity::Critical => Level::Critical,
-        };
-        Self { code: code.as_str(), subject, status, detail }
+impl From<Severity> for Level {
+    fn from(severity: Severity) -> Self {
+        match severity {
+            Severity::Warning => Self::Warning,
+            Severity::Critical => Self::Critical,
+        }
+    }
+}
+
+impl From<&HealthFinding> for Finding {
+    fn from(found: &HealthFinding) -> Self {
+        Self {
+            code: found.code.as_str(),
+            subject: found.subject,
+            status: found.severity.into(),
+            detail: found.detail.clone(),
+        }
+    }
+}
+
+impl From<Incident<'_>> for HealthIncident {
+    fn from(incident: Incident<'_>) -> Self {
+        Self {
+            code: incident.root.code.as_str(),
+            status: incident.severity.into(),
+            cause: incident.cause.to_owned(),
+            effect: incident.effect,
+            remedy: incident.remedy.map(str::to_owned),
+            symptoms: incident.symptoms.into_iter().map(Finding::from).collect(),
+        }
     }
 }

@@ -5,6 +5,7 @@ use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::gossip::{DropReason, MemberState};
 use sprawl_core::cluster::metadata::View;
 use sprawl_io::membership::Membership;
+use sprawl_server_service::cluster::availability::Availability;
 use sprawl_server_service::{Caller, Service, ServiceError};
 use utoipa::ToSchema;
 
@@ -57,8 +58,7 @@ impl MetricWriter {
             "Subscriptions in the cluster",
             cluster.subscriptions as u64,
         );
-        let view = service.metadata(caller)?;
-        self.raft(&view, raft);
+        self.raft(&service.observed_view(raft), raft);
         let policy = service.creation_policy();
         self.gauge("sprawl_topics_limit", "The value of --max-topics", policy.topics_max as u64);
         let help = "The value of --max-subscriptions";
@@ -80,7 +80,7 @@ impl MetricWriter {
     fn raft(&mut self, view: &View, raft: &RaftStatus) {
         let version = view.version.0;
         let partitions = || view.partitions.values();
-        let leaderless = partitions().filter(|one| view.is_leaderless(one)).count();
+        let Availability { leaderless, unwritable, .. } = Availability::of(view, raft);
         let under_replicated = partitions().filter(|one| view.is_under_replicated(one)).count();
         let has_leader = u64::from(raft.leader.is_some());
         self.gauge("sprawl_raft_term", "Current term of the metadata Raft group", raft.term);
@@ -100,6 +100,8 @@ impl MetricWriter {
         );
         let help = "Partitions in the cluster without a running leader";
         self.gauge("sprawl_partitions_leaderless", help, leaderless as u64);
+        let help = "Partitions in the cluster whose leader cannot commit for lack of replicas";
+        self.gauge("sprawl_partitions_unwritable", help, unwritable as u64);
         let help = "Partitions in the cluster with fewer live replicas than required";
         self.gauge("sprawl_partitions_under_replicated", help, under_replicated as u64);
     }

@@ -223,6 +223,8 @@ pub(super) async fn snapshot(
     out.quotas(&service.quota_metrics());
     out.pools(&service.pool_rejections());
     out.storage(storage);
+    let help = "Time for which the oldest unfinished write or sync has waited for the disk";
+    out.float_gauge("sprawl_disk_wait_seconds", help, service.node().disk_wait().as_secs_f64());
     out.encryption(service, caller);
     if let Some(usage) = object_store {
         out.object_store(usage);

@@ -1,0 +1,90 @@
+//! Merges the incidents that the nodes report, and lists each failed check under its root cause.
+
+use serde_json::Value;
+
+use super::{CLUSTER_STATUS, Finding};
+use crate::output::{self, plain};
+
+/// A root cause that one or more nodes report.
+pub(super) struct Incident {
+    /// The entry of `incidents` in `/health`, with the symptoms of all these nodes.
+    document: Value,
+    nodes: Vec<String>,
+}
+
+/// Adds the incidents of a node's `/health`. Nodes of earlier releases report none.
+pub(super) fn collect(all: &mut Vec<Incident>, node: &str, health: &Value) {
+    for document in items(&health["incidents"]) {
+        let known = all.iter_mut().find(|one| one.document["cause"] == document["cause"]);
+        let Some(known) = known else {
+            all.push(Incident { document: document.clone(), nodes: vec![node.to_owned()] });
+            continue;
+        };
+        known.nodes.push(node.to_owned());
+        if document["status"] == "critical" {
+            known.document["status"] = document["status"].clone();
+        }
+        let mut symptoms = items(&known.document["symptoms"]).to_vec();
+        symptoms.retain(|symptom| !items(&document["symptoms"]).contains(symptom));
+        symptoms.extend_from_slice(items(&document["symptoms"]));
+        known.document["symptoms"] = symptoms.into();
+    }
+    all.sort_by_key(|one| one.document["status"] != "critical");
+}
+
+impl Incident {
+    /// Returns whether a check failed because of this incident.
+    pub(super) fn explains(&self, finding: &Finding) -> bool {
+        let is_own_node = self.nodes.contains(&finding.node);
+        if let Some(code) = &finding.code {
+            return is_own_node && self.has(code);
+        }
+        // A node that is down reports nothing itself.
+        let is_affected = |code: &str| is_own_node || code == "nodes_down";
+        finding.causes.iter().any(|code| self.has(code) && is_affected(code))
+    }
+
+    /// Prints the incident, and under it the findings that it explains.
+    pub(super) fn print(&self, level: &str, findings: &[Finding]) -> anyhow::Result<()> {
+        let code = plain(&self.document["code"]);
+        output::line(&format!("{level:8}  {} [{code}]", plain(&self.document["cause"])))?;
+        for field in ["effect", "remedy"] {
+            if let Some(text) = self.document[field].as_str() {
+                output::line(&format!("          {field}: {text}"))?;
+            }
+        }
+        output::line(&format!("          reported by {}", self.nodes.join(", ")))?;
+        let mut lines = Vec::new();
+        for symptom in items(&self.document["symptoms"]) {
+            lines.push(format!("{} [{}]", plain(&symptom["detail"]), plain(&symptom["code"])));
+        }
+        for finding in findings.iter().filter(|finding| finding.code.is_none()) {
+            let Finding { node, subject, detail, causes, .. } = finding;
+            let line = match subject.as_str() {
+                // The symptom with this code has said it.
+                CLUSTER_STATUS if !causes.contains(&"nodes_down") => continue,
+                CLUSTER_STATUS => detail.clone(),
+                _ => format!("{node}{subject}: {detail}"),
+            };
+            if !lines.contains(&line) {
+                lines.push(line);
+            }
+        }
+        lines.iter().try_for_each(|line| output::line(&format!("          - {line}")))
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let mut document = self.document.clone();
+        document["nodes"] = self.nodes.clone().into();
+        document
+    }
+
+    fn has(&self, code: &str) -> bool {
+        let symptoms = items(&self.document["symptoms"]);
+        self.document["code"] == code || symptoms.iter().any(|symptom| symptom["code"] == code)
+    }
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[][..], Vec::as_slice)
+}

@@ -1,0 +1,78 @@
+//! The nodes and partitions that serve clients, as far as this node can tell.
+
+use std::sync::Arc;
+
+use sprawl_core::cluster::consensus::RaftStatus;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::health::{STUCK_AFTER, with_nodes_down};
+
+use crate::Service;
+
+/// The numbers of partitions by what clients can do with them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Availability {
+    /// All partitions.
+    pub partitions: usize,
+    /// Those without a running leader.
+    pub leaderless: usize,
+    /// Those that have a leader, but cannot commit for lack of replicas.
+    pub unwritable: usize,
+    /// Whether the metadata can change.
+    pub has_controller: bool,
+}
+
+impl Service {
+    /// Returns the metadata for reports on availability. Without a controller to mark nodes as
+    /// down, gossip decides.
+    pub fn observed_view(&self, raft: &RaftStatus) -> Arc<View> {
+        let view = self.view();
+        if raft.leader.is_some() {
+            return view;
+        }
+        let membership = self.0.node.membership();
+        let is_unreachable = |disk| match membership.members.find(disk) {
+            _ if disk == self.identity().disk => false,
+            Some(member) => !member.state().is_live(),
+            // Gossip learns of running nodes soon after a start, and forgets failed ones.
+            None => self.uptime() >= STUCK_AFTER,
+        };
+        Arc::new(with_nodes_down(&view, self.now(), is_unreachable))
+    }
+}
+
+impl Availability {
+    /// Counts the partitions of a view from [`Service::observed_view`].
+    pub fn of(view: &View, raft: &RaftStatus) -> Self {
+        let has_controller = raft.leader.is_some();
+        let mut counts =
+            Self { partitions: view.partitions.len(), has_controller, ..Self::default() };
+        for partition in view.partitions.values() {
+            // A commit waits for the whole ISR, from which only a controller removes a node.
+            let is_blocked = !has_controller && partition.members().any(|disk| !view.is_up(disk));
+            if view.is_leaderless(partition) {
+                counts.leaderless += 1;
+            } else if partition.frozen || is_blocked {
+                counts.unwritable += 1;
+            }
+        }
+        counts
+    }
+
+    /// Describes the effect of missing nodes on clients.
+    pub(super) fn describe(self) -> String {
+        let Self { partitions, leaderless, unwritable, has_controller } = self;
+        let failing = leaderless + unwritable;
+        let mut text = match failing {
+            0 if has_controller => "every partition is served, with less redundancy".to_owned(),
+            0 => "a partition stops if one of its replicas fails".to_owned(),
+            _ => format!("publishes fail in {failing} of {partitions} partitions"),
+        };
+        if leaderless > 0 {
+            text.push_str(&format!(", and reads in {leaderless}"));
+        }
+        if !has_controller {
+            text.push_str("; leaders cannot fail over, and topics and subscriptions cannot change");
+        }
+        text
+    }
+}
