@@ -1,5 +1,7 @@
 //! Health findings appear and clear with their causes, and a joining node denies nothing.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use super::harness::{Client, with_cluster, with_machines};
@@ -62,5 +64,80 @@ fn unavailable_partitions_are_named_and_other_nodes_stay_ready() {
                 nodes.all().into_iter().all(|at| finding(&nodes.client(at), code).is_none())
             });
         }
+    });
+}
+
+#[test]
+fn lost_quorum_is_one_incident_that_counts_the_failing_partitions() {
+    with_cluster(3, |nodes| {
+        let client = nodes.client(0);
+        client.put("/topics/t", &json!({"partitions": 6})).ok();
+        nodes.wait_until_balanced();
+        nodes.kill(1);
+        nodes.kill(2);
+        let incidents = nodes.eventually_some("both nodes as the cause", || {
+            let all = client.get("/health").json()["incidents"].clone();
+            let has_both = all[0]["cause"].as_str()?.starts_with("2 of 3 nodes down");
+            (has_both && all[0]["status"] == "critical").then_some(all)
+        });
+        assert!(incidents[1].is_null(), "{incidents}");
+        let partitions = client.get("/cluster/status").ok()["partitions"].clone();
+        let count = &partitions["count"];
+        let effect = format!("publishes fail in {count} of {count} partitions, and reads in");
+        assert!(incidents[0]["effect"].to_string().contains(&effect), "{incidents}");
+        let leaderless = client.samples("sprawl_partitions_leaderless")[0].1;
+        assert!(leaderless > 0.0 && partitions["leaderless"].as_f64() == Some(leaderless));
+    });
+}
+
+#[test]
+fn node_is_critical_and_not_ready_while_its_disk_hangs() {
+    with_cluster(3, |nodes| {
+        let message = json!({"topic": "t", "payload": "x"});
+        nodes.client(0).post("/publish", &message).ok();
+        nodes.wait_until_balanced();
+        nodes.stall_disk(2, Duration::from_secs(30));
+        let publish = nodes.client(0).begin("POST", "/publish", &message);
+        let client = nodes.client(2);
+        nodes.eventually("disk_stalled", || finding(&client, "disk_stalled").is_some());
+        assert_eq!(client.get("/health").json()["incidents"][0]["code"], "disk_stalled");
+        client.get("/health/ready").expect_problem(503, "hangs");
+        assert!(client.samples("sprawl_disk_wait_seconds")[0].1 >= 10.0);
+        assert_eq!(finding(&nodes.client(0), "disk_stalled"), None);
+
+        nodes.advance(Duration::from_secs(20));
+        nodes.join(publish);
+        nodes.wait_until_ready(2);
+    });
+}
+
+#[test]
+fn history_keeps_the_traffic_of_a_node_that_fails_and_returns() {
+    with_cluster(3, |nodes| {
+        let client = nodes.client(0);
+        client.put("/topics/t", &json!({"partitions": 1})).ok();
+        nodes.wait_until_balanced();
+        nodes.advance(Duration::from_secs(3));
+        for _ in 0..10 {
+            client.post("/publish", &json!({"topic": "t", "payload": "x"})).ok();
+        }
+        let leader = nodes.leaders()["t"];
+        assert_eq!(nodes.client(leader).read_all("t").len(), 10);
+        nodes.advance(Duration::from_secs(10));
+        let totals = || {
+            let report = nodes.client(leader + 1).get("/health/metrics?topic=t&since=5m").ok();
+            ["message_rate", "delivery_rate"].map(|metric| {
+                let rates = report["history"]["series"][metric].as_array().expect("a series");
+                rates.iter().filter_map(Value::as_f64).sum::<f64>().round()
+            })
+        };
+        assert_eq!(totals(), [10.0, 10.0]);
+        nodes.kill(leader);
+        nodes.wait_until_down(&[leader]);
+        assert_eq!(totals(), [10.0, 10.0]);
+        nodes.start(leader);
+        nodes.wait_until_healthy();
+        nodes.advance(Duration::from_secs(10));
+        assert_eq!(totals(), [10.0, 10.0]);
     });
 }

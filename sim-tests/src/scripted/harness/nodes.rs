@@ -138,6 +138,11 @@ impl Nodes {
         self.simulation.enter(|| self.world.set_paused(at, false));
     }
 
+    /// Makes the operations of a node's disk wait until `duration` has passed.
+    pub(crate) fn stall_disk(&self, at: usize, duration: Duration) {
+        self.simulation.enter(|| self.world.stall_disk(at, duration));
+    }
+
     /// Drops all packets between a node and the other nodes. Clients still reach it.
     pub(crate) fn cut_off(&self, at: usize) {
         self.simulation.enter(|| self.world.cut_off(at));

@@ -745,6 +745,10 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     ),
     // Health ignores the partitions that the metadata shows to be unavailable.
     cluster("outage-not-reported", "–", "HealthReportsOutages", &["few-nodes", "liveness"]),
+    // Without a controller, reports trust the metadata about which nodes run.
+    cluster("dead-leaders-look-alive", "–", "MonitoringTellsTheTruth", &["few-nodes", "liveness"]),
+    // A finished write still counts as waiting for the disk.
+    cluster("disk-wait-never-ends", "–", "MonitoringTellsTheTruth", &["few-nodes", "liveness"]),
     // The time index keeps a block for every ten seconds with an entry.
     ageing("time-index-never-thinned", "P6", "StateFollowsLiveData"),
     // A partition never forgets an idle Kafka producer.

@@ -17,7 +17,9 @@ pub(super) const MQTT_PORT: u16 = 1_883;
 
 /// Whether the plan has clients that connect to this process.
 pub(super) fn is_needed(plan: &ClusterPlan) -> bool {
-    let uses_http = plan.streams.is_some() || plan.schemas.is_some() || plan.backups;
+    let is_monitored = !plan.lasting.is_empty();
+    let uses_http =
+        is_monitored || plan.streams.is_some() || plan.schemas.is_some() || plan.backups;
     plan.kafka.is_some() || plan.mqtt.is_some() || plan.connectors.is_some() || uses_http
 }
 

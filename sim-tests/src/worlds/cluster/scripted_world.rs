@@ -128,6 +128,11 @@ impl ScriptedWorld {
         self.machines[number].pause(is_paused);
     }
 
+    pub(crate) fn stall_disk(&self, number: usize, duration: Duration) {
+        let until = tokio::time::Instant::now() + duration;
+        self.machines[number].disk().lock().stalled_until = Some(until);
+    }
+
     /// Returns why a process exited on its own, if it did.
     pub(crate) fn exit(&self, number: usize) -> Option<ProcessExit> {
         self.machines[number].exit()

@@ -42,6 +42,14 @@ impl Damage {
         damage
     }
 
+    /// Returns the running machines that hear nothing from the healthy ones.
+    pub(super) fn cut_off(&self) -> Vec<Machine> {
+        let deaf = self.victims.iter().filter(|(_, fault)| {
+            matches!(fault, LastingFault::Deaf { .. } | LastingFault::Minority { .. })
+        });
+        deaf.map(|(machine, _)| machine.clone()).collect()
+    }
+
     /// Ends the lasting faults.
     pub(super) fn repair(self, world: &World) {
         world.observer.log_world("the lasting faults are healed");

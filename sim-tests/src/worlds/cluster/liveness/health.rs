@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use sprawl_core::broker::request::{FetchFrom, Request, Response};
+use sprawl_core::cluster::metadata::Partition;
 use sprawl_core::health::STUCK_AFTER;
 use sprawl_core::ids::{Offset, PartitionId};
 use sprawl_io::handle::NodeHandle;
@@ -31,15 +32,24 @@ pub(super) async fn check(world: &mut World, healthy: &[Machine]) {
     }
 }
 
+/// Returns whether a partition can commit: only then does its leader answer a fetch beyond its end
+/// (rule R9).
+pub(super) async fn is_served(entry: &NodeHandle, partition: &Partition) -> bool {
+    let request = Request::Fetch {
+        topic: partition.topic.clone(),
+        partition: partition.number,
+        from: FetchFrom::Offset(Offset(u32::MAX.into())),
+        count_max: 1,
+        wait: Duration::ZERO,
+    };
+    matches!(entry.request(request).await, Response::Fetched { .. })
+}
+
 async fn is_silently_stuck(nodes: &[NodeHandle], id: PartitionId) -> bool {
     let deadline = Instant::now() + REPORT_LIMIT;
     for entry in nodes.iter().cycle() {
         let Some(known) = entry.view().partitions.get(&id).cloned() else { return false };
-        // A leader answers a fetch beyond its end only after a commit (rule R9).
-        let (topic, partition) = (known.topic.clone(), known.number);
-        let (from, wait) = (FetchFrom::Offset(Offset(u32::MAX.into())), Duration::ZERO);
-        let response = entry.request(Request::Fetch { topic, partition, from, count_max: 1, wait });
-        if matches!(response.await, Response::Fetched { .. }) {
+        if is_served(entry, &known).await {
             return false;
         }
         for node in nodes {

@@ -3,8 +3,10 @@
 //!
 //! Clients that call a node directly avoid the lost ones, as they would behind a load balancer.
 
+mod alerts;
 mod faults;
 mod health;
+mod monitoring;
 mod plan;
 mod probe;
 
@@ -54,6 +56,8 @@ pub(super) async fn run(world: &mut World) {
             "MajorityMakesProgress",
             format!("with the healthy machines {}, {detail}", wording::list(healthy)),
         );
+    } else {
+        monitoring::check(world, &damage).await;
     }
     damage.repair(world);
 }

@@ -211,6 +211,11 @@ impl Machine {
         inner.handle.clone().filter(|_| !inner.is_hidden)
     }
 
+    /// Returns the running node, even if it is hidden.
+    pub(super) fn running_node(&self) -> Option<NodeHandle> {
+        self.lock().handle.clone()
+    }
+
     /// Hides the node from the clients that call it directly, or shows it again.
     pub(super) fn hide(&self, is_hidden: bool) {
         self.lock().is_hidden = is_hidden;
