@@ -77,12 +77,17 @@ impl Service {
         self.enforce(caller, |rules| check_copy(rules, topic, target))
     }
 
-    /// Checks that the caller may return a dead letter to its topic.
+    /// Checks that the caller may return a dead letter in `topic` to its origin.
     pub(crate) fn authorize_origin(
         &self,
         caller: &Caller,
+        topic: &TopicName,
         origin: &TopicName,
     ) -> Result<(), ServiceError> {
+        // A reader of the dead letter finds the name in its header.
+        if self.permits(caller, Need::Topics(Action::Consume, topic.as_str())) {
+            return self.authorize(caller, Need::Publish(origin));
+        }
         let description = "the topic that a dead letter came from";
         self.authorize_unnamed(caller, Need::Publish(origin), origin.as_str(), description)
     }

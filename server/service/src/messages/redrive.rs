@@ -133,7 +133,7 @@ impl Service {
         if total.redriven == 0 && total.skipped as u64 == total.remaining {
             // Nothing is held up, so a missing permission is the most useful answer.
             for missing in &total.missing_topics {
-                self.authorize_origin(caller, missing)?;
+                self.authorize_origin(caller, topic, missing)?;
             }
         }
         Ok(total)
@@ -276,7 +276,7 @@ impl Service {
                 publish.source = self.publish_source(caller, &target);
             }
             self.follow_key(&mut request);
-            let authorize = || self.authorize_origin(caller, &target);
+            let authorize = || self.authorize_origin(caller, topic, &target);
             let is_created =
                 matches!(request, Original::Published(_)) && self.creates_implicitly(&target);
             if self.view().topics.contains_key(&target) {

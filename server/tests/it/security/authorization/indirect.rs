@@ -94,6 +94,8 @@ fn dead_letters_need_their_own_grants() {
     let operator = Client::with_grants(&node, "operator", &[grant("admin", "_dead.>", "")]);
     assert_eq!(operator.get("/topics/_dead.pay/messages")["messages"][0]["payload"], "text");
     operator.denied("POST /topics/_dead.pay/redrive", Value::Null);
+    let manager = Client::with_grants(&node, "manager", &[grant("manage", "_dead.pay", "")]);
+    assert!(!manager.denied("POST /topics/_dead.pay/redrive", Value::Null).contains("topic pay"));
     let grants = [grant("manage", "_dead.pay", ""), grant("publish", "pay", "")];
     let mover = Client::with_grants(&node, "mover", &grants);
     assert_eq!(mover.expect(200, "POST /topics/_dead.pay/redrive", Value::Null)["redriven"], 1);
