@@ -258,8 +258,10 @@ pub fn dead_letters(topic: &TopicName) -> Option<TopicName> {
         return None;
     }
     let name = format!("{DEAD_LETTERS}.{topic}");
-    let short = name.get(..NAME_BYTES_MAX).unwrap_or(&name).trim_end_matches('.');
-    Some(short.parse().expect("a valid name with a prefix level is valid"))
+    let short = name.get(..NAME_BYTES_MAX).unwrap_or(&name);
+    // The cut must not add an empty level, and `a.` must not share the dead letters of `a`.
+    let short = if topic.has_empty_level() { short } else { short.trim_end_matches('.') };
+    Some(TopicName::parse_any(short).expect("a valid name with a prefix level is valid"))
 }
 
 /// The SHA-256 hash that identifies a topic or partition in lookups and placement.

@@ -20,7 +20,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
     /// The topic
-    #[arg(short, long)]
+    #[arg(short, long, value_parser = TopicName::parse_any)]
     topic: TopicName,
     /// The partition number; defaults to 0
     #[arg(long)]

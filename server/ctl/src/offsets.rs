@@ -63,7 +63,7 @@ struct Selection {
     #[arg(short, long)]
     group: Option<SubscriptionId>,
     /// List only this topic
-    #[arg(short, long)]
+    #[arg(short, long, value_parser = TopicName::parse_any)]
     topic: Option<TopicName>,
     /// List only the partitions with this number
     #[arg(long)]
@@ -77,7 +77,7 @@ struct Cursors {
     #[arg(short, long)]
     group: SubscriptionId,
     /// The topic
-    #[arg(short, long)]
+    #[arg(short, long, value_parser = TopicName::parse_any)]
     topic: TopicName,
 }
 

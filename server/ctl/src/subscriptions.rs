@@ -36,7 +36,7 @@ pub(crate) enum Command {
         /// The subscription
         id: SubscriptionId,
         /// Move only in this topic
-        #[arg(short, long)]
+        #[arg(short, long, value_parser = TopicName::parse_any)]
         topic: Option<TopicName>,
         #[command(flatten)]
         target: offsets::Target,

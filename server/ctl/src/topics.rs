@@ -22,10 +22,10 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 #[group(required = true, multiple = false)]
 pub(crate) struct TopicArgument {
     /// The topic
-    #[arg(value_name = "TOPIC")]
+    #[arg(value_name = "TOPIC", value_parser = TopicName::parse_any)]
     name: Option<TopicName>,
     /// The topic, as an alternative to the positional argument
-    #[arg(short, long)]
+    #[arg(short, long, value_parser = TopicName::parse_any)]
     topic: Option<TopicName>,
 }
 

@@ -67,7 +67,7 @@ pub(crate) async fn extend(
 }
 
 pub(crate) async fn fetch(call: &Call, request: pb::FetchRequest) -> CallResult<pb::FetchResponse> {
-    let topic: TopicName = fields::name("topic", &request.topic)?;
+    let topic: TopicName = fields::topic(call, &request.topic)?;
     let from = match request.start {
         None => FetchFrom::Offset(Offset(0)),
         Some(Start::Offset(offset)) => FetchFrom::Offset(fields::offset("offset", offset)?),

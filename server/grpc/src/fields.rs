@@ -5,10 +5,11 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use prost_types::{Duration as ProtoDuration, Timestamp};
-use sprawl_core::ids::{Offset, SubscriptionId};
+use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
 use sprawl_core::time::WallTime;
 use sprawl_server_formats::duration::SPAN_MAX;
 
+use crate::call::Call;
 use crate::error::{CallError, CallResult};
 
 /// The last second of the year 9999, the end of the range of a `Timestamp`.
@@ -17,6 +18,11 @@ const TIMESTAMP_SECONDS_MAX: u64 = 253_402_300_799;
 /// Parses the name of a topic, subscription or group.
 pub(crate) fn name<T: FromStr<Err: Display>>(field: &str, text: &str) -> CallResult<T> {
     text.parse().map_err(|error| CallError::invalid(field, error))
+}
+
+/// Parses the field `topic` of a call that reads or manages the topic.
+pub(crate) fn topic(call: &Call, text: &str) -> CallResult<TopicName> {
+    call.service.topic_name(&call.caller, text).map_err(|error| CallError::invalid("topic", error))
 }
 
 /// Parses the id of a subscription or of a group's member.

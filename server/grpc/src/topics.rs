@@ -45,7 +45,7 @@ pub(crate) async fn get(
     call: &Call,
     request: pb::GetTopicRequest,
 ) -> CallResult<pb::GetTopicResponse> {
-    let name = fields::name("topic", &request.topic)?;
+    let name = fields::topic(call, &request.topic)?;
     let info = call.service.describe_topic(&call.caller, &name).await?;
     Ok(pb::GetTopicResponse { topic: Some(describe(&info)) })
 }
@@ -63,7 +63,7 @@ pub(crate) async fn purge(
     request: pb::PurgeTopicRequest,
 ) -> CallResult<pb::PurgeTopicResponse> {
     let purge = async {
-        let name = fields::name("topic", &request.topic)?;
+        let name = fields::topic(call, &request.topic)?;
         let before = request.before.map(|before| fields::offset("before", before)).transpose()?;
         Ok(call.service.purge_topic(&call.caller, &name, request.partition, before).await?)
     };
@@ -79,7 +79,7 @@ pub(crate) async fn delete(
     request: pb::DeleteTopicRequest,
 ) -> CallResult<pb::DeleteTopicResponse> {
     let delete = async {
-        let name = fields::name("topic", &request.topic)?;
+        let name = fields::topic(call, &request.topic)?;
         call.service.delete_topic(&call.caller, &name).await?;
         Ok(pb::DeleteTopicResponse {})
     };
@@ -96,7 +96,7 @@ async fn configure(
 ) -> CallResult<(pb::TopicSettings, Vec<String>)> {
     let Call { service, caller, .. } = call;
     let change = async {
-        let target = service.prepare_configure(caller, fields::name("topic", topic)?, mode)?;
+        let target = service.prepare_configure(caller, fields::topic(call, topic)?, mode)?;
         let (settings, partitioning) = parse_settings(given.unwrap_or_default(), &cleared)?;
         Ok(service.configure_topic(caller, target, settings, partitioning, None).await?)
     };

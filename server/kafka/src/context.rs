@@ -66,7 +66,7 @@ pub(crate) fn topic_name(name: &TopicName) -> messages::TopicName {
 
 /// Parses the name of a topic and the number of one of its partitions. Invalid ones do not exist.
 pub(crate) fn parse_partition(topic: &str, index: i32) -> Result<(TopicName, u32), ResponseError> {
-    let parsed = topic.parse().ok().zip(u32::try_from(index).ok());
+    let parsed = TopicName::parse_any(topic).ok().zip(u32::try_from(index).ok());
     parsed.ok_or(ResponseError::UnknownTopicOrPartition)
 }
 

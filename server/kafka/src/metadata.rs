@@ -40,7 +40,7 @@ pub(crate) async fn metadata(
     let named: Option<BTreeSet<messages::TopicName>> = named.map(|topics| {
         topics.into_iter().filter(|it| it.topic_id.is_nil()).filter_map(|it| it.name).collect()
     });
-    let valid = named.iter().flatten().filter_map(|name| name.parse().ok());
+    let valid = named.iter().flatten().filter_map(|name| TopicName::parse_any(name).ok());
     let valid: Vec<TopicName> = valid.collect();
     ctx.kafka.view_with(&valid.iter().collect::<Vec<_>>()).await;
     let found: Vec<_> = match named {
@@ -102,7 +102,7 @@ async fn look_up(
     name: messages::TopicName,
     may_create: bool,
 ) -> (messages::TopicName, Result<TopicName, ResponseError>) {
-    let Ok(topic) = name.parse::<TopicName>() else {
+    let Ok(topic) = TopicName::parse_any(&name) else {
         return (name, Err(ResponseError::InvalidTopicException));
     };
     let classify = |error: ServiceError| match error.kind() {

@@ -141,7 +141,8 @@ async fn find_partitions(
     topics: &[AddPartitionsToTxnTopic],
     rejections: &mut Vec<Option<ResponseError>>,
 ) -> BTreeSet<Participant> {
-    let names: Vec<TopicName> = topics.iter().filter_map(|topic| topic.name.parse().ok()).collect();
+    let names: Vec<TopicName> =
+        topics.iter().filter_map(|topic| TopicName::parse_any(&topic.name).ok()).collect();
     let names: Vec<&TopicName> = names.iter().collect();
     let view = ctx.kafka.view_with(&names).await;
     let mut participants = BTreeSet::new();

@@ -313,7 +313,7 @@ impl TopicLink {
 /// topics, which are never mirrored.
 pub(crate) fn origin_of(topic: &TopicName) -> Option<TopicName> {
     let origin = topic.as_str().strip_prefix("_dead.").unwrap_or(topic.as_str());
-    origin.parse().ok().filter(|origin: &TopicName| !origin.is_system())
+    TopicName::parse_any(origin).ok().filter(|origin| !origin.is_system())
 }
 
 fn key(name: &str) -> Option<SettingKey> {

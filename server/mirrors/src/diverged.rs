@@ -31,8 +31,9 @@ impl Mirrors {
             // The topic of an earlier failback may have been mirrored since, and be read-only now.
             let suffixes =
                 std::iter::once(String::new()).chain((2..).map(|number| format!("-{number}")));
-            let mut names = suffixes
-                .map_while(|suffix| format!("{}.diverged{suffix}", range.topic).parse().ok());
+            let mut names = suffixes.map_while(|suffix| {
+                TopicName::parse_any(&format!("{}.diverged{suffix}", range.topic)).ok()
+            });
             let name: Option<TopicName> =
                 names.find(|name| view.write_mode(name) == WriteMode::Writable);
             let name =

@@ -368,8 +368,8 @@ impl Mirrors {
 
 /// Parses the name of a topic that can be mirrored.
 fn parse_mirrored(name: &str) -> Result<TopicName, ServiceError> {
-    match name.parse() {
-        Ok(topic) if origin_of(&topic).is_some() => Ok(topic),
+    match TopicName::parse_any(name) {
+        Ok(topic) if !topic.is_system() || origin_of(&topic).is_some() => Ok(topic),
         Ok(_) | Err(_) => sprawl_server_service::messages::publish::parse_topic(name),
     }
 }

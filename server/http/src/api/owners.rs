@@ -4,7 +4,6 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
-use sprawl_core::ids::TopicName;
 use sprawl_server_service::owners::ActorStatus;
 use sprawl_server_service::{Caller, Service, ServiceError};
 use utoipa::ToSchema;
@@ -75,7 +74,7 @@ pub(crate) async fn list_owners(
     caller: Caller,
     mut query: Query,
 ) -> Result<Response, Problem> {
-    let topic = query.take("topic").map(|name| name.parse::<TopicName>()).transpose();
+    let topic = query.take("topic").map(|name| service.topic_name(&caller, &name)).transpose();
     let topic = topic.map_err(|error| ServiceError::invalid("topic", error))?;
     query.finish("topic")?;
     let actors = service.list_actors(&caller, topic.as_ref()).await?.into_iter().map(|status| {

@@ -313,7 +313,8 @@ fn parse_settings(
     let starts_at_latest = starts_at_latest.map_err(|why| ServiceError::invalid("start", why))?;
     let topic = match kind.is_source() {
         true => parse_topic(&new.topic)?,
-        false => new.topic.parse().map_err(|error| ServiceError::invalid("topic", error))?,
+        false => TopicName::parse_any(&new.topic)
+            .map_err(|error| ServiceError::invalid("topic", error))?,
     };
     if topic.is_internal() {
         return Err(ServiceError::invalid("topic", "a connector cannot read a _sys topic"));

@@ -67,7 +67,7 @@ pub(super) fn status<T>(result: &Result<T, Failure>) -> (i16, Option<StrBytes>) 
 
 /// Parses the name of a topic that must exist.
 pub(super) fn existing_topic(name: &str) -> Result<TopicName, Failure> {
-    name.parse::<TopicName>().map_err(|error| {
+    TopicName::parse_any(name).map_err(|error| {
         Failure::new(ResponseError::UnknownTopicOrPartition, &format!("no such topic: {error}"))
     })
 }

@@ -90,7 +90,7 @@ pub(crate) async fn delete_records(
 }
 
 fn valid_names<'a>(names: impl Iterator<Item = &'a messages::TopicName>) -> Vec<TopicName> {
-    names.filter_map(|name| name.0.as_str().parse().ok()).collect()
+    names.filter_map(|name| TopicName::parse_any(name.0.as_str()).ok()).collect()
 }
 
 async fn create_topic(
@@ -133,7 +133,7 @@ fn describe_created(CreatedTopic { config, configs }: CreatedTopic) -> Creatable
 }
 
 fn parse_new_topic(topic: &CreatableTopic) -> Result<(TopicName, NewTopic), Failure> {
-    let name = topic.name.0.as_str().parse::<TopicName>();
+    let name = TopicName::parse_any(topic.name.0.as_str());
     let name = name
         .map_err(|error| Failure::new(ResponseError::InvalidTopicException, &error.to_string()))?;
     let given = |count: i32| (count != DEFAULT_COUNT).then_some(count);

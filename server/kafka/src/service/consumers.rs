@@ -35,6 +35,9 @@ impl Kafka {
             allowed.map_err(|_| MembershipError::HiddenTopic)?;
         }
         self.view_at_level(KAFKA_4_LEVEL).await?;
+        if let Some(topics) = &mut beat.topics {
+            topics.retain(|topic| self.is_decodable(topic));
+        }
         if let Some((pattern, matched)) = &mut beat.regex {
             *matched = self.matching_topics(caller, pattern)?;
         }

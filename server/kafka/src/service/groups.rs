@@ -164,6 +164,7 @@ impl Kafka {
         id: &SubscriptionId,
         mut join: ClassicJoin,
     ) -> Result<JoinedGeneration, MembershipError> {
+        join.profile.topics.retain(|topic| self.is_decodable(topic));
         let topics = self.consumable(caller, join.profile.topics.iter());
         self.ensure_kafka_group(caller, group, &topics).await?;
         self.service.record_use(id).await;
@@ -199,7 +200,7 @@ impl Kafka {
         caller: &Caller,
         group: &str,
         from: Committer,
-        assignments: Vec<(String, MemberAssignment)>,
+        mut assignments: Vec<(String, MemberAssignment)>,
     ) -> Result<Bytes, MembershipError> {
         let id = self.authorize_member(caller, group)?;
         check_identity(&from.member, from.instance.as_deref())?;
@@ -208,6 +209,9 @@ impl Kafka {
             return Err(MembershipError::Rejected(ClassicError::AssignmentsTooLarge));
         }
         self.service.find_group(&id).await?;
+        for (_, assignment) in &mut assignments {
+            assignment.partitions.retain(|(topic, _)| self.is_decodable(topic));
+        }
         let action = ClassicAction::Sync(from, assignments);
         loop {
             let reply = self.poll_classic(&id, action.clone()).await?;

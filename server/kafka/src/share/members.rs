@@ -12,6 +12,7 @@ use kafka_protocol::messages::{
     ShareGroupHeartbeatResponse,
 };
 use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::groups::{ConsumerHeartbeat, ConsumerMember, PartitionSet};
 
 use crate::context::{RequestContext, millis, text, topic_name};
@@ -31,7 +32,7 @@ pub(crate) async fn share_group_heartbeat(
     (beat.client, beat.rack) = (ctx.client(), request.rack_id.as_deref().map(str::to_owned));
     beat.topics = request
         .subscribed_topic_names
-        .map(|all| all.iter().filter_map(|it| it.parse().ok()).collect());
+        .map(|all| all.iter().filter_map(|it| TopicName::parse_any(it).ok()).collect());
     if beat.member.is_empty() || beat.epoch < ConsumerHeartbeat::LEAVE {
         return response.with_error_code(ResponseError::InvalidRequest.code());
     }

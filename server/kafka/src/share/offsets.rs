@@ -18,7 +18,7 @@ use kafka_protocol::messages::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse,
 };
 use sprawl_core::cluster::access::Operation;
-use sprawl_core::ids::{Offset, SubscriptionId};
+use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::groups::shares::shares_of;
 use uuid::Uuid;
@@ -148,7 +148,8 @@ fn all_partitions(
 
 /// Returns the id of a topic that the caller may see, and otherwise nil.
 fn visible_id(ctx: &RequestContext<'_>, topic: &str) -> Uuid {
-    let name =
-        topic.parse().ok().filter(|_| ctx.service.permits(ctx.caller, Need::DescribeTopic(topic)));
+    let name = TopicName::parse_any(topic)
+        .ok()
+        .filter(|_| ctx.service.permits(ctx.caller, Need::DescribeTopic(topic)));
     name.map(|name| topic_id(&ctx.service.view(), &name)).unwrap_or_default()
 }

@@ -23,7 +23,9 @@ impl Service {
         self.enforce(caller, |rules| {
             rules.check(Need::Subscription(action, id))?;
             let names = requested.into_iter().flatten();
-            let mut patterns = names.filter(|name| name.parse::<TopicPattern>().is_ok());
+            let mut patterns = names.filter(|name| {
+                name.parse::<TopicPattern>().is_ok() || TopicName::parse_any(name).is_ok()
+            });
             patterns.try_for_each(|pattern| rules.check(Need::SubscribedTopics(action, pattern)))
         })
     }

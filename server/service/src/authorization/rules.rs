@@ -158,7 +158,7 @@ impl Rules<'_> {
         let source = topic.as_str().strip_prefix(DEAD_LETTERS).and_then(|s| s.strip_prefix('.'));
         let is_created = match source {
             // The broker creates the dead-letter topic of an existing topic in any case.
-            Some(source) => !source.parse().is_ok_and(|name: TopicName| self.has_topic(&name)),
+            Some(source) => !TopicName::parse_any(source).is_ok_and(|name| self.has_topic(&name)),
             None => self.auto_create,
         };
         if is_created { self.check_creation(topic) } else { Ok(()) }

@@ -628,7 +628,7 @@ fn restore_original(
         ServiceError::Invalid(detail)
     };
     let mut message = record.message()?.ok_or_else(not_dead)?;
-    let origin = header(&message, ORIGIN_TOPIC).and_then(|topic| topic.parse::<TopicName>().ok());
+    let origin = header(&message, ORIGIN_TOPIC).and_then(|topic| TopicName::parse_any(topic).ok());
     // A client may have forged the header, which must not give it access to system topics.
     let origin = origin.filter(|topic| !topic.is_system() || is_dead_letter_topic(topic));
     let origin = origin.ok_or_else(not_dead)?;

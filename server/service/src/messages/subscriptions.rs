@@ -226,8 +226,10 @@ pub(crate) fn parse_patterns(
         return Err(ServiceError::invalid("topics", reason));
     }
     let parse = |name: &String| {
-        let pattern: TopicPattern = name
-            .parse()
+        // The name of a topic that a Kafka client has created may have an empty level.
+        let existing = TopicName::parse_any(name).ok().filter(|it| view.topics.contains_key(it));
+        let pattern: TopicPattern = existing
+            .map_or_else(|| name.parse::<TopicPattern>(), |topic| Ok(topic.into()))
             .map_err(|error| ServiceError::invalid("topics", format!("'{name}': {error}")))?;
         let is_internal = name.starts_with("_sys.");
         if is_internal || pattern.plain().is_some_and(|topic| is_reserved(view, &topic)) {

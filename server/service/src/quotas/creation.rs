@@ -78,7 +78,9 @@ impl Service {
 
     /// Returns whether using a missing topic creates it.
     pub(crate) fn creates_implicitly(&self, name: &TopicName) -> bool {
-        self.creation_policy().auto_create_topics || is_dead_letter_topic(name)
+        // A dead letter's header can name any topic, also one that only Kafka clients may create.
+        !name.has_empty_level()
+            && (self.creation_policy().auto_create_topics || is_dead_letter_topic(name))
     }
 
     /// Reserves all of the topics or none, and returns those that were not reserved before.

@@ -17,7 +17,7 @@ const FILE_ENDINGS: [&str; 3] = [".proto", ".avsc", ".json"];
 pub(super) fn topic_of(subject: &SubjectName) -> Option<TopicName> {
     let (topic, rest) = subject.as_str().rsplit_once('-')?;
     let is_file = rest.contains('/') || FILE_ENDINGS.iter().any(|end| rest.ends_with(end));
-    topic.parse().ok().filter(|_| !is_file)
+    TopicName::parse_any(topic).ok().filter(|_| !is_file)
 }
 
 /// Returns the name under which a grant applies to a subject alone.
@@ -52,7 +52,7 @@ pub(super) fn sees_messages_of(granted: &Permissions, topic: &str) -> bool {
 fn targets(subject: &SubjectName) -> impl Iterator<Item = String> {
     let (name, topic) = (subject.as_str(), topic_of(subject));
     let is_key_or_value = topic.is_some() && (name.ends_with("-value") || name.ends_with("-key"));
-    let whole = if name.parse::<TopicName>().is_ok() { name } else { ">" };
+    let whole = if TopicName::parse_any(name).is_ok() { name } else { ">" };
     let whole = (!is_key_or_value).then(|| whole.to_owned());
     let own = std::iter::once_with(move || grant_name(subject));
     topic.map(|topic| topic.to_string()).into_iter().chain(whole).chain(own)
@@ -62,7 +62,7 @@ fn targets(subject: &SubjectName) -> impl Iterator<Item = String> {
 /// names its readers.
 fn is_public(view: &View, subject: &SubjectName) -> bool {
     let is_topic =
-        subject.as_str().parse().is_ok_and(|name: TopicName| view.topics.contains_key(&name));
+        TopicName::parse_any(subject.as_str()).is_ok_and(|name| view.topics.contains_key(&name));
     if is_topic || topic_of(subject).is_some() {
         return false;
     }

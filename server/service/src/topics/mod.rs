@@ -2,6 +2,7 @@
 
 pub mod auto_split;
 mod dead_letter_route;
+mod names;
 pub mod resize;
 pub mod topic_change;
 pub mod topic_settings;
@@ -31,8 +32,9 @@ use crate::{Caller, Protocol, Service, ServiceError, response};
 pub(crate) const RESERVED_NAME: &str = "names that begin with '_' are reserved for the system";
 
 /// The first levels of the topic names that are reserved for Kafka clients too.
-const RESERVED_FOR_KAFKA: [&str; 6] =
-    ["_sys", "_dead", "_events", "_audit", "__consumer_offsets", "__transaction_state"];
+const RESERVED_FOR_KAFKA: [&str; 4] = ["_sys", "_dead", "_events", "_audit"];
+/// Kafka's internal topics. A tool that reads one must not find an empty topic in its place.
+const INTERNAL_TO_KAFKA: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
 
 /// A topic and the state of its partitions.
 pub struct TopicInfo {
@@ -330,6 +332,7 @@ pub(crate) fn is_reserved(view: &View, topic: &TopicName) -> bool {
 /// begin with `_`, such as `_schemas`.
 pub fn is_reserved_for_kafka(topic: &TopicName) -> bool {
     topic.as_str().split('.').next().is_some_and(|first| RESERVED_FOR_KAFKA.contains(&first))
+        || INTERNAL_TO_KAFKA.contains(&topic.as_str())
 }
 
 /// Rejects a topic that clients of this protocol may not create or write.

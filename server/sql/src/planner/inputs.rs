@@ -72,7 +72,10 @@ pub(super) fn qualifiers(select: &Select) -> Result<Vec<&str>> {
 /// Finds the topic that a name stands for. Also returns whether it is compacted.
 fn resolve(name: &Name, catalog: &dyn Catalog) -> Result<(TopicName, bool)> {
     let job = catalog.job(&name.value);
-    let topic = job.as_ref().map(|job| job.output.clone()).or_else(|| name.value.parse().ok());
+    let topic = job
+        .as_ref()
+        .map(|job| job.output.clone())
+        .or_else(|| TopicName::parse_any(&name.value).ok());
     if topic.as_ref().is_some_and(TopicName::is_internal) {
         let message = format!("topic {} is internal, and cannot be queried", quoted(&name.value));
         return refuse(name.at, message, "use SHOW JOBS or DESCRIBE to inspect jobs");

@@ -273,8 +273,8 @@ async fn restore_backup(
     let mut plan = RestorePlan::default();
     (plan.retention, plan.has_access) = (nullable_duration(retention), access.unwrap_or(true));
     for RestoredName { topic, target } in topics {
-        let target = PathParam(target.unwrap_or_else(|| topic.clone())).parse()?;
-        plan.topics.push((PathParam(topic).parse()?, target));
+        let target = PathParam(target.unwrap_or_else(|| topic.clone())).stored_topic()?;
+        plan.topics.push((PathParam(topic).stored_topic()?, target));
     }
     Ok(started(backups.start_restore(&caller, from, plan).await?))
 }
@@ -298,7 +298,8 @@ async fn plan_restore(
 ) -> Result<Response, Problem> {
     let RestoreQuestion { cluster_id, topics, until } = options(&service, request).await?;
     let from = cluster_id.map(|id| PathParam(id).parse()).transpose()?;
-    let topics: Result<Vec<_>, _> = topics.into_iter().map(|it| PathParam(it).parse()).collect();
+    let topics: Result<Vec<_>, _> =
+        topics.into_iter().map(|it| PathParam(it).stored_topic()).collect();
     let sources =
         backups.plan_restore(&caller, from, &topics?, parse_until(until.as_deref())?).await?;
     Ok(json(StatusCode::OK, &RestoreAdvice::from(sources)))

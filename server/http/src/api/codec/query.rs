@@ -9,6 +9,7 @@ use axum::http::request::Parts;
 use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
 use sprawl_server_formats::{duration, text};
 use sprawl_server_service::messages::fetch::{WAIT_MAX, check_count};
+use sprawl_server_service::{Caller, Service};
 
 use crate::problem::{Kind, Problem};
 
@@ -46,6 +47,16 @@ impl PathParam {
     {
         let Self(name) = self;
         name.parse().map_err(|error| Problem::new(Kind::Impossible, format!("'{name}': {error}")))
+    }
+
+    /// Parses the parameter as the name of a topic to read or manage.
+    pub(crate) fn topic(&self, service: &Service, caller: &Caller) -> Result<TopicName, Problem> {
+        service.topic_name(caller, &self.0).or_else(|_| self.parse())
+    }
+
+    /// Parses the parameter as the name of a topic in an archive or a backup.
+    pub(crate) fn stored_topic(&self) -> Result<TopicName, Problem> {
+        TopicName::parse_any(&self.0).or_else(|_| self.parse())
     }
 
     /// Parses the parameter as the id of a subscription or of a group member.

@@ -20,8 +20,8 @@ use utoipa::ToSchema;
 use crate::api::codec::integer::JsonInteger;
 use crate::api::codec::query::{NoQuery, PathParam, Query};
 use crate::api::codec::{body, decode, integer, schema};
-use crate::api::json;
 use crate::api::subscriptions::start_position::StartText;
+use crate::api::{ApiState, json};
 use crate::problem::{Kind, Problem, ProblemDocument};
 
 /// The position of a group or subscription in one partition. If the partition's leader did not
@@ -181,7 +181,10 @@ pub(crate) async fn list_offsets(
     caller: Caller,
     mut query: Query,
 ) -> Result<Response, Problem> {
-    let topic = query.take("topic").map(|name| field("topic", name.parse())).transpose()?;
+    let topic = query
+        .take("topic")
+        .map(|name| field("topic", service.topic_name(&caller, &name)))
+        .transpose()?;
     let group = query.take("group_id").map(|name| field("group_id", name.parse())).transpose()?;
     let filter = CursorFilter { group, topic, partition: query.optional("partition")? };
     query.finish("topic, group_id, partition")?;
@@ -224,7 +227,7 @@ pub(crate) async fn commit_offset(
     let member = member_id.as_deref().map(SubscriptionId::parse_consumer).transpose();
     let commit = OffsetCommit {
         group: field("group_id", group_id.parse())?,
-        topic: field("topic", topic.parse())?,
+        topic: field("topic", service.topic_name(&caller, &topic))?,
         partition: field("partition", u32::try_from(partition.0))?,
         offset: field("offset", Offset::try_from(offset.0))?,
         generation: field("generation", generation.map(Generation::try_from).transpose())?,
@@ -336,7 +339,8 @@ async fn read_reset(
         }
         _ => return field("to", Err("give exactly one of to, offset and time")),
     };
-    let topic: Option<TopicName> = topic.map(|name| field("topic", name.parse())).transpose()?;
+    let topic: Option<TopicName> =
+        topic.map(|name| field("topic", service.topic_name(caller, &name))).transpose()?;
     if topic.is_some() && filter.topic.is_some() && topic != filter.topic {
         return field("topic", Err("differs from the topic in the path"));
     }
@@ -349,15 +353,16 @@ fn field<T>(name: &str, parsed: Result<T, impl Display>) -> Result<T, Problem> {
     parsed.map_err(|error| Problem::new(Kind::Impossible, format!("{name}: {error}")))
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for TopicAndGroup {
+impl FromRequestParts<ApiState> for TopicAndGroup {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+    async fn from_request_parts(parts: &mut Parts, state: &ApiState) -> Result<Self, Problem> {
         let topic = PathParam::from_request_parts(parts, state).await?;
         let params = RawPathParams::from_request_parts(parts, state).await.ok();
         let last = params.as_ref().and_then(|params| params.iter().last());
         let group = PathParam(last.map(|(_, value)| value.to_owned()).unwrap_or_default());
-        Ok(Self(topic.parse()?, group.parse()?))
+        let topic = topic.topic(&state.service, &crate::api::caller(&parts.extensions))?;
+        Ok(Self(topic, group.parse()?))
     }
 }
 

@@ -84,7 +84,7 @@ pub(crate) async fn redrive(
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let topic: TopicName = topic.parse()?;
+    let topic: TopicName = topic.topic(&service, &caller)?;
     let buffered = body::read(&service, request).await?;
     let params = match buffered.bytes.iter().all(u8::is_ascii_whitespace) {
         true => Redrive::default(),

@@ -93,7 +93,7 @@ pub(crate) async fn fetch(
     mut query: Query,
     format: ResponseFormat,
 ) -> Result<Response, Problem> {
-    let topic: TopicName = topic.parse()?;
+    let topic: TopicName = topic.topic(&service, &caller)?;
     let decode = parse_decode(&mut query, format)?;
     if let Some(id) = query.take("id") {
         let partition = query.optional("partition")?;

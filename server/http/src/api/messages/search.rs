@@ -90,7 +90,7 @@ pub(crate) async fn search_messages(
     topic: PathParam,
     mut query: Query,
 ) -> Result<Response, Problem> {
-    let topic: TopicName = topic.parse()?;
+    let topic: TopicName = topic.topic(&service, &caller)?;
     let text = query.take("text").unwrap_or_default();
     if text.len() > TEXT_BYTES_MAX {
         let detail = format!("text: must not be longer than {TEXT_BYTES_MAX} bytes");

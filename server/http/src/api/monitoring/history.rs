@@ -236,7 +236,7 @@ pub(crate) async fn cluster_metrics(
     caller: Caller,
     query: Query,
 ) -> Result<Response, Problem> {
-    let query = decode(query)?;
+    let query = decode(&service, &caller, query)?;
     let step_seconds = query.resolution.step().as_secs();
     let MetricsReport { view, sample, usage, missing, topics, subscriptions, start, series } =
         service.metrics_report(&caller, query).await?;
@@ -266,7 +266,11 @@ pub(crate) async fn cluster_metrics(
     Ok(json(StatusCode::OK, &metrics))
 }
 
-pub(super) fn decode(mut query: Query) -> Result<MetricsQuery, Problem> {
+pub(super) fn decode(
+    service: &Service,
+    caller: &Caller,
+    mut query: Query,
+) -> Result<MetricsQuery, Problem> {
     let (resolution, since) = match query.take("resolution").as_deref() {
         None | Some("1s") => (Resolution::Second, "15m"),
         Some("1m") => (Resolution::Minute, "6h"),
@@ -278,11 +282,12 @@ pub(super) fn decode(mut query: Query) -> Result<MetricsQuery, Problem> {
     };
     let since = duration::parse(query.take("since").as_deref().unwrap_or(since))
         .map_err(|error| Problem::new(Kind::Malformed, format!("since: {error}")))?;
+    let topic = query.take("topic").map(|name| service.topic_name(caller, &name)).transpose();
     let decoded = MetricsQuery {
         resolution,
         since,
         node: query.take("node"),
-        topic: take_name(&mut query, "topic")?,
+        topic: topic.map_err(|error| Problem::new(Kind::Impossible, format!("topic: {error}")))?,
         partition: query.optional("partition")?,
         subscription: take_name(&mut query, "subscription")?,
         peer: query.take("peer"),

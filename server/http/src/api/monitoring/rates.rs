@@ -54,7 +54,7 @@ pub(crate) async fn visible_rates(
     query: Query,
 ) -> Result<Response, Problem> {
     let known = ["resolution", "since", "topic", "partition", "subscription", "limit"];
-    let query = history::decode(query.only(&known)?)?;
+    let query = history::decode(&service, &caller, query.only(&known)?)?;
     let step_seconds = query.resolution.step().as_secs();
     let MetricsReport { view, missing, topics, subscriptions, start, series, .. } =
         service.traffic_report(&caller, query).await?;

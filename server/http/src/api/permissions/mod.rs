@@ -14,7 +14,7 @@ use axum::http::request::Parts;
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use sprawl_core::cluster::access::{Action, ClusterAccess, PrincipalKind};
-use sprawl_core::ids::{SubscriptionId, TopicName};
+use sprawl_core::ids::SubscriptionId;
 use sprawl_server_service::audit::AUDIT_TOPIC;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, Service};
@@ -148,7 +148,7 @@ impl Permission {
             params?.iter().find(|(name, _)| names.contains(name)).map(|(_, value)| value)
         };
         // An invalid name counts as absent. The handler rejects it.
-        let topic = param(&["topic"]).filter(|name| name.parse::<TopicName>().is_ok());
+        let topic = param(&["topic"]).filter(|name| service.topic_name(caller, name).is_ok());
         let group = param(&["id", "group"]).and_then(|id| SubscriptionId::parse_consumer(id).ok());
         let id = group.as_ref().map(SubscriptionId::as_str);
         let need = match self {

@@ -253,7 +253,8 @@ pub(crate) async fn restore(
     let buffered = body::read(&service, request).await?;
     let Wanted { cluster_id, topic, retention, until } = decode::parse(&buffered.bytes)?;
     let retention = check_lifetime("retention", nullable_duration(retention))?;
-    let (cluster, name): (ClusterId, TopicName) = (parse_name(cluster_id)?, parse_name(topic)?);
+    let cluster: ClusterId = parse_name(cluster_id)?;
+    let name: TopicName = PathParam(topic).stored_topic()?;
     let options = RestoreOptions { retention, until: parse_until(until.as_deref())? };
     let outcome = service.restore_topic(&caller, cluster, &name, options).await?;
     let restored = Restored {
@@ -293,7 +294,8 @@ pub(crate) async fn check(
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
     let Check { cluster_id, topic, partition, from } = decode::parse(&buffered.bytes)?;
-    let (cluster, name): (ClusterId, TopicName) = (parse_name(cluster_id)?, parse_name(topic)?);
+    let cluster: ClusterId = parse_name(cluster_id)?;
+    let name: TopicName = PathParam(topic).stored_topic()?;
     let start = ArchivePosition { partition: partition.unwrap_or(0), offset: from.unwrap_or(0) };
     let VerifyOutcome { objects, messages, bytes, problems, next } =
         service.verify_archive(&caller, cluster, &name, start).await?;

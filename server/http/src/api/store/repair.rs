@@ -11,8 +11,7 @@ use sprawl_server_service::cluster::repair::{DamageReport, describe_loss, name_e
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use super::archives::parse_name;
-use crate::api::codec::query::NoQuery;
+use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
 use crate::problem::{Problem, ProblemDocument};
@@ -197,7 +196,7 @@ pub(crate) async fn salvage(
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
     let NamedLoss { topic, partition, entries, dry_run } = decode::parse(&buffered.bytes)?;
-    let partition = (&parse_name(topic)?, partition.unwrap_or(0));
+    let partition = (&PathParam(topic).topic(&service, &caller)?, partition.unwrap_or(0));
     let lost = service.salvage(&caller, partition, &entries, dry_run == Some(true)).await?;
     Ok(json(StatusCode::OK, &Loss::from(&lost)))
 }

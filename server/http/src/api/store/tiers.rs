@@ -103,7 +103,7 @@ pub(crate) async fn pin(
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
     let Pin { topic, tier: wanted } = decode::parse(&buffered.bytes)?;
-    let name: TopicName = PathParam(topic).parse()?;
+    let name: TopicName = PathParam(topic).topic(&service, &caller)?;
     let pinned = wanted.as_deref().map(parse_tier).transpose()?;
     service.pin_topic(&caller, &name, pinned).await?;
     let shown = Pinned { topic: name.to_string(), tier: pinned.map(Tier::name) };

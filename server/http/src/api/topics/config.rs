@@ -220,7 +220,7 @@ pub(crate) async fn put(
     // Topics have no entity tags, so no other value can match.
     let only_creates = request.headers().get(IF_NONE_MATCH).is_some_and(|value| value == "*");
     let mode = if only_creates { ConfigureMode::Create } else { ConfigureMode::Replace };
-    configure(&service, &caller, topic.parse()?, request, mode).await
+    configure(&service, &caller, topic.topic(&service, &caller)?, request, mode).await
 }
 
 /// Updates the settings of a topic.
@@ -244,7 +244,8 @@ pub(crate) async fn patch(
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    configure(&service, &caller, topic.parse()?, request, ConfigureMode::Update).await
+    configure(&service, &caller, topic.topic(&service, &caller)?, request, ConfigureMode::Update)
+        .await
 }
 
 async fn configure(
@@ -294,7 +295,7 @@ pub(crate) async fn delete(
     topic: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let name: TopicName = topic.parse()?;
+    let name: TopicName = topic.topic(&service, &caller)?;
     service.delete_topic(&caller, &name).await?;
     Ok(json(StatusCode::OK, &Deleted::named(name)))
 }
@@ -343,7 +344,7 @@ pub(crate) async fn purge(
     mut query: Query,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let topic: TopicName = topic.parse()?;
+    let topic: TopicName = topic.topic(&service, &caller)?;
     let (partition, before) = (query.optional("partition")?, query.offset("before")?);
     query.finish("partition, before")?;
     if !body::read(&service, request).await?.bytes.iter().all(u8::is_ascii_whitespace) {

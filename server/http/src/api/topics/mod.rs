@@ -181,7 +181,7 @@ pub(super) async fn one(
     topic: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let name: TopicName = topic.parse()?;
+    let name: TopicName = topic.topic(&service, &caller)?;
     let info = service.describe_topic(&caller, &name).await?;
     let (view, hot) = (&info.view, service.hot_partitions());
     let describe =
