@@ -4,7 +4,6 @@ use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingValue, View};
 use sprawl_core::ids::SubscriptionId;
 use sprawl_core::tasks::groups::unescape_name;
-use sprawl_server_service::ServiceError;
 
 use crate::Kafka;
 
@@ -23,17 +22,16 @@ pub(crate) fn listed_id(view: &View, name: &SubscriptionId) -> String {
 
 impl Kafka {
     /// Stores the id of an existing group, unless its name tells it.
-    pub(super) async fn store_group_id(
-        &self,
-        name: &SubscriptionId,
-        id: &str,
-    ) -> Result<(), ServiceError> {
+    pub(super) async fn store_group_id(&self, name: &SubscriptionId, id: &str) {
         let is_known = name.as_str() == id || listed_id(&self.service.view(), name) == id;
         if is_known || id.len() > STORED_ID_BYTES_MAX {
-            return Ok(());
+            return;
         }
         let update = (key(name), Some(SettingValue::Text(id.to_owned())));
-        self.service.change_metadata(ControlRequest::Set(vec![update])).await
+        // Only listings need the id, so the member's request goes on. Its next one tries again.
+        if let Err(error) = self.service.change_metadata(ControlRequest::Set(vec![update])).await {
+            tracing::debug!(group = %name, %error, "cannot store the id of a group");
+        }
     }
 }
 

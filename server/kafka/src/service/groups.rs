@@ -91,7 +91,7 @@ impl Kafka {
         let id = parse_group(group)?;
         self.service.authorize(caller, Need::Group(Action::Consume, id.as_str()))?;
         let found = self.extend_group(caller, &id, topics).await?;
-        self.store_group_id(&id, group).await?;
+        self.store_group_id(&id, group).await;
         Ok(found)
     }
 
