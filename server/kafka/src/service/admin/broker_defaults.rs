@@ -36,7 +36,8 @@ impl Kafka {
             let value = self.setting_text(&view, setting, &topic);
             let is_set = defaults.0.contains_key(&setting);
             let source = if is_set { ConfigSource::Cluster } else { ConfigSource::Default };
-            let type_code = ValueType::of(&value).code();
+            let max = if is_retention(setting) { i64::MAX } else { i32::MAX.into() };
+            let type_code = ValueType::Integer(-1, max).code();
             entries.push(ConfigEntry { name, value, source, is_read_only: false, type_code });
         }
         entries
@@ -71,6 +72,11 @@ impl Kafka {
     ) -> Result<(), AdminError> {
         self.service.authorize(caller, Need::on_cluster(Operation::AlterConfigs))?;
         if !id.is_empty() {
+            // A single broker has nothing to delete. The reassignment tool ends by removing its
+            // throttles.
+            if changes.iter().all(|change| matches!(change.edit, ConfigEdit::Delete)) {
+                return Ok(());
+            }
             let reason = "a single broker's configs cannot be changed; use --entity-default";
             return Err(ServiceError::Invalid(reason.to_owned()).into());
         }
@@ -95,6 +101,10 @@ impl Kafka {
     }
 }
 
+fn is_retention(setting: ClusterDefault) -> bool {
+    matches!(setting, ClusterDefault::Retention | ClusterDefault::RetentionBytes)
+}
+
 fn parse_edit(ConfigChange { name, edit }: &ConfigChange) -> Result<DefaultEdit, AdminError> {
     let Some((_, setting)) = CONFIGS.into_iter().find(|(known, _)| *known == name.as_str()) else {
         let known = CONFIGS.map(|(known, _)| known).join(", ");
@@ -108,9 +118,7 @@ fn parse_edit(ConfigChange { name, edit }: &ConfigChange) -> Result<DefaultEdit,
             return Err(AdminError::Config(format!("{name} is not a list")));
         }
     };
-    let is_retention =
-        matches!(setting, ClusterDefault::Retention | ClusterDefault::RetentionBytes);
-    if is_retention && text == "-1" {
+    if is_retention(setting) && text == "-1" {
         return Ok(DefaultEdit::Set(setting, None));
     }
     let Ok(number) = text.parse::<u64>() else {
