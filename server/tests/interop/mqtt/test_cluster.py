@@ -7,6 +7,7 @@ import time
 import pytest
 from mqtt_nodes import MqttNode
 from nodes import running_cluster, wait_for
+from test_shared import receive_from_any
 from wire import (
     DISCONNECT,
     PUBCOMP,
@@ -65,6 +66,22 @@ def test_every_node_delivers_what_any_node_received(cluster, connect, name):
     for client, payload in zip(clients, numbered(3), strict=True):
         client.publish(name, payload)
     assert [client.payloads(3) for client in clients] == [numbered(3)] * 3
+
+
+def test_members_on_every_node_share_the_messages(cluster, connect, name):
+    members = [connect(node) for node in cluster]
+    for member in members:
+        member.subscribe(f"$share/{name}/{name}")
+    publisher = connect(cluster[0])
+    counts = [0] * len(members)
+
+    def has_served_all() -> bool:
+        publisher.publish(name, b"job")
+        for index, received in enumerate(receive_from_any(members, 1)):
+            counts[index] += len(received)
+        return min(counts) >= 5
+
+    wait_for("five messages for each member", has_served_all)
 
 
 def test_session_is_taken_over_through_another_node(cluster, connect, name):
