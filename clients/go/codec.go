@@ -65,9 +65,13 @@ func appendFields(out []byte, m *Message) ([]byte, uint16) {
 			out = appendBytes(appendBytes(out, name), value)
 		}
 	}
-	if m.Delay > 0 {
+	delay := m.Delay
+	if !m.DeliverAt.IsZero() {
+		delay = time.Until(m.DeliverAt) // A binary batch has no field for the time.
+	}
+	if delay > 0 {
 		flags |= flagDelay
-		out = littleEndian.AppendUint64(out, millis(m.Delay))
+		out = littleEndian.AppendUint64(out, millis(delay))
 	}
 	if m.TTL > 0 {
 		flags |= flagTTL

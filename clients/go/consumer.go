@@ -115,8 +115,13 @@ type Consumer struct {
 	pulling bool
 	seeks   int // Calls of Seek, which hold back pulls.
 	// urgent is set if the last pull had one message, which a crash would cost an attempt. Its
-	// settlement then precedes the next pull, whose message may cause one.
+	// settlement then precedes the next pull, whose message may cause one. It is also set after
+	// messages are given back, so that the next pull does not overtake them.
 	urgent bool
+	// giveBackAt is the time from which a busy consumer releases its buffer; zero if it never does.
+	giveBackAt time.Time
+	// releaseMissing is set if a node lacks the route for releases, so that each costs an attempt.
+	releaseMissing bool
 
 	dispatchers int // Calls of Run that wait for a message.
 	running     map[*Delivery]struct{}

@@ -324,9 +324,9 @@ func TestSeekSettlesAndReleasesFirst(t *testing.T) {
 func TestWindowFollowsThePaceOfTheApplication(t *testing.T) {
 	var w window
 	for _, step := range []struct{ count, millis, want int }{
-		{0, 0, 1}, {1, 0, 2}, {2, 1, 4}, {4, 1, 6}, {0, 900, 6}, {6, 190, 3}, {1, 900, 1},
+		{0, 0, 1}, {1, 0, 2}, {2, 1, 4}, {4, 1, 6}, {6, 190, 3}, {1, 900, 1}, {1, 0, 2}, {0, 1, 1},
 	} {
-		w.count = step.count
+		w.onResponse(step.count, time.Time{})
 		now := w.received.Add(time.Duration(step.millis) * time.Millisecond)
 		equal(t, w.resize(now, 6), step.want)
 	}

@@ -10,6 +10,9 @@ import (
 // maxNackDelay is the node's limit. A longer delay would fail the whole request.
 const maxNackDelay = 7 * 24 * time.Hour
 
+// maxErrorBytes is the most that the node keeps of the error in a nack.
+const maxErrorBytes = 1024
+
 // Header is a header of a received message. Value is nil if it is null.
 type Header struct {
 	Name  string
@@ -84,18 +87,27 @@ func (d *Delivery) Ack() error { return d.settle(action{verb: "ack"}) }
 
 // Nack queues the message's return, for redelivery after a delay. A delay of zero selects the
 // subscription's backoff. In a group, later messages of the key are delivered again after it.
-func (d *Delivery) Nack(delay time.Duration) error {
+func (d *Delivery) Nack(delay time.Duration) error { return d.NackWithError(delay, nil) }
+
+// NackWithError works like [Delivery.Nack]. If this was the message's last attempt, its dead letter
+// carries the cause.
+func (d *Delivery) NackWithError(delay time.Duration, cause error) error {
 	if delay < 0 || delay > maxNackDelay {
 		return invalid("the delay of a nack must be 0 to %v", maxNackDelay)
 	}
 	if delay == 0 {
-		return d.settle(action{verb: "nack"})
+		return d.settle(action{verb: "nack", reason: errorText(cause)})
 	}
-	return d.settle(action{verb: "nack", delay: formatDuration(delay)})
+	return d.settle(action{verb: "nack", delay: formatDuration(delay), reason: errorText(cause)})
 }
 
 // DeadLetter queues the message's move to the dead-letter topic.
-func (d *Delivery) DeadLetter() error { return d.settle(action{verb: "nack", deadLetter: true}) }
+func (d *Delivery) DeadLetter() error { return d.DeadLetterWithError(nil) }
+
+// DeadLetterWithError works like [Delivery.DeadLetter]. The dead letter carries the cause.
+func (d *Delivery) DeadLetterWithError(cause error) error {
+	return d.settle(action{verb: "nack", deadLetter: true, reason: errorText(cause)})
+}
 
 // Format prints the delivery without its payload and headers.
 func (d *Delivery) Format(state fmt.State, _ rune) {
@@ -127,4 +139,13 @@ func (d *Delivery) decrypt(keyring *Keyring, allowPlaintext bool) {
 		return
 	}
 	d.payload, d.err = payload, err
+}
+
+// errorText returns the text that a nack carries for an error.
+func errorText(cause error) string {
+	if cause == nil {
+		return ""
+	}
+	text := fmt.Sprint(cause) // Unlike Error, this accepts a nil pointer.
+	return strings.ToValidUTF8(text[:min(len(text), maxErrorBytes)], "")
 }

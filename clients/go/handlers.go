@@ -59,6 +59,7 @@ func (c *Consumer) handle(
 	// The handler may change the fields of the delivery.
 	key := orderingKey{d.Topic, d.Key}
 	succeeded := false // Stays false in a panic.
+	reason := ""
 	defer func() {
 		c.mutex.Lock()
 		defer c.mutex.Unlock()
@@ -67,6 +68,7 @@ func (c *Consumer) handle(
 			how, c.failures, c.pausedUntil = action{verb: "ack"}, 0, time.Time{}
 		} else if ctx.Err() == nil {
 			how = c.recordFailure(d.Attempt)
+			how.reason = reason
 		}
 		// Settling fails only if the handler has settled the message or the consumer is closed.
 		_ = c.settle(d, how)
@@ -76,6 +78,9 @@ func (c *Consumer) handle(
 	}()
 	err := handler(context.WithValue(ctx, handlerKey{c}, d), d)
 	if succeeded = err == nil; !succeeded {
+		if c.config.Keyring == nil { // The error may quote a decrypted payload.
+			reason = errorText(err)
+		}
 		c.report(ctx, "handler", fmt.Errorf("%v: %w", d, err))
 	}
 }

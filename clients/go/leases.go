@@ -19,6 +19,7 @@ type action struct {
 	verb       string
 	delay      string
 	deadLetter bool
+	reason     string // The error that a dead letter carries.
 }
 
 // release returns a message for immediate redelivery, without counting an attempt.
@@ -33,6 +34,7 @@ type tokenRequest struct {
 	Tokens     []string `json:"tokens"`
 	Delay      string   `json:"delay,omitempty"`
 	DeadLetter bool     `json:"dead_letter,omitempty"`
+	Error      string   `json:"error,omitempty"`
 	By         string   `json:"by,omitempty"`
 }
 
@@ -142,10 +144,20 @@ func (c *Consumer) sendSettlement(
 	ctx context.Context, s *session, how action, tokens []string,
 ) error {
 	var out tokenResponse
-	in := tokenRequest{Tokens: tokens, Delay: how.delay, DeadLetter: how.deadLetter}
+	in := tokenRequest{
+		Tokens: tokens, Delay: how.delay, DeadLetter: how.deadLetter, Error: how.reason,
+	}
 	err := c.client.call(ctx, "POST", s.path+"/"+how.verb, in, &out)
+	noField := status(err) == http.StatusBadRequest || status(err) == http.StatusUnprocessableEntity
+	if in.Error != "" && noField {
+		in.Error = "" // Older nodes lack the field.
+		err = c.client.call(ctx, "POST", s.path+"/nack", in, &out)
+	}
 	noRoute := status(err) >= http.StatusForbidden && status(err) <= http.StatusMethodNotAllowed
 	if how == release && noRoute {
+		c.mutex.Lock()
+		c.releaseMissing = true
+		c.mutex.Unlock()
 		// Older nodes lack the route. A nack costs an attempt, but so would their lease expiry.
 		in.Delay = "0ms"
 		err = c.client.call(ctx, "POST", s.path+"/nack", in, &out)

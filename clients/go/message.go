@@ -34,6 +34,8 @@ type Message struct {
 	Delay time.Duration
 	// Priority ranges from 0 to 9. Default: 4.
 	Priority *int
+	// DeliverAt schedules the message for a time on this machine's clock, instead of after Delay.
+	DeliverAt time.Time
 }
 
 // Format prints the message without its payload and headers.
@@ -62,6 +64,8 @@ func (m *Message) validate() error {
 		return invalid("Topic, Key, ID and ContentType must be UTF-8")
 	case m.TTL < 0 || m.Delay < 0:
 		return invalid("TTL and Delay must not be negative")
+	case m.Delay != 0 && !m.DeliverAt.IsZero():
+		return invalid("set either Delay or DeliverAt")
 	case m.Priority != nil && (*m.Priority < 0 || *m.Priority > maxPriority):
 		return invalid("Priority is %d; expected 0 to %d", *m.Priority, maxPriority)
 	case len(m.Headers) > maxHeaders:

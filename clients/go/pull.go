@@ -10,6 +10,9 @@ import (
 // maxSettleWait is the longest time for which a pull waits for the settlement of a lone message.
 const maxSettleWait = time.Second
 
+// maxBufferWait is the time after which a busy consumer gives its prefetched messages back.
+const maxBufferWait = 250 * time.Millisecond
+
 // pullLoop pulls while Next or Run waits. It has its own context, so that a caller that stops
 // waiting does not abandon leased messages.
 func (c *Consumer) pullLoop(ctx context.Context) {
@@ -44,7 +47,13 @@ func (c *Consumer) awaitDemand(ctx context.Context) (limit int, prefetch bool) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	// The context ends only after closing is set.
-	_ = c.await(ctx, func() bool { limit = c.demand(); return c.closing || limit > 0 })
+	due := func() bool { limit = c.demand(); return c.closing || limit > 0 }
+	for len(c.buffer) > 0 && !c.giveBackAt.IsZero() && !c.releaseMissing && !due() {
+		if c.awaitFor(ctx, time.Until(c.giveBackAt), due) != nil {
+			c.giveBack()
+		}
+	}
+	_ = c.await(ctx, due)
 	// A group withholds a key while an earlier pull has it. A caller of Next that collects several
 	// messages of a key before it acks needs them in one pull.
 	if !c.isMember() || c.waiters == 0 {
@@ -66,6 +75,18 @@ func (c *Consumer) awaitDemand(ctx context.Context) (limit int, prefetch bool) {
 		}
 	}
 	return limit, limit > 1
+}
+
+// giveBack releases the buffer to the other consumers if the application is busy, and otherwise
+// sets a later time for that. The caller holds the mutex.
+func (c *Consumer) giveBack() {
+	c.giveBackAt = time.Now().Add(maxBufferWait)
+	handlerFree := c.dispatchers > 0 && c.pausedUntil.IsZero()
+	if len(c.buffer) > 0 && c.waiters == 0 && !handlerFree {
+		c.releaseBuffer()
+		c.window = window{}
+		c.urgent = true
+	}
 }
 
 // demand returns the room for messages if a waiting call needs a pull. The caller holds the mutex.
@@ -122,7 +143,13 @@ func (c *Consumer) pull(ctx context.Context, limit int, prefetch bool) (retry bo
 			d.deadline, c.leases[d] = now.Add(c.ackWait), struct{}{}
 		}
 		c.buffer = append(c.buffer, deliveries...)
-		c.window.count, c.window.received, c.urgent = len(deliveries), now, len(deliveries) == 1
+		c.window.onResponse(len(deliveries), now)
+		c.urgent = len(deliveries) == 1
+		c.giveBackAt = time.Time{}
+		// No other member could take the messages of this member's partitions.
+		if prefetch && !c.isMember() {
+			c.giveBackAt = now.Add(maxBufferWait)
+		}
 	}
 	return false, nil
 }

@@ -13,6 +13,13 @@ type window struct {
 	received time.Time
 }
 
+func (w *window) onResponse(count int, now time.Time) {
+	w.count, w.received = count, now
+	if count == 0 {
+		w.size = 1 // The pace before a pause says little about the messages after it.
+	}
+}
+
 // resize returns the size of a pull that the application needs now.
 func (w *window) resize(now time.Time, limit int) int {
 	if w.count > 0 {

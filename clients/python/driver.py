@@ -70,7 +70,10 @@ def produce(client: sprawl.Client, settings: Settings) -> bool:
             if settings.get("rate"):
                 time.sleep(max(0, began + index / settings["rate"] - time.monotonic()))
             future = producer.send(
-                settings["topic"], str(index), key=f"k{index % settings['keys']}"
+                settings["topic"],
+                str(index),
+                key=f"k{index % settings['keys']}",
+                deliver_at=settings.get("deliver_at"),
             )
             future.add_done_callback(functools.partial(report, index))
     return not failed.is_set()

@@ -8,7 +8,7 @@ import { backoffMs, inRange, TIMER_MS_MAX, toError, within } from "./limits.js";
 import { describe, OutageLog } from "./log.js";
 import { Membership, type SubscribeOptions } from "./membership.js";
 import { Message, NACK_DELAY_MS_MAX, type Decryption, type Settlement } from "./message.js";
-import { Retries, Window } from "./pacing.js";
+import { BUFFER_WAIT_MS_MAX, Retries, Window } from "./pacing.js";
 import * as subscriptions from "./subscriptions.js";
 import type { Transport } from "./transport.js";
 
@@ -90,7 +90,11 @@ export class Consumer implements AsyncIterable<Message> {
   #closing: Promise<void> | undefined;
   #extensions: NodeJS.Timeout | undefined;
   #hasBackoff = false;
-  #wasSingle = false;
+  #settlesFirst = false;
+  /** Whether a receiver or a free handler has found no message that it may take. */
+  #isWanted = false;
+  #giveBackAt = Infinity;
+  #giveBackTimer: NodeJS.Timeout | undefined;
   #seeks = 0;
 
   private constructor(transport: Transport, options: ConsumerOptions, onClose: () => void) {
@@ -296,7 +300,9 @@ export class Consumer implements AsyncIterable<Message> {
     } catch (error) {
       const { topic, partition, offset, attempt } = message;
       const now = performance.now();
-      void message.nack(this.#hasBackoff ? undefined : this.#retries.onFailure(attempt, now));
+      const delayMs = this.#hasBackoff ? undefined : this.#retries.onFailure(attempt, now);
+      // The error may quote a decrypted payload.
+      void message.nack(delayMs, this.#options.keyring ? undefined : toError(error));
       const position = `${topic}/${partition} offset ${offset}, attempt ${attempt}`;
       this.#report(toError(error), `the handler failed for ${position}`);
     }
@@ -318,7 +324,13 @@ export class Consumer implements AsyncIterable<Message> {
   #take(isEligible: (lease: Lease) => boolean, isAdaptive: boolean): Lease | undefined {
     if (this.#seeks > 0) return undefined;
     const index = this.#buffer.findIndex(isEligible);
-    if (index >= 0) return this.#buffer.splice(index, 1)[0];
+    this.#isWanted = index < 0;
+    if (index >= 0) {
+      const [lease] = this.#buffer.splice(index, 1);
+      // Handlers that never yield to the event loop keep the timer from firing.
+      if (performance.now() >= this.#giveBackAt) this.#giveBack();
+      return lease;
+    }
     const { batchMessages, maxUnsettled } = this.#limits;
     const room = Math.min(batchMessages - this.#buffer.length, maxUnsettled - this.#leases.size);
     if (this.#pulling || room <= 0) return undefined;
@@ -343,7 +355,7 @@ export class Consumer implements AsyncIterable<Message> {
     const retry = { signal: this.#abortPull.signal, retrySignal: signal, retryTimeoutMs, onRetry };
     const timeoutMs = pollWaitMs + this.#transport.requestTimeoutMs;
     // A message that came alone would pay an attempt if the next one crashed the process.
-    if (this.#wasSingle) await within(ACK_BEFORE_PULL_MS_MAX, this.#leases.flush());
+    if (this.#settlesFirst) await within(ACK_BEFORE_PULL_MS_MAX, this.#leases.flush());
     const isPrefetch = max > 1 || this.#leases.size > this.#leases.queued;
     const headers = { ...(isPrefetch && { "sprawl-prefetch": "true" }) };
     for (let rejoins = 0; !signal.aborted; rejoins++) {
@@ -353,10 +365,12 @@ export class Consumer implements AsyncIterable<Message> {
         const path = `${member}/messages?max=${max}&wait=${pollWaitMs}ms`;
         const call = { ...retry, method: "GET", path, headers, binary: true, timeoutMs };
         const messages = await this.#transport.request(call, decodePull);
-        this.#wasSingle = messages.length === 1;
+        this.#settlesFirst = messages.length === 1;
         this.#window.onResponse(messages.length, performance.now());
         this.#outages.succeeded();
         this.#buffer.push(...this.#leases.add(messages, member));
+        // No other member could take the messages of this member's partitions.
+        this.#scheduleGiveBack(isPrefetch && !this.#membership.isGroup);
         return;
       } catch (error) {
         if (!this.#membership.isGroup || !isAbsent(error) || rejoins === REJOINS_MAX) throw error;
@@ -365,6 +379,27 @@ export class Consumer implements AsyncIterable<Message> {
         await sleep(backoffMs(rejoins + 1, error), undefined, { signal });
       }
     }
+  }
+
+  #scheduleGiveBack(isShared: boolean): void {
+    clearTimeout(this.#giveBackTimer);
+    this.#giveBackAt = Infinity;
+    if (!isShared || this.#buffer.length === 0) return;
+    this.#giveBackAt = performance.now() + BUFFER_WAIT_MS_MAX;
+    this.#giveBackTimer = setTimeout(() => this.#giveBack(), BUFFER_WAIT_MS_MAX).unref();
+  }
+
+  /** Releases the buffer to the other consumers if the application is busy, or tries later. */
+  #giveBack(): void {
+    if (this.#isStopped() || this.#leases.isReleaseMissing) return;
+    const isPaused = this.#retries.resumeAt > performance.now();
+    // The messages of an open pull would overtake those that are given back.
+    if (this.#buffer.length > 0 && (isPaused || !this.#isWanted) && !this.#pulling) {
+      this.#withdraw(this.#buffer);
+      this.#window.reset();
+      this.#settlesFirst = true;
+    }
+    this.#scheduleGiveBack(true);
   }
 
   #settle(lease: Lease, settlement: Settlement): Promise<boolean> {

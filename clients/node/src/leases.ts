@@ -11,6 +11,8 @@ export const TOKENS_MAX = 10_000;
 const RENEWAL_TIMEOUT_MS_MIN = 1_000;
 /** The responses of an older node to a release. */
 const UNKNOWN_ROUTE_STATUSES = new Set([403, 404, 405]);
+/** The responses of an older node to a nack with an error. */
+const UNKNOWN_FIELD_STATUSES = new Set([400, 422]);
 
 /** A delivery that the broker expects to be settled. */
 export interface Lease {
@@ -48,6 +50,8 @@ export class Leases {
   failure: Error | undefined;
   /** The number of settlements that failed. */
   failed = 0;
+  /** Whether a node lacks the route for releases, so that each would cost an attempt. */
+  isReleaseMissing = false;
 
   constructor(
     private readonly transport: Transport,
@@ -132,10 +136,13 @@ export class Leases {
   async #sendQueued(): Promise<void> {
     await nextTick();
     for (let first = this.#queue[0]; first; first = this.#queue[0]) {
-      const { action, delayMs, lease } = first;
+      const { action, delayMs, reason, lease } = first;
       const end = this.#queue.findIndex(
         (next) =>
-          next.action !== action || next.delayMs !== delayMs || next.lease.path !== lease.path,
+          next.action !== action ||
+          next.delayMs !== delayMs ||
+          next.reason !== reason ||
+          next.lease.path !== lease.path,
       );
       const batch = this.#queue.slice(0, Math.min(end < 0 ? Infinity : end, TOKENS_MAX));
       const leases = batch.map((queued) => queued.lease);
@@ -156,15 +163,20 @@ export class Leases {
     this.#sending = undefined;
   }
 
-  async #send(leases: Lease[], { action, delayMs }: Settlement): Promise<Set<string>> {
+  async #send(leases: Lease[], { action, delayMs, reason }: Settlement): Promise<Set<string>> {
     try {
       return await this.#post(leases, action === "dead-letter" ? "nack" : action, {
         dead_letter: action === "dead-letter" || undefined,
         delay: delayMs === undefined ? undefined : `${delayMs}ms`,
+        error: reason,
       });
     } catch (error) {
-      const isUnknown = error instanceof ApiError && UNKNOWN_ROUTE_STATUSES.has(error.status);
-      if (action !== "release" || !isUnknown) throw error;
+      if (!(error instanceof ApiError)) throw error;
+      if (reason && UNKNOWN_FIELD_STATUSES.has(error.status)) {
+        return this.#send(leases, { action, delayMs });
+      }
+      if (action !== "release" || !UNKNOWN_ROUTE_STATUSES.has(error.status)) throw error;
+      this.isReleaseMissing = true;
       return this.#send(leases, { action: "nack", delayMs: 0 });
     }
   }

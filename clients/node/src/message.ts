@@ -4,11 +4,15 @@ import type { Keyring } from "./keyring.js";
 import { inRange } from "./limits.js";
 
 export const NACK_DELAY_MS_MAX = 7 * 24 * 3_600_000;
+/** The node keeps no more of the error in a nack. */
+const ERROR_BYTES_MAX = 1_024;
 
 export interface Settlement {
   /** A release returns a message without using up a delivery attempt. */
   action: "ack" | "nack" | "dead-letter" | "release";
   delayMs?: number | undefined;
+  /** The error that a dead letter carries. */
+  reason?: string | undefined;
 }
 
 export interface Decryption {
@@ -123,14 +127,25 @@ export class Message {
     return this.#settle({ action: "ack" });
   }
 
-  /** Returns the message for redelivery after `delayMs`, or the subscription's backoff. */
-  nack(delayMs?: number): Promise<boolean> {
+  /**
+   * Returns the message for redelivery after `delayMs`, or the subscription's backoff. If this was
+   * its last attempt, the dead letter carries `error`.
+   */
+  nack(delayMs?: number, error?: string | Error): Promise<boolean> {
     if (delayMs !== undefined) inRange("delayMs", delayMs, 0, NACK_DELAY_MS_MAX);
-    return this.#settle({ action: "nack", delayMs });
+    return this.#settle({ action: "nack", delayMs, reason: errorText(error) });
   }
 
-  /** Moves the message to the dead-letter topic. */
-  deadLetter(): Promise<boolean> {
-    return this.#settle({ action: "dead-letter" });
+  /** Moves the message to the dead-letter topic, where it carries `error`. */
+  deadLetter(error?: string | Error): Promise<boolean> {
+    return this.#settle({ action: "dead-letter", reason: errorText(error) });
   }
+}
+
+/** Returns the text that a nack carries for an error. */
+function errorText(error: string | Error | undefined): string | undefined {
+  if (!error) return undefined;
+  const bytes = Buffer.alloc(ERROR_BYTES_MAX);
+  // `write` stops before a character that does not fit.
+  return bytes.toString("utf8", 0, bytes.write(String(error)));
 }

@@ -2,6 +2,8 @@
 
 /** A pull asks for about this much work, so that other consumers can take the rest. */
 const PULL_WORK_MS = 100;
+/** A busy consumer gives its prefetched messages back to the subscription after this time. */
+export const BUFFER_WAIT_MS_MAX = 250;
 const RETRY_FACTOR = 4;
 /** This many consecutive failures suggest an outage rather than bad messages. */
 const FAILURES_BEFORE_PAUSE = 10;
@@ -17,6 +19,14 @@ export class Window {
   onResponse(count: number, now: number): void {
     this.#count = count;
     this.#receivedAt = now;
+    // The pace before a pause says little about the messages after it.
+    if (count === 0) this.reset();
+  }
+
+  /** Starts again with one message. */
+  reset(): void {
+    this.#size = 1;
+    this.#count = 0;
   }
 
   nextSize(now: number): number {

@@ -45,6 +45,8 @@ export interface SendOptions {
   ttlMs?: number | undefined;
   /** Time before which the message is not delivered. */
   delayMs?: number | undefined;
+  /** Schedules the message for a time on this machine's clock, instead of after `delayMs`. */
+  deliverAt?: Date | undefined;
   /** 0 to 9. Default: 4. */
   priority?: number | undefined;
 }
@@ -159,7 +161,8 @@ export class Producer {
   }
 
   #encode(topic: string, payload: Payload, id: string, options: SendOptions): Buffer {
-    const { key, contentType, ttlMs, delayMs, priority } = options;
+    const { key, contentType, ttlMs, priority } = options;
+    const delayMs = delayOf(options);
     const isTombstone = payload === null;
     if (isTombstone && key === undefined) throw new TypeError("a null payload needs a key");
     const bytes = isTombstone || typeof payload === "string" ? Buffer.from(payload ?? "") : payload;
@@ -239,4 +242,13 @@ export class Producer {
 
 function checkString(name: string, value: unknown): void {
   if (typeof value !== "string") throw new TypeError(`${name} must be a string`);
+}
+
+/** Converts a due time to a delay, because a binary batch has no field for the time. */
+function delayOf({ delayMs, deliverAt }: SendOptions): number | undefined {
+  if (deliverAt === undefined) return delayMs;
+  if (delayMs !== undefined) throw new TypeError("give either delayMs or deliverAt");
+  const remainingMs = deliverAt.getTime() - Date.now();
+  if (Number.isNaN(remainingMs)) throw new RangeError("deliverAt is an invalid date");
+  return remainingMs > 0 ? remainingMs : undefined;
 }

@@ -210,7 +210,7 @@ test("an updated backoff replaces the default delay", async (t) => {
     throw new Error("failed");
   });
   assert.deepEqual(sent("g")[0].json, { backoff: ["1000ms"] });
-  assert.deepEqual(sent("nack")[0].json, { tokens: ["t0"] });
+  assert.deepEqual(sent("nack")[0].json, { tokens: ["t0"], error: "Error: failed" });
 });
 
 test("run rejects an unusable handler before it pulls", async (t) => {

@@ -23,7 +23,8 @@ async function admin(client, { topic, partitions }) {
   assert.ok(listed.includes(topic) && !listed.includes(temporary));
 }
 
-async function produce(client, { topic, count, keys, rate, traceparent, keyring }) {
+async function produce(client, { topic, count, keys, rate, traceparent, keyring, deliver_at }) {
+  const deliverAt = deliver_at && new Date(deliver_at * 1000);
   const traceContext = traceparent && ((carrier) => (carrier.traceparent = traceparent));
   const producer = client.producer({ keyring, traceContext });
   const start = performance.now();
@@ -31,7 +32,8 @@ async function produce(client, { topic, count, keys, rate, traceparent, keyring 
     const earlyMs = rate ? start + (index * 1000) / rate - performance.now() : 0;
     if (earlyMs > 0) await sleep(earlyMs);
     await producer.ready();
-    producer.send(topic, String(index), { key: keys ? `k${index % keys}` : undefined }).then(
+    const key = keys ? `k${index % keys}` : undefined;
+    producer.send(topic, String(index), { key, deliverAt }).then(
       ({ id, partition, offset }) => print({ index, id, partition, offset }),
       (error) => {
         print({ index, error: error instanceof NotStoredError ? "not_stored" : "unknown" });

@@ -22,13 +22,13 @@ def test_settlements_are_sent_once_and_in_order_despite_failures(node, client):
         first, second, third = (consumer.receive() for _ in range(3))
         first.ack()
         first.nack()
-        second.nack(1.5)
-        third.dead_letter()
+        second.nack(1.5, error=KeyError("k"))
+        third.dead_letter(error="€" * 400)
     assert [(r.route, r.body) for r in node.requests if r.route.endswith("ack")] == [
         ("ack", {"tokens": ["t0"]}),
         ("ack", {"tokens": ["t0"]}),
-        ("nack", {"tokens": ["t1"], "delay": "1500ms"}),
-        ("nack", {"tokens": ["t2"], "dead_letter": True}),
+        ("nack", {"tokens": ["t1"], "delay": "1500ms", "error": "KeyError: 'k'"}),
+        ("nack", {"tokens": ["t2"], "dead_letter": True, "error": "€" * 341}),
     ]
 
 
@@ -224,7 +224,8 @@ def test_updated_backoff_replaces_the_default_delay(node, client):
         consumer.update(backoff=["1s"])
         consumer.run(lambda _: (consumer.stop(), 1 / 0))
     assert node.seen("g")[0].body == {"backoff": ["1s"]}
-    assert node.seen("nack")[0].body == {"tokens": ["t0"]}
+    error = "ZeroDivisionError: division by zero"
+    assert node.seen("nack")[0].body == {"tokens": ["t0"], "error": error}
 
 
 def test_window_doubles_while_fast_and_shrinks_at_once():
@@ -233,6 +234,14 @@ def test_window_doubles_while_fast_and_shrinks_at_once():
         window.on_response(sizes[-1], 0)
         sizes.append(window.next_size(elapsed))
     assert sizes == [1, 2, 4, 8, 10, 3, 1]
+
+
+def test_window_starts_again_after_an_empty_pull() -> None:
+    window = Window(10)
+    window.on_response(4, 0)
+    assert window.next_size(0) == 8
+    window.on_response(0, 2)
+    assert window.next_size(2) == 1
 
 
 def test_retry_delays_grow_and_repeated_failures_pause_until_a_success():

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -37,6 +37,7 @@ struct Options {
     count: usize,
     keys: usize,
     rate: f64,
+    deliver_at: Option<u64>,
     ack_wait: Option<f64>,
     hold: f64,
     seconds: f64,
@@ -144,7 +145,10 @@ impl Driver {
                 sleep_until(began + Duration::from_secs_f64(index as f64 / rate)).await;
             }
             let key = index.checked_rem(*keys).map(|key| format!("k{key}")).unwrap_or_default();
-            let message = Message::new(topic, index.to_string()).key(key);
+            let mut message = Message::new(topic, index.to_string()).key(key);
+            if let Some(seconds) = self.options.deliver_at {
+                message = message.deliver_at(UNIX_EPOCH + Duration::from_secs(seconds));
+            }
             sender.send(producer.send(message).await?).await?;
         }
         drop(sender);

@@ -34,6 +34,7 @@ type options struct {
 	CloseTimeout                float64  `json:"close_timeout"`
 	SessionTimeout              float64  `json:"session_timeout"`
 	RetryDelay                  *float64 `json:"retry_delay"`
+	DeliverAt                   int64    `json:"deliver_at"`
 	MaxDeliver                  int      `json:"max_deliver"`
 	UpdateExisting              bool     `json:"update_existing"`
 	Tokens                      []sprawl.Secret
@@ -155,6 +156,9 @@ func (d *driver) produce(ctx context.Context) error {
 				time.Sleep(time.Until(start.Add(seconds(float64(i) / d.Rate))))
 			}
 			message := sprawl.Message{Topic: d.Topic, Payload: []byte(strconv.Itoa(i))}
+			if d.DeliverAt > 0 {
+				message.DeliverAt = time.Unix(d.DeliverAt, 0)
+			}
 			if d.Keys > 0 {
 				message.Key = "k" + strconv.Itoa(i%d.Keys)
 			}

@@ -8,6 +8,7 @@ import functools
 import threading
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from datetime import datetime
 
 from ._client import CLOSE_TIMEOUT_SECONDS, RETRY_TIMEOUT_SECONDS, TIMEOUT_SECONDS, Client, FilePath
 from ._codec import Receipt
@@ -17,7 +18,7 @@ from ._fork import ProcessLocal
 from ._lane import Outcome
 from ._message import Message
 from ._options import ConsumerOptions, ProducerOptions, deadline_after
-from ._producer import Producer, buffer_timeout
+from ._producer import Producer, buffer_timeout, delay_until
 from ._subscription import Json, Position
 
 
@@ -44,6 +45,7 @@ class AsyncProducer(ProcessLocal):
         content_type: str | None = None,
         ttl: float | None = None,
         delay: float | None = None,
+        deliver_at: datetime | float | None = None,
         priority: int | None = None,
     ) -> asyncio.Future[Receipt]:
         """Waits for buffer space, queues the message, and returns the future of its receipt.
@@ -51,6 +53,8 @@ class AsyncProducer(ProcessLocal):
         Cancelling the future does not withdraw the message.
         """
         self._enter_process()
+        if deliver_at is not None:
+            delay = delay_until(deliver_at, delay)
         producer = self._producer
         future: asyncio.Future[Receipt] = asyncio.get_running_loop().create_future()
         resolve = functools.partial(self._on_outcome, future)

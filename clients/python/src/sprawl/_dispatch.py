@@ -15,7 +15,7 @@ from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from ._errors import ClosedError
 from ._inbox import Inbox
 from ._log import log
-from ._message import ACK, RELEASE, Message, Settlement
+from ._message import ACK, RELEASE, Message, Settlement, error_text
 from ._options import ConsumerOptions
 from ._pacing import Retries
 
@@ -55,6 +55,8 @@ class Dispatcher:
 
     def __init__(self, inbox: Inbox, options: ConsumerOptions) -> None:
         self._inbox, self._concurrency = inbox, options.concurrency
+        # A handler's error may quote a decrypted payload.
+        self._sends_errors = options.keyring is None
         self._retries = Retries(options)
         self._busy_keys: set[tuple[str, bytes | None]] = set()
 
@@ -152,6 +154,7 @@ class Dispatcher:
     def _handling(self, run: Run, message: Message, owner: object) -> Iterator[None]:
         """Settles the message according to the outcome of the block."""
         settlement = None
+        failure = None
         try:
             with self._inbox.changed:
                 self._inbox.handlers[message] = owner
@@ -159,7 +162,8 @@ class Dispatcher:
             settlement = ACK
         except UnusableHandlerError as error:
             settlement, run.interruption = RELEASE, error
-        except Exception:  # noqa: BLE001 - a failed handler affects only its message.
+        except Exception as error:  # noqa: BLE001 - a failed handler affects only its message.
+            failure = error_text(error) if self._sends_errors else None
             log.exception("the handler failed for %r, attempt %d", message, message.attempt)
         except BaseException as error:
             if isinstance(error, KeyboardInterrupt | asyncio.CancelledError):
@@ -168,9 +172,11 @@ class Dispatcher:
             raise
         finally:
             if not self._inbox.is_inherited:
-                self._finish(run, message, settlement)
+                self._finish(run, message, settlement, failure)
 
-    def _finish(self, run: Run, message: Message, settlement: Settlement | None) -> None:
+    def _finish(
+        self, run: Run, message: Message, settlement: Settlement | None, failure: str | None
+    ) -> None:
         inbox, changed = self._inbox, self._inbox.changed
         with changed:
             delay = None
@@ -180,7 +186,7 @@ class Dispatcher:
                 delay = self._retries.on_failure(message.attempt, time.monotonic())
             # A nack drops the key's revoked messages, so it comes before the key is free.
             with contextlib.suppress(ClosedError):
-                message._settle(message, settlement or Settlement("nack", delay))
+                message._settle(message, settlement or Settlement("nack", delay, error=failure))
             self._busy_keys.discard((message.topic, message.key_bytes))
             inbox.handlers.pop(message, None)
             inbox.seal_if_drained()

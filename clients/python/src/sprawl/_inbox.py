@@ -19,7 +19,7 @@ from ._log import OutageLog, log
 from ._message import RELEASE, Message, Settlement
 from ._monitor import Monitor
 from ._options import ConsumerOptions, duration
-from ._pacing import Window
+from ._pacing import BUFFER_WAIT_SECONDS_MAX, Window
 from ._settler import TOKENS_PER_REQUEST_MAX, Settler
 from ._subscription import Json, Session, subscribe
 from ._transport import Transport, backoff
@@ -51,7 +51,8 @@ class Inbox:
         self._settler = Settler(transport, self._changed, self._discard, self._lose_membership)
         self._error: Exception | None = None
         self._is_wanted = self._is_pulling = self._has_left = self.is_stopped = False
-        self._was_single = False
+        self._settles_first = False
+        self._give_back_at = math.inf
         self._seeks = self._abandoned_handlers = 0
         self._drain_deadline = math.inf
         #: A group holds back a key until its earlier messages are acked. With small pulls, a
@@ -214,7 +215,8 @@ class Inbox:
             with self._changed:
                 if failures:
                     self._changed.wait_for(lambda: self.is_stopped, pause)
-                self._changed.wait_for(lambda: self.is_stopped or is_due())
+                while not (self.is_stopped or is_due()):
+                    self._changed.wait(self._give_back())
                 if self.is_stopped:
                     return
                 session, self._is_pulling = self._session, True
@@ -238,13 +240,26 @@ class Inbox:
                     self.seal_if_drained()
                     self._changed.notify_all()
 
+    def _give_back(self) -> float | None:
+        """Releases a buffer that has waited too long. Returns the seconds until that is due."""
+        is_busy = self._buffer and not self._is_wanted
+        if not is_busy or self._give_back_at == math.inf or self._settler.is_release_missing:
+            return None
+        if (remaining := self._give_back_at - time.monotonic()) > 0:
+            return remaining
+        self._withdraw(list(self._buffer))
+        self._window.reset()
+        # Otherwise the next pull would overtake these messages.
+        self._settles_first = True
+        return None
+
     def _pull(self, session: Session) -> None:
         options, transport, count = self._options, self._transport, self._room()
         if self.is_adaptive:
             count = min(count, self._window.next_size(time.monotonic()))
         with self._changed:
             # A message that came alone would pay an attempt if the next one crashed the process.
-            if self._was_single:
+            if self._settles_first:
                 self._settler.wait(ACK_BEFORE_PULL_SECONDS_MAX)
             if self.is_stopped or self._seeks:
                 return
@@ -259,8 +274,11 @@ class Inbox:
             transport.fail_over(node)
             raise
         pull = Pull(session, time.monotonic())
-        self._was_single = len(messages) == 1
+        self._settles_first = len(messages) == 1
         self._window.on_response(len(messages), pull.received_at)
+        # No other member could take the messages of this member's partitions.
+        is_shared = is_prefetch and not self._is_group
+        self._give_back_at = pull.received_at + BUFFER_WAIT_SECONDS_MAX if is_shared else math.inf
         settle = functools.partial(self._settle, pull)
         for message in messages:
             message._settle = settle

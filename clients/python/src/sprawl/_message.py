@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -9,16 +10,29 @@ from typing import NamedTuple
 from ._errors import DecryptionError
 from ._options import DURATION_SECONDS_MAX, check_range
 
+#: The node keeps no more of the error in a nack.
+ERROR_BYTES_MAX = 1024
+
 
 class Settlement(NamedTuple):
     route: str
     delay: float | None = None
     is_dead_letter: bool = False
+    error: str | None = None
 
 
 ACK = Settlement("ack")
 #: Returns a message without using up a delivery attempt.
 RELEASE = Settlement("release")
+
+
+def error_text(error: str | BaseException | None) -> str | None:
+    """Returns the text that a nack carries for an error."""
+    if isinstance(error, BaseException):
+        error = "".join(traceback.format_exception_only(error)).strip()
+    if not error:
+        return None
+    return error.encode(errors="replace")[:ERROR_BYTES_MAX].decode(errors="ignore")
 
 
 @dataclass(eq=False, repr=False, slots=True)
@@ -81,14 +95,17 @@ class Message:
         """Marks the message as done."""
         self._settle(self, ACK)
 
-    def nack(self, delay: float | None = None) -> None:
-        """Returns the message for redelivery, after `delay` seconds if given."""
-        check_range("delay", delay or 0, 0, DURATION_SECONDS_MAX)
-        self._settle(self, Settlement("nack", delay))
+    def nack(self, delay: float | None = None, *, error: str | BaseException | None = None) -> None:
+        """Returns the message for redelivery, after `delay` seconds if given.
 
-    def dead_letter(self) -> None:
-        """Moves the message to its topic's dead-letter topic."""
-        self._settle(self, Settlement("nack", is_dead_letter=True))
+        If this was its last attempt, the dead letter carries `error`.
+        """
+        check_range("delay", delay or 0, 0, DURATION_SECONDS_MAX)
+        self._settle(self, Settlement("nack", delay, error=error_text(error)))
+
+    def dead_letter(self, *, error: str | BaseException | None = None) -> None:
+        """Moves the message to its topic's dead-letter topic, where it carries `error`."""
+        self._settle(self, Settlement("nack", is_dead_letter=True, error=error_text(error)))
 
     def _header(self, name: str) -> str | None:
         return next((v for k, v in self.headers.items() if k.lower() == name), None)

@@ -4,6 +4,8 @@ from ._options import ConsumerOptions
 
 #: A pull asks for about this much work, so that other consumers can take the rest.
 PULL_WORK_SECONDS = 0.1
+#: A busy consumer gives its prefetched messages back to the subscription after this time.
+BUFFER_WAIT_SECONDS_MAX = 0.25
 RETRY_FACTOR = 4.0
 #: This many consecutive failures suggest an outage rather than bad messages.
 FAILURES_BEFORE_PAUSE = 10
@@ -18,6 +20,14 @@ class Window:
 
     def on_response(self, count: int, now: float) -> None:
         self._count, self._received_at = count, now
+        if not count:
+            # The pace before a pause says little about the messages after it.
+            self.reset()
+
+    def reset(self) -> None:
+        """Starts again with one message."""
+        self._size = 1
+        self._count = 0
 
     def next_size(self, now: float) -> int:
         if count := self._count:

@@ -9,6 +9,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
+from datetime import datetime
 
 from ._codec import Receipt, encode_message
 from ._errors import ClosedError, PublishError, close_error
@@ -58,14 +59,18 @@ class Producer(ProcessLocal):
         content_type: str | None = None,
         ttl: float | None = None,
         delay: float | None = None,
+        deliver_at: datetime | float | None = None,
         priority: int | None = None,
     ) -> Future[Receipt]:
         """Queues a message. The future fails with `NotStored` or `OutcomeUnknown`.
 
         Waits while the buffer is full, for up to the delivery timeout. The future's callbacks run
         on a sending thread, and must not block. A payload of None is a tombstone, which is sent
-        empty and unencrypted.
+        empty and unencrypted. `deliver_at` schedules the message for a time on this machine's
+        clock; a number is in seconds since the Unix epoch.
         """
+        if deliver_at is not None:
+            delay = delay_until(deliver_at, delay)
         future = ReceiptFuture()
         record = self._prepare(
             future.resolve, topic, payload, key, headers, id, content_type, ttl, delay, priority
@@ -187,6 +192,15 @@ class Producer(ProcessLocal):
         self._buffered_messages -= messages
         self._buffered_bytes -= size
         self._changed.notify_all()
+
+
+def delay_until(deliver_at: datetime | float, delay: float | None) -> float | None:
+    """Converts a due time to a delay, because a binary batch has no field for the time."""
+    if delay is not None:
+        raise ValueError("give either delay or deliver_at")
+    due = deliver_at.timestamp() if isinstance(deliver_at, datetime) else deliver_at
+    remaining = due - time.time()
+    return None if remaining <= 0 else remaining
 
 
 def buffer_timeout(record: Record) -> PublishError:

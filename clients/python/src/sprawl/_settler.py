@@ -18,6 +18,8 @@ TOKENS_PER_REQUEST_MAX = 10_000
 ACK_LINGER_SECONDS = 0.005
 #: The responses of an older node to a release.
 UNKNOWN_ROUTE_STATUSES = (403, 404, 405)
+#: The responses of an older node to a nack with an error.
+UNKNOWN_FIELD_STATUSES = (400, 422)
 
 
 class Settler:
@@ -36,6 +38,8 @@ class Settler:
         self._queued = self._done = self._failed = 0
         self._error: SprawlError | None = None
         self.is_closed = False
+        #: Whether a node lacks the route for releases, so that each would cost an attempt.
+        self.is_release_missing = False
         #: Set at the deadline of `close`, to end all retries.
         self.abandoned = threading.Event()
 
@@ -94,6 +98,8 @@ class Settler:
             body["delay"] = duration(settlement.delay)
         if settlement.is_dead_letter:
             body["dead_letter"] = True
+        if settlement.error:
+            body["error"] = settlement.error
         try:
             path = f"{session.path}/{route}"
             if expired := self._transport.call("POST", path, body, cancel=self.abandoned)[
@@ -102,7 +108,10 @@ class Settler:
                 log.info("%d leases ended before the %s", len(expired), route)
         except RequestError as error:
             if settlement is RELEASE and error.status in UNKNOWN_ROUTE_STATUSES:
+                self.is_release_missing = True
                 return self._send(session, Settlement("nack", 0), messages)
+            if settlement.error and error.status in UNKNOWN_FIELD_STATUSES:
+                return self._send(session, settlement._replace(error=None), messages)
             if not self._ends_membership(session, error):
                 log.warning("could not %s %d messages: %s", route, len(messages), error)
                 return error

@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
+import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 
@@ -26,8 +27,9 @@ final class BatchWriter {
       pairs[count++] = bytes(header.getKey());
       pairs[count++] = bytes(header.getValue());
     }
+    Duration delay = message.remainingDelay();
     int size = 2 + size(strings) + (count == 0 ? 0 : 4 + size(pairs)) + 4 + payload.length
-        + (message.delay == null ? 0 : 8) + (message.ttl == null ? 0 : 8)
+        + (delay == null ? 0 : 8) + (message.ttl == null ? 0 : 8)
         + (message.priority == null ? 0 : 1);
     ByteBuffer out = ByteBuffer.allocate(size).order(ByteOrder.LITTLE_ENDIAN).position(2);
     int flags = 0;
@@ -44,9 +46,9 @@ final class BatchWriter {
         out.putInt(field.length).put(field);
       }
     }
-    if (message.delay != null) {
+    if (delay != null) {
       flags |= 0x020;
-      out.putLong(message.delay.toMillis());
+      out.putLong(delay.toMillis());
     }
     if (message.ttl != null) {
       flags |= 0x040;

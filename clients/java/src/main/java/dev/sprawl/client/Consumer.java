@@ -48,7 +48,8 @@ public final class Consumer implements AutoCloseable, Iterable<Message> {
     membership = new Membership(transport, options.request, inbox);
     settler = new Settler(transport, membership, inbox);
     handlers = new Handlers(inbox, membership,
-        new Handlers.Options(options.concurrency, options.retryDelay, options.maxRetryDelay));
+        new Handlers.Options(options.concurrency, options.retryDelay, options.maxRetryDelay),
+        options.keyring != null);
     pollThread = Threads.daemon("poller", new Poller(transport, membership, inbox,
         new Poller.Options(options.pollWait, options.keyring, options.allowPlaintext)));
     settleThread = Threads.daemon("settler", settler);

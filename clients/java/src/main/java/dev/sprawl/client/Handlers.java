@@ -25,16 +25,18 @@ final class Handlers {
   private final Inbox inbox;
   private final Membership membership;
   private final Options options;
+  private final boolean decrypts;
 
   // Guarded by this.
   private final Set<Thread> threads = new HashSet<>();
   private long failures;
   private boolean abandoned;
 
-  Handlers(Inbox inbox, Membership membership, Options options) {
+  Handlers(Inbox inbox, Membership membership, Options options, boolean decrypts) {
     this.inbox = inbox;
     this.membership = membership;
     this.options = options;
+    this.decrypts = decrypts;
   }
 
   /** Handles messages until the inbox stops. Then calls {@code onStop}, and awaits the handlers. */
@@ -79,6 +81,7 @@ final class Handlers {
 
   private void handle(Consumer.Handler handler, Message message, AtomicInteger active) {
     boolean succeeded = false;
+    String error = null;
     try {
       if (enter()) {
         handler.handle(message);
@@ -87,10 +90,11 @@ final class Handlers {
     } catch (InterruptedException e) {
       Thread.currentThread().interrupt();
     } catch (Exception e) {
+      error = decrypts ? null : e.toString(); // It may quote a decrypted payload.
       Threads.LOG.log(System.Logger.Level.WARNING,
           "the handler of " + message + " failed on attempt " + message.attempt(), e);
     } finally {
-      finish(message, succeeded, active);
+      finish(message, succeeded, error, active);
     }
   }
 
@@ -99,9 +103,10 @@ final class Handlers {
     return !abandoned;
   }
 
-  private synchronized void finish(Message message, boolean succeeded, AtomicInteger active) {
+  private synchronized void finish(Message message, boolean succeeded, String error,
+      AtomicInteger active) {
     threads.remove(Thread.currentThread());
-    inbox.finishHandler(message, succeeded ? onSuccess() : onFailure(message.attempt()));
+    inbox.finishHandler(message, succeeded ? onSuccess() : onFailure(message.attempt(), error));
     if (abandoned) {
       Thread.interrupted(); // The interrupt was meant for the handler, not for the caller of run.
     }
@@ -115,17 +120,17 @@ final class Handlers {
     return new Settlement(Settlement.Kind.ACK, null);
   }
 
-  private Settlement onFailure(int attempt) {
+  private Settlement onFailure(int attempt, String error) {
     if (Thread.currentThread().isInterrupted()) {
       return Settlement.RELEASE;
     }
     if (membership.hasBackoff() || options.retryDelay().isZero()) {
-      return new Settlement(Settlement.Kind.NACK, null);
+      return new Settlement(Settlement.Kind.NACK, null).withError(error);
     }
     // If everything fails, the cause is not the messages, and the backlog keeps its attempts.
     if (++failures >= PAUSE_FAILURES) {
       inbox.pause(Deadline.after(options.retryDelay()));
     }
-    return new Settlement(Settlement.Kind.NACK, options.delayAfter(attempt));
+    return new Settlement(Settlement.Kind.NACK, options.delayAfter(attempt)).withError(error);
   }
 }

@@ -20,6 +20,8 @@ final class Inbox {
   static final int MAX_TOKENS = 10_000;
   /** Limit on the time for which a pull waits for the settlement of a lone message. */
   private static final Duration MAX_SETTLE_WAIT = Duration.ofSeconds(1);
+  /** The time after which a busy consumer gives its prefetched messages back. */
+  private static final Duration MAX_BUFFER_WAIT = Duration.ofMillis(250);
 
   /** A pull. The messages of a prefetch may wait behind others, so a crash is not their fault. */
   record Pull(int count, boolean prefetch) {}
@@ -41,8 +43,10 @@ final class Inbox {
   private final Set<Map.Entry<String, ByteBuffer>> busyKeys = new HashSet<>();
   private Message lastSettled;
   private Deadline pause;
+  private Deadline giveBackAt;
+  private boolean releaseMissing;
   private boolean pulling;
-  private boolean lastPullWasSingle;
+  private boolean settlesFirst;
   private int seeks;
   private int dispatchers;
   private int receivers;
@@ -128,6 +132,10 @@ final class Inbox {
 
   /** Waits for a call that needs a pull. Returns null once stopped. */
   synchronized Pull beginPull() {
+    while (giveBackAt != null && !releaseMissing && !ready.isEmpty()
+        && !Threads.await(this, giveBackAt.left(), () -> stopped || needsPull())) {
+      giveBack();
+    }
     Threads.await(this, Long.MAX_VALUE, () -> stopped || needsPull());
     // A group withholds a key while an earlier pull has it. A receiver that collects several
     // messages of a key before it acks needs them in one pull.
@@ -135,7 +143,7 @@ final class Inbox {
         ordered && receivers > 0 ? maxPull : window.resize(System.nanoTime()));
     pulling = true;
     // A crash costs a lone message an attempt, and the next message may cause one.
-    if (lastPullWasSingle) {
+    if (settlesFirst) {
       awaitSent(MAX_SETTLE_WAIT.toNanos());
     }
     return stopped ? null : new Pull(count, count > 1 || !leased.isEmpty());
@@ -167,12 +175,19 @@ final class Inbox {
     }
   }
 
-  synchronized void add(List<Message> messages) {
+  synchronized void add(Pull pull, List<Message> messages) {
+    // No other member could take the messages of this member's partitions.
+    giveBackAt = pull.prefetch() && !ordered ? Deadline.after(MAX_BUFFER_WAIT) : null;
     window.onResponse(messages.size(), System.nanoTime());
-    lastPullWasSingle = messages.size() == 1;
+    settlesFirst = messages.size() == 1;
     ready.addAll(messages);
     leased.addAll(messages);
     notifyAll();
+  }
+
+  /** Records that a node lacks the route for releases, so that each would cost an attempt. */
+  synchronized void onReleaseMissing() {
+    releaseMissing = true;
   }
 
   synchronized void fail(SprawlException error) {
@@ -264,6 +279,17 @@ final class Inbox {
 
   synchronized boolean isClosed() {
     return closed;
+  }
+
+  /** Releases the buffer to the other consumers if the application is busy, or tries later. */
+  private void giveBack() {
+    giveBackAt = Deadline.after(MAX_BUFFER_WAIT);
+    boolean handlerFree = dispatchers > 0 && pause == null;
+    if (!ready.isEmpty() && receivers == 0 && !handlerFree) {
+      releaseAll();
+      window.reset();
+      settlesFirst = true; // Otherwise the next pull would overtake these messages.
+    }
   }
 
   private int capacity() {

@@ -168,9 +168,25 @@ public final class Message {
     return inbox.settle(this, new Settlement(Settlement.Kind.NACK, delay));
   }
 
+  /**
+   * Requests redelivery after a delay, or after the subscription's backoff if that is null. If this
+   * was the last attempt, the dead letter carries the error.
+   */
+  public CompletableFuture<Boolean> nackWithError(Duration delay, String error) {
+    if (delay != null) {
+      Checks.range("delay", delay, Duration.ZERO, MAX_NACK_DELAY);
+    }
+    return inbox.settle(this, new Settlement(Settlement.Kind.NACK, delay).withError(error));
+  }
+
   /** Moves the message to the dead-letter topic. */
   public CompletableFuture<Boolean> deadLetter() {
-    return inbox.settle(this, new Settlement(Settlement.Kind.DEAD_LETTER, null));
+    return deadLetterWithError(null);
+  }
+
+  /** Moves the message to the dead-letter topic, where it carries the error. */
+  public CompletableFuture<Boolean> deadLetterWithError(String error) {
+    return inbox.settle(this, new Settlement(Settlement.Kind.DEAD_LETTER, null).withError(error));
   }
 
   @Override

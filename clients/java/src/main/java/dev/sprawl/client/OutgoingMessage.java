@@ -3,6 +3,7 @@ package dev.sprawl.client;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.time.Duration;
+import java.time.Instant;
 import java.util.LinkedHashMap;
 import java.util.Map;
 import java.util.Objects;
@@ -16,6 +17,7 @@ public final class OutgoingMessage {
   String contentType;
   Duration ttl;
   Duration delay;
+  Instant deliverAt;
   Integer priority;
   Map<String, String> headers = Map.of();
 
@@ -81,6 +83,14 @@ public final class OutgoingMessage {
   /** Sets the time before which the message is not delivered. */
   public OutgoingMessage delay(Duration value) {
     delay = Checks.duration("delay", value);
+    deliverAt = null;
+    return this;
+  }
+
+  /** Schedules the message for a time on this machine's clock, instead of after a delay. */
+  public OutgoingMessage deliverAt(Instant value) {
+    deliverAt = Objects.requireNonNull(value, "deliverAt");
+    delay = null;
     return this;
   }
 
@@ -88,5 +98,15 @@ public final class OutgoingMessage {
   public OutgoingMessage priority(int value) {
     priority = Checks.range("priority", value, 0, 9);
     return this;
+  }
+
+  /** Returns the delay from now, or null. A binary batch has no field for a due time. */
+  Duration remainingDelay() {
+    if (deliverAt == null) {
+      return delay;
+    }
+    Duration left = Duration.between(Instant.now(), deliverAt);
+    // The encoding rounds down to milliseconds.
+    return left.isNegative() ? null : Checks.duration("deliverAt", left.plusMillis(1));
   }
 }

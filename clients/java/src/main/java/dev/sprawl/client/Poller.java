@@ -58,7 +58,7 @@ final class Poller implements Runnable {
         options.pollWait().plus(transport.requestTimeout()));
     Problem problem = response.problem();
     if (problem == null) {
-      inbox.add(BatchReader.deliveries(response.body()).stream()
+      inbox.add(pull, BatchReader.deliveries(response.body()).stream()
           .map(item -> new Message(item, id, inbox, options.keyring(), options.allowPlaintext()))
           .toList());
       if (membership.current() != session) {

@@ -1,16 +1,37 @@
 package dev.sprawl.client;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.nio.ByteBuffer;
+import java.nio.CharBuffer;
 import java.time.Duration;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 
 /** A way to settle messages. Consecutive equal settlements share a request. */
-record Settlement(Kind kind, Duration delay) {
+record Settlement(Kind kind, Duration delay, String error) {
   /** Returns a message for immediate redelivery, without counting an attempt. */
   static final Settlement RELEASE = new Settlement(Kind.RELEASE, null);
+  /** The node keeps no more of the error in a nack. */
+  private static final int MAX_ERROR_BYTES = 1024;
 
   enum Kind { ACK, DEAD_LETTER, NACK, RELEASE }
+
+  Settlement(Kind kind, Duration delay) {
+    this(kind, delay, null);
+  }
+
+  /** Returns this settlement with the error that a dead letter carries, or with none for null. */
+  Settlement withError(String text) {
+    if (text == null || text.isEmpty()) {
+      return new Settlement(kind, delay);
+    }
+    // The encoder stops before a character that does not fit.
+    CharBuffer characters = CharBuffer.wrap(text);
+    UTF_8.newEncoder().encode(characters, ByteBuffer.allocate(MAX_ERROR_BYTES), true);
+    return new Settlement(kind, delay, text.substring(0, characters.position()));
+  }
 
   String action() {
     return switch (kind) {
@@ -28,6 +49,9 @@ record Settlement(Kind kind, Duration delay) {
     }
     if (delay != null) {
       body.put("delay", Json.duration(delay));
+    }
+    if (error != null) {
+      body.put("error", error);
     }
     return body;
   }

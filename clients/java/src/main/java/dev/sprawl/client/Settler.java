@@ -9,6 +9,7 @@ import java.util.Set;
 /** Sends settlements. Those that arrive during a request form the next batch. */
 final class Settler implements Runnable {
   private static final Set<Integer> UNKNOWN_ROUTE = Set.of(403, 404, 405);
+  private static final Set<Integer> UNKNOWN_FIELD = Set.of(400, 422);
 
   private final Transport transport;
   private final Membership membership;
@@ -76,9 +77,13 @@ final class Settler implements Runnable {
       return transport.call("POST", Membership.path(memberId) + "/" + settlement.action(),
           settlement.body(messages));
     } catch (SprawlException e) {
+      if (settlement.error() != null && UNKNOWN_FIELD.contains(e.status())) {
+        return post(memberId, settlement.withError(null), messages); // Older nodes lack the field.
+      }
       if (settlement.kind() != Settlement.Kind.RELEASE || !UNKNOWN_ROUTE.contains(e.status())) {
         throw e;
       }
+      inbox.onReleaseMissing();
       // Older nodes lack the route. A nack costs an attempt, but so would their lease expiry.
       return post(memberId, new Settlement(Settlement.Kind.NACK, Duration.ZERO), messages);
     }

@@ -19,6 +19,15 @@ final class Window {
   void onResponse(int messages, long now) {
     count = messages;
     receivedAt = now;
+    if (messages == 0) {
+      reset(); // The pace before a pause says little about the messages after it.
+    }
+  }
+
+  /** Starts again with one message. */
+  void reset() {
+    size = 1;
+    count = 0;
   }
 
   /** Returns the size of a pull that the application needs now. */

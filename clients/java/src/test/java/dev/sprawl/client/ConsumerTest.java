@@ -325,7 +325,7 @@ class ConsumerTest {
   void windowFollowsThePaceOfTheApplication() {
     Window window = new Window(6);
     // The messages of a response, the milliseconds that they took, and the next size.
-    int[][] steps = {{0, 0, 1}, {1, 0, 2}, {4, 1, 6}, {0, 900, 6}, {6, 190, 3}, {1, 900, 1}};
+    int[][] steps = {{1, 0, 2}, {0, 1, 1}, {4, 1, 6}, {6, 190, 3}, {1, 900, 1}};
     for (int[] step : steps) {
       window.onResponse(step[0], 0);
       assertEquals(step[2], window.resize(step[1] * 1_000_000L));

@@ -22,6 +22,7 @@ import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.HashSet;
 import java.util.List;
@@ -138,7 +139,11 @@ public final class Driver {
         if (rate > 0) {
           TimeUnit.NANOSECONDS.sleep(start + (long) (index * 1e9 / rate) - System.nanoTime());
         }
-        producer.send(OutgoingMessage.of(topic, Integer.toString(index)).key("k" + index % keys))
+        var message = OutgoingMessage.of(topic, Integer.toString(index)).key("k" + index % keys);
+        if (options.hasNonNull("deliver_at")) {
+          message.deliverAt(Instant.ofEpochSecond(options.get("deliver_at").asLong()));
+        }
+        producer.send(message)
             .whenComplete((result, error) -> {
               if (error == null) {
                 print("index", index, "id", result.id(), "partition", result.partition(),
