@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use sprawl_core::broker::Shard;
 use sprawl_core::broker::event::{TaskMessage, TaskOutcome};
@@ -16,9 +17,13 @@ use super::{INPUTS_MAX, MachineRunner};
 use crate::call::{ExitReason, ShardSenders, enqueue};
 use crate::clock::Clock;
 use crate::inspect::{Inspection, Inspector};
+use crate::memory::{Pressure, pressure};
 use crate::spawn::spawn;
 use crate::sync::watch::WatchSender;
 use crate::trace::{TaskObserver, TraceRaft};
+
+/// The time between two fetches of input, over all tasks, while the memory is exhausted.
+const SLOW_FETCH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A function that passes the result of a call to a shard.
 pub(crate) type AnswerSink = Box<dyn Fn(ShardId, RequestId, TaskOutcome) + Send>;
@@ -54,6 +59,8 @@ struct TaskLoop<C> {
     shard_inspectors: Vec<Inspector<Shard>>,
     /// The cold tables, as the shards know them.
     cold: BTreeSet<PartitionId>,
+    /// The queue of the fetches that wait for memory.
+    fetch_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl TaskLink {
@@ -87,6 +94,7 @@ impl TaskLink {
                 time: shared_time,
                 shard_inspectors,
                 cold: BTreeSet::new(),
+                fetch_turn: Arc::default(),
             };
             if let Err(error) = spawn("sprawl-tasks".to_owned(), &stop, driver.run()) {
                 let why = format!("cannot start the thread for tasks: {error}");
@@ -186,10 +194,31 @@ impl<C: Clock> TaskLoop<C> {
     fn submit(&self, id: RequestId, request: Request) {
         let shards = u16::try_from(self.shards.len()).expect("the shard count fits in u16");
         let entry = entry_shard(self.runner.machine.view(), shards, &request);
+        let is_input = matches!(&request, Request::Fetch { topic, .. } if !topic.is_internal());
+        if is_input && pressure() == Pressure::Exhausted {
+            return self.submit_slowly(id, entry, request);
+        }
         let (pending, responses) = (enqueue(&self.shards, entry, request), self.responses.clone());
         tokio::spawn(async move {
             // The loop stops only when the node does.
             let _ = responses.send(TaskInput::Responded { id, response: pending.await });
+        });
+    }
+
+    /// Delays a fetch, so that the tasks write their results before they take more input.
+    fn submit_slowly(&self, id: RequestId, entry: ShardId, request: Request) {
+        let shards = self.shards.clone();
+        let responses = self.responses.clone();
+        let fetch_turn = self.fetch_turn.clone();
+        tokio::spawn(async move {
+            let turn = fetch_turn.lock().await;
+            if pressure() == Pressure::Exhausted {
+                tokio::time::sleep(SLOW_FETCH_INTERVAL).await;
+            }
+            drop(turn);
+            let response = enqueue(&shards, entry, request).await;
+            // The loop stops only when the node does.
+            let _ = responses.send(TaskInput::Responded { id, response });
         });
     }
 }
