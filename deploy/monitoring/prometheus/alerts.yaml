@@ -45,6 +45,14 @@ groups:
         annotations:
           summary: "Partitions without a leader in {{ $labels.job }}: {{ $value }}"
           runbook_url: docs/operating/runbooks.md#sprawlpartitionsleaderless
+      - alert: SprawlPartitionsUnwritable
+        expr: |
+          max by (namespace, job) (sprawl_partitions_unwritable and sprawl_raft_has_leader == 1) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Partitions that reject publishes in {{ $labels.job }}: {{ $value }}"
+          runbook_url: docs/operating/runbooks.md#sprawlpartitionsunwritable
       - alert: SprawlPartitionsUnderReplicated
         expr: job:sprawl_partitions_under_replicated:max > 0
         for: 15m
@@ -82,6 +90,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejects publishes because its disk is full"
           runbook_url: docs/operating/runbooks.md#sprawldiskfull
+      - alert: SprawlDiskStalled
+        expr: sprawl_disk_wait_seconds >= 10
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} hangs"
+          runbook_url: docs/operating/runbooks.md#sprawldiskstalled
       - alert: SprawlDiskAlmostFull
         expr: instance:sprawl_disk_usage:ratio > 0.8
         for: 5m
@@ -149,8 +164,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is overloaded"
           runbook_url: docs/operating/runbooks.md#sprawloverloaded
+      # An idle node keeps reporting the latency of its last commits.
       - alert: SprawlCommitsSlow
-        expr: sprawl_commit_seconds > 0.5
+        expr: sprawl_commit_seconds > 0.5 unless rate(sprawl_published_total[5m]) == 0
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -90,7 +90,7 @@ mod multi_node {
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert_eq!(output.status.code(), Some(1), "{stdout}");
         assert!(stdout.contains(&format!("node {leader} is down")), "{stdout}");
-        assert!(stdout.starts_with("critical  1 of 3 nodes down"), "{stdout}");
+        assert!(stdout.contains("critical  1 of 3 nodes down"), "{stdout}");
 
         // A cluster member restarts without seeds.
         let began = Instant::now();

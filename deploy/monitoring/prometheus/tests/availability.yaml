@@ -114,6 +114,27 @@ tests:
               summary: "sprawl has no controller"
               runbook_url: docs/operating/runbooks.md#sprawlnocontroller
 
+  - name: SprawlPartitionsUnwritable
+    interval: 1m
+    input_series:
+      - series: sprawl_partitions_unwritable{job="sprawl", instance="n1"}
+        values: 0x4 2x10
+      - series: sprawl_partitions_unwritable{job="sprawl", instance="n2"}
+        values: 7x15
+      - series: sprawl_raft_has_leader{job="sprawl", instance="n1"}
+        values: 1x15
+      - series: sprawl_raft_has_leader{job="sprawl", instance="n2"}
+        values: 0x15
+    alert_rule_test:
+      - {eval_time: 5m, alertname: SprawlPartitionsUnwritable, exp_alerts: []}
+      - eval_time: 8m
+        alertname: SprawlPartitionsUnwritable
+        exp_alerts:
+          - exp_labels: {severity: critical, job: sprawl}
+            exp_annotations:
+              summary: "Partitions that reject publishes in sprawl: 2"
+              runbook_url: docs/operating/runbooks.md#sprawlpartitionsunwritable
+
   - name: SprawlPartitionsLeaderless
     interval: 1m
     input_series:

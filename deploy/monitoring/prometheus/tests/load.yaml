@@ -28,6 +28,10 @@ tests:
         values: 0.8x14 0.4x5
       - series: sprawl_commit_seconds{job="sprawl", instance="n2"}
         values: 0.4x20
+      - series: sprawl_commit_seconds{job="sprawl", instance="idle"}
+        values: 0.8x20
+      - series: sprawl_published_total{job="sprawl", instance="idle"}
+        values: 7x20
     alert_rule_test:
       - {eval_time: 9m, alertname: SprawlCommitsSlow, exp_alerts: []}
       - eval_time: 12m

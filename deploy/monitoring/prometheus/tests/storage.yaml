@@ -22,6 +22,21 @@ tests:
               runbook_url: docs/operating/runbooks.md#sprawldiskfull
       - {eval_time: 8m, alertname: SprawlDiskFull, exp_alerts: []}
 
+  - name: SprawlDiskStalled
+    interval: 1m
+    input_series:
+      - series: sprawl_disk_wait_seconds{job="sprawl", instance="n1"}
+        values: 0 12 0 30+60x5
+    alert_rule_test:
+      - {eval_time: 2m, alertname: SprawlDiskStalled, exp_alerts: []}
+      - eval_time: 5m
+        alertname: SprawlDiskStalled
+        exp_alerts:
+          - exp_labels: {severity: critical, job: sprawl, instance: n1}
+            exp_annotations:
+              summary: "The disk of n1 hangs"
+              runbook_url: docs/operating/runbooks.md#sprawldiskstalled
+
   - name: SprawlDiskAlmostFull
     interval: 1m
     input_series:
