@@ -22,6 +22,8 @@ use crate::{Caller, Service, ServiceError};
 const SCRAPE_WAIT: Duration = Duration::from_secs(1);
 /// The maximum number of groups whose membership a node reports.
 const GROUPS_MAX: usize = 10_000;
+/// The start of the ids of MQTT's shared subscriptions.
+const MQTT_SHARE_PREFIX: &str = "mqtt-share.";
 
 /// The lag in the partitions that this node leads, and the groups that it coordinates.
 #[derive(Debug)]
@@ -111,7 +113,9 @@ impl Service {
 fn groups_by_subscription(view: &View) -> BTreeMap<SubscriptionId, String> {
     let mut groups: BTreeMap<_, _> = view.groups().map(|id| (id.clone(), id.to_string())).collect();
     for id in view.subscriptions.keys() {
-        if let Some((group, topic)) = share_of(view, id.as_str()) {
+        if id.as_str().starts_with(MQTT_SHARE_PREFIX) {
+            groups.insert(id.clone(), id.to_string());
+        } else if let Some((group, topic)) = share_of(view, id.as_str()) {
             groups.insert(id.clone(), group.to_owned());
             // The group's own cursors in this topic would have the same labels.
             if let Ok(own) = group.parse::<SubscriptionId>()
