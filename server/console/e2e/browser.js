@@ -117,6 +117,11 @@ export async function openConsole(url) {
         await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth),
         `${name} is wider than the window`,
       );
+      const hidden = await page.evaluate(() => {
+        const list = document.querySelector(".sidebar nav");
+        return list && innerHeight >= 860 ? list.scrollHeight - list.clientHeight : 0;
+      });
+      assert.equal(hidden, 0, `${name}: the navigation does not fit the window`);
     },
   };
 }

@@ -85,3 +85,20 @@ scenario("critical findings come first, and unknown codes are shown", async () =
   assert.deepEqual(codes, ["partitions_damaged", "jobs_failed", "added_later"]);
   await ui.inspect("findings");
 });
+
+scenario("an incident is one notice, with its symptoms under it", async () => {
+  const symptom = {
+    code: "no_cluster_leader",
+    status: "critical",
+    subject: "cluster",
+    detail: HTML,
+  };
+  const texts = { cause: "2 of 3 nodes down", effect: "publishes fail", remedy: "start them" };
+  const incidents = [{ code: "nodes_down", status: "critical", ...texts, symptoms: [symptom] }];
+  await visitWith("overview", { "/health": { version: "1", findings: [symptom], incidents } });
+  await ui.page.getByText("1 symptom").click();
+  await ui.see(HTML);
+  const text = await ui.page.getByRole("alert").textContent();
+  assert.match(text ?? "", /^2 of 3 nodes down.*publishes fail.*start them/);
+  await ui.inspect("incident");
+});

@@ -44,10 +44,28 @@ export interface NodeStatus {
   listeners?: Listener[];
 }
 
+export interface Finding {
+  code: string;
+  status: string;
+  subject: string;
+  detail: string;
+}
+
+export interface Incident {
+  code: string;
+  status: string;
+  cause: string;
+  effect: string | null;
+  remedy: string | null;
+  symptoms: Finding[];
+}
+
 export interface Health {
   status: string;
   version: string;
-  findings: { code: string; status: string; subject: string; detail: string }[];
+  findings: Finding[];
+  /** Absent if a load balancer has passed the request to a node of an earlier release. */
+  incidents?: Incident[];
 }
 
 export interface TopicSummary {

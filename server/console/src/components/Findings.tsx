@@ -1,14 +1,14 @@
-import type { Health } from "../api/broker";
-import { words } from "../lib/format";
+import type { Finding, Health, Incident } from "../api/broker";
+import { plural } from "../lib/format";
 import { href } from "../lib/route";
 import { Notice } from "./States";
-
-type Finding = Health["findings"][number];
 
 /** The page with the details of a finding, by its code. */
 const PAGES: Record<string, [section: string, label: string]> = {
   replicas_damaged: ["storage", "Show the damage"],
   partitions_damaged: ["storage", "Show the damage"],
+  nodes_down: ["topology", "Show the nodes"],
+  no_cluster_leader: ["topology", "Show the nodes"],
   partitions_leaderless: ["topology", "Show the nodes"],
   partitions_frozen: ["topology", "Show the nodes"],
   replicas_behind: ["topology", "Show the nodes"],
@@ -27,19 +27,60 @@ const PAGES: Record<string, [section: string, label: string]> = {
   hot_key: ["warnings", "Show the warnings"],
 };
 
-const isCritical = ({ status }: Finding) => status === "critical";
+const isCritical = ({ status }: Incident) => status === "critical";
 
-/** A node's health findings, the critical ones first. */
-export function Findings({ items }: { items: Finding[] }) {
-  const sorted = [...items].sort((a, b) => Number(isCritical(b)) - Number(isCritical(a)));
-  return sorted.map((finding) => {
-    const { code, subject, detail } = finding;
-    const page = PAGES[code];
-    return (
-      <Notice key={detail} tone={isCritical(finding) ? "bad" : "warn"}>
-        <strong>{words(subject)}:</strong> {detail} <code>{code}</code>{" "}
-        {page && <a href={href(page[0])}>{page[1]}</a>}
-      </Notice>
-    );
-  });
+function alone({ code, status, detail }: Finding): Incident {
+  return { code, status, cause: detail, effect: null, remedy: null, symptoms: [] };
+}
+
+function Reference({ code }: { code: string }) {
+  const page = PAGES[code];
+  return (
+    <>
+      <code>{code}</code> {page && <a href={href(page[0])}>{page[1]}</a>}
+    </>
+  );
+}
+
+function Explanation({ of: { code, cause, effect, remedy, symptoms } }: { of: Incident }) {
+  return (
+    <div class="incident">
+      <div class="cause">
+        <strong>{cause}</strong> <Reference code={code} />
+      </div>
+      {effect && (
+        <div>
+          <strong>Effect:</strong> {effect}.
+        </div>
+      )}
+      {remedy && (
+        <div>
+          <strong>Remedy:</strong> {remedy}.
+        </div>
+      )}
+      {symptoms.length > 0 && (
+        <details>
+          <summary>{plural(symptoms.length, "symptom")}</summary>
+          <ul>
+            {symptoms.map((symptom) => (
+              <li key={symptom.detail}>
+                {symptom.detail} <Reference code={symptom.code} />
+              </li>
+            ))}
+          </ul>
+        </details>
+      )}
+    </div>
+  );
+}
+
+/** A node's health findings, with one notice for each root cause and the critical ones first. */
+export function Findings({ of }: { of: Health }) {
+  const incidents = [...(of.incidents ?? of.findings.map(alone))];
+  incidents.sort((a, b) => Number(isCritical(b)) - Number(isCritical(a)));
+  return incidents.map((incident, index) => (
+    <Notice key={`${incident.code}/${index}`} tone={isCritical(incident) ? "bad" : "warn"}>
+      <Explanation of={incident} />
+    </Notice>
+  ));
 }

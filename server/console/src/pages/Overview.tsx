@@ -32,6 +32,7 @@ export function Overview() {
   const advice = usePoll<Recommendations>("ai/recommendations", 5000);
   // The topic list leaves out the internal topics too.
   const internal = status?.partitions.internal ?? 0;
+  const namesMissingNodes = health?.findings.some(({ code }) => code === "nodes_down");
   const now = metrics.data?.cluster;
   return (
     <Page
@@ -39,8 +40,8 @@ export function Overview() {
       about={health ? `Sprawl ${health.version}` : "Sprawl"}
       actions={<RangePicker />}
     >
-      {health && <Findings items={health.findings} />}
-      <PartialNotice of={metrics.data} />
+      {health && <Findings of={health} />}
+      {!namesMissingNodes && <PartialNotice of={metrics.data} />}
       <Stats
         items={[
           [
@@ -60,7 +61,11 @@ export function Overview() {
           ],
           ["Published", rate(now?.message_rate), byteRate(now?.byte_rate)],
           ["Delivered", rate(now?.delivery_rate), `${rate(now?.ack_rate)} acknowledged`],
-          ["Backlog", count(now?.backlog), "Unacknowledged messages"],
+          [
+            "Backlog",
+            count(now?.backlog),
+            metrics.data?.partial ? "On the nodes that respond" : "Unacknowledged messages",
+          ],
         ]}
       />
       <HistoryCharts

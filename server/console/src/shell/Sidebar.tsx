@@ -22,14 +22,16 @@ export function Sidebar({ current }: { current: string }) {
   const themeLabel = `Switch to the ${theme.use() === "dark" ? "light" : "dark"} theme`;
   return (
     <aside class="sidebar">
-      <a class="brand" href="#/">
-        <img src="console/icon.svg" alt="" width={26} height={26} />
-        Sprawl
-      </a>
-      <button class="search" onClick={openSearch}>
-        <Icon name="search" />
-        Search<kbd>Ctrl K</kbd>
-      </button>
+      <div class="sidebar-head">
+        <a class="brand" href="#/">
+          <img src="console/icon.svg" alt="" width={26} height={26} />
+          Sprawl
+        </a>
+        <button class="search" aria-label="Search" title="Search" onClick={openSearch}>
+          <Icon name="search" />
+          <kbd>Ctrl K</kbd>
+        </button>
+      </div>
       <nav aria-label="Pages">
         {sections.map(({ id, label, group }, index) => (
           <Fragment key={id}>
@@ -49,7 +51,11 @@ export function Sidebar({ current }: { current: string }) {
       )}
       <div class="sidebar-foot">
         <div class="status">
-          {state && <Badge tone={state.tone}>{state.label}</Badge>}
+          {state && (
+            <a href={href("overview")} title={health?.incidents?.[0]?.cause}>
+              <Badge tone={state.tone}>{state.label}</Badge>
+            </a>
+          )}
           {data && <small class="muted">via {data.node_id}</small>}
         </div>
         <button

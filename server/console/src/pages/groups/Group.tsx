@@ -34,9 +34,9 @@ function Details({ group }: { group: GroupDetails }) {
           [
             "Lag",
             count(lag),
-            lag === null ? "A partition's leader is unavailable" : "Unacknowledged messages",
+            lag === null ? "A partition's leader is unavailable" : "Messages ready for the group",
           ],
-          ["Lag time", age(total?.lagSeconds), "Oldest unacknowledged message"],
+          ["Lag time", age(total?.lagSeconds), "Wait of the first one"],
           ["In flight", count(total?.inFlight), "Leased to members"],
         ]}
       />
@@ -44,7 +44,7 @@ function Details({ group }: { group: GroupDetails }) {
       <Offsets subscription={group} from={offsets} members={group.assignments} />
       <HistoryCharts
         from={metrics}
-        charts={{ Lag: ["backlog"], Deliveries: ["delivery_rate", "ack_rate"] }}
+        charts={{ Backlog: ["backlog"], Deliveries: ["delivery_rate", "ack_rate"] }}
       />
       <div class="grid">
         <Card title="Settings">
