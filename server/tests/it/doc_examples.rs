@@ -12,7 +12,13 @@ use crate::tiering::create_store_dir;
 
 const README: &str = include_str!("../../../README.md");
 const TLS: &str = include_str!("../../../docs/operating/security/tls.md");
-const GUIDE: &str = include_str!("../../../docs/guide/http.md");
+/// The pages on the HTTP API, whose examples build on each other.
+const GUIDE: &str = concat!(
+    include_str!("../../../docs/guide/http.md"),
+    include_str!("../../../docs/guide/subscriptions.md"),
+    include_str!("../../../docs/guide/dead-letters.md"),
+    include_str!("../../../docs/guide/topics.md"),
+);
 const AUTHENTICATION: &str = include_str!("../../../docs/operating/security/authentication.md");
 const AUDIT: &str = include_str!("../../../docs/operating/security/audit.md");
 const ENCRYPTION: &str = include_str!("../../../docs/operating/security/encryption.md");
