@@ -4,26 +4,37 @@
 //! Topics and groups store every setting. One counts as inherited if it equals the default, and is
 //! not marked as their own. For a topic, the mark is the text of the Kafka config.
 
+use std::time::Duration;
+
 use super::{
     ClusterDefault, ClusterDefaults, SettingKey, SettingScope, SettingUpdate, SettingValue, View,
     WriteMode,
 };
 use crate::cluster::subscription::DeliveryPatch;
-use crate::cluster::topic::{ConfigPatch, Routing, Topic};
+use crate::cluster::topic::{ConfigPatch, Routing, Topic, dead_letters};
 use crate::ids::{SubscriptionId, TopicName};
 use crate::level::DEFAULTS_LEVEL;
 use crate::time::WallTime;
 
 impl View {
-    /// Returns the marks that keep the retention limits in a patch from counting as inherited.
+    /// Returns the marks that keep the limits in a patch from counting as inherited.
     #[doc(hidden)]
     #[must_use]
-    pub fn own_retention(&self, name: &TopicName, patch: &ConfigPatch) -> Vec<SettingUpdate> {
+    pub fn own_limits(&self, name: &TopicName, patch: &ConfigPatch) -> Vec<SettingUpdate> {
         if self.level < DEFAULTS_LEVEL {
             return Vec::new();
         }
-        let default = self.defaults().topic(None);
+        let replication = self.topics.get(name).map(|topic| topic.config.replication);
+        let default = self.defaults().topic(patch.replication.or(replication));
+        let is_same = |given: Option<Option<u32>>, default: Option<u32>| {
+            default.is_some() && given == Some(default)
+        };
         let limits = [
+            (ClusterDefault::MinInSync, is_same(patch.min_in_sync, default.min_in_sync)),
+            (
+                ClusterDefault::MessageBytesMax,
+                is_same(patch.message_bytes_max, default.message_bytes_max),
+            ),
             (ClusterDefault::Retention, patch.retention == Some(default.retention)),
             (
                 ClusterDefault::RetentionBytes,
@@ -93,6 +104,27 @@ impl View {
             ..ConfigPatch::default()
         };
         self.configure_topic(&topic.name, &patch, false);
+        if inherits(ClusterDefault::Retention) {
+            self.extend_dead_letters(&topic.name, old.retention, new.retention);
+        }
+    }
+
+    /// Keeps dead letters as long as the messages of their topic, unless they had a shorter
+    /// retention already.
+    fn extend_dead_letters(
+        &mut self,
+        topic: &TopicName,
+        old: Option<Duration>,
+        new: Option<Duration>,
+    ) {
+        let Some(name) = dead_letters(topic) else { return };
+        let Some(current) = self.topics.get(&name).and_then(|dead| dead.config.retention) else {
+            return;
+        };
+        if old.is_some_and(|old| old <= current) && new.is_none_or(|new| current < new) {
+            let patch = ConfigPatch { retention: Some(new), ..ConfigPatch::default() };
+            self.configure_topic(&name, &patch, false);
+        }
     }
 
     /// Returns whether retention applies to a topic. One that is only compacted has no limits,
@@ -139,8 +171,6 @@ fn mark(value: Option<u64>) -> SettingValue {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::cluster::metadata::{Change, ClusterRestore, FEATURE_LEVEL, single_node_view};
     use crate::cluster::topic::{RETENTION_DEFAULT, TopicConfig};
@@ -196,18 +226,20 @@ mod tests {
         let forever = TopicConfig { retention: None, ..TopicConfig::default() };
         let native = create(&mut view, "native", ConfigPatch::default());
         let heir = create_modulo(&mut view, "heir", TopicConfig::default());
+        let dead = create(&mut view, "_dead.heir", ConfigPatch::default());
         let marked = create_modulo(&mut view, "marked", TopicConfig::default());
         let own = create_modulo(&mut view, "own", forever.clone());
         let table = create_modulo(&mut view, "table", TopicConfig { compaction: true, ..forever });
         let week = Some(RETENTION_DEFAULT);
         let patch = ConfigPatch { retention: Some(week), ..ConfigPatch::default() };
-        let updates = view.own_retention(&marked, &patch);
+        let updates = view.own_limits(&marked, &patch);
         apply(&mut view, Change::Set { updates });
 
         set(&mut view, ClusterDefault::Retention, None);
         set(&mut view, ClusterDefault::Retention, Some(3_600_000));
         let found = [native, heir, marked, own, table].map(|it| view.topics[&it].config.retention);
         assert_eq!(found, [week, Some(HOUR), week, None, None]);
+        assert_eq!(view.topics[&dead].config.retention, None);
     }
 
     #[test]

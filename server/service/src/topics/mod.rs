@@ -178,7 +178,7 @@ impl Service {
         let view = self.view();
         let mut change = TopicChange::plan(&view, name.clone(), (patch, partitioning), reset)?;
         change.ownership = ownership;
-        change.keep_retention(&view);
+        change.keep_limits(&view);
         compression.iter().try_for_each(|name| change.compress(&view, name))?;
         if let Some(subject) = subject {
             self.authorize_requirement(caller, subject.as_deref())?;

@@ -30,7 +30,7 @@ pub struct TopicChange {
     /// The subject that the topic is to require. `None` keeps the current one.
     subject: Option<Option<String>>,
     compression: Option<SettingUpdate>,
-    own_retention: Vec<SettingUpdate>,
+    own_limits: Vec<SettingUpdate>,
     /// The write that records the owner of the dead-letter target in `patch`.
     pub(super) ownership: Option<SettingUpdate>,
 }
@@ -98,16 +98,16 @@ impl TopicChange {
             auto_split,
             subject: None,
             compression: None,
-            own_retention: Vec::new(),
+            own_limits: Vec::new(),
             ownership: None,
         })
     }
 
-    /// Keeps the retention limits that the request names from following the cluster's defaults.
-    pub(crate) fn keep_retention(&mut self, view: &View) {
+    /// Keeps the limits that the request names from following the cluster's defaults.
+    pub(crate) fn keep_limits(&mut self, view: &View) {
         let routing = self.creation.as_ref().map(|(_, routing)| *routing);
         if routing.unwrap_or(view.routing(&self.name)) == Routing::Modulo {
-            self.own_retention = view.own_retention(&self.name, &self.patch);
+            self.own_limits = view.own_limits(&self.name, &self.patch);
         }
     }
 
@@ -177,7 +177,7 @@ impl Service {
         let required = change.subject.and_then(|new| requirement_update(&self.view(), &name, new));
         let mut updates: Vec<_> =
             change.auto_split.into_iter().chain(required).chain(change.compression).collect();
-        updates.extend(change.own_retention);
+        updates.extend(change.own_limits);
         if !updates.is_empty() {
             let stored = self.change_metadata(ControlRequest::Set(updates)).await;
             stored.map_err(|error| incomplete(&error))?;
