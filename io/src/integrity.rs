@@ -9,7 +9,6 @@ use sprawl_core::broker::status::CursorLag;
 use sprawl_core::health::Concern;
 use sprawl_core::ids::{EntryIndex, PartitionId, SubscriptionId};
 use sprawl_core::tasks::TaskHost;
-use sprawl_core::time::WallTime;
 
 use crate::handle::NodeHandle;
 use crate::scrubber::Scrubber;
@@ -48,16 +47,14 @@ impl NodeHandle {
 
     /// Returns the lag of some subscriptions in the partitions that this node serves.
     #[doc(hidden)]
-    pub async fn lags(
-        &self,
-        of: BTreeSet<SubscriptionId>,
-        now: WallTime,
-    ) -> Option<Vec<CursorLag>> {
+    pub async fn lags(&self, of: BTreeSet<SubscriptionId>) -> Option<Vec<CursorLag>> {
         let wanted = Arc::new(of);
         let mut all = Vec::new();
         for shard in &self.inspectors.shards {
             let wanted = wanted.clone();
-            all.extend(shard.run(move |it, _| it.lags(now, &|id| wanted.contains(id))).await?);
+            let lags =
+                shard.run(move |it, now| it.lags(it.cluster_time(now), &|id| wanted.contains(id)));
+            all.extend(lags.await?);
         }
         Some(all)
     }

@@ -5,8 +5,8 @@ use super::state::State;
 use crate::ids::Offset;
 use crate::time::WallTime;
 
-/// The most delayed messages that a count of the lag visits, so that it does not hold up the shard.
-const VISITED_DELAYS_MAX: usize = 10_000;
+/// The most delayed messages that a count of the lag sorts, so that it does not hold up the shard.
+const SORTED_DELAYS_MAX: usize = 10_000;
 
 /// The unacknowledged messages of a cursor that are due, and whose transactions have committed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -17,8 +17,8 @@ pub(crate) struct Lag {
 }
 
 impl State {
-    /// Counts the lag of a cursor at the cluster time `now`.
-    pub(crate) fn lag_of(&self, cursor: &Cursor, now: WallTime) -> Lag {
+    /// Counts the lag of a cursor at the cluster time `now`. A Kafka consumer `ignores_delays`.
+    pub(crate) fn lag_of(&self, cursor: &Cursor, now: WallTime, ignores_delays: bool) -> Lag {
         let floor = cursor.floor();
         let end = self.stable_end();
         if floor >= end {
@@ -26,16 +26,20 @@ impl State {
         }
         let mut skipped = self.transactions.aborted().overlapping(floor, end);
         skipped.extend(cursor.ranges());
+        if ignores_delays {
+            return count_outside(skipped, floor, end);
+        }
         let retries = cursor.redeliveries().filter(|retry| retry.due > now);
         skipped.extend(retries.map(|retry| (retry.offset, retry.offset.next())));
         let not_due = (now, Offset(u64::MAX));
-        if self.delayed.len() <= VISITED_DELAYS_MAX {
+        if self.delayed.len() <= SORTED_DELAYS_MAX {
             skipped.extend(self.delayed.range(not_due..).map(|&(_, at)| (at, at.next())));
             return count_outside(skipped, floor, end);
         }
-        // Assumes that the cursor has passed no delayed message, and that those come first. Both
-        // the count and the age are then lower bounds, which raise no false alert.
-        let delayed = self.delayed.len() - self.delayed.range(..not_due).count();
+        // Assumes that the delayed messages come first, and that no other range has them. Both the
+        // count and the age are then lower bounds, which raise no false alert.
+        let delayed =
+            self.delayed.range(not_due..).filter(|(_, at)| (floor..end).contains(at)).count();
         let messages = count_outside(skipped, floor, end).messages.saturating_sub(delayed as u64);
         Lag { messages, first: Offset(end.0 - messages) }
     }

@@ -174,7 +174,8 @@ impl Partition {
         if self.has_no_position(id, view) {
             return Lag::default();
         }
-        self.replica.state.lag_of(cursor, now)
+        let is_kafka = view.is_kafka_group(id) && cursor.ownership().assignment.owner.is_none();
+        self.replica.state.lag_of(cursor, now, is_kafka)
     }
 
     /// Returns the time at which a message was stored or became due, if that needs no read.

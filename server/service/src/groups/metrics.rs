@@ -78,7 +78,7 @@ impl Service {
             return Ok(Vec::new());
         }
         let wanted = groups.keys().cloned().collect();
-        let lags = query_shards(self.0.node.lags(wanted, self.now())).await?;
+        let lags = query_shards(self.0.node.lags(wanted)).await?;
         let unknown = estimated_cursors(view, &lags);
         let reports = self.read_cursors(unknown, CursorAction::Report, SCRAPE_WAIT).await;
         let mut all = Vec::new();

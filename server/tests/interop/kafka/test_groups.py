@@ -130,6 +130,9 @@ def test_http_shows_the_lag_of_a_group_and_resets_its_offsets(node, name):
         group = node.get(f"/consumer-groups/{name}")
         assert (group["topics"], group["lag"], group["state"]) == ([topic], 4, "stable")
         assert len(group["members"]) == 1
+        assert offsets["partitions"][0]["member_id"] == group["members"][0]
+        rates = f"/rates?topic={topic}"
+        wait_for("a rate", lambda: any(node.get(rates)["history"]["series"]["delivery_rate"]))
         assert name in [group["id"] for group in node.get("/consumer-groups")["groups"]]
 
     node.call("PUT", f"/offsets/{topic}/{name}", {"to": 2})
