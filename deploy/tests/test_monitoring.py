@@ -21,6 +21,9 @@ from monitored_cluster import (
 from nodes import wait_for
 
 RUNBOOKS = MONITORING.parents[1] / "docs/operating/runbooks.md"
+PROCEDURES = "".join(
+    RUNBOOKS.with_stem(name).read_text() for name in ("runbooks", "repairs", "troubleshooting")
+)
 RULE_TESTS = sorted(MONITORING.glob("prometheus/tests/*.yaml"))
 RULES = [
     rule
@@ -97,7 +100,7 @@ def test_every_alert_links_to_its_runbook():
 
 
 def test_sprawlctl_accepts_the_runbook_commands():
-    commands = set(re.findall(r"(?:^|`)sprawlctl ([^`\n]+)", RUNBOOKS.read_text(), re.MULTILINE))
+    commands = set(re.findall(r"(?:^|`)sprawlctl ([^`\n]+)", PROCEDURES, re.MULTILINE))
     assert commands
     for command in commands:
         # Arguments before --help are parsed, but nothing runs.
@@ -143,7 +146,7 @@ def test_both_text_formats_have_the_same_metrics(cluster):
 
 
 def test_every_named_metric_exists(cluster, prometheus):
-    texts = [rule["expr"] for rule in RULES] + [RUNBOOKS.read_text()]
+    texts = [rule["expr"] for rule in RULES] + [PROCEDURES]
     texts += [json.dumps(dashboard(name)) for name in DASHBOARDS]
     names = {name for text in texts for name in METRIC_NAME.findall(text)} | RECORDED
     assert wait_for_data(cluster, prometheus, sorted(names)) == []
