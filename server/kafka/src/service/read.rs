@@ -126,6 +126,14 @@ impl Kafka {
                 break;
             }
         }
+        if self.service.check_memory_for_response(std::iter::once(bytes)).is_err() {
+            // An error would make the client look for other leaders. Its next fetch waits instead.
+            for (slot, position) in slots.iter_mut().zip(positions) {
+                let Ok(progress) = slot else { continue };
+                progress.read.records.clear();
+                progress.read.next = position.offset;
+            }
+        }
         let finish = |(slot, position): (Slot, &LogPosition)| {
             let slot = slot.map_err(|error| self.return_to_leader(position, limits, error));
             let (read, topic) = (slot?.read, &position.topic);
@@ -133,8 +141,6 @@ impl Kafka {
                 // The permission may have been revoked during the wait.
                 let need = Need::Topics(Action::Consume, topic.as_str());
                 self.service.authorize(caller, need).map_err(ReadError::Failed)?;
-                let sizes = read.records.iter().map(|record| record.len());
-                self.service.check_memory_for_response(sizes).map_err(ReadError::Failed)?;
                 self.service
                     .charge_consumed(caller, read.records.iter().map(|record| (topic, record)));
                 self.service.count_fetched(read.id, &read.records);
