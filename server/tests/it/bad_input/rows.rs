@@ -183,7 +183,7 @@ const CONFIGURE: [(&str, u16, &str); 26] = [
 const MESSAGES: &str = "/topics/{topic}/messages";
 const PULL: &str = "/subscriptions/{id}/messages";
 
-const FIELDS: [FieldCase; 59] = [
+const FIELDS: [FieldCase; 62] = [
     ("GET", MESSAGES, "?offset=x", "", 400, "offset: 'x'"),
     (
         "GET",
