@@ -193,6 +193,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory"
           runbook_url: docs/operating/runbooks.md#sprawlmemoryhigh
+      - alert: SprawlMemoryRejections
+        expr: rate(sprawl_memory_rejections_total[2m]) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} rejects requests for lack of memory"
+          runbook_url: docs/operating/runbooks.md#sprawlmemoryrejections
       - alert: SprawlScaleUpAdvised
         expr: max by (namespace, job) (sprawl_recommended_nodes > sprawl_cluster_nodes)
         for: 15m

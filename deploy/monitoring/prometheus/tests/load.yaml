@@ -104,6 +104,23 @@ tests:
               summary: "n1 uses 95% of its memory"
               runbook_url: docs/operating/runbooks.md#sprawlmemoryhigh
 
+  - name: SprawlMemoryRejections
+    interval: 30s
+    input_series:
+      - series: sprawl_memory_rejections_total{job="sprawl", instance="n1"}
+        values: 0+5x20
+      - series: sprawl_memory_rejections_total{job="sprawl", instance="n2"}
+        values: 0 9x20
+    alert_rule_test:
+      - {eval_time: 4m, alertname: SprawlMemoryRejections, exp_alerts: []}
+      - eval_time: 8m
+        alertname: SprawlMemoryRejections
+        exp_alerts:
+          - exp_labels: {severity: critical, job: sprawl, instance: n1}
+            exp_annotations:
+              summary: "n1 rejects requests for lack of memory"
+              runbook_url: docs/operating/runbooks.md#sprawlmemoryrejections
+
   - name: SprawlScaleUpAdvised
     interval: 1m
     input_series:
