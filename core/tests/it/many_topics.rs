@@ -8,6 +8,7 @@ use sprawl_core::broker::event::{Message, ShardEffect};
 use sprawl_core::broker::log::{PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{Delivered, Request, Response, Routed};
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
+use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 
 use crate::harness::{Disk, Node, draft, subscription};
@@ -55,6 +56,23 @@ fn pull_is_filled_from_all_partitions() {
     assert_eq!(pull_now(&mut ten_topics(1), 1_000).len(), 10);
     let mut node = ten_topics(1);
     assert_eq!([(); 4].map(|()| pull_now(&mut node, 4).len()), [4, 4, 2, 0]);
+}
+
+#[test]
+fn offline_partition_is_reported_after_the_messages_of_the_others() {
+    let mut node = ten_topics(1);
+    let log = node.disk.logs.values_mut().next_back().expect("partition exists");
+    let mut flipped = log.pop().expect("log is not empty").to_vec();
+    *flipped.last_mut().expect("entry is not empty") ^= 1;
+    log.push(Bytes::from(flipped));
+    let mut node = node.crash();
+    node.sync();
+    for _ in 0..9 {
+        assert_eq!(pull_now(&mut node, 1).len(), 1);
+    }
+    let id = pull(&mut node, 1, Duration::ZERO);
+    let response = &node.responses[&id];
+    assert!(matches!(response, Response::Refused(Refused::Unread(_))), "{response:?}");
 }
 
 #[test]

@@ -228,13 +228,15 @@ impl Shard {
     fn offline_error(&self, consumer: &ConsumerId) -> Option<Refused> {
         self.watchers.offline().find_map(|id| {
             let subscription = self.view.subscriptions.get(&consumer.subscription)?;
-            let mut partitions = self.view.partitions_of(subscription);
-            let is_affected = match consumer.member {
-                // Only a leader knows a partition's owner, and the other members must go on.
-                Some(_) => partitions.map(|partition| partition.id).eq([id]),
-                None => partitions.any(|partition| partition.id == id),
-            };
-            self.partitions.get(id).filter(|_| is_affected)?.offline_error()
+            let offline = self.view.partitions_of(subscription).find(|one| one.id == id)?;
+            if self.view.partitions_of(subscription).nth(1).is_none() {
+                return self.partitions.get(id)?.offline_error();
+            }
+            // Clients retry this error, and so go on with the other partitions.
+            Some(Refused::Unread(format!(
+                "the only replica of partition {} of topic '{}' is damaged",
+                offline.number, offline.topic
+            )))
         })
     }
 

@@ -98,7 +98,7 @@ pub(super) struct ActivePull {
     saw_empty: bool,
     /// Whether a source was not ready or did not respond.
     saw_not_ready: bool,
-    /// The error of a damaged source, which is the response if no other source has messages.
+    /// The error of an unreadable source, which is the response if no other source has messages.
     damage: Option<Refused>,
     /// The messages leased so far, and their size.
     collected: Vec<Delivered>,
@@ -314,7 +314,9 @@ impl Pulls {
             Response::Pulled(messages) => return self.collect(id, messages, view, now),
             // Leased messages are delivered. A lasting error is reported by a later pull.
             Response::Refused(_) if !pull.collected.is_empty() => {}
-            Response::Refused(error @ Refused::Damaged(_)) => pull.damage = Some(error),
+            Response::Refused(error @ (Refused::Damaged(_) | Refused::Unread(_))) => {
+                pull.damage = Some(error)
+            }
             // Any messages that the source leased are redelivered when their leases expire.
             Response::Refused(Refused::NotReady) | Response::Unknown => pull.saw_not_ready = true,
             response @ (Response::Published { .. }
