@@ -22,14 +22,20 @@ const GUIDE: &str = concat!(
 const AUTHENTICATION: &str = include_str!("../../../docs/operating/security/authentication.md");
 const AUDIT: &str = include_str!("../../../docs/operating/security/audit.md");
 const ENCRYPTION: &str = include_str!("../../../docs/operating/security/encryption.md");
-const BACKUP: &str = include_str!("../../../docs/operating/backup.md");
+const BACKUP: &str = concat!(
+    include_str!("../../../docs/operating/backup.md"),
+    include_str!("../../../docs/operating/restore-archive.md")
+);
 const GROUPS: &str = include_str!("../../../docs/guide/groups.md");
 const SQL: &str = include_str!("../../../docs/guide/sql.md");
 const CONNECTORS: &str = include_str!("../../../docs/guide/connectors.md");
 const PREDICTION: &str = include_str!("../../../docs/operating/prediction.md");
 const QUOTAS: &str = include_str!("../../../docs/operating/security/quotas.md");
 const PARTITIONS: &str = include_str!("../../../docs/guide/partitions.md");
-const SCHEMAS: &str = include_str!("../../../docs/guide/schemas.md");
+const SCHEMAS: &str = concat!(
+    include_str!("../../../docs/guide/schemas.md"),
+    include_str!("../../../docs/guide/schema-management.md")
+);
 /// Requests that the manual describes without an example.
 const CHECKS: &str = include_str!("doc_examples.md");
 /// The first section of `CHECKS` that needs more than one new node.
