@@ -69,9 +69,7 @@ export function openRedrive(name: string): void {
   openDialog(
     `Redrive ${name}`,
     <Form submit="Redrive" action={action}>
-      <p>
-        Publishes the oldest dead letters to their original topic again, and removes them here.
-      </p>
+      <p>Publishes the oldest dead letters to their original topic again, and removes them here.</p>
       <Recipients />
       <Field
         name="max"

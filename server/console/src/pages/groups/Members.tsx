@@ -34,7 +34,7 @@ export function Members({ group }: { group: Group }) {
         empty={
           group.state === "unavailable" ? (
             <Empty title="The members are unknown">
-              The coordinator did not respond. Members keep consuming their partitions.
+              The coordinator did not respond. The overview shows any outage.
             </Empty>
           ) : (
             <Empty title="No members">The group keeps its offsets until a consumer joins.</Empty>

@@ -10,7 +10,13 @@ import { bytes, duration } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
 import { hasAccess } from "../../lib/session";
 
-type TopicDefault = "partitions" | "replication" | "min_in_sync" | "retention" | "retention_bytes" | "max_message_bytes";
+type TopicDefault =
+  | "partitions"
+  | "replication"
+  | "min_in_sync"
+  | "retention"
+  | "retention_bytes"
+  | "max_message_bytes";
 type ClusterDefaults = Pick<TopicConfig, TopicDefault> & { group_expires: number | null };
 
 interface Setting {
@@ -27,7 +33,12 @@ const SETTINGS: Setting[] = [
   { name: "min_in_sync", label: "Minimum in-sync replicas", unset: "Half, rounded up" },
   { name: "retention", label: "Retention", unset: "Forever", format: duration },
   { name: "retention_bytes", label: "Size limit per partition", unset: "None", format: bytes },
-  { name: "max_message_bytes", label: "Maximum message size", unset: "The node's limit", format: bytes },
+  {
+    name: "max_message_bytes",
+    label: "Maximum message size",
+    unset: "The node's limit",
+    format: bytes,
+  },
   { name: "group_expires", label: "Unused groups expire after", unset: "Never", format: duration },
 ];
 
@@ -37,7 +48,9 @@ export function Defaults() {
   return (
     <Card
       title="Cluster defaults"
-      actions={hasAccess("admin") && <button onClick={() => openEdit(defaults)}>Change defaults</button>}
+      actions={
+        hasAccess("admin") && <button onClick={() => openEdit(defaults)}>Change defaults</button>
+      }
     >
       <Facts
         items={SETTINGS.map(({ name, label, unset, format = String }) => {
@@ -69,7 +82,14 @@ function openEdit(defaults: ClusterDefaults): void {
       </p>
       <div class="fields">
         {SETTINGS.map(({ name, label, unset }) => (
-          <Field key={name} name={name} label={label} initial={initial[name]} placeholder={unset} isRequired={!unset} />
+          <Field
+            key={name}
+            name={name}
+            label={label}
+            initial={initial[name]}
+            placeholder={unset}
+            isRequired={!unset}
+          />
         ))}
       </div>
     </Form>,

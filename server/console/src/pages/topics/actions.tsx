@@ -36,7 +36,10 @@ export function openCreateTopic(): void {
     const config = await send<TopicConfig>("PUT", path`topics/${name}`, {
       partitions: scalar(read("partitions")) ?? undefined,
       replication: scalar(read("replication")) ?? undefined,
-      retention: read("retention").trim().toLowerCase() === "forever" ? null : (scalar(read("retention")) ?? undefined),
+      retention:
+        read("retention").trim().toLowerCase() === "forever"
+          ? null
+          : (scalar(read("retention")) ?? undefined),
       durability: read("durability"),
       // The default is left out, so that a cluster with nodes of an older release accepts it.
       routing: read("routing") || undefined,
@@ -52,13 +55,15 @@ export function openCreateTopic(): void {
         <Field
           name="partitions"
           label="Partitions"
-          placeholder="Cluster default" hint="You can add more later."
+          placeholder="Cluster default"
+          hint="You can add more later."
         />
         <Field name="replication" label="Replication factor" placeholder="Cluster default" />
         <Field
           name="retention"
           label="Retention"
-          placeholder="Cluster default" hint="Such as 12h, 30d or forever."
+          placeholder="Cluster default"
+          hint="Such as 12h, 30d or forever."
         />
         <Field name="durability" label="Acknowledge when" initial="fsync" options={DURABILITY} />
       </div>
