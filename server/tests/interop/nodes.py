@@ -190,6 +190,18 @@ class Node:
         self.call("POST", "/auth/users", {"name": name, "password": password, "roles": roles})
 
 
+def secure_nodes(folder):
+    """Yields three nodes with authentication, and the certificates that a cluster then needs."""
+    names = ["n0", "n1", "n2"]
+    command = [BINARIES / "sprawlctl", "security", "init", "--dir", folder / "pki"]
+    subprocess.check_output(command + [f"--node={name}=127.0.0.1" for name in names])
+    for name in names:
+        flags = ["--cluster-key-file", "pki/cluster.key", "--peer-tls-ca", "pki/peer-ca.crt"]
+        flags += ["--peer-tls-cert", f"pki/nodes/{name}/peer.crt"]
+        flags += ["--peer-tls-key", f"pki/nodes/{name}/peer.key"]
+        yield Node(folder, AUTHENTICATION + flags, name)
+
+
 @contextlib.contextmanager
 def running_cluster(nodes):
     """Starts three nodes as one cluster, and waits until all of them are Raft voters."""

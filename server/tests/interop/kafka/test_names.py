@@ -3,8 +3,9 @@
 from pathlib import Path
 
 import pytest
-from clients import TIMEOUT, admin, consumer, producer, receive, send, values
 from nodes import Node
+
+from clients import TIMEOUT, admin, consumer, producer, receive, send, values
 
 
 def test_topic_with_an_empty_level_survives_a_restart_and_is_read_over_http(tmp_path: Path) -> None:

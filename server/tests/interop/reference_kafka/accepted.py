@@ -14,17 +14,18 @@ ACCEPTED = [
         "3600000",
         str(2**63 - 1),
     ),
+    ("defaults", "configs default min.insync.replicas", "1", "2"),
     ("minimum-retention", "configs SET retention.ms=10", "10", "1000"),
     ("minimum-retention", "configs SET retention.bytes=10", "10", "1048576"),
     (
         "replication-factor",
-        "topics validate 'new' partitions=1 factor=3",
+        "topics validate 'new' partitions=1 factor=4",
         "InvalidReplicationFactorException",
         "ok",
     ),
     (
         "min-insync-replicas",
-        "configs validate SET min.insync.replicas=2",
+        "configs validate SET min.insync.replicas=4",
         "ok",
         "InvalidConfigurationException",
     ),
@@ -36,7 +37,7 @@ ACCEPTED = [
     ),
     (
         "topic-names",
-        "topics validate 'a..b' partitions=1 factor=1",
+        "topics validate '_audit' partitions=1 factor=1",
         "ok",
         "InvalidTopicException",
     ),
@@ -69,7 +70,12 @@ ACCEPTED = [
         "-1 at -1",
         "UnsupportedVersionException",
     ),
-    ("quotas", "users quota of a client id", "ok", "InvalidRequestException"),
+    (
+        "client-metrics",
+        "client-metrics --alter --name all --interval 60000",
+        "exit status 0 | Altered client metrics config for all.",
+        "exit status 1",
+    ),
     (
         "broker-configs",
         "configs validate broker config",

@@ -45,7 +45,7 @@ class Broker:
         self._process: subprocess.Popen[bytes] | None = None
         self._log_start = 0
 
-    def format(self, cluster_id: str, config: Mapping[str, object]) -> None:
+    def configure(self, config: Mapping[str, object]) -> None:
         settings = {
             "node.id": self.id,
             "listeners": f"PLAINTEXT://{self.address},CONTROLLER://{self.controller_address}",
@@ -53,6 +53,8 @@ class Broker:
             **config,
         }
         self.properties.write_text("".join(f"{k}={_escape(v)}\n" for k, v in settings.items()))
+
+    def format(self, cluster_id: str) -> None:
         options = [f"--cluster-id={cluster_id}", f"--config={self.properties}"]
         run_java("kafka.tools.StorageTool", "format", *options)
 
@@ -117,12 +119,18 @@ class KafkaCluster:
             **(config or {}),
         }
 
+    def configure(self) -> None:
+        """Writes the properties file of each broker."""
+        for broker in self.brokers:
+            broker.configure(self._config)
+
     def __enter__(self) -> Self:
+        self.configure()
         cluster_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
         with contextlib.ExitStack() as on_failure:
             on_failure.push(self)
             for broker in self.brokers:
-                broker.format(cluster_id, self._config)
+                broker.format(cluster_id)
                 broker.start()
             for broker in self.brokers:
                 broker.wait_until_ready()

@@ -15,6 +15,7 @@ from nodes import (
     Node,
     reserve_port,
     running_cluster,
+    secure_nodes,
     wait_for,
 )
 from test_teams import Team
@@ -37,17 +38,6 @@ EXPECTED = {
 def keys(listing):
     """Leaves out the warnings about nodes, which depend on the machine."""
     return {(w["kind"], w["topic"], w["subscription"]) for w in listing["warnings"] if w["topic"]}
-
-
-def secure_nodes(folder):
-    names = ["n0", "n1", "n2"]
-    command = [BINARIES / "sprawlctl", "security", "init", "--dir", folder / "pki"]
-    subprocess.check_output(command + [f"--node={name}=127.0.0.1" for name in names])
-    for name in names:
-        flags = ["--cluster-key-file", "pki/cluster.key", "--peer-tls-ca", "pki/peer-ca.crt"]
-        flags += ["--peer-tls-cert", f"pki/nodes/{name}/peer.crt"]
-        flags += ["--peer-tls-key", f"pki/nodes/{name}/peer.key"]
-        yield Node(folder, AUTHENTICATION + flags, name)
 
 
 def prepare(node):

@@ -28,7 +28,7 @@ final class Configs extends Scenario {
     for (int i = 0; i < 40; i++) {
       alter("SET", pick(KEYS), pick(VALUES), true);
     }
-    alter("SET", "min.insync.replicas", "2", true);
+    alter("SET", "min.insync.replicas", "4", true);
     alter("APPEND", "retention.ms", "1", true);
     alter("SET", "retention.ms", "10", false);
     alter("SET", "retention.bytes", "10", false);

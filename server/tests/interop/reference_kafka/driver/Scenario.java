@@ -9,6 +9,8 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.AlterConfigOp;
+import org.apache.kafka.clients.admin.ConfigEntry;
 import org.apache.kafka.clients.admin.ListConsumerGroupOffsetsOptions;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.OffsetSpec;
@@ -17,12 +19,17 @@ import org.apache.kafka.clients.consumer.CloseOptions;
 import org.apache.kafka.clients.consumer.Consumer;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.consumer.KafkaShareConsumer;
+import org.apache.kafka.clients.consumer.ShareConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.Producer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.KafkaException;
+import org.apache.kafka.common.Node;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.TopicPartitionReplica;
 import org.apache.kafka.common.Uuid;
+import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.ApiException;
 import org.apache.kafka.common.errors.RetriableException;
 import org.apache.kafka.common.errors.TimeoutException;
@@ -160,10 +167,34 @@ abstract class Scenario {
     return client;
   }
 
+  ShareConsumer<String, String> shareConsumer(Object... pairs) {
+    var config = login("root", "PLAIN", pairs);
+    config.put("group.id", name);
+    config.remove("heartbeat.interval.ms");
+    var text = new StringDeserializer();
+    var client = new KafkaShareConsumer<>(config, text, text);
+    cleanup.add(() -> client.close(Duration.ZERO));
+    return client;
+  }
+
+  /** Sets a config of the scenario's group. */
+  Future<Void> configure(String key, String value) {
+    var change = new AlterConfigOp(new ConfigEntry(key, value), AlterConfigOp.OpType.SET);
+    var group = new ConfigResource(ConfigResource.Type.GROUP, name);
+    return admin.incrementalAlterConfigs(Map.of(group, List.of(change))).all();
+  }
+
+  List<Integer> brokers() throws Exception {
+    return admin.describeCluster().nodes().get().stream().map(Node::id).toList();
+  }
+
+  /** Creates a topic, and waits until every broker has a replica of it. */
   void create(String topic, int partitions, Map<String, String> configs) throws Exception {
-    admin.createTopics(List.of(new NewTopic(topic, partitions, (short) 1).configs(configs)))
+    admin.createTopics(List.of(new NewTopic(topic, partitions, (short) 3).configs(configs)))
         .all().get();
-    until(() -> describe(topic) != null);
+    var replicas = brokers().stream().map(id -> new TopicPartitionReplica(topic, 0, id)).toList();
+    until(() -> admin.describeReplicaLogDirs(replicas).all().get().values().stream()
+        .allMatch(replica -> replica.getCurrentReplicaLogDir() != null));
     until(() -> offset(new TopicPartition(topic, 0), OffsetSpec.latest()) == 0);
   }
 

@@ -4,20 +4,15 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.function.LongFunction;
-import org.apache.kafka.clients.admin.AlterConfigOp;
-import org.apache.kafka.clients.admin.ConfigEntry;
 import org.apache.kafka.clients.admin.ListGroupsOptions;
 import org.apache.kafka.clients.admin.ListShareGroupOffsetsSpec;
 import org.apache.kafka.clients.admin.ShareGroupDescription;
 import org.apache.kafka.clients.consumer.AcknowledgeType;
-import org.apache.kafka.clients.consumer.KafkaShareConsumer;
 import org.apache.kafka.clients.consumer.ShareConsumer;
 import org.apache.kafka.clients.producer.Producer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.GroupState;
 import org.apache.kafka.common.TopicPartition;
-import org.apache.kafka.common.config.ConfigResource;
-import org.apache.kafka.common.serialization.StringDeserializer;
 
 /**
  * Delivery and administration of a share group. A member fetches in the background, so records are
@@ -116,13 +111,8 @@ final class Shares extends Scenario {
   }
 
   private ShareConsumer<String, String> member(String mode) {
-    var config = login("root", "PLAIN", "group.id", name, "client.id", mode,
-        "share.acknowledgement.mode", mode,
+    var member = shareConsumer("client.id", mode, "share.acknowledgement.mode", mode,
         "share.acquire.mode", mode.equals("explicit") ? "record_limit" : "batch_optimized");
-    config.remove("heartbeat.interval.ms");
-    var text = new StringDeserializer();
-    var member = new KafkaShareConsumer<>(config, text, text);
-    cleanup.add(() -> member.close(Duration.ZERO));
     member.subscribe(List.of(name));
     return member;
   }
@@ -183,12 +173,6 @@ final class Shares extends Scenario {
         .get(name).entrySet().stream()
         .map(e -> e.getKey() + " " + (e.getValue() == null ? "none" : e.getValue().startOffset()))
         .toList();
-  }
-
-  private Object configure(String key, String value) {
-    var change = new AlterConfigOp(new ConfigEntry(key, value), AlterConfigOp.OpType.SET);
-    var group = new ConfigResource(ConfigResource.Type.GROUP, name);
-    return admin.incrementalAlterConfigs(Map.of(group, List.of(change))).all();
   }
 
   private Object deleteOffsets() {

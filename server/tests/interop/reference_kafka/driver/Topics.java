@@ -19,11 +19,12 @@ final class Topics extends Scenario {
     step("created factor", () -> created.replicationFactor(name));
     settle();
     step("same id", () -> created.topicId(name).get().equals(describe(name).topicId()));
-    for (String topic : List.of(name, "", "..", "a b", "a..b", "x".repeat(250))) {
+    for (String topic : List.of(name, "", "..", "a b", "a..b", ".a", "a.", "...", "_schemas",
+        "_audit", "__consumer_offsets.old", "x".repeat(249), "x".repeat(250))) {
       validate(topic, 1, 1);
     }
     List.of(-2, -1, 0, 1025).forEach(count -> validate("new", count, 1));
-    List.of(-2, -1, 0, 3).forEach(factor -> validate("new", 1, factor));
+    List.of(-2, -1, 0, 4).forEach(factor -> validate("new", 1, factor));
     step("describe validated", () -> describe("new").name());
     for (int i = 0; i < 5; i++) {
       int count = i + random.nextInt(4);
@@ -49,6 +50,10 @@ final class Topics extends Scenario {
     step("send after re-creation", () -> send(producer, "after"));
     var all = admin.describeCluster(new DescribeClusterOptions().includeAuthorizedOperations(true));
     step("cluster nodes", () -> all.nodes().get().size());
+    step("free space", () -> admin.describeLogDirs(brokers()).allDescriptions().get().values()
+        .stream().flatMap(dirs -> dirs.values().stream())
+        .map(dir -> dir.usableBytes().orElse(0) > 0
+            && dir.usableBytes().getAsLong() <= dir.totalBytes().orElse(0)).toList());
     step("cluster operations", () -> sorted(all.authorizedOperations().get()));
   }
 
