@@ -313,7 +313,8 @@ fn report_parse_error(error: &clap::Error) -> ExitCode {
                 |line: &&str| !line.starts_with("Usage:") && !line.starts_with("For more");
             let lines = lines.take_while(is_message);
             let words = lines.flat_map(str::split_whitespace).map(without_credentials);
-            output::warn(&format!("{}; try --help", words.collect::<Vec<_>>().join(" ")));
+            let text = words.collect::<Vec<_>>().join(" ").replace(" tip: ", "; tip: ");
+            output::warn(&format!("{text}; try --help"));
             ExitCode::from(2)
         }
     }

@@ -38,8 +38,11 @@ pub(super) fn objects(text: &str, options: &CsvOptions) -> anyhow::Result<Vec<(u
     }
     let mut objects = Vec::new();
     for Row { line, fields } in rows {
+        // pandas and R leave the first name empty, which --columns can supply.
+        let lacks_first_name = line == 1 && fields.first().is_some_and(String::is_empty);
+        let start = usize::from(lacks_first_name);
         // Concatenated files repeat their header.
-        if fields == names && names.len() > 1 {
+        if names.len() > 1 && fields[start..] == names[start..] {
             output::warn(&format!("skipped line {line}, which has the names of the columns"));
             continue;
         }
@@ -69,8 +72,8 @@ fn object(names: &[String], fields: &[String], numbers: &[String]) -> anyhow::Re
             // Spreadsheets pad their rows with empty fields.
             ensure!(
                 field.is_empty(),
-                "field {} has no name in the header; name it, remove any title above the header, \
-                 or put quotes around text that contains the delimiter",
+                "field {} has no name in the header; name it there or with --columns, remove any \
+                 title above the header, or put quotes around text that contains the delimiter",
                 at + 1
             );
             continue;
@@ -121,6 +124,13 @@ mod tests {
         ] {
             assert_eq!(read(text).expect(text), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn columns_can_name_the_index_that_pandas_writes() {
+        let columns = vec!["row".to_owned(), "a".to_owned()];
+        let found = objects(",a\n0,x\n", &CsvOptions { columns, ..CsvOptions::default() });
+        assert_eq!(found.expect("a table"), [(2, r#"{"row":"0","a":"x"}"#.to_owned())]);
     }
 
     #[test]

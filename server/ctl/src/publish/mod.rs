@@ -145,6 +145,11 @@ pub(crate) async fn publish(
     format: Format,
 ) -> anyhow::Result<bool> {
     if let Some(payload) = arguments.positional_payload.take() {
+        if payload.contains('.') && std::path::Path::new(&payload).is_file() {
+            crate::output::warn(&format!(
+                "publishing the text '{payload}'; for the contents of that file, use --file"
+            ));
+        }
         arguments.payload = Some(payload);
     }
     if arguments.atomic {

@@ -48,6 +48,10 @@ pub(super) fn run(mut config: Config, extras: &ExtraConfig) -> anyhow::Result<()
         }
     }
     crate::tls::warn_about_exposure(&config, &security);
+    if let Some(limit) = extras.memory_limit.or_else(sprawl_server::host::available_memory) {
+        sprawl_io::memory::set_limit(limit as usize);
+    }
+    crate::kafka::check_request_size(extras, &config)?;
     check_storage(&config)?;
     check_ports(&config, extras)
 }
@@ -58,6 +62,10 @@ fn check_storage(config: &Config) -> anyhow::Result<()> {
         && let Some(existing) = data.ancestors().find(|path| path.exists())
     {
         ensure!(existing.is_dir(), "--data-dir: {} is not a directory", existing.display());
+        // Not an error, because the node may run as another user than the check.
+        if let Err(error) = rustix::fs::access(existing, rustix::fs::Access::WRITE_OK) {
+            tracing::warn!(path = %existing.display(), %error, "this user cannot write --data-dir");
+        }
     }
     match config.archive.as_ref().map(|archive| &archive.place) {
         Some(ObjectStoreConfig::Folder(path)) => crate::node::open_folder(path).map(drop),

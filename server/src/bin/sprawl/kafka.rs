@@ -62,7 +62,7 @@ pub(super) fn check_reachable(address: &AdvertisedAddress) -> anyhow::Result<()>
 }
 
 /// Fails if the node's memory has no room for a request of `--kafka-max-request-size`.
-fn check_request_size(extras: &ExtraConfig, config: &Config) -> anyhow::Result<()> {
+pub(super) fn check_request_size(extras: &ExtraConfig, config: &Config) -> anyhow::Result<()> {
     let room = crate::memory_limit::request_budget(Limits::default().bodies_bytes_max, config);
     ensure!(
         extras.kafka_request_bytes_max.is_none_or(|bytes| bytes <= room),
