@@ -43,6 +43,7 @@ class Device:
     version: int
     is_connected: bool = False
     is_persistent: bool = False
+    is_resumed: bool = False
     will: Will | None = None
     # The subscriptions, with their options No Local and Retain As Published.
     filters: dict[str, int] = field(default_factory=dict)
@@ -86,7 +87,8 @@ class Generator:
         clean = self.chance(0.3)
         # mosquitto 2.0 drops the will if a takeover resumes the session.
         clean |= device.is_connected and device.is_persistent and device.will is not None
-        if clean or not device.is_persistent:
+        device.is_resumed = device.is_persistent and not clean
+        if not device.is_resumed:
             device.filters.clear()
         device.is_connected = True
         device.is_persistent = not clean if device.version == V3 else self.chance(0.7)

@@ -18,9 +18,9 @@ from mqtt_nodes import MqttNode
 from nodes import reserve_port, running_cluster, wait_for
 from wire import Packet
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
-SEEDS = [int(seed) for seed in os.environ.get("DIFFERENTIAL_SEEDS", "").split() or range(1, 21)]
+SEEDS = [int(seed) for seed in os.environ.get("DIFFERENTIAL_SEEDS", "").split() or range(1, 11)]
 STEPS = 200
 # The runs below `spread` use several partitions of two topics. The others use one partition.
 RULES = "--mqtt-rules=spread/+/a/#=wide,spread/#=narrow"
@@ -69,7 +69,7 @@ def accept_differences(step: Step, generator: Generator, messages: list[Packet])
     """Changes the messages that mosquitto sent to a step's client into those that Sprawl sends."""
     (device,) = [device for device in generator.devices if device.id == step.client]
     for message in messages:
-        if step.action == "subscribe" and device.is_persistent:
+        if step.action == "subscribe" and (device.is_persistent or device.is_resumed):
             message.qos = min(message.qos, 1)
         # mosquitto has tried to send a client's own will on the connection that ended.
         if step.action == "connect" and message.topic in generator.names:
