@@ -163,7 +163,9 @@ def test_consumer_protocol_moves_only_the_partitions_of_the_new_member(node, top
         assert [one.offset for one in first.commit(asynchronous=False)] == [2] * PARTITIONS
 
 
-@pytest.mark.parametrize("assignor", ["range", "cooperative-sticky"])
+@pytest.mark.parametrize(
+    "assignor", ["range", pytest.param("cooperative-sticky", marks=pytest.mark.long)]
+)
 def test_group_rolls_to_the_consumer_protocol_and_back(
     node: Node, topic: str, assignor: str
 ) -> None:
