@@ -22,8 +22,10 @@ use crate::{Caller, Protocol, SHARDS_WAIT_MAX, Service, ServiceError};
 
 /// The estimated memory of a connection, without its requests and responses.
 const CONNECTION_BYTES: usize = 24 << 10;
+/// The same for MQTT.
+const MQTT_CONNECTION_BYTES: usize = 9 << 10;
 /// The estimated memory of an idle replica.
-const REPLICA_BYTES: usize = 12 << 10;
+const REPLICA_BYTES: usize = 13 << 10;
 /// The number of MQTT connections up to which a high pressure delays none.
 const MQTT_CONNECTIONS_MIN: usize = 1_000;
 /// The interval at which a listener that waits for memory looks again.
@@ -114,6 +116,8 @@ impl Service {
         let cached: u64 = shards.iter().map(|shard| shard.cached_bytes).sum();
         let replicas: usize = shards.iter().map(|shard| shard.partitions.len()).sum();
         let frames = self.frame_budget().used() + self.large_request_budget().used();
+        let mqtt = self.mqtt_statistics().connections.load(Ordering::Relaxed) as usize;
+        let others = self.0.quotas.connections().saturating_sub(mqtt);
         let mut parts = vec![
             ("log_cache", cached as usize),
             ("archive_cache", self.node().archive().map_or(0, |client| client.cached_bytes())),
@@ -122,7 +126,7 @@ impl Service {
             ("requests", self.0.quotas.reserved() + frames),
             ("reads", READS.bytes()),
             ("responses", self.read_budget().used()),
-            ("connections", self.0.quotas.connections() * CONNECTION_BYTES),
+            ("connections", mqtt * MQTT_CONNECTION_BYTES + others * CONNECTION_BYTES),
             ("partitions", replicas * REPLICA_BYTES),
         ];
         let known: usize = parts.iter().map(|(_, bytes)| bytes).sum();
