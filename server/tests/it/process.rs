@@ -47,7 +47,9 @@ pub(crate) fn command(program: &str) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
-        if ["SPRAWL_", "MINIO_", "AWS_", "OTEL_"].iter().any(|prefix| text.starts_with(prefix))
+        if ["SPRAWL_", "MINIO_", "AWS_", "OTEL_", "MIMALLOC_"]
+            .iter()
+            .any(|prefix| text.starts_with(prefix))
             || text.to_ascii_uppercase().ends_with("_PROXY")
         {
             command.env_remove(&name);
