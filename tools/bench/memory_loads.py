@@ -50,8 +50,11 @@ class Run:
     def publish(self, topic: str, payload: bytes) -> bool:
         client = http.client.HTTPConnection("127.0.0.1", self.node.http_port, timeout=60)
         with contextlib.closing(client):
-            client.request("POST", f"/topics/{topic}/messages", payload)
-            status = client.getresponse().status
+            try:
+                client.request("POST", f"/topics/{topic}/messages", payload)
+                status = client.getresponse().status
+            except ConnectionError:
+                return False
         assert status in (200, 408, 429, 503, 504), status
         return status == 200
 
@@ -120,7 +123,8 @@ def uploads(run: Run) -> None:
     request = head.encode() + bytes(8 * MIB)
     for _ in range(run.offered_bytes // len(request)):
         client = socket.create_connection(("127.0.0.1", run.node.http_port))
-        run.sockets.enter_context(client).sendall(request)
+        with contextlib.suppress(ConnectionError):
+            run.sockets.enter_context(client).sendall(request)
 
 
 def http_publishes(run: Run) -> None:

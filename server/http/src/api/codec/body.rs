@@ -69,7 +69,13 @@ async fn buffer_body(service: &Service, request: Request) -> Result<BufferedBody
         );
         return Err(Problem::new(Kind::Encoded, detail));
     }
-    let mut reservation = quota.reserve(0)?;
+    let Ok(mut reservation) = quota.reserve(0) else {
+        // Otherwise a client that is still sending would see a reset, and not the status.
+        if !expects_continue {
+            discard(&mut body).await;
+        }
+        return Err(ServiceError::OverQuota.into());
+    };
     let mut first = Bytes::new();
     let mut all = BytesMut::new();
     while let Some(frame) = body.frame().await {
