@@ -4,6 +4,7 @@
 pub(crate) mod control;
 pub(crate) mod gossip;
 pub(crate) mod inbound;
+mod read_turn;
 pub(crate) mod scan;
 pub(crate) mod shard;
 mod shared_reads;

@@ -29,6 +29,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::control::ControlUpdate;
 use super::inbound::{PeerCall, ReplicaBatch};
+use super::read_turn::ReadTurn;
 use super::shared_reads::SharedReads;
 use super::tasks::TaskLink;
 use super::{INPUTS_MAX, MachineRunner, Responders, scan};
@@ -484,11 +485,14 @@ where
     fn read(&self, read: ReadId, range: ReadRange) {
         let (storage, completions) = (self.storage.clone(), self.outbox.completions.clone());
         tokio::spawn(async move {
+            let turn = ReadTurn::take().await;
             let grant = ReadGrant::new(range.bytes_max);
             let result = storage.read(ReadRange { bytes_max: grant.bytes(), ..range }).await;
             let result = result.map_err(|error| read_failure(range.partition, error));
+            let bytes: usize = result.iter().flatten().map(|record| record.len()).sum();
             // The shard stops only when the node does.
             let _ = completions.send(Completion::Read(read, result));
+            turn.end(bytes).await;
         });
     }
 
