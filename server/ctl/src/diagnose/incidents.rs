@@ -39,8 +39,8 @@ impl Incident {
         if let Some(code) = &finding.code {
             return is_own_node && self.has(code);
         }
-        // A node that is down reports nothing itself.
-        let is_affected = |code: &str| is_own_node || code == "nodes_down";
+        // A node that is down or stores nothing also fails the checks of other nodes.
+        let is_affected = |code: &str| is_own_node || matches!(code, "nodes_down" | "disk_stalled");
         finding.causes.iter().any(|code| self.has(code) && is_affected(code))
     }
 

@@ -22,6 +22,13 @@ pub struct Incident<'a> {
     pub symptoms: Vec<&'a HealthFinding>,
 }
 
+impl HealthFinding {
+    /// Returns the detail without its remedy, which would mislead under another root cause.
+    pub fn problem(&self) -> &str {
+        split_remedy(&self.detail).0
+    }
+}
+
 impl HealthReport {
     /// Returns the incidents, the most serious first. Each finding belongs to exactly one.
     pub fn incidents(&self) -> Vec<Incident<'_>> {

@@ -57,7 +57,7 @@ pub(crate) struct HealthIncident {
     effect: Option<String>,
     /// The recommended action, or `null` if none is known.
     remedy: Option<String>,
-    /// The findings that should clear with the root cause.
+    /// The findings that should clear with the root cause, without their own remedies.
     symptoms: Vec<Finding>,
 }
 
@@ -214,13 +214,17 @@ impl From<&HealthFinding> for Finding {
 
 impl From<Incident<'_>> for HealthIncident {
     fn from(incident: Incident<'_>) -> Self {
+        let symptom = |found: &HealthFinding| Finding {
+            detail: found.problem().to_owned(),
+            ..Finding::from(found)
+        };
         Self {
             code: incident.root.code.as_str(),
             status: incident.severity.into(),
             cause: incident.cause.to_owned(),
             effect: incident.effect,
             remedy: incident.remedy.map(str::to_owned),
-            symptoms: incident.symptoms.into_iter().map(Finding::from).collect(),
+            symptoms: incident.symptoms.into_iter().map(symptom).collect(),
         }
     }
 }
