@@ -77,6 +77,7 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
             && plan.limits.has(sprawl_core::small_limits::Limit::TaskCacheBytes)
     }),
     ("frequent-sweeps", |plan| plan.limits.has(sprawl_core::small_limits::Limit::MqttSweepMs)),
+    ("small-mailboxes", |plan| plan.limits.has(sprawl_core::small_limits::Limit::MqttMailbox)),
     ("id-lists", |plan| plan.limits.has(sprawl_core::small_limits::Limit::CheckpointBytes)),
     ("small-packs", |plan| plan.limits.has(sprawl_core::small_limits::Limit::PackMessages)),
     ("few-transactional-ids", |plan| {

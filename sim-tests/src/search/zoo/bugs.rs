@@ -501,7 +501,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "mqtt-replay-skips-message",
         "H16",
         "MqttAtLeastOnce",
-        &["few-nodes", "mqtt", "small-limits"],
+        &["few-nodes", "mqtt", "small-limits", "small-mailboxes"],
     ),
     // A changed page of a task's table leaves the cache without being written again.
     cluster(
