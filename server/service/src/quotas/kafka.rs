@@ -1,5 +1,5 @@
-//! Kafka's byte rates for users and client ids. Each is an ordinary quota, whose name says to whom
-//! it applies: `kafka.RATE`, `kafka.RATE.USER`, `kafka.RATE@CLIENT` or `kafka.RATE@CLIENT@USER`.
+//! Kafka's byte rates for users and client ids. Each is an ordinary quota, whose name gives its
+//! subject: `kafka.RATE`, `kafka.RATE.USER`, `kafka.RATE@CLIENT` or `kafka.RATE@CLIENT@USER`.
 
 use std::borrow::Cow;
 

@@ -90,7 +90,7 @@ impl AgeingWorld {
 }
 
 /// Returns the length of a state machine's `Debug` output. Unlike an estimate by the machine
-/// itself, that includes the collections which nobody expected to grow.
+/// itself, that includes the collections that are not expected to grow.
 fn printed_bytes(machine: &impl Debug) -> u64 {
     format!("{machine:?}").len() as u64
 }

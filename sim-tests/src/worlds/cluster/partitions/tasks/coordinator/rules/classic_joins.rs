@@ -1,4 +1,4 @@
-//! Who may join a classic group, and what the members of a generation are told.
+//! The rules for joining a classic group, and for the responses to its members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

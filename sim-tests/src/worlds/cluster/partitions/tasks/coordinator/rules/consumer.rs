@@ -19,7 +19,7 @@ struct ConsumerRules<'a> {
     members: BTreeMap<String, MemberHistory>,
 }
 
-/// What a description leaves out. The rules derive it from the heartbeats.
+/// The state that a description leaves out. The rules derive it from the heartbeats.
 #[derive(Default)]
 struct MemberHistory {
     session: Timer,

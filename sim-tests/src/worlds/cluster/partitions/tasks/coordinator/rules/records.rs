@@ -1,4 +1,4 @@
-//! What committed readers get, compared with the outcomes of the transactions.
+//! The records of committed readers, compared with the outcomes of the transactions.
 
 use std::collections::{BTreeMap, BTreeSet};
 

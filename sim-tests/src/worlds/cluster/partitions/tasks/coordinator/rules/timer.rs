@@ -1,4 +1,4 @@
-//! What the rules know about the start of a timeout.
+//! The known bounds on the start of a timeout.
 
 use std::time::Duration;
 
