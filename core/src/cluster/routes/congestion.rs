@@ -88,10 +88,10 @@ impl Bypasses {
             if trials >= TRIALS_MAX {
                 return;
             }
-            // A relay whose first hop alone is too slow needs no probe.
+            // A relay whose first hop alone is too slow needs no probe. That hop's congestion flag
+            // does not count, because jitter can keep it set on a link that is fast enough.
             let is_near = |time| is_faster(time, direct.round_trip, false);
-            let candidates = all.iter().filter(|(_, hop)| !hop.is_congested);
-            let candidates = candidates.filter(|(_, hop)| hop.round_trip.is_some_and(is_near));
+            let candidates = all.iter().filter(|(_, hop)| hop.round_trip.is_some_and(is_near));
             let candidates: Vec<_> = candidates.map(|(relay, _)| *relay).collect();
             let one = self.peers.entry(*to).or_insert_with(|| Comparison::new(first_cursor, now));
             let is_due = matches!(one.phase, Phase::Paused { until } if until <= now);

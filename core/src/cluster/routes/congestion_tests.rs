@@ -16,11 +16,13 @@ struct Node {
     second: u64,
     probes: usize,
     down: Option<u8>,
+    /// The round trip to every node but `PEER`, in milliseconds.
+    hop: u64,
 }
 
 impl Node {
     fn new() -> Self {
-        let mut node = Self { routes: Routes::new(0), second: 0, probes: 0, down: None };
+        let mut node = Self { routes: Routes::new(0), second: 0, probes: 0, down: None, hop: 1 };
         node.input(RouteInput::Members((PEER..=RELAY).map(address).collect()));
         node
     }
@@ -42,7 +44,7 @@ impl Node {
         for _ in 0..seconds {
             self.second += 1;
             let latency = |node: u8| {
-                let millis = if node == PEER { direct } else { 1 };
+                let millis = if node == PEER { direct } else { self.hop };
                 let round_trip = (self.down != Some(node)).then(|| Duration::from_millis(millis));
                 let disk = DiskId(node.into());
                 (address(node), PeerLatency { disk, round_trip, is_congested: millis > 21 })
@@ -83,6 +85,12 @@ fn moderate_saving_keeps_a_bypass_but_starts_none() {
     let mut node = Node::bypassing();
     assert!(node.run(600, 200, 130));
     assert!(!node.run(15, 200, 170));
+}
+
+#[test]
+fn slightly_congested_relay_bypasses_a_much_slower_link() {
+    let mut node = Node { hop: 25, ..Node::new() };
+    assert!(node.run(20, 200, 50));
 }
 
 #[test]
