@@ -85,6 +85,12 @@ impl JobInfo {
         self.error.as_ref().is_some_and(|error| error.contains(INCOMPLETE_CAUSE))
     }
 
+    /// Returns whether the job fails rows, because an enum that it orders has other labels now.
+    #[doc(hidden)]
+    pub fn orders_outdated_enum(&self, view: &View) -> bool {
+        super::source_types::orders_outdated_enum(view, &self.job.definition.plan)
+    }
+
     /// Returns the number of messages that some task has yet to read.
     pub fn lag(&self) -> u64 {
         let mut lags = BTreeMap::new();

@@ -102,6 +102,7 @@ def check_enum_order(node, pg):
     assert "stale" not in node.get("/tables/best/rows")
     pg.run("ALTER TYPE mood ADD VALUE 'merry'; DELETE FROM t WHERE id = 3")
     wait_for("the notice", lambda: "labels" in node.get("/tables/best/rows").get("stale", ""))
+    wait_for("the finding", lambda: "whose labels" in node.request("GET", "/health")[1])
 
 
 def test_expressions_equal_postgresql(tmp_path):

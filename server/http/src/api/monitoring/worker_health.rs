@@ -23,6 +23,11 @@ pub(super) async fn findings(state: &ApiState, caller: &Caller) -> Vec<HealthFin
     let text = ("jobs have left out rows that exceed a limit", "their errors topics have the rows");
     let names = jobs.iter().filter(|it| it.is_incomplete()).map(|it| it.job.name.clone());
     let incomplete = HealthFinding::listing(HealthCode::JobsIncomplete, "jobs", text, names);
+    let text = ("jobs order an enum whose labels have changed", "use CREATE OR REPLACE");
+    let view = state.service.view();
+    let names =
+        jobs.iter().filter(|it| it.orders_outdated_enum(&view)).map(|it| it.job.name.clone());
+    let outdated = HealthFinding::listing(HealthCode::JobsIncomplete, "jobs", text, names);
     let jobs = jobs.iter().filter(|it| it.state == JobState::Failed);
     let text = ("jobs have failed", "`sprawlctl jobs` shows their errors");
     let jobs = HealthFinding::listing(
@@ -48,7 +53,7 @@ pub(super) async fn findings(state: &ApiState, caller: &Caller) -> Vec<HealthFin
     let failing = state.backups.failing_schedules().into_iter().map(|name| name.to_string());
     let backups = HealthFinding::listing(HealthCode::BackupsFailing, "backups", text, failing);
     let found = jobs.into_iter().chain(incomplete).chain(mirrors).chain(stuck).chain(backups);
-    found.chain(check_connectors(state)).collect()
+    found.chain(outdated).chain(check_connectors(state)).collect()
 }
 
 fn check_connectors(state: &ApiState) -> Option<HealthFinding> {
