@@ -18,7 +18,7 @@ use sprawl_core::level::OWNERS_LEVEL;
 
 use crate::dead_letters::{read_topic, reject};
 use crate::delivery::subscribed;
-use crate::harness::nodes::name;
+use crate::harness::cluster::brokers::name;
 use crate::harness::{Node, SHARDS, Unsynced, draft, published, topic};
 
 const TARGET: &str = "failed";

@@ -27,15 +27,15 @@ use sprawl_core::ids::*;
 use sprawl_core::state_machine::DiskSpace;
 use sprawl_core::time::WallTime;
 
-use crate::harness::nodes::{Link, Nodes, disks, id_of, message, name};
+use crate::harness::cluster::brokers::{BrokerCluster, Link, disks, id_of, message, name};
 use crate::harness::{published, subscription};
 
 /// The time limit for retrying a forwarded request.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates three nodes, where node N leads topic `tN`.
-fn three_nodes() -> Nodes {
-    let mut nodes = Nodes::new(3);
+fn three_nodes() -> BrokerCluster {
+    let mut nodes = BrokerCluster::new(3);
     for disk in 1..=3 {
         nodes.create_topic(&format!("t{disk}"), DiskId(disk));
     }
@@ -43,34 +43,34 @@ fn three_nodes() -> Nodes {
     nodes
 }
 
-fn subscribe(nodes: &mut Nodes, topics: &[&str]) {
+fn subscribe(nodes: &mut BrokerCluster, topics: &[&str]) {
     let topics = topics.iter().map(|topic| name(topic).into()).collect();
     let (id, from, at) = (subscription(), StartFrom::Earliest, WallTime(1));
     let delivery = Delivery { ack_wait: Duration::from_secs(5), ..Delivery::default() };
     nodes.commit(Change::Subscribe { id, topics, from, delivery, at });
 }
 
-fn pull(nodes: &mut Nodes, disk: u128, wait: Duration) -> RequestId {
+fn pull(nodes: &mut BrokerCluster, disk: u128, wait: Duration) -> RequestId {
     let subscription = subscription();
     nodes.send(disk, Request::Pull { subscription, count_max: 100, wait })
 }
 
-fn pulled(nodes: &mut Nodes, id: RequestId) -> Vec<Delivered> {
-    match nodes.responses.remove(&id) {
+fn pulled(nodes: &mut BrokerCluster, id: RequestId) -> Vec<Delivered> {
+    match nodes.env.responses.remove(&id) {
         Some(Response::Pulled(messages)) => messages,
         other => panic!("expected messages, got {other:?}"),
     }
 }
 
 fn settle(
-    nodes: &mut Nodes,
+    nodes: &mut BrokerCluster,
     disk: u128,
     tokens: Vec<AckToken>,
     verdict: Settlement,
 ) -> (u32, usize) {
     let request = Request::Settle { subscription: subscription(), tokens, verdict };
     let id = nodes.send(disk, request);
-    match nodes.responses.remove(&id) {
+    match nodes.env.responses.remove(&id) {
         Some(Response::Settled { count, expired }) => (count, expired.len()),
         other => panic!("expected a settle response, got {other:?}"),
     }
@@ -81,7 +81,11 @@ fn any_node_accepts_requests_for_any_partition() {
     let mut nodes = three_nodes();
     for (via, topic) in [(1, "t1"), (1, "t2"), (2, "t2"), (3, "t2"), (3, "t1"), (2, "t3")] {
         let id = nodes.publish(via, topic, &format!("{topic}-by-{via}"));
-        assert!(published(nodes.responses.get(&id)).is_some(), "{:?}", nodes.responses[&id]);
+        assert!(
+            published(nodes.env.responses.get(&id)).is_some(),
+            "{:?}",
+            nodes.env.responses[&id]
+        );
     }
     for via in 1..=3 {
         assert_eq!(nodes.read(via, "t1"), ["t1-by-1", "t1-by-3"]);
@@ -89,10 +93,10 @@ fn any_node_accepts_requests_for_any_partition() {
         assert_eq!(nodes.read(via, "t3"), ["t3-by-2"]);
     }
     let dup = nodes.publish(2, "t1", "t1-by-3");
-    assert_eq!(published(nodes.responses.get(&dup)), Some((1, true)));
+    assert_eq!(published(nodes.env.responses.get(&dup)), Some((1, true)));
     let trim = Request::Trim { topic: name("t2"), partition: 0, below: Offset(2) };
     let trim = nodes.send(3, trim);
-    assert!(matches!(nodes.responses[&trim], Response::Trimmed { start: Offset(2) }));
+    assert!(matches!(nodes.env.responses[&trim], Response::Trimmed { start: Offset(2) }));
     assert_eq!(nodes.read(1, "t2"), ["t2-by-3"]);
 }
 
@@ -106,7 +110,7 @@ fn pipelined_pull_of_a_plain_subscription_is_forwarded_at_the_base_level() {
     nodes.publish(2, "t2", "second");
     let second = nodes.send(1, Request::pull_after(subscription(), 1, Duration::ZERO, received));
     assert_eq!(pulled(&mut nodes, second).len(), 1);
-    assert_eq!(nodes.call_level, sprawl_core::level::BASE_LEVEL);
+    assert_eq!(nodes.env.call_level, sprawl_core::level::BASE_LEVEL);
 }
 
 #[test]
@@ -116,10 +120,10 @@ fn long_poll_fetch_is_forwarded() {
     let (topic, wait) = (name("t2"), Duration::from_secs(20));
     let id = nodes.send(1, Request::Fetch { topic, partition: 0, from, count_max, wait });
     nodes.advance(Duration::from_secs(12));
-    assert!(!nodes.responses.contains_key(&id));
+    assert!(!nodes.env.responses.contains_key(&id));
     nodes.publish(3, "t2", "a");
     assert!(
-        matches!(&nodes.responses[&id], Response::Fetched { records, .. } if records.len() == 1)
+        matches!(&nodes.env.responses[&id], Response::Fetched { records, .. } if records.len() == 1)
     );
 }
 
@@ -129,7 +133,7 @@ fn batch_is_forwarded_as_one_request_per_node() {
     let items: Vec<_> =
         (0..30).map(|at| message(&format!("t{}", at % 3 + 1), &format!("{at:02}"))).collect();
     let id = nodes.send(1, Request::PublishBatch(items, Routed::default()));
-    let Response::Batch(outcomes) = &nodes.responses[&id] else { panic!("not a batch") };
+    let Response::Batch(outcomes) = &nodes.env.responses[&id] else { panic!("not a batch") };
     let offsets: Vec<u64> =
         outcomes.iter().map(|one| published(Some(one)).expect("stored").0).collect();
     assert_eq!(offsets, (0..30).map(|at| at / 3).collect::<Vec<_>>());
@@ -149,11 +153,11 @@ fn failed_parts_of_a_batch_are_retried_in_order() {
         (0..30).map(|at| message(&format!("t{}", at % 3 + 1), &format!("{at:02}"))).collect();
     let id = nodes.send(1, Request::PublishBatch(items, Routed::default()));
     nodes.advance(Duration::from_millis(300));
-    assert!(!nodes.responses.contains_key(&id));
+    assert!(!nodes.env.responses.contains_key(&id));
     nodes.set_link(2, Link::Good);
     nodes.set_link(3, Link::Good);
     nodes.advance(Duration::from_secs(2));
-    let Response::Batch(outcomes) = &nodes.responses[&id] else { panic!("not a batch") };
+    let Response::Batch(outcomes) = &nodes.env.responses[&id] else { panic!("not a batch") };
     assert!(outcomes.iter().all(|one| published(Some(one)).is_some()), "{outcomes:?}");
     for topic in ["t1", "t2", "t3"] {
         let stored = nodes.read(1, topic);
@@ -172,7 +176,7 @@ fn batch_keeps_order_after_waiting_for_topic_creation() {
     nodes.catch_up(DiskId(2));
     nodes.catch_up(DiskId(3));
     nodes.advance(Duration::from_secs(1));
-    let Response::Batch(outcomes) = &nodes.responses[&id] else { panic!("not a batch") };
+    let Response::Batch(outcomes) = &nodes.env.responses[&id] else { panic!("not a batch") };
     assert!(outcomes.iter().all(|one| published(Some(one)).is_some()), "{outcomes:?}");
     let stored = nodes.read(1, "new");
     assert!(stored.len() == 30 && stored.is_sorted(), "{stored:?}");
@@ -186,7 +190,7 @@ fn batch_with_unknown_outcome_is_not_rejected() {
     let id = nodes.send(1, Request::PublishBatch(items, Routed::default()));
     nodes.set_link(2, Link::Down);
     nodes.advance(FORWARD_TIMEOUT);
-    let Response::Batch(outcomes) = &nodes.responses[&id] else { panic!("not a batch") };
+    let Response::Batch(outcomes) = &nodes.env.responses[&id] else { panic!("not a batch") };
     assert!(outcomes.iter().all(|one| matches!(one, Response::Unknown)), "{outcomes:?}");
 }
 
@@ -196,11 +200,11 @@ fn undelivered_request_is_retried() {
     nodes.set_link(2, Link::Down);
     let id = nodes.publish(1, "t2", "a");
     nodes.advance(Duration::from_millis(200));
-    assert!(!nodes.responses.contains_key(&id));
+    assert!(!nodes.env.responses.contains_key(&id));
     assert!((3..=6).contains(&nodes.counters(1).calls), "{:?}", nodes.counters(1));
     nodes.set_link(2, Link::Good);
     nodes.advance(Duration::from_millis(500));
-    assert_eq!(published(nodes.responses.get(&id)), Some((0, false)));
+    assert_eq!(published(nodes.env.responses.get(&id)), Some((0, false)));
     assert_eq!(nodes.counters(1).call_retries, nodes.counters(1).calls - 1);
     assert_eq!(nodes.read(3, "t2"), ["a"]);
 }
@@ -211,7 +215,7 @@ fn request_that_is_never_delivered_is_rejected() {
     nodes.set_link(2, Link::Down);
     let id = nodes.publish(1, "t2", "a");
     nodes.advance(FORWARD_TIMEOUT);
-    assert!(matches!(nodes.responses[&id], Response::Refused(Refused::NotReady)));
+    assert!(matches!(nodes.env.responses[&id], Response::Refused(Refused::NotReady)));
     nodes.set_link(2, Link::Good);
     nodes.advance(Duration::from_secs(1));
     assert_eq!(nodes.read(1, "t2"), [""; 0]);
@@ -226,9 +230,9 @@ fn request_is_never_rejected_after_an_unknown_outcome() {
     nodes.set_link(2, Link::Down);
     nodes.advance(FORWARD_TIMEOUT);
     assert!(
-        matches!(nodes.responses[&stored], Response::Unknown),
+        matches!(nodes.env.responses[&stored], Response::Unknown),
         "{:?}",
-        nodes.responses[&stored]
+        nodes.env.responses[&stored]
     );
     // The leader rejects an attempt, but the outcome of an earlier attempt is unknown.
     nodes.set_link(2, Link::Lossy);
@@ -238,14 +242,14 @@ fn request_is_never_rejected_after_an_unknown_outcome() {
     nodes.disk_space(2, DiskSpace::Full);
     nodes.advance(Duration::from_secs(2));
     assert!(
-        matches!(nodes.responses[&refused], Response::Unknown),
+        matches!(nodes.env.responses[&refused], Response::Unknown),
         "{:?}",
-        nodes.responses[&refused]
+        nodes.env.responses[&refused]
     );
     // Publishing the first message again is detected as a duplicate.
     nodes.disk_space(2, DiskSpace::Free);
     let again = nodes.publish(3, "t2", "a");
-    assert_eq!(published(nodes.responses.get(&again)), Some((0, true)));
+    assert_eq!(published(nodes.env.responses.get(&again)), Some((0, true)));
     assert_eq!(nodes.read(1, "t2"), ["a"]);
 }
 
@@ -256,7 +260,7 @@ fn attempt_with_lost_response_is_retried_and_stored_once() {
     let id = nodes.publish(1, "t2", "a");
     nodes.set_link(2, Link::Good);
     nodes.advance(Duration::from_millis(100));
-    assert_eq!(published(nodes.responses.get(&id)), Some((0, true)));
+    assert_eq!(published(nodes.env.responses.get(&id)), Some((0, true)));
     assert_eq!(nodes.read(1, "t2"), ["a"]);
 }
 
@@ -271,7 +275,7 @@ fn redirect_updates_the_route_cache() {
     nodes.take_calls();
     let id = nodes.publish(1, "t2", "b");
     assert_eq!(
-        published(nodes.responses.get(&id)),
+        published(nodes.env.responses.get(&id)),
         Some((0, false)),
         "stored in the recreated topic"
     );
@@ -290,34 +294,34 @@ fn request_to_node_with_stale_metadata_is_retried() {
     nodes.catch_up(DiskId(1));
     let id = nodes.publish(1, "t2", "a");
     nodes.advance(Duration::from_millis(300));
-    assert!(!nodes.responses.contains_key(&id), "the new leader has stale metadata");
+    assert!(!nodes.env.responses.contains_key(&id), "the new leader has stale metadata");
     nodes.catch_up(DiskId(3));
     nodes.run();
     nodes.advance(Duration::from_millis(300));
-    assert_eq!(published(nodes.responses.get(&id)), Some((0, false)));
+    assert_eq!(published(nodes.env.responses.get(&id)), Some((0, false)));
 }
 
 /// Checks HopBound on a chain of nodes, each of which knows a newer leader.
 #[test]
 fn forwarding_stops_at_the_hop_limit() {
-    let mut nodes = Nodes::new(6);
+    let mut nodes = BrokerCluster::new(6);
     nodes.create_topic("t", DiskId(2));
     for (node, leader) in [(2, 3), (3, 4), (4, 5), (5, 6)] {
         nodes.append_topic("t", DiskId(leader));
-        nodes.apply_up_to(DiskId(node), nodes.log_len());
+        nodes.apply_up_to(DiskId(node), nodes.log.len());
     }
     nodes.take_calls();
     let id = nodes.publish(1, "t", "a");
-    let hops: Vec<u8> = nodes.calls.iter().map(|(.., hops)| *hops).collect();
-    assert_eq!(hops, (1..=HOPS_MAX).collect::<Vec<_>>(), "{:?}", nodes.calls);
+    let hops: Vec<u8> = nodes.env.calls.iter().map(|(.., hops)| *hops).collect();
+    assert_eq!(hops, (1..=HOPS_MAX).collect::<Vec<_>>(), "{:?}", nodes.env.calls);
     assert_eq!(nodes.take_calls(), [2, 3, 4]);
-    assert!(!nodes.responses.contains_key(&id));
+    assert!(!nodes.env.responses.contains_key(&id));
     for disk in disks(&[1, 2, 3, 4, 5, 6]) {
         nodes.catch_up(disk);
     }
     nodes.run();
     nodes.advance(Duration::from_secs(1));
-    assert_eq!(published(nodes.responses.get(&id)), Some((0, false)));
+    assert_eq!(published(nodes.env.responses.get(&id)), Some((0, false)));
 }
 
 /// Checks HopBound on two nodes that each consider the other the leader.
@@ -330,13 +334,17 @@ fn forwarding_loop_between_two_nodes_terminates() {
     nodes.take_calls();
     let id = nodes.publish(1, "t1", "a");
     let other = nodes.publish(2, "t1", "b");
-    assert!(nodes.calls.iter().all(|(.., hops)| *hops <= HOPS_MAX), "{:?}", nodes.calls);
+    assert!(nodes.env.calls.iter().all(|(.., hops)| *hops <= HOPS_MAX), "{:?}", nodes.env.calls);
     assert!(nodes.take_calls().len() <= 6);
     nodes.catch_up(DiskId(2));
     nodes.run();
     nodes.advance(Duration::from_secs(1));
     for id in [id, other] {
-        assert!(published(nodes.responses.get(&id)).is_some(), "{:?}", nodes.responses.get(&id));
+        assert!(
+            published(nodes.env.responses.get(&id)).is_some(),
+            "{:?}",
+            nodes.env.responses.get(&id)
+        );
     }
 }
 
@@ -351,11 +359,15 @@ fn circuit_breaker_opens_and_half_opens() {
     let probes = nodes.take_calls().len();
     assert!((4..=40).contains(&probes), "{probes} probes in 5 s, for 50 messages");
     let other = nodes.publish(1, "t3", "x");
-    assert!(published(nodes.responses.get(&other)).is_some(), "each node has its own breaker");
+    assert!(published(nodes.env.responses.get(&other)).is_some(), "each node has its own breaker");
     nodes.set_link(2, Link::Good);
     nodes.advance(Duration::from_millis(2_000));
     for id in ids {
-        assert!(published(nodes.responses.get(&id)).is_some(), "{:?}", nodes.responses.get(&id));
+        assert!(
+            published(nodes.env.responses.get(&id)).is_some(),
+            "{:?}",
+            nodes.env.responses.get(&id)
+        );
     }
     assert_eq!(nodes.read(3, "t2").len(), 50);
 }
@@ -399,7 +411,7 @@ fn pull_waits_for_messages_on_remote_partitions() {
     subscribe(&mut nodes, &["t2", "t3"]);
     let waiting = [1, 3].map(|via| pull(&mut nodes, via, Duration::from_secs(20)));
     nodes.advance(Duration::from_secs(12));
-    assert!(waiting.iter().all(|id| !nodes.responses.contains_key(id)));
+    assert!(waiting.iter().all(|id| !nodes.env.responses.contains_key(id)));
     nodes.publish(3, "t2", "a");
     nodes.publish(1, "t2", "b");
     let got: Vec<_> = waiting.into_iter().flat_map(|id| pulled(&mut nodes, id)).collect();
@@ -434,7 +446,7 @@ fn pull_skips_a_node_that_is_down() {
     nodes.set_link(2, Link::Down);
     let id = pull(&mut nodes, 1, Duration::from_secs(1));
     nodes.advance(Duration::from_secs(1));
-    assert!(matches!(nodes.responses[&id], Response::Refused(Refused::NotReady)));
+    assert!(matches!(nodes.env.responses[&id], Response::Refused(Refused::NotReady)));
     let id = pull(&mut nodes, 1, Duration::from_secs(20));
     nodes.set_link(3, Link::Good);
     nodes.advance(Duration::from_secs(2));
@@ -457,16 +469,16 @@ fn forwarded_settlement_is_accepted_rejected_or_unknown() {
     nodes.set_link(2, Link::Down);
     let id = nodes.send(1, request(&tokens, Settlement::Ack));
     nodes.advance(FORWARD_TIMEOUT);
-    assert!(matches!(nodes.responses[&id], Response::Refused(Refused::NotReady)));
+    assert!(matches!(nodes.env.responses[&id], Response::Refused(Refused::NotReady)));
     nodes.set_link(2, Link::ResponseLost);
     nodes.advance(Duration::from_secs(1));
     let nacked = nodes.send(1, request(&tokens, nack));
     nodes.advance(Duration::from_secs(2));
-    assert!(matches!(nodes.responses[&nacked], Response::Unknown), "a nack is not retried");
+    assert!(matches!(nodes.env.responses[&nacked], Response::Unknown), "a nack is not retried");
     let acked = nodes.send(1, request(&tokens, Settlement::Ack));
     nodes.set_link(2, Link::Good);
     nodes.advance(Duration::from_secs(3));
-    let response = &nodes.responses[&acked];
+    let response = &nodes.env.responses[&acked];
     assert!(matches!(response, Response::Settled { count: 1, .. }), "{response:?}");
 }
 
@@ -504,10 +516,10 @@ proptest! {
 #[test]
 fn frozen_partition_rejects_new_messages_and_confirms_duplicates() {
     let mut nodes = three_nodes();
-    nodes.partitioned = true;
+    nodes.env.partitioned = true;
     nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
     let stored = nodes.publish(3, "t1", "before");
-    assert_eq!(published(nodes.responses.get(&stored)), Some((0, false)));
+    assert_eq!(published(nodes.env.responses.get(&stored)), Some((0, false)));
     let (partition, epoch, by) = (PartitionId(1), Epoch(1), (DiskId(1), Boot(1)));
     let no_op = |version| {
         let [filled, removed, lost, placed, dropped] = [const { Vec::new() }; 5];
@@ -534,12 +546,12 @@ fn frozen_partition_rejects_new_messages_and_confirms_duplicates() {
     nodes.commit(Change::Fail { nodes: failed.clone(), at, rulings: vec![no_op(3)] });
     for via in [1, 3] {
         let refused = nodes.publish(via, "t1", "new");
-        assert!(matches!(nodes.responses[&refused], Response::Refused(Refused::Frozen)));
+        assert!(matches!(nodes.env.responses[&refused], Response::Refused(Refused::Frozen)));
         let dup = nodes.publish(via, "t1", "before");
-        assert_eq!(published(nodes.responses.get(&dup)), Some((0, true)));
+        assert_eq!(published(nodes.env.responses.get(&dup)), Some((0, true)));
     }
     // The member is back, so new publishes wait for it to replicate them.
     nodes.commit(Change::Revive { nodes: failed });
     let pending = nodes.publish(3, "t1", "new");
-    assert!(!nodes.responses.contains_key(&pending));
+    assert!(!nodes.env.responses.contains_key(&pending));
 }

@@ -7,7 +7,7 @@ use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::level::OWNERS_LEVEL;
 
-use crate::harness::nodes::name;
+use crate::harness::cluster::brokers::name;
 use crate::harness::{Disk, Node, Unsynced, subscription, topic};
 
 fn start(level: u32) -> Node {

@@ -10,29 +10,33 @@ use sprawl_core::ids::DiskId;
 use sprawl_core::level::GROUPS_LEVEL;
 
 use crate::appends::{by, outcome_of, request};
-use crate::harness::nodes::Nodes;
+use crate::harness::cluster::brokers::BrokerCluster;
 use crate::harness::topic;
 
 /// Creates a topic on three nodes, and returns its replicas with the leader first.
-fn replicated() -> (Nodes, [DiskId; 3]) {
-    let mut nodes = Nodes::new(3);
+fn replicated() -> (BrokerCluster, [DiskId; 3]) {
+    let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: GROUPS_LEVEL });
     nodes.commit(Change::CreateTopic { name: topic(), config: TopicConfig::default() });
     let replicas = nodes.partition(topic().as_str()).replicas[..].try_into().expect("3 replicas");
     (nodes, replicas)
 }
 
-fn append(nodes: &mut Nodes, via: DiskId, batch: AppendBatch) -> Result<(u64, bool), Refused> {
+fn append(
+    nodes: &mut BrokerCluster,
+    via: DiskId,
+    batch: AppendBatch,
+) -> Result<(u64, bool), Refused> {
     let id = nodes.send(via.0, request(batch));
     nodes.advance(Duration::from_secs(4));
-    outcome_of(nodes.responses.remove(&id).expect("a response"))
+    outcome_of(nodes.env.responses.remove(&id).expect("a response"))
 }
 
 #[test]
 fn forwarded_batch_is_stored_once_across_a_failover() {
     for is_replicated in [false, true] {
         let (mut nodes, [first, next, via]) = replicated();
-        nodes.partitioned = true;
+        nodes.env.partitioned = true;
         let pending = nodes.send(via.0, request(by("w", 0, 0, 3)));
         if is_replicated {
             nodes.replicate_once();
@@ -51,9 +55,9 @@ fn forwarded_batch_is_stored_once_across_a_failover() {
             dropped: Vec::new(),
         };
         nodes.commit(Change::Rule { rulings: vec![change] });
-        nodes.partitioned = false;
+        nodes.env.partitioned = false;
         nodes.advance(Duration::from_secs(2));
-        let outcome = outcome_of(nodes.responses.remove(&pending).expect("a response"));
+        let outcome = outcome_of(nodes.env.responses.remove(&pending).expect("a response"));
         assert_eq!(outcome.map(|(offset, _)| offset), Ok(0));
         assert_eq!(append(&mut nodes, first, by("w", 0, 0, 3)), Ok((0, true)));
         assert_eq!(append(&mut nodes, via, by("w", 0, 3, 1)), Ok((3, false)));
@@ -66,7 +70,7 @@ fn only_a_confirmed_leader_reports_a_gap() {
     assert_eq!(append(&mut nodes, via, by("w", 0, 0, 1)), Ok((0, false)));
     let gap = Refused::Append(AppendError::OutOfSequence { sequence: 2, next: 1 });
     assert_eq!(append(&mut nodes, via, by("w", 0, 2, 1)), Err(gap));
-    nodes.partitioned = true;
+    nodes.env.partitioned = true;
     for id in ["w", "unknown"] {
         assert_eq!(append(&mut nodes, leader, by(id, 0, 2, 1)), Err(Refused::NotReady), "{id}");
     }

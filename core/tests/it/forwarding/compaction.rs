@@ -10,15 +10,15 @@ use sprawl_core::ids::*;
 use sprawl_core::level::GROUPS_LEVEL;
 
 use crate::compaction::{command, value};
-use crate::harness::nodes::{Nodes, name};
+use crate::harness::cluster::brokers::{BrokerCluster, name};
 
 /// A payload size of which two fit in a block.
 const LARGE: usize = 100_000;
 const TOPIC: &str = "table";
 
 /// Creates three nodes with a compacted topic, and returns its replicas, the leader first.
-fn cluster() -> (Nodes, Vec<DiskId>) {
-    let mut nodes = Nodes::new(3);
+fn cluster() -> (BrokerCluster, Vec<DiskId>) {
+    let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: GROUPS_LEVEL });
     let config = TopicConfig { compaction: true, ..TopicConfig::default() };
     nodes.commit(Change::CreateTopic { name: name(TOPIC), config });
@@ -26,24 +26,24 @@ fn cluster() -> (Nodes, Vec<DiskId>) {
     (nodes, replicas)
 }
 
-fn put_all(nodes: &mut Nodes, via: DiskId, keys: &str) {
+fn put_all(nodes: &mut BrokerCluster, via: DiskId, keys: &str) {
     for key in keys.chars() {
         let id = nodes.send(via.0, command(name(TOPIC), value(&key.to_string(), Some(LARGE))));
-        assert!(matches!(nodes.responses.get(&id), Some(Response::Command(_))));
+        assert!(matches!(nodes.env.responses.get(&id), Some(Response::Command(_))));
     }
 }
 
-fn start_compaction(nodes: &mut Nodes, via: DiskId) {
+fn start_compaction(nodes: &mut BrokerCluster, via: DiskId) {
     nodes.send(via.0, command(name(TOPIC), Command::Compact(CompactCommand::Start)));
 }
 
-fn offsets(nodes: &mut Nodes, via: DiskId) -> Vec<u64> {
+fn offsets(nodes: &mut BrokerCluster, via: DiskId) -> Vec<u64> {
     let (mut all, mut from, wait) = (Vec::new(), FetchFrom::Offset(Offset(0)), Duration::ZERO);
     loop {
         let fetch = Request::Fetch { topic: name(TOPIC), partition: 0, from, count_max: 9, wait };
         let id = nodes.send(via.0, fetch);
-        let Response::Fetched { records, next, end, .. } = &nodes.responses[&id] else {
-            panic!("expected a page, got {:?}", nodes.responses[&id])
+        let Response::Fetched { records, next, end, .. } = &nodes.env.responses[&id] else {
+            panic!("expected a page, got {:?}", nodes.env.responses[&id])
         };
         all.extend(records.iter().map(|record| record.header().offset.0));
         if next >= end {
@@ -53,12 +53,12 @@ fn offsets(nodes: &mut Nodes, via: DiskId) -> Vec<u64> {
     }
 }
 
-fn log_bytes(nodes: &Nodes, disk: DiskId) -> usize {
+fn log_bytes(nodes: &BrokerCluster, disk: DiskId) -> usize {
     nodes.entries(disk, nodes.partition(TOPIC).id).map(|record| record.len()).sum()
 }
 
 /// Commits a change of the partition that `fill` describes.
-fn rule(nodes: &mut Nodes, fill: impl FnOnce(&mut PartitionChange)) {
+fn rule(nodes: &mut BrokerCluster, fill: impl FnOnce(&mut PartitionChange)) {
     let before = nodes.partition(TOPIC);
     let mut change = PartitionChange {
         partition: before.id,
@@ -82,11 +82,11 @@ fn new_leader_serves_the_table_wherever_a_round_was_interrupted() {
         put_all(&mut nodes, replicas[0], "abcdefghijklmnop");
         start_compaction(&mut nodes, replicas[0]);
         put_all(&mut nodes, replicas[0], "acegik");
-        nodes.partitioned = true;
+        nodes.env.partitioned = true;
         start_compaction(&mut nodes, replicas[0]);
         (0..exchanges).for_each(|_| nodes.replicate_step());
         nodes.drop_replication();
-        nodes.partitioned = false;
+        nodes.env.partitioned = false;
         rule(&mut nodes, |change| change.leader = Some(replicas[1]));
         let newest: Vec<u64> = [1, 3, 5, 7, 9].into_iter().chain(11..22).collect();
         let found = offsets(&mut nodes, replicas[1]);

@@ -17,7 +17,7 @@ use super::handover::move_leader;
 use super::pulled;
 use crate::cursors::{A, B, assignment, attempts, commit, cursor_request, offsets, position_of};
 use crate::delivery::NACK;
-use crate::harness::nodes::{Link, Nodes, message, name};
+use crate::harness::cluster::brokers::{BrokerCluster, Link, message, name};
 use crate::harness::subscription;
 
 const MOMENT: Duration = Duration::from_millis(5);
@@ -26,14 +26,14 @@ const GROUP_CREATED: ChangeIndex = ChangeIndex(7);
 
 /// A replicated partition that belongs to `A`, with one message per key. Returns its replicas, the
 /// leader first.
-fn group(keys: &str) -> (Nodes, [u128; 3]) {
-    let mut nodes = Nodes::new(3);
+fn group(keys: &str) -> (BrokerCluster, [u128; 3]) {
+    let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: GROUPS_LEVEL });
     nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
     let (id, topics, from) = (subscription(), vec![name("t").into()], StartFrom::Earliest);
     let (delivery, config, at) = (Delivery::default(), GroupConfig::default(), WallTime(1));
     nodes.commit(Change::CreateGroup { id, topics, from, delivery, config, at });
-    assert_eq!(ChangeIndex(nodes.log_len() as u64), GROUP_CREATED);
+    assert_eq!(ChangeIndex(nodes.log.len() as u64), GROUP_CREATED);
     let replicas: Vec<u128> = nodes.partition("t").replicas.iter().map(|disk| disk.0).collect();
     for (number, key) in keys.chars().enumerate() {
         let mut message = message("t", &number.to_string());
@@ -41,11 +41,11 @@ fn group(keys: &str) -> (Nodes, [u128; 3]) {
         nodes.send(replicas[0], Request::Publish(message));
     }
     let id = send(&mut nodes, replicas[2], assignment(1, A, Handoff::Drain));
-    assert_eq!(position_of(nodes.responses.remove(&id)).map(|it| it.owner), Ok(Some(A)));
+    assert_eq!(position_of(nodes.env.responses.remove(&id)).map(|it| it.owner), Ok(Some(A)));
     (nodes, replicas.try_into().expect("three replicas"))
 }
 
-fn send(nodes: &mut Nodes, disk: u128, action: CursorAction) -> RequestId {
+fn send(nodes: &mut BrokerCluster, disk: u128, action: CursorAction) -> RequestId {
     let request = cursor_request(name("t"), GROUP_CREATED, action);
     let id = nodes.send(disk, request);
     nodes.advance(MOMENT);
@@ -53,7 +53,7 @@ fn send(nodes: &mut Nodes, disk: u128, action: CursorAction) -> RequestId {
 }
 
 fn pull(
-    nodes: &mut Nodes,
+    nodes: &mut BrokerCluster,
     (disk, member): (u128, MemberId),
     count_max: usize,
     received: &[AckToken],
@@ -65,17 +65,17 @@ fn pull(
 }
 
 /// Settles tokens of `A`, and returns the number that were accepted.
-fn settle(nodes: &mut Nodes, disk: u128, tokens: &[AckToken], verdict: Settlement) -> u32 {
+fn settle(nodes: &mut BrokerCluster, disk: u128, tokens: &[AckToken], verdict: Settlement) -> u32 {
     let (subscription, tokens) = (subscription().member(A), tokens.to_vec());
     let id = nodes.send(disk, Request::Settle { subscription, tokens, verdict });
-    match nodes.responses.remove(&id) {
+    match nodes.env.responses.remove(&id) {
         Some(Response::Settled { count, .. }) => count,
         other => panic!("expected a settle response, got {other:?}"),
     }
 }
 
 /// Moves the leadership as the controller does.
-fn hand_over(nodes: &mut Nodes, from: u128, to: u128) {
+fn hand_over(nodes: &mut BrokerCluster, from: u128, to: u128) {
     nodes.query_log_end(from, "t");
     move_leader(nodes, to);
 }
@@ -104,7 +104,11 @@ fn accepted_ack_is_not_reported_as_expired_by_its_retry() {
     nodes.set_link(leader, Link::Good);
     send(&mut nodes, leader, assignment(2, B, Handoff::Drain));
     nodes.advance(Duration::from_secs(9));
-    assert!(matches!(nodes.responses[&ack], Response::Unknown), "{:?}", nodes.responses[&ack]);
+    assert!(
+        matches!(nodes.env.responses[&ack], Response::Unknown),
+        "{:?}",
+        nodes.env.responses[&ack]
+    );
     assert_eq!(offsets(&pull(&mut nodes, (other, B), 9, &[])), [1]);
 }
 
@@ -151,13 +155,14 @@ fn inherited_lease_that_is_acknowledged_out_of_order_is_redelivered() {
 #[test]
 fn report_includes_answered_acks_and_writes_nothing_to_an_idle_partition() {
     let (mut nodes, [leader, _, other]) = group("ab");
-    let entries = |nodes: &Nodes| nodes.entries(DiskId(leader), nodes.partition("t").id).count();
+    let entries =
+        |nodes: &BrokerCluster| nodes.entries(DiskId(leader), nodes.partition("t").id).count();
     let leased = pull(&mut nodes, (other, A), 1, &[]);
     assert_eq!(settle(&mut nodes, other, &leased, Settlement::Ack), 1);
     let with_ack = entries(&nodes) + 1;
     for _ in 0..3 {
         let id = send(&mut nodes, other, CursorAction::Report);
-        let position = position_of(nodes.responses.remove(&id)).expect("a position");
+        let position = position_of(nodes.env.responses.remove(&id)).expect("a position");
         assert_eq!((position.committed, position.lag), (Offset(1), 1));
         assert_eq!(entries(&nodes), with_ack);
     }
@@ -166,14 +171,14 @@ fn report_includes_answered_acks_and_writes_nothing_to_an_idle_partition() {
 #[test]
 fn isolated_leader_confirms_no_offset_and_grants_no_partition() {
     let (mut nodes, [leader, ..]) = group("a");
-    nodes.partitioned = true;
+    nodes.env.partitioned = true;
     let actions = [CursorAction::Read, commit(0), commit(5), assignment(2, B, Handoff::Release)];
     let [read, unchanged, beyond, assign] = actions.map(|action| send(&mut nodes, leader, action));
     nodes.advance(Duration::from_secs(3));
     for id in [read, unchanged, beyond] {
-        assert_eq!(position_of(nodes.responses.remove(&id)), Err(Refused::NotReady));
+        assert_eq!(position_of(nodes.env.responses.remove(&id)), Err(Refused::NotReady));
     }
-    assert!(matches!(nodes.responses[&assign], Response::Unknown));
+    assert!(matches!(nodes.env.responses[&assign], Response::Unknown));
     for member in [A, B] {
         assert_eq!(pull(&mut nodes, (leader, member), 9, &[]), []);
     }
@@ -182,12 +187,12 @@ fn isolated_leader_confirms_no_offset_and_grants_no_partition() {
 #[test]
 fn commit_whose_leader_is_replaced_is_retried_at_the_next() {
     let (mut nodes, [_, next, other]) = group("ab");
-    nodes.partitioned = true;
+    nodes.env.partitioned = true;
     let id = send(&mut nodes, other, commit(1));
     move_leader(&mut nodes, next);
     nodes.drop_replication();
-    nodes.partitioned = false;
+    nodes.env.partitioned = false;
     nodes.advance(Duration::from_secs(2));
-    assert_eq!(position_of(nodes.responses.remove(&id)).map(|it| it.committed), Ok(Offset(1)));
+    assert_eq!(position_of(nodes.env.responses.remove(&id)).map(|it| it.committed), Ok(Offset(1)));
     assert_eq!(offsets(&pull(&mut nodes, (other, A), 9, &[])), [1]);
 }

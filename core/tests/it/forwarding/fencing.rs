@@ -10,11 +10,11 @@ use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::Offset;
 
-use crate::harness::nodes::{Nodes, message, name};
+use crate::harness::cluster::brokers::{BrokerCluster, message, name};
 
 /// Creates an empty topic with three replicas. Returns the nodes and the leader.
-fn replicated() -> (Nodes, u128) {
-    let mut nodes = Nodes::new(3);
+fn replicated() -> (BrokerCluster, u128) {
+    let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
     nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
     let leader = nodes.partition("t").leader.0;
@@ -38,18 +38,21 @@ fn connected_leader_reports_its_log_end_without_a_long_poll() {
     let (mut nodes, leader) = replicated();
     let [read, publish, purge] = beyond_the_end().map(|request| nodes.send(leader, request));
     nodes.advance(Duration::from_millis(10));
-    assert!(matches!(nodes.responses[&read], Response::Fetched { next: Offset(0), .. }));
-    assert!(matches!(nodes.responses[&publish], Response::Refused(Refused::OffsetMoved { .. })));
-    assert!(matches!(nodes.responses[&purge], Response::Trimmed { .. }));
+    assert!(matches!(nodes.env.responses[&read], Response::Fetched { next: Offset(0), .. }));
+    assert!(matches!(
+        nodes.env.responses[&publish],
+        Response::Refused(Refused::OffsetMoved { .. })
+    ));
+    assert!(matches!(nodes.env.responses[&purge], Response::Trimmed { .. }));
 }
 
 #[test]
 fn isolated_leader_does_not_report_its_log_end() {
     let (mut nodes, leader) = replicated();
-    nodes.partitioned = true;
+    nodes.env.partitioned = true;
     let ids = beyond_the_end().map(|request| nodes.send(leader, request));
     nodes.advance(Duration::from_secs(4));
     for id in ids {
-        assert!(matches!(nodes.responses[&id], Response::Refused(Refused::NotReady)));
+        assert!(matches!(nodes.env.responses[&id], Response::Refused(Refused::NotReady)));
     }
 }

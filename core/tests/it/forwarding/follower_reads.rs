@@ -13,7 +13,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{DiskId, KafkaProducer, Offset, RequestId, Source};
 use sprawl_core::level::KAFKA_LEVEL;
 
-use crate::harness::nodes::{Link, Nodes, name};
+use crate::harness::cluster::brokers::{BrokerCluster, Link, name};
 
 const PRODUCER: KafkaProducer = KafkaProducer { id: 7, epoch: 0 };
 /// Longer than a leader delays a new commit index.
@@ -22,7 +22,7 @@ const LONG_POLL: Duration = Duration::from_secs(30);
 
 /// Four nodes, and a topic with three replicas and one message.
 struct Cluster {
-    nodes: Nodes,
+    nodes: BrokerCluster,
     leader: u128,
     follower: u128,
     /// The node without a replica.
@@ -31,7 +31,7 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Self {
-        let mut nodes = Nodes::new(4);
+        let mut nodes = BrokerCluster::new(4);
         nodes.commit(Change::Raise { level: KAFKA_LEVEL });
         nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
         let partition = nodes.partition("t");
@@ -57,7 +57,7 @@ impl Cluster {
 
     /// Returns the offsets that a fetch got; `None` while it waits.
     fn outcome(&mut self, id: RequestId) -> Option<Result<Vec<u64>, Refused>> {
-        self.nodes.responses.remove(&id).map(|response| match response {
+        self.nodes.env.responses.remove(&id).map(|response| match response {
             Response::Fetched { records, .. } => {
                 Ok(records.iter().map(|record| record.header().offset.0).collect())
             }
@@ -102,18 +102,18 @@ fn follower_serves_an_entry_only_once_it_is_committed() {
     let watch =
         LogWatch { reader: 1, positions: vec![(id, Offset(1))], isolation, wait: LONG_POLL };
     let watch = cluster.send(cluster.follower, LocalRequest::ReplicaWatch(watch));
-    cluster.nodes.partitioned = true;
+    cluster.nodes.env.partitioned = true;
     cluster.nodes.publish(cluster.leader, "t", "second");
     cluster.nodes.replicate_step();
     let stored = cluster.nodes.entries(DiskId(cluster.follower), id);
     assert_eq!(stored.filter(|record| record.header().is_message).count(), 2);
     assert_eq!(cluster.read(0), Ok(vec![0]));
     assert_eq!(cluster.outcome(poll), None);
-    assert!(!cluster.nodes.responses.contains_key(&watch));
-    cluster.nodes.partitioned = false;
+    assert!(!cluster.nodes.env.responses.contains_key(&watch));
+    cluster.nodes.env.partitioned = false;
     cluster.nodes.advance(NOTIFY);
     assert_eq!(cluster.outcome(poll), Some(Ok(vec![1])));
-    assert!(cluster.nodes.responses.contains_key(&watch));
+    assert!(cluster.nodes.env.responses.contains_key(&watch));
     assert_eq!(cluster.nodes.take_calls(), [0; 0]);
 }
 

@@ -9,14 +9,14 @@ use sprawl_core::ids::*;
 use sprawl_core::level::SETTINGS_LEVEL;
 
 use super::{pull, pulled, settle, subscribe};
-use crate::harness::nodes::{Nodes, name};
+use crate::harness::cluster::brokers::{BrokerCluster, name};
 use crate::harness::subscription;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A replicated topic with three leased messages. Returns its replicas, the leader first.
-fn leased(level: u32) -> (Nodes, [u128; 3], Vec<AckToken>) {
-    let mut nodes = Nodes::new(3);
+fn leased(level: u32) -> (BrokerCluster, [u128; 3], Vec<AckToken>) {
+    let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level });
     nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
     subscribe(&mut nodes, &["t"]);
@@ -31,12 +31,12 @@ fn leased(level: u32) -> (Nodes, [u128; 3], Vec<AckToken>) {
     (nodes, [first.0, next.0, other.0], leases)
 }
 
-fn take(nodes: &mut Nodes, disk: u128) -> Vec<AckToken> {
+fn take(nodes: &mut BrokerCluster, disk: u128) -> Vec<AckToken> {
     let id = pull(nodes, disk, Duration::ZERO);
     pulled(nodes, id).into_iter().map(|one| one.token).collect()
 }
 
-pub(super) fn move_leader(nodes: &mut Nodes, to: u128) {
+pub(super) fn move_leader(nodes: &mut BrokerCluster, to: u128) {
     let Partition { id: partition, epoch, version, .. } = nodes.partition("t");
     let [filled, removed, lost, placed, dropped] = [const { Vec::new() }; 5];
     let leader = Some(DiskId(to));
@@ -54,7 +54,7 @@ pub(super) fn move_leader(nodes: &mut Nodes, to: u128) {
     nodes.commit(Change::Rule { rulings: vec![change] });
 }
 
-fn start_ack(nodes: &mut Nodes, disk: u128, token: AckToken) -> RequestId {
+fn start_ack(nodes: &mut BrokerCluster, disk: u128, token: AckToken) -> RequestId {
     let (subscription, tokens) = (subscription(), vec![token]);
     nodes.send(disk, Request::Settle { subscription, tokens, verdict: Settlement::Ack })
 }
@@ -91,25 +91,27 @@ fn cluster_below_the_feature_level_carries_acks_but_no_leases() {
 fn ack_during_a_handover_is_not_confirmed_before_its_commit() {
     let (mut nodes, [first, next, other], leases) = leased(SETTINGS_LEVEL);
     nodes.query_log_end(first, "t");
-    nodes.partitioned = true;
+    nodes.env.partitioned = true;
     let local = start_ack(&mut nodes, first, leases[0]);
     let forwarded = start_ack(&mut nodes, other, leases[1]);
-    assert!(!nodes.responses.contains_key(&local) && !nodes.responses.contains_key(&forwarded));
+    assert!(
+        !nodes.env.responses.contains_key(&local) && !nodes.env.responses.contains_key(&forwarded)
+    );
     move_leader(&mut nodes, next);
-    assert!(matches!(nodes.responses[&local], Response::Unknown));
+    assert!(matches!(nodes.env.responses[&local], Response::Unknown));
     nodes.drop_replication();
-    nodes.partitioned = false;
+    nodes.env.partitioned = false;
     nodes.advance(2 * SECOND);
-    assert!(matches!(nodes.responses[&forwarded], Response::Settled { count: 1, .. }));
+    assert!(matches!(nodes.env.responses[&forwarded], Response::Settled { count: 1, .. }));
 }
 
 #[test]
 fn handover_without_a_move_times_out() {
     let (mut nodes, [first, ..], leases) = leased(SETTINGS_LEVEL);
     nodes.query_log_end(first, "t");
-    nodes.partitioned = true;
+    nodes.env.partitioned = true;
     let ack = start_ack(&mut nodes, first, leases[0]);
     nodes.advance(3 * SECOND);
-    assert!(matches!(nodes.responses[&ack], Response::Settled { count: 1, .. }));
+    assert!(matches!(nodes.env.responses[&ack], Response::Settled { count: 1, .. }));
     assert_eq!(settle(&mut nodes, first, vec![leases[1]], Settlement::Ack), (1, 0));
 }

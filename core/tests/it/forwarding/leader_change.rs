@@ -10,21 +10,21 @@ use sprawl_core::ids::{Boot, Epoch};
 use sprawl_core::time::WallTime;
 
 use super::{pull, pulled, settle, subscribe};
-use crate::harness::nodes::{Link, Nodes, name};
+use crate::harness::cluster::brokers::{BrokerCluster, Link, name};
 use crate::harness::{published, subscription};
 
 /// The leader changes while messages are waiting for their commit on the old leader.
 #[test]
 fn pending_publishes_are_resolved_by_the_next_leader() {
     for replicated in [true, false] {
-        let mut nodes = Nodes::new(3);
+        let mut nodes = BrokerCluster::new(3);
         nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
         nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
         let before = nodes.partition("t");
         let [first, next, _] = before.replicas[..] else { panic!("expected 3 replicas") };
         let stored = nodes.publish(first.0, "t", "a");
-        assert_eq!(published(nodes.responses.get(&stored)), Some((0, false)));
-        nodes.partitioned = true;
+        assert_eq!(published(nodes.env.responses.get(&stored)), Some((0, false)));
+        nodes.env.partitioned = true;
         let pending = ["b", "c"].map(|id| nodes.publish(first.0, "t", id));
         if replicated {
             nodes.replicate_once();
@@ -44,11 +44,11 @@ fn pending_publishes_are_resolved_by_the_next_leader() {
         };
         nodes.commit(Change::Rule { rulings: vec![change] });
         assert_eq!(nodes.partition("t").led_by(), Some(next));
-        assert!(pending.iter().all(|id| !nodes.responses.contains_key(id)));
-        nodes.partitioned = false;
+        assert!(pending.iter().all(|id| !nodes.env.responses.contains_key(id)));
+        nodes.env.partitioned = false;
         nodes.advance(Duration::from_secs(1));
         for (offset, id) in (1..).zip(pending) {
-            let response = nodes.responses.get(&id);
+            let response = nodes.env.responses.get(&id);
             match replicated {
                 true => assert_eq!(published(response), Some((offset, false))),
                 // The new leader wrote another entry at or before this index.
@@ -56,13 +56,13 @@ fn pending_publishes_are_resolved_by_the_next_leader() {
             }
         }
         let again = nodes.publish(first.0, "t", "b");
-        assert_eq!(published(nodes.responses.get(&again)), Some((1, replicated)));
+        assert_eq!(published(nodes.env.responses.get(&again)), Some((1, replicated)));
     }
 }
 
 #[test]
 fn request_to_failed_leader_is_resent_to_new_leader_immediately() {
-    let mut nodes = Nodes::new(3);
+    let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
     nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
     let before = nodes.partition("t");
@@ -70,7 +70,7 @@ fn request_to_failed_leader_is_resent_to_new_leader_immediately() {
     nodes.set_link(first.0, Link::Blackhole);
     let pending = nodes.publish(via.0, "t", "a");
     nodes.advance(Duration::from_secs(1));
-    assert!(!nodes.responses.contains_key(&pending));
+    assert!(!nodes.env.responses.contains_key(&pending));
     let (partition, epoch, version, leader) = (before.id, Epoch(1), 1, Some(next));
     let (removed, [filled, lost, placed, dropped]) = (vec![first], [const { Vec::new() }; 4]);
     let change = PartitionChange {
@@ -87,13 +87,13 @@ fn request_to_failed_leader_is_resent_to_new_leader_immediately() {
     let (failed, at) = (vec![(first, Boot(1))], WallTime(9));
     nodes.commit(Change::Fail { nodes: failed, at, rulings: vec![change] });
     nodes.advance(Duration::from_millis(1));
-    assert_eq!(published(nodes.responses.get(&pending)), Some((0, false)));
+    assert_eq!(published(nodes.env.responses.get(&pending)), Some((0, false)));
 }
 
 /// The new leader has the ack's log entry, but has not applied it yet.
 #[test]
 fn new_leader_rejects_settlements_until_it_is_ready() {
-    let mut nodes = Nodes::new(3);
+    let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
     nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
     subscribe(&mut nodes, &["t"]);
@@ -105,7 +105,7 @@ fn new_leader_rejects_settlements_until_it_is_ready() {
     let tokens: Vec<_> = pulled(&mut nodes, id).into_iter().map(|one| one.token).collect();
     assert_eq!(settle(&mut nodes, first.0, tokens.clone(), Settlement::Ack), (1, 0));
     nodes.advance(Duration::from_secs(1));
-    nodes.partitioned = true;
+    nodes.env.partitioned = true;
     let (partition, epoch, version, leader) = (before.id, Epoch(1), 1, Some(next));
     let [filled, removed, lost, placed, dropped] = [const { Vec::new() }; 5];
     let change = PartitionChange {
@@ -123,11 +123,11 @@ fn new_leader_rejects_settlements_until_it_is_ready() {
     let (subscription, verdict) = (subscription(), Settlement::Ack);
     let request = Request::Settle { subscription, tokens, verdict };
     let here = nodes.send(next.0, request.clone());
-    assert!(matches!(nodes.responses[&here], Response::Refused(Refused::NotReady)));
+    assert!(matches!(nodes.env.responses[&here], Response::Refused(Refused::NotReady)));
     let there = nodes.send(via.0, request);
-    assert!(!nodes.responses.contains_key(&there), "{:?}", nodes.responses[&there]);
-    nodes.partitioned = false;
+    assert!(!nodes.env.responses.contains_key(&there), "{:?}", nodes.env.responses[&there]);
+    nodes.env.partitioned = false;
     nodes.advance(Duration::from_secs(1));
-    let response = &nodes.responses[&there];
+    let response = &nodes.env.responses[&there];
     assert!(matches!(response, Response::Settled { count: 1, .. }), "{response:?}");
 }

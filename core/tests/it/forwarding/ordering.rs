@@ -12,7 +12,7 @@ use sprawl_core::ids::*;
 use sprawl_core::time::WallTime;
 
 use super::{FORWARD_TIMEOUT, pull, pulled, subscribe, three_nodes};
-use crate::harness::nodes::{Link, Nodes, message, name};
+use crate::harness::cluster::brokers::{BrokerCluster, Link, message, name};
 use crate::harness::published;
 
 const MILLI: Duration = Duration::from_millis(1);
@@ -31,7 +31,7 @@ fn numbered(topic: &str, number: u64) -> PublishRequest {
     item
 }
 
-fn assert_stored_in_order(nodes: &mut Nodes, via: u128, topic: &str, count: usize) {
+fn assert_stored_in_order(nodes: &mut BrokerCluster, via: u128, topic: &str, count: usize) {
     nodes.advance(Duration::from_secs(3));
     let stored = nodes.read(via, topic);
     assert!(stored.len() == count && stored.is_sorted(), "{stored:?}");
@@ -52,7 +52,7 @@ fn retries_keep_the_order_of_a_key_and_of_a_producer() {
             }
             assert_stored_in_order(&mut nodes, 1, "t2", 40);
             for (offset, id) in (0..).zip(ids) {
-                let response = nodes.responses.get(&id);
+                let response = nodes.env.responses.get(&id);
                 assert_eq!(published(response).map(|(at, _)| at), Some(offset), "{response:?}");
             }
         }
@@ -69,7 +69,7 @@ fn batches_and_single_publishes_keep_one_order() {
         nodes.send(1, Request::Publish(keyed("t2", "k", round * 4 + 3)));
     }
     assert_stored_in_order(&mut nodes, 1, "t2", 40);
-    assert_eq!(nodes.responses.len(), 20);
+    assert_eq!(nodes.env.responses.len(), 20);
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn batch_that_takes_the_last_slot_is_stored() {
     assert_eq!(nodes.read(2, "t2").len(), 2);
     nodes.send(1, batch("waiting", 0));
     let refused = nodes.send(1, batch("free", 1));
-    assert!(matches!(nodes.responses[&refused], Response::Refused(Refused::Overloaded(_))));
+    assert!(matches!(nodes.env.responses[&refused], Response::Refused(Refused::Overloaded(_))));
 }
 
 #[test]
@@ -115,15 +115,21 @@ fn other_keys_and_clients_do_not_wait_for_a_retry() {
     let other_client = PublishRequest { source: Source(7), ..keyed("t2", "j", 2) };
     for item in [keyed("t2", "other", 3), other_client, message("t2", "4"), keyed("t3", "k", 5)] {
         let id = nodes.send(1, Request::Publish(item));
-        assert!(published(nodes.responses.get(&id)).is_some(), "{:?}", nodes.responses.get(&id));
+        assert!(
+            published(nodes.env.responses.get(&id)).is_some(),
+            "{:?}",
+            nodes.env.responses.get(&id)
+        );
     }
-    assert!(!nodes.responses.contains_key(&batch) && !nodes.responses.contains_key(&retried));
+    assert!(
+        !nodes.env.responses.contains_key(&batch) && !nodes.env.responses.contains_key(&retried)
+    );
 }
 
 #[test]
 fn failover_keeps_order_even_if_entry_node_becomes_leader() {
     for entry_leads in [false, true] {
-        let mut nodes = Nodes::new(3);
+        let mut nodes = BrokerCluster::new(3);
         nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
         nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
         let before = nodes.partition("t");
@@ -162,7 +168,7 @@ fn queued_publishes_are_rejected_when_the_leader_stays_unreachable() {
     let ids = [0, 1, 2].map(|at| nodes.send(1, Request::Publish(keyed("t2", "k", at))));
     nodes.advance(FORWARD_TIMEOUT + Duration::from_secs(5));
     for id in ids {
-        assert!(matches!(nodes.responses[&id], Response::Refused(Refused::NotReady)));
+        assert!(matches!(nodes.env.responses[&id], Response::Refused(Refused::NotReady)));
     }
     nodes.set_link(2, Link::Good);
     nodes.send(1, Request::Publish(keyed("t2", "k", 3)));
@@ -172,7 +178,7 @@ fn queued_publishes_are_rejected_when_the_leader_stays_unreachable() {
 #[test]
 fn forwarding_keeps_every_attribute() {
     const YEAR: Duration = Duration::from_secs(366 * 24 * 3_600);
-    let mut nodes = Nodes::new(2);
+    let mut nodes = BrokerCluster::new(2);
     let config = TopicConfig { retention: None, ..TopicConfig::default() };
     nodes.commit(Change::CreateTopic { name: name("t"), config });
     let via = 3 - nodes.partition("t").leader.0;
@@ -190,7 +196,7 @@ fn forwarding_keeps_every_attribute() {
     let (from, wait) = (FetchFrom::Offset(Offset(0)), Duration::ZERO);
     let id = nodes
         .send(via, Request::Fetch { topic: name("t"), partition: 0, from, count_max: 9, wait });
-    let Response::Fetched { records, .. } = &nodes.responses[&id] else {
+    let Response::Fetched { records, .. } = &nodes.env.responses[&id] else {
         panic!("expected fetched records")
     };
     assert_eq!(records.len(), 3);

@@ -9,7 +9,7 @@ use super::*;
 const STREAM: StreamId = StreamId::MAX;
 const PAST_ACK_WAIT: Duration = Duration::from_secs(6);
 
-fn prefetch(nodes: &mut Nodes, disk: u128) -> Vec<AckToken> {
+fn prefetch(nodes: &mut BrokerCluster, disk: u128) -> Vec<AckToken> {
     let (subscription, options) = (subscription(), PrefetchOptions::of_stream(STREAM));
     let (count_max, wait, received) = (100, Duration::ZERO, Vec::new());
     let id =
@@ -35,12 +35,12 @@ fn suspect_shares_no_response_with_messages_of_other_nodes() {
             suspects += 1;
         }
     }
-    assert_eq!((suspects, nodes.call_level), (2, OWNERS_LEVEL));
+    assert_eq!((suspects, nodes.env.call_level), (2, OWNERS_LEVEL));
 }
 
 #[test]
 fn next_leader_knows_which_leases_are_prefetched() {
-    let mut nodes = Nodes::new(3);
+    let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: OWNERS_LEVEL });
     nodes.commit(Change::CreateTopic { name: name("t"), config: Default::default() });
     subscribe(&mut nodes, &["t"]);

@@ -23,37 +23,37 @@ use sprawl_core::state_machine::DiskSpace;
 use sprawl_core::time::WallTime;
 
 use super::{pull, pulled, settle, subscribe};
-use crate::harness::nodes::{Link, Nodes, id_of};
+use crate::harness::cluster::brokers::{BrokerCluster, Link, id_of};
 use crate::harness::{subscription, topic};
 use crate::resize::{MERGE_BACK, SPLIT, key_in, keyed, stored};
 
 /// Long enough for any one retry or poll.
 const A_WHILE: Duration = Duration::from_millis(600);
 
-fn cluster_with(config: TopicConfig) -> Nodes {
-    let mut nodes = Nodes::new(3);
+fn cluster_with(config: TopicConfig) -> BrokerCluster {
+    let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: GROUPS_LEVEL });
     nodes.commit(Change::CreateTopic { name: topic(), config });
     nodes
 }
 
 /// Creates three nodes and a subscribed topic of one partition.
-fn cluster() -> Nodes {
+fn cluster() -> BrokerCluster {
     let mut nodes = cluster_with(TopicConfig::default());
     subscribe(&mut nodes, &["orders"]);
     nodes
 }
 
-fn partition(nodes: &Nodes, number: u32) -> Partition {
+fn partition(nodes: &BrokerCluster, number: u32) -> Partition {
     Partition::clone(nodes.newest_view().partition_number(&topic(), number).expect("it exists"))
 }
 
-fn resizing(nodes: &Nodes, resize: Resize) -> Change {
+fn resizing(nodes: &BrokerCluster, resize: Resize) -> Change {
     nodes.newest_view().resizing(&topic(), resize, None).expect("the resize is possible")
 }
 
 /// Returns the change that makes the next replica lead a partition.
-fn election(nodes: &Nodes, number: u32) -> Change {
+fn election(nodes: &BrokerCluster, number: u32) -> Change {
     let Partition { id, epoch, version, leader, replicas, .. } = partition(nodes, number);
     let leader = replicas.iter().cycle().skip_while(|disk| **disk != leader).nth(1).copied();
     let [filled, removed, lost, placed, dropped] = [const { Vec::new() }; 5];
@@ -72,16 +72,16 @@ fn election(nodes: &Nodes, number: u32) -> Change {
 }
 
 /// Returns the switches that donors have asked for since the last call.
-fn switches(nodes: &mut Nodes) -> Vec<Change> {
+fn switches(nodes: &mut BrokerCluster) -> Vec<Change> {
     let switch = |report| match report {
         Report::RangeAcquired(transfer) => Some(Change::SwitchRange(transfer)),
         _ => None,
     };
-    nodes.reports.drain(..).filter_map(switch).collect()
+    nodes.env.reports.drain(..).filter_map(switch).collect()
 }
 
 /// Runs until every move is done.
-fn finish_moves(nodes: &mut Nodes) {
+fn finish_moves(nodes: &mut BrokerCluster) {
     for _ in 0..1_000 {
         if nodes.newest_view().range_moves(&topic()).is_empty() {
             return;
@@ -92,26 +92,26 @@ fn finish_moves(nodes: &mut Nodes) {
     panic!("unfinished moves: {:?}", nodes.newest_view().range_moves(&topic()));
 }
 
-fn resize(nodes: &mut Nodes, resize: Resize) {
+fn resize(nodes: &mut BrokerCluster, resize: Resize) {
     nodes.commit(resizing(nodes, resize));
     finish_moves(nodes);
 }
 
 /// Runs a move up to the donor's report, and returns the switch.
-fn until_acquired(nodes: &mut Nodes, resize: Resize) -> Change {
+fn until_acquired(nodes: &mut BrokerCluster, resize: Resize) -> Change {
     nodes.commit(resizing(nodes, resize));
     nodes.advance(A_WHILE);
     switches(nodes).pop().expect("the donor has reported")
 }
 
-fn send(nodes: &mut Nodes, via: u128, id: &str, quarter: u64) -> RequestId {
+fn send(nodes: &mut BrokerCluster, via: u128, id: &str, quarter: u64) -> RequestId {
     nodes.send(via, Request::Publish(keyed(id, &key_in(quarter))))
 }
 
 #[track_caller]
-fn publish(nodes: &mut Nodes, id: &str, quarter: u64) -> (u32, u64, bool) {
+fn publish(nodes: &mut BrokerCluster, id: &str, quarter: u64) -> (u32, u64, bool) {
     let id = send(nodes, 1, id, quarter);
-    stored(nodes.responses.get(&id))
+    stored(nodes.env.responses.get(&id))
 }
 
 fn sequenced(id: &str, quarter: u64, number: u64) -> PublishRequest {
@@ -121,20 +121,20 @@ fn sequenced(id: &str, quarter: u64, number: u64) -> PublishRequest {
     message
 }
 
-fn receive(nodes: &mut Nodes) -> Vec<Delivered> {
+fn receive(nodes: &mut BrokerCluster) -> Vec<Delivered> {
     nodes.advance(A_WHILE);
     let id = pull(nodes, 2, Duration::ZERO);
     pulled(nodes, id)
 }
 
 /// Pulls and acknowledges what is available after a while, and returns the ids.
-fn consume(nodes: &mut Nodes) -> Vec<String> {
+fn consume(nodes: &mut BrokerCluster) -> Vec<String> {
     let messages = receive(nodes);
     settle(nodes, 2, messages.iter().map(|one| one.token).collect(), Settlement::Ack);
     messages.iter().map(|one| id_of(&one.record)).collect()
 }
 
-fn change_cursor(nodes: &mut Nodes, partition: u32, action: CursorAction) {
+fn change_cursor(nodes: &mut BrokerCluster, partition: u32, action: CursorAction) {
     let created = nodes.newest_view().subscriptions[&subscription()].created;
     let command = Command::Cursor(CursorCommand { subscription: subscription(), created, action });
     nodes.send(1, Request::Command(PartitionCommand { topic: topic(), partition, command }.into()));
@@ -150,14 +150,14 @@ fn ceded_range_waits_for_the_switch_and_keeps_its_order() {
             ids.push(send(&mut nodes, via, &format!("m{number}"), 3));
             nodes.advance(Duration::from_millis(7));
             if number == 9 {
-                assert!(ids.iter().all(|id| !nodes.responses.contains_key(id)));
+                assert!(ids.iter().all(|id| !nodes.env.responses.contains_key(id)));
                 assert_eq!(publish(&mut nodes, "stays", 0), (0, 0, false));
                 nodes.commit(switch.clone());
             }
         }
         nodes.advance(A_WHILE);
         for (offset, id) in (0..).zip(ids) {
-            assert_eq!(stored(nodes.responses.get(&id)), (1, offset, false), "via {via}");
+            assert_eq!(stored(nodes.env.responses.get(&id)), (1, offset, false), "via {via}");
         }
     }
 }
@@ -181,11 +181,11 @@ fn donor_keeps_the_range_until_the_receiver_is_ready() {
     nodes.commit(resizing(&nodes, Resize::Merge { partition: from, into: Some(from - 1) }));
     nodes.advance(A_WHILE);
     let id = nodes.send(1, Request::Publish(messages.next().expect("keys are endless")));
-    assert_eq!(stored(nodes.responses.get(&id)).0, from);
+    assert_eq!(stored(nodes.env.responses.get(&id)).0, from);
     nodes.disk_space(receiver.0, DiskSpace::Free);
     finish_moves(&mut nodes);
     let id = nodes.send(1, Request::Publish(messages.next().expect("keys are endless")));
-    assert_eq!(stored(nodes.responses.get(&id)).0, from - 1);
+    assert_eq!(stored(nodes.env.responses.get(&id)).0, from - 1);
 }
 
 fn slot_of(message: &PublishRequest) -> u64 {
@@ -203,7 +203,11 @@ fn no_lagging_view_lets_the_donor_accept_a_moved_slot() {
         nodes.advance(A_WHILE);
         nodes.catch_up(DiskId(lagging));
         nodes.advance(A_WHILE);
-        assert_eq!(stored(nodes.responses.get(&id)), (1, 0, false), "{lagging} lags, via {via}");
+        assert_eq!(
+            stored(nodes.env.responses.get(&id)),
+            (1, 0, false),
+            "{lagging} lags, via {via}"
+        );
     }
 }
 
@@ -230,10 +234,10 @@ fn producer_sequences_move_with_the_range() {
     resize(&mut nodes, Resize::Split { partition: 1 });
     let [same, lower, higher] = [("b", 5), ("c", 4), ("d", 6)]
         .map(|(id, number)| nodes.send(1, Request::Publish(sequenced(id, 3, number))));
-    assert_eq!(stored(nodes.responses.get(&same)), (0, 0, true));
+    assert_eq!(stored(nodes.env.responses.get(&same)), (0, 0, true));
     let passed = Refused::NumberPassed { number: 4, newest: 5 };
-    assert!(matches!(&nodes.responses[&lower], Response::Refused(found) if *found == passed));
-    assert_eq!(stored(nodes.responses.get(&higher)), (2, 0, false));
+    assert!(matches!(&nodes.env.responses[&lower], Response::Refused(found) if *found == passed));
+    assert_eq!(stored(nodes.env.responses.get(&higher)), (2, 0, false));
 }
 
 #[test]
@@ -245,22 +249,22 @@ fn sequence_that_a_merge_delayed_is_stored_once() {
     let id = nodes.send(1, Request::PublishBatch(batch, Routed::default()));
     nodes.commit(switch);
     nodes.advance(A_WHILE);
-    let Response::Batch(outcomes) = &nodes.responses[&id] else { panic!("expected a batch") };
+    let Response::Batch(outcomes) = &nodes.env.responses[&id] else { panic!("expected a batch") };
     assert_eq!([stored(outcomes.first()), stored(outcomes.last())], [(0, 1, false), (0, 0, false)]);
     let [lower, latest] = [sequenced("again", 3, 1), sequenced("also again", 0, 2)]
         .map(|message| nodes.send(1, Request::Publish(message)));
-    assert!(matches!(nodes.responses[&lower], Response::Refused(Refused::NumberPassed { .. })));
-    assert_eq!(stored(nodes.responses.get(&latest)), (0, 0, true));
+    assert!(matches!(nodes.env.responses[&lower], Response::Refused(Refused::NumberPassed { .. })));
+    assert_eq!(stored(nodes.env.responses.get(&latest)), (0, 0, true));
 }
 
 #[test]
 fn sequences_from_different_entry_shards_may_overtake_each_other_after_a_merge() {
     let mut nodes = cluster_with(TopicConfig { partitions: 2, ..TopicConfig::default() });
     resize(&mut nodes, MERGE_BACK);
-    let attempt = |nodes: &mut Nodes, id: &str, quarter, number| {
+    let attempt = |nodes: &mut BrokerCluster, id: &str, quarter, number| {
         let id = nodes.send(1, Request::Publish(sequenced(id, quarter, number)));
         nodes.advance(A_WHILE);
-        match &nodes.responses[&id] {
+        match &nodes.env.responses[&id] {
             Response::Refused(Refused::NumberPassed { .. }) => None,
             response => Some(stored(Some(response))),
         }
@@ -284,17 +288,17 @@ fn move_survives_a_leader_change_at_every_step() {
         subscribe(&mut nodes, &["orders"]);
         resize(&mut nodes, SPLIT);
         publish(&mut nodes, "old", 3);
-        nodes.partitioned = true;
+        nodes.env.partitioned = true;
         nodes.commit(resizing(&nodes, MERGE_BACK));
         (0..steps).for_each(|_| nodes.replicate_next());
         nodes.drop_replication();
         nodes.commit(election(&nodes, number));
         let retry = send(&mut nodes, 1, "old", 3);
-        nodes.partitioned = false;
+        nodes.env.partitioned = false;
         finish_moves(&mut nodes);
         nodes.advance(Duration::from_secs(2));
         let case = format!("partition {number} after {steps} steps");
-        assert_eq!(stored(nodes.responses.get(&retry)), (1, 0, true), "{case}");
+        assert_eq!(stored(nodes.env.responses.get(&retry)), (1, 0, true), "{case}");
         assert_eq!(publish(&mut nodes, "old", 3), (1, 0, true), "{case}");
         assert_eq!(publish(&mut nodes, "new", 3), (0, 0, false), "{case}");
         assert_eq!([consume(&mut nodes), consume(&mut nodes)], [["old"], ["new"]], "{case}");

@@ -8,10 +8,10 @@ use sprawl_core::ids::RequestId;
 use sprawl_core::level::{AGEING_LEVEL, BASE_LEVEL};
 
 use super::{pulled, subscribe, three_nodes};
-use crate::harness::nodes::{Link, Nodes, message};
+use crate::harness::cluster::brokers::{BrokerCluster, Link, message};
 use crate::harness::subscription;
 
-fn subscribed(topics: &[&str]) -> Nodes {
+fn subscribed(topics: &[&str]) -> BrokerCluster {
     let mut nodes = three_nodes();
     nodes.commit(Change::Raise { level: AGEING_LEVEL });
     subscribe(&mut nodes, topics);
@@ -19,7 +19,7 @@ fn subscribed(topics: &[&str]) -> Nodes {
 }
 
 /// Starts a pull for one message, a millisecond after the previous pull.
-fn wait_at(nodes: &mut Nodes, disk: u128) -> RequestId {
+fn wait_at(nodes: &mut BrokerCluster, disk: u128) -> RequestId {
     nodes.advance(Duration::from_millis(1));
     let wait = Duration::from_secs(20);
     nodes.send(disk, Request::Pull { subscription: subscription(), count_max: 1, wait })
@@ -27,13 +27,18 @@ fn wait_at(nodes: &mut Nodes, disk: u128) -> RequestId {
 
 /// Starts a worker on each node of `homes`, and publishes `count` messages one at a time. Returns
 /// the worker that got each message. Only the calls after the start are recorded.
-fn receivers(nodes: &mut Nodes, topics: &[&str], homes: &[u128], count: usize) -> Vec<usize> {
+fn receivers(
+    nodes: &mut BrokerCluster,
+    topics: &[&str],
+    homes: &[u128],
+    count: usize,
+) -> Vec<usize> {
     let mut pulls: Vec<RequestId> = homes.iter().map(|home| wait_at(nodes, *home)).collect();
     nodes.take_calls();
     let mut receivers = Vec::new();
     for number in 0..count {
         nodes.publish(1, topics[number % topics.len()], &format!("m{number}"));
-        let worker = pulls.iter().position(|id| nodes.responses.contains_key(id));
+        let worker = pulls.iter().position(|id| nodes.env.responses.contains_key(id));
         let worker = worker.expect("a worker gets the message at once");
         assert_eq!(pulled(nodes, pulls[worker]).len(), 1);
         pulls[worker] = wait_at(nodes, homes[worker]);
@@ -73,7 +78,7 @@ fn burst_wakes_one_pull_for_each_message() {
         let pulls = [1, 2, 3, 3, 2, 1, 1, 2, 3].map(|home| wait_at(&mut nodes, home));
         let items = (0..7).map(|number| message(topic, &format!("m{number}"))).collect();
         nodes.send(1, Request::PublishBatch(items, Routed::default()));
-        assert_eq!(pulls.iter().filter(|id| nodes.responses.contains_key(id)).count(), 7);
+        assert_eq!(pulls.iter().filter(|id| nodes.env.responses.contains_key(id)).count(), 7);
     }
 }
 
@@ -96,7 +101,7 @@ fn node_that_does_not_poll_loses_its_turn() {
     let local = wait_at(&mut nodes, 1);
     nodes.set_link(1, Link::Blackhole);
     nodes.publish(1, "t1", "a");
-    assert!(!nodes.responses.contains_key(&local));
+    assert!(!nodes.env.responses.contains_key(&local));
     nodes.advance(Duration::from_millis(100));
     assert_eq!(pulled(&mut nodes, local).len(), 1);
 }
@@ -106,5 +111,5 @@ fn waiting_pulls_need_no_new_request_at_the_base_level() {
     let mut nodes = three_nodes();
     subscribe(&mut nodes, &["t1"]);
     assert_eq!(receivers(&mut nodes, &["t1"], &[2, 2], 4), [0, 1, 0, 1]);
-    assert_eq!(nodes.call_level, BASE_LEVEL);
+    assert_eq!(nodes.env.call_level, BASE_LEVEL);
 }

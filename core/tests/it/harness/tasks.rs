@@ -1,4 +1,4 @@
-//! A task host on each node of a [`Nodes`] cluster.
+//! A task host on each node of a [`BrokerCluster`] cluster.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use sprawl_core::tasks::{
 use sprawl_core::testing::MemoryPages;
 use sprawl_core::time::{Now, WallTime};
 
-use super::nodes::{Nodes, name};
+use super::cluster::brokers::{BrokerCluster, name};
 
 /// The fate of a host's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(crate) enum Fault {
 }
 
 pub(crate) struct Cluster {
-    pub(crate) nodes: Nodes,
+    pub(crate) nodes: BrokerCluster,
     hosts: BTreeMap<DiskId, TaskHost>,
     /// The hosts' requests in progress, by their id in `nodes`.
     pending: BTreeMap<RequestId, (DiskId, RequestId, Fault)>,
@@ -53,7 +53,7 @@ impl Cluster {
     }
 
     pub(crate) fn at_level(count: u128, factory: TaskFactory, level: u32) -> Self {
-        let mut nodes = Nodes::new(count);
+        let mut nodes = BrokerCluster::new(count);
         nodes.commit(Change::Raise { level });
         let hosts = nodes.disks().into_iter().map(|disk| (disk, TaskHost::new(factory))).collect();
         let (pending, faults, held, commands) = Default::default();
@@ -138,7 +138,7 @@ impl Cluster {
         let id = self.nodes.send(disk, request);
         self.run();
         for _ in 0..15_000 {
-            if let Some(response) = self.nodes.responses.remove(&id) {
+            if let Some(response) = self.nodes.env.responses.remove(&id) {
                 return response;
             }
             self.advance(Duration::from_millis(1));
@@ -211,13 +211,14 @@ impl Cluster {
     }
 
     fn next_input(&mut self) -> Option<(DiskId, TaskInput)> {
-        if let Some((disk, from, message)) = self.nodes.task_messages.pop_front() {
+        if let Some((disk, from, message)) = self.nodes.env.task_messages.pop_front() {
             return Some((disk, TaskInput::Received { from, message }));
         }
-        let done = self.nodes.responses.keys().find(|id| self.pending.contains_key(id)).copied();
+        let done =
+            self.nodes.env.responses.keys().find(|id| self.pending.contains_key(id)).copied();
         if let Some(done) = done {
             let (disk, id, fault) = self.pending.remove(&done)?;
-            let response = self.nodes.responses.remove(&done).filter(|_| fault == Fault::None);
+            let response = self.nodes.env.responses.remove(&done).filter(|_| fault == Fault::None);
             let response = response.unwrap_or(Response::Unknown);
             if let Response::Fetched { records, .. } = &response {
                 self.fetched += records.len();

@@ -19,7 +19,7 @@ use sprawl_core::tasks::groups::{
 };
 use sprawl_core::time::WallTime;
 
-use crate::harness::nodes::name;
+use crate::harness::cluster::brokers::name;
 use crate::harness::tasks::{Cluster, reply_of};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -17,7 +17,7 @@ use sprawl_core::tasks::connectors::{
     OUTBOX_BYTES_MAX, OutboxMessage, RejectedCommit, connector_topic_config,
 };
 
-use crate::harness::nodes::name;
+use crate::harness::cluster::brokers::name;
 use crate::harness::tasks::{Cluster, Fault, is_commit, reply_of};
 
 const LOG: &str = "_sys.connectors.c";

@@ -22,7 +22,7 @@ use sprawl_core::tasks::groups::{
 };
 use sprawl_core::time::WallTime;
 
-use crate::harness::nodes::name;
+use crate::harness::cluster::brokers::name;
 use crate::harness::tasks::{Cluster, is_commit, reply_of};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -217,7 +217,7 @@ fn generation_is_committed_before_anyone_hears_it() {
     let request = fixture.group_request(join(1, None, None)).to_request();
     let id = fixture.cluster.nodes.send(fixture.coordinator(), request);
     fixture.cluster.advance(SECOND);
-    assert!(!fixture.cluster.nodes.responses.contains_key(&id));
+    assert!(!fixture.cluster.nodes.env.responses.contains_key(&id));
     assert_eq!(fixture.take_assignments(), []);
     fixture.fail_over();
     fixture.cluster.release(|_| false);
@@ -471,10 +471,10 @@ fn new_coordinator_waits_for_the_view_of_its_predecessor() {
         fixture.cluster.nodes.append(change);
     }
     let message = (log.leader, ShardId(0), TaskMessage::View(Arc::new(view)));
-    fixture.cluster.nodes.task_messages.push_back(message);
+    fixture.cluster.nodes.env.task_messages.push_back(message);
     assert_eq!(fixture.describe().generation, Generation(2));
 
-    let (disks, elected) = (fixture.cluster.nodes.disks(), fixture.cluster.nodes.log_len() - 1);
+    let (disks, elected) = (fixture.cluster.nodes.disks(), fixture.cluster.nodes.log.len() - 1);
     disks.iter().for_each(|&disk| fixture.cluster.nodes.apply_up_to(disk, elected));
     fixture.cluster.advance(SECOND);
     assert!(is_not_ready(&fixture.send(fixture.coordinator(), heartbeat(1))));

@@ -22,7 +22,7 @@ use sprawl_core::tasks::mqtt::{
 };
 
 use crate::dead_letter_routes::{grant, owner};
-use crate::harness::nodes::{self, name};
+use crate::harness::cluster::brokers::{self, name};
 use crate::harness::tasks::{Cluster, reply_of};
 
 const CLIENT: &str = "client";
@@ -128,7 +128,7 @@ impl Fixture {
     }
 
     fn publish(&mut self, message: &MqttMessage) {
-        let mut request = nodes::message("t", &format!("m{}", self.end().offset));
+        let mut request = brokers::message("t", &format!("m{}", self.end().offset));
         request.draft = message.to_draft(request.draft.envelope.id.clone());
         let response = self.cluster.request(1, Request::Publish(request));
         assert!(matches!(response, Response::Published { .. }), "{response:?}");
@@ -464,7 +464,7 @@ fn topic_that_fills_the_retained_messages_leaves_a_reserve() {
     let mut retain = |topic: &str, numbers: std::ops::Range<usize>, bytes: usize| {
         for number in numbers {
             let (payload, bare) = (vec![0; bytes].into(), message(&format!("{topic}/{number}")));
-            let mut request = nodes::message(topic, &format!("m{number}-{bytes}"));
+            let mut request = brokers::message(topic, &format!("m{number}-{bytes}"));
             let id = request.draft.envelope.id.clone();
             request.draft = MqttMessage { payload, retain: true, ..bare }.to_draft(id);
             let response = fixture.cluster.request(1, Request::Publish(request));

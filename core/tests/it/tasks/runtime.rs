@@ -16,7 +16,7 @@ use sprawl_core::tasks::{
 };
 use sprawl_core::time::Time;
 
-use crate::harness::nodes::name;
+use crate::harness::cluster::brokers::name;
 use crate::harness::tasks::{Cluster, Fault, is_commit, reply_of};
 
 const LOG: &str = "_sys.test";
@@ -120,7 +120,7 @@ fn node_without_a_task_partition_sends_nothing_to_its_host() {
     let mut cluster = Cluster::new(3, |_| panic!("no task may start"));
     cluster.create_topic("in", 4);
     cluster.nodes.publish(1, "in", "a");
-    assert!(cluster.nodes.task_messages.is_empty());
+    assert!(cluster.nodes.env.task_messages.is_empty());
 }
 
 #[test]
@@ -143,11 +143,11 @@ fn replies_and_output_wait_for_the_commit() {
     let calls = ["put k v", "get k"].map(|request| cluster.nodes.send(1, call(request)));
     cluster.nodes.publish(1, "in", "a");
     cluster.advance(SECOND);
-    assert!(calls.iter().all(|id| !cluster.nodes.responses.contains_key(id)));
+    assert!(calls.iter().all(|id| !cluster.nodes.env.responses.contains_key(id)));
     assert_eq!(output(&cluster), [""; 0]);
     cluster.release(|_| false);
     cluster.advance(SECOND);
-    assert_eq!(reply_of(cluster.nodes.responses[&calls[1]].clone()).0, "v");
+    assert_eq!(reply_of(cluster.nodes.env.responses[&calls[1]].clone()).0, "v");
     assert_eq!(output(&cluster), ["0:a"]);
 }
 
@@ -167,7 +167,7 @@ fn backlog_that_stops_the_input_leaves_room_for_some_calls() {
     assert!(matches!(refused, Response::Refused(Refused::Overloaded(_))), "{refused:?}");
     cluster.release(|_| false);
     cluster.advance(SECOND);
-    assert_eq!(reply_of(cluster.nodes.responses[&admitted].clone()).0, "");
+    assert_eq!(reply_of(cluster.nodes.env.responses[&admitted].clone()).0, "");
     assert_eq!((output(&cluster), ask(&mut cluster, "get k")), (vec!["0:a".into()], "v".into()));
 }
 
@@ -191,8 +191,8 @@ fn delayed_append_of_a_deposed_task_is_rejected() {
     let [write, read] = ["put k v", "get k"].map(|request| cluster.nodes.send(old, call(request)));
     cluster.advance(SECOND);
     cluster.fail_over(LOG, 0);
-    assert!(matches!(cluster.nodes.responses[&write], Response::Unknown));
-    assert!(matches!(cluster.nodes.responses[&read], Response::Refused(Refused::NotReady)));
+    assert!(matches!(cluster.nodes.env.responses[&write], Response::Unknown));
+    assert!(matches!(cluster.nodes.env.responses[&read], Response::Refused(Refused::NotReady)));
     cluster.release(|_| false);
     cluster.advance(SECOND);
     assert_eq!(cluster.table(LOG, 0).iter().count(), 0);

@@ -16,7 +16,7 @@ use sprawl_core::tasks::transactions::{
     transactions_topic_config,
 };
 
-use crate::harness::nodes::name;
+use crate::harness::cluster::brokers::name;
 use crate::harness::tasks::{Cluster, is_commit, reply_of};
 
 const TIMEOUT: Duration = Duration::from_secs(8);

@@ -6,12 +6,12 @@ use sprawl_core::ids::IdHash;
 use super::*;
 use crate::appends::{batch, binary_message, request};
 use crate::cursors::{cursor_request, position_of};
-use crate::harness::nodes::name;
+use crate::harness::cluster::brokers::name;
 
 const DEAD: &str = "_dead.orders";
 
 /// Returns the number of dead letters in each partition, and the subscription's offset.
-fn progress(nodes: &mut Nodes) -> ([usize; 2], u64) {
+fn progress(nodes: &mut BrokerCluster) -> ([usize; 2], u64) {
     let view = nodes.newest_view();
     let stored = [0, 1].map(|number| {
         let one = view.partition_number(&name(DEAD), number).expect("the topic was split");
@@ -20,7 +20,7 @@ fn progress(nodes: &mut Nodes) -> ([usize; 2], u64) {
     let created = view.subscriptions[&subscription()].created;
     let id = nodes.send(1, cursor_request(topic(), created, CursorAction::Read));
     nodes.advance(Duration::from_millis(10));
-    (stored, position_of(nodes.responses.remove(&id)).expect("a position").committed.0)
+    (stored, position_of(nodes.env.responses.remove(&id)).expect("a position").committed.0)
 }
 
 #[test]

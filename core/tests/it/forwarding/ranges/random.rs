@@ -11,7 +11,7 @@ use sprawl_core::ids::{DiskId, IdHash, RequestId};
 
 use super::{cluster_with, election, finish_moves, switches};
 use crate::forwarding::{pull, subscribe};
-use crate::harness::nodes::{Link, Nodes, id_of};
+use crate::harness::cluster::brokers::{BrokerCluster, Link, id_of};
 use crate::harness::{subscription, topic};
 use crate::resize::keyed;
 
@@ -23,7 +23,7 @@ const STEPS: usize = 500;
 type Message = (u64, u64);
 
 struct World {
-    nodes: Nodes,
+    nodes: BrokerCluster,
     /// The last random number.
     random: u64,
     /// The number of messages sent for each key.
@@ -83,7 +83,7 @@ impl World {
             }
             44..46 => self.nodes.append(election(&self.nodes, partition)),
             46..66 => self.nodes.catch_up(DiskId(disk)),
-            66..70 => self.nodes.partitioned = self.below(3) == 0,
+            66..70 => self.nodes.env.partitioned = self.below(3) == 0,
             70..76 => {
                 let link = if self.below(5) == 0 { Link::ResponseLost } else { Link::Good };
                 self.nodes.set_link(disk, link);
@@ -132,7 +132,7 @@ impl World {
     }
 
     fn collect(&mut self) {
-        let responses = &mut self.nodes.responses;
+        let responses = &mut self.nodes.env.responses;
         for (id, messages) in self.publishing.extract_if(.., |id, _| responses.contains_key(id)) {
             let outcomes = match &responses[&id] {
                 Response::Batch(outcomes) => outcomes.clone(),
@@ -174,7 +174,7 @@ impl World {
 
     /// Ends all faults, and consumes everything.
     fn finish(&mut self) {
-        self.nodes.partitioned = false;
+        self.nodes.env.partitioned = false;
         for disk in 1..=3 {
             self.nodes.set_link(disk, Link::Good);
             self.nodes.catch_up(DiskId(disk));

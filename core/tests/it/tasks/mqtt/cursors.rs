@@ -11,7 +11,7 @@ use sprawl_core::tasks::mqtt::{
 };
 
 use super::{CLIENT, Fixture, MOMENT, NODE, message};
-use crate::harness::nodes::{self, name};
+use crate::harness::cluster::brokers::{self, name};
 
 impl Fixture {
     fn try_open(&mut self, client: &str, change: impl FnOnce(&mut Connect)) -> SessionReply {
@@ -29,7 +29,7 @@ impl Fixture {
     }
 
     fn publish_with_delay(&mut self, topic: &str, delay: Duration) {
-        let mut request = nodes::message("t", "late");
+        let mut request = brokers::message("t", "late");
         request.draft = message(topic).to_draft(request.draft.envelope.id.clone());
         request.terms.delay = delay;
         self.cluster.request(1, Request::Publish(request));

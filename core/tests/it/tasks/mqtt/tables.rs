@@ -27,7 +27,7 @@ fn filled(nodes: u128, count: usize) -> (Fixture, Arc<MemoryPages>) {
     let watch = Watch { partition, node: NODE, cursor: None, topics, gone: Vec::new() };
     fixture.ask(SessionRequest::Watch(watch));
     for number in 0..count {
-        let mut request = crate::harness::nodes::message("t", &format!("m{number}"));
+        let mut request = crate::harness::cluster::brokers::message("t", &format!("m{number}"));
         request.draft = value(number, VALUE_BYTES).to_draft(request.draft.envelope.id.clone());
         fixture.cluster.request(1, Request::Publish(request));
     }
@@ -73,7 +73,7 @@ fn task_that_has_lost_a_page_answers_nothing() {
     let id = fixture.cluster.nodes.send(1, read("a/0").to_request());
     fixture.cluster.advance(MOMENT);
     assert!(fixture.cluster.has_damaged_host());
-    assert!(!fixture.cluster.nodes.responses.contains_key(&id));
+    assert!(!fixture.cluster.nodes.env.responses.contains_key(&id));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A cluster of several nodes. The test controls the network, and how much of the
+//! Nodes that run shards. The test takes the place of the controller, and decides how much of the
 //! metadata log each node has applied.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,9 +21,12 @@ use sprawl_core::ids::shard_of;
 use sprawl_core::ids::*;
 use sprawl_core::level::Versioned as _;
 use sprawl_core::state_machine::{DiskSpace, Machine};
-use sprawl_core::time::{Now, Time, WallTime};
+use sprawl_core::time::WallTime;
 
-use super::{Disk, Node, SHARDS, draft, registration};
+use super::{Cluster, Member, Packet};
+use crate::harness::{Disk, Node, SHARDS, draft, registration};
+
+pub(crate) type BrokerCluster = Cluster<Broker>;
 
 /// The fate of calls to a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,33 +44,26 @@ pub(crate) enum Link {
     Blackhole,
 }
 
-struct Member {
+pub(crate) struct Broker {
+    disk: DiskId,
     node: Node,
-    /// The number of metadata changes that the node has applied.
-    applied: usize,
     link: Link,
     /// The callers of the peer requests in progress, by local request id.
     callers: BTreeMap<RequestId, (DiskId, ShardId, RequestId)>,
 }
 
-pub(crate) struct Nodes {
-    pub(crate) now: Now,
+#[derive(Default)]
+pub(crate) struct BrokerEnvironment {
     /// The ISR changes that leaders have proposed.
     isr_changes: Vec<(DiskId, IsrChange)>,
-    members: BTreeMap<DiskId, Member>,
-    log: Vec<Change>,
     last_id: RequestId,
     pub(crate) responses: BTreeMap<RequestId, Response>,
-    /// Replication messages in flight: sender, receiver and message.
-    in_flight: VecDeque<(DiskId, DiskId, (PartitionId, ReplicaMessage))>,
     /// Whether the delivery of replication messages is paused.
     pub(crate) partitioned: bool,
     /// Every forwarded call: sender, receiver and hop count.
     pub(crate) calls: Vec<(DiskId, DiskId, u8)>,
     /// The highest feature level that any call needed.
     pub(crate) call_level: u32,
-    /// A node whose replication messages are lost, in both directions.
-    pub(crate) isolated: Option<DiskId>,
     /// The shards' messages to their task hosts.
     pub(crate) task_messages: VecDeque<(DiskId, ShardId, TaskMessage)>,
     /// The reports of all shards to their control machines.
@@ -88,42 +84,41 @@ pub(crate) fn message(topic: &str, id: &str) -> PublishRequest {
     }
 }
 
-impl Nodes {
-    /// Creates a cluster of nodes 1 to `count`.
-    pub(crate) fn new(count: u128) -> Self {
-        let now = Now { since_start: Time(1), wall: WallTime(1_000_000) };
-        let options = ShardOptions::default();
-        let member = |disk: u128| {
-            let node = Node::recover(DiskId(disk), Disk::default(), options, disk as u64 * 10);
-            let member = Member { node, applied: 0, link: Link::Good, callers: BTreeMap::new() };
-            (DiskId(disk), member)
-        };
-        let members = (1..=count).map(member).collect();
-        let mut nodes = Self {
-            now,
-            members,
-            log: Vec::new(),
-            last_id: RequestId(0),
-            responses: BTreeMap::new(),
-            in_flight: VecDeque::new(),
-            partitioned: false,
-            calls: Vec::new(),
-            call_level: 0,
-            isr_changes: Vec::new(),
-            isolated: None,
-            task_messages: VecDeque::new(),
-            reports: Vec::new(),
-        };
-        nodes.commit(Change::Found { cluster: ClusterId(7) });
-        for disk in 1..=count {
-            nodes.commit(Change::Register(registration(DiskId(disk), Boot(1))));
-        }
-        nodes
+impl Member for Broker {
+    type Message = (PartitionId, ReplicaMessage);
+    type Environment = BrokerEnvironment;
+    const STEP: Duration = Duration::from_millis(1);
+
+    fn identity(&self) -> (DiskId, Boot) {
+        (self.disk, Boot(self.node.disk.boot))
     }
 
-    /// Appends a change to the metadata log, without applying it on any node.
-    pub(crate) fn append(&mut self, change: Change) {
-        self.log.push(change);
+    fn on_packet(cluster: &mut BrokerCluster, _: usize, packet: Packet<Self::Message>) {
+        let shard = shard_of(packet.message.0, SHARDS);
+        let input = ShardInput::Replicated { from: packet.from, messages: vec![packet.message] };
+        cluster.shard(packet.to, shard, input);
+    }
+
+    fn on_step(cluster: &mut BrokerCluster) {
+        cluster.wake_shards();
+        cluster.run();
+    }
+}
+
+impl BrokerCluster {
+    /// Creates a cluster of nodes 1 to `count`.
+    pub(crate) fn new(count: u128) -> Self {
+        let mut cluster = Self::empty();
+        for disk in (1..=count).map(DiskId) {
+            let seed = disk.0 as u64 * 10;
+            let node = Node::recover(disk, Disk::default(), ShardOptions::default(), seed);
+            cluster.nodes.push(Broker { disk, node, link: Link::Good, callers: BTreeMap::new() });
+        }
+        cluster.commit(Change::Found { cluster: ClusterId(7) });
+        for disk in 1..=count {
+            cluster.commit(Change::Register(registration(DiskId(disk), Boot(1))));
+        }
+        cluster
     }
 
     /// Appends a change and applies it on all nodes.
@@ -142,29 +137,12 @@ impl Nodes {
 
     /// Applies the first `count` changes on a node.
     pub(crate) fn apply_up_to(&mut self, disk: DiskId, count: usize) {
-        let member = self.members.get_mut(&disk).expect("known node");
-        for (at, change) in self.log.iter().enumerate().take(count).skip(member.applied) {
-            member.node.view.apply(ChangeIndex(at as u64 + 1), change);
-        }
-        member.applied = count;
-        let view = Arc::new(member.node.view.clone());
+        let view = View::clone(&self.view_after(count));
+        self.broker_mut(disk).node.view = view.clone();
+        let view = Arc::new(view);
         for shard in 0..SHARDS {
             self.shard(disk, ShardId(shard), ShardInput::Viewed(view.clone()));
         }
-    }
-
-    /// Returns the metadata after all changes, whether or not any node has applied them.
-    pub(crate) fn newest_view(&self) -> View {
-        let mut view = self.members[&DiskId(1)].node.view.clone();
-        for change in &self.log[view.version.0 as usize..] {
-            view.apply(view.version.next(), change);
-        }
-        view
-    }
-
-    /// Returns the number of changes in the metadata log.
-    pub(crate) fn log_len(&self) -> usize {
-        self.log.len()
     }
 
     /// Appends the changes that create or recreate a topic with this leader. No node applies them
@@ -172,7 +150,9 @@ impl Nodes {
     pub(crate) fn append_topic(&mut self, topic: &str, leader: DiskId) {
         let others = self.disks().into_iter().filter(|disk| *disk != leader);
         let nodes: Vec<_> = others.map(|disk| (disk, Boot(1))).collect();
-        self.log.extend(self.newest_view().deletion(&name(topic), None));
+        if let Some(deletion) = self.view.deletion(&name(topic), None) {
+            self.append(deletion);
+        }
         self.append(Change::Fail { nodes: nodes.clone(), at: WallTime(1), rulings: Vec::new() });
         self.append(Change::CreateTopic { name: name(topic), config: TopicConfig::default() });
         self.append(Change::Revive { nodes });
@@ -185,17 +165,26 @@ impl Nodes {
             self.catch_up(disk);
         }
         self.run();
-        let view = &self.members[&leader].node.view;
+        let view = &self.broker(leader).node.view;
         let led = view.partition_number(&name(topic), 0).map(|partition| partition.leader);
         assert_eq!(led, Some(leader));
     }
 
     pub(crate) fn disks(&self) -> Vec<DiskId> {
-        self.members.keys().copied().collect()
+        self.nodes.iter().map(|broker| broker.disk).collect()
+    }
+
+    fn broker(&self, disk: DiskId) -> &Broker {
+        &self.nodes[self.position(disk)]
+    }
+
+    fn broker_mut(&mut self, disk: DiskId) -> &mut Broker {
+        let at = self.position(disk);
+        &mut self.nodes[at]
     }
 
     pub(crate) fn set_link(&mut self, disk: u128, link: Link) {
-        self.members.get_mut(&DiskId(disk)).expect("known node").link = link;
+        self.broker_mut(DiskId(disk)).link = link;
     }
 
     pub(crate) fn disk_space(&mut self, disk: u128, space: DiskSpace) {
@@ -206,9 +195,9 @@ impl Nodes {
 
     /// Sends a client request to a node.
     pub(crate) fn send(&mut self, disk: u128, request: Request) -> RequestId {
-        self.last_id = self.last_id.next();
-        let (id, disk) = (self.last_id, DiskId(disk));
-        let entry = entry_shard(&self.members[&disk].node.view, SHARDS, &request);
+        self.env.last_id = self.env.last_id.next();
+        let (id, disk) = (self.env.last_id, DiskId(disk));
+        let entry = entry_shard(&self.broker(disk).node.view, SHARDS, &request);
         self.shard(disk, entry, ShardInput::Requested { id, request });
         self.run();
         id
@@ -221,23 +210,22 @@ impl Nodes {
     /// Syncs all disks and delivers replication messages until none are left.
     pub(crate) fn run(&mut self) {
         self.sync();
-        while !self.partitioned && !self.in_flight.is_empty() {
+        while !self.env.partitioned && !self.packets.is_empty() {
             self.replicate_next();
         }
     }
 
     /// Delivers the oldest replication message in flight, if there is one.
     pub(crate) fn replicate_next(&mut self) {
-        if let Some((from, to, message)) = self.in_flight.pop_front() {
-            let (at, from) = (shard_of(message.0, SHARDS), (from, Boot(1)));
-            self.shard(to, at, ShardInput::Replicated { from, messages: vec![message] });
+        if !self.packets.is_empty() {
+            self.deliver(0, false);
             self.sync();
         }
     }
 
     /// Commits the ISR changes that leaders have proposed.
     pub(crate) fn commit_isr_changes(&mut self) {
-        for (disk, change) in std::mem::take(&mut self.isr_changes) {
+        for (disk, change) in std::mem::take(&mut self.env.isr_changes) {
             self.commit(Change::Adjust { by: (disk, Boot(1)), adjustments: vec![change] });
         }
     }
@@ -245,21 +233,18 @@ impl Nodes {
     /// Delivers the replication messages in flight, and drops the responses.
     pub(crate) fn replicate_once(&mut self) {
         self.replicate_step();
-        self.in_flight.clear();
+        self.packets.clear();
     }
 
     /// Delivers the replication messages in flight. The responses stay in flight.
     pub(crate) fn replicate_step(&mut self) {
-        for (from, to, message) in std::mem::take(&mut self.in_flight) {
-            let (at, from) = (shard_of(message.0, SHARDS), (from, Boot(1)));
-            self.shard(to, at, ShardInput::Replicated { from, messages: vec![message] });
-        }
+        self.deliver_due();
         self.sync();
     }
 
     /// Drops the replication messages in flight.
     pub(crate) fn drop_replication(&mut self) {
-        self.in_flight.clear();
+        self.packets.clear();
     }
 
     /// Queries a node for the log end of a topic's first partition, as the controller does before a
@@ -273,43 +258,38 @@ impl Nodes {
 
     /// Returns the metadata of a topic's first partition, as node 1 sees it.
     pub(crate) fn partition(&self, topic: &str) -> Partition {
-        let view = &self.members[&DiskId(1)].node.view;
+        let view = &self.broker(DiskId(1)).node.view;
         Partition::clone(view.partition_number(&name(topic), 0).expect("topic exists"))
     }
 
     /// Syncs every disk until nothing is left to sync.
     fn sync(&mut self) {
-        while let Some((&disk, _)) =
-            self.members.iter().find(|(_, it)| !it.node.unsynced.is_empty())
-        {
+        while let Some(at) = self.nodes.iter().position(|it| !it.node.unsynced.is_empty()) {
+            let disk = self.nodes[at].disk;
             self.on_node(disk, Node::sync_one);
         }
     }
 
-    /// Advances time in steps of one millisecond.
-    pub(crate) fn advance(&mut self, duration: Duration) {
-        for _ in 0..duration.as_millis() {
-            self.now.since_start = self.now.since_start + Duration::from_millis(1);
-            for disk in self.disks() {
-                for at in 0..SHARDS {
-                    let wakeup = self.members[&disk].node.shards[usize::from(at)].wakeup();
-                    if wakeup.is_some_and(|wakeup| wakeup <= self.now.since_start) {
-                        self.shard(disk, ShardId(at), ShardInput::Woke);
-                    }
+    /// Fires the timers of the shards that are due.
+    fn wake_shards(&mut self) {
+        for disk in self.disks() {
+            for at in 0..SHARDS {
+                let wakeup = self.broker(disk).node.shards[usize::from(at)].wakeup();
+                if wakeup.is_some_and(|wakeup| wakeup <= self.now.since_start) {
+                    self.shard(disk, ShardId(at), ShardInput::Woke);
                 }
             }
-            self.run();
         }
     }
 
     /// Returns a node's metadata view.
     pub(crate) fn view(&self, disk: u128) -> &View {
-        &self.members[&DiskId(disk)].node.view
+        &self.broker(DiskId(disk)).node.view
     }
 
     /// Returns the entries of a partition that a node has synced.
     pub(crate) fn entries(&self, disk: DiskId, id: PartitionId) -> impl Iterator<Item = Record> {
-        self.members[&disk].node.disk.entries(id, EntryIndex(NUMBER_MAX))
+        self.broker(disk).node.disk.entries(id, EntryIndex(NUMBER_MAX))
     }
 
     pub(crate) fn shard(&mut self, disk: DiskId, at: ShardId, input: ShardInput) {
@@ -318,8 +298,9 @@ impl Nodes {
 
     /// Lets a node work, and performs the effects that leave it.
     fn on_node(&mut self, disk: DiskId, work: impl FnOnce(&mut Node)) {
-        let node = &mut self.members.get_mut(&disk).expect("known node").node;
-        node.now = self.now;
+        let now = self.now;
+        let node = &mut self.broker_mut(disk).node;
+        node.now = now;
         work(node);
         for (at, effect) in std::mem::take(&mut node.outgoing) {
             self.perform(disk, at, effect);
@@ -327,26 +308,27 @@ impl Nodes {
     }
 
     fn perform(&mut self, disk: DiskId, at: ShardId, effect: ShardEffect) {
-        let member = self.members.get_mut(&disk).expect("known node");
         match effect {
             ShardEffect::Reply { id, response } => {
-                assert!(self.responses.insert(id, response).is_none(), "two responses to {id}");
+                assert!(self.env.responses.insert(id, response).is_none(), "two responses to {id}");
             }
             ShardEffect::Answer { id, answer } => {
-                let (to, shard, call) = member.callers.remove(&id).expect("known call");
-                let is_lost = member.link == Link::ResponseLost;
+                let broker = self.broker_mut(disk);
+                let (to, shard, call) = broker.callers.remove(&id).expect("known call");
+                let is_lost = broker.link == Link::ResponseLost;
                 let result =
                     if is_lost { Err(CallFailed::Unknown) } else { Ok(round_trip(&answer)) };
                 self.shard(to, shard, ShardInput::Called { call, result });
             }
             ShardEffect::Call { call, to, ask, .. } => self.call((disk, at, call), to, &ask),
-            ShardEffect::Tell { to, .. } if [Some(disk), Some(to)].contains(&self.isolated) => {}
             ShardEffect::Tell { to, partition, message, .. } => {
-                self.in_flight.push_back((disk, to, (partition, message)));
+                self.transmit(self.position(disk), to, (partition, message));
             }
-            ShardEffect::Task(message) => self.task_messages.push_back((disk, at, message)),
-            ShardEffect::Report(Report::Adjust(change)) => self.isr_changes.push((disk, change)),
-            ShardEffect::Report(report) => self.reports.push(report),
+            ShardEffect::Task(message) => self.env.task_messages.push_back((disk, at, message)),
+            ShardEffect::Report(Report::Adjust(change)) => {
+                self.env.isr_changes.push((disk, change))
+            }
+            ShardEffect::Report(report) => self.env.reports.push(report),
             ShardEffect::Store(_)
             | ShardEffect::Read { .. }
             | ShardEffect::Scan { .. }
@@ -367,11 +349,11 @@ impl Nodes {
         to: DiskId,
         ask: &PeerRequest,
     ) {
-        self.calls.push((disk, to, ask.hops.taken));
-        self.call_level = self.call_level.max(ask.level());
-        self.last_id = self.last_id.next();
-        let id = self.last_id;
-        let target = self.members.get_mut(&to).expect("known node");
+        self.env.calls.push((disk, to, ask.hops.taken));
+        self.env.call_level = self.env.call_level.max(ask.level());
+        self.env.last_id = self.env.last_id.next();
+        let id = self.env.last_id;
+        let target = self.broker_mut(to);
         let failed = match target.link {
             Link::Good | Link::ResponseLost => None,
             Link::Down => Some(CallFailed::NotDelivered),
@@ -391,7 +373,7 @@ impl Nodes {
     /// Returns the forwarding counters of a node, summed over its shards.
     pub(crate) fn counters(&self, disk: u128) -> Counters {
         let mut all = Counters::default();
-        for shard in &self.members[&DiskId(disk)].node.shards {
+        for shard in &self.broker(DiskId(disk)).node.shards {
             let Counters { calls, call_retries, asked, breakers_opened, .. } =
                 shard.status().counters;
             all.calls += calls;
@@ -404,12 +386,7 @@ impl Nodes {
 
     /// Returns the number of responses that redirected the node to a newer leader.
     pub(crate) fn redirects(&self, disk: u128) -> u64 {
-        self.members[&DiskId(disk)]
-            .node
-            .shards
-            .iter()
-            .map(|one| one.status().lookups.redirects)
-            .sum()
+        self.broker(DiskId(disk)).node.shards.iter().map(|one| one.status().lookups.redirects).sum()
     }
 
     /// Fetches a topic's message ids through a node.
@@ -417,7 +394,7 @@ impl Nodes {
         let (from, count_max, wait) = (FetchFrom::Offset(Offset(0)), 1_000, Duration::ZERO);
         let topic = name(topic);
         let id = self.send(disk, Request::Fetch { topic, partition: 0, from, count_max, wait });
-        match self.responses.remove(&id) {
+        match self.env.responses.remove(&id) {
             Some(Response::Fetched { records, .. }) => records.iter().map(id_of).collect(),
             other => panic!("expected fetched records, got {other:?}"),
         }
@@ -425,7 +402,7 @@ impl Nodes {
 
     /// Returns the targets of the calls made since the last use of this method.
     pub(crate) fn take_calls(&mut self) -> Vec<u128> {
-        std::mem::take(&mut self.calls).into_iter().map(|(_, to, _)| to.0).collect()
+        std::mem::take(&mut self.env.calls).into_iter().map(|(_, to, _)| to.0).collect()
     }
 }
 
