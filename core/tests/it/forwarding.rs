@@ -37,7 +37,7 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 fn three_nodes() -> BrokerCluster {
     let mut nodes = BrokerCluster::new(3);
     for disk in 1..=3 {
-        nodes.create_topic(&format!("t{disk}"), DiskId(disk));
+        nodes.create_topic_on(&format!("t{disk}"), DiskId(disk));
     }
     nodes.take_calls();
     nodes
@@ -305,7 +305,7 @@ fn request_to_node_with_stale_metadata_is_retried() {
 #[test]
 fn forwarding_stops_at_the_hop_limit() {
     let mut nodes = BrokerCluster::new(6);
-    nodes.create_topic("t", DiskId(2));
+    nodes.create_topic_on("t", DiskId(2));
     for (node, leader) in [(2, 3), (3, 4), (4, 5), (5, 6)] {
         nodes.append_topic("t", DiskId(leader));
         nodes.apply_up_to(DiskId(node), nodes.log.len());
@@ -430,7 +430,7 @@ fn waiting_pull_includes_a_newly_created_topic() {
     nodes.commit(Change::Subscribe { id, topics, from, delivery: Delivery::default(), at });
     let id = pull(&mut nodes, 1, Duration::from_secs(20));
     nodes.advance(Duration::from_millis(100));
-    nodes.create_topic("new.one", DiskId(2));
+    nodes.create_topic_on("new.one", DiskId(2));
     nodes.publish(3, "new.one", "a");
     assert_eq!(pulled(&mut nodes, id).len(), 1);
 }
@@ -485,7 +485,7 @@ fn forwarded_settlement_is_accepted_rejected_or_unknown() {
 #[test]
 fn dead_letter_is_forwarded_to_the_leader_of_its_topic() {
     let mut nodes = three_nodes();
-    nodes.create_topic("_dead.t2", DiskId(3));
+    nodes.create_topic_on("_dead.t2", DiskId(3));
     subscribe(&mut nodes, &["t2"]);
     nodes.publish(1, "t2", "a");
     let id = pull(&mut nodes, 1, Duration::ZERO);

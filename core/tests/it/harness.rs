@@ -1,11 +1,10 @@
 //! The test harness: a [`Node`] runs the state machines on an in-memory disk.
 //!
 //! A node on its own has a control machine. In a [`cluster`], the test supplies the
-//! metadata and the network instead. [`tasks`] adds a task host to each of those nodes.
+//! metadata and the network instead.
 
 pub(crate) mod cluster;
 mod object_store;
-pub(crate) mod tasks;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;

@@ -18,7 +18,8 @@ fn replicated() -> (BrokerCluster, [DiskId; 3]) {
     let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: GROUPS_LEVEL });
     nodes.commit(Change::CreateTopic { name: topic(), config: TopicConfig::default() });
-    let replicas = nodes.partition(topic().as_str()).replicas[..].try_into().expect("3 replicas");
+    let replicas =
+        nodes.first_partition(topic().as_str()).replicas[..].try_into().expect("3 replicas");
     (nodes, replicas)
 }
 
@@ -42,7 +43,7 @@ fn forwarded_batch_is_stored_once_across_a_failover() {
             nodes.replicate_once();
         }
         nodes.drop_replication();
-        let before = nodes.partition(topic().as_str());
+        let before = nodes.first_partition(topic().as_str());
         let change = PartitionChange {
             partition: before.id,
             epoch: before.epoch,

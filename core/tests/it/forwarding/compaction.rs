@@ -22,7 +22,7 @@ fn cluster() -> (BrokerCluster, Vec<DiskId>) {
     nodes.commit(Change::Raise { level: GROUPS_LEVEL });
     let config = TopicConfig { compaction: true, ..TopicConfig::default() };
     nodes.commit(Change::CreateTopic { name: name(TOPIC), config });
-    let replicas = nodes.partition(TOPIC).replicas;
+    let replicas = nodes.first_partition(TOPIC).replicas;
     (nodes, replicas)
 }
 
@@ -54,12 +54,12 @@ fn offsets(nodes: &mut BrokerCluster, via: DiskId) -> Vec<u64> {
 }
 
 fn log_bytes(nodes: &BrokerCluster, disk: DiskId) -> usize {
-    nodes.entries(disk, nodes.partition(TOPIC).id).map(|record| record.len()).sum()
+    nodes.entries(disk, nodes.first_partition(TOPIC).id).map(|record| record.len()).sum()
 }
 
 /// Commits a change of the partition that `fill` describes.
 fn rule(nodes: &mut BrokerCluster, fill: impl FnOnce(&mut PartitionChange)) {
-    let before = nodes.partition(TOPIC);
+    let before = nodes.first_partition(TOPIC);
     let mut change = PartitionChange {
         partition: before.id,
         epoch: before.epoch,
@@ -117,7 +117,7 @@ fn new_replica_backfills_the_survivors_and_can_lead() {
     }
     assert!(log_bytes(&nodes, late) < 7 * LARGE);
     rule(&mut nodes, |change| change.leader = Some(late));
-    assert_eq!(nodes.partition(TOPIC).led_by(), Some(late));
+    assert_eq!(nodes.first_partition(TOPIC).led_by(), Some(late));
     assert_eq!(offsets(&mut nodes, late), [1, 3, 5, 7, 9, 10]);
     start_compaction(&mut nodes, late);
     assert_eq!(offsets(&mut nodes, late), [3, 5, 7, 9, 10]);

@@ -34,7 +34,8 @@ fn group(keys: &str) -> (BrokerCluster, [u128; 3]) {
     let (delivery, config, at) = (Delivery::default(), GroupConfig::default(), WallTime(1));
     nodes.commit(Change::CreateGroup { id, topics, from, delivery, config, at });
     assert_eq!(ChangeIndex(nodes.log.len() as u64), GROUP_CREATED);
-    let replicas: Vec<u128> = nodes.partition("t").replicas.iter().map(|disk| disk.0).collect();
+    let replicas: Vec<u128> =
+        nodes.first_partition("t").replicas.iter().map(|disk| disk.0).collect();
     for (number, key) in keys.chars().enumerate() {
         let mut message = message("t", &number.to_string());
         message.draft.envelope.key = Some(key.to_string());
@@ -155,8 +156,9 @@ fn inherited_lease_that_is_acknowledged_out_of_order_is_redelivered() {
 #[test]
 fn report_includes_answered_acks_and_writes_nothing_to_an_idle_partition() {
     let (mut nodes, [leader, _, other]) = group("ab");
-    let entries =
-        |nodes: &BrokerCluster| nodes.entries(DiskId(leader), nodes.partition("t").id).count();
+    let entries = |nodes: &BrokerCluster| {
+        nodes.entries(DiskId(leader), nodes.first_partition("t").id).count()
+    };
     let leased = pull(&mut nodes, (other, A), 1, &[]);
     assert_eq!(settle(&mut nodes, other, &leased, Settlement::Ack), 1);
     let with_ack = entries(&nodes) + 1;

@@ -17,7 +17,7 @@ fn replicated() -> (BrokerCluster, u128) {
     let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
     nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
-    let leader = nodes.partition("t").leader.0;
+    let leader = nodes.first_partition("t").leader.0;
     (nodes, leader)
 }
 

@@ -34,7 +34,7 @@ impl Cluster {
         let mut nodes = BrokerCluster::new(4);
         nodes.commit(Change::Raise { level: KAFKA_LEVEL });
         nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
-        let partition = nodes.partition("t");
+        let partition = nodes.first_partition("t");
         let (leader, replicas) = (partition.leader.0, partition.replicas);
         let follower = replicas.iter().find(|disk| disk.0 != leader).expect("a follower").0;
         let other = (1..=4).find(|disk| !replicas.contains(&DiskId(*disk))).expect("a spare node");
@@ -50,7 +50,7 @@ impl Cluster {
 
     /// Sends a fetch for the follower to the node `via`.
     fn fetch(&mut self, via: u128, from: u64, wait: Duration) -> RequestId {
-        let (partition, replica) = (self.nodes.partition("t").id, DiskId(self.follower));
+        let (partition, replica) = (self.nodes.first_partition("t").id, DiskId(self.follower));
         let fetch = ReplicaFetch { partition, replica, from: Offset(from), count_max: 9, wait };
         self.send(via, LocalRequest::ReplicaFetch(fetch))
     }
@@ -89,7 +89,7 @@ impl Cluster {
             is_transactional: true,
             needs_replicas: true,
         };
-        self.send(self.leader, LocalRequest::Produce(self.nodes.partition("t").id, batch));
+        self.send(self.leader, LocalRequest::Produce(self.nodes.first_partition("t").id, batch));
         self.nodes.advance(NOTIFY);
     }
 }
@@ -98,7 +98,7 @@ impl Cluster {
 fn follower_serves_an_entry_only_once_it_is_committed() {
     let mut cluster = Cluster::new();
     let poll = cluster.fetch(cluster.follower, 1, LONG_POLL);
-    let (id, isolation) = (cluster.nodes.partition("t").id, Isolation::ReadUncommitted);
+    let (id, isolation) = (cluster.nodes.first_partition("t").id, Isolation::ReadUncommitted);
     let watch =
         LogWatch { reader: 1, positions: vec![(id, Offset(1))], isolation, wait: LONG_POLL };
     let watch = cluster.send(cluster.follower, LocalRequest::ReplicaWatch(watch));
@@ -144,7 +144,7 @@ fn follower_that_leaves_the_isr_refuses_reads_and_ends_long_polls() {
     let poll = cluster.fetch(cluster.follower, 1, LONG_POLL);
     cluster.nodes.isolated = Some(DiskId(cluster.follower));
     cluster.nodes.publish(cluster.leader, "t", "second");
-    while cluster.nodes.partition("t").member(DiskId(cluster.follower)).is_some() {
+    while cluster.nodes.first_partition("t").member(DiskId(cluster.follower)).is_some() {
         assert_eq!(cluster.outcome(poll), None);
         cluster.nodes.advance(NOTIFY);
         cluster.nodes.commit_isr_changes();
@@ -178,7 +178,7 @@ fn only_a_complete_isr_member_outside_the_leaders_zone_is_chosen() {
         let zone = format!("z{}", disk.0);
         view.nodes.insert(*disk, Node { zone, ..Node::clone(node) }.into());
     }
-    let mut partition = nodes.partition("t");
+    let mut partition = nodes.first_partition("t");
     let choose = |partition: &_, zone: u128| {
         follower_in_zone(&view, partition, &format!("z{zone}"), DiskId(other))
     };

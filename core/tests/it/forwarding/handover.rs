@@ -21,7 +21,7 @@ fn leased(level: u32) -> (BrokerCluster, [u128; 3], Vec<AckToken>) {
     nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
     subscribe(&mut nodes, &["t"]);
     nodes.advance(SECOND);
-    let [first, next, other] = nodes.partition("t").replicas[..] else {
+    let [first, next, other] = nodes.first_partition("t").replicas[..] else {
         panic!("expected 3 replicas")
     };
     for id in ["a", "b", "c"] {
@@ -37,7 +37,7 @@ fn take(nodes: &mut BrokerCluster, disk: u128) -> Vec<AckToken> {
 }
 
 pub(super) fn move_leader(nodes: &mut BrokerCluster, to: u128) {
-    let Partition { id: partition, epoch, version, .. } = nodes.partition("t");
+    let Partition { id: partition, epoch, version, .. } = nodes.first_partition("t");
     let [filled, removed, lost, placed, dropped] = [const { Vec::new() }; 5];
     let leader = Some(DiskId(to));
     let change = PartitionChange {

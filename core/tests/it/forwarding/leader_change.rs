@@ -20,7 +20,7 @@ fn pending_publishes_are_resolved_by_the_next_leader() {
         let mut nodes = BrokerCluster::new(3);
         nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
         nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
-        let before = nodes.partition("t");
+        let before = nodes.first_partition("t");
         let [first, next, _] = before.replicas[..] else { panic!("expected 3 replicas") };
         let stored = nodes.publish(first.0, "t", "a");
         assert_eq!(published(nodes.env.responses.get(&stored)), Some((0, false)));
@@ -43,7 +43,7 @@ fn pending_publishes_are_resolved_by_the_next_leader() {
             dropped,
         };
         nodes.commit(Change::Rule { rulings: vec![change] });
-        assert_eq!(nodes.partition("t").led_by(), Some(next));
+        assert_eq!(nodes.first_partition("t").led_by(), Some(next));
         assert!(pending.iter().all(|id| !nodes.env.responses.contains_key(id)));
         nodes.env.partitioned = false;
         nodes.advance(Duration::from_secs(1));
@@ -65,7 +65,7 @@ fn request_to_failed_leader_is_resent_to_new_leader_immediately() {
     let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
     nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
-    let before = nodes.partition("t");
+    let before = nodes.first_partition("t");
     let [first, next, via] = before.replicas[..] else { panic!("expected 3 replicas") };
     nodes.set_link(first.0, Link::Blackhole);
     let pending = nodes.publish(via.0, "t", "a");
@@ -98,7 +98,7 @@ fn new_leader_rejects_settlements_until_it_is_ready() {
     nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
     subscribe(&mut nodes, &["t"]);
     nodes.advance(Duration::from_secs(1));
-    let before = nodes.partition("t");
+    let before = nodes.first_partition("t");
     let [first, next, via] = before.replicas[..] else { panic!("expected 3 replicas") };
     nodes.publish(first.0, "t", "a");
     let id = pull(&mut nodes, first.0, Duration::ZERO);

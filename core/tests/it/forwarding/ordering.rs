@@ -132,7 +132,7 @@ fn failover_keeps_order_even_if_entry_node_becomes_leader() {
         let mut nodes = BrokerCluster::new(3);
         nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
         nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
-        let before = nodes.partition("t");
+        let before = nodes.first_partition("t");
         let [first, next, third] = before.replicas[..] else { panic!("expected 3 replicas") };
         let via = if entry_leads { next.0 } else { third.0 };
         nodes.set_link(first.0, Link::Down);
@@ -181,7 +181,7 @@ fn forwarding_keeps_every_attribute() {
     let mut nodes = BrokerCluster::new(2);
     let config = TopicConfig { retention: None, ..TopicConfig::default() };
     nodes.commit(Change::CreateTopic { name: name("t"), config });
-    let via = 3 - nodes.partition("t").leader.0;
+    let via = 3 - nodes.first_partition("t").leader.0;
     let priority = Priority::new(8).expect("valid priority");
     let terms = PublishOptions { ttl: Some(10 * YEAR), delay: 2 * YEAR, priority, expected: None };
     let items = [0, 1].map(|at| {

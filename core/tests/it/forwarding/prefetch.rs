@@ -45,7 +45,7 @@ fn next_leader_knows_which_leases_are_prefetched() {
     nodes.commit(Change::CreateTopic { name: name("t"), config: Default::default() });
     subscribe(&mut nodes, &["t"]);
     nodes.advance(Duration::from_secs(1));
-    let replicas = nodes.partition("t").replicas;
+    let replicas = nodes.first_partition("t").replicas;
     let (first, next) = (replicas[0].0, replicas[1].0);
     nodes.publish(first, "t", "a");
     let leased = prefetch(&mut nodes, first);

@@ -19,8 +19,8 @@ use sprawl_core::tasks::groups::{
 };
 use sprawl_core::time::WallTime;
 
-use crate::harness::cluster::brokers::name;
-use crate::harness::tasks::{Cluster, reply_of};
+use crate::harness::cluster::brokers::task_hosts::reply_of;
+use crate::harness::cluster::brokers::{BrokerCluster, name};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
@@ -30,13 +30,13 @@ const REBALANCING: ClassicReply = ClassicReply::Refused(ClassicError::RebalanceI
 
 /// A cluster with the group `g`, which consumes the topic `t`.
 struct Fixture {
-    cluster: Cluster,
+    cluster: BrokerCluster,
     group: SubscriptionId,
 }
 
 impl Fixture {
     fn new(nodes: u128) -> Self {
-        let mut cluster = Cluster::new(nodes, builtin_task);
+        let mut cluster = BrokerCluster::with_tasks(nodes, builtin_task);
         cluster.create_topic("t", 2);
         let mut fixture = Self { cluster, group: "g".parse().expect("valid name") };
         fixture.create();
@@ -62,7 +62,7 @@ impl Fixture {
 
     fn send(&mut self, action: GroupAction) -> Response {
         let disk = self.coordinator();
-        let created = self.cluster.nodes.view(disk).subscriptions[&self.group].created;
+        let created = self.cluster.view(disk).subscriptions[&self.group].created;
         let request = GroupRequest { group: self.group.clone(), created, action }.to_request();
         self.cluster.request(disk, request)
     }
@@ -161,10 +161,10 @@ fn member_does_not_expire_while_its_join_is_held_even_after_a_heartbeat() {
     let mut join = request("b", JoinKind::New);
     join.profile.session_timeout = SECOND;
     let disk = fixture.coordinator();
-    let created = fixture.cluster.nodes.view(disk).subscriptions[&fixture.group].created;
+    let created = fixture.cluster.view(disk).subscriptions[&fixture.group].created;
     let action = GroupAction::Classic(ClassicAction::Join(Box::new(join)));
     let held = GroupRequest { group: fixture.group.clone(), created, action };
-    fixture.cluster.nodes.send(disk, held.to_request());
+    fixture.cluster.send(disk, held.to_request());
     fixture.cluster.advance(SECOND / 2);
     assert_eq!(fixture.heartbeat("b", 1), REBALANCING);
     fixture.cluster.advance(3 * SECOND);
@@ -243,7 +243,7 @@ fn group_has_one_kind_of_member_at_a_time() {
 fn recreated_group_starts_without_members() {
     let mut fixture = Fixture::with_member(1, request("a", JoinKind::New));
     let (id, disk) = (fixture.group.clone(), fixture.coordinator());
-    let created = fixture.cluster.nodes.view(disk).subscriptions[&id].created;
+    let created = fixture.cluster.view(disk).subscriptions[&id].created;
     fixture.cluster.commit(Change::Unsubscribe { id, created, unused_since: None, asked: None });
     fixture.create();
     assert_eq!(fixture.heartbeat("a", 1), UNKNOWN);

@@ -17,8 +17,8 @@ use sprawl_core::tasks::connectors::{
     OUTBOX_BYTES_MAX, OutboxMessage, RejectedCommit, connector_topic_config,
 };
 
-use crate::harness::cluster::brokers::name;
-use crate::harness::tasks::{Cluster, Fault, is_commit, reply_of};
+use crate::harness::cluster::brokers::task_hosts::{Fault, is_commit, reply_of};
+use crate::harness::cluster::brokers::{BrokerCluster, name};
 
 const LOG: &str = "_sys.connectors.c";
 /// The time in which a task loads its table and forwards its outbox.
@@ -26,12 +26,12 @@ const MOMENT: Duration = Duration::from_millis(200);
 
 /// A cluster with one connector, and the topic `out`.
 struct Fixture {
-    cluster: Cluster,
+    cluster: BrokerCluster,
 }
 
 impl Fixture {
     fn new() -> Self {
-        let mut cluster = Cluster::new(3, builtin_task);
+        let mut cluster = BrokerCluster::with_tasks(3, builtin_task);
         cluster.create_topic("out", 1);
         cluster.commit(Change::CreateTopic { name: name(LOG), config: connector_topic_config() });
         cluster.advance(MOMENT);
@@ -95,7 +95,11 @@ fn is_forward(request: &Request) -> bool {
 #[test]
 fn repeated_commit_is_recognized_after_a_failover() {
     let mut fixture = Fixture::new();
-    fixture.cluster.faults.extend([Fault::ResponseLost, Fault::None, Fault::ResponseLost]);
+    fixture.cluster.env.tasks.faults.extend([
+        Fault::ResponseLost,
+        Fault::None,
+        Fault::ResponseLost,
+    ]);
     let messages = || vec![message("out", "a"), message("out", "b")];
     assert_eq!(fixture.commit(0, 7, messages()), Done);
     fixture.fail_over();
@@ -163,7 +167,7 @@ fn largest_commit_fits_one_step() {
 #[test]
 fn full_outbox_rejects_messages_until_it_drains() {
     let mut fixture = Fixture::new();
-    fixture.cluster.hold_if = is_forward;
+    fixture.cluster.env.tasks.hold_if = is_forward;
     let messages = || vec![message("out", vec![0; 1 << 20])];
     let count = (OUTBOX_BYTES_MAX >> 20) as u64;
     for version in 0..count {
@@ -188,7 +192,7 @@ fn keyed_messages_reach_the_partition_of_a_publish() {
     assert_eq!(fixture.commit(0, 1, keys.iter().map(keyed).collect()), Done);
     for number in 0..4 {
         let partition = fixture.cluster.partition("keyed", number);
-        let view = fixture.cluster.nodes.view(partition.leader.0);
+        let view = fixture.cluster.view(partition.leader.0);
         let owner = |key: &Bytes| {
             view.partition_for(&name("keyed"), Some(&key[..]), || IdHash::of(key).slot())
         };

@@ -22,8 +22,8 @@ use sprawl_core::tasks::groups::{
 };
 use sprawl_core::time::WallTime;
 
-use crate::harness::cluster::brokers::name;
-use crate::harness::tasks::{Cluster, is_commit, reply_of};
+use crate::harness::cluster::brokers::task_hosts::{is_commit, reply_of};
+use crate::harness::cluster::brokers::{BrokerCluster, name};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The time in which a rebalance without leases completes.
@@ -31,14 +31,14 @@ const MOMENT: Duration = Duration::from_millis(20);
 
 /// A cluster, and the group that requests go to.
 struct Fixture {
-    cluster: Cluster,
+    cluster: BrokerCluster,
     group: SubscriptionId,
 }
 
 impl Fixture {
     /// Creates the group `g`, which consumes the topic `t`.
     fn new(nodes: u128, partitions: u32) -> Self {
-        let mut cluster = Cluster::new(nodes, builtin_task);
+        let mut cluster = BrokerCluster::with_tasks(nodes, builtin_task);
         cluster.create_topic("t", partitions);
         let mut fixture = Self { cluster, group: "g".parse().expect("valid name") };
         fixture.cluster.commit(fixture.creation("t"));
@@ -77,8 +77,7 @@ impl Fixture {
     }
 
     fn group_request(&self, action: GroupAction) -> GroupRequest {
-        let created =
-            self.cluster.nodes.view(self.coordinator()).subscriptions[&self.group].created;
+        let created = self.cluster.view(self.coordinator()).subscriptions[&self.group].created;
         GroupRequest { group: self.group.clone(), created, action }
     }
 
@@ -142,7 +141,7 @@ impl Fixture {
             let CursorAction::Assign { owner, handoff, .. } = action else { return None };
             Some((owner.map(|member| member.0), handoff))
         };
-        self.cluster.commands.drain(..).filter_map(assignment).collect()
+        self.cluster.env.tasks.commands.drain(..).filter_map(assignment).collect()
     }
 
     fn row_count(&self) -> usize {
@@ -213,11 +212,11 @@ fn rebalances_touch_only_the_partitions_that_move() {
 #[test]
 fn generation_is_committed_before_anyone_hears_it() {
     let mut fixture = Fixture::new(3, 2);
-    fixture.cluster.hold_if = is_commit;
+    fixture.cluster.env.tasks.hold_if = is_commit;
     let request = fixture.group_request(join(1, None, None)).to_request();
-    let id = fixture.cluster.nodes.send(fixture.coordinator(), request);
+    let id = fixture.cluster.send(fixture.coordinator(), request);
     fixture.cluster.advance(SECOND);
-    assert!(!fixture.cluster.nodes.env.responses.contains_key(&id));
+    assert!(!fixture.cluster.env.responses.contains_key(&id));
     assert_eq!(fixture.take_assignments(), []);
     fixture.fail_over();
     fixture.cluster.release(|_| false);
@@ -234,7 +233,7 @@ fn silent_member_expires_and_heartbeats_write_nothing() {
         fixture.cluster.advance(Duration::from_millis(400));
         assert_eq!(member_of(fixture.ask(heartbeat(1))).0, Generation(generation));
     }
-    assert_eq!(fixture.cluster.commands.len(), 2, "one append and one assignment");
+    assert_eq!(fixture.cluster.env.tasks.commands.len(), 2, "one append and one assignment");
     assert_eq!(fixture.take_assignments(), [(Some(1), Handoff::Expire)]);
     assert_eq!(fixture.ask(heartbeat(2)), fixture.no_member(2));
 }
@@ -291,7 +290,7 @@ fn draining() -> (Fixture, Request) {
     let mut fixture = Fixture::new(3, 2);
     fixture.join(1);
     fixture.settled();
-    (0..10).for_each(|id| _ = fixture.cluster.nodes.publish(1, "t", &id.to_string()));
+    (0..10).for_each(|id| _ = fixture.cluster.publish(1, "t", &id.to_string()));
     let (subscription, mut tokens) = (fixture.group.member(MemberId(1)), Vec::new());
     while tokens.len() < 10 {
         let pull =
@@ -322,14 +321,14 @@ fn rebalance_ends_when_the_previous_owner_has_settled() {
 fn draining_partition_is_released_when_its_previous_owner_leaves() {
     for has_failover in [false, true] {
         let (mut fixture, _) = draining();
-        fixture.cluster.hold_if = match has_failover {
+        fixture.cluster.env.tasks.hold_if = match has_failover {
             true => |request| matches!(request, Request::Command(one) if !one.topic.is_internal()),
             false => |_| false,
         };
         fixture.ask(leave(1));
         if has_failover {
-            fixture.cluster.held.clear();
-            fixture.cluster.hold_if = |_| false;
+            fixture.cluster.env.tasks.held.clear();
+            fixture.cluster.env.tasks.hold_if = |_| false;
             fixture.fail_over();
         }
         assert_eq!(fixture.settled(), [(2, 2)]);
@@ -375,7 +374,7 @@ fn cut_off_coordinator_stops_answering() {
 fn full_disk_refuses_joins_and_keeps_sessions() {
     let mut fixture = Fixture::new(1, 2);
     fixture.ask(join(1, None, Some(SECOND)));
-    fixture.cluster.nodes.disk_space(1, DiskSpace::Full);
+    fixture.cluster.disk_space(1, DiskSpace::Full);
     for action in [join(2, None, None), leave(1), join(3, None, None)] {
         assert!(matches!(fixture.send(1, action), Response::Refused(Refused::DiskFull)));
         fixture.cluster.advance(SECOND / 2);
@@ -387,7 +386,7 @@ fn full_disk_refuses_joins_and_keeps_sessions() {
 fn assignment_follows_the_topics_and_partitions_of_the_group() {
     let mut fixture = Fixture::new(3, 2);
     [1, 2].into_iter().for_each(|member| drop(fixture.join(member)));
-    let view = fixture.cluster.nodes.view(1);
+    let view = fixture.cluster.view(1);
     let growth = view.resizing(&name("t"), Resize::Grow { partitions: 4 }, None);
     fixture.cluster.commit(growth.expect("the topic can grow"));
     assert_eq!(fixture.settled(), [(1, 2), (2, 2)]);
@@ -395,7 +394,7 @@ fn assignment_follows_the_topics_and_partitions_of_the_group() {
     assert_eq!(fixture.describe().generation, Generation(3));
     fixture.cluster.commit(fixture.configuration(&["t", "u"]));
     assert_eq!(fixture.settled(), [(1, 3), (2, 3)]);
-    let deletion = fixture.cluster.nodes.view(1).deletion(&name("t"), None);
+    let deletion = fixture.cluster.view(1).deletion(&name("t"), None);
     fixture.cluster.commit(deletion.expect("known topic"));
     assert_eq!(fixture.settled(), [(1, 1), (2, 1)]);
 }
@@ -405,7 +404,7 @@ fn rows_of_a_deleted_or_re_created_group_are_removed() {
     let mut fixture = Fixture::new(3, 2);
     fixture.join(1);
     let stale = fixture.group_request(heartbeat(1)).to_request();
-    fixture.cluster.nodes.append(fixture.deletion());
+    fixture.cluster.append(fixture.deletion());
     fixture.cluster.commit(fixture.creation("t"));
     assert_eq!(fixture.row_count(), 0);
     assert_eq!(decode(fixture.cluster.request(1, stale)), fixture.no_member(1));
@@ -424,7 +423,9 @@ fn member_that_expires_as_its_group_is_deleted_leaves_no_row() {
     let mut fixture = Fixture::new(1, 2);
     fixture.ask(join(1, None, Some(SECOND * 6)));
     // The task host is not polled, so it finds the expiry and the deletion together.
-    fixture.cluster.nodes.advance(SECOND * 7);
+    fixture.cluster.env.tasks.is_paused = true;
+    fixture.cluster.advance(SECOND * 7);
+    fixture.cluster.env.tasks.is_paused = false;
     fixture.cluster.commit(fixture.deletion());
     assert_eq!(fixture.row_count(), 0);
 }
@@ -433,7 +434,7 @@ fn member_that_expires_as_its_group_is_deleted_leaves_no_row() {
 fn coordinator_with_an_older_view_or_a_malformed_request_is_not_ready() {
     let mut fixture = Fixture::new(1, 1);
     let mut early = fixture.group_request(join(1, None, None));
-    early.created = fixture.cluster.nodes.view(1).version.next();
+    early.created = fixture.cluster.view(1).version.next();
     let command = Command::Task(TaskCall { request: vec![1, 255].into(), is_idempotent: true });
     let malformed = PartitionCommand { topic: name(GROUPS_TOPIC), partition: 0, command };
     for request in [early.to_request(), Request::Command(Box::new(malformed))] {
@@ -448,11 +449,11 @@ fn partition_with_a_lagging_view_gets_its_owner_once_it_catches_up() {
     fixture.cluster.create_topic("u", 6);
     fixture.join(1);
     let coordinator = fixture.cluster.partition(GROUPS_TOPIC, fixture.log_number()).leader;
-    fixture.cluster.nodes.append(fixture.configuration(&["t", "u"]));
-    fixture.cluster.nodes.catch_up(coordinator);
+    fixture.cluster.append(fixture.configuration(&["t", "u"]));
+    fixture.cluster.catch_up(coordinator);
     fixture.cluster.advance(SECOND);
     assert!(fixture.describe().is_rebalancing);
-    fixture.cluster.nodes.disks().into_iter().for_each(|disk| fixture.cluster.nodes.catch_up(disk));
+    fixture.cluster.disks().into_iter().for_each(|disk| fixture.cluster.catch_up(disk));
     fixture.cluster.advance(SECOND * 2);
     assert_eq!(fixture.settled(), [(1, 7)]);
 }
@@ -464,21 +465,21 @@ fn new_coordinator_waits_for_the_view_of_its_predecessor() {
     fixture.cluster.create_topic("u", 1);
     fixture.join(1);
     let log = fixture.cluster.partition(GROUPS_TOPIC, fixture.log_number());
-    let election = Change::Rule { rulings: vec![Cluster::election(&log, Vec::new())] };
-    let mut view = fixture.cluster.nodes.view(1).clone();
+    let election = Change::Rule { rulings: vec![BrokerCluster::election(&log, Vec::new())] };
+    let mut view = fixture.cluster.view(1).clone();
     for change in [election, fixture.configuration(&["t", "u"])] {
         view.apply(view.version.next(), &change);
-        fixture.cluster.nodes.append(change);
+        fixture.cluster.append(change);
     }
     let message = (log.leader, ShardId(0), TaskMessage::View(Arc::new(view)));
-    fixture.cluster.nodes.env.task_messages.push_back(message);
+    fixture.cluster.env.task_messages.push_back(message);
     assert_eq!(fixture.describe().generation, Generation(2));
 
-    let (disks, elected) = (fixture.cluster.nodes.disks(), fixture.cluster.nodes.log.len() - 1);
-    disks.iter().for_each(|&disk| fixture.cluster.nodes.apply_up_to(disk, elected));
+    let (disks, elected) = (fixture.cluster.disks(), fixture.cluster.log.len() - 1);
+    disks.iter().for_each(|&disk| fixture.cluster.apply_up_to(disk, elected));
     fixture.cluster.advance(SECOND);
     assert!(is_not_ready(&fixture.send(fixture.coordinator(), heartbeat(1))));
-    disks.iter().for_each(|&disk| fixture.cluster.nodes.catch_up(disk));
+    disks.iter().for_each(|&disk| fixture.cluster.catch_up(disk));
     assert_eq!(fixture.settled(), [(1, 2)]);
     assert_eq!(fixture.describe().generation, Generation(2));
 }
@@ -512,7 +513,7 @@ fn largest_group_writes_only_the_members_that_change() {
     let last = u64::from(MEMBERS_MAX);
     for member in 1..=last {
         let request = fixture.group_request(join(member, None, None)).to_request();
-        fixture.cluster.nodes.send(1, request);
+        fixture.cluster.send(1, request);
     }
     let counts: Vec<_> = (1..=last).map(|member| (member, usize::from(member <= 1_024))).collect();
     assert_eq!(fixture.settled(), counts);
@@ -521,8 +522,11 @@ fn largest_group_writes_only_the_members_that_change() {
 
     fixture.take_assignments();
     fixture.ask(leave(1));
-    let [(_, Command::Append(batch)), _] = &fixture.cluster.commands[..] else {
-        panic!("expected an append and an assignment, got {:?}", fixture.cluster.commands);
+    let [(_, Command::Append(batch)), _] = &fixture.cluster.env.tasks.commands[..] else {
+        panic!(
+            "expected an append and an assignment, got {:?}",
+            fixture.cluster.env.tasks.commands
+        );
     };
     assert_eq!(batch.messages.len(), 4, "the group, two members and the seal");
     assert_eq!(fixture.take_assignments(), [(Some(1_025), Handoff::Release)]);
@@ -534,17 +538,17 @@ fn new_topic_rebalances_only_the_group_that_consumes_it() {
     let ids = || (0..1_000).map(|number| format!("g{number}"));
     for id in ids() {
         fixture.group = id.parse().expect("valid name");
-        fixture.cluster.nodes.append(fixture.creation(&format!("{id}.*")));
+        fixture.cluster.append(fixture.creation(&format!("{id}.*")));
     }
     fixture.cluster.create_topic("other", 1);
     for id in ids() {
         fixture.group = id.parse().expect("valid name");
         let request = fixture.group_request(join(1, None, None)).to_request();
-        fixture.cluster.nodes.send(1, request);
+        fixture.cluster.send(1, request);
     }
     fixture.cluster.advance(MOMENT);
     fixture.take_assignments();
     fixture.cluster.create_topic("g999.new", 1);
     assert_eq!(fixture.settled(), [(1, 1)]);
-    assert_eq!(fixture.cluster.commands.len(), 2, "one append and one assignment");
+    assert_eq!(fixture.cluster.env.tasks.commands.len(), 2, "one append and one assignment");
 }

@@ -22,8 +22,8 @@ use sprawl_core::tasks::mqtt::{
 };
 
 use crate::dead_letter_routes::{grant, owner};
-use crate::harness::cluster::brokers::{self, name};
-use crate::harness::tasks::{Cluster, reply_of};
+use crate::harness::cluster::brokers::task_hosts::reply_of;
+use crate::harness::cluster::brokers::{self, BrokerCluster, name};
 
 const CLIENT: &str = "client";
 const NODE: NodeRun = NodeRun { disk: DiskId(1), boot: Boot(1) };
@@ -32,7 +32,7 @@ const MOMENT: Duration = Duration::from_millis(300);
 
 /// A cluster with the topic `t`, and the state of a client's latest connection.
 struct Fixture {
-    cluster: Cluster,
+    cluster: BrokerCluster,
     connections: u64,
     epoch: SessionEpoch,
     sequence: u64,
@@ -40,15 +40,15 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        Self::on(Cluster::new(3, builtin_task))
+        Self::on(BrokerCluster::with_tasks(3, builtin_task))
     }
 
     /// Returns one node whose tables are limited to 64 MiB.
     fn with_small_tables() -> Self {
-        Self::on(Cluster::at_level(1, builtin_task, PACKS_LEVEL))
+        Self::on(BrokerCluster::with_tasks_at_level(1, builtin_task, PACKS_LEVEL))
     }
 
-    fn on(mut cluster: Cluster) -> Self {
+    fn on(mut cluster: BrokerCluster) -> Self {
         cluster.create_topic("t", 1);
         let config = sessions_topic_config();
         cluster.commit(Change::CreateTopic { name: sessions_topic(), config });
@@ -280,7 +280,7 @@ fn connection_breaks_once_its_node_has_been_down_for_some_seconds() {
     let disk = (1..=3).map(DiskId).find(|disk| *disk != leader.leader).expect("another node");
     fixture
         .try_connect(|connect| (connect.connection.node.disk, connect.will) = (disk, will("w", 0)));
-    let (nodes, at) = (vec![(disk, Boot(1))], fixture.cluster.nodes.now.wall);
+    let (nodes, at) = (vec![(disk, Boot(1))], fixture.cluster.now.wall);
     fixture.cluster.commit(Change::Fail { nodes, at, rulings: Vec::new() });
     for (seconds, is_open) in [(6, true), (3, false)] {
         let request = SessionRequest::DescribeSession(CLIENT.to_owned()).to_request();

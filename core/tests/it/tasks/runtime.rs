@@ -16,8 +16,8 @@ use sprawl_core::tasks::{
 };
 use sprawl_core::time::Time;
 
-use crate::harness::cluster::brokers::name;
-use crate::harness::tasks::{Cluster, Fault, is_commit, reply_of};
+use crate::harness::cluster::brokers::task_hosts::{Fault, is_commit, reply_of};
+use crate::harness::cluster::brokers::{BrokerCluster, name};
 
 const LOG: &str = "_sys.test";
 const SECOND: Duration = Duration::from_secs(1);
@@ -83,8 +83,8 @@ fn first_of(topic: &str) -> TopicPartition {
     TopicPartition { topic: name(topic), number: 0 }
 }
 
-fn start(nodes: u128) -> Cluster {
-    let mut cluster = Cluster::new(nodes, |_| Some(Box::new(Numbering)));
+fn start(nodes: u128) -> BrokerCluster {
+    let mut cluster = BrokerCluster::with_tasks(nodes, |_| Some(Box::new(Numbering)));
     ["in", "out", LOG].into_iter().for_each(|topic| cluster.create_topic(topic, 1));
     cluster
 }
@@ -97,30 +97,30 @@ fn call(request: &str) -> Request {
     command(Command::Task(TaskCall { request: request.to_owned().into(), is_idempotent: false }))
 }
 
-fn leader(cluster: &Cluster) -> u128 {
+fn leader(cluster: &BrokerCluster) -> u128 {
     cluster.partition(LOG, 0).leader.0
 }
 
-fn ask(cluster: &mut Cluster, request: &str) -> String {
+fn ask(cluster: &mut BrokerCluster, request: &str) -> String {
     text(&reply_of(cluster.request(1, call(request))).0)
 }
 
-fn output(cluster: &Cluster) -> Vec<String> {
+fn output(cluster: &BrokerCluster) -> Vec<String> {
     let messages = cluster.messages(&cluster.partition("out", 0));
     messages.into_iter().map(|(_, one)| text(&one.payload.unwrap_or_default())).collect()
 }
 
-fn recreate(cluster: &mut Cluster, topic: &str) {
-    cluster.commit(cluster.nodes.view(1).deletion(&name(topic), None).expect("known topic"));
+fn recreate(cluster: &mut BrokerCluster, topic: &str) {
+    cluster.commit(cluster.view(1).deletion(&name(topic), None).expect("known topic"));
     cluster.create_topic(topic, 1);
 }
 
 #[test]
 fn node_without_a_task_partition_sends_nothing_to_its_host() {
-    let mut cluster = Cluster::new(3, |_| panic!("no task may start"));
+    let mut cluster = BrokerCluster::with_tasks(3, |_| panic!("no task may start"));
     cluster.create_topic("in", 4);
-    cluster.nodes.publish(1, "in", "a");
-    assert!(cluster.nodes.env.task_messages.is_empty());
+    cluster.publish(1, "in", "a");
+    assert!(cluster.env.task_messages.is_empty());
 }
 
 #[test]
@@ -139,44 +139,44 @@ fn table_survives_failovers_and_is_served_through_every_node() {
 #[test]
 fn replies_and_output_wait_for_the_commit() {
     let mut cluster = start(3);
-    cluster.hold_if = is_commit;
-    let calls = ["put k v", "get k"].map(|request| cluster.nodes.send(1, call(request)));
-    cluster.nodes.publish(1, "in", "a");
+    cluster.env.tasks.hold_if = is_commit;
+    let calls = ["put k v", "get k"].map(|request| cluster.send(1, call(request)));
+    cluster.publish(1, "in", "a");
     cluster.advance(SECOND);
-    assert!(calls.iter().all(|id| !cluster.nodes.env.responses.contains_key(id)));
+    assert!(calls.iter().all(|id| !cluster.env.responses.contains_key(id)));
     assert_eq!(output(&cluster), [""; 0]);
     cluster.release(|_| false);
     cluster.advance(SECOND);
-    assert_eq!(reply_of(cluster.nodes.env.responses[&calls[1]].clone()).0, "v");
+    assert_eq!(reply_of(cluster.env.responses[&calls[1]].clone()).0, "v");
     assert_eq!(output(&cluster), ["0:a"]);
 }
 
 #[test]
 fn backlog_that_stops_the_input_leaves_room_for_some_calls() {
     let mut cluster = start(1);
-    cluster.hold_if = is_commit;
+    cluster.env.tasks.hold_if = is_commit;
     for batch in 0..8 {
-        cluster.nodes.send(1, call(&format!("fill {batch}- 2000 1")));
+        cluster.send(1, call(&format!("fill {batch}- 2000 1")));
     }
-    cluster.nodes.publish(1, "in", "a");
-    let admitted = cluster.nodes.send(1, call("put k v"));
+    cluster.publish(1, "in", "a");
+    let admitted = cluster.send(1, call("put k v"));
     for batch in 8..12 {
-        cluster.nodes.send(1, call(&format!("fill {batch}- 2000 1")));
+        cluster.send(1, call(&format!("fill {batch}- 2000 1")));
     }
     let refused = cluster.request(1, call("put k late"));
     assert!(matches!(refused, Response::Refused(Refused::Overloaded(_))), "{refused:?}");
     cluster.release(|_| false);
     cluster.advance(SECOND);
-    assert_eq!(reply_of(cluster.nodes.env.responses[&admitted].clone()).0, "");
+    assert_eq!(reply_of(cluster.env.responses[&admitted].clone()).0, "");
     assert_eq!((output(&cluster), ask(&mut cluster, "get k")), (vec!["0:a".into()], "v".into()));
 }
 
 #[test]
 fn append_with_an_unknown_outcome_is_stored_once() {
     let mut cluster = start(3);
-    cluster.faults.extend([Fault::RequestLost, Fault::ResponseLost, Fault::ResponseLost]);
+    cluster.env.tasks.faults.extend([Fault::RequestLost, Fault::ResponseLost, Fault::ResponseLost]);
     assert_eq!(ask(&mut cluster, "put k v"), "");
-    assert_eq!(cluster.commands.len(), 4);
+    assert_eq!(cluster.env.tasks.commands.len(), 4);
     assert_eq!(
         cluster.messages(&cluster.partition(LOG, 0)).len(),
         cluster.table(LOG, 0).iter().count()
@@ -186,13 +186,13 @@ fn append_with_an_unknown_outcome_is_stored_once() {
 #[test]
 fn delayed_append_of_a_deposed_task_is_rejected() {
     let mut cluster = start(3);
-    cluster.hold_if = is_commit;
+    cluster.env.tasks.hold_if = is_commit;
     let old = leader(&cluster);
-    let [write, read] = ["put k v", "get k"].map(|request| cluster.nodes.send(old, call(request)));
+    let [write, read] = ["put k v", "get k"].map(|request| cluster.send(old, call(request)));
     cluster.advance(SECOND);
     cluster.fail_over(LOG, 0);
-    assert!(matches!(cluster.nodes.env.responses[&write], Response::Unknown));
-    assert!(matches!(cluster.nodes.env.responses[&read], Response::Refused(Refused::NotReady)));
+    assert!(matches!(cluster.env.responses[&write], Response::Unknown));
+    assert!(matches!(cluster.env.responses[&read], Response::Refused(Refused::NotReady)));
     cluster.release(|_| false);
     cluster.advance(SECOND);
     assert_eq!(cluster.table(LOG, 0).iter().count(), 0);
@@ -214,15 +214,15 @@ fn cut_off_leader_neither_reads_nor_writes() {
 fn full_disk_refuses_calls_and_delays_other_writes() {
     let mut cluster = start(3);
     let disk = leader(&cluster);
-    cluster.hold_if = is_commit;
-    cluster.nodes.publish(1, "in", "a");
+    cluster.env.tasks.hold_if = is_commit;
+    cluster.publish(1, "in", "a");
     cluster.advance(SECOND);
-    cluster.nodes.disk_space(disk, DiskSpace::Full);
+    cluster.disk_space(disk, DiskSpace::Full);
     cluster.release(|_| false);
     assert!(matches!(cluster.request(1, call("put k v")), Response::Refused(Refused::DiskFull)));
     cluster.advance(SECOND * 3);
     assert_eq!(output(&cluster), [""; 0]);
-    cluster.nodes.disk_space(disk, DiskSpace::Free);
+    cluster.disk_space(disk, DiskSpace::Free);
     cluster.advance(SECOND * 2);
     assert_eq!((output(&cluster), ask(&mut cluster, "get k")), (vec!["0:a".into()], String::new()));
 }
@@ -235,7 +235,7 @@ fn is_load(request: &Request) -> bool {
 fn task_is_not_ready_until_the_last_page_is_loaded() {
     let mut cluster = start(3);
     assert_eq!(ask(&mut cluster, &format!("fill k {STEP_ROWS_MAX} 1")), "");
-    cluster.hold_if = is_load;
+    cluster.env.tasks.hold_if = is_load;
     cluster.fail_over(LOG, 0);
     let disk = leader(&cluster);
     for _ in 0..2 {
@@ -267,11 +267,12 @@ fn load_is_repeated_if_the_checksum_differs() {
     let follower = leader(&cluster) % 3 + 1;
     let stored = cluster.request(follower, append(Some("deleted".into())));
     assert!(matches!(stored, Response::Command(_)), "{stored:?}");
-    cluster.hold_if = is_load;
+    cluster.env.tasks.hold_if = is_load;
     cluster.fail_over(LOG, 0);
     cluster.release(is_load);
     let from = FetchFrom::Offset(Offset(0));
-    assert!(matches!(&cluster.held[..], [(.., Request::Fetch { from: at, .. })] if *at == from));
+    let held = &cluster.env.tasks.held[..];
+    assert!(matches!(held, [(.., Request::Fetch { from: at, .. })] if *at == from));
     cluster.request(1, append(None));
     cluster.release(|_| false);
     assert_eq!((ask(&mut cluster, "get k"), ask(&mut cluster, "get x")), ("v".into(), "".into()));
@@ -289,7 +290,7 @@ fn writes_beyond_a_limit_are_rejected() {
     (0..fits).for_each(|row| assert_eq!(fill(&format!("c{row}-"), 1, ROW_BYTES_MAX), ""));
     assert_eq!(fill("d", 1, ROW_BYTES_MAX), LimitExceeded::Table.to_string());
 
-    cluster.nodes.publish(1, "in", "a");
+    cluster.publish(1, "in", "a");
     cluster.advance(Duration::from_millis(50));
     assert_eq!(output(&cluster), [""; 0], "a task with a full table gets no input");
     (0..4).for_each(|row| assert_eq!(ask(&mut cluster, &format!("put c{row}-0 small")), ""));
@@ -301,11 +302,11 @@ fn writes_beyond_a_limit_are_rejected() {
 fn task_follows_re_created_input_and_output_topics() {
     let mut cluster = start(3);
     for (id, topic) in [("a", "in"), ("b", "out")] {
-        cluster.nodes.publish(1, "in", id);
+        cluster.publish(1, "in", id);
         cluster.advance(SECOND * 2);
         recreate(&mut cluster, topic);
     }
-    cluster.nodes.publish(1, "in", "c");
+    cluster.publish(1, "in", "c");
     cluster.advance(SECOND * 2);
     assert_eq!(output(&cluster), ["2:c"]);
 }
@@ -313,11 +314,11 @@ fn task_follows_re_created_input_and_output_topics() {
 #[test]
 fn task_learns_how_many_messages_were_trimmed_before_it_read_them() {
     let mut cluster = start(3);
-    cluster.nodes.publish(1, "in", "a");
+    cluster.publish(1, "in", "a");
     cluster.advance(SECOND);
-    cluster.hold_if = is_load;
+    cluster.env.tasks.hold_if = is_load;
     cluster.fail_over(LOG, 0);
-    ["b", "c", "d"].into_iter().for_each(|id| _ = cluster.nodes.publish(1, "in", id));
+    ["b", "c", "d"].into_iter().for_each(|id| _ = cluster.publish(1, "in", id));
     cluster.request(1, Request::Trim { topic: name("in"), partition: 0, below: Offset(3) });
     cluster.release(|_| false);
     cluster.advance(SECOND);
@@ -337,19 +338,19 @@ proptest! {
             match action {
                 0 => cluster.fail_over(LOG, 0),
                 1 => cluster.fail_over("out", 0),
-                2 => cluster.faults.push_back(Fault::RequestLost),
-                3 => cluster.faults.extend([Fault::None, Fault::ResponseLost]),
+                2 => cluster.env.tasks.faults.push_back(Fault::RequestLost),
+                3 => cluster.env.tasks.faults.extend([Fault::None, Fault::ResponseLost]),
                 4 => cluster.release(is_commit),
                 5 => cluster.release(|request| matches!(request, Request::Command(_))),
                 6 => cluster.release(|_| false),
                 _ => {
-                    cluster.nodes.publish(1, "in", &format!("m{}", expected.len()));
+                    cluster.publish(1, "in", &format!("m{}", expected.len()));
                     expected.push(format!("{0}:m{0}", expected.len()));
                 }
             }
             cluster.advance(Duration::from_millis(action.into()));
         }
-        cluster.faults.clear();
+        cluster.env.tasks.faults.clear();
         cluster.release(|_| false);
         cluster.advance(SECOND * 3);
         prop_assert_eq!(output(&cluster), expected);

@@ -16,8 +16,8 @@ use sprawl_core::tasks::transactions::{
     transactions_topic_config,
 };
 
-use crate::harness::cluster::brokers::name;
-use crate::harness::tasks::{Cluster, is_commit, reply_of};
+use crate::harness::cluster::brokers::task_hosts::{is_commit, reply_of};
+use crate::harness::cluster::brokers::{BrokerCluster, name};
 
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// The time in which a coordinator loads its table and delivers its markers.
@@ -25,13 +25,13 @@ const MOMENT: Duration = Duration::from_millis(200);
 
 /// A cluster with the topic `t`, and a transactional id whose producer has epoch 0.
 struct Fixture {
-    cluster: Cluster,
+    cluster: BrokerCluster,
     id: SubscriptionId,
 }
 
 impl Fixture {
     fn new() -> Self {
-        let mut cluster = Cluster::new(3, builtin_task);
+        let mut cluster = BrokerCluster::with_tasks(3, builtin_task);
         cluster.create_topic("t", 2);
         let config = transactions_topic_config();
         cluster.commit(Change::CreateTopic { name: transactions_topic(), config });
@@ -77,10 +77,11 @@ impl Fixture {
 
     /// Returns the markers sent since the last call: partition, kind, epoch and transaction number.
     fn take_markers(&mut self) -> Vec<(u32, MarkerKind, u16, u64)> {
-        let markers = self.cluster.commands.drain(..).filter_map(|(partition, command)| {
-            let Command::Marker(marker) = command else { return None };
-            Some((partition, marker.kind, marker.producer.epoch, marker.number))
-        });
+        let markers =
+            self.cluster.env.tasks.commands.drain(..).filter_map(|(partition, command)| {
+                let Command::Marker(marker) = command else { return None };
+                Some((partition, marker.kind, marker.producer.epoch, marker.number))
+            });
         markers.collect()
     }
 }
@@ -110,10 +111,10 @@ fn no_marker_leaves_before_the_outcome_is_committed() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.add(0, 0), Done);
     fixture.cluster.advance(MOMENT);
-    fixture.cluster.hold_if = is_commit;
+    fixture.cluster.env.tasks.hold_if = is_commit;
     let end = fixture.request(TransactionAction::End(producer(0), Outcome::Commit));
     let node = fixture.coordinator();
-    fixture.cluster.nodes.send(node, end);
+    fixture.cluster.send(node, end);
     fixture.cluster.advance(MOMENT);
     assert_eq!(fixture.take_markers(), [(0, Begin, 0, 1)]);
     fixture.cluster.release(|_| false);
@@ -125,11 +126,11 @@ fn no_marker_leaves_before_the_outcome_is_committed() {
 fn new_coordinator_delivers_a_decided_commit() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.add(0, 0), Done);
-    fixture.cluster.hold_if = is_marker;
+    fixture.cluster.env.tasks.hold_if = is_marker;
     assert_eq!(fixture.end(0, Outcome::Commit), Done);
     assert_eq!(fixture.add(0, 0), Refused(TransactionError::Busy));
     fixture.take_markers();
-    fixture.cluster.hold_if = |_| false;
+    fixture.cluster.env.tasks.hold_if = |_| false;
     fixture.fail_over();
     assert_eq!(fixture.take_markers(), [(0, Commit, 0, 1)]);
     assert_eq!([fixture.end(0, Outcome::Commit), fixture.add(0, 0)], [Done; 2]);

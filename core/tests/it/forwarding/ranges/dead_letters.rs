@@ -30,7 +30,7 @@ fn extended_dead_letter_is_stored_once_across_a_move() {
     for key in [key_in(3).into_bytes(), binary] {
         let mut nodes = cluster();
         nodes.commit(Change::CreateTopic { name: name(DEAD), config: TopicConfig::default() });
-        let donor = nodes.partition(DEAD).leader;
+        let donor = nodes.first_partition(DEAD).leader;
         if partition(&nodes, 0).leader == donor {
             nodes.commit(election(&nodes, 0));
         }

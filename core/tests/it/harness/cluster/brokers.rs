@@ -1,6 +1,8 @@
 //! Nodes that run shards. The test takes the place of the controller, and decides how much of the
 //! metadata log each node has applied.
 
+pub(crate) mod task_hosts;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,10 +23,12 @@ use sprawl_core::ids::shard_of;
 use sprawl_core::ids::*;
 use sprawl_core::level::Versioned as _;
 use sprawl_core::state_machine::{DiskSpace, Machine};
+use sprawl_core::tasks::TaskHost;
 use sprawl_core::time::WallTime;
 
 use super::{Cluster, Member, Packet};
 use crate::harness::{Disk, Node, SHARDS, draft, registration};
+use task_hosts::TaskTraffic;
 
 pub(crate) type BrokerCluster = Cluster<Broker>;
 
@@ -47,6 +51,8 @@ pub(crate) enum Link {
 pub(crate) struct Broker {
     disk: DiskId,
     node: Node,
+    /// `None` in a cluster without tasks.
+    host: Option<TaskHost>,
     link: Link,
     /// The callers of the peer requests in progress, by local request id.
     callers: BTreeMap<RequestId, (DiskId, ShardId, RequestId)>,
@@ -68,6 +74,7 @@ pub(crate) struct BrokerEnvironment {
     pub(crate) task_messages: VecDeque<(DiskId, ShardId, TaskMessage)>,
     /// The reports of all shards to their control machines.
     pub(crate) reports: Vec<Report>,
+    pub(crate) tasks: TaskTraffic,
 }
 
 pub(crate) fn name(text: &str) -> TopicName {
@@ -102,6 +109,7 @@ impl Member for Broker {
     fn on_step(cluster: &mut BrokerCluster) {
         cluster.wake_shards();
         cluster.run();
+        cluster.run_hosts();
     }
 }
 
@@ -112,7 +120,13 @@ impl BrokerCluster {
         for disk in (1..=count).map(DiskId) {
             let seed = disk.0 as u64 * 10;
             let node = Node::recover(disk, Disk::default(), ShardOptions::default(), seed);
-            cluster.nodes.push(Broker { disk, node, link: Link::Good, callers: BTreeMap::new() });
+            cluster.nodes.push(Broker {
+                disk,
+                node,
+                host: None,
+                link: Link::Good,
+                callers: BTreeMap::new(),
+            });
         }
         cluster.commit(Change::Found { cluster: ClusterId(7) });
         for disk in 1..=count {
@@ -121,13 +135,16 @@ impl BrokerCluster {
         cluster
     }
 
-    /// Appends a change and applies it on all nodes.
+    /// Appends a change and applies it on all nodes. Tasks get 2 ms to react to it.
     pub(crate) fn commit(&mut self, change: Change) {
         self.append(change);
         for disk in self.disks() {
             self.catch_up(disk);
         }
         self.run();
+        if self.has_hosts() {
+            self.advance(Duration::from_millis(2));
+        }
     }
 
     /// Applies all changes on a node.
@@ -159,7 +176,7 @@ impl BrokerCluster {
     }
 
     /// Like `append_topic`, but also applies the changes on all nodes.
-    pub(crate) fn create_topic(&mut self, topic: &str, leader: DiskId) {
+    pub(crate) fn create_topic_on(&mut self, topic: &str, leader: DiskId) {
         self.append_topic(topic, leader);
         for disk in self.disks() {
             self.catch_up(disk);
@@ -250,14 +267,14 @@ impl BrokerCluster {
     /// Queries a node for the log end of a topic's first partition, as the controller does before a
     /// move.
     pub(crate) fn query_log_end(&mut self, disk: u128, topic: &str) {
-        let id = self.partition(topic).id;
+        let id = self.first_partition(topic).id;
         let (by, ask) = (DiskId(1), LogEndsQuery { number: 1, partitions: vec![id] });
         self.shard(DiskId(disk), shard_of(id, SHARDS), ShardInput::LogEndsAsked { by, ask });
         self.run();
     }
 
     /// Returns the metadata of a topic's first partition, as node 1 sees it.
-    pub(crate) fn partition(&self, topic: &str) -> Partition {
+    pub(crate) fn first_partition(&self, topic: &str) -> Partition {
         let view = &self.broker(DiskId(1)).node.view;
         Partition::clone(view.partition_number(&name(topic), 0).expect("topic exists"))
     }

@@ -51,7 +51,7 @@ impl Fixture {
     fn commit_as(&mut self, member: &str, generation: i32) -> OffsetsReply {
         let committer = claim(member, generation);
         let action = OffsetsAction::Commit { committer, producer: None, offsets: Vec::new() };
-        let view = self.cluster.nodes.view(self.coordinator()).version;
+        let view = self.cluster.view(self.coordinator()).version;
         match self.ask(GroupAction::Offsets(OffsetsRequest { view, action })) {
             GroupReply::Offsets(reply) => reply,
             other => panic!("{other:?}"),
@@ -211,7 +211,7 @@ fn group_whose_assignor_sends_user_data_is_not_upgraded() {
 
 #[test]
 fn protocols_do_not_mix_below_their_feature_level() {
-    let mut cluster = Cluster::at_level(1, builtin_task, KAFKA_4_LEVEL);
+    let mut cluster = BrokerCluster::with_tasks_at_level(1, builtin_task, KAFKA_4_LEVEL);
     cluster.create_topic("t", 2);
     let mut fixture = Fixture { cluster, group: "g".parse().expect("valid name") };
     fixture.create();

@@ -10,7 +10,7 @@ use super::*;
 /// These methods concern the first partition of `t`.
 impl Fixture {
     fn offsets(&mut self, action: OffsetsAction) -> OffsetsReply {
-        let view = self.cluster.nodes.view(1).version;
+        let view = self.cluster.view(1).version;
         match self.ask(GroupAction::Offsets(OffsetsRequest { view, action })) {
             GroupReply::Offsets(reply) => reply,
             other => panic!("expected a reply about offsets, got {other:?}"),
@@ -35,7 +35,7 @@ impl Fixture {
 
     fn data_entries(&self) -> usize {
         let partition = self.cluster.partition("t", 0);
-        self.cluster.nodes.entries(partition.leader, partition.id).count()
+        self.cluster.entries(partition.leader, partition.id).count()
     }
 }
 
@@ -57,7 +57,7 @@ fn committed(nodes: u128) -> Fixture {
 #[test]
 fn settled_offset_is_served_without_its_data_partition() {
     let mut fixture = committed(3);
-    fixture.cluster.hold_if =
+    fixture.cluster.env.tasks.hold_if =
         |request| matches!(request, Request::Command(command) if command.topic == name("t"));
     assert_eq!(fixture.known_offset(), Some(1));
     fixture.cluster.fail_over(GROUPS_TOPIC, GroupRequest::partition_of(&fixture.group));

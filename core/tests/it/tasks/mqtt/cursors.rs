@@ -157,7 +157,7 @@ fn delayed_message_is_queued_when_it_is_due_by_cluster_time() {
     fixture.open(CLIENT);
     fixture.subscribe("a", Qos::AtLeastOnce);
     fixture.publish_with_delay("a", Duration::from_secs(3));
-    fixture.cluster.nodes.now.wall.0 += 3_600_000;
+    fixture.cluster.now.wall.0 += 3_600_000;
     fixture.fail_over();
     assert_eq!((fixture.backlog(), fixture.update(vec![])), (vec![], vec![]));
     fixture.cluster.advance(Duration::from_secs(4));
@@ -166,7 +166,8 @@ fn delayed_message_is_queued_when_it_is_due_by_cluster_time() {
 
 #[test]
 fn delayed_message_waits_for_room_in_a_full_table() {
-    let mut fixture = Fixture::on(super::Cluster::new(1, sprawl_core::tasks::builtin_task));
+    let mut fixture =
+        Fixture::on(super::BrokerCluster::with_tasks(1, sprawl_core::tasks::builtin_task));
     fixture.cluster.set_cluster_time(Duration::ZERO);
     fixture.open(CLIENT);
     fixture.subscribe("a", Qos::AtLeastOnce);

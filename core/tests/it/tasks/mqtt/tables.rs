@@ -11,7 +11,7 @@ use sprawl_core::tasks::mqtt::{
 use sprawl_core::tasks::{INPUTS_MAX, TABLE_BYTES_MAX, builtin_task};
 use sprawl_core::testing::MemoryPages;
 
-use super::{Cluster, Fixture, MOMENT, NODE, message, name};
+use super::{BrokerCluster, Fixture, MOMENT, NODE, message, name};
 
 const VALUE_BYTES: usize = 1_000_000;
 
@@ -22,7 +22,8 @@ fn value(number: usize, bytes: usize) -> MqttMessage {
 /// Returns a cluster with so many retained messages, and its page store.
 fn filled(nodes: u128, count: usize) -> (Fixture, Arc<MemoryPages>) {
     let pages = Arc::default();
-    let mut fixture = Fixture::on(Cluster::new(nodes, builtin_task).with_pages(&pages));
+    let mut fixture =
+        Fixture::on(BrokerCluster::with_tasks(nodes, builtin_task).with_pages(&pages));
     let (partition, topics) = (RETAINED_PARTITION, vec![name("t")]);
     let watch = Watch { partition, node: NODE, cursor: None, topics, gone: Vec::new() };
     fixture.ask(SessionRequest::Watch(watch));
@@ -58,10 +59,14 @@ fn table_beyond_64_mib_is_paged_and_admits_only_what_fits() {
 #[test]
 fn new_leader_reads_only_the_tail_of_the_log() {
     let (mut fixture, _) = filled(3, 20);
-    fixture.cluster.fetched = 0;
+    fixture.cluster.env.tasks.fetched = 0;
     fixture.cluster.fail_over(SESSIONS_TOPIC, RETAINED_PARTITION);
     fixture.cluster.advance(MOMENT);
-    assert!(fixture.cluster.fetched < 10, "{} messages were read", fixture.cluster.fetched);
+    assert!(
+        fixture.cluster.env.tasks.fetched < 10,
+        "{} messages were read",
+        fixture.cluster.env.tasks.fetched
+    );
     let table = fixture.cluster.loaded_table(SESSIONS_TOPIC, RETAINED_PARTITION);
     assert_eq!(table.iter().filter(|(key, _)| key.starts_with(b"tr")).count(), 20);
 }
@@ -70,10 +75,10 @@ fn new_leader_reads_only_the_tail_of_the_log() {
 fn task_that_has_lost_a_page_answers_nothing() {
     let (mut fixture, pages) = filled(1, 20);
     pages.wipe();
-    let id = fixture.cluster.nodes.send(1, read("a/0").to_request());
+    let id = fixture.cluster.send(1, read("a/0").to_request());
     fixture.cluster.advance(MOMENT);
     assert!(fixture.cluster.has_damaged_host());
-    assert!(!fixture.cluster.nodes.env.responses.contains_key(&id));
+    assert!(!fixture.cluster.env.responses.contains_key(&id));
 }
 
 #[test]
@@ -92,7 +97,7 @@ fn retained_messages_are_deleted_with_their_topic() {
 
 #[test]
 fn partition_beyond_64_is_read_before_and_after_a_topic_is_deleted() {
-    let mut fixture = Fixture::on(Cluster::new(1, builtin_task));
+    let mut fixture = Fixture::on(BrokerCluster::with_tasks(1, builtin_task));
     fixture.cluster.create_topic("big", INPUTS_MAX as u32);
     let partition = RETAINED_PARTITION;
     let topics = vec![name("big"), name("t")];

@@ -1,4 +1,4 @@
-//! A task host on each node of a [`BrokerCluster`] cluster.
+//! The task hosts of brokers, and the faults of their requests.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use sprawl_core::tasks::{
 use sprawl_core::testing::MemoryPages;
 use sprawl_core::time::{Now, WallTime};
 
-use super::cluster::brokers::{BrokerCluster, name};
+use super::{BrokerCluster, name};
 
 /// The fate of a host's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,10 +31,11 @@ pub(crate) enum Fault {
     ResponseLost,
 }
 
-pub(crate) struct Cluster {
-    pub(crate) nodes: BrokerCluster,
-    hosts: BTreeMap<DiskId, TaskHost>,
-    /// The hosts' requests in progress, by their id in `nodes`.
+/// The traffic between the hosts and the shards.
+pub(crate) struct TaskTraffic {
+    /// Whether the hosts get no input, while the shards keep running.
+    pub(crate) is_paused: bool,
+    /// The hosts' requests in progress, by the id that the shards know.
     pending: BTreeMap<RequestId, (DiskId, RequestId, Fault)>,
     /// The fates of the hosts' next requests.
     pub(crate) faults: VecDeque<Fault>,
@@ -47,40 +48,55 @@ pub(crate) struct Cluster {
     pub(crate) fetched: usize,
 }
 
-impl Cluster {
-    pub(crate) fn new(count: u128, factory: TaskFactory) -> Self {
-        Self::at_level(count, factory, FEATURE_LEVEL)
+impl Default for TaskTraffic {
+    fn default() -> Self {
+        Self {
+            is_paused: false,
+            pending: BTreeMap::new(),
+            faults: VecDeque::new(),
+            hold_if: |_| false,
+            held: Vec::new(),
+            commands: Vec::new(),
+            fetched: 0,
+        }
+    }
+}
+
+impl BrokerCluster {
+    /// Creates a cluster of nodes 1 to `count`, each with a task host.
+    pub(crate) fn with_tasks(count: u128, factory: TaskFactory) -> Self {
+        Self::with_tasks_at_level(count, factory, FEATURE_LEVEL)
     }
 
-    pub(crate) fn at_level(count: u128, factory: TaskFactory, level: u32) -> Self {
-        let mut nodes = BrokerCluster::new(count);
-        nodes.commit(Change::Raise { level });
-        let hosts = nodes.disks().into_iter().map(|disk| (disk, TaskHost::new(factory))).collect();
-        let (pending, faults, held, commands) = Default::default();
-        Self { nodes, hosts, pending, faults, hold_if: |_| false, held, commands, fetched: 0 }
+    pub(crate) fn with_tasks_at_level(count: u128, factory: TaskFactory, level: u32) -> Self {
+        let mut cluster = Self::new(count);
+        cluster.commit(Change::Raise { level });
+        for broker in &mut cluster.nodes {
+            broker.host = Some(TaskHost::new(factory));
+        }
+        cluster
     }
 
     /// Gives the hosts a page store, and lets them follow tables. Call it before any task starts.
     pub(crate) fn with_pages(mut self, pages: &Arc<MemoryPages>) -> Self {
-        let on_node = |(disk, host): (_, TaskHost)| (disk, host.on_node(disk, Some(pages.clone())));
-        self.hosts = self.hosts.into_iter().map(on_node).collect();
+        for broker in &mut self.nodes {
+            let host = broker.host.take().expect("the cluster has tasks");
+            broker.host = Some(host.on_node(broker.disk, Some(pages.clone())));
+        }
         self
     }
 
     /// Gives the tasks a cluster time that advances, and is `ahead` of the nodes' fixed wall clock.
     pub(crate) fn set_cluster_time(&mut self, ahead: Duration) {
-        let wall = WallTime(self.nodes.now.wall.0 + ahead.as_millis() as u64);
-        let clock = ClusterClock::new(Now { wall, ..self.nodes.now });
-        self.hosts.values_mut().for_each(|host| host.set_clock(clock));
+        let wall = WallTime(self.now.wall.0 + ahead.as_millis() as u64);
+        let clock = ClusterClock::new(Now { wall, ..self.now });
+        for disk in self.disks() {
+            self.host_mut(disk).set_clock(clock);
+        }
     }
 
     pub(crate) fn has_damaged_host(&self) -> bool {
-        self.hosts.values().any(TaskHost::is_damaged)
-    }
-
-    pub(crate) fn commit(&mut self, change: Change) {
-        self.nodes.commit(change);
-        self.advance(Duration::from_millis(2));
+        self.hosts().any(TaskHost::is_damaged)
     }
 
     pub(crate) fn create_topic(&mut self, topic: &str, partitions: u32) {
@@ -90,7 +106,7 @@ impl Cluster {
 
     /// Returns the newest metadata of a partition that any node has.
     pub(crate) fn partition(&self, topic: &str, number: u32) -> Partition {
-        let views = self.hosts.keys().map(|disk| self.nodes.view(disk.0));
+        let views = self.nodes.iter().map(|broker| &broker.node.view);
         let newest = views.max_by_key(|view| view.version).expect("a node");
         Partition::clone(newest.partition_number(&name(topic), number).expect("known partition"))
     }
@@ -123,11 +139,11 @@ impl Cluster {
     pub(crate) fn cut_off_leader(&mut self, topic: &str, number: u32) -> u128 {
         let before = self.partition(topic, number);
         let (old, at) = (before.leader, WallTime(9));
-        self.nodes.isolated = Some(old);
+        self.isolated = Some(old);
         let rulings = vec![Self::election(&before, vec![old])];
-        self.nodes.append(Change::Fail { nodes: vec![(old, Boot(1))], at, rulings });
-        for disk in self.nodes.disks().into_iter().filter(|disk| *disk != old) {
-            self.nodes.catch_up(disk);
+        self.append(Change::Fail { nodes: vec![(old, Boot(1))], at, rulings });
+        for disk in self.disks().into_iter().filter(|disk| *disk != old) {
+            self.catch_up(disk);
         }
         self.advance(Duration::from_millis(10));
         old.0
@@ -135,10 +151,10 @@ impl Cluster {
 
     /// Sends a client's request through a node, and waits up to 15 s for the response.
     pub(crate) fn request(&mut self, disk: u128, request: Request) -> Response {
-        let id = self.nodes.send(disk, request);
-        self.run();
+        let id = self.send(disk, request);
+        self.run_hosts();
         for _ in 0..15_000 {
-            if let Some(response) = self.nodes.env.responses.remove(&id) {
+            if let Some(response) = self.env.responses.remove(&id) {
                 return response;
             }
             self.advance(Duration::from_millis(1));
@@ -146,25 +162,18 @@ impl Cluster {
         panic!("no response to request {id}");
     }
 
-    pub(crate) fn advance(&mut self, duration: Duration) {
-        for _ in 0..duration.as_millis() {
-            self.nodes.advance(Duration::from_millis(1));
-            self.run();
-        }
-    }
-
     /// Sends the held requests. Later ones are held only if `hold_if` selects them.
     pub(crate) fn release(&mut self, hold_if: fn(&Request) -> bool) {
-        self.hold_if = hold_if;
-        for (disk, id, request) in std::mem::take(&mut self.held) {
+        self.env.tasks.hold_if = hold_if;
+        for (disk, id, request) in std::mem::take(&mut self.env.tasks.held) {
             self.submit(disk, id, request);
         }
-        self.run();
+        self.run_hosts();
     }
 
     /// Returns the messages in the log of a partition's leader.
     pub(crate) fn messages(&self, partition: &Partition) -> Vec<(Header, ExtendedMessage)> {
-        let entries = self.nodes.entries(partition.leader, partition.id);
+        let entries = self.entries(partition.leader, partition.id);
         let entries = entries.flat_map(|one| one.expand(partition.id).expect("expands"));
         entries.filter_map(|one| Some((*one.header(), one.message().expect("decodes")?))).collect()
     }
@@ -172,7 +181,7 @@ impl Cluster {
     /// Returns the state of the task on a partition's leader.
     pub(crate) fn loaded(&self, topic: &str, number: u32) -> TaskStatus<'_> {
         let partition = self.partition(topic, number);
-        let mut tasks = self.hosts[&partition.leader].tasks();
+        let mut tasks = self.host(partition.leader).tasks();
         tasks.find(|task| task.partition == partition.id).expect("a loaded task")
     }
 
@@ -193,65 +202,87 @@ impl Cluster {
     /// Returns the table of a partition's task. Unlike [`Self::table`], it allows a compacted log.
     pub(crate) fn loaded_table(&self, topic: &str, number: u32) -> Table {
         let partition = self.partition(topic, number);
-        self.hosts[&partition.leader].whole_table(partition.id).expect("a loaded task")
+        self.host(partition.leader).whole_table(partition.id).expect("a loaded task")
+    }
+
+    pub(super) fn has_hosts(&self) -> bool {
+        self.hosts().next().is_some()
+    }
+
+    fn hosts(&self) -> impl Iterator<Item = &TaskHost> {
+        self.nodes.iter().filter_map(|broker| broker.host.as_ref())
+    }
+
+    fn host(&self, disk: DiskId) -> &TaskHost {
+        self.broker(disk).host.as_ref().expect("the cluster has tasks")
+    }
+
+    fn host_mut(&mut self, disk: DiskId) -> &mut TaskHost {
+        self.broker_mut(disk).host.as_mut().expect("the cluster has tasks")
     }
 
     /// Passes messages between the shards and the hosts until none are left.
-    fn run(&mut self) {
+    pub(super) fn run_hosts(&mut self) {
+        if self.env.tasks.is_paused || !self.has_hosts() {
+            return;
+        }
         let mut has_run = false;
         while let Some((disk, input)) = self.next_input() {
             has_run = true;
             let mut effects = Vec::new();
-            self.hosts.get_mut(&disk).expect("a host").handle(self.nodes.now, input, &mut effects);
-            effects.into_iter().for_each(|effect| self.perform(disk, effect));
+            let now = self.now;
+            self.host_mut(disk).handle(now, input, &mut effects);
+            effects.into_iter().for_each(|effect| self.perform_task_effect(disk, effect));
         }
-        for host in self.hosts.values().filter(|_| has_run) {
+        for host in self.hosts().filter(|_| has_run) {
             assert_eq!(host.check(), Ok(()));
         }
     }
 
     fn next_input(&mut self) -> Option<(DiskId, TaskInput)> {
-        if let Some((disk, from, message)) = self.nodes.env.task_messages.pop_front() {
+        if let Some((disk, from, message)) = self.env.task_messages.pop_front() {
             return Some((disk, TaskInput::Received { from, message }));
         }
         let done =
-            self.nodes.env.responses.keys().find(|id| self.pending.contains_key(id)).copied();
+            self.env.responses.keys().find(|id| self.env.tasks.pending.contains_key(id)).copied();
         if let Some(done) = done {
-            let (disk, id, fault) = self.pending.remove(&done)?;
-            let response = self.nodes.env.responses.remove(&done).filter(|_| fault == Fault::None);
+            let (disk, id, fault) = self.env.tasks.pending.remove(&done)?;
+            let response = self.env.responses.remove(&done).filter(|_| fault == Fault::None);
             let response = response.unwrap_or(Response::Unknown);
             if let Response::Fetched { records, .. } = &response {
-                self.fetched += records.len();
+                self.env.tasks.fetched += records.len();
             }
             return Some((disk, TaskInput::Responded { id, response }));
         }
-        let now = self.nodes.now.since_start;
-        let due = self.hosts.iter().find(|(_, host)| host.wakeup().is_some_and(|at| at <= now));
-        due.map(|(disk, _)| (*disk, TaskInput::Woke))
+        let now = self.now.since_start;
+        let is_due = |disk: &DiskId| self.host(*disk).wakeup().is_some_and(|at| at <= now);
+        let due = self.nodes.iter().map(|broker| broker.disk).find(is_due);
+        due.map(|disk| (disk, TaskInput::Woke))
     }
 
-    fn perform(&mut self, disk: DiskId, effect: TaskEffect) {
+    fn perform_task_effect(&mut self, disk: DiskId, effect: TaskEffect) {
         match effect {
             TaskEffect::Request { id, request } => {
                 if let Request::Command(request) = &request {
-                    self.commands.push((request.partition, request.command.clone()));
+                    self.env.tasks.commands.push((request.partition, request.command.clone()));
                 }
-                match (self.hold_if)(&request) {
-                    true => self.held.push((disk, id, request)),
+                match (self.env.tasks.hold_if)(&request) {
+                    true => self.env.tasks.held.push((disk, id, request)),
                     false => self.submit(disk, id, request),
                 }
             }
             TaskEffect::Answer { to, id, outcome } => {
-                self.nodes.shard(disk, to, ShardInput::TaskDone { id, outcome });
-                self.nodes.run();
+                self.shard(disk, to, ShardInput::TaskDone { id, outcome });
+                self.run();
             }
         }
     }
 
     fn submit(&mut self, disk: DiskId, id: RequestId, request: Request) {
-        let fault = self.faults.pop_front().unwrap_or(Fault::None);
+        let fault = self.env.tasks.faults.pop_front().unwrap_or(Fault::None);
         let request = if fault == Fault::RequestLost { Request::Describe } else { request };
-        self.pending.insert(self.nodes.send(disk.0, request), (disk, id, fault));
+        let sent = self.send(disk.0, request);
+        self.env.tasks.pending.insert(sent, (disk, id, fault));
     }
 }
 
