@@ -2,7 +2,6 @@
 //! messages are delayed or lost. Covers joins, failure detection, controller changes, cloned data
 //! directories, replacement, decommissioning and shutdown.
 
-mod cluster;
 mod resubscribe;
 mod unreachable;
 
@@ -25,8 +24,8 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 use sprawl_core::time::WallTime;
 
+use crate::harness::cluster::controls::ControlCluster;
 use crate::harness::registration;
-use cluster::Cluster;
 
 const REGRESSIONS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../proptest-regressions/controllers.txt");
@@ -38,10 +37,10 @@ fn config() -> Config {
 
 #[test]
 fn first_leaders_of_new_partitions_are_even() {
-    let mut cluster = Cluster::formed(3, 1, 0);
-    cluster.advance(3_000);
+    let mut cluster = ControlCluster::formed(3, 1, 0);
+    cluster.advance_millis(3_000);
     // The controller does not see these topics, so nothing is moved for balance.
-    let mut view = cluster.view();
+    let mut view = cluster.newest_view();
     for number in 0..30 {
         let name = format!("t{number}").parse().expect("valid name");
         let config = TopicConfig { partitions: 1 + number % 4, ..TopicConfig::default() };
@@ -56,91 +55,99 @@ fn first_leaders_of_new_partitions_are_even() {
 
 #[test]
 fn voter_count_follows_cluster_size_and_spreads_over_zones() {
-    let mut cluster = Cluster::formed(7, 1, 0);
+    let mut cluster = ControlCluster::formed(7, 1, 0);
     let zones: BTreeMap<NodeId, String> =
-        cluster.view().nodes.values().map(|node| (node.id, node.zone.clone())).collect();
-    assert_eq!(cluster.voters.len(), 5);
-    assert_eq!(cluster.learners.len(), 2);
+        cluster.newest_view().nodes.values().map(|node| (node.id, node.zone.clone())).collect();
+    assert_eq!(cluster.env.voters.len(), 5);
+    assert_eq!(cluster.env.learners.len(), 2);
     for zone in ["z0", "z1", "z2"] {
-        let votes = cluster.voters.iter().filter(|id| zones[id] == zone).count();
+        let votes = cluster.env.voters.iter().filter(|id| zones[id] == zone).count();
         assert!((1..=2).contains(&votes), "{votes} of 5 in {zone}");
     }
-    let sizes: Vec<usize> = cluster.voter_changes.iter().map(BTreeSet::len).collect();
+    let sizes: Vec<usize> = cluster.env.voter_changes.iter().map(BTreeSet::len).collect();
     assert!(sizes.iter().all(|size| size % 2 == 1), "{sizes:?}");
     assert_eq!(cluster.fail_changes(), 0);
-    let steps = cluster.voter_changes.len();
-    cluster.advance(10_000);
+    let steps = cluster.env.voter_changes.len();
+    cluster.advance_millis(10_000);
     assert_eq!(
-        (cluster.voter_changes.len(), cluster.fail_changes()),
+        (cluster.env.voter_changes.len(), cluster.fail_changes()),
         (steps, 0),
         "no further changes"
     );
-    assert_eq!(cluster.view().level, FEATURE_LEVEL, "the highest common feature level is active");
+    assert_eq!(
+        cluster.newest_view().level,
+        FEATURE_LEVEL,
+        "the highest common feature level is active"
+    );
 }
 
 #[test]
 fn simultaneous_failure_of_a_third_is_one_change() {
-    let mut cluster = Cluster::formed(9, 2, 1);
+    let mut cluster = ControlCluster::formed(9, 2, 1);
     let before = cluster.log.len();
     [6, 7, 8].into_iter().for_each(|at| cluster.kill(at));
-    cluster.advance(1_400);
+    cluster.advance_millis(1_400);
     assert_eq!(cluster.down(), []);
-    cluster.advance(450);
+    cluster.advance_millis(450);
     assert_eq!(cluster.down(), [7, 8, 9]);
     assert_eq!(cluster.fail_changes(), 1, "{:?}", &cluster.log[before..]);
     // The nodes resume with their state intact. No voter is replaced within 30 s.
     for at in [6, 7, 8] {
-        cluster.processes[at].is_paused = false;
+        cluster.nodes[at].is_paused = false;
     }
-    cluster.advance(3_000);
+    cluster.advance_millis(3_000);
     assert_eq!(cluster.down(), []);
     assert_eq!(cluster.fail_changes(), 1, "resumed nodes must not declare others failed");
 }
 
 #[test]
 fn failed_voter_is_replaced_after_30s() {
-    let mut cluster = Cluster::formed(5, 3, 0);
-    let voter = cluster.processes.iter().position(|process| {
-        process.node.is_some_and(|id| id != NodeId(0) && cluster.voters.contains(&id))
+    let mut cluster = ControlCluster::formed(5, 3, 0);
+    let voter = cluster.nodes.iter().position(|process| {
+        process.node.is_some_and(|id| id != NodeId(0) && cluster.env.voters.contains(&id))
     });
     let voter = voter.expect("three voters");
-    let id = cluster.processes[voter].node.expect("node has joined");
+    let id = cluster.nodes[voter].node.expect("node has joined");
     cluster.kill(voter);
-    cluster.advance(29_000);
-    assert!(cluster.voters.contains(&id));
-    cluster.advance(3_000);
-    assert!(!cluster.voters.contains(&id) && cluster.voters.len() == 3, "{:?}", cluster.voters);
+    cluster.advance_millis(29_000);
+    assert!(cluster.env.voters.contains(&id));
+    cluster.advance_millis(3_000);
+    assert!(
+        !cluster.env.voters.contains(&id) && cluster.env.voters.len() == 3,
+        "{:?}",
+        cluster.env.voters
+    );
 }
 
 #[test]
 fn new_controller_inherits_heartbeat_ages() {
-    let mut cluster = Cluster::formed(6, 4, 1);
+    let mut cluster = ControlCluster::formed(6, 4, 1);
     // A learner fails, and the controller fails 500 ms later.
     let learner = cluster
-        .processes
+        .nodes
         .iter()
-        .position(|process| process.node.is_some_and(|id| cluster.learners.contains(&id)));
+        .position(|process| process.node.is_some_and(|id| cluster.env.learners.contains(&id)));
     let learner = learner.expect("one of six nodes is a learner");
-    let dead = cluster.processes[learner].registration.disk.0;
+    let dead = cluster.nodes[learner].registration.disk.0;
     cluster.kill(learner);
-    cluster.advance(500);
+    cluster.advance_millis(500);
     cluster.kill(0);
-    cluster.advance(700);
+    cluster.advance_millis(700);
     cluster.elect();
-    cluster.advance(600);
+    cluster.advance_millis(600);
     assert_eq!(cluster.down(), [dead], "detected after 1.8 s despite the controller change");
-    cluster.advance(600);
+    cluster.advance_millis(600);
     assert_eq!(cluster.down(), [1, dead]);
 }
 
 #[test]
 fn pending_proposals_are_resent_to_new_controller_immediately() {
-    let mut cluster = Cluster::formed(3, 4, 0);
+    let mut cluster = ControlCluster::formed(3, 4, 0);
     let wanted = |name: &str| Report::TopicWanted(name.parse().expect("valid name"));
     let from = ShardId(0);
     cluster.feed(1, ControlInput::Reported { from, report: wanted("before") });
-    cluster.advance(100);
-    let view = cluster.view();
+    cluster.advance_millis(100);
+    let view = cluster.newest_view();
     let first = view.partitions.values().next().expect("topic has a partition");
     let (partition, epoch, version) = (first.id, first.epoch, first.version);
     cluster.kill(0);
@@ -148,10 +155,10 @@ fn pending_proposals_are_resent_to_new_controller_immediately() {
     let adjustment = IsrChange { partition, epoch, version, added, removed };
     cluster.feed(1, ControlInput::Reported { from, report: Report::Adjust(adjustment.clone()) });
     cluster.feed(1, ControlInput::Reported { from, report: wanted("after") });
-    cluster.advance(200);
+    cluster.advance_millis(200);
     let lost = cluster.log.len();
     cluster.elect();
-    cluster.advance(150);
+    cluster.advance_millis(150);
     let changes = || cluster.log[lost..].iter().map(|(_, change)| change);
     let adjusted = changes().find_map(|change| match change {
         Change::Adjust { adjustments, .. } => Some(adjustments.as_slice()),
@@ -163,54 +170,54 @@ fn pending_proposals_are_resent_to_new_controller_immediately() {
 
 #[test]
 fn controller_without_quorum_declares_no_failures() {
-    let mut cluster = Cluster::formed(5, 5, 0);
+    let mut cluster = ControlCluster::formed(5, 5, 0);
     (1..5).for_each(|at| cluster.kill(at));
-    cluster.advance(10_000);
+    cluster.advance_millis(10_000);
     assert_eq!(cluster.fail_changes(), 0);
 }
 
 #[test]
 fn controller_pause_does_not_fail_other_nodes() {
-    let mut cluster = Cluster::formed(5, 6, 0);
-    cluster.processes[0].is_paused = true;
-    cluster.advance(4_000);
-    cluster.processes[0].is_paused = false;
-    cluster.advance(2_000);
+    let mut cluster = ControlCluster::formed(5, 6, 0);
+    cluster.nodes[0].is_paused = true;
+    cluster.advance_millis(4_000);
+    cluster.nodes[0].is_paused = false;
+    cluster.advance_millis(2_000);
     assert_eq!(cluster.fail_changes(), 0);
 }
 
 #[test]
 fn nodes_that_fail_while_sole_voter_is_paused_are_not_promoted() {
-    let mut cluster = Cluster::new(6, 0);
+    let mut cluster = ControlCluster::new(6, 0);
     for disk in 1..=3 {
         cluster.start(registration(DiskId(disk), Boot(1)));
     }
-    while cluster.view().nodes.len() < 3 {
-        cluster.advance(10);
+    while cluster.newest_view().nodes.len() < 3 {
+        cluster.advance_millis(10);
     }
-    cluster.advance(500);
-    (0..3).for_each(|at| cluster.processes[at].is_paused = true);
-    cluster.advance(4_000);
-    cluster.processes[0].is_paused = false;
-    cluster.advance(5_000);
-    assert_eq!(cluster.voter_changes, [], "promoting failed nodes would lose the quorum");
+    cluster.advance_millis(500);
+    (0..3).for_each(|at| cluster.nodes[at].is_paused = true);
+    cluster.advance_millis(4_000);
+    cluster.nodes[0].is_paused = false;
+    cluster.advance_millis(5_000);
+    assert_eq!(cluster.env.voter_changes, [], "promoting failed nodes would lose the quorum");
 }
 
 #[test]
 fn wall_clock_jumps_do_not_fail_nodes() {
-    let mut cluster = Cluster::formed(5, 7, 0);
+    let mut cluster = ControlCluster::formed(5, 7, 0);
     for (at, skew) in [(0, 60_000), (3, -60_000), (0, 0), (1, 7_000)] {
-        cluster.processes[at].clock_skew = skew;
-        cluster.advance(2_500);
+        cluster.nodes[at].clock_skew = skew;
+        cluster.advance_millis(2_500);
     }
     assert_eq!(cluster.fail_changes(), 0);
     cluster.request(1, ControlRequest::Status);
-    let Some(ControlResponse::Status(status)) = cluster.processes[1].replies.pop() else {
+    let Some(ControlResponse::Status(status)) = cluster.nodes[1].replies.pop() else {
         panic!("expected an immediate status response");
     };
     assert!(status.clock_off.is_some_and(|skew| skew >= Duration::from_secs(6)), "{status:?}");
     cluster.request(4, ControlRequest::Status);
-    let Some(ControlResponse::Status(status)) = cluster.processes[4].replies.pop() else {
+    let Some(ControlResponse::Status(status)) = cluster.nodes[4].replies.pop() else {
         panic!("expected an immediate status response");
     };
     assert_eq!(status.clock_off, None);
@@ -218,200 +225,218 @@ fn wall_clock_jumps_do_not_fail_nodes() {
 
 #[test]
 fn restarted_node_registers_and_stays_a_voter() {
-    let mut cluster = Cluster::formed(4, 8, 2);
-    let applied = cluster.processes[2].applied;
-    let info = cluster.processes[2].registration.clone();
+    let mut cluster = ControlCluster::formed(4, 8, 2);
+    let applied = cluster.nodes[2].applied;
+    let info = cluster.nodes[2].registration.clone();
     cluster.kill(2);
-    cluster.advance(300);
+    cluster.advance_millis(300);
     cluster.start_from(Registration { boot: Boot(2), run: 99, ..info }, None, applied);
-    cluster.advance(3_000);
+    cluster.advance_millis(3_000);
     cluster.expect_members(&[1, 2, 3, 4]);
-    assert_eq!(cluster.view().nodes[&DiskId(3)].boot, Boot(2));
+    assert_eq!(cluster.newest_view().nodes[&DiskId(3)].boot, Boot(2));
     assert_eq!(cluster.down(), []);
 }
 
 #[test]
 fn cluster_time_does_not_regress_after_full_restart() {
-    let mut cluster = Cluster::formed(3, 8, 0);
-    let applied = cluster.processes[0].applied;
+    let mut cluster = ControlCluster::formed(3, 8, 0);
+    let applied = cluster.nodes[0].applied;
     (0..3).for_each(|at| cluster.kill(at));
-    cluster.advance(300);
+    cluster.advance_millis(300);
     // One of the three nodes stays down, and one of the other two has a clock 15 minutes slow.
-    cluster.newest = cluster.now_on(0).wall;
+    cluster.env.newest = cluster.now_on(0).wall;
     for at in [0, 2] {
-        let info = cluster.processes[at].registration.clone();
+        let info = cluster.nodes[at].registration.clone();
         cluster.start_from(Registration { boot: Boot(2), run: 99, ..info }, None, applied);
     }
     cluster.set_leader(3);
-    cluster.advance(4_000);
+    cluster.advance_millis(4_000);
     for at in [3, 4] {
-        assert!(cluster.processes[at].joined, "both nodes join, which checks their cluster time");
+        assert!(cluster.nodes[at].joined, "both nodes join, which checks their cluster time");
     }
 }
 
 #[test]
 fn cloned_directory_is_rejected_while_original_runs() {
-    let mut cluster = Cluster::formed(3, 9, 0);
-    let applied = cluster.processes[1].applied;
+    let mut cluster = ControlCluster::formed(3, 9, 0);
+    let applied = cluster.nodes[1].applied;
     let mut clone =
-        Registration { boot: Boot(2), run: 77, ..cluster.processes[1].registration.clone() };
+        Registration { boot: Boot(2), run: 77, ..cluster.nodes[1].registration.clone() };
     clone.address = registration(DiskId(50), Boot(1)).address;
     let clone = cluster.start_from(clone, None, applied);
-    cluster.advance(6_000);
-    let first = cluster.processes[1].registration.address;
+    cluster.advance_millis(6_000);
+    let first = cluster.nodes[1].registration.address;
     let refused = Some(Halt::Refused(JoinError::Copied(first)));
-    assert_eq!(cluster.processes[clone].halted, refused);
-    assert_eq!(cluster.processes[1].halted, None);
-    assert_eq!((cluster.view().nodes[&DiskId(2)].boot, cluster.fail_changes()), (Boot(1), 0));
+    assert_eq!(cluster.nodes[clone].halted, refused);
+    assert_eq!(cluster.nodes[1].halted, None);
+    assert_eq!(
+        (cluster.newest_view().nodes[&DiskId(2)].boot, cluster.fail_changes()),
+        (Boot(1), 0)
+    );
 }
 
 #[test]
 fn superseded_boot_halts() {
-    let mut cluster = Cluster::formed(3, 10, 0);
+    let mut cluster = ControlCluster::formed(3, 10, 0);
     // The original is paused, the clone registers, and then the original resumes.
-    cluster.processes[1].is_paused = true;
-    let applied = cluster.processes[1].applied;
+    cluster.nodes[1].is_paused = true;
+    let applied = cluster.nodes[1].applied;
     let mut clone =
-        Registration { boot: Boot(2), run: 77, ..cluster.processes[1].registration.clone() };
+        Registration { boot: Boot(2), run: 77, ..cluster.nodes[1].registration.clone() };
     clone.address = registration(DiskId(50), Boot(1)).address;
     let clone = cluster.start_from(clone, None, applied);
-    cluster.advance(4_000);
-    assert_eq!(cluster.processes[clone].halted, None);
-    assert_eq!(cluster.view().nodes[&DiskId(2)].boot, Boot(2));
-    cluster.processes[1].is_paused = false;
-    cluster.advance(1_000);
+    cluster.advance_millis(4_000);
+    assert_eq!(cluster.nodes[clone].halted, None);
+    assert_eq!(cluster.newest_view().nodes[&DiskId(2)].boot, Boot(2));
+    cluster.nodes[1].is_paused = false;
+    cluster.advance_millis(1_000);
     let superseded = Some(Halt::Outdated { mine: Boot(1), known: Boot(2) });
-    assert_eq!(cluster.processes[1].halted, superseded);
+    assert_eq!(cluster.nodes[1].halted, superseded);
     // A rolled-back directory starts with a boot number that is already registered.
     let old = Registration { run: 5, ..registration(DiskId(3), Boot(1)) };
     let old = cluster.start_from(old, None, 0);
-    cluster.processes[2].is_paused = true;
-    cluster.advance(4_000);
+    cluster.nodes[2].is_paused = true;
+    cluster.advance_millis(4_000);
     let reason = JoinError::OldBoot { asked: Boot(1), known: Boot(1) };
-    assert_eq!(cluster.processes[old].halted, Some(Halt::Refused(reason)));
+    assert_eq!(cluster.nodes[old].halted, Some(Halt::Refused(reason)));
 }
 
 #[test]
 fn wiped_node_replaces_old_identity_and_keeps_voter_count() {
-    let mut cluster = Cluster::formed(3, 11, 0);
-    assert_eq!(cluster.voters.len(), 3);
+    let mut cluster = ControlCluster::formed(3, 11, 0);
+    assert_eq!(cluster.env.voters.len(), 3);
     let wiped = Registration { name: "node-3".to_owned(), ..registration(DiskId(30), Boot(1)) };
     let early = cluster.start(Registration { run: 1, ..wiped.clone() });
-    cluster.advance(6_000);
-    let refused = &cluster.processes[early].halted;
+    cluster.advance_millis(6_000);
+    let refused = &cluster.nodes[early].halted;
     assert!(matches!(refused, Some(Halt::Refused(JoinError::NameTaken(..)))), "{refused:?}");
     cluster.kill(2);
     let fresh = cluster.start(Registration { run: 2, ..wiped });
-    cluster.advance(8_000);
+    cluster.advance_millis(8_000);
     cluster.expect_members(&[1, 2, 30]);
-    assert_eq!(cluster.processes[fresh].halted, None);
-    assert!(cluster.view().retired.contains_key(&DiskId(3)));
-    let id = cluster.processes[fresh].node.expect("node has joined");
-    assert!(cluster.voters.contains(&id) && cluster.voters.len() == 3, "{:?}", cluster.voters);
-    assert!(cluster.voter_changes.iter().all(|voters| voters.len() == 3), "{:?}", cluster.voters);
+    assert_eq!(cluster.nodes[fresh].halted, None);
+    assert!(cluster.newest_view().retired.contains_key(&DiskId(3)));
+    let id = cluster.nodes[fresh].node.expect("node has joined");
+    assert!(
+        cluster.env.voters.contains(&id) && cluster.env.voters.len() == 3,
+        "{:?}",
+        cluster.env.voters
+    );
+    assert!(
+        cluster.env.voter_changes.iter().all(|voters| voters.len() == 3),
+        "{:?}",
+        cluster.env.voters
+    );
     // The old identity returns with its disk.
-    cluster.processes[2].is_paused = false;
-    cluster.advance(1_000);
-    assert_eq!(cluster.processes[2].halted, Some(Halt::Retired));
+    cluster.nodes[2].is_paused = false;
+    cluster.advance_millis(1_000);
+    assert_eq!(cluster.nodes[2].halted, Some(Halt::Retired));
 }
 
 #[test]
 fn node_with_sole_replica_is_replaced_only_after_data_is_given_up() {
-    let mut cluster = Cluster::formed(3, 11, 0);
+    let mut cluster = ControlCluster::formed(3, 11, 0);
     for name in ["a", "b", "c"] {
         let config = TopicConfig { replication: 1, ..TopicConfig::default() };
         cluster.append(Change::CreateTopic { name: name.parse().expect("valid name"), config });
     }
-    cluster.advance(1_000);
+    cluster.advance_millis(1_000);
     let disk = DiskId(3);
-    assert_eq!(cluster.view().held_by(disk).count(), 1, "each node has one partition");
+    assert_eq!(cluster.newest_view().held_by(disk).count(), 1, "each node has one partition");
     cluster.kill(2);
     let wiped = Registration { name: "node-3".to_owned(), ..registration(DiskId(30), Boot(1)) };
     let early = cluster.start(Registration { run: 1, ..wiped.clone() });
-    cluster.advance(8_000);
+    cluster.advance_millis(8_000);
     let refused = JoinError::HoldsAlone("node-3".to_owned(), 1);
-    assert_eq!(cluster.processes[early].halted, Some(Halt::Refused(refused)));
+    assert_eq!(cluster.nodes[early].halted, Some(Halt::Refused(refused)));
     cluster.request(0, ControlRequest::Decommission { disk, how: Leaving::AtOnce });
-    cluster.advance(3_000);
-    assert!(cluster.view().nodes.contains_key(&disk), "the node may still return with its data");
+    cluster.advance_millis(3_000);
+    assert!(
+        cluster.newest_view().nodes.contains_key(&disk),
+        "the node may still return with its data"
+    );
     cluster.request(0, ControlRequest::Decommission { disk, how: Leaving::GivenUp });
-    cluster.advance(2_000);
+    cluster.advance_millis(2_000);
     cluster.start(Registration { run: 2, ..wiped });
-    cluster.advance(8_000);
+    cluster.advance_millis(8_000);
     cluster.expect_members(&[1, 2, 30]);
 }
 
 #[test]
 fn member_cannot_take_name_of_node_that_is_still_needed() {
-    let mut cluster = Cluster::formed(7, 11, 0);
+    let mut cluster = ControlCluster::formed(7, 11, 0);
     let config = TopicConfig { replication: 2, partitions: 7, ..TopicConfig::default() };
     cluster.append(Change::CreateTopic { name: "a".parse().expect("valid name"), config });
-    cluster.advance(1_000);
-    let view = cluster.view();
+    cluster.advance_millis(1_000);
+    let view = cluster.newest_view();
     let mut pairs = view.partitions.values().map(|one| one.replicas.clone());
     let pair = pairs
         .find(|disks| !disks.contains(&DiskId(1)))
         .expect("a partition that is not on the controller");
     pair.iter().for_each(|disk| cluster.kill(disk.0 as usize - 1));
-    cluster.advance(4_000);
+    cluster.advance_millis(4_000);
     let name = view.nodes[&pair[0]].name.clone();
     let again = Registration { name: name.clone(), run: 1, ..registration(pair[1], Boot(2)) };
     let renamed = cluster.start(again);
-    cluster.advance(8_000);
-    assert_eq!(cluster.processes[renamed].halted, Some(Halt::Refused(JoinError::NameNeeded(name))));
+    cluster.advance_millis(8_000);
+    assert_eq!(cluster.nodes[renamed].halted, Some(Halt::Refused(JoinError::NameNeeded(name))));
 }
 
 #[test]
 fn immediate_decommission_waits_for_unresponsive_isr_peer() {
-    let mut cluster = Cluster::formed(7, 11, 0);
+    let mut cluster = ControlCluster::formed(7, 11, 0);
     let config = TopicConfig { replication: 2, partitions: 14, ..TopicConfig::default() };
     cluster.append(Change::CreateTopic { name: "a".parse().expect("valid name"), config });
-    cluster.advance(1_000);
-    let view = cluster.view();
-    let disk =
-        cluster.learners.iter().find_map(|id| view.disk_of(*id)).expect("two nodes are learners");
+    cluster.advance_millis(1_000);
+    let view = cluster.newest_view();
+    let disk = cluster
+        .env
+        .learners
+        .iter()
+        .find_map(|id| view.disk_of(*id))
+        .expect("two nodes are learners");
     let mut peers = view.held_by(disk).flat_map(|first| first.members());
     let peer = peers
         .find(|one| ![disk, DiskId(1)].contains(one))
         .expect("a peer other than the controller");
     let peer = peer.0 as usize - 1;
     cluster.kill(peer);
-    cluster.advance(700);
+    cluster.advance_millis(700);
     cluster.request(0, ControlRequest::Decommission { disk, how: Leaving::AtOnce });
-    cluster.advance(3_000);
-    assert!(cluster.view().nodes.contains_key(&disk), "the node may have the last replica");
-    cluster.processes[peer].is_paused = false;
-    cluster.advance(4_000);
-    assert!(cluster.view().retired.contains_key(&disk), "the peer is back");
+    cluster.advance_millis(3_000);
+    assert!(cluster.newest_view().nodes.contains_key(&disk), "the node may have the last replica");
+    cluster.nodes[peer].is_paused = false;
+    cluster.advance_millis(4_000);
+    assert!(cluster.newest_view().retired.contains_key(&disk), "the peer is back");
 }
 
 #[test]
 fn decommissioned_node_gives_up_its_vote_first() {
-    let mut cluster = Cluster::formed(4, 12, 1);
+    let mut cluster = ControlCluster::formed(4, 12, 1);
     let disk = DiskId(1);
     cluster.request(0, ControlRequest::Decommission { disk, how: Leaving::Empty });
-    cluster.advance(2_000);
+    cluster.advance_millis(2_000);
     assert!(
-        !cluster.voters.contains(&NodeId(0)),
+        !cluster.env.voters.contains(&NodeId(0)),
         "the fourth node replaces the controller as a voter"
     );
     // Raft elects a new leader, because the old one is no longer a voter.
-    cluster.leader = None;
+    cluster.env.leader = None;
     cluster.elect();
-    cluster.advance(4_000);
+    cluster.advance_millis(4_000);
     cluster.expect_members(&[2, 3, 4]);
-    assert_eq!(cluster.processes[0].replies, [ControlResponse::Done]);
-    assert_eq!(cluster.processes[0].halted, Some(Halt::Retired));
-    assert_eq!(cluster.voters.len(), 3);
-    assert!(!cluster.learners.contains(&NodeId(0)));
+    assert_eq!(cluster.nodes[0].replies, [ControlResponse::Done]);
+    assert_eq!(cluster.nodes[0].halted, Some(Halt::Retired));
+    assert_eq!(cluster.env.voters.len(), 3);
+    assert!(!cluster.env.learners.contains(&NodeId(0)));
     cluster.request(1, ControlRequest::Decommission { disk: DiskId(9), how: Leaving::AtOnce });
     let refused = ControlResponse::Refused(Refused::NoNode(DiskId(9)));
-    assert_eq!(cluster.processes[1].replies, [refused]);
+    assert_eq!(cluster.nodes[1].replies, [refused]);
 }
 
 #[test]
 fn node_of_another_cluster_is_rejected() {
-    let mut cluster = Cluster::formed(2, 13, 0);
+    let mut cluster = ControlCluster::formed(2, 13, 0);
     let mut foreign = View::default();
     foreign.apply(ChangeIndex(1), &Change::Found { cluster: ClusterId(8) });
     let (origin, newest) = (cluster.now_on(0), WallTime(0));
@@ -425,16 +450,16 @@ fn node_of_another_cluster_is_rejected() {
     };
     let at = cluster.start(info);
     let known = BTreeMap::from([(DiskId(2), Liveness::Live)]);
-    cluster.processes[at].control = Control::recover(seed);
+    cluster.nodes[at].control = Control::recover(seed);
     cluster.feed(at, ControlInput::Judged(Arc::new(LivenessMap(known))));
-    cluster.advance(2_000);
+    cluster.advance_millis(2_000);
     let reason = JoinError::OtherCluster(ClusterId(8), ClusterId(7));
-    assert_eq!(cluster.processes[at].halted, Some(Halt::Refused(reason)));
+    assert_eq!(cluster.nodes[at].halted, Some(Halt::Refused(reason)));
 }
 
 #[test]
 fn node_ahead_of_recovered_cluster_halts() {
-    let mut cluster = Cluster::formed(3, 14, 0);
+    let mut cluster = ControlCluster::formed(3, 14, 0);
     // The node's metadata comes from a history that recovery discarded, in which it had registered.
     let (info, bootstrap) = (registration(DiskId(5), Boot(3)), None);
     let mut view = View::default();
@@ -444,11 +469,11 @@ fn node_ahead_of_recovered_cluster_halts() {
     let (origin, newest) = (cluster.now_on(0), WallTime(0));
     let at = cluster.start(info.clone());
     let seed = ControlInit { said: info, founds: bootstrap, view: Arc::new(view), origin, newest };
-    cluster.processes[at].control = Control::recover(seed);
+    cluster.nodes[at].control = Control::recover(seed);
     let known = BTreeMap::from([(DiskId(2), Liveness::Live)]);
     cluster.feed(at, ControlInput::Judged(Arc::new(LivenessMap(known))));
-    cluster.advance(2_000);
-    assert_eq!(cluster.processes[at].halted, Some(Halt::Forgotten));
+    cluster.advance_millis(2_000);
+    assert_eq!(cluster.nodes[at].halted, Some(Halt::Forgotten));
     cluster.expect_members(&[1, 2, 3, 5]);
 }
 
@@ -459,23 +484,23 @@ proptest! {
     fn nodes_form_one_cluster_despite_message_loss(
         seed in any::<u64>(), count in 2_u128..9, loss in 0_u64..30,
     ) {
-        let mut cluster = Cluster::new(seed, loss);
+        let mut cluster = ControlCluster::new(seed, loss);
         for disk in 1..=count {
             cluster.start(registration(DiskId(disk), Boot(1)));
             let pause = cluster.random_below(400);
-            cluster.advance(pause);
+            cluster.advance_millis(pause);
         }
-        cluster.advance(15_000);
+        cluster.advance_millis(15_000);
         cluster.expect_members(&(1..=count).collect::<Vec<_>>());
-        prop_assert_eq!(cluster.voters.len(), (2 * (count as usize / 3) + 1).min(11));
-        prop_assert!(cluster.processes.iter().all(|process| process.halted.is_none()));
+        prop_assert_eq!(cluster.env.voters.len(), (2 * (count as usize / 3) + 1).min(11));
+        prop_assert!(cluster.nodes.iter().all(|process| process.halted.is_none()));
     }
 
     #[test]
     fn exactly_the_dead_nodes_are_declared_failed(
         seed in any::<u64>(), count in 4_u128..10, deaths in 1_usize..3, elections in 0_u32..3,
     ) {
-        let mut cluster = Cluster::formed(count, seed, 3);
+        let mut cluster = ControlCluster::formed(count, seed, 3);
         // Skip the startup: a joining node that lost its registration responses sends no heartbeats
         // until one arrives, and may have been declared failed.
         let baseline = cluster.log.len();
@@ -485,21 +510,21 @@ proptest! {
             dead.insert(at);
         }
         dead.iter().for_each(|at| cluster.kill(*at));
-        let live = cluster.voters.iter().filter(|id| {
+        let live = cluster.env.voters.iter().filter(|id| {
             (0..count as usize)
-                .any(|at| !dead.contains(&at) && cluster.processes[at].node == Some(**id))
+                .any(|at| !dead.contains(&at) && cluster.nodes[at].node == Some(**id))
         });
-        prop_assume!(live.count() * 2 > cluster.voters.len());
+        prop_assume!(live.count() * 2 > cluster.env.voters.len());
         for _ in 0..elections {
             cluster.elect();
             let pause = cluster.random_below(1_500);
-            cluster.advance(pause);
+            cluster.advance_millis(pause);
         }
         cluster.elect();
-        cluster.advance(5_000);
+        cluster.advance_millis(5_000);
         let expected: Vec<u128> = dead.iter().map(|at| *at as u128 + 1).collect();
         prop_assert_eq!(cluster.down(), expected);
-        cluster.advance(5_000);
+        cluster.advance_millis(5_000);
         let named = cluster.log[baseline..].iter().filter_map(|(_, change)| match change {
             Change::Fail { nodes, .. } => Some(nodes.len()),
             _ => None,
@@ -512,76 +537,77 @@ proptest! {
 
 #[test]
 fn controlled_shutdown_marks_node_down_without_timeout() {
-    let mut cluster = Cluster::formed(3, 12, 0);
+    let mut cluster = ControlCluster::formed(3, 12, 0);
     cluster.request(1, ControlRequest::Farewell);
-    cluster.advance(150);
+    cluster.advance_millis(150);
     assert_eq!((cluster.down(), cluster.fail_changes()), (vec![2], 1));
-    assert_eq!(cluster.processes[1].replies, [ControlResponse::Done]);
+    assert_eq!(cluster.nodes[1].replies, [ControlResponse::Done]);
     // The node keeps running for a while. Even a new controller must not mark it as up.
     cluster.elect();
-    cluster.advance(3_000);
+    cluster.advance_millis(3_000);
     assert_eq!((cluster.down(), cluster.fail_changes()), (vec![2], 1));
     cluster.kill(1);
-    let (info, applied) = (cluster.processes[1].registration.clone(), cluster.processes[1].applied);
+    let (info, applied) = (cluster.nodes[1].registration.clone(), cluster.nodes[1].applied);
     cluster.start_from(Registration { boot: Boot(2), run: 99, ..info }, None, applied);
-    cluster.advance(1_000);
-    assert_eq!((cluster.down(), cluster.view().nodes[&DiskId(2)].boot), (vec![], Boot(2)));
+    cluster.advance_millis(1_000);
+    assert_eq!((cluster.down(), cluster.newest_view().nodes[&DiskId(2)].boot), (vec![], Boot(2)));
 }
 
 #[test]
 fn controller_commits_own_shutdown_and_transfers_leadership() {
-    let mut cluster = Cluster::formed(3, 13, 0);
-    let leader = cluster.leader.expect("has a leader");
-    let disk = cluster.processes[leader].registration.disk.0;
+    let mut cluster = ControlCluster::formed(3, 13, 0);
+    let leader = cluster.env.leader.expect("has a leader");
+    let disk = cluster.nodes[leader].registration.disk.0;
     cluster.request(leader, ControlRequest::Farewell);
-    cluster.advance(600);
+    cluster.advance_millis(600);
     assert_eq!((cluster.down(), cluster.fail_changes()), (vec![disk], 1));
-    assert_ne!(cluster.leader, Some(leader));
-    assert_eq!(cluster.processes[leader].replies, [ControlResponse::Done]);
+    assert_ne!(cluster.env.leader, Some(leader));
+    assert_eq!(cluster.nodes[leader].replies, [ControlResponse::Done]);
 }
 
 #[test]
 fn shutdown_of_sole_voter_waits_for_peer_and_times_out_without_quorum() {
-    let mut cluster = Cluster::formed(2, 14, 0);
+    let mut cluster = ControlCluster::formed(2, 14, 0);
     cluster.kill(1);
     cluster.request(0, ControlRequest::Farewell);
-    cluster.advance(300);
+    cluster.advance_millis(300);
     assert_eq!(
-        (cluster.down(), cluster.processes[0].replies.len()),
+        (cluster.down(), cluster.nodes[0].replies.len()),
         (vec![1], 0),
         "the peer has not seen the change"
     );
-    cluster.processes[1].is_paused = false;
-    cluster.advance(600);
-    assert_eq!(cluster.processes[0].replies, [ControlResponse::Done]);
+    cluster.nodes[1].is_paused = false;
+    cluster.advance_millis(600);
+    assert_eq!(cluster.nodes[0].replies, [ControlResponse::Done]);
 
-    let mut cluster = Cluster::formed(3, 15, 0);
+    let mut cluster = ControlCluster::formed(3, 15, 0);
     (0..3).filter(|at| *at != 2).for_each(|at| cluster.kill(at));
     cluster.request(2, ControlRequest::Farewell);
-    cluster.advance(1_900);
-    assert_eq!(cluster.processes[2].replies, []);
-    cluster.advance(400);
-    assert_eq!(cluster.processes[2].replies, [ControlResponse::Unknown]);
+    cluster.advance_millis(1_900);
+    assert_eq!(cluster.nodes[2].replies, []);
+    cluster.advance_millis(400);
+    assert_eq!(cluster.nodes[2].replies, [ControlResponse::Unknown]);
 }
 
 #[test]
 fn node_catches_up_with_cluster_time_after_a_delayed_join_response() {
     use sprawl_core::cluster::message::{ControlMessage, JoinResponse};
 
-    let mut cluster = Cluster::formed(3, 1, 0);
+    let mut cluster = ControlCluster::formed(3, 1, 0);
     let late = cluster.start(registration(DiskId(4), Boot(1)));
     for _ in 0..300 {
         let stale_time = (cluster.now_on(0).wall.0 - 800) * 1_000;
-        for (.., message) in &mut cluster.in_flight {
-            if let ControlMessage::JoinAnswer { answer: JoinResponse::Joined(joined), .. } = message
+        for packet in &mut cluster.packets {
+            if let ControlMessage::JoinAnswer { answer: JoinResponse::Joined(joined), .. } =
+                &mut packet.message
             {
                 joined.time = Some(stale_time);
             }
         }
-        cluster.advance(10);
+        cluster.advance_millis(10);
     }
     cluster.request(late, ControlRequest::Status);
-    let Some(ControlResponse::Status(status)) = cluster.processes[late].replies.last() else {
+    let Some(ControlResponse::Status(status)) = cluster.nodes[late].replies.last() else {
         panic!("expected a status");
     };
     assert!(status.is_registered);

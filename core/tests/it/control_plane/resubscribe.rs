@@ -6,13 +6,13 @@ use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::*;
 
-use super::cluster::Cluster;
+use crate::harness::cluster::controls::ControlCluster;
 use crate::harness::topic;
 
 /// Subscribes on process `at`, has every live leader commit the start offset, and returns the
 /// response.
 fn subscribe(
-    cluster: &mut Cluster,
+    cluster: &mut ControlCluster,
     at: usize,
     name: &str,
     from: StartFrom,
@@ -20,12 +20,11 @@ fn subscribe(
     let id: SubscriptionId = name.parse().expect("valid name");
     let (topics, delivery) = (vec![topic().into()], DeliveryPatch::default());
     cluster.request(at, ControlRequest::Subscribe { id: id.clone(), topics, from, delivery });
-    cluster.advance(100);
-    let view = cluster.view();
+    cluster.advance_millis(100);
+    let view = cluster.newest_view();
     let created = view.subscriptions[&id].created;
     for partition in view.partitions.values() {
-        let leader =
-            cluster.processes.iter().position(|one| one.registration.disk == partition.leader);
+        let leader = cluster.nodes.iter().position(|one| one.registration.disk == partition.leader);
         let report =
             Report::CursorFixed { subscription: id.clone(), created, partition: partition.id };
         cluster.feed(
@@ -33,20 +32,20 @@ fn subscribe(
             ControlInput::Reported { from: ShardId(0), report },
         );
     }
-    cluster.advance(500);
-    cluster.processes[at].replies.pop()
+    cluster.advance_millis(500);
+    cluster.nodes[at].replies.pop()
 }
 
 #[test]
 fn only_new_subscription_from_latest_waits_for_an_offline_partition() {
-    let mut cluster = Cluster::formed(3, 4, 0);
+    let mut cluster = ControlCluster::formed(3, 4, 0);
     let config = TopicConfig { partitions: 6, replication: 1, ..TopicConfig::default() };
     cluster.append(Change::CreateTopic { name: topic(), config });
-    cluster.advance(100);
+    cluster.advance_millis(100);
     let subscribed = Some(ControlResponse::Subscribed { topics: vec![topic().into()] });
     assert_eq!(subscribe(&mut cluster, 0, "old", StartFrom::Latest), subscribed);
     cluster.kill(2);
-    cluster.advance(3_000);
+    cluster.advance_millis(3_000);
     assert_eq!(subscribe(&mut cluster, 1, "old", StartFrom::Latest), subscribed);
     assert_eq!(subscribe(&mut cluster, 1, "all", StartFrom::Earliest), subscribed);
     assert_eq!(subscribe(&mut cluster, 1, "new", StartFrom::Latest), None);

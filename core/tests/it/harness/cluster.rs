@@ -4,6 +4,7 @@
 //! protocol rule. The kind of [`Member`] selects the state machines that each node runs.
 
 pub(crate) mod brokers;
+pub(crate) mod controls;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -37,6 +38,8 @@ pub(crate) struct Packet<M> {
     pub(crate) from: (DiskId, Boot),
     pub(crate) to: DiskId,
     pub(crate) message: M,
+    /// The position of the sender, which tells it from a clone.
+    sender: usize,
     due: Time,
 }
 
@@ -135,7 +138,7 @@ impl<N: Member> Cluster<N> {
         }
         let jitter = self.random_below(self.latency_micros.end - self.latency_micros.start);
         let due = self.now.since_start + Duration::from_micros(self.latency_micros.start + jitter);
-        self.packets.push(Packet { from, to, message, due });
+        self.packets.push(Packet { from, to, message, sender, due });
     }
 
     /// Delivers one of `packets`, due or not. With `duplicate`, it also stays in flight.
