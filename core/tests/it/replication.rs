@@ -2,10 +2,8 @@
 //! lost, and the partition makes progress once the faults stop.
 
 mod batches;
-mod cluster;
 mod corruption;
 mod early_ack;
-mod invariants;
 mod lag;
 mod snapshot;
 mod sources;
@@ -19,21 +17,18 @@ use sprawl_core::cluster::topic::Durability;
 use sprawl_core::ids::*;
 use sprawl_core::time::WallTime;
 
+use crate::harness::cluster::replicas::{Disk, PARTITION, ReplicaCluster};
 use crate::harness::force_retire;
 use crate::is_long_tier;
-use cluster::{Cluster, Disk, PARTITION};
 
 const REGRESSIONS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../proptest-regressions/replication.txt");
-
-/// The time step of fault-free operation.
-const TICK: Duration = Duration::from_millis(50);
 
 /// One step of a random schedule: the action, and two numbers that select its target and
 /// parameters.
 type Step = (u8, u16, u16);
 
-impl Cluster {
+impl ReplicaCluster {
     fn empty_change(&self) -> PartitionChange {
         let Partition { id, epoch, version, .. } = self.partition();
         let [filled, removed, lost, placed, dropped] = [const { Vec::new() }; 5];
@@ -118,17 +113,17 @@ impl Cluster {
             (39..54, _) => self.sync(at, 1 + other % 4),
             (54..66, _) => drop(self.publish(at)),
             (66..76, _) => self.update_view(at),
-            (76..82, _) => self.advance(at, Duration::from_millis(u64::from(b) % 1_200)),
+            (76..82, _) => self.advance_node(at, Duration::from_millis(u64::from(b) % 1_200)),
             (82..85, _) => self.crash(at, other % 4),
             (85..89, _) => self.restart(at),
-            (89..93, _) if !self.proposals.is_empty() => {
-                let at = one % self.proposals.len();
-                let change = self.proposals.swap_remove(at);
+            (89..93, _) if !self.env.proposals.is_empty() => {
+                let at = one % self.env.proposals.len();
+                let change = self.env.proposals.swap_remove(at);
                 if other % 8 > 0 {
                     self.commit(&change);
                 }
                 if other % 4 == 1 {
-                    self.proposals.push(change);
+                    self.env.proposals.push(change);
                 }
             }
             (93..95, _) => self.declare_failed(at, b),
@@ -139,7 +134,7 @@ impl Cluster {
             }
             (96, _) => self.elect(b),
             (97..99, _) => self.reassign(at, b),
-            (99, _) if !self.reads.is_empty() => self.read(one % self.reads.len()),
+            (99, _) if !self.env.reads.is_empty() => self.read(one % self.env.reads.len()),
             (100..108, _) => (0..1 + other % 3).for_each(|_| self.flush()),
             (112..115, _) => self.trim(at, u64::from(b) % 4),
             (115..118, _) => self.stop(at),
@@ -152,37 +147,7 @@ impl Cluster {
         }
         // Cap the queues: longer ones add no coverage.
         self.packets.truncate(200);
-        self.proposals.truncate(20);
-    }
-
-    /// Completes all reads, syncs every disk, and delivers all packets in flight.
-    fn flush(&mut self) {
-        (0..self.reads.len()).for_each(|_| self.read(0));
-        (0..self.nodes.len()).for_each(|at| self.sync(at, usize::MAX));
-        (0..self.packets.len()).for_each(|_| self.deliver(0, false));
-    }
-
-    /// Runs without faults for `duration`, checking the invariants after every tick.
-    fn run_for(&mut self, duration: Duration) {
-        for _ in 0..duration.as_millis() / TICK.as_millis() {
-            self.tick();
-            self.check().expect("invariants hold");
-        }
-    }
-
-    fn tick(&mut self) {
-        (0..4).for_each(|_| self.flush());
-        let all = 0..self.nodes.len();
-        let dead: Vec<usize> = all.filter(|at| self.nodes[*at].process.is_none()).collect();
-        self.run_controller(&dead, TICK, |_| true);
-        for change in std::mem::take(&mut self.proposals) {
-            self.commit(&change);
-        }
-        self.revive();
-        for at in 0..self.nodes.len() {
-            self.update_view(at);
-            self.advance(at, TICK);
-        }
+        self.env.proposals.truncate(20);
     }
 
     /// Restarts the stopped nodes, and runs without faults for `duration`.
@@ -192,26 +157,16 @@ impl Cluster {
                 self.restart(at);
             }
         }
-        self.run_for(duration);
-    }
-
-    /// Marks running nodes that were declared failed as up again.
-    fn revive(&mut self) {
-        let is_down = |disk| self.view.nodes.get(disk).is_some_and(|node| node.down.is_some());
-        let down = self.nodes.iter().filter(|node| node.process.is_some() && is_down(&node.disk));
-        let nodes: Vec<_> = down.map(|node| (node.disk, node.boot)).collect();
-        if !nodes.is_empty() {
-            self.commit(&Change::Revive { nodes });
-        }
+        self.advance(duration);
     }
 
     /// Checks that a new message is committed within three seconds.
     fn expect_progress(&mut self) -> Result<(), TestCaseError> {
-        let before = self.checker.committed();
+        let before = self.env.checker.committed();
         let leader = self.partition().led_by().expect("has a leader");
         let index = self.publish(self.position(leader)).expect("node is leader");
-        self.run_for(Duration::from_secs(3));
-        let after = self.checker.committed();
+        self.advance(Duration::from_secs(3));
+        let after = self.env.checker.committed();
         prop_assert!(index.0 > before && after >= index.0, "{before}, {index}, {after}");
         Ok(())
     }
@@ -237,7 +192,8 @@ proptest! {
         newest_first_bytes in prop::sample::select(vec![0, 500, u64::MAX]),
         steps in steps(),
     ) {
-        let mut cluster = Cluster::with_options(nodes, replication, durability, newest_first_bytes);
+        let mut cluster =
+            ReplicaCluster::with_options(nodes, replication, durability, newest_first_bytes);
         for (at, step) in steps.into_iter().enumerate() {
             cluster.step(step);
             let checked = cluster.check();
@@ -251,7 +207,7 @@ proptest! {
         // The leader fails permanently. The others continue, since the minimum ISR is still met.
         if members > partition.min_in_sync as usize {
             cluster.crash(cluster.position(partition.leader), 0);
-            cluster.run_for(Duration::from_secs(3));
+            cluster.advance(Duration::from_secs(3));
             prop_assert!(cluster.partition().leader != partition.leader);
             cluster.expect_progress()?;
         }
@@ -260,7 +216,7 @@ proptest! {
 
 #[test]
 fn crashed_follower_is_removed_from_isr_and_rejoins() {
-    let mut cluster = Cluster::new(3, 3);
+    let mut cluster = ReplicaCluster::new(3, 3);
     cluster.heal(Duration::from_secs(1));
     let [leader, second, _] = cluster.partition().replicas[..] else {
         panic!("expected 3 replicas")
@@ -271,15 +227,19 @@ fn crashed_follower_is_removed_from_isr_and_rejoins() {
     for _ in 0..40 {
         (0..3).for_each(|at| cluster.sync(at, usize::MAX));
         (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false));
-        (0..3).for_each(|at| cluster.advance(at, Duration::from_millis(50)));
-        for change in std::mem::take(&mut cluster.proposals) {
+        (0..3).for_each(|at| cluster.advance_node(at, Duration::from_millis(50)));
+        for change in std::mem::take(&mut cluster.env.proposals) {
             cluster.commit(&change);
         }
         cluster.update_view(at);
         assert_eq!(cluster.check(), Ok(()));
     }
     assert!(cluster.partition().member(second).is_none());
-    assert_eq!(cluster.checker.committed(), 2, "Start and the message, on two of three replicas");
+    assert_eq!(
+        cluster.env.checker.committed(),
+        2,
+        "Start and the message, on two of three replicas"
+    );
     cluster.heal(Duration::from_secs(2));
     assert_eq!(cluster.partition().member(second), Some(IsrMember::whole(second)));
     assert_eq!(cluster.nodes[follower].storage.log.len(), 2);
@@ -288,12 +248,12 @@ fn crashed_follower_is_removed_from_isr_and_rejoins() {
 
 #[test]
 fn leader_missing_committed_entries_is_detected_and_repaired() {
-    let mut cluster = Cluster::new(3, 3);
-    cluster.run_for(Duration::from_secs(1));
+    let mut cluster = ReplicaCluster::new(3, 3);
+    cluster.advance(Duration::from_secs(1));
     let leader = cluster.position(cluster.partition().leader);
     assert!((0..5).all(|_| cluster.publish(leader).is_some()));
-    cluster.run_for(Duration::from_secs(1));
-    assert_eq!(cluster.checker.committed(), 6);
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!(cluster.env.checker.committed(), 6);
     // The leader restarts with an empty log under its old identity, and leads again.
     cluster.crash(leader, 0);
     cluster.nodes[leader].storage = Disk::default();
@@ -309,22 +269,24 @@ fn leader_missing_committed_entries_is_detected_and_repaired() {
         assert!(!process.replication.log_end(&process.replica).damaged);
     }
     let lacks = cluster.nodes[leader].disk;
-    assert!(!cluster.corrupt.is_empty() && cluster.corrupt.iter().all(|disk| *disk == lacks));
+    assert!(
+        !cluster.env.corrupt.is_empty() && cluster.env.corrupt.iter().all(|disk| *disk == lacks)
+    );
     cluster.report_corruption();
     // Skip the invariant checks while the ISR still has a member without the committed entries.
     (0..10).for_each(|_| cluster.tick());
-    cluster.corrupt.clear();
-    cluster.run_for(Duration::from_secs(5));
+    cluster.env.corrupt.clear();
+    cluster.advance(Duration::from_secs(5));
     let partition = cluster.partition();
     assert!(partition.leader != lacks && partition.in_sync.len() == 3, "{partition:?}");
-    assert_eq!(cluster.checker.committed(), 7, "all earlier entries and the next Start");
+    assert_eq!(cluster.env.checker.committed(), 7, "all earlier entries and the next Start");
     assert_eq!(cluster.nodes[leader].storage.log.len(), 7);
 }
 
 #[test]
 fn uncommitted_entries_of_former_leader_are_truncated() {
-    let mut cluster = Cluster::new(3, 3);
-    cluster.run_for(Duration::from_secs(1));
+    let mut cluster = ReplicaCluster::new(3, 3);
+    cluster.advance(Duration::from_secs(1));
     let old = cluster.position(cluster.partition().leader);
     // Only the leader has these entries, partly synced.
     assert!((0..3).all(|_| cluster.publish(old).is_some()));
@@ -332,7 +294,7 @@ fn uncommitted_entries_of_former_leader_are_truncated() {
     cluster.sync(old, 2);
     assert_eq!(cluster.nodes[old].storage.log.len(), 3);
     cluster.declare_failed(old, 0);
-    cluster.run_for(Duration::from_secs(4));
+    cluster.advance(Duration::from_secs(4));
     let [leader, second] = [0, 1].map(|number| cluster.partition().in_sync[number].disk);
     assert_eq!(cluster.check(), Ok(()));
     let logs =
@@ -344,8 +306,8 @@ fn uncommitted_entries_of_former_leader_are_truncated() {
 
 #[test]
 fn response_from_an_earlier_epoch_is_ignored() {
-    let mut cluster = Cluster::new(3, 3);
-    cluster.run_for(Duration::from_secs(1));
+    let mut cluster = ReplicaCluster::new(3, 3);
+    cluster.advance(Duration::from_secs(1));
     let disks = cluster.partition().replicas;
     let [first, second, third] = [0, 1, 2].map(|number| cluster.position(disks[number]));
     // The third replica stores the first one's messages, and its response is delayed.
@@ -371,26 +333,26 @@ fn response_from_an_earlier_epoch_is_ignored() {
         [first, second].into_iter().for_each(|at| cluster.sync(at, usize::MAX));
     }
     assert_eq!(cluster.check(), Ok(()));
-    let before = cluster.checker.committed();
+    let before = cluster.env.checker.committed();
     assert_eq!(cluster.nodes[third].storage.log.len() as u64, before);
     cluster.packets.append(&mut delayed);
     (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false));
-    assert_eq!((cluster.check(), cluster.checker.committed()), (Ok(()), before));
+    assert_eq!((cluster.check(), cluster.env.checker.committed()), (Ok(()), before));
     cluster.flush();
     assert_eq!(cluster.check(), Ok(()));
     cluster.flush();
-    assert_eq!((cluster.check(), cluster.checker.committed()), (Ok(()), before + 4));
+    assert_eq!((cluster.check(), cluster.env.checker.committed()), (Ok(()), before + 4));
 }
 
 #[test]
 fn isr_with_lost_members_accepts_replacements() {
-    let mut cluster = Cluster::new(5, 3);
-    cluster.run_for(Duration::from_secs(1));
+    let mut cluster = ReplicaCluster::new(5, 3);
+    cluster.advance(Duration::from_secs(1));
     let before = cluster.partition();
     let leader = cluster.position(before.leader);
     assert!((0..3).all(|_| cluster.publish(leader).is_some()));
-    cluster.run_for(Duration::from_secs(1));
-    assert_eq!((before.in_sync.len(), cluster.checker.committed()), (3, 4));
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!((before.in_sync.len(), cluster.env.checker.committed()), (3, 4));
     // Two disks are lost permanently, and the first entry of the leader's new boot waits for one of
     // them.
     for disk in before.members().filter(|disk| *disk != before.leader) {
@@ -400,7 +362,7 @@ fn isr_with_lost_members_accepts_replacements() {
     }
     assert!(cluster.partition().in_sync.iter().any(|one| one.standing == IsrState::Lost));
     cluster.restart(leader);
-    cluster.run_for(Duration::from_secs(6));
+    cluster.advance(Duration::from_secs(6));
     let after = cluster.partition();
     assert_eq!((after.in_sync.len(), after.frozen), (3, false), "{after:?}");
     cluster.expect_progress().expect("partition commits again");
@@ -408,14 +370,14 @@ fn isr_with_lost_members_accepts_replacements() {
 
 #[test]
 fn response_from_dropped_replica_does_not_apply_to_its_successor() {
-    let mut cluster = Cluster::new(3, 3);
-    cluster.run_for(Duration::from_secs(1));
+    let mut cluster = ReplicaCluster::new(3, 3);
+    cluster.advance(Duration::from_secs(1));
     let [leader, second, third] = cluster.partition().replicas[..] else {
         panic!("expected 3 replicas")
     };
     let (first, at) = (cluster.position(leader), cluster.position(third));
     assert!((0..3).all(|_| cluster.publish(first).is_some()));
-    cluster.run_for(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     // The third replica reconciles its log again, and its response is delayed.
     cluster.restart(at);
     cluster.packets.clear();
@@ -442,7 +404,7 @@ fn response_from_dropped_replica_does_not_apply_to_its_successor() {
         cluster.packets.insert(0, packet);
         cluster.deliver(0, false);
         cluster.update_view(first);
-        cluster.advance(first, Duration::from_millis(300));
+        cluster.advance_node(first, Duration::from_millis(300));
     }
     let proposed = |change: &Change| match change {
         Change::Adjust { adjustments, .. } => {
@@ -450,7 +412,7 @@ fn response_from_dropped_replica_does_not_apply_to_its_successor() {
         }
         _ => false,
     };
-    assert!(!cluster.proposals.iter().any(proposed), "{:?}", cluster.proposals);
+    assert!(!cluster.env.proposals.iter().any(proposed), "{:?}", cluster.env.proposals);
     assert_eq!(cluster.partition().replicas, [leader, second, third]);
     cluster.heal(Duration::from_secs(3));
     assert_eq!(cluster.partition().member(third), Some(IsrMember::whole(third)));
@@ -458,10 +420,10 @@ fn response_from_dropped_replica_does_not_apply_to_its_successor() {
 
 #[test]
 fn leader_with_stalled_disk_gives_up_leadership() {
-    let mut cluster = Cluster::new(3, 3);
-    cluster.run_for(Duration::from_secs(1));
+    let mut cluster = ReplicaCluster::new(3, 3);
+    cluster.advance(Duration::from_secs(1));
     let before = cluster.partition();
-    let (leader, committed) = (cluster.position(before.leader), cluster.checker.committed());
+    let (leader, committed) = (cluster.position(before.leader), cluster.env.checker.committed());
     assert!(cluster.publish(leader).is_some());
     let tick = Duration::from_millis(50);
     for _ in 0..100 {
@@ -469,30 +431,30 @@ fn leader_with_stalled_disk_gives_up_leadership() {
         others.for_each(|at| cluster.sync(at, usize::MAX));
         (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false));
         cluster.run_controller(&[], tick, |_| true);
-        for change in std::mem::take(&mut cluster.proposals) {
+        for change in std::mem::take(&mut cluster.env.proposals) {
             cluster.commit(&change);
         }
         for at in 0..3 {
             cluster.update_view(at);
-            cluster.advance(at, tick);
+            cluster.advance_node(at, tick);
         }
         assert_eq!(cluster.check(), Ok(()));
     }
     let after = cluster.partition();
     assert!(after.leader != before.leader && after.epoch > before.epoch, "{after:?}");
-    assert!(cluster.checker.committed() > committed, "the others commit the pending entry");
+    assert!(cluster.env.checker.committed() > committed, "the others commit the pending entry");
 }
 
 #[test]
 fn member_that_lost_its_log_is_reported_and_repaired() {
-    let mut cluster = Cluster::new(3, 3);
-    cluster.run_for(Duration::from_secs(1));
+    let mut cluster = ReplicaCluster::new(3, 3);
+    cluster.advance(Duration::from_secs(1));
     let [leader, second, _] = cluster.partition().replicas[..] else {
         panic!("expected 3 replicas")
     };
     let (first, at) = (cluster.position(leader), cluster.position(second));
     assert!((0..5).all(|_| cluster.publish(first).is_some()));
-    cluster.run_for(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     cluster.crash(at, 0);
     cluster.nodes[at].storage = Disk::default();
     cluster.restart(at);
@@ -500,27 +462,27 @@ fn member_that_lost_its_log_is_reported_and_repaired() {
         (0..3).for_each(|at| cluster.update_view(at));
         cluster.flush();
     }
-    assert_eq!(cluster.corrupt, [second], "it must not lead until it is repaired");
+    assert_eq!(cluster.env.corrupt, [second], "it must not lead until it is repaired");
     assert_eq!(cluster.nodes[at].storage.log.len(), cluster.nodes[first].storage.log.len());
 }
 
 #[test]
 fn commit_index_is_resent_until_received() {
-    let mut cluster = Cluster::new(3, 3);
-    cluster.run_for(Duration::from_secs(1));
+    let mut cluster = ReplicaCluster::new(3, 3);
+    cluster.advance(Duration::from_secs(1));
     let leader = cluster.position(cluster.partition().leader);
-    cluster.loses_commits = true;
+    cluster.env.loses_commits = true;
     let last = cluster.publish(leader).expect("node is leader");
-    cluster.run_for(Duration::from_secs(1));
-    let commits = |cluster: &Cluster| {
+    cluster.advance(Duration::from_secs(1));
+    let commits = |cluster: &ReplicaCluster| {
         let commit =
             |at: usize| cluster.nodes[at].process.as_ref().map(|process| process.replica.commit());
         [commit(leader), commit((leader + 1) % 3), commit((leader + 2) % 3)]
     };
     let before = commits(&cluster);
     assert!(before[0] == Some(last) && before[1] < Some(last), "{before:?}");
-    cluster.loses_commits = false;
+    cluster.env.loses_commits = false;
     // Nothing more is published.
-    cluster.run_for(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     assert_eq!(commits(&cluster), [Some(last); 3]);
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod brokers;
 pub(crate) mod controls;
+pub(crate) mod replicas;
 
 use std::ops::Range;
 use std::sync::Arc;

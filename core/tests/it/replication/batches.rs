@@ -10,8 +10,8 @@ use sprawl_core::broker::replication::message::{APPEND_BYTES_MAX, ReplicaMessage
 use sprawl_core::cluster::topic::Durability;
 use sprawl_core::time::WallTime;
 
-use super::cluster::{Cluster, PARTITION};
 use super::{REGRESSIONS, steps};
+use crate::harness::cluster::replicas::{PARTITION, ReplicaCluster, ReplicaNode};
 use crate::is_long_tier;
 
 /// The messages of a large batch, which fills three `Append` messages.
@@ -21,9 +21,9 @@ fn open(bytes: &Bytes) -> Record {
     Record::open(PARTITION, bytes.clone()).expect("record verifies")
 }
 
-impl Cluster {
+impl ReplicaCluster {
     /// Appends `count` messages of `bytes` bytes each, if the node believes that it leads.
-    fn append(&mut self, at: usize, (count, bytes): (u32, usize)) {
+    fn append_batch(&mut self, at: usize, (count, bytes): (u32, usize)) {
         self.act(at, |replication, ctx| {
             if !replication.leads() {
                 return;
@@ -41,7 +41,7 @@ impl Cluster {
 
     /// The number of messages on each node's disk.
     fn stored_messages(&self) -> Vec<u32> {
-        let count = |node: &super::cluster::Node| {
+        let count = |node: &ReplicaNode| {
             node.storage.log.values().map(|one| u32::from(open(one).header().is_message)).sum()
         };
         self.nodes.iter().map(count).collect()
@@ -57,9 +57,9 @@ impl Cluster {
 }
 
 /// Starts three replicas, and returns them with the position of the leader.
-fn three_replicas() -> (Cluster, usize) {
-    let mut cluster = Cluster::new(3, 3);
-    cluster.run_for(Duration::from_secs(1));
+fn three_replicas() -> (ReplicaCluster, usize) {
+    let mut cluster = ReplicaCluster::new(3, 3);
+    cluster.advance(Duration::from_secs(1));
     let leader = cluster.position(cluster.partition().leader);
     (cluster, leader)
 }
@@ -69,13 +69,13 @@ fn large_batch_is_whole_or_absent_after_a_failover_at_any_point() {
     let mut outcomes = Vec::new();
     for (delivered, leader_synced) in (0..=6).flat_map(|count| [(count, 0), (count, 1)]) {
         let (mut cluster, leader) = three_replicas();
-        cluster.append(leader, LARGE);
+        cluster.append_batch(leader, LARGE);
         for _ in 0..cluster.packets.len().min(delivered) {
             cluster.deliver(0, false);
         }
         cluster.packets.clear();
         cluster.crash(leader, leader_synced);
-        cluster.run_for(Duration::from_secs(3));
+        cluster.advance(Duration::from_secs(3));
         assert_ne!(cluster.position(cluster.partition().leader), leader);
         cluster.heal(Duration::from_secs(3));
         let stored = cluster.stored_messages();
@@ -94,7 +94,7 @@ fn follower_skips_a_batch_that_arrives_incomplete() {
     ];
     for damage in damages {
         let (mut cluster, leader) = three_replicas();
-        cluster.append(leader, (5, 10));
+        cluster.append_batch(leader, (5, 10));
         for packet in &mut cluster.packets {
             if let ReplicaMessage::Append { records, .. } = &mut packet.message {
                 damage(records);
@@ -102,7 +102,7 @@ fn follower_skips_a_batch_that_arrives_incomplete() {
         }
         (0..2).for_each(|_| cluster.flush());
         assert_eq!(cluster.stored_messages().iter().sum::<u32>(), 5, "only the leader has it");
-        cluster.run_for(Duration::from_secs(1));
+        cluster.advance(Duration::from_secs(1));
         assert_eq!(cluster.stored_messages(), [5; 3], "the leader sends it again");
     }
 }
@@ -119,10 +119,10 @@ proptest! {
         newest_first_bytes in prop::sample::select(vec![0, u64::MAX]),
         steps in steps(),
     ) {
-        let mut cluster = Cluster::with_options(4, 3, Durability::Fsync, newest_first_bytes);
+        let mut cluster = ReplicaCluster::with_options(4, 3, Durability::Fsync, newest_first_bytes);
         for (kind, a, b) in steps {
             match kind {
-                54..62 => cluster.append(usize::from(a) % 4, (1 + u32::from(b) % 6, 10)),
+                54..62 => cluster.append_batch(usize::from(a) % 4, (1 + u32::from(b) % 6, 10)),
                 _ => cluster.step((kind, a, b)),
             }
             prop_assert_eq!(cluster.check(), Ok(()));

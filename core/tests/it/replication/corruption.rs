@@ -7,34 +7,38 @@ use sprawl_core::cluster::metadata::IsrMember;
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::EntryIndex;
 
-use super::cluster::{Cluster, PARTITION, ROT};
+use crate::harness::cluster::replicas::{PARTITION, ROT, ReplicaCluster};
 
 #[test]
 fn transient_read_error_is_retried() {
-    let mut cluster = Cluster::new(3, 3);
-    cluster.run_for(Duration::from_secs(1));
+    let mut cluster = ReplicaCluster::new(3, 3);
+    cluster.advance(Duration::from_secs(1));
     let leader = cluster.position(cluster.partition().leader);
     let follower = (leader + 1) % 3;
     assert!((0..5).all(|_| cluster.publish(leader).is_some()));
     cluster.crash(follower, 0);
-    cluster.run_for(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     // The restart empties the leader's cache.
     cluster.crash(leader, usize::MAX);
     [leader, follower].into_iter().for_each(|at| cluster.restart(at));
-    cluster.failing_reads = 3;
-    cluster.run_for(Duration::from_secs(5));
-    assert_eq!((cluster.failing_reads, cluster.corrupt.len()), (0, 0), "no corruption is reported");
+    cluster.env.failing_reads = 3;
+    cluster.advance(Duration::from_secs(5));
+    assert_eq!(
+        (cluster.env.failing_reads, cluster.env.corrupt.len()),
+        (0, 0),
+        "no corruption is reported"
+    );
     assert!(cluster.partition().in_sync.iter().all(IsrMember::is_electable));
 }
 
 #[test]
 fn corrupt_entries_are_repaired_in_place_from_their_only_copy() {
-    let mut cluster = Cluster::new(3, 3);
-    cluster.run_for(Duration::from_secs(1));
+    let mut cluster = ReplicaCluster::new(3, 3);
+    cluster.advance(Duration::from_secs(1));
     let before = cluster.partition();
     let leader = cluster.position(before.leader);
     assert!((0..5).all(|_| cluster.publish(leader).is_some()));
-    cluster.run_for(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     let intact = cluster.nodes[leader].storage.log.clone();
     for (at, indexes) in [[3, 4], [4, 5], [3, 5]].into_iter().enumerate() {
         for index in indexes.map(EntryIndex) {
@@ -50,21 +54,21 @@ fn corrupt_entries_are_repaired_in_place_from_their_only_copy() {
     }
     cluster.nodes.iter().for_each(|node| assert_eq!(node.storage.log, intact));
     let next = cluster.publish(leader).expect("the leader keeps its role");
-    cluster.run_for(Duration::from_secs(5));
-    assert_eq!((cluster.checker.committed(), cluster.corrupt.len()), (next.0, 0));
+    cluster.advance(Duration::from_secs(5));
+    assert_eq!((cluster.env.checker.committed(), cluster.env.corrupt.len()), (next.0, 0));
     assert_eq!(cluster.partition().version, before.version, "the leader and the ISR stay");
 }
 
 #[test]
 fn corrupt_log_serves_entries_after_the_corruption() {
-    let mut cluster = Cluster::new(3, 3);
-    cluster.run_for(Duration::from_secs(1));
+    let mut cluster = ReplicaCluster::new(3, 3);
+    cluster.advance(Duration::from_secs(1));
     let [holder, requester, _] = cluster.partition().replicas[..] else {
         panic!("expected 3 replicas")
     };
     let leader = cluster.position(cluster.partition().leader);
     assert!((0..5).all(|_| cluster.publish(leader).is_some()));
-    cluster.run_for(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     let at = cluster.position(holder);
     cluster.crash(at, usize::MAX);
     cluster.nodes[at].storage.log.remove(&3);
@@ -83,13 +87,13 @@ fn corrupt_log_serves_entries_after_the_corruption() {
 
 #[test]
 fn missing_entry_is_corruption_not_retention() {
-    let mut cluster = Cluster::new(3, 3);
-    cluster.run_for(Duration::from_secs(1));
+    let mut cluster = ReplicaCluster::new(3, 3);
+    cluster.advance(Duration::from_secs(1));
     let leader = cluster.position(cluster.partition().leader);
     let follower = (leader + 1) % 3;
     cluster.crash(follower, 0);
     assert!((0..5).all(|_| cluster.publish(leader).is_some()));
-    cluster.run_for(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     // The restarts empty all caches.
     (0..3).for_each(|at| cluster.restart(at));
     let leader = cluster.partition().leader;
@@ -98,11 +102,11 @@ fn missing_entry_is_corruption_not_retention() {
     for _ in 0..20 {
         cluster.tick();
     }
-    cluster.run_for(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     for node in &cluster.nodes {
         assert_eq!(node.storage.log.get(&4), Some(&missing), "on node {}", node.disk);
         assert_eq!(node.storage.log, cluster.nodes[at].storage.log, "on node {}", node.disk);
         assert_eq!(cluster.partition().member(node.disk), Some(IsrMember::whole(node.disk)));
     }
-    assert_eq!((cluster.partition().leader, cluster.corrupt.len()), (leader, 0));
+    assert_eq!((cluster.partition().leader, cluster.env.corrupt.len()), (leader, 0));
 }

@@ -7,12 +7,12 @@ use sprawl_core::cluster::metadata::{Change, IsrMember, IsrState};
 use sprawl_core::cluster::topic::{ConfigPatch, Durability};
 use sprawl_core::ids::EntryIndex;
 
-use super::cluster::Cluster;
+use crate::harness::cluster::replicas::ReplicaCluster;
 
 /// Creates three replicas with `replicated` durability, and a message that all have received and
 /// none has synced. Returns the cluster and the leader.
-fn received_and_not_synced() -> (Cluster, usize) {
-    let mut cluster = Cluster::with_durability(3, 3, Durability::Replicated);
+fn received_and_not_synced() -> (ReplicaCluster, usize) {
+    let mut cluster = ReplicaCluster::with_durability(3, 3, Durability::Replicated);
     cluster.heal(Duration::from_secs(1));
     let leader = cluster.position(cluster.partition().leader);
     let index = cluster.publish(leader).expect("node is leader");
@@ -30,10 +30,10 @@ fn message_received_by_all_survives_crash_of_all_but_one() {
     cluster.crash(second, 0);
     cluster.restart(leader);
     cluster.restart(second);
-    cluster.run_for(Duration::from_secs(3));
+    cluster.advance(Duration::from_secs(3));
     let third = cluster.nodes[(leader + 2) % 3].disk;
     assert_eq!((cluster.partition().leader, cluster.partition().trusted), (third, 0));
-    assert!(cluster.checker.committed() > 2, "one message and two Start records");
+    assert!(cluster.env.checker.committed() > 2, "one message and two Start records");
     assert_eq!(cluster.partition().in_sync.len(), 3);
 }
 
@@ -48,15 +48,15 @@ fn longest_log_is_elected_after_all_crashed_and_all_reported() {
     }
     assert!(cluster.view.is_forsaken(&cluster.partition()));
     cluster.crash(leader, 0);
-    cluster.run_for(Duration::from_secs(3));
+    cluster.advance(Duration::from_secs(3));
     let partition = cluster.partition();
     assert!(cluster.view.is_leaderless(&partition) && partition.trusted == 0, "{partition:?}");
     cluster.restart(leader);
-    cluster.run_for(Duration::from_secs(3));
+    cluster.advance(Duration::from_secs(3));
     let partition = cluster.partition();
     assert_eq!((partition.led_by(), partition.trusted), (Some(cluster.nodes[leader].disk), 1));
     assert_eq!((partition.in_sync.len(), partition.frozen), (3, false));
-    assert_eq!(cluster.checker.committed(), 3, "one message and two Start records");
+    assert_eq!(cluster.env.checker.committed(), 3, "one message and two Start records");
 }
 
 #[test]
@@ -66,13 +66,13 @@ fn cleanly_stopped_members_stay_electable() {
     (0..3).for_each(|at| cluster.restart(at));
     let partition = cluster.partition();
     assert!(partition.in_sync.iter().all(IsrMember::is_electable), "{partition:?}");
-    cluster.run_for(Duration::from_secs(2));
+    cluster.advance(Duration::from_secs(2));
     assert_eq!(cluster.partition().led_by(), Some(cluster.nodes[leader].disk));
 }
 
 #[test]
 fn early_ack_waits_for_a_replica_that_is_joining_the_isr() {
-    let mut cluster = Cluster::with_durability(3, 3, Durability::Replicated);
+    let mut cluster = ReplicaCluster::with_durability(3, 3, Durability::Replicated);
     cluster.heal(Duration::from_secs(1));
     let [first, second, third] = cluster.partition().replicas[..] else {
         panic!("expected 3 replicas")
@@ -83,7 +83,7 @@ fn early_ack_waits_for_a_replica_that_is_joining_the_isr() {
     (0..2).for_each(|_| (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false)));
     cluster.reassign(cluster.position(third), 0);
     cluster.update_view(leader);
-    let received = |cluster: &Cluster| {
+    let received = |cluster: &ReplicaCluster| {
         cluster.nodes[leader].process.as_ref().map(|process| process.replication.received_by_all())
     };
     assert_eq!(
@@ -91,8 +91,8 @@ fn early_ack_waits_for_a_replica_that_is_joining_the_isr() {
         Some(EntryIndex(index.0 - 1)),
         "the third replica is joining the ISR"
     );
-    assert_eq!(cluster.proposals.len(), 1, "{:?}", cluster.proposals);
-    cluster.run_for(Duration::from_secs(3));
+    assert_eq!(cluster.env.proposals.len(), 1, "{:?}", cluster.env.proposals);
+    cluster.advance(Duration::from_secs(3));
     assert!(cluster.partition().member(third).is_some());
     assert!(received(&cluster) >= Some(index));
 }
@@ -116,11 +116,11 @@ fn unclean_election_picks_longest_log_when_crashes_are_noticed_late() {
     cluster.restart(leader);
     cluster.restart(third);
     assert!(cluster.view.is_forsaken(&cluster.partition()));
-    cluster.run_for(Duration::from_secs(3));
+    cluster.advance(Duration::from_secs(3));
     let partition = cluster.partition();
     assert_eq!((partition.led_by(), partition.trusted), (Some(disk), 1));
     assert_eq!((partition.in_sync.len(), partition.frozen), (3, false));
-    assert_eq!(cluster.checker.committed(), 3, "one message and two Start records");
+    assert_eq!(cluster.env.checker.committed(), 3, "one message and two Start records");
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn early_acks_are_honored_after_switching_to_fsync() {
         cluster.crash(at, 0);
         cluster.restart(at);
     }
-    cluster.run_for(Duration::from_secs(3));
+    cluster.advance(Duration::from_secs(3));
     let third = cluster.nodes[(leader + 2) % 3].disk;
     assert_eq!((cluster.partition().leader, cluster.partition().trusted), (third, 0));
 }

@@ -11,14 +11,14 @@ use sprawl_core::cluster::metadata::*;
 use sprawl_core::cluster::topic::Durability;
 use sprawl_core::ids::*;
 
-use super::cluster::{Cluster, PARTITION};
+use crate::harness::cluster::replicas::{PARTITION, ReplicaCluster};
 
 /// The number of messages that the new replica lacks.
 const MESSAGES: usize = 20;
 
 /// A partition with a leader, one complete follower, and a new replica that has nothing yet.
 struct Setup {
-    cluster: Cluster,
+    cluster: ReplicaCluster,
     leader: DiskId,
     follower: DiskId,
     new: DiskId,
@@ -27,12 +27,12 @@ struct Setup {
 impl Setup {
     /// The new replica starts with a snapshot if the log exceeds `newest_first_bytes`.
     fn new(newest_first_bytes: u64) -> Self {
-        let mut cluster = Cluster::with_options(3, 2, Durability::Fsync, newest_first_bytes);
-        cluster.run_for(Duration::from_secs(1));
+        let mut cluster = ReplicaCluster::with_options(3, 2, Durability::Fsync, newest_first_bytes);
+        cluster.advance(Duration::from_secs(1));
         let Partition { leader, replicas, .. } = cluster.partition();
         for _ in 0..MESSAGES {
             assert!(cluster.publish(cluster.position(leader)).is_some());
-            cluster.run_for(Duration::from_millis(100));
+            cluster.advance(Duration::from_millis(100));
         }
         let follower = replicas.iter().copied().find(|disk| *disk != leader).expect("2 replicas");
         let new = (1..=3).map(DiskId).find(|disk| !replicas.contains(disk)).expect("a spare node");
@@ -65,7 +65,7 @@ impl Setup {
         (0..3).for_each(|at| cluster.update_view(at));
         let mut counts = (0, 0);
         for _ in 0..300 {
-            (0..cluster.reads.len()).for_each(|_| cluster.read(0));
+            (0..cluster.env.reads.len()).for_each(|_| cluster.read(0));
             while let Some(packet) = cluster.packets.first_mut() {
                 let is_from_follower = packet.from.0 == self.follower && packet.to == new;
                 if is_from_follower && !tamper(&mut packet.message) {
@@ -82,7 +82,7 @@ impl Setup {
             }
             for at in 0..3 {
                 cluster.sync(at, usize::MAX);
-                cluster.advance(at, Duration::from_millis(10));
+                cluster.advance_node(at, Duration::from_millis(10));
             }
         }
         let log = |disk| &cluster.nodes[cluster.position(disk)].storage.log;

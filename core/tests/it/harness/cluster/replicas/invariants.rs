@@ -8,7 +8,7 @@ use sprawl_core::cluster::metadata::IsrState;
 use sprawl_core::cluster::topic::Durability;
 use sprawl_core::ids::*;
 
-use super::cluster::Cluster;
+use super::ReplicaCluster;
 
 /// The history of the partition that the invariants are checked against.
 #[derive(Default)]
@@ -52,16 +52,17 @@ impl Checker {
     }
 }
 
-impl Cluster {
+impl ReplicaCluster {
     /// Checks all invariants, and returns the first violation.
     pub(crate) fn check(&mut self) -> Result<(), String> {
         self.record_received();
         self.check_commits();
         self.check_in_sync();
-        if let Some(disk) = self.corrupt.first() {
-            self.checker.violations.push(format!("{disk} was reported as corrupt, but no disk is"));
+        if let Some(disk) = self.env.corrupt.first() {
+            let violation = format!("{disk} was reported as corrupt, but no disk is");
+            self.env.checker.violations.push(violation);
         }
-        match self.checker.violations.first() {
+        match self.env.checker.violations.first() {
             Some(first) => Err(first.clone()),
             None => Ok(()),
         }
@@ -72,10 +73,10 @@ impl Cluster {
     fn record_received(&mut self) {
         let partition = self.partition();
         if partition.config.durability == Durability::Fsync || partition.trusted > 0 {
-            return self.checker.received.clear();
+            return self.env.checker.received.clear();
         }
-        let Cluster { nodes, checker, .. } = self;
-        for process in nodes.iter().filter_map(|node| node.process.as_ref()) {
+        let checker = &mut self.env.checker;
+        for process in self.nodes.iter().filter_map(|node| node.process.as_ref()) {
             let last = process.replication.received_by_all();
             for index in process.replica.commit().0 + 1..=last.0 {
                 let epoch =
@@ -89,8 +90,8 @@ impl Cluster {
     /// Checks CommitNeverRegresses and LogsAgreeBelowCommit. Each replica asserts NoCutBelowCommit
     /// itself; across replicas it follows from these two and InSyncHoldsCommitted.
     fn check_commits(&mut self) {
-        let Cluster { nodes, checker, .. } = self;
-        for node in nodes {
+        let checker = &mut self.env.checker;
+        for node in &self.nodes {
             let Some(process) = &node.process else { continue };
             let commit = process.replica.commit();
             let known = checker.commits.entry((node.disk, node.boot)).or_default();
@@ -136,12 +137,13 @@ impl Cluster {
         let is_backfilling = |disk: DiskId| {
             partition.member(disk).is_some_and(|member| member.standing == IsrState::Tail)
         };
-        self.checker.backfilling.retain(|disk, _| is_backfilling(*disk));
+        self.env.checker.backfilling.retain(|disk, _| is_backfilling(*disk));
         for member in partition.in_sync.iter().filter(|one| one.standing != IsrState::Lost) {
             let storage = &self.nodes[self.position(member.disk)].storage;
             let replica = storage.recover();
             let first_required = is_backfilling(member.disk).then(|| {
-                *self.checker.backfilling.entry(member.disk).or_insert(replica.commit().next().0)
+                let first = self.env.checker.backfilling.entry(member.disk);
+                *first.or_insert(replica.commit().next().0)
             });
             // Trimmed entries are not required.
             let start = storage.start.max(first_required.unwrap_or_default());
@@ -149,17 +151,17 @@ impl Cluster {
                 **index >= start && storage.log.get(*index) != Some(*bytes)
             };
             // Search from the end, because the latest entries are lost first.
-            if let Some((index, _)) = self.checker.committed.iter().rev().find(differs) {
+            if let Some((index, _)) = self.env.checker.committed.iter().rev().find(differs) {
                 let disk = member.disk;
                 let violation = format!("InSyncHoldsCommitted: {disk} does not have entry {index}");
-                self.checker.violations.push(violation);
+                self.env.checker.violations.push(violation);
             }
             if first_required.is_none()
                 && (replica.begins().0 < storage.start || replica.is_filling())
             {
                 let violation =
                     format!("InSyncHoldsCommitted: {} is missing retained entries", member.disk);
-                self.checker.violations.push(violation);
+                self.env.checker.violations.push(violation);
             }
         }
     }

@@ -1,5 +1,7 @@
-//! Test harness: the replicas of one partition. Disks lose unsynced writes in a crash, the network
-//! loses, duplicates and reorders packets, and the test commits metadata changes directly.
+//! Nodes that run one replica of a partition, without a shard around it. Each has its own clock,
+//! and a disk that loses unsynced writes in a crash. The test commits metadata changes directly.
+
+mod invariants;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -20,8 +22,9 @@ use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::*;
 use sprawl_core::time::{Time, WallTime};
 
-use super::invariants::Checker;
+use super::{Cluster, Member, Packet};
 use crate::harness::registration;
+use invariants::Checker;
 
 pub(crate) const PARTITION: PartitionId = PartitionId(1);
 /// The content of an entry whose reads fail until it is written again.
@@ -37,6 +40,8 @@ const REUSED_IDS: u64 = 4;
 /// The range of write numbers reserved for each replica, so that a recreated replica does not reuse
 /// them.
 const WRITES_PER_REPLICA: u64 = 1 << 20;
+
+pub(crate) type ReplicaCluster = Cluster<ReplicaNode>;
 
 /// The synced contents of a disk.
 #[derive(Clone, Default)]
@@ -94,7 +99,7 @@ pub(crate) struct Process {
 }
 
 /// A node, running or not.
-pub(crate) struct Node {
+pub(crate) struct ReplicaNode {
     pub(crate) disk: DiskId,
     pub(crate) boot: Boot,
     pub(crate) storage: Disk,
@@ -108,14 +113,6 @@ pub(crate) struct Node {
     now: Time,
 }
 
-/// A replication message in flight.
-#[derive(Clone)]
-pub(crate) struct Packet {
-    pub(crate) from: (DiskId, Boot),
-    pub(crate) to: DiskId,
-    pub(crate) message: ReplicaMessage,
-}
-
 /// A disk read that has not completed yet.
 pub(crate) struct PendingRead {
     node: (DiskId, Boot),
@@ -123,10 +120,9 @@ pub(crate) struct PendingRead {
     from: EntryIndex,
 }
 
-/// The nodes, the network, the metadata and the injected faults.
-pub(crate) struct Cluster {
-    pub(crate) nodes: Vec<Node>,
-    pub(crate) packets: Vec<Packet>,
+/// The controller, the injected faults and the checker.
+#[derive(Default)]
+pub(crate) struct ReplicaEnvironment {
     pub(crate) reads: Vec<PendingRead>,
     /// The number of upcoming disk reads that fail.
     pub(crate) failing_reads: usize,
@@ -140,8 +136,6 @@ pub(crate) struct Cluster {
     pub(crate) loses_commits: bool,
     newest_first_bytes: u64,
     pub(crate) proposals: Vec<Change>,
-    /// The committed metadata.
-    pub(crate) view: View,
     pub(crate) checker: Checker,
     /// The nodes that were reported to have lost acknowledged entries.
     pub(crate) corrupt: Vec<DiskId>,
@@ -151,7 +145,29 @@ pub(crate) struct Cluster {
     published: u64,
 }
 
-impl Cluster {
+impl Member for ReplicaNode {
+    type Message = ReplicaMessage;
+    type Environment = ReplicaEnvironment;
+    const STEP: Duration = Duration::from_millis(50);
+
+    fn identity(&self) -> (DiskId, Boot) {
+        (self.disk, self.boot)
+    }
+
+    fn on_packet(cluster: &mut ReplicaCluster, at: usize, packet: Packet<ReplicaMessage>) {
+        let Packet { from, message, .. } = packet;
+        if cluster.has_replica(at) {
+            cluster.act(at, |replication, ctx| replication.received(from, message, ctx));
+        }
+    }
+
+    fn on_step(cluster: &mut ReplicaCluster) {
+        cluster.tick();
+        cluster.check().expect("invariants hold");
+    }
+}
+
+impl ReplicaCluster {
     /// Starts `count` nodes with one partition of `replication` replicas.
     pub(crate) fn new(count: u128, replication: u32) -> Self {
         Self::with_durability(count, replication, Durability::Fsync)
@@ -170,27 +186,11 @@ impl Cluster {
         durability: Durability,
         newest_first_bytes: u64,
     ) -> Self {
-        let mut cluster = Self {
-            nodes: Vec::new(),
-            packets: Vec::new(),
-            reads: Vec::new(),
-            failing_reads: 0,
-            corrupt_entry: None,
-            blocks_backfill: false,
-            muted: None,
-            loses_commits: false,
-            newest_first_bytes,
-            proposals: Vec::new(),
-            view: View::default(),
-            checker: Checker::default(),
-            corrupt: Vec::new(),
-            failover: Failover::default(),
-            clock: Time(0),
-            published: 0,
-        };
+        let mut cluster = Self::empty();
+        cluster.env.newest_first_bytes = newest_first_bytes;
         cluster.commit(&Change::Found { cluster: ClusterId(7) });
         for disk in (1..=count).map(DiskId) {
-            let node = Node {
+            let node = ReplicaNode {
                 disk,
                 boot: Boot(0),
                 storage: Disk::default(),
@@ -218,7 +218,8 @@ impl Cluster {
             false
         };
         let is_backfill_request = matches!(message, ReplicaMessage::Lacks { .. });
-        self.muted == Some(from) && !is_backfill_request || self.loses_commits && is_commit_only
+        self.env.muted == Some(from) && !is_backfill_request
+            || self.env.loses_commits && is_commit_only
     }
 
     pub(crate) fn partition(&self) -> Partition {
@@ -227,12 +228,8 @@ impl Cluster {
 
     /// Commits a metadata change. A node sees it after `update_view`.
     pub(crate) fn commit(&mut self, change: &Change) {
-        self.view.apply(self.view.version.next(), change);
+        self.append(change.clone());
         assert_eq!(self.view.check(), Ok(()), "after {change:?}");
-    }
-
-    pub(crate) fn position(&self, disk: DiskId) -> usize {
-        disk.0 as usize - 1
     }
 
     /// Calls `f` on a node's replica, and performs the resulting actions.
@@ -256,24 +253,26 @@ impl Cluster {
         for action in actions {
             match action {
                 Action::Send { ref message, .. } if self.is_lost(from.0, message) => {}
-                Action::Send { to, message, .. } => self.packets.push(Packet { from, to, message }),
+                Action::Send { to, message, .. } => self.transmit(at, to, message),
                 Action::Store(store) => {
-                    self.checker.on_write(&store);
+                    self.env.checker.on_write(&store);
                     self.nodes[at].unsynced.push_back(store);
                 }
-                Action::Read { is_older: true, .. } if self.blocks_backfill => {}
+                Action::Read { is_older: true, .. } if self.env.blocks_backfill => {}
                 Action::Read { to, from: first, .. } => {
-                    self.reads.push(PendingRead { node: from, to, from: first });
+                    self.env.reads.push(PendingRead { node: from, to, from: first });
                 }
                 Action::Propose(adjustment) => {
-                    self.proposals.push(Change::Adjust { by: from, adjustments: vec![adjustment] });
+                    self.env
+                        .proposals
+                        .push(Change::Adjust { by: from, adjustments: vec![adjustment] });
                 }
                 Action::Complain(ReplicaReport::Slow { partition, epoch }) => {
-                    self.failover.complain(from.0, partition, epoch);
+                    self.env.failover.complain(from.0, partition, epoch);
                 }
                 Action::Complain(ReplicaReport::Damaged { member, .. }) => {
-                    let is_known = self.corrupt_entry.is_some_and(|(disk, _)| disk == member);
-                    self.corrupt.extend((!is_known).then_some(member));
+                    let is_known = self.env.corrupt_entry.is_some_and(|(disk, _)| disk == member);
+                    self.env.corrupt.extend((!is_known).then_some(member));
                 }
             }
         }
@@ -281,14 +280,14 @@ impl Cluster {
 
     /// Completes a pending read, unless its node has restarted since.
     pub(crate) fn read(&mut self, at: usize) {
-        let PendingRead { node: owner, to, from } = self.reads.swap_remove(at);
+        let PendingRead { node: owner, to, from } = self.env.reads.swap_remove(at);
         let node = self.position(owner.0);
         if self.nodes[node].boot != owner.1 {
             return;
         }
         let log = &self.nodes[node].storage.log;
         let is_corrupt = |index: u64| {
-            self.corrupt_entry == Some((owner.0, index))
+            self.env.corrupt_entry == Some((owner.0, index))
                 || log.get(&index).is_some_and(|bytes| bytes == ROT)
         };
         let intact = log.range(from.0..).take_while(|(index, _)| !is_corrupt(**index));
@@ -303,9 +302,9 @@ impl Cluster {
         let unreadable = |index, reason: &str| {
             Err(ReadFailure { partition: PARTITION, index, reason: reason.to_owned() })
         };
-        let records = match self.failing_reads.checked_sub(1) {
+        let records = match self.env.failing_reads.checked_sub(1) {
             Some(left) => {
-                self.failing_reads = left;
+                self.env.failing_reads = left;
                 unreadable(EntryIndex(0), "busy")
             }
             None if is_corrupt(from.0) => unreadable(from, "rot"),
@@ -314,30 +313,49 @@ impl Cluster {
         self.act(node, |replication, ctx| replication.read_done((to, from), records, ctx));
     }
 
-    /// Delivers a packet. With `duplicate`, the packet also stays in flight.
-    pub(crate) fn deliver(&mut self, at: usize, duplicate: bool) {
-        let packet = match duplicate {
-            true => self.packets[at].clone(),
-            false => self.packets.remove(at),
-        };
-        let Packet { from, to, message } = packet;
-        let to = self.position(to);
-        if !self.has_replica(to) {
-            return;
+    /// Completes all reads, syncs every disk, and delivers all packets in flight.
+    pub(crate) fn flush(&mut self) {
+        (0..self.env.reads.len()).for_each(|_| self.read(0));
+        (0..self.nodes.len()).for_each(|at| self.sync(at, usize::MAX));
+        self.deliver_due();
+    }
+
+    /// Runs one step without faults, and does not check the invariants.
+    pub(crate) fn tick(&mut self) {
+        (0..4).for_each(|_| self.flush());
+        let all = 0..self.nodes.len();
+        let dead: Vec<usize> = all.filter(|at| self.nodes[*at].process.is_none()).collect();
+        self.run_controller(&dead, ReplicaNode::STEP, |_| true);
+        for change in std::mem::take(&mut self.env.proposals) {
+            self.commit(&change);
         }
-        self.act(to, |replication, ctx| replication.received(from, message, ctx));
+        self.revive();
+        for at in 0..self.nodes.len() {
+            self.update_view(at);
+            self.advance_node(at, ReplicaNode::STEP);
+        }
+    }
+
+    /// Marks running nodes that were declared failed as up again.
+    fn revive(&mut self) {
+        let is_down = |disk| self.view.nodes.get(disk).is_some_and(|node| node.down.is_some());
+        let down = self.nodes.iter().filter(|node| node.process.is_some() && is_down(&node.disk));
+        let nodes: Vec<_> = down.map(|node| (node.disk, node.boot)).collect();
+        if !nodes.is_empty() {
+            self.commit(&Change::Revive { nodes });
+        }
     }
 
     /// Returns the packets in flight from one node to another.
-    pub(crate) fn packets_to(&self, to: DiskId, from: DiskId) -> Vec<Packet> {
+    pub(crate) fn packets_to(&self, to: DiskId, from: DiskId) -> Vec<Packet<ReplicaMessage>> {
         let packets = self.packets.iter().filter(|packet| packet.to == to);
         packets.filter(|packet| packet.from.0 == from).cloned().collect()
     }
 
     /// Passes the corruption reports on to the controller.
     pub(crate) fn report_corruption(&mut self) {
-        for member in std::mem::take(&mut self.corrupt) {
-            self.failover.damaged(PARTITION, member);
+        for member in std::mem::take(&mut self.env.corrupt) {
+            self.env.failover.damaged(PARTITION, member);
         }
     }
 
@@ -395,7 +413,7 @@ impl Cluster {
         let first = 1 + node.incarnations * WRITES_PER_REPLICA;
         node.incarnations += 1;
         let (checkpoint_entries, newest_first_bytes) =
-            (CHECKPOINT_ENTRIES, self.newest_first_bytes);
+            (CHECKPOINT_ENTRIES, self.env.newest_first_bytes);
         let (older_bytes, older_rate) = (1, None);
         let thresholds =
             Thresholds { checkpoint_entries, newest_first_bytes, older_bytes, older_rate };
@@ -414,9 +432,9 @@ impl Cluster {
     fn erase(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         (node.storage, node.unsynced) = (Disk::default(), VecDeque::new());
-        self.reads.retain(|read| read.node.0 != node.disk);
+        self.env.reads.retain(|read| read.node.0 != node.disk);
         let (disk, boot) = (node.disk, node.boot);
-        self.checker.on_erase((disk, boot));
+        self.env.checker.on_erase((disk, boot));
         self.start_replica(at, Recovery::begin(PARTITION, None).finish());
     }
 
@@ -430,7 +448,7 @@ impl Cluster {
     }
 
     /// Advances one node's clock.
-    pub(crate) fn advance(&mut self, at: usize, duration: Duration) {
+    pub(crate) fn advance_node(&mut self, at: usize, duration: Duration) {
         let node = &mut self.nodes[at];
         node.now = node.now + duration;
         let now = node.now;
@@ -448,13 +466,13 @@ impl Cluster {
         duration: Duration,
         responds: impl Fn(usize) -> bool,
     ) {
-        self.clock = self.clock + duration;
+        self.env.clock = self.env.clock + duration;
         let boots = unresponsive.iter().map(|at| (self.nodes[*at].disk, self.nodes[*at].boot));
-        self.failover.fail(boots.collect::<Vec<_>>());
+        self.env.failover.fail(boots.collect::<Vec<_>>());
         let mut actions = Vec::new();
-        let time = WallTime(self.clock.0 / 1_000);
-        self.failover.decide(&self.view, self.clock, time, &mut actions);
-        assert_eq!(self.failover.check(), Ok(()));
+        let time = WallTime(self.env.clock.0 / 1_000);
+        self.env.failover.decide(&self.view, self.env.clock, time, &mut actions);
+        assert_eq!(self.env.failover.check(), Ok(()));
         for action in actions {
             match action {
                 FailoverAction::Ask { to, ask } => {
@@ -463,14 +481,14 @@ impl Cluster {
                     let Some(process) = process else { continue };
                     let end = process.replication.log_end(&process.replica);
                     let ends = vec![(PARTITION, end)];
-                    self.failover.heard(to, LogEnds { number: ask.number, ends });
+                    self.env.failover.heard(to, LogEnds { number: ask.number, ends });
                 }
                 FailoverAction::Decide(change) => {
                     if let Change::Fail { rulings, .. } | Change::Rule { rulings } = &change {
                         let lost = rulings.iter().find(|ruling| !ruling.lost.is_empty());
                         assert_eq!(lost, None, "no replica may be marked lost");
                     }
-                    self.proposals.push(change);
+                    self.env.proposals.push(change);
                 }
             }
         }
@@ -479,9 +497,9 @@ impl Cluster {
     /// Trims all but the latest `keep` messages, if the node leads. Time first advances so that the
     /// last message has just left the dedup window.
     pub(crate) fn trim(&mut self, at: usize, keep: u64) {
-        let below = Offset(self.published.saturating_sub(keep));
-        self.published += REUSED_IDS - 1;
-        let time = WallTime(MESSAGE_GAP_MILLIS * self.published);
+        let below = Offset(self.env.published.saturating_sub(keep));
+        self.env.published += REUSED_IDS - 1;
+        let time = WallTime(MESSAGE_GAP_MILLIS * self.env.published);
         self.act(at, |replication, ctx| {
             if replication.leads() {
                 let record = ctx.replica.append_note(ControlRecord::Trim { below }, time);
@@ -494,11 +512,11 @@ impl Cluster {
     pub(crate) fn publish(&mut self, at: usize) -> Option<EntryIndex> {
         let parse = |text: String| text.parse::<MessageId>().expect("valid id");
         let (reused, new) = (
-            parse(format!("m{}", self.published % REUSED_IDS)),
-            parse(format!("n{}", self.published)),
+            parse(format!("m{}", self.env.published % REUSED_IDS)),
+            parse(format!("n{}", self.env.published)),
         );
-        self.published += 1;
-        let time = WallTime(MESSAGE_GAP_MILLIS * self.published);
+        self.env.published += 1;
+        let time = WallTime(MESSAGE_GAP_MILLIS * self.env.published);
         let mut index = None;
         self.act(at, |replication, ctx| {
             if !replication.leads() {
