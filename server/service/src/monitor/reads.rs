@@ -1,10 +1,11 @@
-//! Deliveries that pass no subscription: fetches by offset, and the messages of MQTT sessions.
+//! Traffic that passes no subscription: fetches by offset, and the deliveries and acknowledgements
+//! of MQTT sessions.
 //!
 //! A shard cannot tell these from the broker's own reads, so the front ends report them.
 
 use std::collections::BTreeMap;
 
-use sprawl_core::broker::activity::Activity;
+use sprawl_core::broker::activity::{Activity, Traffic};
 use sprawl_core::broker::log::Record;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
@@ -12,14 +13,14 @@ use sprawl_core::ids::{PartitionId, TopicName};
 use super::state::lock;
 use crate::Service;
 
-/// The deliveries since the previous sample.
+/// The deliveries and acknowledgements since the previous sample.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     partitions: BTreeMap<PartitionId, u64>,
     /// Those whose partition is unknown.
-    topics: BTreeMap<TopicName, u64>,
-    /// All deliveries since the start.
-    total: u64,
+    topics: BTreeMap<TopicName, Traffic>,
+    /// All of them since the start.
+    total: Traffic,
 }
 
 impl Service {
@@ -29,7 +30,7 @@ impl Service {
         if let Some(monitor) = self.0.monitor.as_ref().filter(|_| count > 0) {
             let mut reads = lock(&monitor.reads);
             *reads.partitions.entry(partition).or_default() += count;
-            reads.total += count;
+            reads.total.deliveries += count;
         }
     }
 
@@ -37,28 +38,41 @@ impl Service {
     pub fn count_pushed(&self, topic: &TopicName) {
         if let Some(monitor) = &self.0.monitor {
             let mut reads = lock(&monitor.reads);
-            *reads.topics.entry(topic.clone()).or_default() += 1;
-            reads.total += 1;
+            reads.topics.entry(topic.clone()).or_default().deliveries += 1;
+            reads.total.deliveries += 1;
         }
     }
 
-    /// Returns the number of both kinds of deliveries since the start.
-    pub fn direct_deliveries(&self) -> u64 {
-        self.0.monitor.as_ref().map_or(0, |monitor| lock(&monitor.reads).total)
+    /// Counts an MQTT client's receipt for such a message as an acknowledgement.
+    pub fn count_receipt(&self, topic: TopicName) {
+        if let Some(monitor) = &self.0.monitor {
+            let mut reads = lock(&monitor.reads);
+            reads.topics.entry(topic).or_default().acks += 1;
+            reads.total.acks += 1;
+        }
+    }
+
+    /// Returns the totals of these deliveries and acknowledgements since the start.
+    pub fn direct_traffic(&self) -> Traffic {
+        self.0.monitor.as_ref().map(|monitor| lock(&monitor.reads).total).unwrap_or_default()
     }
 }
 
 impl Reads {
-    /// Moves the deliveries into a sample. Those of a topic are spread evenly over its partitions.
+    /// Moves the counts into a sample. Those of a topic are spread evenly over its partitions.
     pub(super) fn drain_into(&mut self, activity: &mut Activity, view: &View) {
         for (id, count) in std::mem::take(&mut self.partitions) {
             activity.partitions.entry(id).or_default().deliveries += count;
         }
-        for (name, count) in std::mem::take(&mut self.topics) {
+        for (name, traffic) in std::mem::take(&mut self.topics) {
             let Some(topic) = view.topics.get(&name) else { continue };
-            for (earlier, range) in (0..count).zip(topic.partitions.iter()) {
-                let share = (count - earlier).div_ceil(topic.partitions.len() as u64);
-                activity.partitions.entry(range.partition).or_default().deliveries += share;
+            let partitions = topic.partitions.len() as u64;
+            let most = traffic.deliveries.max(traffic.acks);
+            for (earlier, range) in (0..most).zip(topic.partitions.iter()) {
+                let share = |count: u64| count.saturating_sub(earlier).div_ceil(partitions);
+                let own = activity.partitions.entry(range.partition).or_default();
+                own.deliveries += share(traffic.deliveries);
+                own.acks += share(traffic.acks);
             }
         }
     }

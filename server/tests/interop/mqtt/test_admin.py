@@ -106,6 +106,15 @@ def test_metrics_count_connections_messages_and_errors(node, connect, dial):
     assert node.metric("sprawl_mqtt_sent_bytes_total") > 0
     assert node.metric("sprawl_delivered_total") == 1
 
+    for qos in (0, 2):
+        client.subscribe(f"qos/{qos}", qos)
+        client.publish(f"qos/{qos}", b"x", qos=2)
+        assert client.receive().qos == qos
+    # The node has sent PUBREL, so it has read both the PUBACK and the PUBREC.
+    assert node.metric("sprawl_acknowledged_total") == 2
+    of_topic = 'sprawl_topic_acknowledged_total{topic="mqtt"} 2\n'
+    wait_for("the topic's count", lambda: of_topic in node.request("GET", "/metrics")[1])
+
 
 def test_state_survives_a_controlled_shutdown(node, connect):
     client = connect("a", persistent=True)

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use sprawl_core::cluster::access::Action;
+use sprawl_core::ids::TopicName;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
     CURSOR_PACKET_IDS, DeliveryOptions, DiscardReason, Operation, Qos, QueuedDelivery, TopicFilter,
@@ -41,7 +42,7 @@ const FIGURES_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct Outbound {
     context: Arc<SessionContext>,
     window: usize,
-    in_flight: BTreeMap<PacketId, (Origin, Awaited)>,
+    in_flight: BTreeMap<PacketId, InFlight>,
     last_local_id: PacketId,
     ready: VecDeque<Outgoing>,
     /// Retained messages go after a backlog, and before all that were stored later.
@@ -65,6 +66,14 @@ pub(super) struct Outbound {
     pause: Option<Pin<Box<Sleep>>>,
     /// The receipts that the session task has yet to learn.
     pub(super) receipts: Vec<Operation>,
+}
+
+/// A delivery that waits for the client's answer.
+struct InFlight {
+    origin: Origin,
+    awaited: Awaited,
+    /// The topic in whose rates the session counts the acknowledgement, if it does.
+    counted_in: Option<TopicName>,
 }
 
 /// The packet that a delivery in flight waits for.
@@ -128,7 +137,15 @@ impl Outbound {
 
     /// Handles the client's answer to a delivery. Returns the PUBREL, if it may be sent at once.
     pub(super) fn on_receipt(&mut self, id: PacketId, receipt: Receipt) -> Option<SessionEvent> {
-        let (origin, awaited) = self.in_flight.get_mut(&id)?;
+        let InFlight { origin, awaited, counted_in } = self.in_flight.get_mut(&id)?;
+        // QoS 2 counts at PUBREC, because a PUBREL that is sent again has no topic.
+        let is_accepted = matches!(
+            (&receipt, *awaited),
+            (Receipt::Acknowledged, Awaited::Puback) | (Receipt::Received, Awaited::Pubrec)
+        );
+        if is_accepted && let Some(topic) = counted_in.take() {
+            self.context.mqtt.service.count_receipt(topic);
+        }
         let reason = match (receipt, *awaited) {
             (Receipt::Received, Awaited::Pubrec) => {
                 *awaited = Awaited::Pubcomp;
@@ -146,7 +163,7 @@ impl Outbound {
             | (Receipt::Completed, Awaited::Pubcomp) => None,
             _ => return None,
         };
-        let (origin, _) = self.in_flight.remove(&id)?;
+        let InFlight { origin, .. } = self.in_flight.remove(&id)?;
         self.finish(origin, reason);
         None
     }
@@ -165,7 +182,8 @@ impl Outbound {
             match content {
                 Content::Discard(reason) => self.finish(origin, Some(reason)),
                 Content::Release => {
-                    return Ok(Some(SessionEvent::Release(self.track(origin, Awaited::Pubcomp))));
+                    let id = self.track(origin, Awaited::Pubcomp, None);
+                    return Ok(Some(SessionEvent::Release(id)));
                 }
                 Content::Message(stored, options) => {
                     if self.is_superseded(&stored, &origin, subscriptions) {
@@ -371,23 +389,31 @@ impl Outbound {
         let seconds =
             |millis: u64| u32::try_from(millis.div_ceil(1_000)).unwrap_or(u32::MAX).max(1);
         // A pull has counted its own messages, and the figures below `$SYS` are no traffic.
-        if !matches!(origin, Origin::Share(..)) && !stored.message.topic.as_str().starts_with('$') {
+        let is_counted =
+            !matches!(origin, Origin::Share(..)) && !stored.message.topic.as_str().starts_with('$');
+        if is_counted {
             self.context.mqtt.service.count_pushed(&stored.topic);
         }
+        let counted_in = || is_counted.then(|| stored.topic.clone());
         let packet_id = match options.qos {
             Qos::AtMostOnce => {
                 self.finish(origin, None);
                 None
             }
-            Qos::AtLeastOnce => Some(self.track(origin, Awaited::Puback)),
-            Qos::ExactlyOnce => Some(self.track(origin, Awaited::Pubrec)),
+            Qos::AtLeastOnce => Some(self.track(origin, Awaited::Puback, counted_in())),
+            Qos::ExactlyOnce => Some(self.track(origin, Awaited::Pubrec, counted_in())),
         };
         let expiry_secs = millis_left.map(seconds);
         Some(Delivery { stored, options, packet_id, is_duplicate, expiry_secs })
     }
 
     /// Puts a delivery in flight, and returns its packet id.
-    fn track(&mut self, origin: Origin, awaited: Awaited) -> PacketId {
+    fn track(
+        &mut self,
+        origin: Origin,
+        awaited: Awaited,
+        counted_in: Option<TopicName>,
+    ) -> PacketId {
         let id = match origin {
             Origin::Queue { packet_id, .. } => {
                 self.stream.iter_mut().for_each(|stream| stream.cursor.on_sent(packet_id.get()));
@@ -401,7 +427,7 @@ impl Outbound {
                 }
             },
         };
-        self.in_flight.insert(id, (origin, awaited));
+        self.in_flight.insert(id, InFlight { origin, awaited, counted_in });
         id
     }
 

@@ -146,7 +146,7 @@ async fn gather(state: &ApiState, stats: NodeStats) -> Metrics {
         cluster: Cluster::of(&stats.view),
         router: Router::of(
             &stats,
-            state.service.direct_deliveries(),
+            state.service.direct_traffic(),
             state.http_metrics.counts_by_class(),
         ),
         storage: Storage::of(&stats),

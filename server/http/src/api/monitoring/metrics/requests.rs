@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use sprawl_core::broker::activity::Traffic;
 use sprawl_core::broker::status::Counters;
 use sprawl_core::cluster::dht::Lookups;
 use sprawl_server_service::cluster::status::NodeStats;
@@ -80,13 +81,18 @@ pub(super) struct Router {
 }
 
 impl Router {
-    /// Sums the counters of all shards. `delivered` counts the deliveries that they do not see.
+    /// Sums the counters of all shards. `direct` is the traffic that they do not see.
     pub(super) fn of(
         stats: &NodeStats,
-        delivered: u64,
+        direct: Traffic,
         http_responses: BTreeMap<u16, u64>,
     ) -> Self {
-        let mut router = Self { delivered, http_answers: http_responses, ..Self::default() };
+        let mut router = Self {
+            delivered: direct.deliveries,
+            acknowledged: direct.acks,
+            http_answers: http_responses,
+            ..Self::default()
+        };
         for shard in &stats.shards {
             router.add(&shard.counters);
             router.add_lookups(shard.lookups);
