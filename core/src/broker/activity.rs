@@ -11,7 +11,7 @@ use crate::ids::{PartitionId, SubscriptionId};
 /// Message counts over a period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Messages that the leader appended.
+    /// Messages that the leader appended, counted when they commit.
     pub messages: u64,
     /// The payload bytes of those messages.
     pub bytes: u64,
@@ -82,7 +82,7 @@ impl ActivityMeter {
         self.changed.insert(partition);
     }
 
-    pub(crate) fn on_appended(&mut self, partition: PartitionId, messages: u64, bytes: usize) {
+    pub(crate) fn on_published(&mut self, partition: PartitionId, messages: u64, bytes: usize) {
         let traffic = Traffic { messages, bytes: bytes as u64, ..Traffic::default() };
         *self.current.partitions.entry(partition).or_default() += traffic;
     }
@@ -142,7 +142,7 @@ mod tests {
         let id: SubscriptionId = "s".parse().expect("a valid name");
         let backlog = |pending| vec![Backlog { subscription: id.clone(), pending, in_flight: 0 }];
         let mut meter = ActivityMeter::default();
-        meter.on_appended(PartitionId(1), 1, 10);
+        meter.on_published(PartitionId(1), 1, 10);
         meter.on_changed(PartitionId(1));
         meter.on_changed(PartitionId(2));
         let first = meter.take(|partition| backlog(partition.0));

@@ -282,6 +282,27 @@ fn group_has_a_lag_only_while_it_has_an_offset() {
 }
 
 #[test]
+fn message_counts_as_published_when_it_commits() {
+    let mut node = start(ConfigPatch::default());
+    // Returns the total, and the messages in the rates since the previous call.
+    let measure = |node: &mut Node| {
+        let mut sums = [0; 2];
+        for shard in &mut node.shards {
+            sums[0] += shard.status().counters.published;
+            sums[1] += shard.take_activity().partitions.get(&PARTITION).map_or(0, |it| it.messages);
+        }
+        sums
+    };
+    assert_eq!(measure(&mut node), [0, 0]);
+    node.publish("a");
+    assert_eq!(measure(&mut node), [0, 0], "the entry is not synced");
+    node.sync();
+    assert_eq!(measure(&mut node), [1, 1]);
+    assert_eq!(produce(&mut node, None, 0), Ok((1, false)));
+    assert_eq!(measure(&mut node), [2, 1]);
+}
+
+#[test]
 fn old_timestamps_expire_only_in_a_topic_that_asks_for_it() {
     for (is_on, kept) in [(false, vec![0, 1, 2, 3]), (true, vec![2, 3])] {
         let retention = Some(Some(Duration::from_secs(86_400)));

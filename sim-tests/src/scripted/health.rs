@@ -141,3 +141,27 @@ fn history_keeps_the_traffic_of_a_node_that_fails_and_returns() {
         assert_eq!(totals(), [10.0, 10.0]);
     });
 }
+
+#[test]
+fn append_that_another_leader_replaces_does_not_count_as_published() {
+    with_cluster(3, |nodes| {
+        nodes.client(0).put("/topics/t", &json!({"partitions": 1})).ok();
+        nodes.wait_until_balanced();
+        nodes.advance(Duration::from_secs(3));
+        let leader = nodes.leaders()["t"];
+        let client = nodes.client(leader);
+        let message = json!({"topic": "t", "payload": "x"});
+        client.post("/publish", &message).ok();
+
+        nodes.cut_off(leader);
+        assert!(client.post("/publish", &message).status >= 500);
+        nodes.wait_until_down(&[leader]);
+        let other = nodes.client(leader + 1);
+        nodes.eventually("a new leader", || other.post("/publish", &message).status == 200);
+        nodes.heal_network();
+        nodes.wait_until_healthy();
+        nodes.advance(Duration::from_secs(5));
+        let counts = client.samples("sprawl_topic_published_total");
+        assert!(counts.contains(&(r#"topic="t""#.to_owned(), 1.0)), "{counts:?}");
+    });
+}

@@ -103,8 +103,6 @@ impl Partition {
             check_period(&period.unwrap_or_default(), ctx)?;
             ctx.resources.queue_counters.redriven += 1;
         }
-        ctx.counters().published_bytes += bytes as u64;
-        ctx.meter(|meter| meter.on_appended(self.view.id, count.into(), bytes));
         // The messages of a pack expire together.
         let may_pack = messages.iter().all(|one| one.ttl(writer.as_ref()).is_none());
         let (mut messages, ttl) = (messages.into_iter().zip(ids).collect(), self.view.config.ttl);
@@ -113,6 +111,7 @@ impl Partition {
             Some(pack) => vec![self.replica.append_pack(pack, writer, ttl, ctx.cluster_time)],
             None => self.replica.append_batch(messages, writer, ttl, ctx.cluster_time),
         };
+        self.uncounted.push(&records, count.into(), bytes);
         if awaits_commit {
             self.await_offset(reply, Offset(self.replica.log_end().0 - 1), count.into(), ctx);
         } else {

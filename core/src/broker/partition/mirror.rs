@@ -49,9 +49,11 @@ impl Partition {
         let invalid = |_| Refused::Append(AppendError::InvalidCopy);
         let entries = copy.open().map_err(invalid)?;
         let messages = Copied::decode(copy.source, &entries, packing).map_err(invalid)?;
+        let mut copied = 0;
+        let mut bytes = 0;
         for entry in &entries {
-            ctx.counters().published_bytes += entry.len() as u64;
-            ctx.meter(|meter| meter.on_appended(self.view.id, entry.count(), entry.len()));
+            copied += entry.count();
+            bytes += entry.len();
         }
         let count = copy.until.0 - copy.from.0;
         let records = self.replica.append_copies(
@@ -60,6 +62,7 @@ impl Partition {
             packing,
             ctx.cluster_time,
         );
+        self.uncounted.push(&records, copied, bytes);
         self.await_offset(reply, Offset(self.replica.log_end().0 - 1), count, ctx);
         self.write(records, ctx);
         Ok(())

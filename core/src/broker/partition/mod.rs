@@ -31,6 +31,7 @@ mod origin_sequences;
 mod position;
 mod produce;
 mod publish;
+mod publish_counts;
 mod pull;
 mod read;
 mod redrive;
@@ -80,6 +81,7 @@ pub(crate) struct Partition {
     cursor_requests: cursor::CursorRequests,
     handover: Option<handover::Handover>,
     publishes: PendingPublishes,
+    uncounted: publish_counts::UncountedAppends,
     producer_records: produce::ProducerRecords,
     /// Waiting fetches, keyed by the deadline at which they get an empty response.
     fetches: BTreeMap<(Time, ReplyTo), Fetch>,
@@ -127,6 +129,7 @@ impl Partition {
             cursor_requests: cursor::CursorRequests::default(),
             handover: None,
             publishes: PendingPublishes::default(),
+            uncounted: publish_counts::UncountedAppends::default(),
             producer_records: produce::ProducerRecords::default(),
             fetches: BTreeMap::new(),
             unsynced: VecDeque::new(),

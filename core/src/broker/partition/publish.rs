@@ -51,7 +51,6 @@ impl PendingPublish {
         if duplicate {
             counters.duplicates += batch.unwrap_or(1);
         } else {
-            counters.published += batch.unwrap_or(1);
             counters.appended_batches += u64::from(batch.is_some());
         }
         let response = match batch {
@@ -73,6 +72,7 @@ struct Accepted {
     records: Vec<Record>,
     /// The receiver of each message's response.
     replies: Vec<ReplyTo>,
+    payload_bytes: usize,
 }
 
 /// The publishes of a partition that wait for a response.
@@ -98,7 +98,8 @@ impl Partition {
     ) {
         let packing = Packing::of(&ctx.resources.view, &self.view);
         let (run, replies) = (Run::default(), Vec::with_capacity(messages.len()));
-        let mut accepted = Accepted { packing, run, records: Vec::new(), replies };
+        let mut accepted =
+            Accepted { packing, run, records: Vec::new(), replies, payload_bytes: 0 };
         let filter = self.slot_filter(&ctx.resources.view);
         let ids: Vec<IdHash> =
             messages.iter().map(|(_, one)| one.draft.envelope.id.hash()).collect();
@@ -112,10 +113,11 @@ impl Partition {
                 Err(refused) => ctx.refuse(reply, refused),
             }
         }
-        let Accepted { mut run, mut records, replies, .. } = accepted;
+        let Accepted { mut run, mut records, replies, payload_bytes, .. } = accepted;
         self.replica.append_run(&mut run, packing, ctx.cluster_time, &mut records);
         let Some(first) = records.first() else { return };
         self.fail_truncated_publishes(first.header().index, ctx);
+        self.uncounted.push(&records, replies.len() as u64, payload_bytes);
         let places = records.iter().flat_map(|record| {
             let Header { index, epoch, offset, .. } = *record.header();
             (offset.0..record.end().0).map(move |at| (EntryId { epoch, index }, Offset(at)))
@@ -164,7 +166,7 @@ impl Partition {
                 Ok(())
             }
             DedupStatus::New => {
-                let Accepted { packing, run, records, replies } = accepted;
+                let Accepted { packing, run, records, replies, payload_bytes } = accepted;
                 if let Some(expected) = &mut options.expected
                     && let Some(key) = &draft.envelope.key
                     && let Some(target) = take_target(&mut draft.envelope.headers)
@@ -178,8 +180,7 @@ impl Partition {
                     check_period(period.as_bytes(), ctx)?;
                     ctx.resources.queue_counters.redriven += 1;
                 }
-                ctx.counters().published_bytes += draft.payload.len() as u64;
-                ctx.meter(|meter| meter.on_appended(self.view.id, 1, draft.payload.len()));
+                *payload_bytes += draft.payload.len();
                 let (ttl, now) = (self.view.config.ttl, ctx.cluster_time);
                 self.transfers.late_sequences.record(&draft.envelope, ctx.now.since_start);
                 if let Some((sequence, origin)) = draft.envelope.sequence.as_ref().zip(origin) {

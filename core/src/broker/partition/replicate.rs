@@ -219,6 +219,7 @@ impl Partition {
             self.complete_publishes(self.replica.commit(), ctx);
             self.advance_follower_fetches(ctx);
         }
+        self.count_published(ctx);
         self.reject_stale_publishes(ctx);
         self.advance_handover(ctx);
         self.track_commit(ctx.now.since_start);

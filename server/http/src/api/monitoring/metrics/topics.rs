@@ -10,8 +10,8 @@ impl MetricWriter {
             let samples = totals.iter().map(|(topic, traffic)| (topic, Counter(count(traffic))));
             self.family((name, help), "topic", samples);
         };
-        write("sprawl_topic_published", "Messages appended, by topic", |one| one.messages);
-        write("sprawl_topic_published_bytes", "Payload bytes appended, by topic", |one| one.bytes);
+        write("sprawl_topic_published", "Messages committed, by topic", |one| one.messages);
+        write("sprawl_topic_published_bytes", "Payload bytes committed, by topic", |one| one.bytes);
         write("sprawl_topic_delivered", "Deliveries, by topic", |one| one.deliveries);
         write("sprawl_topic_acknowledged", "Acknowledgements, by topic", |one| one.acks);
     }

@@ -8,10 +8,10 @@ use super::writer::{Counter, Gauge, MetricWriter};
 impl MetricWriter {
     pub(super) fn usage(&mut self, usage: &NodeUsage) {
         let origins = [("client", usage.client), ("internal", usage.internal)];
-        let help = "Messages appended as leader, to clients' topics or to system topics";
+        let help = "Messages committed as leader, to clients' topics or to system topics";
         let samples = origins.into_iter().map(|(origin, one)| (origin, Counter(one.messages)));
         self.family(("sprawl_appended_messages", help), "origin", samples);
-        let help = "Payload bytes appended as leader, to clients' topics or to system topics";
+        let help = "Payload bytes committed as leader, to clients' topics or to system topics";
         let samples = origins.into_iter().map(|(origin, one)| (origin, Counter(one.bytes)));
         self.family(("sprawl_appended_bytes", help), "origin", samples);
         let Some(details) = &usage.details else { return };
