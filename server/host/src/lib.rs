@@ -10,6 +10,8 @@ use utoipa::ToSchema;
 mod allowance;
 mod details;
 #[cfg(not(madsim))]
+mod file_system;
+#[cfg(not(madsim))]
 mod machine;
 #[cfg(not(madsim))]
 mod memory;
@@ -64,7 +66,7 @@ pub struct Reading {
     pub network_received_bytes: u64,
     /// Bytes sent on all interfaces since the host started.
     pub network_sent_bytes: u64,
-    /// Size of the file system that holds the data directory, in bytes.
+    /// Size of the data directory's file system in bytes, without the space reserved for root.
     pub disk_total_bytes: u64,
     /// Free space on the data directory's file system, in bytes.
     pub disk_available_bytes: u64,

@@ -11,7 +11,7 @@ use sprawl_io::cgroup;
 use sysinfo::{Networks, Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 
 use super::sampler::{DataDirectory, MachineSampler};
-use super::{CpuAllowance, Host, HostSampler, Reading};
+use super::{CpuAllowance, Host, HostSampler, Reading, file_system};
 
 /// Maximum depth to which the data directory is walked.
 const WALK_DEPTH_MAX: usize = 4;
@@ -61,8 +61,7 @@ impl Host for Machine {
         system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), true, refresh);
         let process = system.process(pid);
         let networks = Networks::new_with_refreshed_list();
-        let (disk_total_bytes, disk_available_bytes) = rustix::fs::statvfs(&self.data)
-            .map_or((0, 0), |disk| (disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize));
+        let (disk_total_bytes, disk_available_bytes) = file_system::space(&self.data);
         let cgroup = cgroup::memory().filter(|memory| memory.limit < system.total_memory());
         let processors = std::thread::available_parallelism();
         Reading {

@@ -8,6 +8,7 @@ use sysinfo::{DiskRefreshKind, Disks, Networks, System};
 
 use super::allowance::CpuAllowance;
 use super::details::{HostDetails, PacketSample};
+use super::file_system;
 use super::process::ProcessMeter;
 use super::sample::{DiskSample, HostSample, HostSampler, InterfaceSample, percent};
 use super::tcp::TcpMeter;
@@ -88,8 +89,7 @@ impl MachineSampler {
 
     /// Returns the disk usage in percent, and the free bytes.
     fn data_usage(&mut self) -> (f64, u64) {
-        let (total, free) = rustix::fs::statvfs(&self.data.path)
-            .map_or((0, 0), |disk| (disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize));
+        let (total, free) = file_system::space(&self.data.path);
         let usage = percent(total.saturating_sub(free), total);
         let Some(limit) = self.data.bytes_max else { return (usage, free) };
         if self.samples.is_multiple_of(SAMPLES_PER_WALK) {
@@ -105,12 +105,15 @@ impl MachineSampler {
         let disks = self.disks.iter().filter(|disk| disk.mount_point().is_dir());
         // The first reading of a newly mounted disk is its total since the host started.
         let rate = |new: u64, total: u64| if new == total { 0.0 } else { new as f64 / seconds };
-        let sample = |disk: &sysinfo::Disk| DiskSample {
-            mount: disk.mount_point().to_string_lossy().into_owned(),
-            total_bytes: disk.total_space(),
-            available_bytes: disk.available_space(),
-            read_byte_rate: rate(disk.usage().read_bytes, disk.usage().total_read_bytes),
-            write_byte_rate: rate(disk.usage().written_bytes, disk.usage().total_written_bytes),
+        let sample = |disk: &sysinfo::Disk| {
+            let (total_bytes, available_bytes) = file_system::space(disk.mount_point());
+            DiskSample {
+                mount: disk.mount_point().to_string_lossy().into_owned(),
+                total_bytes,
+                available_bytes,
+                read_byte_rate: rate(disk.usage().read_bytes, disk.usage().total_read_bytes),
+                write_byte_rate: rate(disk.usage().written_bytes, disk.usage().total_written_bytes),
+            }
         };
         let mut disks: Vec<DiskSample> = disks.map(sample).collect();
         disks.sort_by(|a, b| a.mount.cmp(&b.mount));

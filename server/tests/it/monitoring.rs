@@ -1,5 +1,7 @@
 //! The metrics history: cluster-wide responses, restarts, Prometheus series and invalid queries.
 
+use std::process::Command;
+
 use serde_json::{Value, json};
 
 use crate::failover::{start_cluster, wait_until_healthy};
@@ -105,6 +107,29 @@ fn node_measures_itself_and_keeps_internal_writes_apart() {
     assert_eq!(own["packets"][0]["interface"], own["interfaces"][0]["name"]);
     #[cfg(target_os = "linux")]
     assert!(own["tcp"]["states"]["listen"].as_u64() > Some(0), "{own}");
+}
+
+#[test]
+fn disk_use_agrees_with_df_and_memory_use_is_within_its_total() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let node = Node::start(&folder.path().join("data"));
+    let metric = |name: &str| -> f64 {
+        let text = String::from_utf8(get(&node.address, "/metrics").body).expect("UTF-8");
+        let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        value.expect("the metric exists").parse().expect("a number")
+    };
+    // Other tests write to the same file system between the two readings.
+    eventually("the percentage of df", || {
+        let output = Command::new("df").arg("-P").arg(folder.path()).output().expect("df runs");
+        let text = String::from_utf8(output.stdout).expect("UTF-8");
+        let percent = text.split_whitespace().find_map(|word| word.strip_suffix('%'));
+        let percent: f64 = percent.expect("a percentage").parse().expect("a number");
+        let free = metric("sprawl_disk_available_bytes") / metric("sprawl_disk_total_bytes");
+        // df rounds up.
+        ((100.0 * (1.0 - free) - percent).abs() <= 1.0).then_some(())
+    });
+    let used = metric("sprawl_host_memory_used_bytes");
+    assert!(used > 0.0 && used <= metric("sprawl_host_memory_total_bytes"), "{used}");
 }
 
 #[test]

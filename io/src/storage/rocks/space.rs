@@ -12,10 +12,10 @@ const BLOCK_BYTES: u64 = 512;
 /// The usage of the whole file system that holds `path`.
 pub(super) fn of_disk(path: &Path) -> io::Result<Usage> {
     let stats = rustix::fs::statvfs(path)?;
-    let capacity = stats.f_blocks * stats.f_frsize;
-    // Blocks reserved for root count as used.
+    // As in the percentage of `df`, blocks that are reserved for root are neither used nor free.
+    let used = stats.f_blocks.saturating_sub(stats.f_bfree) * stats.f_frsize;
     let free = stats.f_bavail * stats.f_frsize;
-    Ok(Usage { used: capacity.saturating_sub(free), capacity })
+    Ok(Usage { used, capacity: used + free })
 }
 
 /// The allocated size of the files in a directory. It can exceed their length, because files are

@@ -29,7 +29,7 @@ impl MetricWriter {
         }
         self.gauge(
             "sprawl_disk_total_bytes",
-            "Size of the data directory's file system",
+            "Size of the data directory's file system, without the space reserved for root",
             host.disk_total_bytes,
         );
         let free = host.disk_available_bytes;
