@@ -240,8 +240,8 @@ groups:
           runbook_url: docs/operating/runbooks.md#sprawlwarningactive
       - alert: SprawlBacklogGrowing
         expr: |
-          job_subscription:sprawl_subscription_pending:sum > 10000
-          and deriv(job_subscription:sprawl_subscription_pending:sum[15m]) > 0
+          job_subscription:sprawl_subscription_lag_messages:sum > 10000
+          and deriv(job_subscription:sprawl_subscription_lag_messages:sum[15m]) > 0
         for: 30m
         labels: {severity: warning}
         annotations:

@@ -34,6 +34,10 @@ tests:
         values: 90000-100x40
       - series: sprawl_subscription_pending{job="sprawl", instance="n1", subscription="small"}
         values: 0+100x40
+      - series: sprawl_subscription_pending{job="sprawl", instance="n1", subscription="later"}
+        values: 20000+100x40
+      - series: sprawl_subscription_lag_messages{job="sprawl", instance="n1", subscription="later"}
+        values: 0x40
     alert_rule_test:
       - {eval_time: 29m, alertname: SprawlBacklogGrowing, exp_alerts: []}
       - eval_time: 35m

@@ -30,6 +30,8 @@ const MQTT_SHARE_PREFIX: &str = "mqtt-share.";
 pub struct GroupMetrics {
     /// The lag of each cursor or, if there are too many, of each group.
     pub lags: Vec<GroupLag>,
+    /// The lag of each subscription in messages, whether or not it belongs to a group.
+    pub subscriptions: BTreeMap<SubscriptionId, u64>,
     /// The groups that this node coordinates.
     pub groups: Vec<CoordinatedGroup>,
 }
@@ -59,26 +61,28 @@ pub struct CoordinatedGroup {
 }
 
 impl Service {
-    /// Collects the group metrics of this node. Sends no request if there is no group.
+    /// Collects the group metrics of this node.
     pub async fn group_metrics(&self, caller: &Caller) -> Result<GroupMetrics, ServiceError> {
         self.authorize(caller, Need::MONITOR)?;
         let (view, node) = (self.view(), Some(self.identity().disk));
+        let wanted = view.subscriptions.keys().cloned().collect();
+        let cursors = query_shards(self.0.node.lags(wanted)).await?;
+        let mut subscriptions: BTreeMap<SubscriptionId, u64> = BTreeMap::new();
+        for cursor in &cursors {
+            *subscriptions.entry(cursor.subscription.clone()).or_default() += cursor.messages;
+        }
         let ids = view.groups().filter(|id| coordinator_of(&view, id) == node);
         let ids: Vec<SubscriptionId> = ids.take(GROUPS_MAX).cloned().collect();
         let deadline = Instant::now() + SCRAPE_WAIT;
         let groups = stream::iter(ids).map(|id| self.coordinated_group(id, deadline));
         let groups = groups.buffered(CONCURRENT_COMMANDS_MAX).collect::<Vec<_>>();
-        let (lags, groups) = future::join(self.group_lags(&view), groups).await;
-        Ok(GroupMetrics { lags: lags?, groups: groups.into_iter().flatten().collect() })
+        let (lags, groups) = future::join(self.group_lags(&view, cursors), groups).await;
+        Ok(GroupMetrics { lags, subscriptions, groups: groups.into_iter().flatten().collect() })
     }
 
-    async fn group_lags(&self, view: &View) -> Result<Vec<GroupLag>, ServiceError> {
+    async fn group_lags(&self, view: &View, mut lags: Vec<CursorLag>) -> Vec<GroupLag> {
         let groups = groups_by_subscription(view);
-        if groups.is_empty() {
-            return Ok(Vec::new());
-        }
-        let wanted = groups.keys().cloned().collect();
-        let lags = query_shards(self.0.node.lags(wanted)).await?;
+        lags.retain(|lag| groups.contains_key(&lag.subscription));
         let unknown = estimated_cursors(view, &lags);
         let reports = self.read_cursors(unknown, CursorAction::Report, SCRAPE_WAIT).await;
         let mut all = Vec::new();
@@ -96,7 +100,7 @@ impl Service {
         all.sort_by(|one, other| {
             (&one.group, &one.partition).cmp(&(&other.group, &other.partition))
         });
-        Ok(if all.len() > CURSORS_MAX { totals(&all) } else { all })
+        if all.len() > CURSORS_MAX { totals(&all) } else { all }
     }
 
     async fn coordinated_group(

@@ -8,7 +8,10 @@ use super::writer::{Described, Gauge, MetricWriter, Sample};
 const ALL_LABEL: &str = "(all)";
 
 impl MetricWriter {
-    pub(super) fn groups(&mut self, GroupMetrics { lags, groups }: &GroupMetrics) {
+    pub(super) fn groups(&mut self, GroupMetrics { lags, subscriptions, groups }: &GroupMetrics) {
+        let help = "Messages that consumers could work on now, in the partitions this node leads";
+        let samples = subscriptions.iter().map(|(id, count)| (id.as_str(), Gauge(*count)));
+        self.family(("sprawl_subscription_lag_messages", help), "subscription", samples);
         let help = "Messages that a group could work on now, in a partition that this node leads";
         let messages = |lag: &GroupLag| Gauge(lag.messages);
         self.by_cursor(("sprawl_group_lag_messages", help), lags, messages);
