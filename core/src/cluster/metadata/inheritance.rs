@@ -3,6 +3,9 @@
 //!
 //! Topics and groups store every setting. One counts as inherited if it equals the default, and is
 //! not marked as their own. For a topic, the mark is the text of the Kafka config.
+//!
+//! Earlier releases made no such marks, so any retention of their topics may be the topic's own.
+//! Only a topic that was created since then follows a lower retention.
 
 use std::time::Duration;
 
@@ -50,6 +53,14 @@ impl View {
         marks
     }
 
+    /// Records that a new topic has marks for its own limits. A topic that is restored or mirrored
+    /// has this record only if its source had it.
+    pub(super) fn start_inheriting(&mut self, name: &TopicName) {
+        if self.level >= DEFAULTS_LEVEL && self.routing(name) == Routing::Modulo {
+            self.put_setting(inheritance_key(name), Some(SettingValue::Flag(true)));
+        }
+    }
+
     /// Updates the settings that were inherited from the defaults `old`.
     pub(super) fn pass_on_defaults(&mut self, old: &ClusterDefaults, at: WallTime) {
         let new = self.defaults();
@@ -76,6 +87,7 @@ impl View {
         let old = old.topic(Some(topic.config.replication));
         let new = new.topic(Some(topic.config.replication));
         let deletes = self.has_delete_policy(topic);
+        let has_marks = self.settings.contains_key(&inheritance_key(&topic.name));
         let mut inherited = Vec::new();
         for setting in ClusterDefault::ALL {
             let Some(config) = setting.topic_config() else { continue };
@@ -86,6 +98,10 @@ impl View {
                 continue;
             }
             let value = setting.of_topic(&topic.config);
+            let is_lower = setting.of_topic(&new).unwrap_or(u64::MAX) < value.unwrap_or(u64::MAX);
+            if is_retention && is_lower && !has_marks {
+                continue;
+            }
             if value == setting.of_topic(&old) {
                 inherited.push(setting);
             } else if value == setting.of_topic(&new) && (is_retention || value.is_some()) {
@@ -158,6 +174,11 @@ impl View {
             self.update_subscription(id, group.created, &patch, at);
         }
     }
+}
+
+fn inheritance_key(topic: &TopicName) -> SettingKey {
+    let name = "inherits".parse().expect("a valid name");
+    SettingKey { scope: SettingScope::Topic(topic.clone()), name }
 }
 
 fn config_key(topic: &TopicName, config: &str) -> SettingKey {
@@ -240,6 +261,30 @@ mod tests {
         let found = [native, heir, marked, own, table].map(|it| view.topics[&it].config.retention);
         assert_eq!(found, [week, Some(HOUR), week, None, None]);
         assert_eq!(view.topics[&dead].config.retention, None);
+    }
+
+    #[test]
+    fn topic_of_an_earlier_release_follows_only_a_higher_retention() {
+        let mut upgraded = single_node_view();
+        apply(&mut upgraded, Change::Raise { level: DEFAULTS_LEVEL - 1 });
+        let old = create_modulo(&mut upgraded, "old", TopicConfig::default());
+        let restore = ClusterRestore::new(&upgraded, None, Vec::new(), NOW);
+        apply(&mut upgraded, Change::Raise { level: FEATURE_LEVEL });
+        let mut restored = cluster();
+        apply(&mut restored, Change::RestoreCluster(Box::new(restore)));
+
+        for mut view in [upgraded, restored] {
+            // A repeated creation does not make the topic a new one.
+            create_modulo(&mut view, "old", TopicConfig::default());
+            let mut raised = view.clone();
+            set(&mut view, ClusterDefault::Retention, Some(3_600_000));
+            set(&mut view, ClusterDefault::RetentionBytes, Some(1 << 20));
+            assert_eq!(view.topics[&old].config, TopicConfig::default());
+
+            set(&mut raised, ClusterDefault::Retention, None);
+            set(&mut raised, ClusterDefault::Retention, Some(3_600_000));
+            assert_eq!(raised.topics[&old].config.retention, None);
+        }
     }
 
     #[test]

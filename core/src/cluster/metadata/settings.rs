@@ -177,6 +177,7 @@ impl View {
         next.create_topic(name, config);
         if next.validate_settings(&updates).is_ok() {
             next.apply_settings(&updates);
+            next.start_inheriting(name);
             *self = next;
         }
     }
