@@ -14,6 +14,7 @@ mod mixed;
 mod offsets;
 mod protocol;
 mod requests;
+mod roster;
 mod rows;
 mod sessions;
 mod share_fetch;

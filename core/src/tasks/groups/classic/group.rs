@@ -18,6 +18,7 @@ use crate::tasks::groups::classic_protocol::{
 use crate::tasks::groups::conversion::Departed;
 use crate::tasks::groups::group::MEMBERS_MAX;
 use crate::tasks::groups::protocol::{GroupDescription, MemberDescription};
+use crate::tasks::groups::roster::Roster;
 use crate::time::Time;
 use crate::zoo::is_planted;
 
@@ -232,16 +233,7 @@ impl ClassicGroup {
         members: &[(String, Option<String>)],
         now: Time,
     ) -> Vec<Option<ClassicError>> {
-        let mut errors = Vec::new();
-        for (id, instance) in members {
-            let by_instance = self.find_instance(instance.as_deref()).filter(|_| id.is_empty());
-            let id = by_instance.unwrap_or(id).clone();
-            let error = self.find(&id, instance.as_deref()).err();
-            if error.is_none() {
-                self.take(&id);
-            }
-            errors.push(error);
-        }
+        let errors = self.remove_leaving(members);
         if errors.contains(&None) {
             self.prepare_rebalance(now);
             self.try_complete_join(now);
@@ -359,28 +351,12 @@ impl ClassicGroup {
         Ok(())
     }
 
-    fn find(&self, id: &str, instance: Option<&str>) -> Result<&StoredMember, ClassicError> {
-        let is_same = |member: &&StoredMember| {
-            instance.is_none() || member.profile.instance.as_deref() == instance
-        };
-        self.row.members.get(id).filter(is_same).ok_or_else(|| match self.find_instance(instance) {
-            Some(_) => ClassicError::FencedInstance,
-            None => ClassicError::UnknownMember,
-        })
-    }
-
     fn find_current(&self, from: &Committer) -> Result<&StoredMember, ClassicError> {
         let member = self.find(&from.member, from.instance.as_deref())?;
         if from.generation != self.row.generation {
             return Err(ClassicError::IllegalGeneration);
         }
         Ok(member)
-    }
-
-    fn find_instance(&self, instance: Option<&str>) -> Option<&String> {
-        let (instance, mut members) = (instance?, self.row.members.iter());
-        let found = members.find(|(_, one)| one.profile.instance.as_deref() == Some(instance));
-        found.map(|(id, _)| id)
     }
 
     fn metadata(&self, member: &StoredMember) -> Bytes {
@@ -469,6 +445,22 @@ impl ClassicGroup {
             votes[choice].1 += 1;
         }
         votes.into_iter().rev().max_by_key(|(_, count)| *count).map(|(name, _)| name.clone())
+    }
+}
+
+impl Roster for ClassicGroup {
+    type Member = StoredMember;
+
+    fn members(&self) -> &BTreeMap<String, StoredMember> {
+        &self.row.members
+    }
+
+    fn instance_of(member: &StoredMember) -> Option<&str> {
+        member.profile.instance.as_deref()
+    }
+
+    fn remove_member(&mut self, id: &str) {
+        self.take(id);
     }
 }
 

@@ -16,6 +16,7 @@ use crate::tasks::groups::classic_protocol::{
 use crate::tasks::groups::consumer_format::{CONSUMER_TYPE, encode_assignment, parse_owned};
 use crate::tasks::groups::consumer_protocol::{ConsumerHeartbeat, ConsumerMember, PartitionSet};
 use crate::tasks::groups::group::MEMBERS_MAX;
+use crate::tasks::groups::roster::Roster;
 use crate::time::Time;
 use crate::zoo::is_planted;
 
@@ -149,16 +150,7 @@ impl ConsumerGroup {
 
     /// Removes members of either protocol, because administrators send this request too.
     fn classic_leave(&mut self, members: &[(String, Option<String>)], view: &View) -> ClassicReply {
-        let mut errors = Vec::new();
-        for (id, instance) in members {
-            let by_instance = self.find_instance(instance.as_deref()).filter(|_| id.is_empty());
-            let id = by_instance.unwrap_or(id).clone();
-            let error = self.find(&id, instance.as_deref()).err();
-            if error.is_none() {
-                self.remove(&id);
-            }
-            errors.push(error);
-        }
+        let errors = self.remove_leaving(members);
         self.update_targets(view);
         ClassicReply::Left(errors)
     }
@@ -194,21 +186,21 @@ impl ConsumerGroup {
         }
         Ok(member)
     }
+}
 
-    fn find(&self, id: &str, instance: Option<&str>) -> Result<&ConsumerMember, ClassicError> {
-        match self.members.get(id) {
-            Some(member) if instance.is_none() || member.instance.as_deref() == instance => {
-                Ok(member)
-            }
-            _ if self.find_instance(instance).is_some() => Err(ClassicError::FencedInstance),
-            _ => Err(ClassicError::UnknownMember),
-        }
+impl Roster for ConsumerGroup {
+    type Member = ConsumerMember;
+
+    fn members(&self) -> &BTreeMap<String, ConsumerMember> {
+        &self.members
     }
 
-    fn find_instance(&self, instance: Option<&str>) -> Option<&String> {
-        let instance = instance?;
-        let found = self.members.iter().find(|(_, one)| one.instance.as_deref() == Some(instance));
-        found.map(|(id, _)| id)
+    fn instance_of(member: &ConsumerMember) -> Option<&str> {
+        member.instance.as_deref()
+    }
+
+    fn remove_member(&mut self, id: &str) {
+        self.remove(id);
     }
 }
 
