@@ -109,6 +109,28 @@ fn committed_readers_skip_aborted_messages_and_stop_at_open_ones() {
 }
 
 #[test]
+fn batch_may_be_as_large_as_the_largest_entry() {
+    let bytes = Bytes::from(vec![0; 9 << 20]);
+    let validate = |count: usize, key: usize, payload: usize| {
+        let key = Some(bytes.slice(..key));
+        let payload = Some(bytes.slice(..payload));
+        let batch = ProducerBatch {
+            source: Source(1),
+            messages: vec![ExtendedMessage { key, payload, ..ExtendedMessage::default() }; count],
+            producer: None,
+            is_transactional: false,
+            needs_replicas: true,
+        };
+        batch.validate()
+    };
+    assert_eq!(validate(63, 0, 1 << 20), Ok(()));
+    assert_eq!(validate(100_000, 0, 500), Ok(()));
+    // The payloads alone would fit a replication frame, but their entries would not.
+    assert_eq!(validate(100_000, 0, 670), Err(AppendError::TooLarge(64 << 20)));
+    assert_eq!(validate(2, 9 << 20, 0), Err(AppendError::TooLarge(8 << 20)));
+}
+
+#[test]
 fn subscriptions_receive_only_committed_messages() {
     let mut node = start(ConfigPatch::default());
     node.subscribe();

@@ -283,10 +283,9 @@ impl Submitter<'_> {
     }
 
     fn decode(&mut self, target: &ProduceTarget, batch: Bytes) -> Result<NewRecords, Rejection> {
-        // What the node takes uncompressed, it also takes compressed.
         let kafka = self.ctx.kafka;
-        let limit = kafka.batch_bytes_max(target.bytes_max).max(kafka.batch_bytes_max(None));
         let sent_bytes = batch.len();
+        let limit = kafka.expanded_bytes_max(target.bytes_max, sent_bytes);
         let opened = open_batch(batch, limit).map_err(|error| {
             self.has_bomb |= error == BatchError::DecompressedTooLarge;
             match error.response_error() {
@@ -294,7 +293,13 @@ impl Submitter<'_> {
                 code => Rejection::new(code, &error),
             }
         })?;
-        Ok(self.ctx.kafka.new_records(target, (opened, sent_bytes), self.acks == -1))
+        let records = kafka.new_records(target, (opened, sent_bytes), self.acks == -1);
+        let footprint = records.footprint();
+        if footprint > kafka.footprint_max() {
+            let reason = format!("a decoded batch takes {footprint} bytes; raise --memory-limit");
+            return Err(self.too_large(&reason));
+        }
+        Ok(records)
     }
 
     /// Admits and enqueues a batch. Its own task awaits the outcome, so that a client that does not

@@ -8,13 +8,16 @@ use std::time::Duration;
 
 use super::ReplicaFetch;
 use crate::broker::command::{APPEND_BATCH_BYTES_MAX, is_one_large_payload};
-use crate::broker::log::{ExtendedMessage, Isolation, PACK_MESSAGES_MAX, Pack};
+use crate::broker::log::{ExtendedMessage, Isolation, PACK_MESSAGES_MAX, PAYLOAD_BYTES_MAX, Pack};
 use crate::error::AppendError;
 use crate::ids::{KafkaProducer, NUMBER_MAX, Offset, PartitionId, Source, SubscriptionId};
 use crate::time::WallTime;
 
 /// The maximum number of messages in a [`ProducerBatch`].
 pub const PRODUCER_BATCH_MESSAGES_MAX: usize = PACK_MESSAGES_MAX as usize;
+
+/// An upper bound of the bytes that storing and replicating a message as an entry add to it.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// A request to partitions that this node leads, or to their in-sync followers.
 #[derive(Clone, Debug, Hash)]
@@ -90,7 +93,7 @@ pub struct ProducerBatch {
 }
 
 impl ProducerBatch {
-    /// The size that counts towards [`APPEND_BATCH_BYTES_MAX`].
+    /// The size of the messages' keys, headers and payloads.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.messages.iter().map(ExtendedMessage::bytes).sum()
@@ -103,12 +106,17 @@ impl ProducerBatch {
     /// Returns the first rule that the batch breaks.
     pub fn validate(&self) -> Result<(), AppendError> {
         let is_out_of_range = |one: &ExtendedMessage| one.created > Some(WallTime(NUMBER_MAX));
+        // Each message may become a dead letter by itself.
+        let fits_alone = |one: &ExtendedMessage| is_one_large_payload(std::slice::from_ref(one), 0);
+        // A batch is replicated whole (rule A1), so it may be only as large as the largest entry.
+        let overhead = self.messages.len().saturating_sub(1) * ENTRY_OVERHEAD_BYTES;
         if self.messages.is_empty() {
             Err(AppendError::Empty)
         } else if self.messages.len() > PRODUCER_BATCH_MESSAGES_MAX {
             Err(AppendError::TooManyMessages(PRODUCER_BATCH_MESSAGES_MAX as u64))
-        } else if self.bytes() > APPEND_BATCH_BYTES_MAX && !is_one_large_payload(&self.messages, 0)
-        {
+        } else if self.bytes() + overhead > PAYLOAD_BYTES_MAX {
+            Err(AppendError::TooLarge(PAYLOAD_BYTES_MAX as u64))
+        } else if !self.messages.iter().all(fits_alone) {
             Err(AppendError::TooLarge(APPEND_BATCH_BYTES_MAX as u64))
         } else if self.messages.iter().any(is_out_of_range) {
             Err(AppendError::OutOfRange)

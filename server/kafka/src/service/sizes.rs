@@ -9,6 +9,10 @@ use crate::Kafka;
 const REQUEST_BYTES_DEFAULT: usize = 100 << 20;
 /// The limit on the batches of a topic without `max.message.bytes`.
 const BATCH_BYTES_DEFAULT: usize = 10 << 20;
+/// The size to which any batch may decompress: the default of the Java producer's whole buffer.
+const EXPANDED_BYTES_MIN: usize = 32 << 20;
+/// The factor by which a larger batch may expand. Kafka's default of 1 MiB then fills an entry.
+const EXPANSION_MAX: usize = 64;
 
 impl Kafka {
     /// Replaces the default limit on the size of a request.
@@ -50,6 +54,20 @@ impl Kafka {
         // Deployments of earlier releases have raised this limit with that of HTTP.
         let default = BATCH_BYTES_DEFAULT.max(self.service.limits().body_bytes_max);
         of_topic.map_or(default, |bytes| bytes as usize).min(self.batch_room())
+    }
+
+    /// Returns the size to which a batch of `sent_bytes` may decompress.
+    pub(crate) fn expanded_bytes_max(&self, of_topic: Option<u32>, sent_bytes: usize) -> usize {
+        // A batch that the node takes uncompressed, it also takes compressed.
+        let uncompressed = self.batch_bytes_max(of_topic).max(self.batch_bytes_max(None));
+        let expanded = EXPANDED_BYTES_MIN.max(sent_bytes.saturating_mul(EXPANSION_MAX));
+        expanded.max(uncompressed).min(self.batch_room())
+    }
+
+    /// Returns the memory that a decoded batch may take. With many small records, that is several
+    /// times its size, and could exceed even an idle client's quota.
+    pub(crate) fn footprint_max(&self) -> usize {
+        self.service.limits().bodies_bytes_max - self.batch_room()
     }
 
     /// Returns the size up to which a batch and its request both fit in an idle client's quota of

@@ -1,4 +1,4 @@
-"""The meaning of max.message.bytes, and records that are larger than any batch of several."""
+"""The meaning of max.message.bytes, and large records and batches."""
 
 import os
 
@@ -41,6 +41,14 @@ def test_large_record_is_read_and_dead_lettered(node, topic, codec):
     assert len(node.get(f"/subscriptions/{topic}/messages?wait=10s")["messages"]) == 1
     (letter,) = wait_for("the dead letter", lambda: read_all(node, dead))
     assert (letter.key(), letter.value()) == (b"\xff", value)
+
+
+def test_compressed_batch_may_expand_beyond_a_pack(node: Node, topic: str) -> None:
+    sent = [bytes([number]) * 1_000_000 for number in range(12)]
+    one_batch = {"batch.size": 20_000_000, "batch.num.messages": len(sent), "linger.ms": 1000}
+    client = producer(node, {**LARGE, **one_batch, "compression.type": "zstd"})
+    assert send(client, topic, sent) == list(range(len(sent)))
+    assert values(read_all(node, topic)) == sent
 
 
 def test_oversized_request_fails_at_once_and_shows_in_health(node: Node, topic: str) -> None:
