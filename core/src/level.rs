@@ -87,6 +87,10 @@ pub const CLIENT_QUOTAS_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which a Kafka group may have members of the classic and the consumer protocol.
 #[doc(hidden)]
 pub const MIXED_GROUPS_LEVEL: u32 = AGEING_LEVEL;
+/// The level from which a classic group may have more than 2,048 members, and a transaction more
+/// than 2,048 offsets of a group.
+#[doc(hidden)]
+pub const LARGE_GROUPS_LEVEL: u32 = AGEING_LEVEL;
 
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {

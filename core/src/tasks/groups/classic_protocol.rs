@@ -11,8 +11,12 @@ use crate::ids::TopicName;
 /// The maximum total size of the ids and profiles in a group's row in bytes, and that of one
 /// profile. A larger group is stored without its members' subscriptions.
 pub const PROFILES_BYTES_MAX: usize = 1 << 20;
-/// The maximum total size of a group's assignments in bytes. With the profiles, they fit a row.
-pub const ASSIGNMENTS_BYTES_MAX: usize = 896 << 10;
+/// The maximum total size of a group's assignments in bytes, as its leader sends them. With the
+/// profiles and the group's own fields, they fit a row.
+pub const ASSIGNMENTS_BYTES_MAX: usize = 1_022 << 10;
+/// The maximum number of members of a group of Kafka clients. One step can write a row for each.
+#[doc(hidden)]
+pub const KAFKA_MEMBERS_MAX: usize = 4_096;
 /// The maximum number of protocols that a member offers.
 pub const PROTOCOLS_MAX: usize = 32;
 
@@ -210,9 +214,15 @@ impl MemberProfile {
     /// Returns an upper bound of the stored size of a member with this profile and this id.
     #[must_use]
     pub fn bytes(&self, member: &str) -> usize {
-        let protocols = self.protocols.iter().map(|(name, data)| name.len() + data.len());
-        let topics = self.topics.iter().map(|topic| topic.as_str().len());
-        let lists: usize = protocols.chain(topics).map(|bytes| bytes + 2 * NUMBER_BYTES).sum();
+        let metadata = self.protocols.iter().map(|(_, data)| data.len());
+        let topics = self.topics.iter().map(|topic| topic.as_str().len() + 2 * NUMBER_BYTES);
+        self.bytes_without_subscription(member) + metadata.chain(topics).sum::<usize>()
+    }
+
+    /// Returns the size of [`Self::without_subscription`], without making the copy.
+    pub(super) fn bytes_without_subscription(&self, member: &str) -> usize {
+        let lists: usize =
+            self.protocols.iter().map(|(name, _)| name.len() + 2 * NUMBER_BYTES).sum();
         let names = member.len() + self.instance.as_ref().map_or(0, String::len);
         let client = self.client_id.len() + self.client_host.len();
         MEMBER_BYTES + names + client + self.protocol_type.len() + lists
@@ -257,6 +267,16 @@ impl MemberAssignment {
     #[must_use]
     pub fn total_bytes(assignments: &[(String, Self)]) -> usize {
         assignments.iter().map(|(member, one)| member.len() + one.bytes()).sum()
+    }
+
+    /// Whether the assignments of a sync are within [`ASSIGNMENTS_BYTES_MAX`]. Their parsed
+    /// partitions do not count, because a row can do without them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fit_row(assignments: &[(String, Self)]) -> bool {
+        let sizes =
+            assignments.iter().map(|(id, one)| id.len() + one.data.len() + 3 * NUMBER_BYTES);
+        sizes.sum::<usize>() <= ASSIGNMENTS_BYTES_MAX
     }
 
     pub(super) fn bytes(&self) -> usize {

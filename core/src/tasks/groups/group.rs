@@ -8,7 +8,7 @@ use super::rows::{GroupRow, MemberRow};
 use crate::ids::{ChangeIndex, Generation, MemberId, PartitionId, SubscriptionId};
 use crate::tasks::runtime::TaskContext;
 
-/// The maximum number of members of a group.
+/// The maximum number of members of a group, unless they are Kafka clients.
 pub const MEMBERS_MAX: u32 = 2_048;
 /// The maximum number of partitions that a group assigns. Those with the highest ids are left out.
 pub const GROUP_PARTITIONS_MAX: usize = 65_536;

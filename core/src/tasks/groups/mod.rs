@@ -26,7 +26,7 @@ pub use assignor::assign;
 pub use classic_protocol::{
     ASSIGNMENTS_BYTES_MAX, ClassicAction, ClassicDescription, ClassicError, ClassicJoin,
     ClassicMember, ClassicReply, ClassicState, Committer, JoinKind, JoinedGeneration,
-    MemberAssignment, MemberProfile, PROFILES_BYTES_MAX, PROTOCOLS_MAX,
+    KAFKA_MEMBERS_MAX, MemberAssignment, MemberProfile, PROFILES_BYTES_MAX, PROTOCOLS_MAX,
 };
 #[doc(hidden)]
 pub use consumer_format::{encode_assignment, parse_assignment, parse_subscription};

@@ -13,9 +13,9 @@ use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{Generation, MemberId, SubscriptionId};
 use sprawl_core::tasks::builtin_task;
 use sprawl_core::tasks::groups::{
-    ClassicAction, ClassicError, ClassicJoin, ClassicReply, Committer, GROUPS_TOPIC, GroupAction,
-    GroupReply, GroupRequest, JoinKind, JoinedGeneration, MemberAssignment, MemberProfile,
-    PROFILES_BYTES_MAX,
+    ASSIGNMENTS_BYTES_MAX, ClassicAction, ClassicError, ClassicJoin, ClassicReply, Committer,
+    GROUPS_TOPIC, GroupAction, GroupReply, GroupRequest, JoinKind, JoinedGeneration,
+    MemberAssignment, MemberProfile, PROFILES_BYTES_MAX,
 };
 use sprawl_core::time::WallTime;
 
@@ -320,4 +320,29 @@ fn absent_static_member_whose_subscription_was_not_stored_is_removed() {
     let join = enlarged(request("a", JoinKind::Known));
     assert_eq!(fixture.join(join.clone()), ClassicReply::Waiting);
     assert_eq!(joined(fixture.join(join)).members.len(), 1);
+}
+
+#[test]
+fn largest_assignment_survives_a_failover_beside_the_largest_profile() {
+    let mut fixture = Fixture::new(3);
+    let mut join = request("a", JoinKind::New);
+    join.profile.protocols[0].1 = vec![0; PROFILES_BYTES_MAX - 200].into();
+    assert_eq!(joined(fixture.join(join)).generation, 1);
+    let partitions = vec![(name("t"), (0..2_000).collect::<Vec<u32>>())];
+    let mut sync = |bytes: usize| {
+        let mut data = sprawl_core::tasks::groups::encode_assignment(&partitions).to_vec();
+        data.resize(bytes, 0);
+        let assignment = MemberAssignment { data: data.into(), partitions: partitions.clone() };
+        fixture.classic(ClassicAction::Sync(claim("a", 1), vec![("a".to_owned(), assignment)]))
+    };
+    assert_eq!(
+        sync(ASSIGNMENTS_BYTES_MAX),
+        ClassicReply::Refused(ClassicError::AssignmentsTooLarge)
+    );
+    assert!(matches!(sync(ASSIGNMENTS_BYTES_MAX - 16), ClassicReply::Assigned(_)));
+
+    fixture.cluster.fail_over(GROUPS_TOPIC, GroupRequest::partition_of(&fixture.group));
+    assert_eq!(fixture.heartbeat("a", 1), ClassicReply::Done);
+    let GroupReply::Group(group) = fixture.ask(GroupAction::Describe) else { panic!("no group") };
+    assert_eq!(group.members[0].partitions.len(), 2_000);
 }

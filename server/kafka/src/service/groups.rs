@@ -13,10 +13,10 @@ use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{NAME_BYTES_MAX, SubscriptionId, TopicName};
 use sprawl_core::level::KAFKA_LEVEL;
 use sprawl_core::tasks::groups::{
-    ASSIGNMENTS_BYTES_MAX, ClassicAction, ClassicDescription, ClassicError, ClassicJoin,
-    ClassicMember, ClassicReply, ClassicState, Committer, ConsumerDescription, ConsumerError,
-    GroupAction, GroupReply, GroupRequest, JoinKind, JoinedGeneration, MEMBERS_MAX,
-    MemberAssignment, MemberDescription, MemberProfile, PROFILES_BYTES_MAX, escape_name,
+    ClassicAction, ClassicDescription, ClassicError, ClassicJoin, ClassicMember, ClassicReply,
+    ClassicState, Committer, ConsumerDescription, ConsumerError, GroupAction, GroupReply,
+    GroupRequest, JoinKind, JoinedGeneration, KAFKA_MEMBERS_MAX, MemberAssignment,
+    MemberDescription, MemberProfile, PROFILES_BYTES_MAX, escape_name,
 };
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::groups::commands::{
@@ -204,7 +204,7 @@ impl Kafka {
     ) -> Result<Bytes, MembershipError> {
         let id = self.authorize_member(caller, group)?;
         check_identity(&from.member, from.instance.as_deref())?;
-        if MemberAssignment::total_bytes(&assignments) > ASSIGNMENTS_BYTES_MAX {
+        if !MemberAssignment::fit_row(&assignments) {
             self.report_group_limit(&id, "its assignments");
             return Err(MembershipError::Rejected(ClassicError::AssignmentsTooLarge));
         }
@@ -246,8 +246,9 @@ impl Kafka {
         members: Vec<(String, Option<String>)>,
     ) -> Result<Vec<Option<ClassicError>>, MembershipError> {
         let id = self.authorize_member(caller, group)?;
-        if members.len() > MEMBERS_MAX as usize {
-            return Err(ServiceError::invalid("members", format!("more than {MEMBERS_MAX}")).into());
+        if members.len() > KAFKA_MEMBERS_MAX {
+            let reason = format!("more than {KAFKA_MEMBERS_MAX}");
+            return Err(ServiceError::invalid("members", reason).into());
         }
         for (member, instance) in &members {
             check_identity(member, instance.as_deref())?;

@@ -9,11 +9,12 @@ use super::rows::{ClassicRow, StoredMember};
 use crate::cluster::group::{SESSION_TIMEOUT_MAX, SESSION_TIMEOUT_MIN};
 use crate::cluster::group_names::escape_name;
 use crate::ids::{Generation, IdHash, MemberId, NUMBER_MAX, TopicName};
+use crate::level::LARGE_GROUPS_LEVEL;
 use crate::marks::rare_branch;
 use crate::tasks::groups::classic_protocol::{
-    ASSIGNMENTS_BYTES_MAX, ClassicDescription, ClassicError, ClassicJoin, ClassicMember,
-    ClassicReply, ClassicState, Committer, JoinKind, JoinedGeneration, MemberAssignment,
-    MemberProfile, PROFILES_BYTES_MAX,
+    ClassicDescription, ClassicError, ClassicJoin, ClassicMember, ClassicReply, ClassicState,
+    Committer, JoinKind, JoinedGeneration, KAFKA_MEMBERS_MAX, MemberAssignment, MemberProfile,
+    PROFILES_BYTES_MAX,
 };
 use crate::tasks::groups::conversion::Departed;
 use crate::tasks::groups::group::MEMBERS_MAX;
@@ -60,7 +61,7 @@ impl ClassicGroup {
     }
 
     /// Checks that the group can take a member with this profile, in place of its earlier one.
-    pub(super) fn check_join(&self, join: &ClassicJoin) -> Result<(), ClassicError> {
+    pub(super) fn check_join(&self, join: &ClassicJoin, level: u32) -> Result<(), ClassicError> {
         let profile = &join.profile;
         if !(SESSION_TIMEOUT_MIN..=SESSION_TIMEOUT_MAX).contains(&profile.session_timeout) {
             return Err(ClassicError::InvalidSessionTimeout);
@@ -82,9 +83,12 @@ impl ClassicGroup {
         let mut stored_bytes = bytes + own_bytes;
         if stored_bytes > PROFILES_BYTES_MAX {
             let all = others.iter().copied().chain([(&join.member, profile)]);
-            stored_bytes = all.map(|(id, one)| one.without_subscription().bytes(id)).sum();
+            stored_bytes = all.map(|(id, one)| one.bytes_without_subscription(id)).sum();
         }
-        if others.len() >= MEMBERS_MAX as usize
+        // An older coordinator would let no member of a larger group join again.
+        let members_max =
+            if level >= LARGE_GROUPS_LEVEL { KAFKA_MEMBERS_MAX } else { MEMBERS_MAX as usize };
+        if others.len() >= members_max
             || own_bytes.max(stored_bytes) > PROFILES_BYTES_MAX
             || bytes + own_bytes > GROUP_BYTES_MAX
         {
@@ -170,7 +174,7 @@ impl ClassicGroup {
             return Ok(());
         }
         if from.member == self.row.leader {
-            if MemberAssignment::total_bytes(&assignments) > ASSIGNMENTS_BYTES_MAX {
+            if !MemberAssignment::fit_row(&assignments) {
                 return Err(ClassicError::AssignmentsTooLarge);
             }
             let mut assignments: BTreeMap<_, _> = assignments.into_iter().collect();
@@ -343,7 +347,7 @@ impl ClassicGroup {
         let (members, sessions) = (self.row.members.len(), self.sessions.len());
         let state = self.row.state;
         if members != sessions
-            || members > MEMBERS_MAX as usize
+            || members > KAFKA_MEMBERS_MAX
             || (members == 0) != (state == ClassicState::Empty)
         {
             return Err(format!("{members} members have {sessions} sessions in state {state:?}"));
@@ -467,5 +471,36 @@ impl Roster for ClassicGroup {
 impl Session {
     fn new(profile: &MemberProfile, now: Time) -> Self {
         Self { heartbeat: now, expires: now + profile.session_timeout, has_arrived: false }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_on_members_rises_with_the_feature_level() {
+        let profile = MemberProfile {
+            instance: None,
+            client_id: "consumer-orders-1".to_owned(),
+            client_host: "/192.0.2.100".to_owned(),
+            session_timeout: SESSION_TIMEOUT_MIN,
+            rebalance_timeout: SESSION_TIMEOUT_MIN,
+            protocol_type: "consumer".to_owned(),
+            protocols: vec![("range".to_owned(), vec![0; 100].into())],
+            topics: Vec::new(),
+        };
+        let join = ClassicJoin { member: "new".to_owned(), kind: JoinKind::New, profile };
+        let mut group = ClassicGroup::default();
+        group.row.protocol_type.clone_from(&join.profile.protocol_type);
+        for number in 0..KAFKA_MEMBERS_MAX {
+            let profile = join.profile.clone();
+            let member = StoredMember { profile, assignment: MemberAssignment::default() };
+            group.row.members.insert(format!("{number:054}"), member);
+        }
+        assert_eq!(group.check_join(&join, LARGE_GROUPS_LEVEL), Err(ClassicError::GroupFull));
+        group.row.members.pop_last();
+        assert_eq!(group.check_join(&join, LARGE_GROUPS_LEVEL), Ok(()));
+        assert_eq!(group.check_join(&join, LARGE_GROUPS_LEVEL - 1), Err(ClassicError::GroupFull));
     }
 }

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ChangeIndex, SubscriptionId};
+use crate::level::Versioned;
 use crate::tasks::groups::classic_protocol::{
-    ClassicState, MemberAssignment, MemberProfile, PROFILES_BYTES_MAX,
+    ASSIGNMENTS_BYTES_MAX, ClassicState, MemberAssignment, MemberProfile, PROFILES_BYTES_MAX,
 };
+use crate::tasks::groups::consumer_format::parse_assignment;
 use crate::wire;
 
 /// The first byte of each key. No name contains it.
@@ -50,19 +52,30 @@ impl ClassicRow {
     }
 
     /// Encodes the row. If the subscriptions do not fit, it has none and is in a rebalance, so that
-    /// the members send them to the next coordinator.
+    /// the members send them to the next coordinator. If the parsed partitions do not fit, that
+    /// coordinator parses the assignments again.
     pub(super) fn encode(&self) -> Vec<u8> {
-        if self.profile_bytes() <= PROFILES_BYTES_MAX {
+        let assigned_bytes: usize = self.members.values().map(|one| one.assignment.bytes()).sum();
+        let has_partitions = assigned_bytes <= ASSIGNMENTS_BYTES_MAX;
+        let has_subscriptions = self.profile_bytes() <= PROFILES_BYTES_MAX;
+        if has_partitions && has_subscriptions {
             return wire::encode(&Value::Group(self));
         }
         let members = self.members.iter().map(|(id, member)| {
-            let profile = member.profile.without_subscription();
-            (id.clone(), StoredMember { profile, assignment: member.assignment.clone() })
+            let profile = match has_subscriptions {
+                true => member.profile.clone(),
+                false => member.profile.without_subscription(),
+            };
+            let mut assignment = member.assignment.clone();
+            if !has_partitions {
+                assignment.partitions.clear();
+            }
+            (id.clone(), StoredMember { profile, assignment })
         });
         wire::encode(&Value::Group(Self {
             created: self.created,
             generation: self.generation,
-            state: ClassicState::PreparingRebalance,
+            state: if has_subscriptions { self.state } else { ClassicState::PreparingRebalance },
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
             leader: self.leader.clone(),
@@ -70,9 +83,16 @@ impl ClassicRow {
         }))
     }
 
-    pub(super) fn decode(key: &[u8], value: &[u8]) -> Option<(SubscriptionId, Self)> {
+    pub(super) fn decode(key: &[u8], value: &[u8], level: u32) -> Option<(SubscriptionId, Self)> {
         let group = std::str::from_utf8(key.strip_prefix(&[PREFIX])?).ok()?.parse().ok()?;
-        let Value::Group(row) = wire::decode::<Value<Self>>(value).ok()?;
+        let Value::Group(mut row) = wire::decode::<Value<Self>>(value).ok()?;
+        for StoredMember { assignment, .. } in row.members.values_mut() {
+            if assignment.partitions.is_empty() {
+                assignment.partitions = parse_assignment(&assignment.data).unwrap_or_default();
+                // Older nodes could not decode a row with such a name.
+                assignment.partitions.retain(|(topic, _)| topic.level() <= level);
+            }
+        }
         Some((group, row))
     }
 }

@@ -15,7 +15,6 @@ use crate::tasks::groups::classic_protocol::{
 };
 use crate::tasks::groups::consumer_format::{CONSUMER_TYPE, encode_assignment, parse_owned};
 use crate::tasks::groups::consumer_protocol::{ConsumerHeartbeat, ConsumerMember, PartitionSet};
-use crate::tasks::groups::group::MEMBERS_MAX;
 use crate::tasks::groups::roster::Roster;
 use crate::time::Time;
 use crate::zoo::is_planted;
@@ -39,7 +38,7 @@ impl ConsumerGroup {
         if !(SESSION_TIMEOUT_MIN..=SESSION_TIMEOUT_MAX).contains(&profile.session_timeout) {
             return Err(ClassicError::InvalidSessionTimeout);
         }
-        if self.members.len() >= MEMBERS_MAX as usize && !self.members.contains_key(replaced) {
+        if !self.members.contains_key(replaced) && !self.has_room_for(&join.member) {
             return Err(ClassicError::GroupFull);
         }
         Ok(())

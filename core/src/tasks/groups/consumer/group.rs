@@ -7,13 +7,14 @@ use super::targets;
 use crate::cluster::group_names::escape_name;
 use crate::cluster::metadata::View;
 use crate::ids::{Generation, IdHash, MemberId, NUMBER_MAX};
-use crate::tasks::groups::classic_protocol::{ClassicError, Committer, PROFILES_BYTES_MAX};
+use crate::tasks::groups::classic_protocol::{
+    ClassicError, Committer, KAFKA_MEMBERS_MAX, PROFILES_BYTES_MAX,
+};
 use crate::tasks::groups::consumer_protocol::{
     ConsumerDescription, ConsumerError, ConsumerHeartbeat, ConsumerMember, ConsumerReply,
     PartitionSet, TopicRegex,
 };
 use crate::tasks::groups::conversion::Departed;
-use crate::tasks::groups::group::MEMBERS_MAX;
 use crate::tasks::groups::protocol::{GroupDescription, MemberDescription};
 use crate::time::Time;
 use crate::wire;
@@ -236,6 +237,12 @@ impl ConsumerGroup {
         }
     }
 
+    /// Whether the group can take a further member. Its own row holds all ids, and the targets.
+    pub(super) fn has_room_for(&self, id: &str) -> bool {
+        let id_bytes: usize = self.members.keys().map(String::len).sum();
+        self.members.len() < KAFKA_MEMBERS_MAX && id_bytes + id.len() <= PROFILES_BYTES_MAX
+    }
+
     /// Checks a heartbeat's ids and epoch. Returns the static member that a join replaces.
     fn check_identity(&self, beat: &ConsumerHeartbeat) -> Result<Option<String>, ConsumerError> {
         if self.classic.contains_key(&beat.member) {
@@ -258,9 +265,7 @@ impl ConsumerGroup {
                     Ok(Some(id.clone()))
                 }
                 (_, Some(_)) => Err(ConsumerError::UnreleasedInstance),
-                (None, None) if self.members.len() >= MEMBERS_MAX as usize => {
-                    Err(ConsumerError::GroupFull)
-                }
+                (None, None) if !self.has_room_for(&beat.member) => Err(ConsumerError::GroupFull),
                 (_, None) => Ok(None),
             };
         }
