@@ -19,8 +19,8 @@ pub const TRANSACTIONS_TOPIC: &str = "_sys.transactions";
 pub const TRANSACTIONS_PARTITIONS: u32 = 4;
 /// The default of the longest transaction timeout, which the front end checks.
 pub const TRANSACTION_TIMEOUT_MAX: Duration = Duration::from_secs(15 * 60);
-/// The maximum number of partitions and groups in one transaction. Their names fit in one row.
-pub const PARTICIPANTS_MAX: usize = 4_096;
+/// The maximum number of partitions and groups in one transaction. They must also fit in one row.
+pub const PARTICIPANTS_MAX: usize = 65_536;
 
 /// A request to the coordinator of a transactional id. Every request is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -121,7 +121,7 @@ pub enum TransactionError {
     InvalidState,
     /// The timeout is zero, or above the maximum.
     InvalidTimeout,
-    /// The transaction would have more than [`PARTICIPANTS_MAX`] participants.
+    /// The transaction would have more than [`PARTICIPANTS_MAX`] participants, or exceed its row.
     TooManyParticipants,
 }
 

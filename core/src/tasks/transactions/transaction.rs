@@ -13,8 +13,9 @@ use super::row::{TransactionRow, TransactionState};
 use crate::error::Refused;
 use crate::ids::{KafkaProducer, SubscriptionId};
 use crate::marks::rare_branch;
-use crate::tasks::runtime::{CallId, LimitExceeded, TaskContext};
+use crate::tasks::runtime::{CallId, LimitExceeded, ROW_BYTES_MAX, TaskContext};
 use crate::time::Time;
+use crate::wire;
 use crate::zoo::is_planted;
 
 /// The longest time for which a call waits for markers. It is well below the life of a forwarded
@@ -22,6 +23,8 @@ use crate::zoo::is_planted;
 const CALL_WAIT: Duration = Duration::from_secs(3);
 /// The maximum number of waiting calls per transactional id. Further calls do not wait.
 const HELD_CALLS_MAX: usize = 16;
+/// The maximum encoded size of the participants. The row's other fields grow when it ends.
+const PARTICIPANTS_BYTES_MAX: usize = ROW_BYTES_MAX - (1 << 10);
 /// The time after which a write that exceeded a limit is tried again.
 const WRITE_BACKOFF: Duration = Duration::from_millis(10);
 
@@ -221,10 +224,14 @@ impl Transaction {
             return Ok(TransactionError::TooManyParticipants.into());
         }
         if new > 0 || self.row.state != TransactionState::Open {
+            let row = self.row.extended(&added, ctx.now.wall);
+            if wire::length(&row.participants) > PARTICIPANTS_BYTES_MAX {
+                return Ok(TransactionError::TooManyParticipants.into());
+            }
             if !ctx.has_room_for(self.id.as_str(), 1) {
                 return Err(TABLE_FULL);
             }
-            self.store_for_call(self.row.extended(&added, ctx.now.wall), markers, ctx)?;
+            self.store_for_call(row, markers, ctx)?;
         }
         let is_confirmed = added.is_disjoint(&self.unconfirmed);
         let wait = Wait::Begin(self.row.number, added);

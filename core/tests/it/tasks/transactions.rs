@@ -256,3 +256,21 @@ fn idle_id_survives_a_failover_until_it_expires() {
     fixture.fail_over();
     assert_eq!(fixture.end(0, Outcome::Commit), Refused(TransactionError::UnknownProducer));
 }
+
+#[test]
+fn participants_are_limited_by_the_size_of_their_row() {
+    let mut fixture = Fixture::new();
+    // The partitions of a deleted topic need no markers, which keeps this fast.
+    let id = fixture.cluster.partition("t", 0).id;
+    fixture.cluster.commit(Change::DeleteTopic { name: name("t"), first: id, asked: None });
+    let add = |topic: &str| {
+        let topic = name(topic);
+        let all =
+            (0..9_000).map(|number| Participant::Partition { id, topic: topic.clone(), number });
+        TransactionAction::Add(producer(0), all.collect())
+    };
+    assert_eq!(fixture.ask(add(&"t".repeat(240))), Refused(TransactionError::TooManyParticipants));
+    assert_eq!(fixture.end(0, Outcome::Commit), Refused(TransactionError::InvalidState));
+    assert_eq!(fixture.ask(add("t")), Refused(TransactionError::Busy));
+    assert_eq!(fixture.end(0, Outcome::Commit), Done);
+}

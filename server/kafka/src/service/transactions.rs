@@ -13,8 +13,8 @@ use sprawl_core::ids::{KafkaProducer, NUMBER_MAX, SubscriptionId, TopicName};
 use sprawl_core::level::{KAFKA_4_LEVEL, KAFKA_LEVEL};
 use sprawl_core::tasks::groups::escape_name;
 use sprawl_core::tasks::transactions::{
-    InitProducer, Outcome, Participant, TransactionAction, TransactionReply, TransactionRequest,
-    transactions_topic, transactions_topic_config,
+    InitProducer, Outcome, Participant, TransactionAction, TransactionError, TransactionReply,
+    TransactionRequest, transactions_topic, transactions_topic_config,
 };
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::groups::commands::{CHANGE_WAIT, bad_reply};
@@ -109,7 +109,14 @@ impl Kafka {
         producer: KafkaProducer,
         participants: BTreeSet<Participant>,
     ) -> Result<TransactionReply, ServiceError> {
-        self.call_transaction_coordinator(id, TransactionAction::Add(producer, participants)).await
+        let name = id.0.clone();
+        let action = TransactionAction::Add(producer, participants);
+        let reply = self.call_transaction_coordinator(id, action).await?;
+        if reply == TransactionReply::Refused(TransactionError::TooManyParticipants) {
+            let reason = "a transaction has too many partitions; commit more often";
+            self.service.report_kafka_too_large(format!("transactional id {name}"), reason);
+        }
+        Ok(reply)
     }
 
     /// Commits or aborts the producer's transaction.

@@ -140,6 +140,11 @@ impl Offsets {
                 MarkerKind::Abort => true,
             };
         if frees_space { ctx.check_writable() } else { check_room(group, ctx) }?;
+        if let Some(part) = self.transactions.commit_part(group, marker, ctx) {
+            self.write((group, vacancy), part, ctx);
+            // The outcome is final, and its coordinator repeats the marker until it is confirmed.
+            return Err(Refused::Overloaded("the transaction has more offsets to commit"));
+        }
         let committed = self.transactions.on_marker(group, marker, ctx);
         Ok(self.write((group, vacancy), committed, ctx))
     }

@@ -8,14 +8,18 @@ use super::protocol::OffsetsError;
 use super::rows::{self, CommitRow, GroupId, TRANSACTION_PREFIX, TransactionRow};
 use crate::broker::log::TransactionMarker;
 use crate::ids::{KafkaProducer, PartitionId};
+use crate::level::LARGE_GROUPS_LEVEL;
 use crate::small_limits::Limit;
 use crate::tasks::runtime::TaskContext;
 use crate::time::Time;
 use crate::wire;
 
-/// The maximum number of offsets of one transaction in one group, and their encoded size in bytes.
-/// A step can turn them into commits.
-const TRANSACTION_OFFSETS_MAX: (usize, usize) = (2_048, 1 << 20);
+/// The maximum number of offsets of one transaction in one group.
+const OFFSETS_MAX: usize = 32_768;
+/// The maximum encoded size of those offsets in bytes.
+const OFFSETS_BYTES_MAX: usize = 1 << 20;
+/// The maximum number of offsets that one step turns into commits.
+const STEP_OFFSETS_MAX: usize = 2_048;
 
 /// The least bytes that a rewritten row counts as, which limits their number in a step.
 const ROW_COST_MIN: usize = 2 << 10;
@@ -57,6 +61,27 @@ impl TransactionalOffsets {
         of_group.flat_map(|(_, (row, _))| &row.offsets).map(|(partition, _)| *partition).collect()
     }
 
+    /// Removes and returns a step's worth of offsets, if a marker commits more than that. The
+    /// transaction stays open, so the other offsets stay unstable.
+    pub(super) fn commit_part(
+        &mut self,
+        group: &GroupId,
+        marker: &TransactionMarker,
+        ctx: &mut TaskContext<'_>,
+    ) -> Option<Vec<(PartitionId, CommitRow)>> {
+        let key = (group.clone(), marker.producer.id);
+        let (row, _) = self.rows.get(&key)?;
+        if row.offsets.len() <= STEP_OFFSETS_MAX || !row.latest.is_committed_by(marker) {
+            return None;
+        }
+        let mut part = row.clone();
+        let offsets = part.offsets.split_off(STEP_OFFSETS_MAX);
+        let rest = TransactionRow { latest: part.latest, offsets, ranks: part.ranks.clone() };
+        self.write(key, rest, ctx);
+        self.supersede(group, |partition| part.rank(partition), ctx);
+        Some(part.offsets)
+    }
+
     /// Applies a marker, and returns the offsets that it commits.
     pub(super) fn on_marker(
         &mut self,
@@ -82,7 +107,7 @@ impl TransactionalOffsets {
         committed: impl Fn(PartitionId) -> Option<u64>,
         ctx: &mut TaskContext<'_>,
     ) {
-        let mut budget = TRANSACTION_OFFSETS_MAX.1;
+        let mut budget = OFFSETS_BYTES_MAX;
         for (key, (row, _)) in self.rows.range_mut(keys_of(group)) {
             let count = row.offsets.len();
             row.offsets
@@ -126,8 +151,10 @@ impl TransactionalOffsets {
         let merged: BTreeMap<_, _> = row.offsets.iter().cloned().chain(added).collect();
         let row =
             TransactionRow { latest: row.latest, offsets: merged.into_iter().collect(), ranks };
-        let (count_max, bytes_max) = TRANSACTION_OFFSETS_MAX;
-        if row.offsets.len() > count_max || wire::length(&row) > bytes_max {
+        // An older coordinator commits all offsets in one step.
+        let count_max =
+            if ctx.view.level >= LARGE_GROUPS_LEVEL { OFFSETS_MAX } else { STEP_OFFSETS_MAX };
+        if row.offsets.len() > count_max || wire::length(&row) > OFFSETS_BYTES_MAX {
             return Err(OffsetsError::TooLarge);
         }
         self.write(key, row, ctx);

@@ -1,9 +1,11 @@
 //! The offsets that a coordinator serves without their data partitions (rule Q8).
 
-use sprawl_core::broker::log::CommittedOffset;
+use sprawl_core::broker::log::{CommittedOffset, MarkerKind, TransactionMarker};
 use sprawl_core::broker::request::Request;
-use sprawl_core::ids::Offset;
-use sprawl_core::tasks::groups::{OffsetsAction, OffsetsReply, OffsetsRequest};
+use sprawl_core::ids::{KafkaProducer, Offset, PartitionId};
+use sprawl_core::tasks::groups::{
+    OFFSETS_PER_REQUEST_MAX, OffsetsAction, OffsetsReply, OffsetsRequest,
+};
 
 use super::*;
 
@@ -87,4 +89,33 @@ fn forgotten_offset_is_read_from_its_cursor_again() {
     assert_eq!((fixture.offsets(forget), fixture.known_offset()), (OffsetsReply::Stored, None));
     fixture.cluster.advance(SECOND);
     assert_eq!(fixture.known_offset(), Some(1));
+}
+
+#[test]
+fn large_transaction_commits_its_offsets_in_parts() {
+    let mut fixture = committed(1);
+    let producer = KafkaProducer { id: 7, epoch: 0 };
+    let marker = |kind| GroupAction::Marker(TransactionMarker { producer, number: 1, kind });
+    assert_eq!(fixture.ask(marker(MarkerKind::Begin)), GroupReply::Done);
+    let first = fixture.cluster.partition("t", 0).id;
+    let last = PartitionId(3_047);
+    let all: Vec<_> = (1_000..=last.0).map(PartitionId).chain([first]).collect();
+    let commit = CommittedOffset { offset: Offset(2), metadata: String::new(), leader_epoch: None };
+    for part in all.chunks(OFFSETS_PER_REQUEST_MAX) {
+        let offsets = part.iter().map(|id| (*id, commit.clone())).collect();
+        let action =
+            OffsetsAction::Commit { committer: claim("", -1), producer: Some(producer), offsets };
+        assert_eq!(fixture.offsets(action), OffsetsReply::Stored);
+    }
+    let unstable = |fixture: &mut Fixture| {
+        let reply = fixture.offsets(OffsetsAction::Read(vec![first, last]));
+        let OffsetsReply::Pending(both) = reply else { panic!("unexpected {reply:?}") };
+        [both[0].is_unstable, both[1].is_unstable]
+    };
+    assert_eq!(unstable(&mut fixture), [true, true]);
+    assert!(matches!(fixture.send(marker(MarkerKind::Commit)), Response::Refused(_)));
+    assert_eq!(unstable(&mut fixture), [false, true]);
+    assert_eq!(fixture.ask(marker(MarkerKind::Commit)), GroupReply::Done);
+    assert_eq!(unstable(&mut fixture), [false, false]);
+    assert_eq!(fixture.known_offset(), Some(2));
 }
