@@ -352,6 +352,105 @@ pub enum Limit {
     /// Bytes that a backup hashes before other tasks get their turn.
     #[doc(hidden)]
     BackupHashBytes,
+    /// Initial and smallest size of the admission window.
+    #[doc(hidden)]
+    AdmissionWindowBytes,
+    /// Offsets that one read may mark as superseded, if it asked for fewer.
+    #[doc(hidden)]
+    SupersededOffsets,
+    /// Consecutive messages that overtake those of low priority.
+    #[doc(hidden)]
+    NormalRun,
+    /// Acknowledged ranges from which a subscription is served in log order.
+    #[doc(hidden)]
+    CursorRuns,
+    /// Bytes of delayed messages that a partition carries outside its log.
+    #[doc(hidden)]
+    CarriedTotalBytes,
+    /// Delayed messages that one trim carries.
+    #[doc(hidden)]
+    CarriedMessages,
+    /// Excess over the retained size from which delayed messages are carried.
+    #[doc(hidden)]
+    CarrySlackBytes,
+    /// Keys that one compaction takes from the uncompacted log.
+    #[doc(hidden)]
+    RoundKeys,
+    /// Keys from which a compaction can show that its table grows.
+    #[doc(hidden)]
+    GrowthKeys,
+    /// Size of the survivors that does not delay the next compaction.
+    #[doc(hidden)]
+    SmallTableBytes,
+    /// Message ids in one list.
+    #[doc(hidden)]
+    ListedIds,
+    /// Size of a checkpoint that does not delay the next one.
+    #[doc(hidden)]
+    SmallStateBytes,
+    /// Segments of a partition in the object store.
+    #[doc(hidden)]
+    ArchivedSegments,
+    /// Archived segments from which small neighbours are merged in pairs.
+    #[doc(hidden)]
+    PairedSegments,
+    /// Delayed messages of a partition from which further ones are refused.
+    #[doc(hidden)]
+    DelayedMessages,
+    /// Producers, or blocks of the time index, that add nothing to the cost of a trim.
+    #[doc(hidden)]
+    FreeTrimItems,
+    /// Blocks of the time index above which neighbours are merged.
+    #[doc(hidden)]
+    TimeBlocks,
+    /// Bytes exempt from retention from which a checkpoint records them.
+    #[doc(hidden)]
+    ExemptBytes,
+    /// Blocks that a thinning of the time index must save.
+    #[doc(hidden)]
+    ThinnedBlocks,
+    /// Delayed messages that a donor skips for one poll.
+    #[doc(hidden)]
+    BarrierSkips,
+    /// Dead letters in flight per shard.
+    #[doc(hidden)]
+    DeadLetters,
+    /// Duplicates per partition that wait for their original to commit.
+    #[doc(hidden)]
+    WaitingDuplicates,
+    /// Fetches per partition that wait for a message.
+    #[doc(hidden)]
+    WaitingFetches,
+    /// Positions per shard at which readers wait for a message.
+    #[doc(hidden)]
+    WatchedPositions,
+    /// Watchers of one subscription per shard.
+    #[doc(hidden)]
+    SubscriptionWatchers,
+    /// Messages that a leader searches for the key of a redriven one.
+    #[doc(hidden)]
+    RedriveSearch,
+    /// Uncommitted bytes below which a partition may use its shard's reserve.
+    #[doc(hidden)]
+    SmallBacklogBytes,
+    /// Bytes in one read ahead of a reader.
+    #[doc(hidden)]
+    ReadAheadBytes,
+    /// Substitutes for lost entries in one write.
+    #[doc(hidden)]
+    Substitutes,
+    /// Route hints that a shard takes from one response.
+    #[doc(hidden)]
+    RouteHints,
+    /// Messages per shard that wait for earlier ones of their key or producer.
+    #[doc(hidden)]
+    SequencedMessages,
+    /// Pending topics from which a publish waits longer for its own.
+    #[doc(hidden)]
+    ManyTopics,
+    /// Entries that one pass of eviction skips.
+    #[doc(hidden)]
+    EvictionSkips,
 }
 
 impl Limit {

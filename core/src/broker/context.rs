@@ -543,7 +543,10 @@ impl PendingPull {
     pub(super) fn add_sparse_range(&mut self, mut records: Vec<Record>) -> bool {
         let Some(range) = self.ranges.get(self.ranges_read).copied() else { return false };
         let present: BTreeSet<Offset> = records.iter().map(|one| one.header().offset).collect();
-        let last = present.last().map_or(0, |last| last.0.min(range.from.0 + SUPERSEDED_MAX));
+        // A small limit must still cover the range, or the pull would skip a part of it.
+        let needed = (range.count as u64).min(SUPERSEDED_MAX);
+        let span = Limit::SupersededOffsets.get(SUPERSEDED_MAX).max(needed);
+        let last = present.last().map_or(0, |last| last.0.min(range.from.0 + span));
         let before = (range.from.0..last).map(Offset);
         self.superseded.extend(before.filter(|offset| !present.contains(offset)));
         records.retain(|one| range.contains(one.header().offset));

@@ -114,7 +114,8 @@ impl ReadAhead {
         }
         (stream.next, stream.used_at) = (next, now);
         let (page_bytes, room) = (footprint(page), capacity.saturating_sub(self.bytes));
-        let bytes_max = (PAGES_AHEAD * page_bytes).min(READ_BYTES_MAX).min(room);
+        let bytes_max =
+            (PAGES_AHEAD * page_bytes).min(Limit::ReadAheadBytes.get(READ_BYTES_MAX)).min(room);
         let is_due = stream.reserved == 0
             && stream.records.len() < PAGES_MIN * page.len()
             && bytes_max >= PAGES_MIN * page_bytes;

@@ -27,6 +27,7 @@ use super::log::PublishRequest;
 use super::options::ShardOptions;
 use super::status::{AdmissionStatus, LoadLevel};
 use crate::error::Refused;
+use crate::small_limits::Limit;
 use crate::time::{Now, Time};
 use events::LoadAnnouncer;
 use queue::{AdmissionQueue, QueueLimit};
@@ -52,7 +53,10 @@ pub(crate) struct Admission {
 impl Admission {
     /// Creates the controller. `name` must identify the shard among all boots of all nodes.
     pub(crate) fn new(options: &ShardOptions, name: String) -> Self {
-        let window = AdmissionWindow::new(WINDOW_MIN, options.in_flight_bytes);
+        let window = AdmissionWindow::new(
+            Limit::AdmissionWindowBytes.get(WINDOW_MIN),
+            options.in_flight_bytes,
+        );
         Self {
             window,
             queue: AdmissionQueue::new(options.waiting_bytes),

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The initial window in bytes, clamped to the window's bounds.
@@ -54,7 +55,8 @@ impl AdmissionWindow {
     /// Creates a window that stays between `min` and `max` bytes.
     #[must_use]
     pub fn new(min: usize, max: usize) -> Self {
-        let (limit, fastest) = (LIMIT_START.max(min).min(max), TARGET_MIN);
+        let limit = Limit::AdmissionWindowBytes.get(LIMIT_START).max(min).min(max);
+        let fastest = TARGET_MIN;
         let (latency, rate, min) = (Duration::ZERO, None, min.min(max));
         Self { limit, min, max, probe: None, saturated: false, fastest, latency, rate }
     }

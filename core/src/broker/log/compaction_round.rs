@@ -105,7 +105,8 @@ impl CompactionRound {
         let options = CompactionOptions { by_key: true, end: end.offset, now, forgets: None };
         let aborted = state.transactions.aborted().overlapping(Offset(0), end.offset);
         let kept: usize = survivors.blocks().map(|block| block.summary.messages as usize).sum();
-        let keys_max = (2 * kept).clamp(ROUND_INPUT_MAX.0, LARGE_ROUND_KEYS_MAX);
+        let keys_max =
+            Limit::RoundKeys.get((2 * kept).clamp(ROUND_INPUT_MAX.0, LARGE_ROUND_KEYS_MAX));
         Self {
             rules: Compaction::new(options).without(&aborted),
             now,
@@ -125,7 +126,7 @@ impl CompactionRound {
     /// Whether a finished round has found many keys, and nearly all of them were new.
     pub(crate) fn has_found_growth(&self) -> bool {
         let keys = self.rules.keys() as u64;
-        keys >= GROWTH_KEYS_MIN && self.removed < keys / 8
+        Limit::GrowthKeys.is_reached(keys, GROWTH_KEYS_MIN) && self.removed < keys / 8
     }
 
     /// The first offset and the limits of the next page, or `None` if the round is over. `start` is

@@ -393,7 +393,8 @@ impl Replica {
         let entries = self.commit().0 - at.0;
         let enough = entries >= entries_max
             || Limit::CheckpointBytes.is_reached(bytes_since, CHECKPOINT_BYTES);
-        let enough = enough && bytes_since + SMALL_STATE_BYTES >= state_bytes;
+        let enough =
+            enough && bytes_since + Limit::SmallStateBytes.get(SMALL_STATE_BYTES) >= state_bytes;
         if !self.may_checkpoint() || !due && (entries == 0 || !enough) {
             return None;
         }

@@ -28,8 +28,8 @@ const PAIR_MERGE_THRESHOLD: usize = SEGMENTS_MAX / 4 * 3;
 /// Maximum segments and bytes evicted from disk at a time; one segment may exceed the byte limit.
 /// Each segment is verified first.
 const EVICTION_MAX: (usize, u64) = (64, 256 << 20);
-/// Number of segment slots reserved for compaction.
-const COMPACTION_RESERVE: usize = SEGMENTS_MAX / 16;
+/// One in so many segment slots is reserved for compaction.
+const COMPACTION_RESERVE_DIVISOR: usize = 16;
 
 /// The start of the log on disk, when earlier entries are only in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -75,11 +75,12 @@ impl RemoteLog {
 
     /// Whether another segment may be uploaded without using the slots reserved for compaction.
     pub(crate) fn can_add_segment(&self) -> bool {
-        self.has_room_for(1 + COMPACTION_RESERVE)
+        let reserve = Limit::ArchivedSegments.get(SEGMENTS_MAX) / COMPACTION_RESERVE_DIVISOR;
+        self.has_room_for(1 + reserve)
     }
 
     pub(crate) fn has_room_for(&self, more: usize) -> bool {
-        self.segments.len() + self.retired.len() + more <= SEGMENTS_MAX
+        self.segments.len() + self.retired.len() + more <= Limit::ArchivedSegments.get(SEGMENTS_MAX)
     }
 
     /// The local log start, if older entries were evicted.
@@ -228,7 +229,7 @@ impl RemoteLog {
     /// Near the limit of segments, selects the smallest adjacent pair of evicted ones below entry
     /// `below`, if it fits into one object.
     pub(crate) fn smallest_pair(&self, below: EntryIndex, bytes_max: u64) -> Option<Vec<Segment>> {
-        if self.segments.len() < PAIR_MERGE_THRESHOLD {
+        if !Limit::PairedSegments.is_reached(self.segments.len(), PAIR_MERGE_THRESHOLD) {
             return None;
         }
         let among = self.evicted_below(below);

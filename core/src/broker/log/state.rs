@@ -27,6 +27,7 @@ use super::transactions::Transactions;
 use super::writers::Writers;
 use crate::digest::Digest;
 use crate::ids::{ChangeIndex, EntryIndex, Epoch, Offset, Priority, SubscriptionId};
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 use crate::zoo::is_planted;
 
@@ -376,7 +377,8 @@ impl State {
     /// and the tables of producers and writers.
     pub(crate) fn trim_cost(&self) -> u64 {
         let producers = self.producers.len() + self.writers.stored().len();
-        let producer_bytes = producers.saturating_sub(FEW_PRODUCERS) * ITEM_BYTES_MAX;
+        let producer_bytes =
+            producers.saturating_sub(Limit::FreeTrimItems.get(FEW_PRODUCERS)) * ITEM_BYTES_MAX;
         self.time_index.trim_cost() + producer_bytes as u64
     }
 

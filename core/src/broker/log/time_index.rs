@@ -111,7 +111,7 @@ impl TimeIndex {
             bytes,
             exempt: 0,
         });
-        if self.blocks.len() > BLOCKS_MAX {
+        if self.blocks.len() > Limit::TimeBlocks.get(BLOCKS_MAX) {
             self.merge_blocks();
         }
     }
@@ -122,7 +122,8 @@ impl TimeIndex {
         for grain in (1..u64::BITS).map(|doubled| 1 << doubled) {
             let bytes_max = Limit::TimeBlockBytes.get(BLOCK_BYTES).saturating_mul(grain);
             let millis_max = BLOCK_MILLIS.saturating_mul(grain);
-            let mut joined: VecDeque<Block> = VecDeque::with_capacity(BLOCKS_MAX + 1);
+            let mut joined: VecDeque<Block> =
+                VecDeque::with_capacity(Limit::TimeBlocks.get(BLOCKS_MAX) + 1);
             for block in self.blocks.drain(..) {
                 match joined.back_mut() {
                     Some(last)
@@ -135,7 +136,7 @@ impl TimeIndex {
                 }
             }
             self.blocks = joined;
-            if self.blocks.len() <= BLOCKS_MAX / 4 * 3 {
+            if self.blocks.len() <= Limit::TimeBlocks.get(BLOCKS_MAX) / 4 * 3 {
                 return;
             }
         }
@@ -209,7 +210,7 @@ impl TimeIndex {
     /// The exempt bytes of each block, unless they are too few to matter.
     pub(super) fn stored_exempt_bytes(&self) -> Option<Vec<u64>> {
         let sizes = || self.blocks.iter().map(|block| block.exempt).collect();
-        (self.exempt >= EXEMPT_BYTES_MIN).then(sizes)
+        Limit::ExemptBytes.is_reached(self.exempt, EXEMPT_BYTES_MIN).then(sizes)
     }
 
     /// Adds the result of `stored_exempt_bytes` to a decoded index.
@@ -228,7 +229,8 @@ impl TimeIndex {
 
     /// The bytes that a trim should free to be worth its checkpoint, which rewrites this index.
     pub(crate) fn trim_cost(&self) -> u64 {
-        self.blocks.len().saturating_sub(FEW_BLOCKS) as u64 * STORED_BLOCK_BYTES
+        self.blocks.len().saturating_sub(Limit::FreeTrimItems.get(FEW_BLOCKS)) as u64
+            * STORED_BLOCK_BYTES
     }
 
     /// Approximate bytes from entry `first` on, counting the whole block that contains it.

@@ -184,7 +184,7 @@ impl Partition {
         let state = &self.replica.state;
         let later = state.ranges.barriers_from(0).find(|one| !is_earlier(one)).copied();
         let target = cession.offset.min(later.map_or(state.end, |later| later.offset));
-        let mut budget = SKIPPED_MAX;
+        let mut budget = Limit::BarrierSkips.get(SKIPPED_MAX);
         let passed = subscriptions.into_iter().filter(|(id, created)| {
             let is_later = |number| later.is_some_and(|later| number >= later.number);
             self.deliveries.served(id).is_some_and(|served| served.created == *created)

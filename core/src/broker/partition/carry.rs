@@ -52,7 +52,9 @@ impl Partition {
         mut delayed: VecDeque<Offset>,
         ctx: &mut Context<'_>,
     ) {
-        let free_bytes = CARRIED_BYTES_MAX.saturating_sub(self.replica.state.carried.bytes());
+        let free_bytes = Limit::CarriedTotalBytes
+            .get(CARRIED_BYTES_MAX)
+            .saturating_sub(self.replica.state.carried.bytes());
         let is_blocked = |(at, bytes)| delayed.front() == Some(&at) && bytes > free_bytes;
         let is_blocked = self.carrying.blocked.is_some_and(is_blocked);
         ctx.counters().retention_blocked += u64::from(is_blocked);
@@ -128,7 +130,9 @@ impl Partition {
             };
             let message = CarriedMessage::new(header, draft);
             let bytes = message.bytes();
-            if self.replica.state.carried.bytes() + trim.bytes + bytes > CARRIED_BYTES_MAX {
+            if self.replica.state.carried.bytes() + trim.bytes + bytes
+                > Limit::CarriedTotalBytes.get(CARRIED_BYTES_MAX)
+            {
                 self.carrying.blocked = Some((header.offset, bytes));
                 is_stuck = true;
                 break;

@@ -170,7 +170,9 @@ impl Partition {
         if state.survivors.end_offset() == state.end {
             return None;
         }
-        let millis = old.saturating_sub(SMALL_TABLE_BYTES) * DELAY_MILLIS_PER_RATIO / new.max(1);
+        let millis = old.saturating_sub(Limit::SmallTableBytes.get(SMALL_TABLE_BYTES))
+            * DELAY_MILLIS_PER_RATIO
+            / new.max(1);
         let delay = Duration::from_millis(factor * millis)
             .clamp(Limit::CompactionDelayMs.interval(DELAY_MIN), DELAY_MAX);
         let delay =

@@ -19,6 +19,7 @@ use crate::broker::request::{AckToken, ReplyTo, Response};
 use crate::cluster::dead_letter_route::DeadLetterRoute;
 use crate::cluster::topic::dead_letters;
 use crate::ids::{IdHash, MessageId, Sequence, Source, TopicName};
+use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
 /// The maximum dead letters in flight per shard. Further ones wait.
@@ -78,7 +79,8 @@ impl Partition {
                 self.on_dead_letter_done(&source, true, ctx);
                 continue;
             }
-            if ctx.resources.dead_letters.pending() >= DEAD_LETTERS_MAX {
+            if Limit::DeadLetters.is_reached(ctx.resources.dead_letters.pending(), DEAD_LETTERS_MAX)
+            {
                 self.deliveries.defer_dead_letter(dead_letter);
                 ctx.resources.dead_letters.defer(self.view.id);
                 return;

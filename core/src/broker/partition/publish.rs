@@ -21,6 +21,7 @@ use crate::cluster::metadata::WriteMode;
 use crate::cluster::topic::Durability;
 use crate::error::{AppendError, Refused};
 use crate::ids::{EntryIndex, IdHash, Offset, Source};
+use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::is_planted;
 
@@ -253,7 +254,8 @@ impl Partition {
         let PendingPublish { reply, offset, .. } = pending;
         if self.replica.serving() && offset < self.replica.state.end {
             pending.complete(self.view.number, ctx);
-        } else if self.publishes.duplicates_len >= DUPLICATES_MAX {
+        } else if Limit::WaitingDuplicates.is_reached(self.publishes.duplicates_len, DUPLICATES_MAX)
+        {
             ctx.counters().unknown += 1;
             ctx.respond(reply, Response::Unknown);
         } else {
@@ -346,7 +348,9 @@ impl Partition {
                        messages, or delete subscriptions";
             return Err(Refused::Overloaded(why));
         }
-        if !options.delay.is_zero() && self.replica.state.delayed.len() >= DELAYED_MAX {
+        if !options.delay.is_zero()
+            && Limit::DelayedMessages.is_reached(self.replica.state.delayed.len(), DELAYED_MAX)
+        {
             return Err(Refused::Overloaded(
                 "the partition already holds the maximum of 1000000 delayed messages",
             ));

@@ -151,7 +151,7 @@ impl Partition {
         if fetch.until <= ctx.now.since_start {
             return self.respond_to_fetch(&fetch, Vec::new(), ctx);
         }
-        if self.fetches.len() >= FETCHES_MAX {
+        if Limit::WaitingFetches.is_reached(self.fetches.len(), FETCHES_MAX) {
             let why = "16384 reads already wait for new messages in this partition; retry later";
             return ctx.refuse(fetch.reply, Refused::Overloaded(why));
         }

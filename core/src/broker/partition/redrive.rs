@@ -11,6 +11,7 @@ use crate::broker::origin_headers::is_for_other;
 use crate::broker::redrive::{Marks, Period};
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, EntryIndex, Offset, SubscriptionId};
+use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
 /// The request header that limits an expected offset to the message's key. Its value is the number
@@ -88,7 +89,8 @@ impl Partition {
     /// Whether the cache shows that no message from `from` on, committed or not, has `key`.
     fn lacks_key(&self, key: &[u8], from: Offset) -> bool {
         let last = EntryIndex(u64::MAX);
-        let read = self.replica.cache.read(from, last, SEARCH_MESSAGES_MAX, SEARCH_BYTES_MAX);
+        let count_max = Limit::RedriveSearch.get(SEARCH_MESSAGES_MAX);
+        let read = self.replica.cache.read(from, last, count_max, SEARCH_BYTES_MAX);
         let CacheRead::Hit(entries) = read else { return false };
         let is_other = |message: &Record| {
             message.header().offset < from

@@ -19,8 +19,8 @@ use crate::zoo::is_planted;
 const UNCOMMITTED_BYTES_MAX: usize = 8 << 20;
 /// The uncommitted bytes below which a partition may use the reserve (rule L5).
 const SMALL_BACKLOG_BYTES: usize = 64 << 10;
-/// The bytes by which such partitions may together exceed the shard's limit.
-const BACKLOG_RESERVE_BYTES: usize = 8 << 20;
+/// Such partitions may together exceed the shard's limit by so many small backlogs.
+const BACKLOG_RESERVE_FACTOR: usize = 128;
 
 impl Partition {
     /// Calls into the replication state machine, and performs the actions that it returns.
@@ -127,9 +127,11 @@ impl Partition {
 
     /// Whether the partition or the shard has reached its limit of uncommitted bytes.
     pub(super) fn is_replication_backlog_full(&self, ctx: &Context<'_>) -> bool {
-        let is_small = self.uncommitted_bytes < SMALL_BACKLOG_BYTES;
+        let small_bytes = Limit::SmallBacklogBytes.get(SMALL_BACKLOG_BYTES);
+        let is_small = self.uncommitted_bytes < small_bytes;
+        let reserve = if is_small { BACKLOG_RESERVE_FACTOR * small_bytes } else { 0 };
         Limit::UncommittedBytes.is_reached(self.uncommitted_bytes, UNCOMMITTED_BYTES_MAX)
-            || ctx.is_replication_backlog_full(if is_small { BACKLOG_RESERVE_BYTES } else { 0 })
+            || ctx.is_replication_backlog_full(reserve)
     }
 
     /// Applies new metadata, which may change this replica's role or the ISR.

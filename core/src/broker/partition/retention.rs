@@ -130,7 +130,7 @@ impl Partition {
     /// Whether the time index has grown enough for another attempt to thin it.
     fn is_thinning_due(&self, ctx: &Context<'_>) -> bool {
         let blocks = self.replica.state.time_index.block_count();
-        blocks >= self.retention.fewest_blocks + THINNED_BLOCKS_MIN
+        blocks >= self.retention.fewest_blocks + Limit::ThinnedBlocks.get(THINNED_BLOCKS_MIN)
             && ctx.resources.view.level >= AGEING_LEVEL
             && !self.view.frozen
             && ctx.may_write()
@@ -151,7 +151,7 @@ impl Partition {
         };
         let thinned = index.thinned(block_bytes_max, block_millis_max);
         let saved = index.block_count() - thinned.block_count();
-        if saved >= THINNED_BLOCKS_MIN {
+        if Limit::ThinnedBlocks.is_reached(saved, THINNED_BLOCKS_MIN) {
             let record = ControlRecord::ThinTimeIndex { block_bytes_max, block_millis_max };
             self.write_control_records(vec![record], ctx);
         }
@@ -261,13 +261,14 @@ impl Partition {
             oldest.map(|oldest| WallTime(oldest.0.saturating_sub(RETRY_EXTENSION_MILLIS_MAX)));
         let extensible = keep_from(oldest_retried, bytes_max).max(start)..keep;
         let keep = self.first_retry(&extensible, ctx).unwrap_or(keep);
-        let carry_above = bytes_max.map(|max| max.saturating_add(CARRY_SLACK_BYTES));
+        let carry_above =
+            bytes_max.map(|max| max.saturating_add(Limit::CarrySlackBytes.get(CARRY_SLACK_BYTES)));
         let by_size = keep_from(None, carry_above);
         let mut delayed = self.protected(start..keep, time, ctx);
         // Age alone does not justify a copy: such a message is protected for minutes at most.
         let may_carry = ctx.resources.view.level >= SETTINGS_LEVEL && ctx.may_write();
         let carries = delayed.partition_point(|offset| may_carry && *offset < by_size);
-        let carries = carries.min(TRIM_MESSAGES_MAX);
+        let carries = carries.min(Limit::CarriedMessages.get(TRIM_MESSAGES_MAX));
         let below = delayed.get(carries).copied().unwrap_or(keep);
         ctx.counters().retention_blocked += u64::from(!may_carry && below < by_size);
         delayed.truncate(carries);
@@ -305,7 +306,10 @@ impl Partition {
         let since = WallTime(time.0.saturating_sub(self.due_kept_millis(ctx)));
         let due = self.replica.state.due_between(since, time);
         let due = due.filter(|_| !is_planted("removed-when-due"));
-        let waiting = self.deliveries.delayed_from(range.start).take(TRIM_MESSAGES_MAX + 1);
+        let waiting = self
+            .deliveries
+            .delayed_from(range.start)
+            .take(Limit::CarriedMessages.get(TRIM_MESSAGES_MAX) + 1);
         let mut offsets: Vec<Offset> = waiting.chain(due).filter(|at| range.contains(at)).collect();
         offsets.sort_unstable();
         offsets.dedup();

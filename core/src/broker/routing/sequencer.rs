@@ -88,7 +88,7 @@ impl Sequencer {
         let mut blockers: BTreeSet<RequestId> =
             keys.iter().filter_map(|key| self.newest.get(key).copied()).collect();
         let bytes: usize = messages.iter().map(|one| one.submission.draft.estimated_size()).sum();
-        let is_full = self.queued + messages.len() > QUEUED_MAX
+        let is_full = self.queued + messages.len() > Limit::SequencedMessages.get(QUEUED_MAX)
             || self.queued_bytes + bytes > QUEUED_BYTES_MAX;
         if !blockers.is_empty() && self.queued > 0 && is_full {
             return Err(messages);

@@ -53,7 +53,7 @@ pub(crate) struct TopicWaiters {
 impl TopicWaiters {
     /// The wait for a topic that is requested now. It grows with the number of pending topics.
     pub(crate) fn wait(&self) -> Duration {
-        let further = self.by_topic.len().saturating_sub(MANY_TOPICS) as u32;
+        let further = self.by_topic.len().saturating_sub(Limit::ManyTopics.get(MANY_TOPICS)) as u32;
         TOPIC_WAIT + (WAIT_PER_TOPIC * further).min(TOPIC_WAIT)
     }
 
@@ -75,7 +75,7 @@ impl TopicWaiters {
             let why = "10000 messages or 64 MiB already wait for their topics to be created";
             return Err(Refused::Overloaded(why));
         }
-        let is_behind_many = self.by_topic.len() >= MANY_TOPICS;
+        let is_behind_many = Limit::ManyTopics.is_reached(self.by_topic.len(), MANY_TOPICS);
         self.next += 1;
         self.bytes += bytes;
         self.by_topic.entry(submission.topic.clone()).or_default().insert(self.next);

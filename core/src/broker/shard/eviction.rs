@@ -42,7 +42,7 @@ impl Partitions {
         // then evicted instead.
         let mut skipped = 0;
         while (budget.cached > capacity || cutoff.is_some())
-            && skipped < SKIPPED_MAX
+            && !Limit::EvictionSkips.is_reached(skipped, SKIPPED_MAX)
             && let Some(&id) = budget.evictions.front()
         {
             let partition = self.get_mut(id);

@@ -12,6 +12,7 @@ use crate::broker::request::{LocalRequest, LogRead, LogWatch, ProducerBatch, Rep
 use crate::error::Refused;
 use crate::ids::{Offset, PartitionId};
 use crate::level::{KAFKA_LEVEL, PACKS_LEVEL};
+use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The maximum positions, summed over all watches of a shard, that wait for messages.
@@ -218,7 +219,9 @@ impl Shard {
         };
         if watch.wait.is_zero() || !watch.positions.iter().all(is_caught_up) {
             self.respond_with_bounds(&waiting, ctx);
-        } else if self.log_watches.positions.len() + watch.positions.len() > WATCHED_POSITIONS_MAX {
+        } else if self.log_watches.positions.len() + watch.positions.len()
+            > Limit::WatchedPositions.get(WATCHED_POSITIONS_MAX)
+        {
             let why = "too many reads already wait for new messages; retry later";
             self.reject(reply, Refused::Overloaded(why), ctx);
         } else {

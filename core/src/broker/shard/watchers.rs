@@ -191,10 +191,11 @@ impl Watchers {
         let watchers = &mut watch.watchers;
         if watchers.len() >= watch.sweep_at {
             watchers.retain(|_, expiry| *expiry > now);
-            watch.sweep_at = (2 * watchers.len()).min(WATCHERS_MAX);
+            watch.sweep_at =
+                (2 * watchers.len()).min(Limit::SubscriptionWatchers.get(WATCHERS_MAX));
         }
         watchers.insert(watcher, now + duration);
-        if watchers.len() > WATCHERS_MAX
+        if watchers.len() > Limit::SubscriptionWatchers.get(WATCHERS_MAX)
             && let Some((&evicted, _)) = watchers.iter().min_by_key(|(_, expiry)| **expiry)
         {
             watchers.remove(&evicted);

@@ -166,12 +166,71 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (ReadSpanBytes, &[200, 2_000]),
     (ExtentBytes, &[200, 2_000]),
     (RowExtents, &[2, 8]),
+    (AdmissionWindowBytes, &[4_000, 16_000]),
+    (SupersededOffsets, &[1, 16]),
+    (NormalRun, &[1, 4]),
+    (CursorRuns, &[4, 16]),
+    (CarriedTotalBytes, &[500, 4_000]),
+    (CarriedMessages, &[1, 3]),
+    (CarrySlackBytes, &[1, 1_000]),
+    (RoundKeys, &[8, 32]),
+    (GrowthKeys, &[8, 16]),
+    (SmallTableBytes, &[500, 4_000]),
+    (ListedIds, &[8, 48]),
+    (SmallStateBytes, &[1, 200]),
+    // A compaction needs two slots, and a sixteenth is reserved for it.
+    (ArchivedSegments, &[32, 48]),
+    (PairedSegments, &[3, 8]),
+    (DelayedMessages, &[8, 32]),
+    (FreeTrimItems, &[1, 4]),
+    (TimeBlocks, &[8, 32]),
+    (ExemptBytes, &[1, 200]),
+    (ThinnedBlocks, &[2, 4]),
+    (BarrierSkips, &[2, 8]),
+    (DeadLetters, &[2, 4]),
+    (WaitingDuplicates, &[2, 8]),
+    (WaitingFetches, &[8, 16]),
+    (WatchedPositions, &[32, 64]),
+    // With fewer than the queues of waiting pulls, those would evict each other without end.
+    (SubscriptionWatchers, &[16, 32]),
+    (RedriveSearch, &[1, 4]),
+    (SmallBacklogBytes, &[1_000, 4_000]),
+    (ReadAheadBytes, &[2_000, 8_000]),
+    (Substitutes, &[1, 3]),
+    (RouteHints, &[1, 3]),
+    (SequencedMessages, &[16, 64]),
+    (ManyTopics, &[1, 2]),
+    // A pass evicts pinned entries only after it has skipped eight.
+    (EvictionSkips, &[9, 16]),
 ];
 
 /// The tables in which every node keeps long polls, such as its watches of MQTT sessions. Their
 /// values are for three nodes, and grow with the cluster, so that other requests find room.
-const HOLD_LONG_POLLS: [Limit; 5] =
-    [ForwardedRequests, InboundRequests, SiblingRequests, TaskCalls, PendingPulls];
+const HOLD_LONG_POLLS: &[Limit] = &[
+    ForwardedRequests,
+    InboundRequests,
+    SiblingRequests,
+    TaskCalls,
+    PendingPulls,
+    WaitingFetches,
+    WatchedPositions,
+    SubscriptionWatchers,
+];
+/// The limits that make publishes take turns that production would serve together.
+const CAP_CONCURRENCY: &[Limit] = &[
+    AppendBytes,
+    AppendsInFlight,
+    WriteBatchBytes,
+    UncommittedBytes,
+    ShardInputs,
+    ForwardedRequests,
+    InboundRequests,
+    SiblingRequests,
+    PendingBatches,
+    AdmissionWindowBytes,
+    SmallBacklogBytes,
+    SequencedMessages,
+];
 /// Room for the long polls of idle consumers, which could otherwise keep a busy one out for good.
 const IDLE_PULLS: u64 = 8;
 /// The latency and the loss from which a link makes few round trips per second.
@@ -215,6 +274,13 @@ impl ClusterPlan {
             // than any time limit of the checks allows for.
             self.limits.0.retain(|limit, _| ![RaftAppendBytes, RaftReadBytes].contains(limit));
         }
+        if self.shares_topics() {
+            // SupersededRecordsGo allows for one round, after the wait of a small table.
+            self.limits.restore(&[RoundKeys, GrowthKeys, SmallTableBytes]);
+        }
+        // The final checks wait for uploads, which a full manifest stops. The partitions world
+        // shrinks this limit.
+        self.limits.0.remove(&ArchivedSegments);
         self
     }
 }
@@ -250,6 +316,11 @@ impl SmallLimits {
         }
     }
 
+    /// Leaves these limits at their values of production.
+    pub(super) fn restore(&mut self, limits: &[Limit]) {
+        self.0.retain(|limit, _| !limits.contains(limit));
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -260,9 +331,7 @@ impl SmallLimits {
 
     /// Whether a limit makes publishes take turns that production would serve together.
     pub(super) fn caps_concurrency(&self) -> bool {
-        let writes = [AppendBytes, AppendsInFlight, WriteBatchBytes, UncommittedBytes, ShardInputs];
-        let requests = [ForwardedRequests, InboundRequests, SiblingRequests, PendingBatches];
-        writes.into_iter().chain(requests).any(|limit| self.has(limit))
+        CAP_CONCURRENCY.iter().any(|limit| self.has(*limit))
     }
 
     /// Applies the values to all nodes that run on this thread.

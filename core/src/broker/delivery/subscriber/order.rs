@@ -90,7 +90,7 @@ impl Subscriber {
         self.scans.urgent_run = 0;
         if low.is_some() {
             self.scans.normal_run += u32::from(normal.is_some());
-            if normal.is_none() || self.scans.normal_run > NORMAL_RUN_MAX {
+            if normal.is_none() || self.scans.normal_run > Limit::NormalRun.get(NORMAL_RUN_MAX) {
                 self.scans.normal_run = 0;
                 return low;
             }
@@ -117,7 +117,8 @@ impl Subscriber {
     /// Whether the cursor has too many ranges. Gaps left by delayed messages and waiting retries
     /// do not count: they have limits of their own.
     pub(in crate::broker::delivery) fn is_fragmented(&self, log: LogIndex<'_>) -> bool {
-        self.cursor.range_count() >= CURSOR_RUNS_MAX + log.delayed.len() + self.parked.len()
+        self.cursor.range_count()
+            >= Limit::CursorRuns.get(CURSOR_RUNS_MAX) + log.delayed.len() + self.parked.len()
     }
 
     /// Whether a group replays messages whose priorities were dropped. They count as normal, so a

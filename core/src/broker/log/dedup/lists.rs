@@ -60,7 +60,11 @@ impl DedupWindow {
     /// Lists the ids that follow the previous list. `last` is the last applied entry.
     pub(crate) fn list(&self, last: EntryIndex) -> Option<IdList> {
         let listed = self.lists.places.back().map(|place| place.last);
-        let excess = self.ids.len().checked_sub(IDS_MAX + 1).and_then(|at| self.ids.get(at));
+        let excess = self
+            .ids
+            .len()
+            .checked_sub(Limit::ListedIds.get(IDS_MAX) + 1)
+            .and_then(|at| self.ids.get(at));
         let skipped = listed.max(excess.map(|entry| entry.at)).unwrap_or_default();
         let first = self.first()?.max(skipped.next());
         let start = self.ids.count_before(|entry| entry.at < first);
@@ -100,7 +104,7 @@ impl DedupWindow {
         let (bytes, ids) = self.lists.unlisted;
         self.lists.unlisted = match &delta.kind {
             // Starting again keeps old small messages from deciding for new large ones.
-            _ if self.ids.len() == 0 || ids > IDS_MAX as u64 => (0, 0),
+            _ if self.ids.len() == 0 || ids > Limit::ListedIds.get(IDS_MAX) as u64 => (0, 0),
             DeltaKind::Control(ControlRecord::Dedup(_)) => (bytes, ids),
             DeltaKind::Control(_) | DeltaKind::Message(..) => {
                 (bytes + u64::from(delta.bytes), ids + delta.identified().count() as u64)

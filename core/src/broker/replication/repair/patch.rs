@@ -84,7 +84,9 @@ impl Replication {
             let records = gap.filter(|_| pass.silent.is_empty()).into_iter().flat_map(|gap| {
                 let indexes = (from.0..gap.indexes.end.0).map(EntryIndex);
                 let holes = indexes.take_while(|index| ctx.replica.holes.is_unavailable(*index));
-                holes.take(SUBSTITUTES_MAX).map(|index| ctx.replica.substitute(gap, index))
+                holes
+                    .take(Limit::Substitutes.get(SUBSTITUTES_MAX))
+                    .map(|index| ctx.replica.substitute(gap, index))
             });
             let records: Vec<Record> = records.collect();
             ctx.images.repairs.given_up += records.len() as u64;
