@@ -451,6 +451,30 @@ pub enum Limit {
     /// Entries that one pass of eviction skips.
     #[doc(hidden)]
     EvictionSkips,
+    /// Pending automatic creations of topics.
+    #[doc(hidden)]
+    TopicCreations,
+    /// Queries of other nodes that wait for start offsets.
+    #[doc(hidden)]
+    StartWaiters,
+    /// Moves of replicas that the controller plans in one step.
+    #[doc(hidden)]
+    StepMoves,
+    /// Cost of the copies that a node sends or receives at a time.
+    #[doc(hidden)]
+    NodeCopyBytes,
+    /// Pending registrations at the controller.
+    #[doc(hidden)]
+    PendingJoins,
+    /// Entries by which a learner may lag to become a voter.
+    #[doc(hidden)]
+    LearnerLag,
+    /// Contact addresses that gossip keeps.
+    #[doc(hidden)]
+    GossipContacts,
+    /// Indirect probes that a node runs for others.
+    #[doc(hidden)]
+    RelayedProbes,
 }
 
 impl Limit {

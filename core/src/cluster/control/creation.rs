@@ -14,6 +14,7 @@ use crate::cluster::pattern::TopicPattern;
 use crate::cluster::topic::{DEAD_LETTERS, RETENTION_DEFAULT, TopicConfig};
 use crate::error::Refused;
 use crate::ids::{SubscriptionId, TopicName};
+use crate::small_limits::Limit;
 
 impl Control {
     /// Replaces the default limits on creating topics and subscriptions.
@@ -40,7 +41,7 @@ impl Control {
         let known = self.view.topics.contains_key(&name) || self.creating.contains_key(&name);
         // Above the limit the topic is not created, and its publishes are rejected when they time
         // out.
-        if known || self.creating.len() >= CREATIONS_MAX {
+        if known || Limit::TopicCreations.is_reached(self.creating.len(), CREATIONS_MAX) {
             return;
         }
         self.creating.insert(name.clone(), self.now + CREATE_RETRY_INTERVAL);

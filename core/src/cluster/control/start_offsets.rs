@@ -153,7 +153,7 @@ impl Control {
         let started = self.started_partitions(&request);
         if started.len() == request.partitions.len() || is_retry && !started.is_empty() {
             send_starts(from, &request, started, effects);
-        } else if self.remote_waiters.len() < REMOTE_WAITERS_MAX {
+        } else if !Limit::StartWaiters.is_reached(self.remote_waiters.len(), REMOTE_WAITERS_MAX) {
             let until = now.since_start + REMOTE_WAITER_TIMEOUT;
             self.remote_waiters.insert(key, RemoteWaiter { request, until });
         }

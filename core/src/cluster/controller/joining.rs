@@ -9,6 +9,7 @@ use crate::cluster::event::ControlEffect;
 use crate::cluster::message::{JoinError, Joined, MemberAddress};
 use crate::cluster::metadata::{Change, Registration, RegistrationError, View};
 use crate::ids::{Boot, ClusterId, DiskId};
+use crate::small_limits::Limit;
 use crate::time::{Now, Time};
 use crate::zoo::is_planted;
 
@@ -117,7 +118,7 @@ impl Controller {
         if let Some(copied) = self.copied_directory_error(view, registration, now) {
             return Some(JoinOutcome::Refused(copied));
         }
-        if self.joins.waiting.len() >= JOINS_MAX {
+        if Limit::PendingJoins.is_reached(self.joins.waiting.len(), JOINS_MAX) {
             return Some(JoinOutcome::Retry);
         }
         let by = registration.clone();

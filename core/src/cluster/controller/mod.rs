@@ -35,6 +35,7 @@ use super::load::{ClientReport, LoadMoves, LoadReport};
 use super::message::{ControlMessage, Heartbeat};
 use super::metadata::{Change, FEATURE_LEVEL, Leaving, NODES_MAX, View};
 use crate::ids::{Boot, ChangeIndex, DiskId, NodeId};
+use crate::small_limits::Limit;
 use crate::time::{Now, Time, WallTime};
 use crate::zoo::is_planted;
 use joining::PendingJoins;
@@ -454,7 +455,9 @@ impl Controller {
                 is_lost: !is_me && age >= VOTER_LOST,
                 is_gone: node.leaving.is_some(),
                 is_caught_up: self.sessions.is_steady(*disk, node.boot, now)
-                    && matched.is_some_and(|at| *at > 0 && at.saturating_add(CATCH_UP_MAX) >= end),
+                    && matched.is_some_and(|at| {
+                        *at > 0 && at.saturating_add(Limit::LearnerLag.get(CATCH_UP_MAX)) >= end
+                    }),
                 is_voter: self.status.voters.contains(&node.id),
                 is_leader: is_me,
             }

@@ -98,7 +98,7 @@ impl Exchanges {
     pub(super) fn add_contacts(&mut self, addresses: &[SocketAddr]) {
         for address in addresses {
             if !self.contacts.contains(address) {
-                if self.contacts.len() == CONTACTS_MAX {
+                if Limit::GossipContacts.is_reached(self.contacts.len(), CONTACTS_MAX) {
                     self.contacts.remove(0);
                 }
                 self.contacts.push(*address);

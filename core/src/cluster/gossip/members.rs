@@ -5,6 +5,7 @@ use core::net::SocketAddr;
 
 use super::member::{Member, MemberState};
 use crate::ids::{ClusterId, DiskId};
+use crate::small_limits::Limit;
 use crate::wire;
 use crate::wire::BadFrame;
 
@@ -44,7 +45,7 @@ impl Members {
         let live = others().filter(|member| member.state().is_live());
         let rest = others().filter(|member| member.state() == MemberState::Failed);
         let all = live.chain(rest).map(|member| member.about.address);
-        wire::encode(&all.take(CONTACTS_MAX).collect::<Vec<_>>())
+        wire::encode(&all.take(Limit::GossipContacts.get(CONTACTS_MAX)).collect::<Vec<_>>())
     }
 }
 

@@ -18,6 +18,7 @@ use super::table::MEMBERS_MAX;
 use super::update::MemberUpdate;
 use super::zones::ProbeTurn;
 use crate::ids::DiskId;
+use crate::small_limits::Limit;
 use crate::state_machine::InvariantViolation;
 use crate::time::Time;
 
@@ -271,7 +272,7 @@ impl Gossip {
         address: SocketAddr,
         effects: &mut Vec<GossipEffect>,
     ) {
-        if self.probing.relays.len() >= RELAYS_MAX {
+        if Limit::RelayedProbes.is_reached(self.probing.relays.len(), RELAYS_MAX) {
             return;
         }
         let number = self.probing.next_number();

@@ -202,6 +202,16 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (ManyTopics, &[1, 2]),
     // A pass evicts pinned entries only after it has skipped eight.
     (EvictionSkips, &[9, 16]),
+    (TopicCreations, &[4, 8]),
+    (StartWaiters, &[1, 2]),
+    // An exchange takes two moves.
+    (StepMoves, &[2, 4]),
+    // A quarter of it must cover the cost of an empty partition.
+    (NodeCopyBytes, &[8 << 20, 32 << 20]),
+    (PendingJoins, &[2, 3]),
+    (LearnerLag, &[4, 16]),
+    (GossipContacts, &[3, 6]),
+    (RelayedProbes, &[2, 4]),
 ];
 
 /// The tables in which every node keeps long polls, such as its watches of MQTT sessions. Their
@@ -216,6 +226,8 @@ const HOLD_LONG_POLLS: &[Limit] = &[
     WatchedPositions,
     SubscriptionWatchers,
 ];
+/// The tables that all other nodes may need at once. Their values grow in the same way.
+const HOLD_PEERS: &[Limit] = &[PendingJoins, GossipContacts];
 /// The limits that make publishes take turns that production would serve together.
 const CAP_CONCURRENCY: &[Limit] = &[
     AppendBytes,
@@ -293,7 +305,8 @@ impl SmallLimits {
             // The stream follows from the name, so a new limit changes no other limit of a seed.
             let stream = IdHash::of(name_of(limit).as_bytes()).slot();
             let mut rng = SimRng::new(seed, stream);
-            let scale = if HOLD_LONG_POLLS.contains(&limit) { nodes.div_ceil(3) } else { 1 };
+            let grows = HOLD_LONG_POLLS.contains(&limit) || HOLD_PEERS.contains(&limit);
+            let scale = if grows { nodes.div_ceil(3) } else { 1 };
             let idle = if limit == PendingPulls { IDLE_PULLS } else { 0 };
             rng.percent(percent).then(|| (limit, (rng.pick(values) + idle) * scale))
         };

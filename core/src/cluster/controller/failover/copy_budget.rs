@@ -8,6 +8,7 @@ use crate::cluster::load::SizeReport;
 use crate::cluster::metadata::View;
 use crate::cluster::placement::Move;
 use crate::ids::{DiskId, PartitionId};
+use crate::small_limits::Limit;
 
 /// The maximum number of moves that one step plans, which bounds the controller's pause.
 pub(super) const STEP_MOVES_MAX: usize = 512;
@@ -15,8 +16,8 @@ pub(super) const STEP_MOVES_MAX: usize = 512;
 const NODE_COST_MAX: u64 = 1 << 30;
 /// The cost of an empty partition, whose move still takes metadata changes and syncs.
 const COST_MIN: u64 = 2 << 20;
-/// The highest cost of one copy, so that a large or stalled one does not hold up all others.
-const COST_MAX: u64 = NODE_COST_MAX / 4;
+/// The copies that always fit, so that a large or stalled one does not hold up all others.
+const NODE_COPIES_MIN: u64 = 4;
 /// The seconds of a partition's traffic that count towards its cost: a copy has to overtake it.
 const TRAFFIC_SECONDS: u64 = 16;
 
@@ -49,7 +50,9 @@ impl<'a> CopyBudget<'a> {
 
     /// Charges all of these moves, or none and returns `false` if one of their nodes is too busy.
     pub(super) fn try_start(&mut self, moves: &[Move]) -> bool {
-        let has_room = |cost: Option<&u64>| cost.is_none_or(|cost| *cost < NODE_COST_MAX);
+        let has_room = |cost: Option<&u64>| {
+            cost.is_none_or(|cost| *cost < Limit::NodeCopyBytes.get(NODE_COST_MAX))
+        };
         let fits = moves.iter().all(|step| {
             let leader = self.view.partitions[&step.partition].leader;
             has_room(self.receiving.get(&step.to)) && has_room(self.sending.get(&leader))
@@ -62,7 +65,8 @@ impl<'a> CopyBudget<'a> {
 
     fn charge(&mut self, id: PartitionId, to: DiskId) {
         let rate = self.rates.and_then(|rates| rates.get(&id)).copied().unwrap_or_default();
-        let cost = (self.sizes.of(id) + rate * TRAFFIC_SECONDS).clamp(COST_MIN, COST_MAX);
+        let cost_max = Limit::NodeCopyBytes.get(NODE_COST_MAX) / NODE_COPIES_MIN;
+        let cost = (self.sizes.of(id) + rate * TRAFFIC_SECONDS).clamp(COST_MIN, cost_max);
         *self.receiving.entry(to).or_default() += cost;
         *self.sending.entry(self.view.partitions[&id].leader).or_default() += cost;
     }
