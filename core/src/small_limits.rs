@@ -475,6 +475,81 @@ pub enum Limit {
     /// Indirect probes that a node runs for others.
     #[doc(hidden)]
     RelayedProbes,
+    /// Names in one page of a listing of the object store.
+    #[doc(hidden)]
+    ListedObjects,
+    /// Cached archive keys of other clusters.
+    #[doc(hidden)]
+    ForeignKeys,
+    /// Addresses in one round of discovery.
+    #[doc(hidden)]
+    DiscoveryRound,
+    /// Unregistered nodes to which a node can respond.
+    #[doc(hidden)]
+    UnregisteredPeers,
+    /// Retained events of members.
+    #[doc(hidden)]
+    MemberEvents,
+    /// Requests of other nodes in the inbox of a shard.
+    #[doc(hidden)]
+    QueuedPeerRequests,
+    /// Local requests in the inbox of a state machine.
+    #[doc(hidden)]
+    QueuedRequests,
+    /// Outstanding requests per peer connection.
+    #[doc(hidden)]
+    PeerCalls,
+    /// Peers from which the byte counts of unconnected ones are dropped.
+    #[doc(hidden)]
+    CountedPeers,
+    /// Inbound peer connections that are in their handshake.
+    #[doc(hidden)]
+    PeerHandshakes,
+    /// Received messages that wait in one lane.
+    #[doc(hidden)]
+    PeerInboxFrames,
+    /// Received datagrams that wait.
+    #[doc(hidden)]
+    PeerDatagrams,
+    /// Frames that wait to be written to one peer connection.
+    #[doc(hidden)]
+    PeerOutboxFrames,
+    /// Reports of links that wait for the router.
+    #[doc(hidden)]
+    LinkReports,
+    /// Metadata changes that wait for a Raft leader.
+    #[doc(hidden)]
+    QueuedProposals,
+    /// Join requests that wait for the control loop.
+    #[doc(hidden)]
+    QueuedJoins,
+    /// Files that one pass of the cleaner copies on a full disk.
+    #[doc(hidden)]
+    UrgentFiles,
+    /// Size of the first read of a frame of the segment store.
+    #[doc(hidden)]
+    FrameHeadBytes,
+    /// Smallest preallocation of a file of the segment store.
+    #[doc(hidden)]
+    PreallocatedBytes,
+    /// Size from which a frame goes to the disk before its sync.
+    #[doc(hidden)]
+    WritebackBytes,
+    /// Corrupt entries that a read skips in search of its first one.
+    #[doc(hidden)]
+    CorruptSkips,
+    /// Distance up to which extents are read together.
+    #[doc(hidden)]
+    ReadGapBytes,
+    /// Submitted jobs that the disk writer has yet to receive.
+    #[doc(hidden)]
+    SubmittedWrites,
+    /// Fewest bytes that are written between two early checks of the disk usage.
+    #[doc(hidden)]
+    UncheckedBytes,
+    /// Size from which a disk write does not wait for others.
+    #[doc(hidden)]
+    LargeWriteBytes,
 }
 
 impl Limit {

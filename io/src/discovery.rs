@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::bootstrap::SeedRequest;
 use sprawl_core::cluster::metadata::{NODES_MAX, View};
 use sprawl_core::ids::DiskId;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
 use tokio::time::sleep;
 
@@ -132,7 +133,7 @@ impl Discovery {
                 targets.extend(others.map(|(_, node)| node.address));
             }
             targets.remove(&self.me.address);
-            let count = targets.len().min(ROUND_ADDRESSES_MAX);
+            let count = targets.len().min(Limit::DiscoveryRound.get(ROUND_ADDRESSES_MAX));
             let first = next % targets.len().max(1);
             next = first + count;
             let round: Vec<_> = targets.iter().copied().cycle().skip(first).take(count).collect();

@@ -426,7 +426,9 @@ impl ArchiveClient {
         loop {
             let found = self.list_page(prefix, &after).await?;
             folders.extend(found.iter().filter_map(folder));
-            let Some(last) = found.last().filter(|_| found.len() >= LISTED_MAX) else {
+            let Some(last) =
+                found.last().filter(|_| Limit::ListedObjects.is_reached(found.len(), LISTED_MAX))
+            else {
                 return Ok(folders);
             };
             // Skip the rest of the last folder: `0` is the character after `/`.
@@ -440,7 +442,7 @@ impl ArchiveClient {
         let (mut all, mut after) = (Vec::new(), String::new());
         loop {
             let mut found = self.list_page(prefix, &after).await?;
-            let is_last = found.len() < LISTED_MAX;
+            let is_last = !Limit::ListedObjects.is_reached(found.len(), LISTED_MAX);
             all.append(&mut found);
             match all.last().filter(|_| !is_last) {
                 Some(last) => after.clone_from(last),

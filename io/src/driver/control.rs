@@ -12,6 +12,7 @@ use sprawl_core::cluster::message::{ControlMessage, LogEndsQuery};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::{ClusterClock, Control};
 use sprawl_core::ids::{Boot, ChangeIndex, DiskId, ShardId};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
 use tokio::sync::{mpsc, oneshot};
 
@@ -207,7 +208,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
     fn on_join_request(&mut self, join: PendingJoin) -> ControlInput {
         let PendingJoin { registration, responder: answer } = join;
         let from = (registration.disk, registration.boot);
-        if self.pending_joins.len() >= UNREGISTERED_PEERS_MAX {
+        if Limit::UnregisteredPeers.is_reached(self.pending_joins.len(), UNREGISTERED_PEERS_MAX) {
             // The evicted node retries.
             self.pending_joins.pop_first();
         }
@@ -248,7 +249,9 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         let shared_view = &self.outputs.view;
         let view = shared_view.read().unwrap_or_else(PoisonError::into_inner).clone();
         if !view.has_registered(from.0, from.1) {
-            if self.unregistered_peers.len() >= UNREGISTERED_PEERS_MAX {
+            if Limit::UnregisteredPeers
+                .is_reached(self.unregistered_peers.len(), UNREGISTERED_PEERS_MAX)
+            {
                 self.unregistered_peers.pop_first();
             }
             self.unregistered_peers.insert(from, incoming.from.address);

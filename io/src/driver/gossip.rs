@@ -13,6 +13,7 @@ use sprawl_core::cluster::gossip::{
 use sprawl_core::cluster::liveness::{Liveness, LivenessMap};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{DiskId, ExchangeId, RequestId};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::state_machine::Machine;
 use tokio::sync::mpsc;
 
@@ -318,7 +319,7 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
         }
         let mut next = Membership::clone(&self.outputs.membership.subscribe().get());
         let events = Arc::make_mut(&mut next.events);
-        if events.len() == EVENTS_MAX {
+        if Limit::MemberEvents.is_reached(events.len(), EVENTS_MAX) {
             events.pop_front();
         }
         events.push_back((self.runner.clock.now().wall, event));

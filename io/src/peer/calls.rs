@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use bytes::Bytes;
+use sprawl_core::small_limits::Limit;
 use tokio::sync::oneshot;
 
 use super::{CallError, NotDelivered, Unknown, lock};
@@ -34,7 +35,7 @@ impl Calls {
     /// `CALLS_MAX`.
     pub(super) fn register(&self) -> Option<(u64, oneshot::Receiver<Outcome>)> {
         let mut table = lock(&self.0);
-        if table.calls.len() >= CALLS_MAX {
+        if Limit::PeerCalls.is_reached(table.calls.len(), CALLS_MAX) {
             return None;
         }
         table.last_id += 1;

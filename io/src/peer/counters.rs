@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use sprawl_core::ids::DiskId;
+use sprawl_core::small_limits::Limit;
 
 use super::lock;
 
@@ -101,7 +102,7 @@ impl Counters {
     /// Returns the byte counts for a new connection with `peer`.
     pub(super) fn of_peer(&self, peer: DiskId) -> Arc<PeerBytes> {
         let mut peers = lock(&self.peers);
-        if peers.len() >= PEERS_MAX {
+        if Limit::CountedPeers.is_reached(peers.len(), PEERS_MAX) {
             peers.retain(|_, bytes| Arc::strong_count(bytes) > 1);
         }
         peers.entry(peer).or_default().clone()

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use sprawl_core::cluster::routes::{Route, RouteInput};
 use sprawl_core::ids::{ClusterId, DiskId};
+use sprawl_core::small_limits::Limit;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::acceptor::InboundConnections;
@@ -113,7 +114,7 @@ impl<S: Sockets> Hub<S> {
             cluster: Mutex::new(me.cluster),
             me: WatchSender::new(me),
             connection_permits: Arc::new(Semaphore::new(INBOUND_MAX)),
-            handshake_permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+            handshake_permits: Arc::new(Semaphore::new(Limit::PeerHandshakes.get(HANDSHAKES_MAX))),
             relay_permits: Semaphore::new(RELAYED_MAX),
             relays: WatchSender::new(Relays::default()),
             bypasses: WatchSender::new(Relays::default()),

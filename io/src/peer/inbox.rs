@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use sprawl_core::small_limits::Limit;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::incoming::{Datagram, Incoming, Responder};
@@ -57,11 +58,11 @@ impl Inboxes {
     pub(super) fn new() -> (Self, Inbound) {
         let mut receivers = Lane::ALL.map(|_| None);
         let lanes = Lane::ALL.map(|lane| {
-            let (sender, receiver) = mpsc::channel(INBOX_FRAMES_MAX);
+            let (sender, receiver) = mpsc::channel(Limit::PeerInboxFrames.get(INBOX_FRAMES_MAX));
             receivers[usize::from(lane.number())] = Some(receiver);
             Inbox { sender, permits: Arc::new(Semaphore::new(lane.inbox_bytes_max())) }
         });
-        let (datagrams, received) = mpsc::channel(DATAGRAMS_MAX);
+        let (datagrams, received) = mpsc::channel(Limit::PeerDatagrams.get(DATAGRAMS_MAX));
         (Self { lanes, datagrams }, Inbound { lanes: receivers, datagrams: Some(received) })
     }
 

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::task::{Poll, Waker};
 
 use sprawl_core::ids::DiskId;
+use sprawl_core::small_limits::Limit;
 
 use super::frame::{Frame, Kind};
 use super::lock;
@@ -53,7 +54,9 @@ impl Outbox {
         if queue.closed {
             return Err(PushError::Closed);
         }
-        if bytes > self.bytes_max || queue.items.len() >= FRAMES_MAX {
+        if bytes > self.bytes_max
+            || Limit::PeerOutboxFrames.is_reached(queue.items.len(), FRAMES_MAX)
+        {
             return Err(PushError::Full);
         }
         queue.bytes = bytes;

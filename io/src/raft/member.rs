@@ -14,6 +14,7 @@ use sprawl_core::cluster::bootstrap::{SeedRequest, SeedResponse};
 use sprawl_core::cluster::consensus::{RaftChange, RaftStatus};
 use sprawl_core::cluster::message::JoinError;
 use sprawl_core::ids::{ChangeIndex, NodeId};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::testing::raft_model::{RaftEvent, Recovered};
 use sprawl_core::time::Time;
 use sprawl_core::wire;
@@ -111,9 +112,9 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
     ) -> Result<(Self, RaftHandle), BadMetadata> {
         // Bounded by the changes that the disk can commit while the control loop is busy.
         let (decide, decisions) = mpsc::unbounded_channel();
-        let (propose, proposed) = mpsc::channel(PROPOSALS_MAX);
+        let (propose, proposed) = mpsc::channel(Limit::QueuedProposals.get(PROPOSALS_MAX));
         let (change, changes) = mpsc::channel(CHANGES_MAX);
-        let (join_sender, join_requests) = mpsc::channel(JOIN_REQUESTS_MAX);
+        let (join_sender, join_requests) = mpsc::channel(Limit::QueuedJoins.get(JOIN_REQUESTS_MAX));
         let membership = stored.membership;
         let all = stored.apply_all()?;
         let is_alone = membership.is_some_and(|me| all.voters().eq([me.node]));

@@ -22,6 +22,7 @@ use sprawl_core::cluster::metadata::{Registration, View};
 use sprawl_core::cluster::time::{is_far_ahead, start_time};
 use sprawl_core::ids::{Boot, ClusterId, DiskId, PartitionId, SHARDS_MAX, ShardId};
 use sprawl_core::level::OWNERS_LEVEL;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::PageStore;
 use sprawl_core::time::{Now, WallTime};
 use sprawl_core::zoo::is_planted;
@@ -401,7 +402,7 @@ where
         let (monitor, port) = MonitorLink::new(activity);
         let stats = StatsCollector::spawn(me, io, senders.clone(), port, &self.stop);
 
-        let (control, requests) = mpsc::channel(INBOX_REQUESTS_MAX);
+        let (control, requests) = mpsc::channel(Limit::QueuedRequests.get(INBOX_REQUESTS_MAX));
         let GossipHandle { membership, verdicts, latencies, retired, is_leaving, registered } =
             gossip;
         let stopped = self.stop.subscribe();

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use sprawl_core::level::Versioned as _;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::state_machine::DiskSpace;
 use sprawl_core::zoo::is_planted;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -163,7 +164,7 @@ impl<D: Disk> Writer<D> {
         directory: Arc<Directory<D>>,
         stop: &WatchSender<Option<ExitReason>>,
     ) -> (Self, Syncer<D::Storage>, WriterHandle) {
-        let (jobs, received) = mpsc::channel(QUEUE_JOBS_MAX);
+        let (jobs, received) = mpsc::channel(Limit::SubmittedWrites.get(QUEUE_JOBS_MAX));
         let (written, to_sync) = mpsc::channel(UNSYNCED_BATCHES_MAX);
         let (ended, synced) = oneshot::channel();
         let room = WatchSender::new(Room::default());
@@ -363,7 +364,8 @@ impl<D: Disk> Writer<D> {
         if now < self.next_usage_check && (self.is_full || self.unchecked_bytes > 0) {
             return;
         }
-        (self.next_usage_check, self.unchecked_bytes) = (now + USAGE_INTERVAL, UNCHECKED_BYTES_MIN);
+        self.next_usage_check = now + USAGE_INTERVAL;
+        self.unchecked_bytes = Limit::UncheckedBytes.get(UNCHECKED_BYTES_MIN);
         self.disk_wait.begin(Waiter::Writer);
         let usage = self.storage.usage().await;
         self.disk_wait.end(Waiter::Writer);
@@ -376,7 +378,8 @@ impl<D: Disk> Writer<D> {
                 let threshold = if was_full { FREE_PERCENT } else { FULL_PERCENT };
                 let is_full = used.saturating_mul(100) >= capacity.saturating_mul(threshold);
                 let headroom = (capacity / 100 * FULL_PERCENT).saturating_sub(used);
-                self.unchecked_bytes = UNCHECKED_BYTES_MIN.max(headroom / 2);
+                self.unchecked_bytes =
+                    Limit::UncheckedBytes.get(UNCHECKED_BYTES_MIN).max(headroom / 2);
                 let is_blocked = self.retry_at.is_some();
                 self.set_room(Room {
                     space: if is_full { DiskSpace::Full } else { DiskSpace::Free },

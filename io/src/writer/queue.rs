@@ -62,7 +62,7 @@ impl Job {
     }
 
     pub(super) fn is_large(&self) -> bool {
-        self.bytes >= LARGE_BYTES
+        Limit::LargeWriteBytes.is_reached(self.bytes, LARGE_BYTES)
     }
 
     /// Whether the job frees disk space.

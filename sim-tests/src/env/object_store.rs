@@ -12,6 +12,7 @@ use sprawl_core::broker::log::Segment;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::remote::Origin;
 use sprawl_core::ids::PartitionId;
+use sprawl_core::small_limits::Limit;
 use sprawl_io::archive::Archive;
 use sprawl_io::archive::objects::{LISTED_MAX, ObjectError, ObjectFuture, ObjectStore};
 use sprawl_io::encryption::is_encrypted_object;
@@ -296,7 +297,9 @@ impl ObjectStore for SimObjectStore {
             let mut inner = self.lock();
             let behind = (Bound::Excluded(after.to_owned()), Bound::Unbounded);
             let found = self.objects(&mut inner).range(behind).map(|(name, _)| name);
-            let found = found.filter(|name| name.starts_with(prefix)).take(LISTED_MAX);
+            let found = found
+                .filter(|name| name.starts_with(prefix))
+                .take(Limit::ListedObjects.get(LISTED_MAX));
             Ok(found.cloned().collect())
         })
     }

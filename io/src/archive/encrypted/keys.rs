@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::ids::ClusterId;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use tokio::time::Instant;
 
@@ -153,7 +154,7 @@ impl ArchiveKeys {
         let key = unwrap_any(&name, &wrapped, &roots)?;
         let key = key.ok_or_else(|| format!("the key object {name} {KEY_LOST}"))?;
         let mut state = self.state();
-        if state.foreign.len() >= FOREIGN_KEYS_MAX {
+        if Limit::ForeignKeys.is_reached(state.foreign.len(), FOREIGN_KEYS_MAX) {
             state.foreign.pop_first();
         }
         state.foreign.insert(key.id(), key.clone());
@@ -288,7 +289,7 @@ impl ArchiveKeys {
             let after = names.last().cloned().unwrap_or_default();
             let page = with_timeout(REQUEST_TIMEOUT, self.objects.list(&prefix, &after)).await;
             let page = page.map_err(|error| format!("failed to list the key objects: {error}"))?;
-            let is_last = page.len() < LISTED_MAX;
+            let is_last = !Limit::ListedObjects.is_reached(page.len(), LISTED_MAX);
             names.extend(page);
             if is_last {
                 break;

@@ -144,7 +144,8 @@ impl SegmentStore {
             let index = self.index();
             let mut copied = 0;
             files.retain(|id| {
-                let fits = copied < URGENT_FILES_MAX * self.options.file_bytes;
+                let fits =
+                    copied < Limit::UrgentFiles.get(URGENT_FILES_MAX) * self.options.file_bytes;
                 copied += index.usage().get(*id).map_or(0, |usage| usage.live_bytes);
                 fits
             });

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use sprawl_core::broker::log::{self, Record, WriteBatch};
 use sprawl_core::checksum::{crc32c, crc32c_append};
 use sprawl_core::ids::PartitionId;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::zoo::is_planted;
 
 use super::files::{Appender, File};
@@ -166,7 +167,7 @@ impl StoredFrame {
         position: u64,
         length: u64,
     ) -> io::Result<Option<Self>> {
-        let head = read(position, HEAD_READ_BYTES)?;
+        let head = read(position, Limit::FrameHeadBytes.get(HEAD_READ_BYTES))?;
         let Some(mut header) = head.get(..HEADER_BYTES) else { return Ok(None) };
         let (sequence, operation_bytes) = (header.get_u64_le(), header.get_u64_le());
         let (entry_bytes, digest) = (header.get_u64_le(), header.get_u32_le());

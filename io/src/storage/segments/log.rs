@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use serde::{Deserialize, Serialize};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::zoo::is_planted;
 
 use super::files::{Appender, File, FileId, FileSystem, failure, write_error};
@@ -83,7 +84,9 @@ impl LogWriter {
             None => self.active.insert(Appender::new(create(&*self.files, self.position.file)?, 0)),
         };
         if end > self.allocated {
-            let ahead = start.max(PREALLOCATED_BYTES_MIN).min(self.file_bytes / PREALLOCATED_SHARE);
+            let ahead = start
+                .max(Limit::PreallocatedBytes.get(PREALLOCATED_BYTES_MIN))
+                .min(self.file_bytes / PREALLOCATED_SHARE);
             let wanted = (end + ahead).min(self.file_bytes).max(end);
             // Without that much space, the write itself may still fit.
             if active.file().allocate(wanted).is_ok() {
@@ -97,7 +100,7 @@ impl LogWriter {
             self.syncer.sync_file(active.file(), self.position.sequence)?;
             return Err(write_error(error));
         }
-        if end - start >= WRITEBACK_BYTES_MIN {
+        if Limit::WritebackBytes.is_reached(end - start, WRITEBACK_BYTES_MIN) {
             active.file().start_writeback(start, end - start);
         }
         self.position = Position { byte: end, sequence, ..self.position };

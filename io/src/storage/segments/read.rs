@@ -8,6 +8,7 @@ use bytes::Bytes;
 use sprawl_core::broker::log::Record;
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 
 use super::SegmentStore;
@@ -254,7 +255,11 @@ impl Skipped {
     fn add(&mut self, failure: ReadFailure) -> Result<(), ReadFailure> {
         self.first.get_or_insert(failure);
         self.count += 1;
-        if self.count > CORRUPT_SKIPS_MAX { self.resolve(false) } else { Ok(()) }
+        if self.count > Limit::CorruptSkips.get(CORRUPT_SKIPS_MAX) {
+            self.resolve(false)
+        } else {
+            Ok(())
+        }
     }
 
     /// Fails with the first skipped entry, unless a later one shows that none was wanted.

@@ -199,7 +199,7 @@ impl<'a> EntryReader<'a> {
         for planned in &self.planned {
             let Ok((other, extent)) = &planned.place else { break };
             let is_close = Arc::ptr_eq(other, &file)
-                && (end..=end + GAP_BYTES_MAX).contains(&extent.position)
+                && (end..=end + Limit::ReadGapBytes.get(GAP_BYTES_MAX)).contains(&extent.position)
                 && extent.end_position() - start <= Limit::ReadSpanBytes.get(SPAN_BYTES_MAX);
             if count > 0 && !is_close {
                 break;
@@ -250,7 +250,9 @@ impl<'a> EntryReader<'a> {
         self.plan()?;
         let places = || self.planned.iter().filter_map(|planned| planned.place.as_ref().ok());
         for ((_, previous), (file, extent)) in places().zip(places().skip(1)) {
-            if extent.position.abs_diff(previous.end_position()) > GAP_BYTES_MAX {
+            if extent.position.abs_diff(previous.end_position())
+                > Limit::ReadGapBytes.get(GAP_BYTES_MAX)
+            {
                 file.prefetch(extent.position, extent.bytes.into());
             }
         }

@@ -212,6 +212,33 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (LearnerLag, &[4, 16]),
     (GossipContacts, &[3, 6]),
     (RelayedProbes, &[2, 4]),
+    (ListedObjects, &[8, 32]),
+    (ForeignKeys, &[1, 2]),
+    (DiscoveryRound, &[2, 3]),
+    (UnregisteredPeers, &[2, 3]),
+    (MemberEvents, &[2, 8]),
+    (QueuedPeerRequests, &[16, 64]),
+    (QueuedRequests, &[32, 64]),
+    (PeerCalls, &[32, 64]),
+    (CountedPeers, &[2, 4]),
+    // A peer may open five connections at once.
+    (PeerHandshakes, &[8, 16]),
+    (PeerInboxFrames, &[16, 64]),
+    (PeerDatagrams, &[4, 16]),
+    (PeerOutboxFrames, &[64, 256]),
+    (LinkReports, &[4, 16]),
+    (QueuedProposals, &[16, 64]),
+    (QueuedJoins, &[1, 2]),
+    (UrgentFiles, &[1, 2]),
+    // It must cover the header.
+    (FrameHeadBytes, &[32, 64]),
+    (PreallocatedBytes, &[1, 512]),
+    (WritebackBytes, &[1, 1_000]),
+    (CorruptSkips, &[2, 8]),
+    (ReadGapBytes, &[1, 64]),
+    (SubmittedWrites, &[4, 16]),
+    (UncheckedBytes, &[2_000, 16_000]),
+    (LargeWriteBytes, &[500, 4_000]),
 ];
 
 /// The tables in which every node keeps long polls, such as its watches of MQTT sessions. Their
@@ -225,9 +252,20 @@ const HOLD_LONG_POLLS: &[Limit] = &[
     WaitingFetches,
     WatchedPositions,
     SubscriptionWatchers,
+    PeerCalls,
 ];
 /// The tables that all other nodes may need at once. Their values grow in the same way.
-const HOLD_PEERS: &[Limit] = &[PendingJoins, GossipContacts];
+const HOLD_PEERS: &[Limit] = &[
+    PendingJoins,
+    GossipContacts,
+    DiscoveryRound,
+    UnregisteredPeers,
+    QueuedPeerRequests,
+    PeerHandshakes,
+    PeerDatagrams,
+    LinkReports,
+    QueuedJoins,
+];
 /// The limits that make publishes take turns that production would serve together.
 const CAP_CONCURRENCY: &[Limit] = &[
     AppendBytes,
@@ -242,6 +280,9 @@ const CAP_CONCURRENCY: &[Limit] = &[
     AdmissionWindowBytes,
     SmallBacklogBytes,
     SequencedMessages,
+    QueuedPeerRequests,
+    PeerCalls,
+    SubmittedWrites,
 ];
 /// Room for the long polls of idle consumers, which could otherwise keep a busy one out for good.
 const IDLE_PULLS: u64 = 8;
@@ -280,6 +321,8 @@ impl ClusterPlan {
         if self.bucket.as_ref().is_some_and(|bucket| bucket.answer_us_max >= SLOW_STORE_US) {
             // With several requests for each message, readers would be slower than producers.
             self.limits.0.remove(&ArchiveCacheBytes);
+            // A new leader lists its objects before its first upload.
+            self.limits.0.remove(&ListedObjects);
         }
         if is_slow || self.limits.has(PartitionChanges) || self.limits.has(IsrChanges) {
             // With a Raft round trip for each change, a failover or a rebalance would take longer
@@ -293,6 +336,10 @@ impl ClusterPlan {
         // The final checks wait for uploads, which a full manifest stops. The partitions world
         // shrinks this limit.
         self.limits.0.remove(&ArchivedSegments);
+        if self.backups {
+            // A cut sends a command to every partition at once, and fails if one is refused.
+            self.limits.restore(&[QueuedRequests, QueuedPeerRequests, PeerCalls, PeerOutboxFrames]);
+        }
         self
     }
 }
