@@ -550,6 +550,24 @@ pub enum Limit {
     /// Size from which a disk write does not wait for others.
     #[doc(hidden)]
     LargeWriteBytes,
+    /// Commands that store one page of a mirror.
+    #[doc(hidden)]
+    MirrorCommands,
+    /// Commands in flight while a backup holds the partitions.
+    #[doc(hidden)]
+    BackupHolds,
+    /// Size of a mirror's first fetch after a failure.
+    #[doc(hidden)]
+    MirrorRetryBytes,
+    /// Concurrent requests of a mirror about partitions or consumers.
+    #[doc(hidden)]
+    MirrorRequests,
+    /// Mirrored topics in one metadata change.
+    #[doc(hidden)]
+    MirrorChangeTopics,
+    /// Bytes that a mirror decompresses in one step.
+    #[doc(hidden)]
+    MirrorDecompressBytes,
 }
 
 impl Limit {

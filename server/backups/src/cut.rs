@@ -8,6 +8,7 @@ use sprawl_core::broker::command::{Command, CommandResponse, CutCommand, CutResp
 use sprawl_core::broker::log::PartitionImage;
 use sprawl_core::cluster::backups::{Cut, CutId, CutPoint, CutStep};
 use sprawl_core::cluster::metadata::{Partition, View};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::Service;
 use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, bad_reply};
@@ -63,7 +64,8 @@ pub(crate) async fn clear(service: &Service, id: CutId) -> Result<(), String> {
     let all: Vec<_> = service.view().partitions.values().cloned().collect();
     let cleared = stream::iter(all)
         .map(|partition| async move { command(service, &partition, CutCommand::Clear(id)).await });
-    let cleared = cleared.buffer_unordered(CONCURRENT_HOLDS_MAX).collect::<Vec<_>>();
+    let cleared =
+        cleared.buffer_unordered(Limit::BackupHolds.get(CONCURRENT_HOLDS_MAX)).collect::<Vec<_>>();
     let results = timeout(CLEAR_WAIT, cleared).await.map_err(|_| "a leader does not answer")?;
     results.into_iter().try_for_each(|result| result.map(drop))
 }
@@ -81,7 +83,8 @@ async fn hold_and_release(
                 let hold = CutCommand::Hold { cut: id, lapses };
                 let holds = stream::iter(partitions)
                     .map(|partition| async move { command(service, &partition, hold).await });
-                let mut holds = holds.buffer_unordered(CONCURRENT_HOLDS_MAX);
+                let mut holds =
+                    holds.buffer_unordered(Limit::BackupHolds.get(CONCURRENT_HOLDS_MAX));
                 while let Some(response) = holds.try_next().await? {
                     let CutResponse::Held(point) = response else {
                         return Err(bad_reply().to_string());
@@ -94,7 +97,10 @@ async fn hold_and_release(
                 let releases = stream::iter(held.clone()).map(|(partition, point)| async move {
                     command(service, &partition, CutCommand::Release { cut: id, point }).await
                 });
-                releases.buffer_unordered(CONCURRENT_HOLDS_MAX).try_collect::<Vec<_>>().await?;
+                releases
+                    .buffer_unordered(Limit::BackupHolds.get(CONCURRENT_HOLDS_MAX))
+                    .try_collect::<Vec<_>>()
+                    .await?;
                 return Ok((view, held));
             }
             step => return Err(format!("unknown step {step:?}")),

@@ -15,6 +15,7 @@ use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Subscription};
 use sprawl_core::cluster::topic::Topic;
 use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
+use sprawl_core::small_limits::Limit;
 use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::timeout;
 
@@ -56,7 +57,10 @@ impl Mirrors {
             .into_iter()
             .filter_map(|(id, at)| Some((view.subscriptions.get(id)?.clone(), at)));
         let exports: Vec<_> = known.map(|(one, at)| self.export_consumer(view, one, at)).collect();
-        Ok(stream::iter(exports).buffered(CONCURRENT_REQUESTS).collect().await)
+        Ok(stream::iter(exports)
+            .buffered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS))
+            .collect()
+            .await)
     }
 
     async fn export_consumer(
@@ -96,8 +100,10 @@ impl Mirrors {
     ) -> Result<(), ServiceError> {
         let imports: Vec<_> =
             consumers.iter().map(|one| self.import_consumer(mirror, one)).collect();
-        let results: Vec<_> =
-            stream::iter(imports).buffer_unordered(CONCURRENT_REQUESTS).collect().await;
+        let results: Vec<_> = stream::iter(imports)
+            .buffer_unordered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS))
+            .collect()
+            .await;
         results.into_iter().collect()
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use sprawl_core::ids::ClusterId;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::streams::member_text;
 use sprawl_core::wire;
 use sprawl_server_service::{Service, ServiceError};
@@ -112,7 +113,11 @@ impl Link {
         request.action = SourceAction::Fetch;
         request.number = limit.map_or(size, |limit| size.min(limit / 4)).min(bytes_max) as u32;
         let reply = self.post("/mirror-source", &request, FETCH_TIMEOUT).await;
-        let next_size = if reply.is_ok() { FETCH_BYTES_MAX.min(2 * size) } else { FETCH_BYTES_MIN };
+        let next_size = if reply.is_ok() {
+            FETCH_BYTES_MAX.min(2 * size)
+        } else {
+            Limit::MirrorRetryBytes.get(FETCH_BYTES_MIN)
+        };
         self.fetch_bytes.store(next_size, Ordering::Relaxed);
         let reply = reply?;
         if let Some(limit) = limit {

@@ -74,7 +74,9 @@ impl Mirrors {
             SourceAction::Lag => {
                 let positions = self.readable(caller, &request.positions, PARTITIONS_MAX)?;
                 let lags = stream::iter(positions).map(|position| self.lag_at(position));
-                ReplyBody::Lags(lags.buffered(CONCURRENT_REQUESTS).collect().await)
+                ReplyBody::Lags(
+                    lags.buffered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS)).collect().await,
+                )
             }
             SourceAction::Consumers => {
                 let topics = self.offered_topics(caller, &view, request)?;

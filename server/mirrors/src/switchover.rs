@@ -4,6 +4,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::broker::command::{Command, RangeCommand};
 use sprawl_core::cluster::metadata::CatalogChange;
 use sprawl_core::mirror::{PromotionMachine, PromotionStage, PromotionStep, StepOutcome};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::time::Now;
 use sprawl_server_service::ServiceError;
 
@@ -197,7 +198,10 @@ impl Switchover {
             }
             let copied = survey.acks.iter().filter(|(_, topic, ..)| mirror.owns(&view, topic));
             let imports: Vec<_> = copied.map(|acks| mirrors.import_acks(mirror, acks)).collect();
-            stream::iter(imports).buffer_unordered(CONCURRENT_REQUESTS).try_collect::<()>().await?;
+            stream::iter(imports)
+                .buffer_unordered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS))
+                .try_collect::<()>()
+                .await?;
             mirrors.import_kafka_groups(mirror, &survey.kafka).await?;
         } else if !self.worker.sync_consumers().await? {
             return Err(ServiceError::Unavailable("consumer offsets are missing".to_owned()));

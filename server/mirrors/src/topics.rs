@@ -7,6 +7,7 @@ use sprawl_core::cluster::metadata::{
 };
 use sprawl_core::cluster::topic::PARTITIONS_MAX;
 use sprawl_core::ids::{ChangeIndex, SettingName, TopicName};
+use sprawl_core::small_limits::Limit;
 use sprawl_server_service::ServiceError;
 
 use crate::Mirrors;
@@ -39,7 +40,7 @@ impl Mirrors {
         let waiting =
             BTreeMap::from_iter(self.service.topics_over_quota(&mirror.actor(Vec::new()), names));
         stale.retain(|topic| !waiting.contains_key(&topic.name));
-        for topics in stale.chunks(CHANGE_TOPICS_MAX) {
+        for topics in stale.chunks(Limit::MirrorChangeTopics.get(CHANGE_TOPICS_MAX)) {
             self.edit_following(mirror, |view, change| {
                 for topic in topics {
                     let planned = plan_topic(mirror, view, topic, listing.version);

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::append::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX};
 use crate::broker::log::{BadEntry, PACK_MESSAGES_MAX, Record};
 use crate::ids::{Offset, PartitionId};
+use crate::small_limits::Limit;
 
 /// A command to a partition of a mirrored or read-only topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -73,7 +74,7 @@ impl MirrorCommand {
             from = first;
         }
         let mut records = records.iter().peekable();
-        while from < next && commands.len() < COMMANDS_MAX {
+        while from < next && !Limit::MirrorCommands.is_reached(commands.len(), COMMANDS_MAX) {
             let mut limit = next.min(Offset(from.0 + APPEND_BATCH_MESSAGES_MAX as u64));
             let (mut entries, mut bytes) = (Vec::new(), 0);
             while let Some(record) = records.next_if(|one| {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use reqwest::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
 use reqwest::{Client, Url, redirect};
 use sprawl_connectors::{Secrets, count_outside_bytes};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::wire::FRAME_BYTES_MAX;
 use sprawl_server_formats::text::root_cause;
 use sprawl_server_service::Service;
@@ -105,7 +106,7 @@ fn decompress(compressed: &[u8]) -> Option<Vec<u8>> {
         (zstd_safe::DCtx::create(), zstd_safe::InBuffer::around(compressed));
     let (mut plain, mut filled) = (Vec::new(), 0);
     while filled < FRAME_BYTES_MAX {
-        plain.resize(filled + STEP_BYTES, 0);
+        plain.resize(filled + Limit::MirrorDecompressBytes.get(STEP_BYTES), 0);
         let mut output = zstd_safe::OutBuffer::around(&mut plain[filled..]);
         let remaining = context.decompress_stream(&mut output, &mut input).ok()?;
         let written = output.pos();

@@ -239,6 +239,12 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (SubmittedWrites, &[4, 16]),
     (UncheckedBytes, &[2_000, 16_000]),
     (LargeWriteBytes, &[500, 4_000]),
+    (MirrorCommands, &[1, 2]),
+    (BackupHolds, &[16, 32]),
+    (MirrorRetryBytes, &[1_000, 4_000]),
+    (MirrorRequests, &[2, 4]),
+    (MirrorChangeTopics, &[1, 2]),
+    (MirrorDecompressBytes, &[100, 1_000]),
 ];
 
 /// The tables in which every node keeps long polls, such as its watches of MQTT sessions. Their
@@ -283,6 +289,15 @@ const CAP_CONCURRENCY: &[Limit] = &[
     QueuedPeerRequests,
     PeerCalls,
     SubmittedWrites,
+];
+/// The limits that only a mirror reaches.
+const OF_MIRRORS: &[Limit] = &[
+    MirrorPage,
+    MirrorCommands,
+    MirrorRetryBytes,
+    MirrorRequests,
+    MirrorChangeTopics,
+    MirrorDecompressBytes,
 ];
 /// Room for the long polls of idle consumers, which could otherwise keep a busy one out for good.
 const IDLE_PULLS: u64 = 8;
@@ -340,6 +355,10 @@ impl ClusterPlan {
             // A cut sends a command to every partition at once, and fails if one is refused.
             self.limits.restore(&[QueuedRequests, QueuedPeerRequests, PeerCalls, PeerOutboxFrames]);
         }
+        if is_slow {
+            // The first holds would lapse before the last partition is held.
+            self.limits.0.remove(&BackupHolds);
+        }
         self
     }
 }
@@ -363,7 +382,7 @@ impl SmallLimits {
     /// Returns those of a seed's limits that only a mirror reaches.
     pub(super) fn of_mirror(seed: u64) -> Self {
         let mut limits = Self::of_seed(seed, super::mirror::NODES as u64);
-        limits.0.retain(|limit, _| *limit == MirrorPage);
+        limits.0.retain(|limit, _| OF_MIRRORS.contains(limit));
         limits
     }
 
