@@ -568,6 +568,36 @@ pub enum Limit {
     /// Bytes that a mirror decompresses in one step.
     #[doc(hidden)]
     MirrorDecompressBytes,
+    /// Size above which an aggregate's argument counts towards the size of a step.
+    #[doc(hidden)]
+    SmallArgumentBytes,
+    /// Fuel for one step at the end of a query.
+    #[doc(hidden)]
+    QueryDrainFuel,
+    /// Size of a connector's table above which it commits no messages.
+    #[doc(hidden)]
+    ConnectorOutboxBytes,
+    /// Work after which a count of MQTT backlogs pauses.
+    #[doc(hidden)]
+    MqttCountWork,
+    /// Size of the marks above which a message is marked once, for all filters.
+    #[doc(hidden)]
+    MqttMarkBytes,
+    /// Requests of a task that have no response yet.
+    #[doc(hidden)]
+    TaskRequests,
+    /// Size from which the group coordinator keeps no further copies of offsets.
+    #[doc(hidden)]
+    SettledOffsetBytes,
+    /// Imports of committed offsets that wait.
+    #[doc(hidden)]
+    QueuedImports,
+    /// Transactional ids in one page of a listing.
+    #[doc(hidden)]
+    TransactionPage,
+    /// Idle transactional ids that are evicted for one request.
+    #[doc(hidden)]
+    IdEvictions,
 }
 
 impl Limit {

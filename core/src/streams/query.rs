@@ -14,6 +14,7 @@ use super::results::ResultRow;
 use super::value::Value;
 use crate::broker::log::ExtendedMessage;
 use crate::ids::{Offset, TopicName};
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// The maximum size of a query's groups and joined rows, in bytes.
@@ -227,7 +228,7 @@ impl QueryRun {
 
     /// Evaluates a bounded number of current rows. Returns whether more may matter.
     fn release_some(&mut self, env: &Environment<'_>) -> bool {
-        let fuel_max = env.fuel().saturating_add(DRAIN_FUEL_MAX);
+        let fuel_max = env.fuel().saturating_add(Limit::QueryDrainFuel.get(DRAIN_FUEL_MAX));
         let release =
             |one: &mut Branch| env.fuel() < fuel_max && one.pipeline.release_one(&one.state, env);
         self.branches.iter_mut().any(|one| one.repeat(release)) && !self.is_complete(env)

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{Form, Layout};
+use crate::small_limits::Limit;
 use crate::streams::accumulator::check_argument;
 use crate::streams::extensions::Environment;
 use crate::streams::limit_error::limit_error;
@@ -94,7 +95,9 @@ impl Contribution {
     }
 
     pub(super) fn has_large_argument(&self) -> bool {
-        self.arguments.iter().any(|argument| argument.bytes() > SMALL_ARGUMENT_BYTES)
+        self.arguments
+            .iter()
+            .any(|argument| argument.bytes() > Limit::SmallArgumentBytes.get(SMALL_ARGUMENT_BYTES))
     }
 }
 

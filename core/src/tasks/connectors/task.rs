@@ -14,6 +14,7 @@ use crate::broker::log::ExtendedMessage;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{IdHash, PartitionId, TopicName};
+use crate::small_limits::Limit;
 use crate::state_machine::InvariantViolation;
 use crate::tasks::jobs::Routes;
 use crate::tasks::runtime::{
@@ -246,7 +247,9 @@ fn check_commit(commit: &ConnectorCommit, ctx: &TaskContext<'_>) -> Result<(), R
     messages.iter().try_for_each(|message| message.check(ctx.view))?;
     if messages.iter().map(OutboxMessage::bytes).sum::<usize>() > COMMIT_BYTES_MAX {
         Err(RejectedCommit::TooLarge)
-    } else if !messages.is_empty() && ctx.table_bytes() > OUTBOX_BYTES_MAX {
+    } else if !messages.is_empty()
+        && ctx.table_bytes() > Limit::ConnectorOutboxBytes.get(OUTBOX_BYTES_MAX)
+    {
         Err(RejectedCommit::OutboxFull)
     } else {
         Ok(())

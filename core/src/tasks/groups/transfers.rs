@@ -172,7 +172,10 @@ impl Transfers {
     }
 
     pub(super) fn wakeup(&self) -> Option<Time> {
-        self.queue.first().map(|(at, _)| *at).filter(|_| self.in_flight.len() < REQUESTS_MAX)
+        self.queue
+            .first()
+            .map(|(at, _)| *at)
+            .filter(|_| self.in_flight.len() < Limit::TaskRequests.get(REQUESTS_MAX))
     }
 
     pub(super) fn check(&self) -> Result<(), String> {

@@ -28,7 +28,7 @@ impl Sessions {
         let work_per_subscription = SUBSCRIPTION_WORK * width;
         let mut work = 0;
         for (id, session) in self.by_id.range_mut(std::mem::take(&mut self.uncounted)..) {
-            if work >= COUNT_WORK_MAX {
+            if Limit::MqttCountWork.is_reached(work, COUNT_WORK_MAX) {
                 self.uncounted = *id;
                 return;
             }

@@ -43,7 +43,8 @@ pub(super) struct Sweep {
 
 /// Marks a message for the filters that match it.
 pub(super) fn mark(filters: &[FilterId], message: &LogPosition, ctx: &mut TaskContext<'_>) {
-    let is_coarse = filters.len() > STEP_WRITES_MAX || ctx.paged(MARKS).bytes > BYTES_MAX;
+    let is_coarse = filters.len() > STEP_WRITES_MAX
+        || ctx.paged(MARKS).bytes > Limit::MqttMarkBytes.get(BYTES_MAX);
     let (block, bit) = (message.offset.0 / BLOCK_OFFSETS, message.offset.0 % BLOCK_OFFSETS);
     for filter in if is_coarse && !filters.is_empty() { &[FilterId::ANY] } else { filters } {
         let key = key_of(*filter, message.partition, block);

@@ -22,6 +22,7 @@ use crate::cluster::subscription::Filter;
 use crate::error::Refused;
 use crate::fair_share::FairShare;
 use crate::ids::{Epoch, Offset, PartitionId, RequestId};
+use crate::small_limits::Limit;
 use crate::state_machine::DiskSpace;
 use crate::streams::Extensions;
 use crate::time::{Now, WallTime};
@@ -214,7 +215,7 @@ impl TaskContext<'_> {
     /// [`REQUESTS_MAX`] requests have no response yet.
     pub fn request(&mut self, request: Request) -> Option<RequestId> {
         let requests = &mut self.state.requests;
-        if requests.pending >= REQUESTS_MAX {
+        if Limit::TaskRequests.is_reached(requests.pending, REQUESTS_MAX) {
             return None;
         }
         requests.pending += 1;

@@ -152,7 +152,7 @@ impl TransactionCoordinator {
     /// Evicts idle ids until the namespace of `id` may write, and add `new` ids. Returns whether it
     /// may (rule Y9).
     fn make_room(&mut self, id: &SubscriptionId, new: usize, ctx: &mut TaskContext<'_>) -> bool {
-        for _ in 0..EVICTIONS_MAX {
+        for _ in 0..Limit::IdEvictions.get(EVICTIONS_MAX) {
             let held = || self.stored.beside(id);
             if ctx.has_room_for(id.as_str(), 1)
                 && (new == 0 || id_pool().admits(self.stored.count, new, held))
@@ -229,7 +229,7 @@ fn query(
     ctx: &TaskContext<'_>,
 ) -> Option<Vec<TransactionSummary>> {
     if let TransactionAction::List(after) = action {
-        let page = ids::scan(after.as_ref(), ctx).take(PAGE_IDS_MAX);
+        let page = ids::scan(after.as_ref(), ctx).take(Limit::TransactionPage.get(PAGE_IDS_MAX));
         return Some(page.map(|(id, row)| row.summary(&id, false)).collect());
     }
     let found = || Vec::from_iter(ids::read(id, ctx).map(|row| row.summary(id, true)));

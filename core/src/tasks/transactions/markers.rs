@@ -10,6 +10,7 @@ use crate::broker::log::{MarkerKind, TransactionMarker};
 use crate::broker::request::{Request, Response};
 use crate::cluster::metadata::View;
 use crate::ids::{RequestId, SubscriptionId};
+use crate::small_limits::Limit;
 use crate::tasks::groups::{GroupAction, GroupReply, GroupRequest};
 use crate::tasks::runtime::{REQUESTS_MAX, TaskContext};
 use crate::time::Time;
@@ -80,7 +81,7 @@ impl Markers {
 
     pub(super) fn wakeup(&self) -> Option<Time> {
         let first = self.queue.first_key_value().map(|(&(at, _), _)| at);
-        first.filter(|_| self.in_flight.len() < REQUESTS_MAX)
+        first.filter(|_| self.in_flight.len() < Limit::TaskRequests.get(REQUESTS_MAX))
     }
 
     fn back_off(&mut self, mut pending: PendingMarker, now: Time) {

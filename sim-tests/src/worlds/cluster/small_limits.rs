@@ -245,6 +245,18 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (MirrorRequests, &[2, 4]),
     (MirrorChangeTopics, &[1, 2]),
     (MirrorDecompressBytes, &[100, 1_000]),
+    (SmallArgumentBytes, &[1, 8]),
+    (QueryDrainFuel, &[1, 100]),
+    // It counts the checkpoint and the rows of writers too, which never go away.
+    (ConnectorOutboxBytes, &[4_000, 16_000]),
+    (MqttCountWork, &[1, 100]),
+    (MqttMarkBytes, &[1, 300]),
+    (TaskRequests, &[8, 16]),
+    (SettledOffsetBytes, &[1, 200]),
+    (QueuedImports, &[1, 2]),
+    (TransactionPage, &[1, 3]),
+    // Only the second turn finds the room that the first has made.
+    (IdEvictions, &[2, 4]),
 ];
 
 /// The tables in which every node keeps long polls, such as its watches of MQTT sessions. Their
@@ -358,6 +370,10 @@ impl ClusterPlan {
         if is_slow {
             // The first holds would lapse before the last partition is held.
             self.limits.0.remove(&BackupHolds);
+        }
+        if self.streams.is_some() {
+            // A job asks all partitions of a topic at once, and this workload adds partitions.
+            self.limits.0.remove(&TaskRequests);
         }
         self
     }

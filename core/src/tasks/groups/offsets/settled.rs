@@ -76,8 +76,11 @@ impl Settled {
             return true;
         }
         let has_room = match ctx.is_table_large() {
-            true => ctx.paged(SETTLED_PREFIX).bytes < BYTES_MAX,
-            false => ctx.table_bytes() < TABLE_BYTES_SHARE && ctx.has_room_for(key.0.0.as_str(), 1),
+            true => ctx.paged(SETTLED_PREFIX).bytes < Limit::SettledOffsetBytes.get(BYTES_MAX),
+            false => {
+                ctx.table_bytes() < Limit::SettledOffsetBytes.get(TABLE_BYTES_SHARE)
+                    && ctx.has_room_for(key.0.0.as_str(), 1)
+            }
         };
         let value = vacancy.map(|generation| wire::encode(&(generation, row)));
         match value.filter(|value| has_room || Some(value.len()) <= old_bytes) {
@@ -96,7 +99,9 @@ impl Settled {
 
     /// Schedules a read of a cursor. If it fails, the next request for the offset repeats it.
     pub(super) fn import(&mut self, key: Key, vacancy: Vacancy) {
-        if let Some(generation) = vacancy.filter(|_| self.queued.len() < QUEUED_MAX) {
+        if let Some(generation) =
+            vacancy.filter(|_| !Limit::QueuedImports.is_reached(self.queued.len(), QUEUED_MAX))
+        {
             self.queued.insert(key, generation);
         }
     }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use serde::{Deserialize, Serialize};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::streams::Extensions;
 
 use super::coordinator::CoordinatorPlan;
@@ -103,6 +104,9 @@ impl TaskWorld {
         if self == Self::Job {
             plan.limits.favour(&FAVOURED_LIMITS, &mut rng);
         }
+        // MqttFollowsSubscriptions requires exact backlogs here. In the cluster world, the front
+        // end filters those that coarse marks give.
+        plan.limits.restore(&[Limit::MqttMarkBytes]);
         let mut unknown_permille = 0;
         if !calm {
             unknown_permille = rng.pick(&[0, 0, 10, 50]);

@@ -81,13 +81,26 @@ where
     Ok(())
 }
 
+/// Reads all pages of the coordinator's listing. Returns `None` if a reply does not arrive.
+async fn list_transactions(scene: &Scene) -> Option<Vec<TransactionSummary>> {
+    let mut all: Vec<TransactionSummary> = Vec::new();
+    loop {
+        let after = all.last().map(|last| last.id.clone());
+        let page: Vec<TransactionSummary> =
+            scene.call(TransactionRequest::listing(0, after)).await?;
+        if page.is_empty() {
+            return Some(all);
+        }
+        all.extend(page);
+    }
+}
+
 /// Checks that no transaction is in progress, and reads each partition as a committed reader.
 async fn read_back(scene: &Scene) -> Result<(), String> {
     if scene.plan.producers.is_empty() {
         return Ok(());
     }
-    let listed: Option<Vec<TransactionSummary>> =
-        scene.call(TransactionRequest::listing(0, None)).await;
+    let listed = list_transactions(scene).await;
     let listed = listed.ok_or("the transaction coordinator does not answer")?;
     if let Some(active) = listed.iter().find(|summary| summary.is_active) {
         return Err(format!("the transaction of '{}' is still in progress", active.id));
