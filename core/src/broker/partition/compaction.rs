@@ -27,7 +27,7 @@ use crate::zoo::is_planted;
 /// larger.
 const UNCOMPACTED_BYTES_MIN: u64 = 1 << 20;
 /// The size of the survivors at which a partition is no longer compacted.
-const SURVIVOR_BYTES_MAX: u64 = 8 << 30;
+pub(super) const SURVIVOR_BYTES_MAX: u64 = 8 << 30;
 /// The shortest and longest time for which a new message waits for a round.
 const DELAY_MIN: Duration = Duration::from_secs(10);
 const DELAY_MAX: Duration = Duration::from_secs(86_400);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::Partition;
+use super::compaction::SURVIVOR_BYTES_MAX;
 use crate::broker::log::{
     DELAYED_MAX, OPEN_TRANSACTIONS_MAX, SEGMENTS_MAX, STATE_BYTES_FULL, TRANSACTION_RANGES_MAX,
 };
@@ -89,6 +90,11 @@ impl Partition {
             ("open transactions", state.transactions.open(), OPEN_TRANSACTIONS_MAX),
             ("offset ranges of transactions", state.transactions.ranges(), TRANSACTION_RANGES_MAX),
             ("archived segments", state.archive.segments().count(), SEGMENTS_MAX),
+            (
+                "bytes of compacted messages",
+                state.survivors.bytes() as usize,
+                SURVIVOR_BYTES_MAX as usize,
+            ),
         ];
         let concern = |(unit, used, limit)| Occupancy::new(unit, used, limit).concern(id);
         all.extend(limits.into_iter().filter_map(concern));
