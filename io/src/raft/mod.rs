@@ -47,11 +47,11 @@ pub use type_config::SNAPSHOT_ENTRIES;
 use type_config::TypeConfig;
 
 /// Maximum number of proposals queued while there is no leader.
-const PROPOSALS_MAX: usize = 4_096;
+pub(super) const PROPOSALS_MAX: usize = 4_096;
 /// Maximum number of queued membership changes.
 const CHANGES_MAX: usize = 16;
 /// Maximum number of queued join requests.
-const JOIN_REQUESTS_MAX: usize = 64;
+pub(super) const JOIN_REQUESTS_MAX: usize = 64;
 
 type Raft = openraft::Raft<TypeConfig, MetadataStateMachine>;
 
