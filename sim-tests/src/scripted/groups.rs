@@ -177,3 +177,20 @@ fn members_keep_consuming_when_their_coordinator_is_killed() {
         assert_eq!(group["assignments"].as_array().map(Vec::len), Some(1));
     });
 }
+
+#[test]
+fn share_group_names_the_subscriptions_that_have_its_partitions() {
+    with_cluster(1, |nodes| {
+        create_topic(nodes, 2);
+        let client = nodes.client(0);
+        nodes.create_kafka_group("g", &[]);
+        assert!(client.get("/consumer-groups/g").ok().get("share_subscriptions").is_none());
+        client.post("/subscribe", &json!({"id": "g.share.t", "topics": ["t"]})).ok();
+        publish(&client, 0, "m");
+        let group = client.get("/consumer-groups/g").ok();
+        assert_eq!(group["share_subscriptions"], json!({"t": "g.share.t"}));
+        assert_eq!(group["lag"], 1);
+        let listing = client.get("/offsets?group_id=g.share.t").ok();
+        assert_eq!(listing["offsets"].as_array().map(Vec::len), Some(2));
+    });
+}

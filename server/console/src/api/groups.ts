@@ -18,6 +18,8 @@ export interface Group extends SubscriptionSettings {
   session_timeout: number;
   metadata: Record<string, string>;
   lag: number | null;
+  /** The subscriptions that hold a share group's positions, by topic. */
+  share_subscriptions?: Record<string, string>;
   assignments: Member[];
 }
 

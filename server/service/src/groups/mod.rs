@@ -23,7 +23,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
 use sprawl_core::error::GroupError;
-use sprawl_core::ids::SubscriptionId;
+use sprawl_core::ids::{SubscriptionId, TopicName};
 use sprawl_core::level::GROUPS_LEVEL;
 use sprawl_core::tasks::groups::GroupDescription;
 use tokio::time::Instant;
@@ -59,6 +59,8 @@ pub struct GroupInfo {
     pub config: GroupConfig,
     /// Whether a Kafka client created the group.
     pub is_kafka: bool,
+    /// The topics of a share group that the caller may see, each with its subscription.
+    pub shares: Vec<(TopicName, SubscriptionId)>,
     /// The name of the node that coordinates the group.
     pub coordinator: Option<String>,
     /// The members; `None` if the coordinator did not respond.
@@ -167,7 +169,7 @@ impl Service {
         let backlog = self.describe_subscription(caller, id).await?;
         let visible = self.visibility(caller)?;
         let mut info = self.group_info(backlog, &visible, Instant::now() + REPORT_WAIT).await;
-        self.add_lags(info.as_mut_slice(), &visible).await;
+        self.add_lags(info.as_mut_slice()).await;
         info.ok_or_else(|| GroupError::NoGroup(id.clone()).into())
     }
 
@@ -182,7 +184,7 @@ impl Service {
             stream::iter(backlogs).map(|backlog| self.group_info(backlog, &visible, deadline));
         let infos: Vec<_> = infos.buffered(CONCURRENT_COMMANDS_MAX).collect().await;
         let mut infos: Vec<GroupInfo> = infos.into_iter().flatten().collect();
-        self.add_lags(&mut infos, &visible).await;
+        self.add_lags(&mut infos).await;
         Ok(infos)
     }
 
@@ -241,11 +243,21 @@ impl Service {
         let (view, id) = (self.view(), &backlog.subscription.id);
         let config = view.group(id)?;
         let is_kafka = view.is_kafka_group(id);
+        let mut shares = shares::shares_of(&view, id);
+        shares.retain(|(topic, _)| visible.has_topic(topic));
         let coordinator = coordinator_of(&view, id).map(|disk| node_name(&view, disk));
         let mut membership = self.group_membership(id, deadline).await.ok();
         let members = membership.iter_mut().flat_map(|found| &mut found.members);
         members.for_each(|member| visible.filter_member(member));
-        Some(GroupInfo { lag: backlog.pending, backlog, config, is_kafka, coordinator, membership })
+        Some(GroupInfo {
+            lag: backlog.pending,
+            backlog,
+            config,
+            is_kafka,
+            shares,
+            coordinator,
+            membership,
+        })
     }
 }
 

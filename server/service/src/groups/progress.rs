@@ -12,9 +12,7 @@ use tokio::time::Instant;
 use super::GroupInfo;
 use super::commands::CONCURRENT_COMMANDS_MAX;
 use super::offsets::{CURSORS_MAX, CursorKey, CursorReport};
-use super::shares::shares_of;
 use crate::Service;
-use crate::authorization::Visibility;
 
 /// The wait for leaders and coordinators. After it, a description goes without their part.
 const DETAILS_WAIT: Duration = Duration::from_secs(1);
@@ -22,12 +20,12 @@ const DETAILS_WAIT: Duration = Duration::from_secs(1);
 impl Service {
     /// Replaces each group's count of unacknowledged messages by those that it could work on now.
     /// A group whose leaders do not all report in time keeps its count.
-    pub(super) async fn add_lags(&self, groups: &mut [GroupInfo], visible: &Visibility) {
+    pub(super) async fn add_lags(&self, groups: &mut [GroupInfo]) {
         let view = self.view();
         let mut keys = Vec::new();
         let mut places = BTreeMap::new();
         for (at, group) in groups.iter().enumerate() {
-            let own = lagging_cursors(&view, group, visible);
+            let own = lagging_cursors(&view, group);
             if keys.len() + own.len() <= CURSORS_MAX {
                 places.extend(own.iter().map(|key| (key.subscription.id.clone(), at)));
                 keys.extend(own);
@@ -76,12 +74,10 @@ impl Service {
 }
 
 /// Returns the cursors in which a group may have a lag, including those of a share group.
-fn lagging_cursors(view: &View, group: &GroupInfo, visible: &Visibility) -> Vec<CursorKey> {
+fn lagging_cursors(view: &View, group: &GroupInfo) -> Vec<CursorKey> {
     let own = &group.backlog.subscription.id;
-    let mut shares = shares_of(view, own);
-    shares.retain(|(topic, _)| visible.has_topic(topic));
     let has_backlog = group.backlog.pending.is_some_and(|pending| pending > 0);
-    let ids = shares.iter().map(|(_, id)| id).chain(has_backlog.then_some(own));
+    let ids = group.shares.iter().map(|(_, id)| id).chain(has_backlog.then_some(own));
     let subscriptions = ids.filter_map(|id| view.subscriptions.get(id));
     subscriptions.flat_map(|one| CursorKey::all_of(view, one)).collect()
 }

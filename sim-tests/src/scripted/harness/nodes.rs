@@ -343,6 +343,15 @@ impl Nodes {
         }
     }
 
+    /// Creates a group as a Kafka client would, through the first node.
+    #[track_caller]
+    pub(crate) fn create_kafka_group(&self, id: &str, topics: &[&str]) {
+        self.eventually("the Kafka group", || {
+            self.simulation.block_on(self.world.create_kafka_group(0, id, topics));
+            self.client(0).get(&format!("/consumer-groups/{id}")).status == 200
+        });
+    }
+
     #[track_caller]
     fn wait_for_among(
         &self,

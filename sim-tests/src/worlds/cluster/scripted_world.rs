@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::broker::{AdaptiveOptions, ShardOptions};
+use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::insight::thresholds::Thresholds;
 use sprawl_io::data_dir::Name;
 use sprawl_io::start::{Cluster, Options};
@@ -122,6 +123,14 @@ impl ScriptedWorld {
     /// Requests a controlled shutdown, and waits for it to finish.
     pub(crate) async fn shut_down(&self, number: usize) {
         self.machines[number].shut_down().await;
+    }
+
+    /// Asks a node for the metadata change with which the Kafka listener creates a group.
+    pub(crate) async fn create_kafka_group(&self, number: usize, id: &str, topics: &[&str]) {
+        let id = id.parse().expect("a valid id");
+        let topics = topics.iter().map(|name| name.parse().expect("a valid name")).collect();
+        let node = self.machines[number].handle().expect("the node runs");
+        node.control(ControlRequest::ExtendGroup { id, topics }).await;
     }
 
     pub(crate) fn set_paused(&self, number: usize, is_paused: bool) {

@@ -1,7 +1,9 @@
+import { useState } from "preact/hooks";
 import { path } from "../../api/client";
 import type { Group as GroupDetails } from "../../api/groups";
 import { Card } from "../../components/Card";
 import { Facts } from "../../components/Facts";
+import { Field } from "../../components/Field";
 import { HistoryCharts } from "../../components/HistoryCharts";
 import { Page } from "../../components/Page";
 import { RangePicker } from "../../components/RangePicker";
@@ -20,9 +22,18 @@ import { GroupState, memberCount, protocolName } from "./GroupState";
 import { Members } from "./Members";
 
 function Details({ group }: { group: GroupDetails }) {
-  const { id, lag, coordinator } = group;
-  const metrics = useHistory({ subscription: id, limit: 1 });
-  const offsets = useOffsets({ group_id: id });
+  const { lag, coordinator } = group;
+  // A share group keeps its positions and rates in one subscription for each topic.
+  const shares = Object.entries(group.share_subscriptions ?? {}).map(([topic, id]) => ({
+    topic,
+    id,
+  }));
+  const [chosen, setChosen] = useState("");
+  const share = shares.find(({ topic }) => topic === chosen) ?? shares.at(0);
+  const subscription = share ? { ...group, id: share.id, matched: [share.topic] } : group;
+  const scope = share ? ` in ${share.topic}` : "";
+  const metrics = useHistory({ subscription: subscription.id, limit: 1 });
+  const offsets = useOffsets({ group_id: subscription.id });
   const total = offsets.data && !offsets.data.truncated ? totals(offsets.data.offsets) : undefined;
   const metadata = Object.entries(group.metadata);
   return (
@@ -36,12 +47,25 @@ function Details({ group }: { group: GroupDetails }) {
             count(lag),
             lag === null ? "A partition's leader is unavailable" : "Messages ready for the group",
           ],
-          ["Lag time", age(total?.lagSeconds), "Wait of the first one"],
-          ["In flight", count(total?.inFlight), "Leased to members"],
+          ["Lag time", age(total?.lagSeconds), `Wait of the first one${scope}`],
+          ["In flight", count(total?.inFlight), `Leased to members${scope}`],
         ]}
       />
       <Members group={group} />
-      <Offsets subscription={group} from={offsets} members={group.assignments} />
+      {shares.length > 1 && (
+        <Field
+          name="topic"
+          label="Partitions and rates of topic"
+          initial={share?.topic}
+          options={shares.map(({ topic }) => [topic, topic])}
+          onChange={setChosen}
+        />
+      )}
+      <Offsets
+        subscription={subscription}
+        from={offsets}
+        members={share ? undefined : group.assignments}
+      />
       <HistoryCharts
         from={metrics}
         charts={{ Backlog: ["backlog"], Deliveries: ["delivery_rate", "ack_rate"] }}
@@ -84,9 +108,11 @@ export function Group({ id }: { id: string }) {
         group && (
           <>
             <RangePicker />
-            <button onClick={() => openSeek({ subscription: group, verb: "Reset" })}>
-              Reset offsets
-            </button>
+            {!group.share_subscriptions && (
+              <button onClick={() => openSeek({ subscription: group, verb: "Reset" })}>
+                Reset offsets
+              </button>
+            )}
             <button onClick={() => openEditGroup(group)}>Configure</button>
             <button class="danger" onClick={() => openDeleteGroup(id)}>
               Delete

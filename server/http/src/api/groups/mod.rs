@@ -71,6 +71,10 @@ pub(super) struct ConsumerGroup {
     expires: Option<f64>,
     /// Existing topics that match `topics`.
     matched: Vec<String>,
+    /// The ids of the subscriptions that hold a Kafka share group's positions, by topic. Omitted
+    /// for other groups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    share_subscriptions: Option<BTreeMap<String, String>>,
     /// The partitions of each member.
     assignments: Vec<GroupMember>,
 }
@@ -127,7 +131,9 @@ pub(super) struct ConsumerGroups {
 
 impl From<GroupInfo> for ConsumerGroup {
     fn from(info: GroupInfo) -> Self {
-        let GroupInfo { backlog, lag, config, is_kafka, coordinator, membership } = info;
+        let GroupInfo { backlog, lag, config, is_kafka, shares, coordinator, membership } = info;
+        let shares: BTreeMap<_, _> =
+            shares.iter().map(|(topic, id)| (topic.to_string(), id.to_string())).collect();
         let (group, delivery) = (&backlog.subscription, &backlog.subscription.delivery);
         let all = membership.iter().flat_map(|found| &found.members);
         let assignments: Vec<_> = all.map(|member| GroupMember::of(&group.id, member)).collect();
@@ -156,6 +162,7 @@ impl From<GroupInfo> for ConsumerGroup {
             filter: Filter::of(&delivery.filter),
             expires: delivery.lifetime().as_ref().map(Duration::as_secs_f64),
             matched: group.matched.iter().map(ToString::to_string).collect(),
+            share_subscriptions: (!shares.is_empty()).then_some(shares),
             assignments,
         }
     }
