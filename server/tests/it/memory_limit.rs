@@ -30,6 +30,12 @@ fn node_near_its_limit_rejects_new_topics_serves_reads_and_recovers() {
     let stored = request(&node.address, "POST", "/publish", r#"{"topic": "old", "payload": "x"}"#);
     assert_eq!(stored.status, 200, "{stored:?} {}", memory());
     assert_eq!(memory()["limit_bytes"], 128_u64 << 20);
+    let rejections = || -> u64 {
+        let text = String::from_utf8(get(&node.address, "/metrics").body).expect("UTF-8");
+        let value = text.lines().find_map(|it| it.strip_prefix("sprawl_memory_rejections_total "));
+        value.expect("the metric exists").parse().expect("a number")
+    };
+    assert_eq!(rejections(), 0);
 
     let uploads = [unfinished_upload(&node), unfinished_upload(&node)];
     eventually("the uploads fill the memory", || {
@@ -46,5 +52,6 @@ fn node_near_its_limit_rejects_new_topics_serves_reads_and_recovers() {
 
     drop(uploads);
     eventually("the node has memory again", || (create().status < 300).then_some(()));
+    assert!(rejections() > 0);
     assert_eq!(read_all(&node.address, "old").len(), 1);
 }

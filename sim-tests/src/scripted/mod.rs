@@ -1,6 +1,7 @@
 //! Scripted tests: ordinary tests that start simulated nodes, send them HTTP requests, inject
 //! faults and advance time. `docs/simulation/scripted-tests.md` explains how to write one.
 
+mod alerts;
 mod appends;
 mod authorization;
 mod auto_split;

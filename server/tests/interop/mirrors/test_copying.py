@@ -1,6 +1,7 @@
 """The content of a mirror, and the faults that stop it."""
 
 import json
+import re
 import socket
 import subprocess
 import time
@@ -117,6 +118,8 @@ def test_wrong_address_stops_only_its_mirror(pair):
     wait_until_equal(east, west, "orders")
     west.call("PATCH", "/mirrors/dr", {"source": [url(west)]})
     assert "this cluster itself" in wait_for_status(west, "failed")["error"]
+    expected = {'sprawl_mirror_failed{mirror="dr"} 1', 'sprawl_mirror_failed{mirror="good"} 0'}
+    wait_for("the metrics", lambda: expected <= set(metrics(west).splitlines()))
     assert west.request("DELETE", "/mirrors/dr")[0] == 204
     assert west.request("DELETE", "/mirrors/good")[0] == 409
 
@@ -186,7 +189,14 @@ def test_open_transaction_counts_as_lag_and_its_abort_takes_little_space(pair):
     publish(east, "events", range(3))
     create(west, [url(east)], "events")
     wait_for("a lag", lambda: (west.get("/mirrors/dr")["lag_seconds"] or 0) > 3)
+
+    def lags() -> list[float]:
+        found = re.findall(r"\nsprawl_mirror_lag_seconds\S+ (\S+)", metrics(west))
+        return [float(value) for value in found]
+
+    wait_for("the lag in the metric", lambda: any(lag > 3 for lag in lags()))
     producer.abort_transaction(60)
     wait_for("the later messages", lambda: len(messages(west, "events")) == 3)
+    wait_for("no lag in the metric", lambda: any(lag < 3 for lag in lags()))
     wait_until_equal(east, west, "events")
     assert west.partitions("events")[0]["bytes"] < 10_000

@@ -29,7 +29,7 @@ const DEFAULT_SEED: u64 = 1;
 
 /// Runs a test on `count` machines whose nodes have not started.
 pub(super) fn with_machines(count: usize, script: impl FnOnce(&Nodes) + Send) {
-    run(Setup { seed: seed(), machines: count, is_secured: false }, script);
+    run(Setup { seed: seed(), machines: count, ..Setup::default() }, script);
 }
 
 /// Runs a test on a healthy cluster of `count` nodes.
@@ -43,7 +43,16 @@ pub(super) fn with_cluster(count: usize, script: impl FnOnce(&Nodes) + Send) {
 /// Like `with_cluster`, with nodes that require authentication. A client sends the administrator's
 /// token unless it is given another.
 pub(super) fn with_secured_cluster(count: usize, script: impl FnOnce(&Nodes) + Send) {
-    run(Setup { seed: seed(), machines: count, is_secured: true }, |nodes| {
+    run(Setup { seed: seed(), machines: count, is_secured: true, ..Setup::default() }, |nodes| {
+        nodes.form_cluster();
+        script(nodes);
+    });
+}
+
+/// Like `with_cluster`, with nodes that share an object store.
+pub(super) fn with_object_store(count: usize, script: impl FnOnce(&Nodes) + Send) {
+    let setup = Setup { seed: seed(), machines: count, has_object_store: true, ..Setup::default() };
+    run(setup, |nodes| {
         nodes.form_cluster();
         script(nodes);
     });
@@ -105,7 +114,7 @@ mod tests {
     #[test]
     fn same_seed_repeats_a_run_and_another_seed_does_not() {
         let hash_of = |seed| {
-            run(Setup { seed, machines: 2, is_secured: false }, |nodes| {
+            run(Setup { seed, machines: 2, ..Setup::default() }, |nodes| {
                 nodes.form_cluster();
                 nodes.client(1).post("/publish", &json!({"topic": "t", "payload": "x"})).ok();
                 nodes.kill(1);
@@ -130,7 +139,7 @@ mod tests {
     #[test]
     fn failure_names_its_cause_and_the_seed_to_replay() {
         let failure = catch_unwind(|| {
-            run(Setup { seed: 7, machines: 1, is_secured: false }, |nodes| {
+            run(Setup { seed: 7, machines: 1, ..Setup::default() }, |nodes| {
                 nodes.eventually("the impossible", || false);
             })
         });

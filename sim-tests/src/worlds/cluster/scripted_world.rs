@@ -23,13 +23,28 @@ use super::replicas::ReplicaChecker;
 use super::secure_process::{Deployment, HTTP_PORT};
 use super::security_plan::{SecurityPlan, TLS_STEPS};
 use crate::env::net::{LinkConfig, SimNetwork};
+use crate::env::object_store::SimObjectStore;
 use crate::event_log::EventLog;
 use crate::explain::Timeline;
 use crate::invariants::{Findings, ProcessExit};
-use crate::plan::{DiskLatency, SimRng};
+use crate::plan::{DiskLatency, ObjectStorePlan, SimRng};
 
 /// The RNG stream of the network.
 const NET_STREAM: u64 = 30_000;
+/// The RNG stream of the object store.
+const STORE_STREAM: u64 = 35_000;
+/// An object store without faults.
+const STORE_PLAN: ObjectStorePlan = ObjectStorePlan {
+    segment_bytes: 1 << 20,
+    segment_age_ms: 600_000,
+    keep_ms: 600_000,
+    linger_ms: 600_000,
+    answer_us_max: 20_000,
+    fail_permille: 0,
+    away_ms: Vec::new(),
+    lost_permille: 0,
+    astray_percent: 0,
+};
 /// The range of the latency between two nodes, in microseconds.
 const LINK_LATENCY_US: (u64, u64) = (200, 2_000);
 const DISK_LATENCY: DiskLatency =
@@ -40,12 +55,13 @@ const SHARDS: u16 = 2;
 const OTHER_SUBNET: u8 = 2;
 
 /// The settings for the whole of a scripted test.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Setup {
     pub(crate) seed: u64,
     pub(crate) machines: usize,
     /// Whether the nodes require authentication, use peer TLS, and encrypt their disks.
     pub(crate) is_secured: bool,
+    pub(crate) has_object_store: bool,
 }
 
 /// The machines of a scripted test and their network. A machine is identified by its number.
@@ -72,8 +88,12 @@ impl ScriptedWorld {
         let deployment = setup.is_secured.then(|| secure_deployment(setup.seed));
         let endpoints = Endpoints::new(setup.is_secured);
         let began = tokio::time::Instant::now();
+        let store = setup.has_object_store.then(|| {
+            let rng = SimRng::new(setup.seed, STORE_STREAM);
+            SimObjectStore::new(STORE_PLAN, rng, began, findings.clone())
+        });
         for number in 0..setup.machines {
-            let environment = (&net, &None, &observer);
+            let environment = (&net, &store, &observer);
             endpoints.add(&Machine::new(number, &plan, environment, deployment.clone(), began));
         }
         tokio::spawn(ReplicaChecker::new(findings, observer.clone()).run(endpoints.clone()));

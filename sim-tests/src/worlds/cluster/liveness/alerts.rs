@@ -1,9 +1,14 @@
-//! The metric behind each shipped alert, and the truth that decides whether it must fire.
+//! The metrics behind shipped alerts, and the truth that decides whether each must fire under
+//! lasting faults. `alert_coverage.rs` names the tests of the other alerts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::{DiskId, SubscriptionId};
+use sprawl_server::VERSION;
 
 /// The state of the cluster, from the injected faults and from the results of clients' requests.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Truth {
     /// The members that are dead, paused or cut off.
     pub(super) lost_nodes: usize,
@@ -15,6 +20,8 @@ pub(super) struct Truth {
     pub(super) has_corruption: bool,
     /// Whether the clients make jobs, connectors, backups or logins fail on purpose.
     pub(super) provokes_failures: bool,
+    /// Whether the nodes keep an audit log.
+    pub(super) has_audit_log: bool,
 }
 
 /// The metrics of one node, by name and labels.
@@ -23,21 +30,25 @@ pub(super) struct Scrape(BTreeMap<String, f64>);
 
 /// The condition of an alert on its metric.
 #[derive(Clone, Copy, Debug)]
-enum Fires {
+pub(super) enum Fires {
     AtLeast(f64),
     /// Below the number of nodes.
     BelowNodes,
     AtZero,
     WhileRising,
+    /// Without the label of this build's version.
+    WithOtherVersion,
 }
 
 /// Returns whether an alert must fire, or `None` if both are right.
 type Verdict = fn(&Truth) -> Option<bool>;
 
 const ANY: Fires = Fires::AtLeast(1.0);
+/// The only metric below that a node may lack: it exists only with an audit log.
+const AUDIT_METRIC: &str = "sprawl_audit_dropped_events_total";
 
 /// The alerts that each node of the healthy majority must get right.
-const ALERTS: &[(&str, &str, Fires, Verdict)] = &[
+pub(super) const ALERTS: &[(&str, &str, Fires, Verdict)] = &[
     ("ClusterDown", "sprawl_node", Fires::AtZero, never),
     ("NodeDown", "sprawl_node", Fires::AtZero, never),
     ("MembersMissing", "sprawl_members{state=\"healthy\"}", Fires::BelowNodes, with_lost_nodes),
@@ -46,6 +57,7 @@ const ALERTS: &[(&str, &str, Fires, Verdict)] = &[
     ("PartitionsUnwritable", "sprawl_partitions_unwritable", ANY, only_in_outage),
     ("PartitionsUnderReplicated", "sprawl_partitions_under_replicated", ANY, with_few_replicas),
     ("ForwardingRetries", "sprawl_call_retries_total", Fires::WhileRising, only_in_outage),
+    ("VersionsMixed", "sprawl_node", Fires::WithOtherVersion, never),
     ("DiskFull", "sprawl_disk_full", ANY, never),
     ("DiskStalled", "sprawl_disk_wait_seconds", Fires::AtLeast(10.0), never),
     ("PartitionCorrupt", "sprawl_partitions_damaged", ANY, only_with_corruption),
@@ -53,16 +65,14 @@ const ALERTS: &[(&str, &str, Fires, Verdict)] = &[
     ("EntriesLost", "sprawl_lost_entries", ANY, only_with_corruption),
     ("CorruptReads", "sprawl_unreadable_total", Fires::WhileRising, only_with_corruption),
     ("ArchiveFailing", "sprawl_archive_failing", ANY, only_in_outage),
+    ("RetentionBlocked", "sprawl_retention_blocked_total", Fires::WhileRising, only_in_outage),
     ("Overloaded", "sprawl_load_level", Fires::AtLeast(2.0), only_in_outage),
     ("OutcomesUnknown", "sprawl_unknown_total", Fires::WhileRising, only_in_outage),
     ("DeadLetteringFails", "sprawl_dead_letter_failures_total", Fires::WhileRising, only_provoked),
     ("SqlJobFailed", "sprawl_sql_failed_jobs", ANY, only_provoked),
     ("ActorSuspended", "sprawl_actors_suspended", ANY, only_provoked),
     ("BackupScheduleFailing", "sprawl_backup_schedules_failing", ANY, only_provoked),
-    ("QuotaThrottling", "sprawl_quota_throttled_total", Fires::WhileRising, only_provoked),
-    ("AuthenticationFailures", "sprawl_authentication_failures_total", ANY, only_provoked),
-    ("AuditEventsDropped", "sprawl_audit_dropped_events_total", Fires::WhileRising, only_in_outage),
-    ("MirrorFailed", "sprawl_mirror_failed", ANY, never),
+    ("AuditEventsDropped", AUDIT_METRIC, Fires::WhileRising, only_in_outage),
     ("SwitchoverStuck", "sprawl_mirror_switchovers_stuck", ANY, never),
 ];
 
@@ -77,35 +87,69 @@ impl Scrape {
         Self(samples.collect())
     }
 
-    /// Returns one series, or the sum of all series of a metric.
-    pub(super) fn value(&self, name: &str) -> f64 {
-        let is_match = |series: &str| series == name || series.split('{').next() == Some(name);
-        self.0.iter().filter(|(series, _)| is_match(series)).map(|(_, value)| value).sum()
+    /// Returns the sum of the series that `name` or `name{label="value"}` selects, if any exist.
+    pub(super) fn value(&self, selector: &str) -> Option<f64> {
+        let (name, label) = split_series(selector);
+        let selected = self.0.iter().filter(|(series, _)| {
+            let (own_name, labels) = split_series(series);
+            own_name == name && (label.is_empty() || labels.split(',').any(|own| own == label))
+        });
+        selected.map(|(_, value)| *value).reduce(|sum, value| sum + value)
     }
 
     /// Describes each alert that is false or missing on a node of the healthy majority.
     pub(super) fn mistakes(&self, previous: &Self, truth: &Truth) -> Vec<String> {
         let mut mistakes = Vec::new();
         for &(alert, metric, condition, verdict) in ALERTS {
-            let value = self.value(metric);
+            let Some(value) = self.value(metric) else {
+                if metric != AUDIT_METRIC || truth.has_audit_log {
+                    mistakes.push(format!("the alert Sprawl{alert} lacks its metric {metric}"));
+                }
+                continue;
+            };
             let fires = match condition {
                 Fires::AtLeast(threshold) => value >= threshold,
-                Fires::BelowNodes => value < self.value("sprawl_cluster_nodes"),
+                Fires::BelowNodes => {
+                    self.value("sprawl_cluster_nodes").is_none_or(|all| value < all)
+                }
                 Fires::AtZero => value == 0.0,
-                Fires::WhileRising => value > previous.value(metric),
+                Fires::WhileRising => value > previous.value(metric).unwrap_or(0.0),
+                Fires::WithOtherVersion => {
+                    self.value(&format!("{metric}{{version=\"{VERSION}\"}}")).is_none()
+                }
             };
             if verdict(truth) == Some(!fires) {
                 let kind = if fires { "false" } else { "missing" };
                 mistakes.push(format!("the alert Sprawl{alert} on {metric} is {kind}"));
             }
         }
-        let reported =
-            self.value("sprawl_partitions_leaderless") + self.value("sprawl_partitions_unwritable");
+        let outages = ["sprawl_partitions_leaderless", "sprawl_partitions_unwritable"];
+        let reported: f64 = outages.into_iter().filter_map(|metric| self.value(metric)).sum();
         // Only the node of a damaged replica reports it.
         if reported < truth.unserved.len() as f64 && !truth.has_corruption {
             mistakes.push("the alerts count fewer partitions than are unserved".to_owned());
         }
         mistakes
+    }
+
+    /// Describes each lag that the node with this disk omits, although it leads a partition that
+    /// the subscription reads. All partitions must be served.
+    pub(super) fn missing_lags(&self, view: &View, disk: DiskId) -> Vec<String> {
+        let led = view.partitions.values().filter(|one| one.leader == disk);
+        let topics: BTreeSet<_> = led.map(|one| &one.topic).collect();
+        let mut expected = Vec::new();
+        for subscription in view.subscriptions.values() {
+            if !subscription.matched.iter().any(|topic| topics.contains(topic)) {
+                continue;
+            }
+            let id = &subscription.id;
+            expected.push(format!("sprawl_subscription_lag_messages{{subscription=\"{id}\"}}"));
+            if let Some(group) = group_of(view, id) {
+                expected.push(format!("sprawl_group_lag_seconds{{group=\"{group}\"}}"));
+            }
+        }
+        expected.retain(|series| self.value(series).is_none());
+        expected.iter().map(|series| format!("the lag alerts lack {series}")).collect()
     }
 }
 
@@ -114,6 +158,23 @@ impl Truth {
     pub(super) fn serves_all(&self) -> bool {
         self.unserved.is_empty() && !self.has_corruption
     }
+}
+
+/// Returns the name of a series, and its labels without their braces.
+fn split_series(series: &str) -> (&str, &str) {
+    series.trim_end_matches('}').split_once('{').unwrap_or((series, ""))
+}
+
+/// Returns the group, of any kind, whose positions a subscription holds.
+fn group_of<'a>(view: &View, id: &'a SubscriptionId) -> Option<&'a str> {
+    if let Some((group, _)) = id.as_str().split_once(".share.") {
+        return view.is_kafka_group(&group.parse().ok()?).then_some(group);
+    }
+    // A share group is reported by its subscriptions, even if it has cursors of its own.
+    let prefix = format!("{id}.share.");
+    let has_shares = view.subscriptions.keys().any(|other| other.as_str().starts_with(&prefix));
+    let is_group = view.is_group(id) || id.as_str().starts_with("mqtt-share.");
+    (is_group && !has_shares).then_some(id.as_str())
 }
 
 fn never(_: &Truth) -> Option<bool> {
@@ -144,16 +205,19 @@ fn only_provoked(truth: &Truth) -> Option<bool> {
 mod tests {
     use super::*;
 
-    const RULES: &str = include_str!("../../../../../deploy/monitoring/prometheus/alerts.yaml");
+    #[test]
+    fn selector_sums_its_series_and_tells_absent_from_zero() {
+        let scrape = Scrape::parse("a{x=\"1\",y=\"1\"} 2\na{x=\"1\",y=\"2\"} 3\nab 0\n");
+        assert_eq!(scrape.value("a"), Some(5.0));
+        assert_eq!(scrape.value("a{y=\"2\"}"), Some(3.0));
+        assert_eq!(scrape.value("a{x=\"2\"}"), None);
+        assert_eq!(scrape.value("ab"), Some(0.0));
+    }
 
     #[test]
-    fn each_checked_alert_is_shipped_with_its_metric() {
-        for (alert, metric, ..) in ALERTS {
-            let name = format!("Sprawl{alert}\n");
-            let rule = RULES.split("- alert: ").find(|rule| rule.starts_with(&name));
-            // Prometheus itself reports a failed scrape.
-            let metric = if *metric == "sprawl_node" { "sprawl_up" } else { *metric };
-            assert!(rule.is_some_and(|rule| rule.contains(metric)), "{alert} on {metric}");
-        }
+    fn absent_metric_is_a_mistake() {
+        let empty = Scrape::default();
+        let truth = Truth { has_audit_log: true, ..Truth::default() };
+        assert_eq!(empty.mistakes(&empty, &truth).len(), ALERTS.len());
     }
 }

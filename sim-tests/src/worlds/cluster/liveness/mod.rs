@@ -3,6 +3,8 @@
 //!
 //! Clients that call a node directly avoid the lost ones, as they would behind a load balancer.
 
+#[cfg(test)]
+mod alert_coverage;
 mod alerts;
 mod faults;
 mod health;

@@ -56,7 +56,7 @@ pub(super) async fn check(world: &mut World, damage: &Damage) {
                 continue;
             };
             let found = if damage.healthy.iter().any(|one| one.number == number) {
-                report.mistakes_in_majority(latest.get(&number), &truth)
+                report.mistakes_in_majority(&node, latest.get(&number), &truth)
             } else {
                 report.mistakes_in_minority(&node, &damage.healthy)
             };
@@ -106,6 +106,7 @@ async fn find_truth(world: &mut World, healthy: &[Machine]) -> Truth {
             || plan.streams.is_some()
             || plan.connectors.is_some()
             || plan.backups,
+        has_audit_log: plan.security.is_some(),
     }
 }
 
@@ -133,9 +134,17 @@ impl Report {
         self.health["findings"].as_array().into_iter().flatten().any(|one| one["code"] == code)
     }
 
-    fn mistakes_in_majority(&self, previous: Option<&Self>, truth: &Truth) -> Vec<String> {
+    fn mistakes_in_majority(
+        &self,
+        node: &NodeHandle,
+        previous: Option<&Self>,
+        truth: &Truth,
+    ) -> Vec<String> {
         let empty = Scrape::default();
         let mut all = self.metrics.mistakes(previous.map_or(&empty, |it| &it.metrics), truth);
+        if truth.serves_all() {
+            all.extend(self.metrics.missing_lags(&node.view(), node.identity().disk));
+        }
         if self.has("nodes_down") != (truth.lost_nodes > 0) {
             all.push("health is wrong about nodes_down".to_owned());
         }
@@ -152,8 +161,8 @@ impl Report {
     /// To a node that is cut off, the cluster looks as if it had lost its quorum.
     fn mistakes_in_minority(&self, node: &NodeHandle, healthy: &[Machine]) -> Vec<String> {
         let mut all = Vec::new();
-        if self.metrics.value("sprawl_raft_has_leader") > 0.0 {
-            all.push("it is cut off, but reports a controller".to_owned());
+        if self.metrics.value("sprawl_raft_has_leader") != Some(0.0) {
+            all.push("it is cut off, but does not report the lack of a controller".to_owned());
         }
         let first = &self.health["incidents"][0];
         if first["code"] != "nodes_down" || first["status"] != "critical" {
@@ -164,7 +173,7 @@ impl Report {
         let view = node.view();
         let lacks_leader = view.partitions.values().any(|one| beyond.contains(&one.leader));
         let is_reported = self.has("partitions_leaderless")
-            && self.metrics.value("sprawl_partitions_leaderless") > 0.0;
+            && self.metrics.value("sprawl_partitions_leaderless") > Some(0.0);
         if lacks_leader && !is_reported {
             all.push("it is cut off from leaders, but reports no leaderless partition".to_owned());
         }

@@ -7,7 +7,6 @@ mod authentication;
 mod authorization;
 mod clients;
 mod cluster;
-#[cfg(not(madsim))]
 mod connectors;
 mod dedup;
 mod encryption;
@@ -194,7 +193,6 @@ pub(super) async fn snapshot(
     out.mqtt_sessions(&sessions);
     #[cfg(not(madsim))]
     out.grpc(state);
-    #[cfg(not(madsim))]
     out.connectors(&state.connectors.connector_metrics());
     out.authentication(service);
     out.identity_providers(service);
