@@ -137,6 +137,9 @@ async fn probe_all(
 
 /// Waits until every optional workload has done more of each kind of its work.
 async fn await_workloads(world: &mut World, availability: &Availability) -> Result<(), String> {
+    if let Some(streams) = &world.streams {
+        streams.lengthen_timeouts();
+    }
     let before = workload_progress(world);
     let stalled = |world: &World| {
         let mut counters = workload_progress(world).into_iter().zip(&before);

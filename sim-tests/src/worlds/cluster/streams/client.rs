@@ -23,7 +23,7 @@ use crate::worlds::cluster::messaging::fetch;
 
 /// Mean backoff after a failed request.
 pub(super) const BACKOFF_MS: u64 = 100;
-/// Time after which a client gives up on a response. It doubles once the workload has stopped.
+/// Time after which a client gives up on a response. It doubles once a check depends on it.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most messages per fetch.
 const PAGE: usize = 1_000;
@@ -152,7 +152,7 @@ impl Client {
     }
 
     fn timeout(&self) -> Duration {
-        RESPONSE_TIMEOUT * if self.shared.state().is_stopped { 2 } else { 1 }
+        RESPONSE_TIMEOUT * if self.shared.state().has_long_timeouts { 2 } else { 1 }
     }
 
     /// Picks a random machine that runs a node.

@@ -72,6 +72,8 @@ pub(super) struct StreamsWorkload {
 #[derive(Default)]
 struct WorkloadState {
     is_stopped: bool,
+    /// Whether a check depends on the responses, so that the clients wait longer for them.
+    has_long_timeouts: bool,
     /// The number of clients that have not ended.
     running: usize,
     /// The jobs that have not been created, each with the latest answer to its statement.
@@ -152,10 +154,19 @@ impl StreamsWorkload {
         Some(format!("the job {job} was not created: {answer}"))
     }
 
+    /// Makes the clients wait for longer than the 3 s that a node gives a job's tasks to report.
+    ///
+    /// A task reports only after its waiting batches have committed. With small batches and slow
+    /// links, every status of a job that makes progress can take most of that time.
+    pub(super) fn lengthen_timeouts(&self) {
+        self.state().has_long_timeouts = true;
+    }
+
     /// Makes the clients end. Each publisher first sends an event that closes all windows.
     pub(super) fn stop(&self) {
         self.observer.log_world("the streams workload stops");
         self.state().is_stopped = true;
+        self.lengthen_timeouts();
     }
 
     pub(super) fn is_idle(&self) -> bool {
