@@ -663,6 +663,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster("shared-objects-deleted", "BK4", "BackupRestores", &["few-nodes", "backups"]),
     // No node continues a restore whose node has died.
     cluster("restore-not-resumed", "BK6", "BackupRestores", &["few-nodes", "backups"]),
+    // A new follower of a restored partition replays the log instead of installing a snapshot.
+    cluster("restored-log-replayed", "BK8", "ManifestLinear", &["few-nodes", "backups", "overlap"]),
     // A repair asks no replica but the leader.
     cluster("repair-asks-only-the-leader", "P8", "ReplicasHeal", &["few-nodes", "repair"]),
     // A repair first erases the log from the damaged entry on.

@@ -256,11 +256,23 @@ impl Leader {
         let (is_relied_on, commit) = (self.relies_on(from), self.commit);
         let is_complete = self.complete.contains(&from);
         let is_large = ctx.replica.local_bytes() > self.newest_first_bytes;
+        let is_restored = self.has_state_from_backup(ctx);
         let Some(progress) = self.responder(from, boot, round, now) else { return };
         if progress.stage == ProgressStage::Streaming {
             return;
         }
         let is_incomplete = match matched {
+            // Replaying the log would undo the restore's changes to the state (rule BK8).
+            MatchOutcome::At(EntryIndex(0)) if is_restored => {
+                // An ISR member accepts a snapshot only once it is marked as lost.
+                let stage = match is_relied_on {
+                    true => ProgressStage::Diverged,
+                    false => ProgressStage::NeedsSnapshot,
+                };
+                progress.reset(stage, now);
+                self.ahead.remove(&from);
+                is_relied_on
+            }
             // Copying the whole log would keep it out of the ISR for too long.
             MatchOutcome::At(EntryIndex(0))
                 if !is_relied_on && is_large && !progress.is_oldest_first =>

@@ -8,7 +8,7 @@ use crate::broker::replication::message::ReplicaMessage;
 use crate::broker::replication::progress::{Progress, ProgressStage};
 use crate::broker::replication::snapshot::{BASE_SNAPSHOT_BYTES_MAX, SnapshotSender};
 use crate::broker::replication::{Action, ReplicationContext};
-use crate::ids::{Boot, DiskId};
+use crate::ids::{Boot, DiskId, EntryIndex};
 use crate::level::SETTINGS_LEVEL;
 use crate::marks::rare_branch;
 use crate::zoo::is_planted;
@@ -44,6 +44,16 @@ impl Leader {
             progress.is_outdated = true;
         }
         self.poll(ctx);
+    }
+
+    /// Whether the state began as the checkpoint of a backup, so that an empty follower cannot
+    /// derive it from the log (rule BK8).
+    pub(super) fn has_state_from_backup(&self, ctx: &ReplicationContext<'_>) -> bool {
+        let origin = ctx.view.partitions.get(&self.id).and_then(|partition| partition.origin);
+        // A leader that has applied nothing has only its log to offer.
+        origin.is_some_and(|origin| origin.is_in_backup())
+            && ctx.replica.commit() > EntryIndex(0)
+            && !is_planted("restored-log-replayed")
     }
 
     /// Schedules a new snapshot for followers outside the ISR that need one.
