@@ -35,7 +35,8 @@ impl Groups {
         if let ClassicAction::Join(join) = &mut action {
             let checked = self.consumer.check_classic_join(id, join);
             let now = ctx.now.since_start;
-            if let Err(error) = checked.and_then(|()| self.classic.apply_reservation(id, join, now))
+            if let Err(error) =
+                checked.and_then(|()| self.classic.apply_reservation(id, created, join, now))
             {
                 reply(id, call, ClassicReply::Refused(error), ctx);
                 return Ok(());

@@ -37,8 +37,17 @@ pub(in crate::tasks::groups) struct ClassicGroups {
     by_id: BTreeMap<SubscriptionId, Entry>,
     /// At most one timer per group. A heartbeat does not move it: it is set again when it fires.
     timers: BTreeSet<(Time, SubscriptionId)>,
-    /// The group, id and expiry of each reservation, oldest first.
-    reserved: VecDeque<(SubscriptionId, String, Time)>,
+    /// The reserved member ids, oldest first.
+    reserved: VecDeque<ReservedId>,
+}
+
+#[derive(Debug)]
+struct ReservedId {
+    group: SubscriptionId,
+    /// The group's creation index. A re-created group does not know the id.
+    created: ChangeIndex,
+    member: String,
+    expires: Time,
 }
 
 #[derive(Debug, Default)]
@@ -164,23 +173,28 @@ impl ClassicGroups {
     pub(in crate::tasks::groups) fn apply_reservation(
         &mut self,
         id: &SubscriptionId,
+        created: ChangeIndex,
         join: &mut ClassicJoin,
         now: Time,
     ) -> Result<(), ClassicError> {
-        while self.reserved.pop_front_if(|(.., expires)| *expires <= now).is_some() {}
+        while self.reserved.pop_front_if(|oldest| oldest.expires <= now).is_some() {}
         if join.kind == JoinKind::Reserve {
             if self.reserved.len() >= RESERVED_MAX {
                 self.reserved.pop_front();
             }
-            self.reserved.push_back((
-                id.clone(),
-                join.member.clone(),
-                now + join.profile.session_timeout,
-            ));
+            self.reserved.push_back(ReservedId {
+                group: id.clone(),
+                created,
+                member: join.member.clone(),
+                expires: now + join.profile.session_timeout,
+            });
             return Err(ClassicError::MemberIdRequired);
         }
-        let is_reservation = |(group, member, expires): &(SubscriptionId, String, Time)| {
-            group == id && *member == join.member && now < *expires
+        let is_reservation = |reserved: &ReservedId| {
+            reserved.group == *id
+                && reserved.created == created
+                && reserved.member == join.member
+                && now < reserved.expires
         };
         if let Some(index) = self.reserved.iter().position(is_reservation) {
             self.reserved.remove(index);
@@ -357,7 +371,7 @@ impl ClassicGroups {
         let group = ClassicGroup::new(ClassicRow { created, ..ClassicRow::default() });
         let entry = self.by_id.entry(id.clone()).or_insert(Entry { group, ..Entry::default() });
         entry.group.check_join(&join, level)?;
-        self.apply_reservation(id, &mut join, now)?;
+        self.apply_reservation(id, created, &mut join, now)?;
         let entry = self.by_id.get_mut(id).expect("the group was inserted above");
         let (member, instance) = (join.member.clone(), join.profile.instance.clone());
         entry.group.join(join, now)?;
