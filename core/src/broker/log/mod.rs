@@ -152,6 +152,8 @@ pub struct Replica {
     /// The recovery that `damaged` has stopped, if the missing entries would let it go on.
     pub(crate) suspended: Option<Box<Recovery>>,
     pub(crate) holes: holes::Holes,
+    /// Whether recovery has replayed the whole log in place of a corrupt checkpoint.
+    is_rebuilt: bool,
     /// The last entry that is durable on this node.
     persisted: EntryIndex,
     /// The next entry's index, offset and minimum time.
@@ -234,6 +236,7 @@ impl Replica {
             damaged,
             suspended: None,
             holes: holes::Holes::default(),
+            is_rebuilt: false,
             persisted: last,
             next,
             last_epoch,

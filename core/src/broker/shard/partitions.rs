@@ -80,7 +80,10 @@ impl Partitions {
         let id = metadata.id;
         self.open.entry(id).or_insert_with(|| {
             let empty = || (Replica::empty(id), Epoch(0));
-            let (replica, accepted) = self.recovered.remove(&id).unwrap_or_else(empty);
+            let (mut replica, accepted) = self.recovered.remove(&id).unwrap_or_else(empty);
+            if metadata.origin.is_some() {
+                replica.reject_rebuilt_state();
+            }
             self.opened_count += 1;
             self.window_ids += replica.state.dedup.len();
             let first_write = self.opened_count.wrapping_mul(WRITES_PER_PARTITION);

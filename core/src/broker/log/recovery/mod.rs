@@ -262,7 +262,22 @@ impl Recovery {
             self.damaged,
             backfill,
         );
-        Replica { holes, suspended, ..replica }
+        let is_rebuilt = self.has_corrupt_checkpoint && replica.last() > EntryIndex(0);
+        Replica { holes, suspended, is_rebuilt, ..replica }
+    }
+}
+
+impl Replica {
+    /// Marks a replica of a restored partition as corrupt if it has lost its checkpoint. The log
+    /// lacks the restore's changes to the state, so only a snapshot can repair it (rule BK8).
+    pub(crate) fn reject_rebuilt_state(&mut self) {
+        if !self.is_rebuilt {
+            return;
+        }
+        let reason = "the checkpoint is corrupt, and a restored log cannot replace it".to_owned();
+        self.damaged = Some(ReadFailure { partition: self.id, index: EntryIndex(1), reason });
+        self.suspended = None;
+        self.holes = Holes::default();
     }
 }
 
@@ -275,10 +290,10 @@ mod tests {
 
     const PARTITION: PartitionId = PartitionId(7);
 
-    /// Recovers two control records, each given as (epoch, offset, time), and returns any error.
-    fn recovery_error(entries: [(u64, u64, u64); 2]) -> Option<String> {
-        let mut recovery = Recovery::begin(PARTITION, None);
-        for (epoch, offset, time) in entries {
+    /// Replays control records, each given as (epoch, offset, time).
+    fn replayed(checkpoint: Option<&[u8]>, entries: &[(u64, u64, u64)]) -> Recovery {
+        let mut recovery = Recovery::begin(PARTITION, checkpoint);
+        for &(epoch, offset, time) in entries {
             let header = Header {
                 epoch: Epoch(epoch),
                 index: recovery.from(),
@@ -291,7 +306,35 @@ mod tests {
             let bytes = Record::seal(PARTITION, header, &body).bytes().clone();
             recovery.feed(recovery.from(), bytes);
         }
-        recovery.finish().damaged().map(|unreadable| unreadable.reason.clone())
+        recovery
+    }
+
+    fn recovery_error(entries: [(u64, u64, u64); 2]) -> Option<String> {
+        replayed(None, &entries).finish().damaged().map(|unreadable| unreadable.reason.clone())
+    }
+
+    #[test]
+    fn restored_log_does_not_replace_a_corrupt_checkpoint() {
+        let needs_snapshot = |recovery: Recovery| {
+            let mut replica = recovery.finish();
+            replica.reject_rebuilt_state();
+            replica.damaged().is_some() && !replica.is_suspended()
+        };
+        let log = [(1, 0, 5)];
+        let mut checkpoint = State::default().checkpoint(PARTITION).bytes.to_vec();
+        assert!(!needs_snapshot(replayed(Some(&checkpoint), &log)));
+        // A follower of an earlier release may have no checkpoint yet.
+        assert!(!needs_snapshot(replayed(None, &log)));
+
+        checkpoint[1] ^= 1;
+        assert!(needs_snapshot(replayed(Some(&checkpoint), &log)));
+        assert!(!needs_snapshot(replayed(Some(&checkpoint), &[])));
+
+        // The repair of an entry must not resume the replay either.
+        let mut with_hole = replayed(Some(&checkpoint), &log);
+        with_hole.feed(EntryIndex(2), Bytes::new());
+        assert!(with_hole.is_waiting());
+        assert!(needs_snapshot(with_hole));
     }
 
     #[test]
