@@ -404,7 +404,6 @@ impl Machine for Control {
     fn check(&self) -> Result<(), InvariantViolation> {
         let violation = |detail| InvariantViolation { invariant: "BoundsHold", detail };
         self.controller.check().map_err(violation)?;
-        self.replicas.check().map_err(violation)?;
         let bounds = [
             ("pending subscribe requests", self.pending_subscribes.len(), SUBSCRIBES_MAX),
             ("pending topic creations", self.creating.len(), CREATIONS_MAX),

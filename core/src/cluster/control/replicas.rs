@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Control;
-use crate::cluster::controller::{LOG_ENDS_PARTITIONS_MAX, REPLICA_REPORTS_MAX};
+use crate::cluster::controller::LOG_ENDS_PARTITIONS_MAX;
 use crate::cluster::event::{ControlEffect, ControlResponse};
 use crate::cluster::message::{ControlMessage, LogEnds, LogEndsQuery, ReplicaReport};
 use crate::cluster::metadata::{Change, ISR_CHANGES_MAX, IsrChange, View};
@@ -34,7 +34,8 @@ pub(super) struct ReplicaRequests {
     /// them.
     proposed: BTreeMap<PartitionId, IsrChange>,
     /// ISR members that have lost acknowledged entries, each with the leader epoch in which the
-    /// loss was detected and the time of the next report.
+    /// loss was detected and the time of the next report. A leader may report a loss only once, so
+    /// none is dropped. The ISRs of this node's partitions bound their number.
     corrupt: BTreeMap<(PartitionId, DiskId), (Epoch, Time)>,
 }
 
@@ -43,13 +44,14 @@ impl ReplicaRequests {
         self.propose_at
     }
 
-    pub(super) fn check(&self) -> Result<(), String> {
-        match self.corrupt.len() {
-            len if len > REPLICA_REPORTS_MAX => {
-                Err(format!("{len} corrupt ISR members; the limit is {REPLICA_REPORTS_MAX}"))
-            }
-            _ => Ok(()),
+    /// Records the report of a corrupt ISR member, and returns whether to send it now.
+    fn note_corrupt(&mut self, key: (PartitionId, DiskId), epoch: Epoch, now: Time) -> bool {
+        let known = self.corrupt.get(&key);
+        if known.is_some_and(|(reported, retry_at)| *reported == epoch && *retry_at > now) {
+            return false;
         }
+        self.corrupt.insert(key, (epoch, now + REPORT_RETRY_INTERVAL));
+        true
     }
 }
 
@@ -126,17 +128,10 @@ impl Control {
         report: ReplicaReport,
         effects: &mut Vec<ControlEffect>,
     ) {
-        if let ReplicaReport::Damaged { partition, epoch, member } = report {
-            if self.replicas.corrupt.len() >= REPLICA_REPORTS_MAX {
-                return;
-            }
-            let known = self.replicas.corrupt.get(&(partition, member));
-            if known.is_some_and(|(reported, retry_at)| *reported == epoch && *retry_at > self.now)
-            {
-                return;
-            }
-            let reported = (epoch, self.now + REPORT_RETRY_INTERVAL);
-            self.replicas.corrupt.insert((partition, member), reported);
+        if let ReplicaReport::Damaged { partition, epoch, member } = report
+            && !self.replicas.note_corrupt((partition, member), epoch, self.now)
+        {
+            return;
         }
         self.send_report(report, effects);
     }
@@ -248,4 +243,21 @@ fn batch_delay(view: &View) -> Duration {
 fn is_pending(isr_change: &IsrChange, view: &View) -> bool {
     let partition = view.partitions.get(&isr_change.partition);
     partition.is_some_and(|one| one.version == isr_change.version)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::controller::REPLICA_REPORTS_MAX;
+
+    #[test]
+    fn node_keeps_more_reports_than_the_controller_takes_at_once() {
+        let mut requests = ReplicaRequests::default();
+        for id in 0..=REPLICA_REPORTS_MAX as u64 {
+            let key = (PartitionId(id), DiskId(1));
+            assert!(requests.note_corrupt(key, Epoch(1), Time(1)));
+            assert!(!requests.note_corrupt(key, Epoch(1), Time(1)));
+        }
+        assert_eq!(requests.corrupt.len(), REPLICA_REPORTS_MAX + 1);
+    }
 }
