@@ -9,6 +9,7 @@ use sprawl_core::broker::command::{
 };
 use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, SettingScope, SettingValue, View};
+use sprawl_core::error::Refused;
 use sprawl_core::ids::{ClusterId, TopicName};
 use sprawl_core::time::WallTime;
 use tokio::time::{Instant, sleep};
@@ -19,6 +20,8 @@ use crate::{Service, ServiceError, response};
 
 /// The longest time for which a step may keep failing, as during a change of leader.
 const FAILURE_WAIT_MAX: Duration = Duration::from_secs(15);
+/// The longest time for which a complete backup waits for a controller to record its time.
+const RECORD_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The interval at which a partition's leader is asked whether it is done.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause before a failed step is repeated.
@@ -54,15 +57,25 @@ pub struct TopicBackup {
 }
 
 impl Service {
-    /// Records the time of a complete backup.
+    /// Records the time of a complete backup, and retries during a change of controller.
     pub async fn record_backup(&self, time: WallTime) {
         let record = |view: &View| {
             let time = SettingValue::Number(last_backup(view).unwrap_or(0).max(time.0));
             let updates = vec![(last_backup_key(), Some(time))];
             Ok::<_, ServiceError>((CatalogChange { updates, topics: Vec::new() }, ()))
         };
-        if let Err(error) = self.edit_catalog(record).await {
-            tracing::warn!(%error, "failed to record the time of a complete backup");
+        let started = Instant::now();
+        while let Err(error) = self.edit_catalog(record).await {
+            let is_transient = matches!(
+                error,
+                ServiceError::OutcomeUnknown(_)
+                    | ServiceError::Refused(Refused::NotReady | Refused::Overloaded(_))
+            );
+            if !is_transient || started.elapsed() >= RECORD_WAIT_MAX {
+                tracing::warn!(%error, "failed to record the time of a complete backup");
+                return;
+            }
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
