@@ -598,6 +598,8 @@ pub enum Limit {
     /// Idle transactional ids that are evicted for one request.
     #[doc(hidden)]
     IdEvictions,
+    /// Offsets of a transaction that one step of the group coordinator commits.
+    TransactionOffsets,
 }
 
 impl Limit {

@@ -77,7 +77,7 @@ pub enum GroupReply {
     Refused(GroupError),
     /// The reply to [`GroupAction::Classic`].
     Classic(ClassicReply),
-    /// The reply to [`GroupAction::Offsets`].
+    /// The reply to [`GroupAction::Offsets`], or to a marker that has more offsets to commit.
     Offsets(OffsetsReply),
     /// The reply to [`GroupAction::Consumer`].
     Consumer(ConsumerReply),

@@ -54,8 +54,9 @@ impl Groups {
             GroupAction::Describe => GroupReply::Group(self.describe(id, ctx)),
             GroupAction::Marker(marker) => {
                 let group = (id.clone(), request.created);
-                let written = self.offsets.on_marker((&group, self.vacancy(id)), marker, ctx)?;
-                self.offsets.reply((call, encode(&GroupReply::Done)), group, written, ctx);
+                let (reply, written) =
+                    self.offsets.on_marker((&group, self.vacancy(id)), marker, ctx)?;
+                self.offsets.reply((call, encode(&reply)), group, written, ctx);
                 return Ok(None);
             }
             GroupAction::Offsets(offsets) => {

@@ -11,7 +11,7 @@ use crate::broker::request::{Request, Response};
 use crate::cluster::metadata::View;
 use crate::ids::{RequestId, SubscriptionId};
 use crate::small_limits::Limit;
-use crate::tasks::groups::{GroupAction, GroupReply, GroupRequest};
+use crate::tasks::groups::{GroupAction, GroupReply, GroupRequest, OffsetsReply};
 use crate::tasks::runtime::{REQUESTS_MAX, TaskContext};
 use crate::time::Time;
 
@@ -64,7 +64,7 @@ impl Markers {
         }
     }
 
-    /// Returns the marker that a response confirms. After a failure, queues it again.
+    /// Returns the marker that a response confirms. Otherwise queues it again.
     pub(super) fn on_response(
         &mut self,
         id: RequestId,
@@ -75,7 +75,12 @@ impl Markers {
         if is_confirmation(response) {
             return Some(pending);
         }
-        self.back_off(pending, now);
+        if group_reply(response) == Some(GroupReply::Offsets(OffsetsReply::Stored)) {
+            // The group has committed a part of its offsets (rule Y7).
+            self.enqueue(pending, now);
+        } else {
+            self.back_off(pending, now);
+        }
         None
     }
 
@@ -129,9 +134,12 @@ impl PendingMarker {
 }
 
 fn is_confirmation(response: &Response) -> bool {
-    let Response::Command(response) = response else { return false };
-    if let CommandResponse::Task(reply) = &**response {
-        return matches!(GroupReply::decode(reply), Ok(GroupReply::Done));
-    }
-    matches!(**response, CommandResponse::Marked)
+    let Response::Command(command) = response else { return false };
+    matches!(**command, CommandResponse::Marked) || group_reply(response) == Some(GroupReply::Done)
+}
+
+fn group_reply(response: &Response) -> Option<GroupReply> {
+    let Response::Command(command) = response else { return None };
+    let CommandResponse::Task(reply) = &**command else { return None };
+    GroupReply::decode(reply).ok()
 }

@@ -435,6 +435,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     ),
     // A cursor accepts an offset commit that a later one has overtaken.
     coordinator("commit-stamp-ignored", "Q6", "FetchedOffsetIsCurrent", &[]),
+    // A transaction loses the offsets that the first step of its commit leaves.
+    coordinator("offsets-committed-in-part", "Y7", "FetchedOffsetIsCurrent", &["stepwise-commits"]),
     // The group coordinator accepts a Kafka client's commit from an earlier generation.
     cluster("zombie-commits-offset", "Q5", "ZombieCommitIsRefused", &["few-nodes", "kafka"]),
     // Offsets are reported while a transaction has undecided offsets for them.

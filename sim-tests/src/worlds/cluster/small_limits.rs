@@ -257,6 +257,7 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (TransactionPage, &[1, 3]),
     // Only the second turn finds the room that the first has made.
     (IdEvictions, &[2, 4]),
+    (TransactionOffsets, &[1, 2]),
 ];
 
 /// The tables in which every node keeps long polls, such as its watches of MQTT sessions. Their

@@ -22,6 +22,7 @@ use settled::Settled;
 pub(super) use settled::Vacancy;
 use transactions::TransactionalOffsets;
 
+use super::protocol::GroupReply;
 use crate::broker::command::TaskReply;
 use crate::broker::event::Freshness;
 use crate::broker::log::{
@@ -130,7 +131,7 @@ impl Offsets {
         (group, vacancy): (&GroupId, Vacancy),
         marker: &TransactionMarker,
         ctx: &mut TaskContext<'_>,
-    ) -> Result<Written, Refused> {
+    ) -> Result<(GroupReply, Written), Refused> {
         // The end of a transaction frees space. A commit first moves its offsets to other rows, so
         // a full table takes one at a time.
         let frees_space = self.transactions.is_open(group, marker.producer.id)
@@ -141,12 +142,12 @@ impl Offsets {
             };
         if frees_space { ctx.check_writable() } else { check_room(group, ctx) }?;
         if let Some(part) = self.transactions.commit_part(group, marker, ctx) {
-            self.write((group, vacancy), part, ctx);
-            // The outcome is final, and its coordinator repeats the marker until it is confirmed.
-            return Err(Refused::Overloaded("the transaction has more offsets to commit"));
+            let written = self.write((group, vacancy), part, ctx);
+            // The outcome is final, and its coordinator repeats the marker until it gets `Done`.
+            return Ok((GroupReply::Offsets(OffsetsReply::Stored), written));
         }
         let committed = self.transactions.on_marker(group, marker, ctx);
-        Ok(self.write((group, vacancy), committed, ctx))
+        Ok((GroupReply::Done, self.write((group, vacancy), committed, ctx)))
     }
 
     /// Replies to a call once the cursors of `partitions` have its commits.

@@ -13,6 +13,7 @@ use crate::small_limits::Limit;
 use crate::tasks::runtime::TaskContext;
 use crate::time::Time;
 use crate::wire;
+use crate::zoo::is_planted;
 
 /// The maximum number of offsets of one transaction in one group.
 const OFFSETS_MAX: usize = 32_768;
@@ -71,11 +72,18 @@ impl TransactionalOffsets {
     ) -> Option<Vec<(PartitionId, CommitRow)>> {
         let key = (group.clone(), marker.producer.id);
         let (row, _) = self.rows.get(&key)?;
-        if row.offsets.len() <= STEP_OFFSETS_MAX || !row.latest.is_committed_by(marker) {
+        if !row.latest.is_committed_by(marker) {
+            return None;
+        }
+        let step = Limit::TransactionOffsets.applied_to(row.offsets.len(), STEP_OFFSETS_MAX);
+        if row.offsets.len() <= step {
             return None;
         }
         let mut part = row.clone();
-        let offsets = part.offsets.split_off(STEP_OFFSETS_MAX);
+        let mut offsets = part.offsets.split_off(step);
+        if is_planted("offsets-committed-in-part") {
+            offsets.clear();
+        }
         let rest = TransactionRow { latest: part.latest, offsets, ranks: part.ranks.clone() };
         self.write(key, rest, ctx);
         self.supersede(group, |partition| part.rank(partition), ctx);

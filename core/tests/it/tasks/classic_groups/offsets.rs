@@ -113,7 +113,7 @@ fn large_transaction_commits_its_offsets_in_parts() {
         [both[0].is_unstable, both[1].is_unstable]
     };
     assert_eq!(unstable(&mut fixture), [true, true]);
-    assert!(matches!(fixture.send(marker(MarkerKind::Commit)), Response::Refused(_)));
+    assert_eq!(fixture.ask(marker(MarkerKind::Commit)), GroupReply::Offsets(OffsetsReply::Stored));
     assert_eq!(unstable(&mut fixture), [false, true]);
     assert_eq!(fixture.ask(marker(MarkerKind::Commit)), GroupReply::Done);
     assert_eq!(unstable(&mut fixture), [false, false]);

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use sprawl_core::ids::TopicName;
+use sprawl_core::small_limits::Limit;
 
 use super::tasks::TaskPlan;
 use crate::coverage::marks::PARTITION_MARKS;
@@ -164,6 +165,7 @@ pub(crate) const CONDITIONS: &[(&str, Condition)] = &[
     ("repair", |plan| plan.faults.iter().any(|it| matches!(it.what, FaultKind::Damage { .. }))),
     ("shrinks-while-damaged", PartitionsPlan::shrinks_while_damaged),
     ("small-limits", |plan| !plan.limits.is_empty()),
+    ("stepwise-commits", |plan| plan.limits.has(Limit::TransactionOffsets)),
     ("aimed", |plan| !plan.aimed.is_empty()),
 ];
 

@@ -48,7 +48,7 @@ impl OffsetsModel {
         for call in calls.iter().filter(|call| !call.is_refused()) {
             let mut next: BTreeSet<Offsets> = match &call.action {
                 GroupAction::Marker(marker) => {
-                    states.iter().flat_map(|it| it.after_marker(marker)).collect()
+                    states.iter().flat_map(|it| it.after_marker(marker, call)).collect()
                 }
                 GroupAction::Offsets(request) => states
                     .iter()
@@ -142,30 +142,50 @@ impl Offsets {
         Some(next)
     }
 
-    fn after_marker(&self, marker: &TransactionMarker) -> Vec<Self> {
+    fn after_marker(&self, marker: &TransactionMarker, call: &GroupCall) -> Vec<Self> {
         let producer = marker.producer.id;
         let latest = self.numbers.get(&producer).copied().unwrap_or(0);
         let is_open = self.open.iter().any(|open| open.id == producer);
         let ends_open = is_open && marker.number == latest && marker.kind != MarkerKind::Begin;
         let mut next = self.clone();
+        let mut has_more = false;
+        if ends_open && marker.kind == MarkerKind::Commit {
+            next.commit_step(producer);
+            has_more = next.pending.iter().any(|it| it.producer == producer);
+        }
+        // The coordinator confirms a marker exactly if no offsets remain.
+        match &call.reply {
+            Some(GroupReply::Done) if has_more => return Vec::new(),
+            Some(GroupReply::Offsets(_)) if !has_more => return Vec::new(),
+            _ if has_more => return vec![next],
+            _ => {}
+        }
         next.numbers.insert(producer, marker.number);
         next.open.retain(|open| open.id != producer);
         next.open.extend((marker.kind == MarkerKind::Begin).then_some(marker.producer));
-        next.pending.clear();
-        for pending in &self.pending {
-            if pending.producer != producer {
-                next.pending.push(*pending);
-            } else if ends_open && marker.kind == MarkerKind::Commit {
-                next.committed.insert(pending.partition, pending.offset);
-                next.pending.retain(|earlier| earlier.partition != pending.partition);
-            }
-        }
+        next.pending.retain(|it| it.producer != producer);
         if ends_open || marker.number > latest {
             return vec![next];
         }
         // The marker is late. With a small limit, the coordinator may have forgotten the producer.
         let may_forget = Limit::OffsetSweepMs.interval(Duration::MAX) < Duration::MAX;
         if may_forget && !is_open { vec![self.clone(), next] } else { vec![self.clone()] }
+    }
+
+    /// Commits as many of a producer's offsets as one step takes, from the lowest partition on.
+    fn commit_step(&mut self, producer: u64) {
+        let own = self.pending.iter().filter(|it| it.producer == producer);
+        let mut partitions: Vec<_> = own.map(|it| it.partition).collect();
+        partitions.sort_unstable();
+        partitions.truncate(Limit::TransactionOffsets.get(usize::MAX));
+        for pending in std::mem::take(&mut self.pending) {
+            if pending.producer == producer && partitions.contains(&pending.partition) {
+                self.committed.insert(pending.partition, pending.offset);
+                self.pending.retain(|earlier| earlier.partition != pending.partition);
+            } else {
+                self.pending.push(pending);
+            }
+        }
     }
 
     fn agrees(&self, partition: PartitionId, found: &PendingOffset) -> bool {
