@@ -152,9 +152,12 @@ impl Admission {
         }
     }
 
-    /// The next time at which a queued publish expires or a deferred load event is due.
+    /// The next time at which a queued publish or the latency expires, or a deferred load event is due.
     pub(crate) fn wakeup(&self) -> Option<Time> {
-        [self.queue.wakeup(), self.announcer.wakeup()].into_iter().flatten().min()
+        [self.queue.wakeup(), self.announcer.wakeup(), self.window.wakeup()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {

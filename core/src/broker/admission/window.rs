@@ -23,6 +23,8 @@ const TARGET_FACTOR: u32 = 4;
 /// The estimate of the fastest commit rises by `1 / DECAY_PROBES` with each probe during which no
 /// publish waited, so that it follows a disk that slows down.
 const DECAY_PROBES: u32 = 64;
+/// The time without writes after which a latency above [`TARGET_MAX`] is no longer reported.
+const SLOW_LATENCY_KEPT: Duration = Duration::from_secs(120);
 /// The lower bound of the estimated write rate, in bytes per second.
 pub(super) const RATE_MIN: u64 = 1 << 20;
 
@@ -36,7 +38,10 @@ pub struct AdmissionWindow {
     /// Whether a publish has had to wait since the last probe ended.
     saturated: bool,
     fastest: Duration,
-    latency: Duration,
+    /// The smoothed latency; `None` once it has expired.
+    latency: Option<Duration>,
+    /// The time at which the last probe ended.
+    measured_at: Time,
     /// The smoothed write rate in bytes per second, measured only while saturated.
     rate: Option<u64>,
 }
@@ -56,9 +61,17 @@ impl AdmissionWindow {
     #[must_use]
     pub fn new(min: usize, max: usize) -> Self {
         let limit = Limit::AdmissionWindowBytes.get(LIMIT_START).max(min).min(max);
-        let fastest = TARGET_MIN;
-        let (latency, rate, min) = (Duration::ZERO, None, min.min(max));
-        Self { limit, min, max, probe: None, saturated: false, fastest, latency, rate }
+        Self {
+            limit,
+            min: min.min(max),
+            max,
+            probe: None,
+            saturated: false,
+            fastest: TARGET_MIN,
+            latency: Some(Duration::ZERO),
+            measured_at: Time(0),
+            rate: None,
+        }
     }
 
     /// Whether more bytes may be submitted. Writes are not split, so the last may exceed the
@@ -76,11 +89,15 @@ impl AdmissionWindow {
     /// probe. `submitted` is the total bytes sent to the disk, of which `in_flight` are not yet
     /// durable.
     pub fn observe(&mut self, now: Time, submitted: u64, in_flight: usize) {
+        if self.wakeup().is_some_and(|at| at <= now) {
+            self.latency = None;
+        }
         let durable = submitted - in_flight as u64;
         if let Some(probe) = self.probe
             && durable >= probe.mark
         {
             self.probe = None;
+            self.measured_at = now;
             let elapsed = now.since(probe.began).max(Duration::from_micros(1));
             self.adjust(elapsed, durable - probe.durable);
             self.saturated = false;
@@ -90,8 +107,15 @@ impl AdmissionWindow {
         }
     }
 
+    /// Returns the time at which a high latency expires. An idle shard would otherwise report it
+    /// long after the disk has recovered.
+    pub(super) fn wakeup(&self) -> Option<Time> {
+        let expires = self.probe.is_none() && self.latency() > TARGET_MAX;
+        expires.then(|| self.measured_at + SLOW_LATENCY_KEPT)
+    }
+
     fn adjust(&mut self, elapsed: Duration, bytes: u64) {
-        self.latency = (self.latency * 7 + elapsed) / 8;
+        self.latency = Some(self.latency.map_or(elapsed, |old| (old * 7 + elapsed) / 8));
         // The minimum window measures only the disk. A larger, saturated window also measures its
         // own queueing delay, which must not raise the target.
         self.fastest = match self.saturated {
@@ -117,9 +141,9 @@ impl AdmissionWindow {
         self.limit
     }
 
-    /// Returns the smoothed commit latency.
+    /// Returns the smoothed commit latency, or zero if it has expired.
     pub fn latency(&self) -> Duration {
-        self.latency
+        self.latency.unwrap_or_default()
     }
 
     /// Returns the smoothed write rate under saturation, in bytes per second; never 0. Returns
@@ -171,6 +195,23 @@ mod tests {
         let window = converge(Duration::from_millis(60), 100 << 20);
         let rate = window.rate().expect("the window was saturated") >> 20;
         assert!(rate > 30, "{rate} of 100 MiB/s");
+    }
+
+    #[test]
+    fn high_latency_expires_only_while_idle() {
+        let slow = Duration::from_secs(8);
+        let mut window = AdmissionWindow::new(MIN, 64 << 20);
+        window.observe(Time(1), 1, 1);
+        window.observe(Time(1) + slow, 1, 0);
+        let expiry = window.wakeup().expect("the latency is high");
+        window.observe(expiry, 1, 0);
+        assert_eq!((window.latency(), window.wakeup()), (Duration::ZERO, None));
+
+        // A disk that is still slow shows with the next write, and for as long as one hangs.
+        window.observe(expiry, 2, 1);
+        window.observe(expiry + slow, 3, 1);
+        window.observe(expiry + 2 * SLOW_LATENCY_KEPT, 3, 1);
+        assert_eq!(window.latency(), slow);
     }
 
     #[test]
