@@ -11,6 +11,13 @@ use crate::envelope::json_string;
 /// The maximum size of a row as JSON. Such a row and the tombstone of its old key fit one batch.
 pub(super) const ROW_BYTES_MAX: usize = 1_000_000;
 
+/// Lists the fields whose `null` is a JSON value instead of SQL `NULL`, as a JSON array.
+pub(super) const JSON_NULLS_HEADER: &str = "postgres-json-nulls";
+/// The maximum size of that list. It fits a message's headers, and a batch with the largest row.
+const JSON_NULLS_BYTES_MAX: usize = 24 << 10;
+
+pub(super) const LSN_HEADER: &str = "postgres-lsn";
+
 /// The field that holds the key of a row without a primary key, for jobs and sinks to use as one.
 pub(super) const ROW_ID_FIELD: &str = "sprawl_row_id";
 
@@ -42,8 +49,18 @@ impl ChangeContext<'_> {
         if payload.as_ref().is_some_and(|json| json.len() > ROW_BYTES_MAX) {
             return self.oversized_row(Some(key));
         }
+        let mut headers = self.headers();
+        if let Some(names) = fields.and_then(json_null_names) {
+            if names.len() > JSON_NULLS_BYTES_MAX {
+                let reason = format!(
+                    "the names of the columns with JSON null exceed {JSON_NULLS_BYTES_MAX} bytes"
+                );
+                return self.dead_letter(Some(text), reason);
+            }
+            headers.push((JSON_NULLS_HEADER.to_owned(), names));
+        }
         let payload = payload.map(Into::into);
-        SourceMessage { key: Some(text), payload, headers: self.headers(), rejection: None }
+        SourceMessage { key: Some(text), payload, headers, rejection: None }
     }
 
     /// Like [`Self::message`], for a row whose key is not in its columns.
@@ -95,7 +112,7 @@ impl ChangeContext<'_> {
     }
 
     fn lsn_header(&self) -> (String, String) {
-        ("postgres-lsn".to_owned(), PgLsn::from(self.lsn).to_string())
+        (LSN_HEADER.to_owned(), PgLsn::from(self.lsn).to_string())
     }
 }
 
@@ -149,6 +166,14 @@ pub(super) fn row_json<'a>(fields: impl IntoIterator<Item = &'a Field<'a>>) -> S
         format!("{}:{value}", json_string(name))
     });
     format!("{{{}}}", members.collect::<Vec<_>>().join(","))
+}
+
+/// Returns the value of [`JSON_NULLS_HEADER`], if the row needs it.
+fn json_null_names(fields: &[Field<'_>]) -> Option<String> {
+    let documents = fields.iter().filter(|field| field.kind == ValueKind::Json);
+    let nulls = documents.filter(|field| field.text.map(str::trim) == Some("null"));
+    let names: Vec<&str> = nulls.map(|field| field.name).collect();
+    (!names.is_empty()).then(|| serde_json::json!(names).to_string())
 }
 
 /// Converts a value from PostgreSQL's text form. Numbers keep all of their digits.

@@ -10,6 +10,7 @@ use time::format_description::well_known::Rfc3339;
 use time::{OffsetDateTime, UtcOffset};
 
 use super::cascade::{KEY_CHANGED_HEADER, lock_sql};
+use super::change::{JSON_NULLS_HEADER, LSN_HEADER};
 use super::key_evidence::KeyEvidence;
 use super::table::{Column, Table, ValueKind, list};
 use crate::batch::SinkMessage;
@@ -76,10 +77,20 @@ impl RowStatement {
     pub(super) fn sql(&self, table: &Table, is_inherited: bool) -> String {
         let rows = &table.quoted;
         let name = |column: &Column| column.quoted.clone();
-        let field = |column: &Column| format!("r.{}", column.quoted);
+        // `json_to_record` turns every `null` into SQL `NULL`, so JSON passes through it as text.
+        let field = |column: &Column| {
+            if column.kind == ValueKind::Json {
+                format!("r.{}::{}", column.quoted, column.sql_type)
+            } else {
+                format!("r.{}", column.quoted)
+            }
+        };
         let record = |columns: &[usize]| {
             let columns = columns.iter().map(|index| &table.columns[*index]);
-            let fields = list(columns, |column| format!("{} {}", column.quoted, column.sql_type));
+            let fields = list(columns, |Column { quoted, kind, sql_type, .. }| {
+                let record_type = if *kind == ValueKind::Json { "text" } else { sql_type.as_str() };
+                format!("{quoted} {record_type}")
+            });
             format!("json_to_record($1::json) AS r({fields})")
         };
         let (Self::Upsert(indexes) | Self::Insert(indexes)) = self else {
@@ -129,7 +140,7 @@ impl RowStatement {
         let existing = if updated.is_empty() {
             format!("SELECT FROM {rows} AS t, r WHERE {has_key}")
         } else {
-            let values = list(updated, |Column { quoted, .. }| format!("{quoted} = r.{quoted}"));
+            let values = list(updated, |column| format!("{} = {}", column.quoted, field(column)));
             format!("UPDATE {rows} AS t SET {values} FROM r WHERE {has_key} RETURNING 1")
         };
         format!(
@@ -176,9 +187,14 @@ impl RowMapping<'_> {
             (Some(_), Some(_)) => RowStatement::Upsert(columns),
             (Some(_), None) => RowStatement::Insert(columns),
         };
+        let json_nulls = json_null_columns(table, message);
         let fields = values.iter().map(|(index, value)| {
             let column = &table.columns[*index];
-            let converted = self.convert(column, value).map_err(RowError::Invalid)?;
+            let converted = if column.kind == ValueKind::Json {
+                (value != "null" || json_nulls.contains(index)).then(|| json_string(value))
+            } else {
+                self.convert(column, value).map_err(RowError::Invalid)?
+            };
             Ok(format!("{}:{}", json_string(&column.name), converted.as_ref().unwrap_or(value)))
         });
         let values = format!("{{{}}}", fields.collect::<Result<Vec<_>, RowError>>()?.join(","));
@@ -274,7 +290,11 @@ impl RowMapping<'_> {
                 None => self.tombstone_values(key)?,
             },
         };
-        let is_missing = |index: &&usize| values.get(index).is_none_or(|value| value == "null");
+        let is_missing = |index: &&usize| {
+            values.get(index).is_none_or(|value| {
+                value == "null" && !json_null_columns(table, message).contains(*index)
+            })
+        };
         if let Some(index) = table.key.iter().find(is_missing) {
             let column = &table.columns[*index].quoted;
             return Err(RowError::Invalid(format!("key column {column} is missing or null")));
@@ -301,6 +321,22 @@ impl RowMapping<'_> {
             _ => return convert(column, json),
         }))
     }
+}
+
+/// Returns the indexes of the columns for which a message's `null` is the JSON value.
+fn json_null_columns(table: &Table, message: &SinkMessage) -> Vec<usize> {
+    let header = |wanted: &str| message.headers.iter().find(|(name, _)| name == wanted);
+    let mut indexes: Vec<usize> = match header(JSON_NULLS_HEADER) {
+        Some((_, value)) => {
+            let names: Vec<String> = serde_json::from_slice(value).unwrap_or_default();
+            names.iter().filter_map(|name| table.position(name)).collect()
+        }
+        // A source would have named them, so this row has only SQL `NULL`.
+        None if message.payload.is_some() && header(LSN_HEADER).is_some() => Vec::new(),
+        None => table.required.clone(),
+    };
+    indexes.retain(|index| table.columns[*index].kind == ValueKind::Json);
+    indexes
 }
 
 /// Returns the JSON of each field of a payload, by column index.

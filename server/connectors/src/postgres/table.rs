@@ -18,7 +18,8 @@ const DESCRIBE: &str = "SELECT c.oid, c.relkind = 'p', c.relreplident IN ('d', '
     SELECT b.oid, b.typbasetype FROM pg_type b JOIN chain ON b.oid = chain.typbasetype) \
     SELECT oid FROM chain WHERE typbasetype = 0), \
     a.attgenerated <> '', a.attidentity = 'a', \
-    array_position((i.indkey::int2[])[0:i.indnkeyatts - 1], a.attnum), a.attnum \
+    array_position((i.indkey::int2[])[0:i.indnkeyatts - 1], a.attnum), a.attnum, \
+    a.attnotnull OR t.typnotnull \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
     JOIN pg_type t ON t.oid = a.atttypid \
@@ -123,6 +124,8 @@ pub(super) struct Table {
     pub(super) columns: Vec<Column>,
     /// The indexes in `columns` of the primary key, in the key's order.
     pub(super) key: Vec<usize>,
+    /// The indexes in `columns` of those that are `NOT NULL`.
+    pub(super) required: Vec<usize>,
     /// The options that decide about logged columns which have since been dropped or renamed.
     pub(super) former_columns: Selection,
 }
@@ -140,6 +143,7 @@ impl Table {
             return Err(ConnectorError::fatal(format!("table {quoted} does not exist")));
         };
         let (mut columns, mut key) = (Vec::new(), Vec::new());
+        let mut required = Vec::new();
         for (index, row) in rows.iter().enumerate() {
             let name: String = row.try_get(3)?;
             columns.push(Column {
@@ -154,6 +158,7 @@ impl Table {
                 is_identity: row.try_get(8)?,
             });
             key.extend(row.try_get::<_, Option<i32>>(9)?.map(|position| (position, index)));
+            required.extend(row.try_get::<_, bool>(11)?.then_some(index));
         }
         key.sort_unstable();
         Ok(Self {
@@ -164,6 +169,7 @@ impl Table {
             logs_primary_key: first.try_get(2)?,
             columns,
             key: key.into_iter().map(|(_, index)| index).collect(),
+            required,
             former_columns: Selection::default(),
         })
     }

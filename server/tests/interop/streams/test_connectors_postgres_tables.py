@@ -81,6 +81,24 @@ def test_truncation_reaches_a_job_and_its_sink(node, shop):
     wait_for("the new sum", lambda: shop.sql("TABLE sums") == "1|7")
 
 
+def test_json_null_and_sql_null_stay_distinct_in_a_sink(node: Node, shop: Shop) -> None:
+    def is_copied() -> bool:
+        return shop.sql("TABLE b ORDER BY id") == shop.sql("TABLE a ORDER BY id")
+
+    shop.sql("""DROP TABLE a, b; CREATE DOMAIN document AS jsonb NOT NULL;
+        CREATE TABLE a (id jsonb PRIMARY KEY, j json, "x,y" jsonb, d document);
+        CREATE TABLE b (LIKE a INCLUDING ALL);
+        INSERT INTO a VALUES ('1', 'null', NULL, 'null'), ('null', '"null"', 'null', '"1"')""")
+    shop.start("a")
+    shop.start_sink(f"{shop.name}.a")
+    wait_for("the snapshot", is_copied)
+    shop.sql("""DELETE FROM a WHERE id = 'null'; UPDATE a SET j = NULL, "x,y" = 'null', d = '2'""")
+    wait_for("the changes", is_copied)
+    # Without the source's headers, only a required column takes the JSON value.
+    append(node, f"{shop.name}.a", [("1", {"id": 1, "x,y": None, "d": None})])
+    wait_for("the partial row", lambda: shop.sql("TABLE b") == "1|||null")
+
+
 def test_added_table_gets_a_snapshot_that_includes_older_transactions(shop):
     shop.start("a")
     shop.expect("a", "snapshot 1")
