@@ -93,7 +93,8 @@ impl Mqtt {
             return Err(Refused::FeatureLevel { needed: MQTT_LEVEL, current: level }.into());
         }
         let mapped = self.settings().topics().into_iter();
-        let default = self.service.view().defaults().topic(None);
+        // A client's messages to different MQTT topics keep their order only within a partition.
+        let default = TopicConfig { partitions: 1, ..self.service.view().defaults().topic(None) };
         let mapped = mapped.map(|name| (name, default.clone()));
         for (name, config) in mapped.chain([(sessions_topic(), sessions_topic_config())]) {
             self.ensure_topic(name, config).await?;

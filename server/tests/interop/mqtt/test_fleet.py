@@ -60,6 +60,18 @@ def test_metric_counts_the_backlog_of_an_absent_session(tmp_path, connect, name)
         wait_for("the metric", lambda: node.metric("sprawl_mqtt_queued_messages") == 500)
 
 
+def test_default_partitions_do_not_break_the_order_of_a_client(tmp_path, connect, name):
+    with MqttNode(tmp_path) as node:
+        node.call("PATCH", "/cluster/defaults", {"partitions": 8})
+        client = connect(name, persistent=True, to=node)
+        client.subscribe("+")
+        client.disconnect()
+        publisher = connect(to=node)
+        for number, payload in enumerate(numbered(20)):
+            publisher.publish(f"key-{number}", payload)
+        assert connect(name, persistent=True, to=node).payloads(20) == numbered(20)
+
+
 def test_backlog_keeps_the_order_of_a_key_across_a_split(tmp_path, connect, name):
     with MqttNode(tmp_path) as node:
         client = connect(name, persistent=True, to=node)
