@@ -42,6 +42,17 @@ impl StoredMessage {
         Some(self.record.as_ref()?.header().timing.due).filter(|due| *due > WallTime(0))
     }
 
+    /// Returns the milliseconds until the message expires, or `None` if it never does.
+    ///
+    /// Reading the clock takes a lock, so only a message that expires calls `clock`.
+    pub(super) fn millis_left(&self, clock: impl FnOnce() -> WallTime) -> Option<u64> {
+        let expires_at = self.expires_at?;
+        // This node's reading of cluster time may be behind that of the partition's leader. A
+        // subscriber must not get a longer interval than the publisher set (MQTT-3.3.2-6).
+        let now = clock().max(self.stored_at);
+        Some(expires_at.0.saturating_sub(now.0))
+    }
+
     /// Returns the approximate size in memory.
     pub(super) fn bytes(&self) -> usize {
         self.record.as_ref().map_or(self.message.payload.len(), Record::len)
@@ -50,5 +61,28 @@ impl StoredMessage {
     /// A grant on one topic must not let a client write the MQTT topics of another.
     fn if_mapped(self, settings: &MqttSettings) -> Option<Self> {
         (*settings.topic_of(&self.message.topic) == self.topic).then_some(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sprawl_core::tasks::mqtt::Qos;
+
+    use super::*;
+
+    #[test]
+    fn lagging_clock_does_not_lengthen_the_expiry_interval() {
+        let name = "a/b".parse().expect("a valid name");
+        let stored = StoredMessage {
+            message: MqttMessage::new(name, "x".into(), Qos::AtMostOnce),
+            topic: "mqtt".parse().expect("a valid name"),
+            offset: Offset(0),
+            stored_at: WallTime(5_000),
+            expires_at: Some(WallTime(8_000)),
+            record: None,
+        };
+        assert_eq!(stored.millis_left(|| WallTime(4_999)), Some(3_000));
+        assert_eq!(stored.millis_left(|| WallTime(6_000)), Some(2_000));
+        assert_eq!(stored.millis_left(|| WallTime(9_000)), Some(0));
     }
 }

@@ -59,8 +59,8 @@ def comparable(messages: list[Packet], is_ordered: bool) -> list[Packet]:
     result = []
     for message in messages:
         properties = dict(message.properties)
-        if "MessageExpiryInterval" in properties:
-            properties["MessageExpiryInterval"] = 3000 < properties["MessageExpiryInterval"] <= 3600
+        if 3000 < properties.get("MessageExpiryInterval", 0) <= 3600:
+            properties["MessageExpiryInterval"] = 3600
         result.append(dataclasses.replace(message, id=0, properties=properties))
     return result if is_ordered else sorted(result, key=lambda message: message.topic)
 

@@ -172,7 +172,7 @@ impl Stream {
     }
 
     fn admit(&mut self, (position, stored, options): Candidate) {
-        let is_expired = stored.expires_at.is_some_and(|at| at <= self.context.mqtt.cluster_time());
+        let is_expired = stored.millis_left(|| self.context.mqtt.cluster_time()) == Some(0);
         let origin = if options.qos == Qos::AtMostOnce {
             Origin::Local
         } else if is_expired {
