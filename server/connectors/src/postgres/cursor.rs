@@ -322,6 +322,7 @@ impl Cursor {
             LogProgress::TableDescribed => {
                 self.refresh_tables(origin).await?;
             }
+            LogProgress::StreamOutdated => self.log = None,
             LogProgress::TruncationAhead => self.returned_at = None,
             LogProgress::ChangeOutdated(index) if !origin.takes_snapshots => {
                 self.position.table_mut(&self.tables[index].id).needs_report = true;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use sprawl_core::tasks::connectors::PartialTransaction;
 use tokio::time::{Instant, sleep};
 
+use super::attachments::Attachments;
 use super::change::{BatchBuilder, ChangeContext};
 use super::checkpoint::{Checkpoint, SnapshotOverlap};
 use super::enum_labels::LoggedLabels;
@@ -49,6 +50,7 @@ pub(super) struct LogReader {
     /// The last relation described since the last change. A partition is described after its
     /// table, before its first change.
     described: Option<u32>,
+    attachments: Attachments,
     labels: LoggedLabels,
     /// The current transaction, with the number of its changes received so far. Those of all
     /// tables in the publication count, so editing the connector does not shift the numbers.
@@ -79,6 +81,8 @@ pub(super) enum LogProgress {
     /// The next change has a partition, a column name or an enum label that the table with this
     /// index has lost, or a replica identity without its key.
     ChangeOutdated(usize),
+    /// This stream may omit the changes of an attached partition from here on (rule F6i).
+    StreamOutdated,
     /// The server has sent nothing more.
     CaughtUp,
 }
@@ -99,6 +103,7 @@ impl LogReader {
             relations: BTreeMap::new(),
             replica_identities: BTreeMap::new(),
             described: None,
+            attachments: Attachments::default(),
             labels: LoggedLabels::default(),
             transaction: PartialTransaction::new(0, 0),
             xid: None,
@@ -139,6 +144,9 @@ impl LogReader {
             }
             match pgoutput::parse(&bytes).map_err(malformed)? {
                 Record::Begin { commit_lsn, xid } => {
+                    if self.attachments.needs_restart(lookups, tables, commit_lsn, xid).await? {
+                        return Ok(LogProgress::StreamOutdated);
+                    }
                     self.transaction = PartialTransaction::new(commit_lsn, 0);
                     self.xid = Some(xid);
                 }

@@ -1,5 +1,6 @@
 //! The PostgreSQL sink and change-data source.
 
+mod attachments;
 mod cascade;
 mod change;
 mod checkpoint;

@@ -305,7 +305,7 @@ async fn choose_key(
     Ok(Some(row_id))
 }
 
-fn oid_array(tables: &[PublishedTable]) -> String {
+pub(super) fn oid_array(tables: &[PublishedTable]) -> String {
     let oids: Vec<String> = tables.iter().map(|one| one.table.oid.to_string()).collect();
     format!("{{{}}}", oids.join(","))
 }

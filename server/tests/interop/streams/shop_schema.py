@@ -38,7 +38,7 @@ class Shop:
     def expect(self, table: str, *wanted: str) -> None:
         messages = read(self.node, f"{self.name}.{table}", len(wanted))
         found = [f"{one['headers']['postgres-operation']} {one['key']}" for one in messages]
-        assert found == list(wanted)
+        assert found == list(wanted), f"the topic of {table} has {found}, not {list(wanted)}"
 
     def expect_rows(self, table: str, columns: str = "*") -> None:
         def is_current() -> bool:

@@ -613,7 +613,30 @@ def test_partition_that_is_emptied_while_detached_leaves_no_rows(shop: Shop) -> 
     with shop.paused():
         shop.sql(f"""CREATE TABLE nine (LIKE p); {attach}; INSERT INTO p VALUES (9);
             ALTER TABLE p DETACH PARTITION nine; DELETE FROM nine; VACUUM nine; {attach}""")
-    shop.expect("p", "snapshot 1", "insert 9", "snapshot 1", "delete 9")
+    if int(shop.sql("SHOW server_version_num")) < 150000:
+        # The stream still has the changes of the detached table, so the sweep finds no row.
+        shop.expect("p", "snapshot 1", "insert 9", "delete 9", "snapshot 1")
+    else:
+        shop.expect("p", "snapshot 1", "insert 9", "snapshot 1", "delete 9")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("insert_only", [False, True])
+@pytest.mark.parametrize("savepoint", ["", "SAVEPOINT inner_part;"])
+def test_table_that_was_written_before_it_is_attached_loses_no_change(
+    shop: Shop, savepoint: str, insert_only: bool
+) -> None:
+    shop.sql(PARTITIONED)
+    shop.start("p", insert_only=insert_only)
+    shop.expect("p", "snapshot 1")
+    shop.sql("CREATE TABLE nine (LIKE p); INSERT INTO nine VALUES (9); DELETE FROM nine")
+    size = "VACUUM nine; SELECT pg_relation_size('nine')"
+    wait_for("the empty file", lambda: shop.sql(size) == "0")
+    shop.sql(f"""BEGIN; {savepoint} ALTER TABLE p ATTACH PARTITION nine FOR VALUES IN (9); COMMIT;
+        INSERT INTO p VALUES (2)""")
+    shop.expect("p", "snapshot 1", "insert 2")
+    shop.sql("INSERT INTO p VALUES (9), (10)")
+    shop.expect("p", "snapshot 1", "insert 2", "insert 9", "insert 10")
 
 
 @pytest.mark.parametrize(
