@@ -126,22 +126,24 @@ def test_row_that_is_too_large_for_its_windows_is_rejected_alone(node, name):
     assert results(node, name) == [{"s": "y"}] * 100
 
 
-def test_table_that_lacks_a_row_because_of_a_limit_says_so(node, name):
+def test_table_that_lacks_a_row_because_of_a_limit_says_so(tmp_path, name):
     def is_reported():
         findings = node.get("/health")["findings"]
         return any(one["code"] == "jobs_incomplete" and name in one["detail"] for one in findings)
 
-    source = node.create_topic(f"{name}_in")
-    publish(node, source, [{"k": "x" * 1000}, {"k": "y"}])
-    run(node, f"CREATE TABLE {name} AS SELECT k, COUNT(*) AS n FROM {source} GROUP BY k")
-    assert "exceed a limit" in settle(node, name)["error"]
-    wait_for("the finding", is_reported)
-    run(node, f"PAUSE JOB {name}")
-    run(node, f"RESUME JOB {name}")
-    assert "exceed a limit" in run(node, f"SELECT * FROM {name}")["stale"]
-    run(node, f"RESUME JOB {name}")
-    wait_for("the mark to go", lambda: not run(node, f"SELECT * FROM {name}").get("stale"))
-    assert not is_reported()
+    # A finding names only three jobs, and the shared node has those of other tests.
+    with Node(tmp_path) as node:
+        source = node.create_topic(f"{name}_in")
+        publish(node, source, [{"k": "x" * 1000}, {"k": "y"}])
+        run(node, f"CREATE TABLE {name} AS SELECT k, COUNT(*) AS n FROM {source} GROUP BY k")
+        assert "exceed a limit" in settle(node, name)["error"]
+        wait_for("the finding", is_reported)
+        run(node, f"PAUSE JOB {name}")
+        run(node, f"RESUME JOB {name}")
+        assert "exceed a limit" in run(node, f"SELECT * FROM {name}")["stale"]
+        run(node, f"RESUME JOB {name}")
+        wait_for("the mark to go", lambda: not run(node, f"SELECT * FROM {name}").get("stale"))
+        assert not is_reported()
 
 
 def test_table_follows_tombstones_and_survives_a_restart(tmp_path):
