@@ -81,6 +81,24 @@ def test_truncation_reaches_a_job_and_its_sink(node, shop):
     wait_for("the new sum", lambda: shop.sql("TABLE sums") == "1|7")
 
 
+def test_json_null_and_sql_null_stay_distinct_in_a_sink(node: Node, shop: Shop) -> None:
+    def is_copied() -> bool:
+        return shop.sql("TABLE b ORDER BY id") == shop.sql("TABLE a ORDER BY id")
+
+    shop.sql("""DROP TABLE a, b; CREATE DOMAIN document AS jsonb NOT NULL;
+        CREATE TABLE a (id jsonb PRIMARY KEY, j json, "x,y" jsonb, d document);
+        CREATE TABLE b (LIKE a INCLUDING ALL);
+        INSERT INTO a VALUES ('1', 'null', NULL, 'null'), ('null', '"null"', 'null', '"1"')""")
+    shop.start("a")
+    shop.start_sink(f"{shop.name}.a")
+    wait_for("the snapshot", is_copied)
+    shop.sql("""DELETE FROM a WHERE id = 'null'; UPDATE a SET j = NULL, "x,y" = 'null', d = '2'""")
+    wait_for("the changes", is_copied)
+    # Without the source's headers, only a required column takes the JSON value.
+    append(node, f"{shop.name}.a", [("1", {"id": 1, "x,y": None, "d": None})])
+    wait_for("the partial row", lambda: shop.sql("TABLE b") == "1|||null")
+
+
 def test_added_table_gets_a_snapshot_that_includes_older_transactions(shop):
     shop.start("a")
     shop.expect("a", "snapshot 1")
@@ -595,7 +613,30 @@ def test_partition_that_is_emptied_while_detached_leaves_no_rows(shop: Shop) -> 
     with shop.paused():
         shop.sql(f"""CREATE TABLE nine (LIKE p); {attach}; INSERT INTO p VALUES (9);
             ALTER TABLE p DETACH PARTITION nine; DELETE FROM nine; VACUUM nine; {attach}""")
-    shop.expect("p", "snapshot 1", "insert 9", "snapshot 1", "delete 9")
+    if int(shop.sql("SHOW server_version_num")) < 150000:
+        # The stream still has the changes of the detached table, so the sweep finds no row.
+        shop.expect("p", "snapshot 1", "insert 9", "delete 9", "snapshot 1")
+    else:
+        shop.expect("p", "snapshot 1", "insert 9", "snapshot 1", "delete 9")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("insert_only", [False, True])
+@pytest.mark.parametrize("savepoint", ["", "SAVEPOINT inner_part;"])
+def test_table_that_was_written_before_it_is_attached_loses_no_change(
+    shop: Shop, savepoint: str, insert_only: bool
+) -> None:
+    shop.sql(PARTITIONED)
+    shop.start("p", insert_only=insert_only)
+    shop.expect("p", "snapshot 1")
+    shop.sql("CREATE TABLE nine (LIKE p); INSERT INTO nine VALUES (9); DELETE FROM nine")
+    size = "VACUUM nine; SELECT pg_relation_size('nine')"
+    wait_for("the empty file", lambda: shop.sql(size) == "0")
+    shop.sql(f"""BEGIN; {savepoint} ALTER TABLE p ATTACH PARTITION nine FOR VALUES IN (9); COMMIT;
+        INSERT INTO p VALUES (2)""")
+    shop.expect("p", "snapshot 1", "insert 2")
+    shop.sql("INSERT INTO p VALUES (9), (10)")
+    shop.expect("p", "snapshot 1", "insert 2", "insert 9", "insert 10")
 
 
 @pytest.mark.parametrize(
