@@ -218,11 +218,28 @@ impl Jobs {
         tasks: Vec<u32>,
         deadline: Instant,
     ) -> (JobEntry, TaskReports) {
-        let calls = tasks.iter().map(|task| self.task_progress(&job, *task, deadline));
+        let calls = tasks.iter().map(|task| self.ask_task(&job, *task, deadline));
         let replies = future::join_all(calls.collect::<Vec<_>>()).await;
-        let has_errors = replies.iter().flatten().any(|one| one.progress.counters.rows_failed > 0);
-        let lacks_rows = has_errors && self.lacks_rows(&job, &tasks, deadline).await;
+        let lacks_rows = replies.iter().flatten().any(|(_, lacks_rows)| *lacks_rows);
+        let replies = replies.into_iter().map(|reply| reply.map(|(info, _)| info));
         (job, TaskReports { replies: tasks.into_iter().zip(replies).collect(), lacks_rows })
+    }
+
+    /// Returns a task's progress, and whether it has left out rows because of a limit.
+    async fn ask_task(
+        &self,
+        job: &JobEntry,
+        task: u32,
+        deadline: Instant,
+    ) -> Result<(TaskInfo, bool), ServiceError> {
+        let info = self.task_progress(job, task, deadline).await?;
+        // A failed task names only its failure as the cause of staleness.
+        if info.progress.counters.rows_failed == 0 || info.progress.failure.is_some() {
+            return Ok((info, false));
+        }
+        let nothing = JobRequest::Scan { from: Vec::new(), before: Vec::new(), count_max: 0 };
+        let reply = self.call_job_task(job, task, &nothing, deadline).await;
+        Ok((info, shows_missing_rows(reply)?))
     }
 
     async fn task_progress(
@@ -238,6 +255,11 @@ impl Jobs {
         let JobReply::Status(progress) = reply else { return Err(bad_reply()) };
         Ok(TaskInfo { number: task, progress, waiting_for: None })
     }
+}
+
+/// Reads the reply to a scan. Without one, the task counts as unavailable instead of complete.
+fn shows_missing_rows(reply: Result<JobReply, ServiceError>) -> Result<bool, ServiceError> {
+    Ok(matches!(reply?, JobReply::Page { stale: Some(cause), .. } if cause == INCOMPLETE_CAUSE))
 }
 
 fn with_all_tasks(job: JobEntry) -> (JobEntry, Vec<u32>) {
@@ -290,13 +312,14 @@ fn summarize(
             job.definition.errors
         )
     });
-    let error = error.or(missing_rows);
+    let join = |first: String, next: String| format!("{first}. Also, {next}");
+    let error = error.into_iter().chain(missing_rows).reduce(join);
     let all = [
         advice(view, &job.definition),
         lost_snapshot(view, stats, &job.definition),
         expiring_rows(view, &job.definition),
     ];
-    let advice = all.into_iter().flatten().reduce(|first, next| format!("{first}. Also, {next}"));
+    let advice = all.into_iter().flatten().reduce(join);
     let state_limit = job.control.state_limit(view);
     JobInfo { job, state, error, advice, state_limit, ownership, tasks }
 }
@@ -322,4 +345,14 @@ fn obstacle(view: &View, job: &JobEntry, tasks: &[TaskInfo]) -> Option<String> {
     (unsent >= OUTBOX_BYTES_REPORTED_MIN).then(|| {
         format!("{unsent} bytes of results wait for topic '{output}' or '{errors}' to accept them")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{bad_reply, shows_missing_rows};
+
+    #[test]
+    fn task_whose_scan_fails_does_not_count_as_complete() {
+        assert!(shows_missing_rows(Err(bad_reply())).is_err());
+    }
 }

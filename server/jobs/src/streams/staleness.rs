@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use futures_util::{StreamExt as _, future, stream};
 use sprawl_core::ids::TopicName;
-use sprawl_core::tasks::jobs::{INCOMPLETE_CAUSE, JobReply, JobRequest};
+use sprawl_core::tasks::jobs::{JobReply, JobRequest};
 use sprawl_server_service::Caller;
 use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT};
 use tokio::time::Instant;
@@ -116,21 +116,6 @@ impl Jobs {
             }
         }
         found
-    }
-
-    /// Returns whether one of these tasks has left out rows because of a limit.
-    pub(super) async fn lacks_rows(
-        &self,
-        job: &JobEntry,
-        tasks: &[u32],
-        deadline: Instant,
-    ) -> bool {
-        let nothing = JobRequest::Scan { from: Vec::new(), before: Vec::new(), count_max: 0 };
-        let calls = tasks.iter().map(|task| self.call_job_task(job, *task, &nothing, deadline));
-        let replies = future::join_all(calls.collect::<Vec<_>>()).await;
-        replies.into_iter().flatten().any(|reply| {
-            matches!(reply, JobReply::Page { stale: Some(cause), .. } if cause == INCOMPLETE_CAUSE)
-        })
     }
 
     async fn ask_for_stop(&self, job: &JobEntry) -> Option<String> {
