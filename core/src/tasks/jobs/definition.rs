@@ -57,7 +57,7 @@ pub struct JobDefinition {
 pub struct JobControl {
     /// Whether the job is paused.
     pub is_paused: bool,
-    /// The number of requests to resume. Raising it restarts a failed job.
+    /// Grows with each request to resume. Raising it restarts a failed job.
     pub resumes: u64,
     /// The size of each task's state at which the job fails; see [`Self::state_limit`].
     pub state_bytes_max: u64,

@@ -90,7 +90,6 @@ impl Job {
     pub(super) fn on_view(&mut self, ctx: &mut TaskContext<'_>) {
         let (view, topic) = (ctx.view, &self.own.topic);
         self.control = JobControl::of(view, topic).unwrap_or(self.control);
-        self.keep_mark_through_pause(ctx);
         let revision = JobRevision::of(view, topic);
         if revision.number > self.revision.number {
             self.successor = JobDefinition::of(view, topic).map(|new| (new, revision));

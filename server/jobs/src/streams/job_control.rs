@@ -46,7 +46,7 @@ impl Jobs {
     ) -> Result<JobInfo, ServiceError> {
         state_bytes_max.map_or(Ok(()), |bytes| check_state_limit(&self.service.view(), bytes))?;
         let resume = |JobEntry { control, .. }: &mut JobEntry| {
-            (control.is_paused, control.resumes) = (false, control.resumes + 1);
+            control.resume();
             control.state_bytes_max = state_bytes_max.unwrap_or(control.state_bytes_max);
         };
         let mut info =
