@@ -144,6 +144,12 @@ impl Connectors {
         Definition::all(view).any(|one| one.source_topics().contains(topic))
     }
 
+    /// Returns whether a PostgreSQL sink reads a topic.
+    pub(crate) fn has_postgres_sink(view: &View, topic: &TopicName) -> bool {
+        Definition::all(view)
+            .any(|one| one.settings.topic == *topic && one.settings.kind == "postgres_sink")
+    }
+
     /// Describes a source that should write one of these topics, but has stopped or left out rows.
     pub(crate) async fn source_stop(
         service: &Service,

@@ -99,6 +99,22 @@ def test_json_null_and_sql_null_stay_distinct_in_a_sink(node: Node, shop: Shop) 
     wait_for("the partial row", lambda: shop.sql("TABLE b") == "1|||null")
 
 
+@pytest.mark.parametrize("columns", ["*", "id, j", "id"])
+def test_job_that_passes_json_to_a_sink_has_advice(node: Node, shop: Shop, columns: str) -> None:
+    def has_advice() -> bool:
+        return "JSON null" in (node.get(f"/jobs/{job}").get("advice") or "")
+
+    job = f"{shop.name}_copy"
+    shop.sql("ALTER TABLE a ADD j jsonb; ALTER TABLE b ADD j jsonb")
+    shop.start("a")
+    shop.expect("a", "snapshot 1")
+    query = f'SELECT {columns} FROM "{shop.name}.a"'
+    node.call("POST", "/sql", {"sql": f"CREATE TABLE {job} AS {query}"})
+    assert not has_advice()
+    shop.start_sink(job)
+    assert has_advice() == (columns != "id")
+
+
 def test_added_table_gets_a_snapshot_that_includes_older_transactions(shop):
     shop.start("a")
     shop.expect("a", "snapshot 1")
