@@ -81,7 +81,7 @@ pub(super) enum LogProgress {
     /// The next change has a partition, a column name or an enum label that the table with this
     /// index has lost, or a replica identity without its key.
     ChangeOutdated(usize),
-    /// This stream may omit the changes of an attached partition from here on (rule F6i).
+    /// This stream may be wrong about an attached or detached partition from here on (rule F6i).
     StreamOutdated,
     /// The server has sent nothing more.
     CaughtUp,
@@ -162,6 +162,9 @@ impl LogReader {
                         let columns = columns.into_iter().map(|(name, oid)| (name.to_owned(), oid));
                         self.relations.insert(relation, Relation { columns: columns.collect() });
                         return Ok(LogProgress::TableDescribed);
+                    }
+                    if tables.iter().any(|one| one.is_insert_only) {
+                        self.attachments.watch(relation);
                     }
                 }
                 Record::Change { .. } | Record::Truncate | Record::Annotation => {}

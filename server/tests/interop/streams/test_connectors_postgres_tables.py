@@ -655,6 +655,24 @@ def test_table_that_was_written_before_it_is_attached_loses_no_change(
     shop.expect("p", "snapshot 1", "insert 2", "insert 9", "insert 10")
 
 
+@pytest.mark.long
+def test_insert_only_follows_a_partition_in_and_out(shop: Shop) -> None:
+    shop.sql(f"{PARTITIONED}; CREATE TABLE low (LIKE p)")
+    shop.start("p", insert_only=True)
+    shop.expect("p", "snapshot 1")
+    shop.sql("INSERT INTO low VALUES (6); INSERT INTO p VALUES (2)")
+    shop.expect("p", "snapshot 1", "insert 2")
+    shop.sql("""BEGIN; SAVEPOINT inner_part;
+        ALTER TABLE p ATTACH PARTITION low FOR VALUES IN (6, 7, 8, 9);
+        INSERT INTO p VALUES (7), (3); COMMIT""")
+    attached = ["snapshot 1", "insert 2", "insert 7", "insert 3"]
+    shop.expect("p", *attached)
+    with shop.paused():
+        shop.sql("""INSERT INTO p VALUES (8); ALTER TABLE p DETACH PARTITION low;
+            INSERT INTO low VALUES (9); INSERT INTO p VALUES (4)""")
+    shop.expect("p", *attached, "insert 8", "insert 4")
+
+
 @pytest.mark.parametrize(
     "damage",
     [
