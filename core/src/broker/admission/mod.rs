@@ -152,7 +152,7 @@ impl Admission {
         }
     }
 
-    /// The next time at which a queued publish or the latency expires, or a deferred load event is due.
+    /// The next time at which a queued publish or the latency expires, or a load event is due.
     pub(crate) fn wakeup(&self) -> Option<Time> {
         [self.queue.wakeup(), self.announcer.wakeup(), self.window.wakeup()]
             .into_iter()
