@@ -27,7 +27,7 @@ export function Sidebar({ current }: { current: string }) {
           <img src="console/icon.svg" alt="" width={26} height={26} />
           Sprawl
         </a>
-        <button class="search" aria-label="Search" title="Search" onClick={openSearch}>
+        <button class="search" aria-label="Search, Ctrl K" title="Search" onClick={openSearch}>
           <Icon name="search" />
           <kbd>Ctrl K</kbd>
         </button>
