@@ -40,7 +40,12 @@ final class Mixed extends Scenario {
   private void awaitBalance() throws Exception {
     until(() -> {
       poll();
-      return members.stream().allMatch(m -> m.assignment().size() == PARTITIONS / members.size())
+      // A consumer group is stable once a classic member has joined again, before its SyncGroup.
+      // A cooperative member keeps its partitions meanwhile, but its client refuses to commit.
+      // The client reports the new generation only after that sync.
+      var generations = members.stream().map(m -> m.groupMetadata().generationId());
+      return generations.distinct().count() == 1
+          && members.stream().allMatch(m -> m.assignment().size() == PARTITIONS / members.size())
           && group().groupState() == GroupState.STABLE;
     });
   }
