@@ -4,6 +4,7 @@
 //! in its data partition. The coordinator keeps it, and serves it without that partition.
 
 mod commits;
+mod floors;
 mod protocol;
 mod rows;
 mod settled;
@@ -73,8 +74,13 @@ impl Offsets {
 
     /// Returns the group in a key, if its row holds offsets.
     pub(super) fn group_of(key: &[u8]) -> Option<SubscriptionId> {
-        let mut prefixes =
-            [rows::COMMIT_PREFIX, rows::SETTLED_PREFIX, rows::TRANSACTION_PREFIX].into_iter();
+        let mut prefixes = [
+            rows::COMMIT_PREFIX,
+            rows::FLOORS_PREFIX,
+            rows::SETTLED_PREFIX,
+            rows::TRANSACTION_PREFIX,
+        ]
+        .into_iter();
         prefixes.find_map(|prefix| rows::parse_key(prefix, key)).map(|((group, _), _)| group)
     }
 
@@ -198,6 +204,8 @@ impl Offsets {
         self.commits.send_due(ctx);
         self.transactions.sweep(ctx);
         self.settled.on_timer(ctx);
+        // This comes last, because it may fill the step.
+        self.transactions.rewrite_outdated(ctx);
     }
 
     /// Schedules the removal of the offsets that these groups no longer have.

@@ -1,6 +1,7 @@
 //! The rows of the coordinator's table that hold offsets. These are stored forms.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
@@ -10,8 +11,9 @@ use crate::ids::{ChangeIndex, PartitionId, SubscriptionId};
 use crate::level::KAFKA_4_LEVEL;
 use crate::wire;
 
-/// The starts of the keys of commits, of settled offsets and of transactions.
+/// The starts of the keys of commits, of floors, of settled offsets and of transactions.
 pub(super) const COMMIT_PREFIX: &[u8] = b"\x02c";
+pub(super) const FLOORS_PREFIX: &[u8] = b"\x02f";
 pub(super) const SETTLED_PREFIX: &[u8] = b"\x02s";
 pub(super) const TRANSACTION_PREFIX: &[u8] = b"\x02t";
 
@@ -56,9 +58,19 @@ impl TransactionRow {
         self.offsets.binary_search_by_key(&partition, |(id, _)| *id).ok()?;
         Some(self.ranks.get(&partition).copied().unwrap_or(0))
     }
+
+    /// Drops the offsets that rank below `lowest`, and returns their partitions and ranks.
+    pub(super) fn drop_below(
+        &mut self,
+        lowest: impl Fn(PartitionId) -> Option<u64>,
+    ) -> Vec<(PartitionId, u64)> {
+        let rank = |id: PartitionId| self.ranks.get(&id).copied().unwrap_or(0);
+        let dropped = self.offsets.extract_if(.., |(id, _)| Some(rank(*id)) < lowest(*id));
+        dropped.map(|(id, _)| (id, rank(id))).collect()
+    }
 }
 
-/// Builds the key of a group's row for a partition id or a producer id.
+/// Builds the key of a group's row for a partition id, a producer id or a serial number.
 pub(super) fn key(prefix: &[u8], group: &GroupId, number: u64) -> Vec<u8> {
     [prefix, &wire::encode(&(group, number))].concat()
 }
@@ -66,6 +78,11 @@ pub(super) fn key(prefix: &[u8], group: &GroupId, number: u64) -> Vec<u8> {
 /// Reverses [`key`].
 pub(super) fn parse_key(prefix: &[u8], key: &[u8]) -> Option<(GroupId, u64)> {
     wire::decode(key.strip_prefix(prefix)?).ok()
+}
+
+/// Returns the range of a group's parsed keys.
+pub(super) fn keys_of(group: &GroupId) -> RangeInclusive<(GroupId, u64)> {
+    (group.clone(), 0)..=(group.clone(), u64::MAX)
 }
 
 /// Whether a view shows that a group was deleted or re-created.

@@ -1,11 +1,11 @@
 //! The offsets that producers commit in transactions (rule Y7).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use super::floors::{Floors, FloorsRow};
 use super::protocol::OffsetsError;
-use super::rows::{self, CommitRow, GroupId, TRANSACTION_PREFIX, TransactionRow};
+use super::rows::{self, CommitRow, GroupId, TRANSACTION_PREFIX, TransactionRow, keys_of};
 use crate::broker::log::TransactionMarker;
 use crate::ids::{KafkaProducer, PartitionId};
 use crate::level::LARGE_GROUPS_LEVEL;
@@ -37,15 +37,22 @@ pub(super) struct TransactionalOffsets {
     /// The rows, each with the time of its next check.
     rows: BTreeMap<Key, (TransactionRow, Time)>,
     sweeps: BTreeSet<(Time, Key)>,
+    /// The rows whose stored form may still hold dropped offsets.
+    outdated: BTreeSet<Key>,
+    floors: Floors,
 }
 
 impl TransactionalOffsets {
     pub(super) fn load(ctx: &TaskContext<'_>) -> Self {
-        let mut loaded = Self::default();
+        let mut loaded = Self { floors: Floors::load(ctx), ..Self::default() };
         for (key, value) in ctx.scan(TRANSACTION_PREFIX) {
             if let Some(key) = rows::parse_key(TRANSACTION_PREFIX, key)
-                && let Some(row) = TransactionRow::decode(value)
+                && let Some(mut row) = TransactionRow::decode(value)
             {
+                let dropped = row.drop_below(|partition| loaded.floors.get(&key.0, partition));
+                if !dropped.is_empty() {
+                    loaded.outdated.insert(key.clone());
+                }
                 loaded.remember(key, row, ctx.now.since_start);
             }
         }
@@ -116,20 +123,36 @@ impl TransactionalOffsets {
         ctx: &mut TaskContext<'_>,
     ) {
         let mut budget = OFFSETS_BYTES_MAX;
+        let mut floors = FloorsRow::new();
         for (key, (row, _)) in self.rows.range_mut(keys_of(group)) {
-            let count = row.offsets.len();
-            row.offsets
-                .retain(|(id, _)| committed(*id) <= Some(row.ranks.get(id).copied().unwrap_or(0)));
-            if row.offsets.len() == count {
+            let dropped = row.drop_below(&committed);
+            if dropped.is_empty() {
                 continue;
             }
-            // The commit itself must fit the step. A row beyond the budget changes only in memory.
-            let (name, value) =
-                (rows::key(TRANSACTION_PREFIX, &key.0, key.1), row.encode(ctx.view));
+            // The commit itself must fit the step, so a row beyond the budget is rewritten later.
+            let value = row.encode(ctx.view);
             if let Some(left) = budget.checked_sub(value.len().max(ROW_COST_MIN)) {
                 budget = left;
+                let name = rows::key(TRANSACTION_PREFIX, &key.0, key.1);
                 ctx.put(&name, value).expect("a smaller row fits the step and the table");
+            } else {
+                self.outdated.insert(key.clone());
+                for (partition, rank) in dropped {
+                    let floor = floors.entry(partition).or_default();
+                    *floor = (rank + 1).max(*floor);
+                }
             }
+        }
+        self.floors.add(group, floors, ctx);
+    }
+
+    /// Rewrites one outdated row, or deletes the floors if there is none.
+    pub(super) fn rewrite_outdated(&mut self, ctx: &mut TaskContext<'_>) {
+        let Some(key) = self.outdated.pop_first() else { return self.floors.delete(ctx) };
+        let Some((row, _)) = self.rows.get(&key) else { return };
+        let name = rows::key(TRANSACTION_PREFIX, &key.0, key.1);
+        if ctx.put(&name, row.encode(ctx.view)).is_err() {
+            self.outdated.insert(key);
         }
     }
 
@@ -156,6 +179,13 @@ impl TransactionalOffsets {
                 *own = (rank + 1).max(*own);
             }
         }
+        // A floor must not void the offsets that are sent after its commit.
+        for (id, _) in &added {
+            if let Some(floor) = self.floors.get(group, *id) {
+                let own = ranks.entry(*id).or_default();
+                *own = floor.max(*own);
+            }
+        }
         let merged: BTreeMap<_, _> = row.offsets.iter().cloned().chain(added).collect();
         let row =
             TransactionRow { latest: row.latest, offsets: merged.into_iter().collect(), ranks };
@@ -172,7 +202,7 @@ impl TransactionalOffsets {
     /// Checks the row that is due, if any.
     pub(super) fn sweep(&mut self, ctx: &mut TaskContext<'_>) {
         let now = ctx.now.since_start;
-        let is_due = self.wakeup().is_some_and(|at| at <= now);
+        let is_due = self.sweeps.first().is_some_and(|(at, _)| *at <= now);
         let Some((_, key)) = is_due.then(|| self.sweeps.pop_first()).flatten() else { return };
         let Some((row, _)) = self.rows.remove(&key) else { return };
         if row.latest.is_open && !rows::is_deleted(&key.0, ctx.view)
@@ -183,6 +213,9 @@ impl TransactionalOffsets {
     }
 
     pub(super) fn wakeup(&self) -> Option<Time> {
+        if !self.outdated.is_empty() || !self.floors.is_empty() {
+            return Some(Time(0));
+        }
         self.sweeps.first().map(|(at, _)| *at)
     }
 
@@ -199,8 +232,4 @@ impl TransactionalOffsets {
         }
         self.sweeps.insert((at, key));
     }
-}
-
-fn keys_of(group: &GroupId) -> RangeInclusive<Key> {
-    (group.clone(), 0)..=(group.clone(), u64::MAX)
 }

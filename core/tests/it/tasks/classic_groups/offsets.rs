@@ -8,6 +8,7 @@ use sprawl_core::tasks::groups::{
 };
 
 use super::*;
+use crate::harness::cluster::brokers::task_hosts::is_commit;
 
 /// These methods concern the first partition of `t`.
 impl Fixture {
@@ -117,5 +118,49 @@ fn large_transaction_commits_its_offsets_in_parts() {
     assert_eq!(unstable(&mut fixture), [false, true]);
     assert_eq!(fixture.ask(marker(MarkerKind::Commit)), GroupReply::Done);
     assert_eq!(unstable(&mut fixture), [false, false]);
+    assert_eq!(fixture.known_offset(), Some(2));
+}
+
+#[test]
+fn large_transactions_do_not_rewind_a_later_commit_after_a_failover() {
+    let mut fixture = committed(3);
+    let first = fixture.cluster.partition("t", 0).id;
+    let marker =
+        |producer, kind| GroupAction::Marker(TransactionMarker { producer, number: 1, kind });
+    let commit = |producer, partitions: &[PartitionId], offset| {
+        let metadata = "m".repeat(4_000);
+        let one = CommittedOffset { offset: Offset(offset), metadata, leader_epoch: None };
+        let offsets = partitions.iter().map(|id| (*id, one.clone())).collect();
+        OffsetsAction::Commit { committer: claim("", -1), producer, offsets }
+    };
+    // Each row has 600 KB, so a commit's step rewrites one, and its batch at most two.
+    let all: Vec<_> = (1_000..1_150).map(PartitionId).chain([first]).collect();
+    let producers = [7, 8, 9].map(|id| KafkaProducer { id, epoch: 0 });
+    for producer in producers {
+        assert_eq!(fixture.ask(marker(producer, MarkerKind::Begin)), GroupReply::Done);
+        assert_eq!(fixture.offsets(commit(Some(producer), &all, 1)), OffsetsReply::Stored);
+    }
+
+    // Only the batch with the later commit reaches the log.
+    fixture.cluster.env.tasks.hold_if = is_commit;
+    let disk = fixture.coordinator();
+    let view = fixture.cluster.view(disk).version;
+    let created = fixture.cluster.view(disk).subscriptions[&fixture.group].created;
+    let action = GroupAction::Offsets(OffsetsRequest { view, action: commit(None, &[first], 2) });
+    let later = GroupRequest { group: fixture.group.clone(), created, action };
+    fixture.cluster.send(disk, later.to_request());
+    fixture.cluster.advance(SECOND / 10);
+    fixture.cluster.release(is_commit);
+    fixture.cluster.advance(SECOND / 10);
+    let log = GroupRequest::partition_of(&fixture.group);
+    fixture.cluster.fail_over(GROUPS_TOPIC, log);
+    fixture.cluster.release(|_| false);
+    fixture.cluster.advance(SECOND);
+    assert_eq!(fixture.known_offset(), Some(2));
+
+    // The third coordinator finds rewritten rows instead of floors.
+    fixture.cluster.fail_over(GROUPS_TOPIC, log);
+    fixture.cluster.advance(SECOND);
+    assert_eq!(fixture.ask(marker(producers[2], MarkerKind::Commit)), GroupReply::Done);
     assert_eq!(fixture.known_offset(), Some(2));
 }
