@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use sprawl_core::tasks::connectors::{SourceTable, Timeline};
 use tokio::time::Instant;
+use tokio_postgres::types::PgLsn;
 
 use super::change::{BatchBuilder, ChangeContext};
 use super::checkpoint::Checkpoint;
@@ -51,6 +52,9 @@ pub(super) struct Cursor {
     log: Option<LogReader>,
     tables: Vec<PublishedTable>,
     catalog_version: String,
+    /// The end of the log at that version, if a new stream must begin there. A source without
+    /// snapshots has no reload that would replace its stream (rule F6i).
+    restart_lsn: Option<u64>,
     /// Whether the next batch carries the descriptions of the tables.
     should_describe: bool,
     server: ServerState,
@@ -96,6 +100,7 @@ impl Cursor {
             snapshot: None,
             log: None,
             catalog_version: String::new(),
+            restart_lsn: None,
             should_describe: true,
             returned,
             returned_lsn: position.log.lsn,
@@ -173,6 +178,13 @@ impl Cursor {
             let identities = identify(&self.control, publication, &self.tables).await?;
             for (table, identity) in self.tables.iter().zip(identities) {
                 table.check(identity, self.position.table_mut(&table.id))?;
+            }
+            if !origin.takes_snapshots
+                && self.tables.iter().any(|one| one.table.stream_ignores_attach)
+            {
+                let lsn: PgLsn =
+                    self.control.query_value("SELECT pg_current_wal_insert_lsn()", &[]).await?;
+                self.restart_lsn = Some(lsn.into());
             }
             self.catalog_version = version;
             self.should_describe = true;
@@ -316,7 +328,9 @@ impl Cursor {
             Some(log) => log,
             None => self.start_stream(origin).await?,
         };
-        let progress = log.fill(&self.control, &self.tables, &mut self.position, batch).await?;
+        let progress = log
+            .fill(&self.control, &self.tables, &mut self.position, self.restart_lsn, batch)
+            .await?;
         self.log = Some(log);
         match progress {
             LogProgress::TableDescribed => {

@@ -15,8 +15,9 @@ use crate::error::ConnectorError;
 /// file has another number than itself. A new column that is already dropped may have had the name
 /// of a later one. `$4` is the column list of the publication, as JSON.
 ///
-/// An older table may be attached too. The last value says whether the partitions with the oldest
-/// links have the known hashes of files `$5` and links `$6`, and all others are empty.
+/// An older table may be attached too. Value 9 says whether the partitions with the oldest
+/// links have the known hashes of files `$5` and links `$6`, and all others are empty. Value 10
+/// says whether a new partition was attached, even an empty one.
 const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
     SELECT oid, relfilenode, 0 AS link, 4294967296 AS link_age, false AS attached \
     FROM pg_class WHERE oid = $1::oid UNION ALL \
@@ -53,8 +54,8 @@ const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
         sum(link) OVER older AS links FROM tree WHERE oid <= $2::oid \
         WINDOW older AS (ORDER BY link_age DESC)) known \
     WHERE files = $5::int8 AND links = $6::int8 \
-    AND link_age > (SELECT min(link_age) FROM tree WHERE oid <= $2::oid) LIMIT 1) IS TRUE \
-    FROM tree";
+    AND link_age > (SELECT min(link_age) FROM tree WHERE oid <= $2::oid) LIMIT 1) IS TRUE, \
+    bool_or(attached) IS TRUE FROM tree";
 
 /// Hashes the enum labels and composite fields that the columns of the tables `$1` use, at any
 /// depth. Also returns what the hash was before each label came into use,
@@ -160,7 +161,12 @@ impl Fingerprint {
         let known_links: i64 = row.try_get(7)?;
         let is_reattached = old.links.is_some_and(|links| links != known_links);
         let has_only_gained_empty: bool = row.try_get(9)?;
+        let has_attached_new: bool = row.try_get(10)?;
+        // Even an empty table may have been written, and the stream then omits it (rule F6i).
+        let is_stream_outdated =
+            table.stream_ignores_attach && (has_attached_new || is_rewritten || is_reattached);
         let is_outdated = has_new_values
+            || is_stream_outdated
             || has_new_types
             || ((is_rewritten || is_reattached) && !has_only_gained_empty)
             || new.reassigns_names_of(&old)

@@ -118,6 +118,7 @@ impl LogReader {
         lookups: &Session,
         tables: &[PublishedTable],
         checkpoint: &mut Checkpoint,
+        restart_lsn: Option<u64>,
         batch: &mut BatchBuilder,
     ) -> Result<LogProgress, ConnectorError> {
         let start = Instant::now();
@@ -144,7 +145,13 @@ impl LogReader {
             }
             match pgoutput::parse(&bytes).map_err(malformed)? {
                 Record::Begin { commit_lsn, xid } => {
-                    if self.attachments.needs_restart(lookups, tables, commit_lsn, xid).await? {
+                    if self.attachments.needs_restart(
+                        tables,
+                        checkpoint,
+                        restart_lsn,
+                        commit_lsn,
+                        xid,
+                    ) {
                         return Ok(LogProgress::StreamOutdated);
                     }
                     self.transaction = PartialTransaction::new(commit_lsn, 0);
@@ -162,9 +169,6 @@ impl LogReader {
                         let columns = columns.into_iter().map(|(name, oid)| (name.to_owned(), oid));
                         self.relations.insert(relation, Relation { columns: columns.collect() });
                         return Ok(LogProgress::TableDescribed);
-                    }
-                    if tables.iter().any(|one| one.is_insert_only) {
-                        self.attachments.watch(relation);
                     }
                 }
                 Record::Change { .. } | Record::Truncate | Record::Annotation => {}

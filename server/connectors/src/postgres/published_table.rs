@@ -112,6 +112,14 @@ impl PublishedTable {
         wanted: &WantedTable,
     ) -> Result<Self, ConnectorError> {
         let mut table = Table::describe(session, &wanted.schema, &wanted.name).await?;
+        if wanted.is_insert_only && table.stream_ignores_attach {
+            return Err(ConnectorError::fatal(format!(
+                "insert_only needs PostgreSQL 15 or newer for the partitioned table {}, because \
+                 older versions can omit inserts after ATTACH PARTITION; list its partitions \
+                 instead, or create the connector without insert_only",
+                table.quoted
+            )));
+        }
         let row_id = choose_key(session, &mut table, wanted).await?;
         table.former_columns = wanted.selection.clone();
         let part = PublishedPart::read(session, publication, &table).await?;
@@ -305,7 +313,7 @@ async fn choose_key(
     Ok(Some(row_id))
 }
 
-pub(super) fn oid_array(tables: &[PublishedTable]) -> String {
+fn oid_array(tables: &[PublishedTable]) -> String {
     let oids: Vec<String> = tables.iter().map(|one| one.table.oid.to_string()).collect();
     format!("{{{}}}", oids.join(","))
 }

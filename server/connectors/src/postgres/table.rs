@@ -19,7 +19,8 @@ const DESCRIBE: &str = "SELECT c.oid, c.relkind = 'p', c.relreplident IN ('d', '
     SELECT oid FROM chain WHERE typbasetype = 0), \
     a.attgenerated <> '', a.attidentity = 'a', \
     array_position((i.indkey::int2[])[0:i.indnkeyatts - 1], a.attnum), a.attnum, \
-    a.attnotnull OR t.typnotnull \
+    a.attnotnull OR t.typnotnull, \
+    c.relkind = 'p' AND current_setting('server_version_num')::int < 150000 \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
     JOIN pg_type t ON t.oid = a.atttypid \
@@ -119,6 +120,9 @@ pub(super) struct Table {
     pub(super) name: String,
     pub(super) quoted: String,
     pub(super) is_partitioned: bool,
+    /// Whether it is partitioned on a server before version 15. There, a stream decides at a
+    /// table's first change whether it is published, despite a later attach or detach (rule F6i).
+    pub(super) stream_ignores_attach: bool,
     /// Whether the log identifies updated and deleted rows by at least their primary key.
     pub(super) logs_primary_key: bool,
     pub(super) columns: Vec<Column>,
@@ -166,6 +170,7 @@ impl Table {
             name: format!("{}.{}", schema.0, table.0),
             quoted,
             is_partitioned: first.try_get(1)?,
+            stream_ignores_attach: first.try_get(12)?,
             logs_primary_key: first.try_get(2)?,
             columns,
             key: key.into_iter().map(|(_, index)| index).collect(),

@@ -21,6 +21,19 @@ from shop_schema import Shop
 
 PARTITIONED = """CREATE TABLE p (id int PRIMARY KEY) PARTITION BY LIST (id);
     CREATE TABLE rest PARTITION OF p DEFAULT; INSERT INTO p VALUES (1)"""
+WRITE_AND_ATTACH = """CREATE TABLE high (LIKE p); INSERT INTO high VALUES (8);
+    ALTER TABLE p ATTACH PARTITION high FOR VALUES IN (8, 9)"""
+
+
+def is_before_15(shop: Shop) -> bool:
+    return int(shop.sql("SHOW server_version_num")) < 150000
+
+
+def add_nine(shop: Shop) -> str:
+    """Returns statements that make the empty table nine a partition without causing a reload."""
+    if is_before_15(shop):
+        return "DROP TABLE nine; CREATE TABLE nine PARTITION OF p FOR VALUES IN (9)"
+    return "ALTER TABLE p ATTACH PARTITION nine FOR VALUES IN (9)"
 
 
 @pytest.fixture(scope="module", params=["newest", pytest.param("oldest", marks=pytest.mark.long)])
@@ -250,9 +263,8 @@ def test_migrations_that_change_no_row_publish_none(shop: Shop) -> None:
     shop.start("p")
     shop.expect("p", "snapshot 1")
     with shop.paused():
-        shop.sql("""ALTER TYPE mood ADD VALUE 'glad'; ALTER TYPE mood ADD VALUE 'low' BEFORE 'sad';
-            ALTER TABLE p ADD w size; CREATE TABLE nine (LIKE p INCLUDING ALL);
-            ALTER TABLE p ATTACH PARTITION nine FOR VALUES IN (9);
+        shop.sql(f"""ALTER TYPE mood ADD VALUE 'glad'; ALTER TYPE mood ADD VALUE 'low' BEFORE 'sad';
+            ALTER TABLE p ADD w size; CREATE TABLE nine (LIKE p INCLUDING ALL); {add_nine(shop)};
             INSERT INTO p VALUES (2, 'glad', 'big')""")
     shop.expect("p", "snapshot 1", "insert 2")
     # A reload would have begun before the first insert was published.
@@ -395,9 +407,12 @@ def test_partition_attached_by_its_creator_reloads_the_table_unless_it_is_empty(
     shop.sql(PARTITIONED)
     shop.start("p")
     shop.expect("p", "snapshot 1")
-    shop.sql("""BEGIN; CREATE TABLE nine (LIKE p);
-        ALTER TABLE p ATTACH PARTITION nine FOR VALUES IN (9); COMMIT; INSERT INTO p VALUES (2)""")
-    shop.expect("p", "snapshot 1", "insert 2")
+    with shop.paused():
+        shop.sql("""BEGIN; CREATE TABLE nine (LIKE p);
+            ALTER TABLE p ATTACH PARTITION nine FOR VALUES IN (9); COMMIT;
+            INSERT INTO p VALUES (2)""")
+    reload = ["snapshot 1", "snapshot 2"] if is_before_15(shop) else []
+    shop.expect("p", "snapshot 1", "insert 2", *reload)
     shop.sql("""BEGIN; CREATE TABLE three (LIKE p); INSERT INTO three VALUES (3);
         ALTER TABLE p ATTACH PARTITION three FOR VALUES IN (3); COMMIT""")
     shop.expect_rows("p")
@@ -611,8 +626,7 @@ def test_nested_label_and_older_empty_partition_publish_no_row(shop: Shop) -> No
     shop.start("p")
     shop.expect("p", "snapshot 1")
     with shop.paused():
-        shop.sql("""ALTER TYPE mood ADD VALUE 'so "glad"';
-            ALTER TABLE p ATTACH PARTITION nine FOR VALUES IN (9);
+        shop.sql(f"""ALTER TYPE mood ADD VALUE 'so "glad"'; {add_nine(shop)};
             INSERT INTO p VALUES (2, ROW(1, ARRAY['so "glad"'::mood, NULL]))""")
     shop.expect("p", "snapshot 1", "insert 2")
     shop.sql("INSERT INTO p VALUES (9)")
@@ -629,7 +643,7 @@ def test_partition_that_is_emptied_while_detached_leaves_no_rows(shop: Shop) -> 
     with shop.paused():
         shop.sql(f"""CREATE TABLE nine (LIKE p); {attach}; INSERT INTO p VALUES (9);
             ALTER TABLE p DETACH PARTITION nine; DELETE FROM nine; VACUUM nine; {attach}""")
-    if int(shop.sql("SHOW server_version_num")) < 150000:
+    if is_before_15(shop):
         # The stream still has the changes of the detached table, so the sweep finds no row.
         shop.expect("p", "snapshot 1", "insert 9", "delete 9", "snapshot 1")
     else:
@@ -637,28 +651,66 @@ def test_partition_that_is_emptied_while_detached_leaves_no_rows(shop: Shop) -> 
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("insert_only", [False, True])
-@pytest.mark.parametrize("savepoint", ["", "SAVEPOINT inner_part;"])
-def test_table_that_was_written_before_it_is_attached_loses_no_change(
-    shop: Shop, savepoint: str, insert_only: bool
+@pytest.mark.parametrize("is_older", [False, True])
+def test_table_that_is_written_and_attached_in_a_backlog_is_followed(
+    shop: Shop, is_older: bool
 ) -> None:
-    shop.sql(PARTITIONED)
-    shop.start("p", insert_only=insert_only)
+    nine = "CREATE TABLE nine (id int PRIMARY KEY)"
+    shop.sql(f"{nine}; {PARTITIONED}" if is_older else f"{PARTITIONED}; {nine}")
+    shop.start("p")
     shop.expect("p", "snapshot 1")
-    shop.sql("CREATE TABLE nine (LIKE p); INSERT INTO nine VALUES (9); DELETE FROM nine")
-    size = "VACUUM nine; SELECT pg_relation_size('nine')"
-    wait_for("the empty file", lambda: shop.sql(size) == "0")
-    shop.sql(f"""BEGIN; {savepoint} ALTER TABLE p ATTACH PARTITION nine FOR VALUES IN (9); COMMIT;
-        INSERT INTO p VALUES (2)""")
-    shop.expect("p", "snapshot 1", "insert 2")
+    with shop.paused():
+        shop.sql("INSERT INTO nine VALUES (9); DELETE FROM nine")
+        size = "VACUUM nine; SELECT pg_relation_size('nine')"
+        wait_for("the empty file", lambda: shop.sql(size) == "0")
+        shop.sql("""BEGIN; SAVEPOINT inner_part;
+            ALTER TABLE p ATTACH PARTITION nine FOR VALUES IN (9); COMMIT;
+            INSERT INTO p VALUES (2)""")
+    reload = ["snapshot 1", "snapshot 2"] if is_before_15(shop) else []
+    shop.expect("p", "snapshot 1", "insert 2", *reload)
     shop.sql("INSERT INTO p VALUES (9), (10)")
-    shop.expect("p", "snapshot 1", "insert 2", "insert 9", "insert 10")
+    shop.expect("p", "snapshot 1", "insert 2", *reload, "insert 9", "insert 10")
 
 
 @pytest.mark.long
-def test_insert_only_follows_a_partition_in_and_out(shop: Shop) -> None:
+def test_partition_that_is_attached_before_the_first_snapshot_is_followed(shop: Shop) -> None:
+    shop.sql(f"""{PARTITIONED};
+        CREATE PUBLICATION {shop.name} FOR TABLE a, p WITH (publish_via_partition_root)""")
+    shop.start("a", publication=shop.name)
+    shop.expect("a", "snapshot 1")
+    with shop.paused():
+        shop.sql(WRITE_AND_ATTACH)
+        shop.edit("a", "p")
+    shop.expect("p", "snapshot 1", "snapshot 8")
+    shop.sql("INSERT INTO p VALUES (9)")
+    shop.expect("p", "snapshot 1", "snapshot 8", "insert 9")
+    with shop.paused():
+        shop.sql(f"DROP PUBLICATION {shop.name}")
+
+
+@pytest.mark.long
+def test_source_without_snapshots_reports_an_attach_and_follows_it(node: Node, shop: Shop) -> None:
+    shop.sql(PARTITIONED)
+    shop.start("p", snapshot=False)
+    streams = f"""SELECT 1 FROM pg_stat_replication
+        WHERE application_name = 'sprawl {shop.name}' AND state = 'streaming'"""
+    wait_for("the stream", lambda: shop.sql(streams))
+    shop.sql("INSERT INTO p VALUES (2)")
+    shop.expect("p", "insert 2")
+    with shop.paused():
+        shop.sql(WRITE_AND_ATTACH)
+    assert "partitions changed" in dead_reasons(node, shop.name, 1)[0]
+    shop.sql("INSERT INTO p VALUES (9)")
+    shop.expect("p", "insert 2", "insert 9")
+
+
+@pytest.mark.long
+def test_insert_only_follows_a_partition_in_and_out_or_is_refused(shop: Shop) -> None:
     shop.sql(f"{PARTITIONED}; CREATE TABLE low (LIKE p)")
     shop.start("p", insert_only=True)
+    if is_before_15(shop):
+        assert "insert_only needs PostgreSQL 15" in shop.error()
+        return
     shop.expect("p", "snapshot 1")
     shop.sql("INSERT INTO low VALUES (6); INSERT INTO p VALUES (2)")
     shop.expect("p", "snapshot 1", "insert 2")
