@@ -26,6 +26,7 @@ pub const LARGE_STATE_BYTES_MAX: u64 = 4 << 30;
 const DEFINITION: &str = "job.definition";
 const CONTROL: &str = "job.control";
 const REVISION: &str = "job.revision";
+const ACCEPTANCE: &str = "job.acceptance";
 
 /// The part of a job that only CREATE OR REPLACE changes. This is a stored form: add no fields.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -57,7 +58,7 @@ pub struct JobDefinition {
 pub struct JobControl {
     /// Whether the job is paused.
     pub is_paused: bool,
-    /// Grows with each request to resume. Raising it restarts a failed job.
+    /// The number of requests to resume. Raising it restarts a failed job.
     pub resumes: u64,
     /// The size of each task's state at which the job fails; see [`Self::state_limit`].
     pub state_bytes_max: u64,
@@ -153,6 +154,19 @@ impl JobControl {
     #[must_use]
     pub fn to_update(&self, topic: &TopicName) -> SettingUpdate {
         update(topic, CONTROL, self)
+    }
+
+    /// Returns the write that accepts the rows left out before the latest resume (rule F2d).
+    /// Tasks report such rows only from feature level 10.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn to_acceptance(&self, topic: &TopicName) -> SettingUpdate {
+        update(topic, ACCEPTANCE, &self.resumes)
+    }
+
+    /// Reads the number of the last resume that accepted missing rows, or zero.
+    pub(super) fn last_acceptance(view: &View, topic: &TopicName) -> u64 {
+        read(view, topic, ACCEPTANCE).unwrap_or_default()
     }
 }
 

@@ -21,7 +21,7 @@ pub(super) const ROUTES: &[u8] = b"O";
 pub(super) const SAMPLE: &[u8] = b"S";
 /// The same for the lane's newest input row, as if WHERE had kept it.
 pub(super) const UNFILTERED: &[u8] = b"U";
-/// The number of resumes up to which the task reports that it lacks rows. It needs level 10.
+/// The job's number of resumes when the task last left out a row. It needs level 10.
 pub(super) const INCOMPLETE: &[u8] = b"I";
 
 /// The starts of the keys of paged rows.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, View};
+use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, SettingUpdate, View};
 use sprawl_core::error::{Refused, SettingsError};
 use sprawl_core::tasks::jobs::JobControl;
 use sprawl_server_formats::size;
@@ -32,12 +32,13 @@ impl Jobs {
     /// Pauses a job. It keeps its state and its positions.
     pub async fn pause_job(&self, caller: &Caller, name: &str) -> Result<JobInfo, ServiceError> {
         let job = self
-            .change_job(caller, name, Intent::Pause, |job| job.control.is_paused = true)
+            .change_job(caller, name, Intent::Pause, |job, _| job.control.is_paused = true)
             .await?;
         Ok(self.inspect_job(job).await)
     }
 
-    /// Resumes a paused or failed job, optionally with a new limit on each task's state.
+    /// Resumes a paused or failed job, optionally with a new limit on each task's state. For a
+    /// running job, it accepts the missing rows that the status reports.
     pub async fn resume_job(
         &self,
         caller: &Caller,
@@ -45,9 +46,17 @@ impl Jobs {
         state_bytes_max: Option<u64>,
     ) -> Result<JobInfo, ServiceError> {
         state_bytes_max.map_or(Ok(()), |bytes| check_state_limit(&self.service.view(), bytes))?;
-        let resume = |JobEntry { control, .. }: &mut JobEntry| {
-            control.resume();
-            control.state_bytes_max = state_bytes_max.unwrap_or(control.state_bytes_max);
+        let before = self.job_to_change(caller, name, Intent::Run).await?;
+        let before = before.ok_or_else(|| no_job(name))?;
+        let accepts_rows = self.is_running_incomplete(&before).await;
+        let resume = |job: &mut JobEntry, updates: &mut Vec<SettingUpdate>| {
+            let is_unchanged = job.control == before.control && job.revision == before.revision;
+            job.control.is_paused = false;
+            job.control.resumes += 1;
+            job.control.state_bytes_max = state_bytes_max.unwrap_or(job.control.state_bytes_max);
+            if accepts_rows && is_unchanged {
+                updates.push(job.control.to_acceptance(&job.topic));
+            }
         };
         let mut info =
             self.inspect_job(self.change_job(caller, name, Intent::Run, resume).await?).await;
@@ -66,7 +75,7 @@ impl Jobs {
     pub async fn take_job(&self, caller: &Caller, name: &str) -> Result<JobInfo, ServiceError> {
         self.job_to_change(caller, name, Intent::Run).await?.ok_or_else(|| no_job(name))?;
         let owner = self.service.new_owner(caller)?;
-        let take = |job: &mut JobEntry| job.owner = Some(owner.clone());
+        let take = |job: &mut JobEntry, _: &mut Vec<SettingUpdate>| job.owner = Some(owner.clone());
         Ok(self.inspect_job(self.change_job(caller, name, Intent::Run, take).await?).await)
     }
 
@@ -107,12 +116,23 @@ impl Jobs {
         self.service.change_metadata(request).await.map_err(|error| name_the_job(error, &job.name))
     }
 
+    /// Returns whether a job runs and reports missing rows. A resume in any other state has another
+    /// purpose, and a failure hides that report.
+    async fn is_running_incomplete(&self, job: &JobEntry) -> bool {
+        if job.control.is_paused {
+            return false;
+        }
+        let info = self.inspect_job(job.clone()).await;
+        info.state == JobState::Running && info.is_incomplete()
+    }
+
+    /// Stores a job's changed controls and owner, together with the writes that `change` adds.
     async fn change_job(
         &self,
         caller: &Caller,
         name: &str,
         intent: Intent,
-        change: impl Fn(&mut JobEntry),
+        change: impl Fn(&mut JobEntry, &mut Vec<SettingUpdate>),
     ) -> Result<JobEntry, ServiceError> {
         // A denial is recorded once here, not at each attempt of the change.
         self.job_to_change(caller, name, intent).await?.ok_or_else(|| no_job(name))?;
@@ -120,8 +140,9 @@ impl Jobs {
             let mut job =
                 self.changeable_job(caller, view, name, intent)?.ok_or_else(|| no_job(name))?;
             let previous = job.owner.clone();
-            change(&mut job);
-            let mut updates = vec![job.control.to_update(&job.topic)];
+            let mut updates = Vec::new();
+            change(&mut job, &mut updates);
+            updates.push(job.control.to_update(&job.topic));
             if job.owner != previous {
                 updates.push(SettingKey::task_owner(&job.topic).set_owner(job.owner.as_ref()));
             }

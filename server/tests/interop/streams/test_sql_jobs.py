@@ -141,6 +141,14 @@ def test_table_that_lacks_a_row_because_of_a_limit_says_so(tmp_path, name):
         run(node, f"PAUSE JOB {name}")
         run(node, f"RESUME JOB {name}")
         assert "exceed a limit" in run(node, f"SELECT * FROM {name}")["stale"]
+        # A failure hides the warning, so the resume that ends it accepts nothing.
+        node.call("DELETE", f"/topics/{source}")
+        node.create_topic(source)
+        publish(node, source, [{"k": "z"}])
+        wait_for("the failure", lambda: "re-created" in wait_for_failure(node, name))
+        run(node, f"RESUME JOB {name}")
+        wait_for("the new row", lambda: {"k": "z", "n": 1} in results(node, name))
+        assert "exceed a limit" in settle(node, name)["error"]
         run(node, f"RESUME JOB {name}")
         wait_for("the mark to go", lambda: not run(node, f"SELECT * FROM {name}").get("stale"))
         assert not is_reported()
