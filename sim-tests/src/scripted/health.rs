@@ -87,6 +87,10 @@ fn lost_quorum_is_one_incident_that_counts_the_failing_partitions() {
         assert!(incidents[0]["effect"].to_string().contains(&effect), "{incidents}");
         let leaderless = client.samples("sprawl_partitions_leaderless")[0].1;
         assert!(leaderless > 0.0 && partitions["leaderless"].as_f64() == Some(leaderless));
+        let unwritable = partitions["unwritable_partitions"].as_array().expect("a list").len();
+        assert_eq!(partitions["unwritable"], unwritable);
+        let leaderless = partitions["leaderless_partitions"].as_array().expect("a list").len();
+        assert_eq!(*count, leaderless + unwritable, "{partitions}");
     });
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use sprawl_core::cluster::consensus::RaftStatus;
-use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::health::{STUCK_AFTER, with_nodes_down};
 
 use crate::Service;
@@ -47,15 +47,21 @@ impl Availability {
         let mut counts =
             Self { partitions: view.partitions.len(), has_controller, ..Self::default() };
         for partition in view.partitions.values() {
-            // A commit waits for the whole ISR, from which only a controller removes a node.
-            let is_blocked = !has_controller && partition.members().any(|disk| !view.is_up(disk));
             if view.is_leaderless(partition) {
                 counts.leaderless += 1;
-            } else if partition.frozen || is_blocked {
+            } else if Self::is_unwritable(view, raft, partition) {
                 counts.unwritable += 1;
             }
         }
         counts
+    }
+
+    /// Returns whether a partition has a leader, but cannot commit for lack of replicas.
+    #[doc(hidden)]
+    pub fn is_unwritable(view: &View, raft: &RaftStatus, partition: &Partition) -> bool {
+        // A commit waits for the whole ISR, from which only a controller removes a node.
+        let is_blocked = raft.leader.is_none() && partition.members().any(|disk| !view.is_up(disk));
+        (partition.frozen || is_blocked) && !view.is_leaderless(partition)
     }
 
     /// Describes the effect of missing nodes on clients.

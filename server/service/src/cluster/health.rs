@@ -160,14 +160,18 @@ impl Service {
 
     fn check_disk(&self, shards: &[ShardStatus]) -> Option<HealthFinding> {
         let fullness = self.0.host.as_ref().map_or(0.0, |host| host.read().disk_fullness());
+        let node = self.node_id();
         if shards.iter().any(|shard| shard.disk == DiskSpace::Full) {
-            let detail = "the disk is full: publishes are rejected, reads continue; free some \
-                          space, or raise --disk-max-size";
+            let detail = format!(
+                "the disk of {node} is full: publishes are rejected, reads continue; free some \
+                 space, or raise --disk-max-size"
+            );
             return Some(critical(HealthCode::DiskFull, "disk", detail));
         }
         let percent = (fullness * 100.0) as u64;
-        let detail =
-            format!("the disk is {percent} % full; free some space before publishes are rejected");
+        let detail = format!(
+            "the disk of {node} is {percent} % full; free some space before publishes are rejected"
+        );
         (fullness >= DISK_WARNING).then(|| warning(HealthCode::DiskNearlyFull, "disk", detail))
     }
 

@@ -15,8 +15,10 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
+use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_server_formats::duration;
+use sprawl_server_service::cluster::availability::Availability;
 use sprawl_server_service::cluster::{ClusterStatus, node_name};
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
@@ -90,6 +92,10 @@ struct PartitionsShown {
     under_replicated_partitions: Vec<String>,
     /// Number of partitions, among `count`, of the topics whose names start with `_`.
     internal: usize,
+    /// Number of partitions that have a leader, but cannot commit for lack of replicas.
+    unwritable: usize,
+    /// Up to 100 unwritable partitions, as `TOPIC/NUMBER`.
+    unwritable_partitions: Vec<String>,
 }
 
 /// Returns the state of the cluster: controller, nodes and partition health.
@@ -126,21 +132,24 @@ pub(super) async fn status(
         metadata_version: view.version.0,
         nodes: nodes::describe_all(&cluster),
         sessions: sessions.collect(),
-        partitions: PartitionsShown::of(&service.observed_view(&control.raft)),
+        partitions: PartitionsShown::of(&service.observed_view(&control.raft), &control.raft),
     };
     Ok(json(StatusCode::OK, &shown))
 }
 
 impl PartitionsShown {
-    fn of(view: &View) -> Self {
-        let named = |predicate: fn(&View, &Partition) -> bool| {
+    fn of(view: &View, raft: &RaftStatus) -> Self {
+        let named = |predicate: &dyn Fn(&View, &Partition) -> bool| {
             let all: Vec<_> = view.partitions.values().filter(|one| predicate(view, one)).collect();
             let name = |one: &&Arc<Partition>| format!("{}/{}", one.topic, one.number);
             (all.len(), all.iter().take(LISTED_MAX).map(name).collect())
         };
-        let (leaderless, leaderless_partitions) = named(View::is_leaderless);
-        let (lost, lost_partitions) = named(View::is_lost);
-        let (under_replicated, under_replicated_partitions) = named(View::is_under_replicated);
+        let (leaderless, leaderless_partitions) = named(&View::is_leaderless);
+        let (lost, lost_partitions) = named(&View::is_lost);
+        let (under_replicated, under_replicated_partitions) = named(&View::is_under_replicated);
+        let is_unwritable =
+            |view: &View, one: &Partition| Availability::is_unwritable(view, raft, one);
+        let (unwritable, unwritable_partitions) = named(&is_unwritable);
         let internal = view.partitions.values().filter(|one| one.topic.as_str().starts_with('_'));
         Self {
             count: view.partitions.len(),
@@ -151,6 +160,8 @@ impl PartitionsShown {
             under_replicated,
             under_replicated_partitions,
             internal: internal.count(),
+            unwritable,
+            unwritable_partitions,
         }
     }
 }
