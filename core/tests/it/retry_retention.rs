@@ -1,4 +1,4 @@
-//! Retention by age waits for the messages that a subscription is retrying.
+//! Retention by age waits for the messages that a subscription has leased or is retrying.
 
 use std::time::Duration;
 
@@ -102,4 +102,50 @@ fn retries_extend_retention_by_at_most_eight_days() {
     pull_and_settle(&mut node, retry_after(7 * DAY));
     advance(&mut node, 2 * DAY);
     assert_eq!(node.read_all(), [""; 0]);
+}
+
+fn node_with_slow_job() -> Node {
+    node_with_job(DeliveryPatch {
+        ack_wait: Some(10 * MINUTE),
+        expires: Some(EXPIRES_NEVER),
+        ..DeliveryPatch::default()
+    })
+}
+
+#[test]
+fn job_is_redelivered_after_a_first_lease_that_outlasts_retention() {
+    for ending in [Some(NACK), Some(Settlement::Release), None] {
+        let mut node = node_with_slow_job();
+        let leased = tokens(&mut node);
+        advance(&mut node, 5 * MINUTE);
+        match ending {
+            Some(settlement) => assert_eq!(settle(&mut node, leased, settlement), 1),
+            None => node = node.crash(),
+        }
+        node.sync();
+        advance(&mut node, MINUTE / 10);
+        pull_and_settle(&mut node, Settlement::Ack);
+        advance(&mut node, MINUTE / 10);
+        assert_eq!(node.read_all(), [""; 0], "{ending:?}");
+        assert_eq!(losses(&node), (0, false), "{ending:?}");
+    }
+}
+
+#[test]
+fn released_job_that_no_consumer_takes_is_removed() {
+    let mut node = node_with_slow_job();
+    pull_and_settle(&mut node, Settlement::Release);
+    advance(&mut node, 2 * MINUTE);
+    assert_eq!(node.read_all(), [""; 0]);
+}
+
+#[test]
+fn lease_extends_retention_by_at_most_eight_days_and_its_loss_is_reported() {
+    let mut node = node_with_slow_job();
+    pull_and_settle(&mut node, Settlement::Extend { by: Some(10 * DAY) });
+    advance(&mut node, 7 * DAY);
+    assert_eq!(node.read_all(), ["job"]);
+    advance(&mut node, 2 * DAY);
+    assert_eq!(node.read_all(), [""; 0]);
+    assert_eq!(losses(&node), (1, true));
 }

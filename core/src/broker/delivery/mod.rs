@@ -117,7 +117,16 @@ impl Deliveries {
             let mut subscriber =
                 Subscriber::new(subscription.clone(), cursor.clone(), self.leader_epoch);
             if let Some(lapses) = self.lapses.remove(id) {
+                if lapses.count() > 0 {
+                    subscriber.on_returned(now.cluster);
+                }
                 subscriber.inherit_lapses(lapses);
+            }
+            // The leases of an earlier leader or member may have ended with it.
+            if inherited_end.is_some_and(|end| cursor.floor() < end)
+                || cursor.ownership().assignment.owner.is_some()
+            {
+                subscriber.on_returned(now.cluster);
             }
             self.started += 1;
             subscriber.serial = self.started;
@@ -326,7 +335,9 @@ impl Deliveries {
         lapse: Lapse,
         now: WallTime,
     ) -> Option<Attempt> {
-        if self.subscribers.get_mut(id)?.excuse(offset, lapse) {
+        let subscriber = self.subscribers.get_mut(id)?;
+        if subscriber.excuse(offset, lapse) {
+            subscriber.on_returned(now);
             self.take_back(id, offset);
             return None;
         }
@@ -426,30 +437,32 @@ impl Deliveries {
         self.delays.offsets().range(from..).copied()
     }
 
-    /// The first message in `range` that any subscription is still retrying. A retry that was due
-    /// by `since`, and that no consumer has taken, does not count.
-    pub(crate) fn first_retry(
+    /// The first message in `range` that any subscription has leased or is retrying. A retry that
+    /// was due by `since`, and that no consumer has taken, does not count.
+    pub(crate) fn first_unfinished(
         &self,
         range: &Range<Offset>,
         since: WallTime,
         committed: &BTreeMap<SubscriptionId, Cursor>,
     ) -> Option<Offset> {
-        let served = self.subscribers.values().filter_map(|one| one.first_retry(range, since));
+        let served = self.subscribers.values().filter_map(|one| one.first_unfinished(range, since));
         // A group has no subscriber while the partition passes to another member.
-        let changing = self.changing.iter().filter_map(|id| {
-            let mut offsets = committed.get(id)?.redeliveries().map(|attempt| attempt.offset);
-            offsets.find(|offset| range.contains(offset))
-        });
-        served.chain(changing).min()
+        let suspended = self.changing.iter().filter(|id| !self.subscribers.contains_key(*id));
+        let floors = suspended.filter_map(|id| Some(committed.get(id)?.floor().max(range.start)));
+        served.chain(floors).filter(|offset| range.contains(offset)).min()
     }
 
-    /// The unacknowledged messages below `end`, and those of them that have failed an attempt, each
-    /// summed over all subscriptions.
-    pub(crate) fn unacked_and_retried(&self, end: Offset) -> (u64, usize) {
-        let cursors = self.subscribers.values().map(Subscriber::cursor);
-        let unacked = cursors.clone().map(|cursor| cursor.unacked_below(end)).sum();
-        let retried = cursors.map(|cursor| cursor.redeliveries().count()).sum();
-        (unacked, retried)
+    /// Any message in `range` whose lease has a running timer.
+    pub(crate) fn leased_in(&self, range: &Range<Offset>) -> Option<Offset> {
+        self.deadlines.iter().map(|(.., offset)| *offset).find(|offset| range.contains(offset))
+    }
+
+    /// The unacknowledged messages below `end`, and [`Subscriber::unfinished`], each summed over
+    /// all subscriptions.
+    pub(crate) fn unacked_and_unfinished(&self, end: Offset) -> (u64, usize) {
+        let unacked = self.subscribers.values().map(|one| one.cursor().unacked_below(end)).sum();
+        let unfinished = self.subscribers.values().map(Subscriber::unfinished).sum();
+        (unacked, unfinished)
     }
 
     pub(crate) fn backlogs(&self, end: Offset) -> Vec<Backlog> {

@@ -62,11 +62,15 @@ impl Deliveries {
                 (true, None)
             }
             Settlement::Release => {
+                subscriber.on_returned(now.cluster);
                 self.take_back(id, offset);
                 (true, None)
             }
             Settlement::Probe(stream) => (subscriber.leases_of(stream).next().is_some(), None),
             Settlement::Disconnect(stream) => {
+                if subscriber.leases_of(stream).next().is_some() {
+                    subscriber.on_returned(now.cluster);
+                }
                 self.disconnect(id, stream, token, now.time);
                 (true, None)
             }

@@ -589,6 +589,7 @@ impl Partition {
             ));
         }
         self.publishes.check()?;
+        self.retention.check()?;
         self.replication.check(&self.replica)?;
         self.deliveries.check()
     }

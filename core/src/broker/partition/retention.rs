@@ -28,8 +28,8 @@ const CREATE_TIME_GRACE_MILLIS: u64 = 300_000;
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 /// The excess over `retention_bytes` that is tolerated before delayed messages are carried.
 const CARRY_SLACK_BYTES: u64 = 1 << 20;
-/// The longest time for which retries keep a message beyond the retention time: 8 days. It exceeds
-/// the longest delay of a nack.
+/// The longest time for which leases and retries keep a message beyond the retention time: 8 days.
+/// It exceeds the longest delay of a nack.
 const RETRY_EXTENSION_MILLIS_MAX: u64 = 8 * 24 * 3_600_000;
 /// The size of partition state that adds one `CHECK_INTERVAL` to the interval between trims.
 const STATE_BYTES_PER_INTERVAL: usize = 4 << 20;
@@ -60,13 +60,22 @@ pub(super) struct Retention {
     carried_at: EntryIndex,
     /// The offset up to which trimmed messages have been counted in the metrics.
     counted: Offset,
-    /// The last time at which retention removed a message that a subscription was retrying.
+    /// The last time at which retention removed a message that was leased or awaited a retry.
     pub(super) retry_lost_at: Option<Time>,
+    /// A leased message that a trim by age has passed, against rule T3.
+    trimmed_lease: Option<Offset>,
     /// Trim requests that wait for a commit, each with its entry and deadline.
     waiting: VecDeque<(EntryIndex, ReplyTo, Time)>,
 }
 
 impl Retention {
+    pub(super) fn check(&self) -> Result<(), String> {
+        match self.trimmed_lease {
+            Some(offset) => Err(format!("retention by age removed the leased message {offset}")),
+            None => Ok(()),
+        }
+    }
+
     pub(super) fn wakeup(&self) -> Option<Time> {
         let deadline = self.waiting.front().map(|(.., deadline)| *deadline);
         [self.check_at, deadline].into_iter().flatten().min()
@@ -256,11 +265,11 @@ impl Partition {
         };
         let by_creation = oldest.and_then(|oldest| self.expired_by_creation(oldest, ctx));
         let keep = keep_from(oldest, bytes_max).max(by_creation.unwrap_or_default());
-        // Retries extend only the limit on age, and not without end.
+        // Leases and retries extend only the limit on age, and not without end.
         let oldest_retried =
             oldest.map(|oldest| WallTime(oldest.0.saturating_sub(RETRY_EXTENSION_MILLIS_MAX)));
         let extensible = keep_from(oldest_retried, bytes_max).max(start)..keep;
-        let keep = self.first_retry(&extensible, ctx).unwrap_or(keep);
+        let keep = self.first_unfinished(&extensible, ctx).unwrap_or(keep);
         let carry_above =
             bytes_max.map(|max| max.saturating_add(Limit::CarrySlackBytes.get(CARRY_SLACK_BYTES)));
         let by_size = keep_from(None, carry_above);
@@ -271,6 +280,9 @@ impl Partition {
         let carries = carries.min(Limit::CarriedMessages.get(TRIM_MESSAGES_MAX));
         let below = delayed.get(carries).copied().unwrap_or(keep);
         ctx.counters().retention_blocked += u64::from(!may_carry && below < by_size);
+        if extensible.start < below && !self.needs_space(ctx) {
+            self.retention.trimmed_lease = self.deliveries.leased_in(&(extensible.start..below));
+        }
         delayed.truncate(carries);
         if !delayed.is_empty() {
             self.start_carrying(below, delayed, ctx);
@@ -281,14 +293,14 @@ impl Partition {
         }
     }
 
-    /// The first message in `range` that retention must keep for a retry (rule T3).
-    fn first_retry(&self, range: &Range<Offset>, ctx: &Context<'_>) -> Option<Offset> {
+    /// The first message in `range` that retention must keep for a lease or retry (rule T3).
+    fn first_unfinished(&self, range: &Range<Offset>, ctx: &Context<'_>) -> Option<Offset> {
         // One failing message must not keep a disk full, which stops all topics on it.
         if range.is_empty() || self.needs_space(ctx) {
             return None;
         }
         let since = WallTime(ctx.cluster_time.0.saturating_sub(self.due_kept_millis(ctx)));
-        self.deliveries.first_retry(range, since, &self.replica.state.cursors)
+        self.deliveries.first_unfinished(range, since, &self.replica.state.cursors)
     }
 
     /// The first offsets in `range` that retention must keep, ascending: delayed messages that are
@@ -374,15 +386,15 @@ impl Partition {
         let has_removed = start > self.retention.counted || !dropped.is_empty();
         let is_purge = self.retention.waiting.iter().any(|(index, ..)| *index == state.applied);
         let before =
-            (has_removed && !is_purge).then(|| self.deliveries.unacked_and_retried(state.end));
+            (has_removed && !is_purge).then(|| self.deliveries.unacked_and_unfinished(state.end));
         self.deliveries.trim(state.first_deliverable());
         if !state.carried.is_empty() {
             self.deliveries.discard(&state.removed_since(self.retention.counted, dropped));
         }
-        if let Some((unacked_before, retried_before)) = before {
-            let (unacked, retried) = self.deliveries.unacked_and_retried(state.end);
+        if let Some((unacked_before, unfinished_before)) = before {
+            let (unacked, unfinished) = self.deliveries.unacked_and_unfinished(state.end);
             ctx.resources.queue_counters.trimmed_unacked += unacked_before.saturating_sub(unacked);
-            if retried < retried_before {
+            if unfinished < unfinished_before {
                 self.retention.retry_lost_at = Some(ctx.now.since_start);
             }
         }

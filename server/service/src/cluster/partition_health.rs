@@ -79,7 +79,7 @@ const CONCERNS: [(ConcernKind, HealthCode, Severity, &str, &str); 13] = [
         ConcernKind::RetriesLost,
         HealthCode::RetriesLost,
         Severity::Warning,
-        "partitions have deleted messages that waited for a retry",
+        "partitions have deleted messages that were leased or waited for a retry",
         "raise the topic's retention, or run more consumers; sprawl_trimmed_unacked counts them",
     ),
     (

@@ -46,6 +46,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "NothingUnexpiredDeleted",
         &["retention", "delays", "no-damage"],
     ),
+    // Retention by age removes a message that a consumer has leased.
+    node("leased-message-trimmed", "T3", "BoundsHold", &["retention", "no-damage"]),
     // Retention by size trims past a delayed message without first copying it into the partition's
     // state.
     node(

@@ -156,6 +156,8 @@ pub(crate) struct Subscriber {
     /// The latest time at which an attempt may have failed. It stands in for the due time of the
     /// retries without a delay, which record none.
     retried_at: WallTime,
+    /// The latest time at which a lease may have ended without counting an attempt.
+    returned_at: WallTime,
     /// Messages that are being dead-lettered, with whether a consumer rejected each.
     dead_lettering: BTreeMap<Offset, bool>,
 }
@@ -187,6 +189,7 @@ impl Subscriber {
             dead_lettering: BTreeMap::new(),
             retrying: BTreeSet::new(),
             retried_at: WallTime(0),
+            returned_at: WallTime(0),
         }
     }
 

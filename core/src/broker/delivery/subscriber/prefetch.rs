@@ -44,6 +44,10 @@ impl Lapses {
         Self { cursor, is_suspect: BTreeMap::new() }
     }
 
+    pub(in crate::broker::delivery) fn count(&self) -> usize {
+        self.is_suspect.len()
+    }
+
     pub(super) fn contains(&self, offset: Offset) -> bool {
         self.is_suspect.contains_key(&offset)
     }
