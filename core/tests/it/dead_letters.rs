@@ -261,3 +261,23 @@ fn dead_letters_are_retained_at_least_as_long_as_their_topic() {
         }
     }
 }
+
+#[test]
+fn custom_target_is_created_with_the_retention_of_its_source() {
+    let target: TopicName = "failed".parse().expect("valid name");
+    for retention in [None, Some(2 * RETENTION_DEFAULT)] {
+        let mut node = subscribed(DeliveryPatch::default());
+        let patch = ConfigPatch {
+            retention: Some(retention),
+            dead_letter_topic: Some(Some(target.clone())),
+            ..ConfigPatch::default()
+        };
+        node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
+        node.publish("poison");
+        node.sync();
+        let leased = tokens(&mut node);
+        settle(&mut node, leased, Settlement::Nack { delay: None, dead_letter: true });
+        node.sync();
+        assert_eq!(node.view.topics[&target].config.retention, retention);
+    }
+}

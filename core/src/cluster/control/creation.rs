@@ -11,7 +11,7 @@ use crate::cluster::creation::CreationPolicy;
 use crate::cluster::event::ControlEffect;
 use crate::cluster::metadata::{Change, RestoredTopic, View};
 use crate::cluster::pattern::TopicPattern;
-use crate::cluster::topic::{DEAD_LETTERS, RETENTION_DEFAULT, TopicConfig};
+use crate::cluster::topic::{DEAD_LETTERS, TopicConfig};
 use crate::error::Refused;
 use crate::ids::{SubscriptionId, TopicName};
 use crate::small_limits::Limit;
@@ -166,9 +166,14 @@ fn default_config(name: &TopicName, view: &View) -> TopicConfig {
         Some((DEAD_LETTERS, origin)) => TopicName::parse_any(origin).ok(),
         Some(_) | None => None,
     };
-    let Some(origin) = origin.and_then(|origin| view.topics.get(&origin)) else {
-        return view.topic_defaults(name, None);
-    };
-    let retention = origin.config.retention.map(|age| age.max(RETENTION_DEFAULT));
-    TopicConfig { retention, ..TopicConfig::default() }
+    let origin = origin.and_then(|origin| view.topics.get(&origin));
+    let routed =
+        view.topics.values().filter(|one| one.config.dead_letter_topic.as_ref() == Some(name));
+    let mut config = view.topic_defaults(name, None);
+    for source in routed.chain(origin) {
+        // `None` is unlimited.
+        let both = config.retention.zip(source.config.retention);
+        config.retention = both.map(|(own, needed)| own.max(needed));
+    }
+    config
 }

@@ -121,7 +121,9 @@ impl View {
         };
         self.configure_topic(&topic.name, &patch, false);
         if inherits(ClusterDefault::Retention) {
-            self.extend_dead_letters(&topic.name, old.retention, new.retention);
+            for target in dead_letters(&topic.name).iter().chain(&topic.config.dead_letter_topic) {
+                self.extend_dead_letters(target, old.retention, new.retention);
+            }
         }
     }
 
@@ -129,17 +131,16 @@ impl View {
     /// retention already.
     fn extend_dead_letters(
         &mut self,
-        topic: &TopicName,
+        name: &TopicName,
         old: Option<Duration>,
         new: Option<Duration>,
     ) {
-        let Some(name) = dead_letters(topic) else { return };
-        let Some(current) = self.topics.get(&name).and_then(|dead| dead.config.retention) else {
+        let Some(current) = self.topics.get(name).and_then(|dead| dead.config.retention) else {
             return;
         };
         if old.is_some_and(|old| old <= current) && new.is_none_or(|new| current < new) {
             let patch = ConfigPatch { retention: Some(new), ..ConfigPatch::default() };
-            self.configure_topic(&name, &patch, false);
+            self.configure_topic(name, &patch, false);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Creating, describing, updating, purging and deleting topics.
 
 pub mod auto_split;
+mod dead_letter_retention;
 mod dead_letter_route;
 mod names;
 pub mod resize;
@@ -179,6 +180,7 @@ impl Service {
         let mut change = TopicChange::plan(&view, name.clone(), (patch, partitioning), reset)?;
         change.ownership = ownership;
         change.keep_limits(&view);
+        self.include_dead_letters(caller, &mut change);
         compression.iter().try_for_each(|name| change.compress(&view, name))?;
         if let Some(subject) = subject {
             self.authorize_requirement(caller, subject.as_deref())?;
@@ -187,7 +189,8 @@ impl Service {
         self.within_topic_quota(caller, vec![name.clone()], self.change_topic(change)).await?;
         let view = self.view();
         let topic = find_topic(&view, &name)?.clone();
-        let warnings = warnings(&view, &topic, self.0.limits.body_bytes_max);
+        let mut warnings = warnings(&view, &topic, self.0.limits.body_bytes_max);
+        warnings.extend(dead_letter_retention::shorter_retention_warning(&view, &topic));
         Ok(ConfigureOutcome { view, topic, warnings })
     }
 

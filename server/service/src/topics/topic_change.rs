@@ -3,20 +3,21 @@
 //!
 //! These are separate metadata changes. All are validated against one view before the first starts.
 
-use std::time::Duration;
-
+use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{SettingUpdate, View, compression_update};
-use sprawl_core::cluster::topic::{ConfigPatch, Resize, Routing, TopicConfig, dead_letters};
+use sprawl_core::cluster::topic::{ConfigPatch, Resize, Routing, TopicConfig};
 use sprawl_core::error::{Refused, ResizeError};
 use sprawl_core::ids::TopicName;
 use sprawl_core::insight::partitions::AutoSplit;
 use sprawl_core::level::{GROUPS_LEVEL, PACKS_LEVEL};
 use sprawl_core::records::Compression;
 
+use super::dead_letter_retention::overtaken_targets;
 use super::topic_settings::{PartitioningSettings, parse_routing};
+use crate::authorization::Need;
 use crate::schemas::{check_requirement, requirement_update};
-use crate::{Service, ServiceError};
+use crate::{Caller, Service, ServiceError};
 
 /// The validated steps of a configure request, in order.
 pub struct TopicChange {
@@ -24,6 +25,10 @@ pub struct TopicChange {
     /// The configuration and routing of a new topic, if the request names a routing.
     creation: Option<(TopicConfig, Routing)>,
     growth: Option<Resize>,
+    /// The configuration after the change.
+    config: TopicConfig,
+    /// The dead-letter topics that take the retention time of `config`.
+    overtaken: Vec<TopicName>,
     patch: ConfigPatch,
     reset: bool,
     auto_split: Vec<SettingUpdate>,
@@ -88,11 +93,14 @@ impl TopicChange {
         if growth.is_some() {
             patch.partitions = None;
         }
-        let creation = named_routing.filter(|_| existing.is_none()).map(|mode| (config, mode));
+        let creation =
+            named_routing.filter(|_| existing.is_none()).map(|mode| (config.clone(), mode));
         Ok(Self {
             name,
             creation,
             growth,
+            config,
+            overtaken: Vec::new(),
             patch,
             reset,
             auto_split,
@@ -167,8 +175,15 @@ impl Service {
             stored.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
             has_begun = true;
         }
-        let extended = self.extend_dead_letter_retention(&name, &patch).await;
-        extended.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
+        // Each target precedes its source, so that a repeated request completes all of them.
+        let retention = Some(change.config.retention);
+        for target in change.overtaken.into_iter().rev() {
+            let patch = ConfigPatch { retention, ..ConfigPatch::default() };
+            let request = ControlRequest::ConfigureTopic { name: target, patch, reset: false };
+            let extended = self.change_metadata(request).await;
+            extended.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
+            has_begun = true;
+        }
         // After a creation, this has an effect only if another request created the topic first.
         let request = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset };
         let configured = self.change_metadata(request).await;
@@ -186,27 +201,14 @@ impl Service {
         Ok(())
     }
 
-    /// Lets `_dead.TOPIC` follow a longer retention time, unless it was given a shorter one than
-    /// its topic. This precedes the topic's own change, so that a repeated request completes both.
-    async fn extend_dead_letter_retention(
-        &self,
-        name: &TopicName,
-        patch: &ConfigPatch,
-    ) -> Result<(), ServiceError> {
-        let Some(wanted) = patch.retention else { return Ok(()) };
-        let Some(dead) = dead_letters(name) else { return Ok(()) };
-        let view = self.view();
-        let retention = |topic: &TopicName| {
-            view.topics.get(topic).map(|it| it.config.retention.unwrap_or(Duration::MAX))
+    /// Adds the dead-letter topics that follow a longer retention time to a change.
+    #[doc(hidden)]
+    pub fn include_dead_letters(&self, caller: &Caller, change: &mut TopicChange) {
+        let may_manage = |target: &TopicName| {
+            self.permits(caller, Need::Topics(Action::Manage, target.as_str()))
         };
-        let Some(current) = retention(name) else { return Ok(()) };
-        let overtaken = current..wanted.unwrap_or(Duration::MAX);
-        if !retention(&dead).is_some_and(|age| overtaken.contains(&age)) {
-            return Ok(());
-        }
-        let patch = ConfigPatch { retention: Some(wanted), ..ConfigPatch::default() };
-        self.change_metadata(ControlRequest::ConfigureTopic { name: dead, patch, reset: false })
-            .await
+        change.overtaken =
+            overtaken_targets(&self.view(), &change.name, &change.config, may_manage);
     }
 
     /// Checks that no key can have values in two partitions, which are compacted separately.

@@ -182,7 +182,8 @@ impl Kafka {
         view.validate_settings(&updates).map_err(Refused::Settings)?;
         let is_changed = patch != ConfigPatch::default();
         let partitioning = PartitioningSettings { routing: None, auto_split: None };
-        let change = TopicChange::plan(&view, name.clone(), (patch, partitioning), false)?;
+        let mut change = TopicChange::plan(&view, name.clone(), (patch, partitioning), false)?;
+        self.service.include_dead_letters(caller, &mut change);
         if validate_only {
             return Ok(());
         }

@@ -70,6 +70,28 @@ fn automatic_creation_needs_manage() {
 }
 
 #[test]
+fn dead_letter_target_follows_a_longer_retention_if_the_client_manages_it() {
+    let node = SecureNode::start();
+    let admin = Client::admin(&node);
+    admin.publish("jobs");
+    admin.publish("failed");
+    let retention = |topic: &str| {
+        admin.expect(200, &format!("GET /topics/{topic}"), Value::Null)["config"]["retention"]
+            .take()
+    };
+    let chosen = json!({"retention": "30d", "dead_letter_topic": "failed"});
+    for body in [chosen, json!({"retention": "60d"})] {
+        admin.expect(200, "PATCH /topics/jobs", body);
+        assert_eq!(retention("failed"), retention("jobs"));
+    }
+    let before = retention("failed");
+    let other = Client::with_grants(&node, "other", &[grant("admin", "jobs", "")]);
+    let response = other.expect(200, "PATCH /topics/jobs", json!({"retention": "90d"}));
+    assert!(response["warnings"].to_string().contains("retention of failed"), "{response}");
+    assert_eq!(retention("failed"), before);
+}
+
+#[test]
 fn dead_letters_need_their_own_grants() {
     let node = SecureNode::start();
     let admin = Client::admin(&node);
