@@ -268,7 +268,7 @@ pub(crate) fn barriers_in(response: &Response) -> Option<&BarrierList> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::ids::PartitionId;
 
@@ -280,7 +280,7 @@ mod tests {
         order_of(logs, partition).limit(partition, |donor| Offset(done[donor as usize])).0
     }
 
-    fn order_of(logs: &[Log<'_>], partition: u32) -> KeyOrder {
+    pub(crate) fn order_of(logs: &[Log<'_>], partition: u32) -> KeyOrder {
         let mut order = KeyOrder::default();
         order.partitions.entry(partition).or_default().fetched = Offset(logs[partition as usize].0);
         assert_eq!(order.limit(partition, |_| KeyOrder::UNLIMITED), Offset(0));

@@ -1,10 +1,9 @@
 //! The reading of a session's backlog: the messages between its cursors and the point from which
 //! its node passes it new ones (rule H11).
-//!
-//! Partitions are merged by the time of storing, which keeps the order of a key that has moved.
 
 use std::collections::VecDeque;
 
+use super::merge_order::{Head, MergeOrder};
 use super::reply::BacklogPage;
 use super::request::BacklogRange;
 use super::subscription::LogPosition;
@@ -20,6 +19,7 @@ const READ_SPAN_MAX: u64 = 256;
 #[non_exhaustive]
 pub struct CatchUp {
     lanes: Vec<Lane>,
+    order: MergeOrder,
 }
 
 /// The next thing that a [`CatchUp`] needs or has.
@@ -50,7 +50,13 @@ impl CatchUp {
     #[must_use]
     pub fn new(ranges: impl IntoIterator<Item = BacklogRange>) -> Self {
         let lane = |range| Lane { range, listed: VecDeque::new(), read: VecDeque::new() };
-        Self { lanes: ranges.into_iter().map(lane).collect() }
+        Self { lanes: ranges.into_iter().map(lane).collect(), order: MergeOrder::default() }
+    }
+
+    /// Sets the barriers to obey. Call it before the first step.
+    #[doc(hidden)]
+    pub fn set_order(&mut self, order: MergeOrder) {
+        self.order = order;
     }
 
     /// Returns the next step. A request is repeated until its answer has been passed in.
@@ -64,9 +70,9 @@ impl CatchUp {
         if !ranges.is_empty() {
             return CatchUpStep::List(ranges);
         }
-        let time_of = |lane: &Lane| lane.read.front().map(|record| record.header().time);
-        let lanes = self.lanes.iter_mut().filter(|lane| !lane.read.is_empty());
-        let oldest = lanes.min_by_key(|lane| time_of(lane));
+        let heads = self.lanes.iter().enumerate().filter_map(|(index, lane)| lane.head(index));
+        let index = self.order.next_lane(heads);
+        let oldest = index.and_then(|index| self.lanes.get_mut(index));
         match oldest.and_then(|lane| Some((lane.read.pop_front()?, &*lane))) {
             Some((record, lane)) => CatchUpStep::Deliver(lane.at(record.header().offset), record),
             None => CatchUpStep::Done(self.lanes.iter().map(|it| it.at(it.range.until)).collect()),
@@ -117,6 +123,17 @@ impl CatchUp {
 }
 
 impl Lane {
+    fn head(&self, lane: usize) -> Option<Head<'_>> {
+        let header = self.read.front()?.header();
+        Some(Head {
+            lane,
+            topic: Some(&self.range.from.topic),
+            partition: self.range.from.number,
+            offset: header.offset,
+            time: header.time,
+        })
+    }
+
     fn at(&self, offset: Offset) -> LogPosition {
         LogPosition { offset, ..self.range.from.clone() }
     }

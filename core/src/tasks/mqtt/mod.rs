@@ -16,6 +16,7 @@ mod index;
 mod interest;
 mod liveness;
 mod marks;
+mod merge_order;
 mod message;
 mod outbox;
 mod progress;
@@ -42,6 +43,8 @@ pub use catch_up::{CatchUp, CatchUpStep};
 pub use coordinator::{OUTBOX_PATIENCE, SessionCoordinator};
 pub use cursor::{CURSOR_PACKET_IDS, SessionCursor};
 pub use interest::Interest;
+#[doc(hidden)]
+pub use merge_order::MergeOrder;
 pub use message::{MqttMessage, Qos};
 pub use progress::Progress;
 pub use queue::QUEUE_MESSAGES_MAX;

@@ -1,10 +1,9 @@
 //! The reading of the messages that did not fit in the mailbox of a session without expiry (rule
 //! H16). Such a session has no marks, so its connection scans the topics.
-//!
-//! Partitions are merged by the time of storing, which keeps the order of a key that has moved.
 
 use std::collections::VecDeque;
 
+use super::merge_order::{Head, MergeOrder};
 use super::subscription::LogPosition;
 use crate::broker::log::Record;
 use crate::ids::{Offset, PartitionId};
@@ -19,6 +18,7 @@ const READ_AHEAD_MAX: usize = 256;
 #[derive(Debug)]
 pub struct Replay {
     lanes: Vec<Lane>,
+    order: MergeOrder,
     /// The delayed messages that have no lane yet. One at a time has.
     delayed: VecDeque<LogPosition>,
 }
@@ -54,7 +54,13 @@ impl Replay {
             }
             Lane { next, until, is_delayed: false, read: VecDeque::new() }
         });
-        Self { lanes: lanes.collect(), delayed: delayed.into() }
+        Self { lanes: lanes.collect(), order: MergeOrder::default(), delayed: delayed.into() }
+    }
+
+    /// Sets the barriers to obey. Call it before the first step.
+    #[doc(hidden)]
+    pub fn set_order(&mut self, order: MergeOrder) {
+        self.order = order;
     }
 
     /// Returns the next step. A read is repeated until its result has been passed in.
@@ -71,9 +77,9 @@ impl Replay {
             let left = (lane.until.0 - lane.next.offset.0) as usize;
             return ReplayStep::Read(lane.next.clone(), share.min(left));
         }
-        let Some(lane) = self.lanes.iter_mut().min_by_key(|lane| lane.next_time()) else {
-            return ReplayStep::Done;
-        };
+        let heads = self.lanes.iter().enumerate().filter_map(|(index, lane)| lane.head(index));
+        let Some(index) = self.order.next_lane(heads) else { return ReplayStep::Done };
+        let lane = &mut self.lanes[index];
         let record = lane.read.pop_front().expect("every lane has a message");
         let position = LogPosition { offset: record.header().offset, ..lane.next.clone() };
         ReplayStep::Deliver(position, record)
@@ -99,8 +105,14 @@ impl Replay {
 }
 
 impl Lane {
-    fn next_time(&self) -> Option<WallTime> {
+    fn head(&self, lane: usize) -> Option<Head<'_>> {
         let header = self.read.front()?.header();
-        Some(header.time.max(header.timing.due))
+        Some(Head {
+            lane,
+            topic: (!self.is_delayed).then_some(&self.next.topic),
+            partition: self.next.number,
+            offset: header.offset,
+            time: header.time.max(header.timing.due),
+        })
     }
 }

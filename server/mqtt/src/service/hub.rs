@@ -75,7 +75,7 @@ pub(super) struct Mailbox {
     bytes: usize,
     /// Whether the connection should send an update.
     pub(super) is_notified: bool,
-    /// Whether a message of QoS 1 or 2 did not fit.
+    /// Whether a message did not fit, and must be read from the log.
     pub(super) has_overflowed: bool,
     /// The messages since the overflow, for [`Feed::Hub`].
     pub(super) missed: Option<Box<Missed>>,
@@ -198,7 +198,7 @@ impl Registry {
             if mailbox.push((stored.clone(), options, place)) || is_kept {
                 continue;
             }
-            if mailbox.feed == Feed::Hub && mailbox.has_overflowed {
+            if mailbox.feed == Feed::Hub {
                 mailbox.on_missed(stored.due().map(|_| position), &self.tailed);
             } else {
                 statistics.dropped_messages.fetch_add(1, Ordering::Relaxed);
@@ -259,7 +259,8 @@ impl Mailbox {
             self.bytes += matched.0.bytes();
             self.messages.push_back(matched);
         } else {
-            self.has_overflowed |= matched.1.qos > Qos::AtMostOnce;
+            // The backlog of a persistent session lists no messages of QoS 0.
+            self.has_overflowed |= self.feed == Feed::Hub || matched.1.qos > Qos::AtMostOnce;
         }
         self.wake();
         fits

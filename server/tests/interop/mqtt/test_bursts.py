@@ -38,6 +38,19 @@ def test_burst_waits_in_the_log_and_keeps_its_order(connect: Connect, name: str)
     subscriber.assert_nothing_waits(f"{name}/a")
 
 
+def test_burst_of_qos_0_waits_in_the_log(connect: Connect, name: str) -> None:
+    subscriber = connect(ReceiveMaximum=1)
+    publisher = connect()
+    subscriber.subscribe(f"{name}/first")
+    subscriber.subscribe(f"{name}/burst", 0)
+    # The second message waits for the window, so that no socket buffer can take the burst.
+    for payload in (b"a", b"b"):
+        publisher.publish(f"{name}/first", payload)
+    overflow(publisher, f"{name}/burst")
+    assert take(subscriber, BURST + 2) == [b"a", b"b", *numbered(BURST)]
+    subscriber.assert_nothing_waits(f"{name}/burst")
+
+
 def test_message_that_falls_due_behind_a_burst_arrives_once(
     node: MqttNode, connect: Connect, name: str
 ) -> None:

@@ -3,6 +3,7 @@
 //! The front end passes in the client's requests and receipts, and polls for the packets to send.
 //! One batch of requests is in flight at a time, which keeps their order.
 
+mod barriers;
 mod context;
 mod inbound;
 mod lifecycle;

@@ -13,11 +13,12 @@ use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::cluster::subscription::Filter;
 use sprawl_core::ids::{Offset, PartitionId};
 use sprawl_core::tasks::mqtt::{
-    DeliveryOptions, Interest, LogPosition, MqttSubscription, Replay, ReplayStep,
+    DeliveryOptions, Interest, LogPosition, MergeOrder, MqttSubscription, Replay, ReplayStep,
 };
 use sprawl_server_service::ServiceError;
 use tokio::time::{Sleep, sleep};
 
+use super::barriers::read_order;
 use super::context::SessionContext;
 use super::outgoing::Content;
 use super::protocol::SessionFailure;
@@ -50,6 +51,7 @@ struct Backlog {
 }
 
 enum Answer {
+    Ordered(MergeOrder),
     Read(Vec<Record>, Offset),
     Deleted(PartitionId),
     /// Retention has removed messages that the client may have wanted.
@@ -78,7 +80,8 @@ impl Overflow {
                 if missed.is_incomplete {
                     return Err(SessionFailure::SlowConsumer);
                 }
-                self.backlog = Some(Box::new(Backlog::new(*missed, tails, filters, subscriptions)));
+                let backlog = Backlog::new(context, *missed, tails, filters, subscriptions);
+                self.backlog = Some(Box::new(backlog));
                 continue;
             };
             if let Some(request) = &mut backlog.request {
@@ -86,6 +89,7 @@ impl Overflow {
                 backlog.request = None;
                 self.has_advanced = true;
                 match answer? {
+                    Answer::Ordered(order) => backlog.replay.set_order(order),
                     Answer::Read(records, next) => backlog.replay.on_read(records, next),
                     Answer::Deleted(partition) => backlog.replay.on_deleted(partition),
                     // Only the end of its session can tell the client of a gap.
@@ -136,6 +140,7 @@ impl Overflow {
 impl Backlog {
     /// Covers the messages up to `tails`, from which the mailbox has them again.
     fn new(
+        context: &Arc<SessionContext>,
         missed: Missed,
         tails: Vec<LogPosition>,
         mut filters: Arc<[Filter]>,
@@ -160,7 +165,9 @@ impl Backlog {
             };
             ranges.push((LogPosition { offset, ..tail }, until));
         }
-        Self { replay: Replay::new(ranges, missed.delayed), filters, request: None }
+        let order = read_order(context, ranges.iter().map(|(from, until)| (from, *until)));
+        let request = Some(order.map(|read| read.map(Answer::Ordered)).boxed());
+        Self { replay: Replay::new(ranges, missed.delayed), filters, request }
     }
 }
 

@@ -11,12 +11,14 @@ use futures_util::future::BoxFuture;
 use sprawl_core::ids::{Offset, PartitionId};
 use sprawl_core::tasks::mqtt::{
     BacklogPage, BacklogRange, CatchUp, CatchUpStep, DeliveryOptions, DiscardReason, LogPosition,
-    Operation, Progress, Qos, QueuedDelivery, SessionCursor, SessionReply, SessionRequest,
+    MergeOrder, Operation, Progress, Qos, QueuedDelivery, SessionCursor, SessionReply,
+    SessionRequest,
 };
 use sprawl_server_service::Page;
 use sprawl_server_service::mqtt::unexpected_reply;
 use tokio::time::sleep;
 
+use super::barriers::read_order;
 use super::context::SessionContext;
 use super::outgoing::{Content, Origin, Outgoing};
 use super::protocol::{PacketId, SessionFailure};
@@ -56,6 +58,7 @@ pub(super) enum Batch {
 }
 
 enum Answer {
+    Ordered(MergeOrder),
     Listed(Vec<BacklogPage>),
     Read(Page),
     Deleted(PartitionId),
@@ -168,6 +171,9 @@ impl Stream {
             *live = tail.offset.max(*live).max(position);
             ranges.push(BacklogRange::new(position, LogPosition { offset: *live, ..tail }));
         }
+        let order = read_order(&self.context, ranges.iter().map(|it| (&it.from, it.until)));
+        let answer = order.map(|read| read.map(Answer::Ordered).map_err(SessionFailure::from));
+        self.request = Some(answer.boxed());
         self.catch_up = Some(CatchUp::new(ranges));
     }
 
@@ -272,6 +278,7 @@ impl Stream {
     fn on_answer(&mut self, answer: Answer) {
         let Some(catch_up) = &mut self.catch_up else { return };
         let missing = match answer {
+            Answer::Ordered(order) => return catch_up.set_order(order),
             Answer::Listed(pages) => catch_up.on_listed(pages).then_some((0, 0)),
             Answer::Read(Page { partition_id, records, start, next, end, .. }) => {
                 catch_up.on_read(partition_id, records, (start, next.min(end)))
