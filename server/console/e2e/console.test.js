@@ -5,6 +5,7 @@ import { readFileSync } from "node:fs";
 import { eventually } from "./cluster.js";
 import { groupScenarios } from "./groups.js";
 import { mqttScenarios } from "./mqtt.js";
+import { outageScenarios } from "./outage.js";
 import { partitionScenarios } from "./partitions.js";
 import { cluster, HTML, row, scenario, setUp, ui, visitWith } from "./session.js";
 
@@ -63,6 +64,7 @@ scenario("HTML in a message stays text, and the live tail consumes nothing", asy
   await cluster.call("POST", "/subscribe", { id: "post", topics: ["mail"] });
   await ui.visit("messages/mail");
   await ui.click("Publish");
+  await ui.see(/time zone, \w+/);
   await ui.submit({
     Payload: HTML,
     Key: "<b>key</b>",
@@ -124,7 +126,7 @@ scenario("a dead letter is shown and redriven", async () => {
   await cluster.call("POST", "/subscriptions/post/nack", {
     tokens: [messages[0].ack_token],
     dead_letter: true,
-    error: "no such mailbox",
+    error: "no such mailbox ".repeat(20),
   });
   await eventually(
     "the dead letter",
@@ -135,7 +137,8 @@ scenario("a dead letter is shown and redriven", async () => {
   await row("_dead.mail").waitFor();
   await ui.inspect("dead-letters");
   await ui.page.getByRole("link", { name: "_dead.mail" }).click();
-  await ui.see("no such mailbox");
+  const error = ui.page.getByTitle("no such mailbox");
+  assert.equal(await error.evaluate((line) => getComputedStyle(line).textOverflow), "ellipsis");
   await ui.click("Offset 0 of partition 0");
   await ui.see("Sprawl-Dead-Reason");
   await ui.inspect("dead-letter");
@@ -173,6 +176,40 @@ scenario("subscriptions show their lag, and are created, changed and deleted", a
 groupScenarios();
 partitionScenarios();
 mqttScenarios();
+outageScenarios();
+
+scenario("a limit that deletes messages is explained, and must be confirmed", async () => {
+  const save = ui.dialog.getByRole("button", { name: "Save" });
+  await ui.visit("topics");
+  await ui.click("Change defaults");
+  await ui.submit({ Retention: "7" });
+  await ui.see("Without a unit, this is 7 seconds.");
+  await ui.see("Retention: 7 seconds. This may delete messages");
+  assert.ok(await save.isDisabled());
+  await ui.dialog.getByLabel("Type defaults to confirm").fill("defaults");
+  await ui.submit({ Retention: "PT5S" });
+  await ui.see("Retention: PT5S. This may delete messages");
+  assert.ok(await save.isDisabled(), "an edit withdraws the confirmation");
+  await ui.click("Cancel");
+  assert.equal((await cluster.call("GET", "/cluster/defaults")).retention, 7 * 86_400);
+
+  const config = async () => (await cluster.call("GET", "/topics/audit")).config;
+  await ui.visit("topics/audit?tab=settings");
+  await ui.click("Configure");
+  await ui.submit({ Retention: "1ms" });
+  await ui.see("With a retention of 1ms, this deletes about 140 of 140 messages.");
+  await ui.submit({ Retention: "1d", "Size limit per partition": "1" });
+  await ui.see("a size limit of 1 byte, this deletes about 140 of 140 messages.");
+  await ui.dialog.getByLabel("Compaction").selectOption("true");
+  await ui.submit({ "Size limit per partition": "" });
+  await ui.see(/^Compaction deletes all but the newest/);
+  await ui.dialog.getByLabel("Compaction").selectOption("false");
+  await ui.submit({ Retention: "P1D" });
+  await ui.see("may delete messages, which cannot be counted");
+  assert.equal((await config()).retention, 7 * 86_400);
+  await ui.submit({ "Type audit to confirm": "audit" });
+  await ui.see("Kept for 1d");
+});
 
 scenario("a topic is purged and deleted only after its name is typed", async () => {
   ui.expectFailure(/404.*audit/);
@@ -304,8 +341,11 @@ scenario("a failed node is shown, and can be decommissioned", async () => {
   await ui.visit("topology");
   await cluster.nodes.find(({ name }) => name === "n3")?.kill();
   await row(/n3Down/).waitFor();
-  await ui.see(/Partial data.*n3/);
+  await ui.see("1 of 3 nodes down: n3");
   await ui.inspect("node-down");
+  await ui.visit("topics");
+  await ui.see(/Partial data.*n3/);
+  await ui.visit("topology");
   await ui.click("Decommission n3");
   await ui.submit({ "Type n3 to confirm": "n3" });
   await ui.see("n3 is leaving the cluster.");

@@ -29,6 +29,9 @@ export interface Cluster {
     lost_partitions: string[];
     under_replicated: number;
     under_replicated_partitions: string[];
+    /** Absent if a load balancer sends the request to an older node. */
+    unwritable?: number;
+    unwritable_partitions?: string[];
   };
 }
 

@@ -1,13 +1,19 @@
 import { useId, useState } from "preact/hooks";
+import { scalar } from "../lib/fields";
+import { TIME_ZONE_HINT } from "../lib/format";
+import { type Unit, withUnit } from "../lib/units";
 
 /** A text area grows with its lines up to this height. */
 const GROWN_ROWS_MAX = 12;
+const EXAMPLES: Record<Unit, string> = { seconds: "12h or 30d", bytes: "1MiB or 10GiB" };
 
 interface Props {
   name: string;
   label: string;
   initial?: string;
   hint?: string;
+  /** Makes the field a duration or a size, with a hint that gives the unit of a plain number. */
+  unit?: Unit;
   placeholder?: string;
   isRequired?: boolean;
   /** Makes the field a list of choices. */
@@ -22,11 +28,18 @@ interface Props {
   onChange?: (value: string) => void;
 }
 
+function unitHint(text: string, unit: Unit): string {
+  const value = scalar(text);
+  if (typeof value === "number") return `Without a unit, this is ${withUnit(value, unit)}.`;
+  return `Such as ${EXAMPLES[unit]}.`;
+}
+
 export function Field({
   name,
   label,
   initial = "",
-  hint,
+  hint: ownHint,
+  unit,
   placeholder,
   isRequired,
   options,
@@ -38,6 +51,8 @@ export function Field({
 }: Props) {
   const id = useId();
   const [value, setValue] = useState(initial);
+  const hints = [unit && unitHint(value, unit), isTime && TIME_ZONE_HINT, ownHint];
+  const hint = hints.filter(Boolean).join(" ") || undefined;
   const shared = {
     id,
     name,

@@ -1,6 +1,7 @@
-import type { Finding, Health, Incident } from "../api/broker";
+import type { Finding, Incident } from "../api/broker";
+import { nodeHealth } from "../lib/cluster";
 import { plural } from "../lib/format";
-import { href } from "../lib/route";
+import { href, route } from "../lib/route";
 import { Notice } from "./States";
 
 /** The page with the details of a finding, by its code. */
@@ -27,6 +28,10 @@ const PAGES: Record<string, [section: string, label: string]> = {
   hot_key: ["warnings", "Show the warnings"],
 };
 
+/** The warnings that can make any page slow or incomplete. */
+const OUTAGES = ["nodes_down", "node_not_registered", "partitions_leaderless", "partitions_frozen"];
+
+const isOutage = ({ code }: Incident) => OUTAGES.includes(code);
 const isCritical = ({ status }: Incident) => status === "critical";
 
 function alone({ code, status, detail }: Finding): Incident {
@@ -35,9 +40,10 @@ function alone({ code, status, detail }: Finding): Incident {
 
 function Reference({ code }: { code: string }) {
   const page = PAGES[code];
+  const { section } = route.use();
   return (
     <>
-      <code>{code}</code> {page && <a href={href(page[0])}>{page[1]}</a>}
+      <code>{code}</code> {page && page[0] !== section && <a href={href(page[0])}>{page[1]}</a>}
     </>
   );
 }
@@ -75,8 +81,10 @@ function Explanation({ of: { code, cause, effect, remedy, symptoms } }: { of: In
 }
 
 /** A node's health findings, with one notice for each root cause and the critical ones first. */
-export function Findings({ of }: { of: Health }) {
-  const incidents = [...(of.incidents ?? of.findings.map(alone))];
+export function Findings({ showsAll }: { showsAll: boolean }) {
+  const health = nodeHealth.use();
+  const all = health?.incidents ?? health?.findings.map(alone) ?? [];
+  const incidents = all.filter((one) => showsAll || isCritical(one) || isOutage(one));
   incidents.sort((a, b) => Number(isCritical(b)) - Number(isCritical(a)));
   return incidents.map((incident, index) => (
     <Notice key={`${incident.code}/${index}`} tone={isCritical(incident) ? "bad" : "warn"}>

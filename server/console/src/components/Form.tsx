@@ -1,5 +1,5 @@
 import type { ComponentChildren } from "preact";
-import { useState } from "preact/hooks";
+import { useRef, useState } from "preact/hooks";
 import { toError } from "../api/client";
 import { refreshAll } from "../lib/poll";
 import { closeDialog } from "./Dialog";
@@ -24,24 +24,50 @@ interface Props {
   isDangerous?: boolean;
   /** A name that the user must type before the form can be submitted. */
   confirm?: string;
+  /** Describes the data that the change deletes. If there is any, the user must type `name`. */
+  review?: { name: string; losses: (read: Read) => string[] | Promise<string[]> };
   children: ComponentChildren;
 }
 
 /** The form of a dialog. After a failure it stays open, and shows the node's explanation. */
-export function Form({ submit, action, isDangerous, confirm, children }: Props) {
+export function Form({ submit, action, isDangerous, confirm, review, children }: Props) {
   const [isBusy, setBusy] = useState(false);
   const [error, setError] = useState("");
   const [typed, setTyped] = useState("");
-  const isBlocked = isBusy || (confirm !== undefined && typed !== confirm);
+  const [losses, setLosses] = useState<string[]>([]);
+  const edits = useRef(0);
+  const hasLosses = losses.length > 0;
+  const expected = hasLosses ? review?.name : confirm;
+  const isBlocked = isBusy || (expected !== undefined && typed !== expected);
+
+  // Consent covers only the reviewed values. The field that takes it has no name.
+  const onInput = ({ target }: Event) => {
+    if (!review || !(target as HTMLInputElement).name) return;
+    edits.current += 1;
+    setLosses([]);
+    setTyped("");
+  };
+
+  const passesReview = async (form: HTMLFormElement) => {
+    if (!review || hasLosses) return true;
+    const editsBefore = edits.current;
+    const found = await review.losses(readerOf(form));
+    // The user may have cancelled or edited the form in the meantime.
+    if (!form.isConnected || edits.current !== editsBefore) return false;
+    setLosses(found);
+    return found.length === 0;
+  };
 
   const run = async (form: HTMLFormElement) => {
     setBusy(true);
     setError("");
     try {
-      const result = await action(readerOf(form));
-      toast(typeof result === "string" ? result : result.report);
-      if (typeof result !== "string") result.next();
-      else if (form.isConnected) closeDialog();
+      if (await passesReview(form)) {
+        const result = await action(readerOf(form));
+        toast(typeof result === "string" ? result : result.report);
+        if (typeof result !== "string") result.next();
+        else if (form.isConnected) closeDialog();
+      }
     } catch (thrown) {
       if (form.isConnected) setError(toError(thrown).message);
       else toast(`${submit} failed: ${toError(thrown).message}`);
@@ -52,16 +78,18 @@ export function Form({ submit, action, isDangerous, confirm, children }: Props) 
 
   return (
     <form
+      onInput={onInput}
       onSubmit={(event) => {
         event.preventDefault();
         if (!isBlocked) void run(event.currentTarget);
       }}
     >
       {children}
-      {confirm !== undefined && (
+      {hasLosses && <Notice tone="bad">{losses.join(" ")}</Notice>}
+      {expected !== undefined && (
         <label class="field">
           <span>
-            Type <code>{confirm}</code> to confirm
+            Type <code>{expected}</code> to confirm
           </span>
           <input
             autocomplete="off"
@@ -75,7 +103,11 @@ export function Form({ submit, action, isDangerous, confirm, children }: Props) 
         <button type="button" onClick={closeDialog}>
           Cancel
         </button>
-        <button type="submit" class={isDangerous ? "danger solid" : "primary"} disabled={isBlocked}>
+        <button
+          type="submit"
+          class={isDangerous || hasLosses ? "danger solid" : "primary"}
+          disabled={isBlocked}
+        >
           {isBusy ? "Working…" : submit}
         </button>
       </div>

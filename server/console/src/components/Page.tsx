@@ -1,15 +1,25 @@
 import type { ComponentChildren } from "preact";
 import { useEffect } from "preact/hooks";
+import { Findings } from "./Findings";
 
 interface Props {
   title: string;
   about?: ComponentChildren;
   parent?: { label: string; href: string };
   actions?: ComponentChildren;
+  /** Every page shows outages and critical incidents. This adds the other warnings. */
+  showsAllIncidents?: boolean;
   children: ComponentChildren;
 }
 
-export function Page({ title, about, parent, actions, children }: Props) {
+export function Page({
+  title,
+  about,
+  parent,
+  actions,
+  showsAllIncidents = false,
+  children,
+}: Props) {
   useEffect(() => {
     document.title = `${title} · Sprawl`;
   }, [title]);
@@ -27,6 +37,7 @@ export function Page({ title, about, parent, actions, children }: Props) {
         </div>
         <div class="row">{actions}</div>
       </header>
+      <Findings showsAll={showsAllIncidents} />
       {children}
     </>
   );

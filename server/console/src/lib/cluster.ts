@@ -13,6 +13,26 @@ export function isUp(node: ClusterNode): boolean {
   return node.state === "healthy" && node.down_since === null;
 }
 
+/** The partitions that a node leads. Without a controller, the metadata still names dead leaders. */
+export function leadCount(node: ClusterNode): number | null {
+  if (node.down_since !== null || node.state === "failed" || node.state === "left") return 0;
+  return isUp(node) ? node.leads : null;
+}
+
+export function reportsNodesDown(health: Health | undefined): boolean {
+  return health?.findings.some(({ code }) => code === "nodes_down") ?? false;
+}
+
+/** The partitions that have a leader but cannot commit, as `TOPIC/NUMBER`. */
+export function useUnwritable(): string[] {
+  return cluster.use().data?.partitions.unwritable_partitions ?? [];
+}
+
+/** Returns the topic of `TOPIC/NUMBER`. */
+export function topicOf(partition: string): string {
+  return partition.slice(0, partition.lastIndexOf("/"));
+}
+
 export function nodeState(node: ClusterNode): { label: string; tone: Tone } {
   if (node.down_since !== null || node.state === "failed") return { label: "Down", tone: "bad" };
   if (node.leaving !== null) return { label: "Leaving", tone: "warn" };

@@ -58,6 +58,8 @@ export const age = known((seconds) => {
   return duration(Math.floor(seconds / step) * step);
 });
 
+export const TIME_ZONE_HINT = `In the browser's time zone, ${new Intl.DateTimeFormat().resolvedOptions().timeZone}.`;
+
 /** Formats a time in the browser's zone, as `2026-01-31 14:05:09`. */
 export function dateTime(time: string | number): string {
   return new Date(time).toLocaleString("sv-SE");

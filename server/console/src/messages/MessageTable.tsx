@@ -96,7 +96,11 @@ function Row({ topic, message, selection }: Props & { message: Message }) {
           {payload === null && <Badge>Null</Badge>}
           {payload === "" && <Badge>Empty</Badge>}
           <code>{(decoded ?? payload ?? message.payload_base64)?.slice(0, PREVIEW_CHARS_MAX)}</code>
-          {error && <div class="muted">{error.slice(0, PREVIEW_CHARS_MAX)}</div>}
+          {error && (
+            <div class="muted clip" title={error}>
+              {error}
+            </div>
+          )}
         </td>
       </tr>
       {isOpen && (

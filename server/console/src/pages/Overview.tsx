@@ -1,14 +1,13 @@
 import type { Cluster } from "../api/broker";
 import type { Recommendations, TopicMetrics } from "../api/insight";
 import { Card } from "../components/Card";
-import { Findings } from "../components/Findings";
 import { HistoryCharts } from "../components/HistoryCharts";
 import { Page } from "../components/Page";
 import { RangePicker } from "../components/RangePicker";
 import { Empty, Loaded, PartialNotice } from "../components/States";
 import { Stats } from "../components/Stats";
 import { numberColumn, Table } from "../components/Table";
-import { cluster, isUp, nodeHealth } from "../lib/cluster";
+import { cluster, isUp, nodeHealth, reportsNodesDown } from "../lib/cluster";
 import { byteRate, count, plural, rate, UNKNOWN } from "../lib/format";
 import { useHistory } from "../lib/metrics";
 import { usePoll } from "../lib/poll";
@@ -32,16 +31,15 @@ export function Overview() {
   const advice = usePoll<Recommendations>("ai/recommendations", 5000);
   // The topic list leaves out the internal topics too.
   const internal = status?.partitions.internal ?? 0;
-  const namesMissingNodes = health?.findings.some(({ code }) => code === "nodes_down");
   const now = metrics.data?.cluster;
   return (
     <Page
       title="Overview"
       about={health ? `Sprawl ${health.version}` : "Sprawl"}
       actions={<RangePicker />}
+      showsAllIncidents
     >
-      {health && <Findings of={health} />}
-      {!namesMissingNodes && <PartialNotice of={metrics.data} />}
+      {!reportsNodesDown(health) && <PartialNotice of={metrics.data} />}
       <Stats
         items={[
           [

@@ -18,6 +18,8 @@ function Connection() {
   useEffect(() => cluster.set({ data, error }), [data, error]);
   const health = usePoll<Health>("health", 5000).data;
   useEffect(() => nodeHealth.set(health), [health]);
+  // The sign-in page must not show the incidents of the previous session.
+  useEffect(() => () => nodeHealth.set(undefined), []);
   if (error?.status !== 0) return null;
   const others = data?.nodes.filter((node) => node.node_id !== data.node_id).slice(0, 5) ?? [];
   return (

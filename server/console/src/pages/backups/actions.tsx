@@ -121,7 +121,8 @@ function RetentionField() {
       name="retention"
       label="Retention"
       placeholder="As in the backup"
-      hint="Such as 30d, or forever. It counts from the time each message was first stored."
+      unit="seconds"
+      hint="For no limit, type forever. Retention counts from the time each message was first stored."
     />
   );
 }

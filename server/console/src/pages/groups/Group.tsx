@@ -47,7 +47,7 @@ function Details({ group }: { group: GroupDetails }) {
             count(lag),
             lag === null ? "A partition's leader is unavailable" : "Messages ready for the group",
           ],
-          ["Lag time", age(total?.lagSeconds), `Wait of the first one${scope}`],
+          ["Lag time", age(total?.lagSeconds), `Longest wait of a ready message${scope}`],
           ["In flight", count(total?.inFlight), `Leased to members${scope}`],
         ]}
       />

@@ -33,9 +33,7 @@ export function Members({ group }: { group: Group }) {
         id={(member) => member.member_id}
         empty={
           group.state === "unavailable" ? (
-            <Empty title="The members are unknown">
-              The coordinator did not respond. The overview shows any outage.
-            </Empty>
+            <Empty title="The members are unknown">The coordinator did not respond.</Empty>
           ) : (
             <Empty title="No members">The group keeps its offsets until a consumer joins.</Empty>
           )

@@ -11,6 +11,10 @@ import type { Polled } from "../../lib/poll";
 import { href } from "../../lib/route";
 import { openSeek } from "./seek";
 
+const PARTITIONS_NAMED_MAX = 8;
+
+const name = ({ topic, partition }: PartitionOffset) => `${topic}/${partition}`;
+
 interface Props {
   subscription: SubscriptionSettings;
   from: Polled<OffsetList>;
@@ -21,6 +25,28 @@ interface Props {
 export function TruncatedNotice({ of }: { of: OffsetList }) {
   if (!of.truncated) return null;
   return <Notice tone="info">Only the first {count(of.offsets.length)} offsets are read.</Notice>;
+}
+
+/** Names the partitions whose offsets are unknown, with one line for each reason. */
+function UnreadNotice({ offsets }: { offsets: PartitionOffset[] }) {
+  const reasons = [...new Set(offsets.flatMap(({ error }) => error ?? []))];
+  if (reasons.length === 0) return null;
+  const partitions = (reason: string) => {
+    const names = offsets.filter(({ error }) => error === reason).map(name);
+    const named = names.slice(0, PARTITIONS_NAMED_MAX).join(", ");
+    const others = names.length - PARTITIONS_NAMED_MAX;
+    return others > 0 ? `${named} and ${count(others)} more` : named;
+  };
+  return (
+    <Notice tone="warn">
+      <strong>Some offsets could not be read.</strong>
+      {reasons.map((reason) => (
+        <div key={reason}>
+          {partitions(reason)}: {reason}
+        </div>
+      ))}
+    </Notice>
+  );
 }
 
 function PartitionLink({ row: { topic, partition, offset, error } }: { row: PartitionOffset }) {
@@ -39,7 +65,6 @@ function PartitionLink({ row: { topic, partition, offset, error } }: { row: Part
 export function Offsets({ subscription, from, members }: Props) {
   const verb = members ? "Reset" : "Seek";
   const instances = new Map(members?.map((one) => [one.member_id, one.instance_id]));
-  const name = ({ topic, partition }: PartitionOffset) => `${topic}/${partition}`;
   const owner = ({ member_id }: PartitionOffset) =>
     member_id === null ? "" : (instances.get(member_id) ?? memberName(member_id));
   const ownerColumn: Column<PartitionOffset> = {
@@ -54,14 +79,9 @@ export function Offsets({ subscription, from, members }: Props) {
   };
   const offsets = from.data?.offsets ?? [];
   const lagMax = offsets.reduce((max, { lag }) => Math.max(max, lag ?? 0), 0);
-  const failed = offsets.find(({ error }) => error !== undefined);
   return (
     <Card title="Lag by partition">
-      {failed && (
-        <Notice tone="warn">
-          <strong>Some offsets could not be read.</strong> {name(failed)}: {failed.error}
-        </Notice>
-      )}
+      <UnreadNotice offsets={offsets} />
       <Loaded from={from} what="offsets">
         {(loaded) => (
           <>

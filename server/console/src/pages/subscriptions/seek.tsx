@@ -86,7 +86,6 @@ function SeekForm({ subscription: { id, matched }, verb, only }: Props) {
             name="time"
             label="Time"
             initial={dateTime(Date.now() - DEFAULT_AGE_MS).replace(" ", "T")}
-            hint="In the browser's time zone."
             isTime
             isRequired
           />

@@ -81,6 +81,7 @@ export function DeliveryFields({ settings }: { settings: SubscriptionSettings })
         label="Expires when idle for"
         initial={initial.expires}
         placeholder="Never"
+        unit="seconds"
       />
     </>
   );

@@ -5,10 +5,11 @@ import { openDialog } from "../../components/Dialog";
 import { Facts } from "../../components/Facts";
 import { Field } from "../../components/Field";
 import { Form, type Read } from "../../components/Form";
-import { edited } from "../../lib/fields";
+import { edited, type Scalar } from "../../lib/fields";
 import { bytes, duration } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
 import { hasAccess } from "../../lib/session";
+import { limitOf, type Unit, withUnit } from "../../lib/units";
 
 type TopicDefault =
   | "partitions"
@@ -24,22 +25,39 @@ interface Setting {
   label: string;
   /** The meaning of null. A setting without one is required. */
   unset?: string;
-  format?: (value: number) => string;
+  unit?: Unit;
+  /** The data that a lower value may delete. */
+  deletes?: string;
 }
+
+const FORMATS = { seconds: duration, bytes };
+const MESSAGES = "messages of existing Kafka topics";
 
 const SETTINGS: Setting[] = [
   { name: "partitions", label: "Partitions" },
   { name: "replication", label: "Replication factor" },
   { name: "min_in_sync", label: "Minimum in-sync replicas", unset: "Half, rounded up" },
-  { name: "retention", label: "Retention", unset: "Forever", format: duration },
-  { name: "retention_bytes", label: "Size limit per partition", unset: "None", format: bytes },
+  { name: "retention", label: "Retention", unset: "Forever", unit: "seconds", deletes: MESSAGES },
+  {
+    name: "retention_bytes",
+    label: "Size limit per partition",
+    unset: "None",
+    unit: "bytes",
+    deletes: MESSAGES,
+  },
   {
     name: "max_message_bytes",
     label: "Maximum message size",
     unset: "The node's limit",
-    format: bytes,
+    unit: "bytes",
   },
-  { name: "group_expires", label: "Unused groups expire after", unset: "Never", format: duration },
+  {
+    name: "group_expires",
+    label: "Unused groups expire after",
+    unset: "Never",
+    unit: "seconds",
+    deletes: "existing Kafka groups and their offsets",
+  },
 ];
 
 export function Defaults() {
@@ -53,7 +71,8 @@ export function Defaults() {
       }
     >
       <Facts
-        items={SETTINGS.map(({ name, label, unset, format = String }) => {
+        items={SETTINGS.map(({ name, label, unset, unit }) => {
+          const format = unit ? FORMATS[unit] : String;
           const value = defaults[name];
           return [label, value === null ? unset : format(value)];
         })}
@@ -62,32 +81,43 @@ export function Defaults() {
   );
 }
 
+function describeLowered(defaults: ClusterDefaults, changes: Record<string, Scalar>): string[] {
+  return SETTINGS.flatMap(({ name, label, unit, deletes }) => {
+    if (!unit || !deletes) return [];
+    // An unknown spelling fails this comparison, and so counts as lower.
+    if (limitOf(changes[name], unit) >= (defaults[name] ?? Infinity)) return [];
+    return `${label}: ${withUnit(changes[name], unit)}. This may delete ${deletes}.`;
+  });
+}
+
 function openEdit(defaults: ClusterDefaults): void {
   const initial: Record<string, string> = {};
-  for (const { name, format } of SETTINGS) {
+  for (const { name, unit } of SETTINGS) {
     const value = defaults[name];
     // A formatted size would be rounded.
-    initial[name] = value !== null && format === duration ? duration(value) : String(value ?? "");
+    initial[name] = value !== null && unit === "seconds" ? duration(value) : String(value ?? "");
   }
   const action = async (read: Read) => {
     await send("PATCH", "cluster/defaults", edited(initial, read));
     return "Saved the cluster defaults.";
   };
+  const losses = (read: Read) => describeLowered(defaults, edited(initial, read));
   openDialog(
     "Change the cluster defaults",
-    <Form submit="Save" action={action}>
+    <Form submit="Save" action={action} review={{ name: "defaults", losses }}>
       <p>
         New topics and groups take these settings. Existing ones of Kafka clients follow too, unless
         they have their own value, so a lower limit can delete their messages or offsets.
       </p>
       <div class="fields">
-        {SETTINGS.map(({ name, label, unset }) => (
+        {SETTINGS.map(({ name, label, unset, unit }) => (
           <Field
             key={name}
             name={name}
             label={label}
             initial={initial[name]}
             placeholder={unset}
+            unit={unit}
             isRequired={!unset}
           />
         ))}

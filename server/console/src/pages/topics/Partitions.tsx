@@ -2,12 +2,14 @@ import type { Partition, Topic } from "../../api/broker";
 import { Badge } from "../../components/Badge";
 import { Card } from "../../components/Card";
 import { numberColumn, Table } from "../../components/Table";
+import { useUnwritable } from "../../lib/cluster";
 import { byteRate, bytes, UNKNOWN } from "../../lib/format";
 import { unlistedRate, useRates } from "../../lib/metrics";
 import { href } from "../../lib/route";
 import { openGrow } from "./resize";
 
-function State({ partition }: { partition: Partition }) {
+function State({ topic, partition }: { topic: string; partition: Partition }) {
+  const isUnwritable = useUnwritable().includes(`${topic}/${partition.partition}`);
   if (partition.damaged !== null)
     return (
       <>
@@ -16,7 +18,7 @@ function State({ partition }: { partition: Partition }) {
     );
   if (partition.leader === null) return <Badge tone="bad">No leader</Badge>;
   if (!partition.serving) return <Badge tone="bad">Unavailable</Badge>;
-  if (partition.frozen) return <Badge tone="bad">Commits blocked</Badge>;
+  if (partition.frozen || isUnwritable) return <Badge tone="bad">Commits blocked</Badge>;
   const isInSync = partition.replicas.every((node) => partition.in_sync.includes(node));
   return isInSync ? (
     <Badge tone="good">In sync</Badge>
@@ -72,7 +74,8 @@ export function Partitions({ topic }: { topic: Topic }) {
             title: "State",
             cell: (row) => (
               <>
-                <State partition={row} /> <KeyBadges topic={topic} partition={row} />
+                <State topic={topic.name} partition={row} />{" "}
+                <KeyBadges topic={topic} partition={row} />
               </>
             ),
           },

@@ -5,6 +5,7 @@ import { Card } from "../../components/Card";
 import { Page } from "../../components/Page";
 import { Empty, Loaded, PartialNotice } from "../../components/States";
 import { numberColumn, Table } from "../../components/Table";
+import { topicOf, useUnwritable } from "../../lib/cluster";
 import { byteRate, bytes, plural, rate } from "../../lib/format";
 import { unlistedRate, useRates } from "../../lib/metrics";
 import { usePoll } from "../../lib/poll";
@@ -18,6 +19,7 @@ export function Topics() {
   const metrics = useRates().data;
   const [showsInternal, setShowsInternal] = useState(false);
   const rates = new Map(metrics?.topics.map((topic) => [topic.topic, topic]));
+  const unwritable = new Set(useUnwritable().map(topicOf));
   const idle = unlistedRate(metrics, "topics");
   const rows = list.data?.topics.filter(({ name }) => showsInternal || !name.startsWith("_")) ?? [];
   const partitions = rows.reduce((sum, topic) => sum + topic.partitions, 0);
@@ -65,6 +67,9 @@ export function Topics() {
                     <>
                       <a href={href("topics", name)}>{name}</a>{" "}
                       {message_count === null && <Badge tone="bad">Leader unavailable</Badge>}
+                      {message_count !== null && unwritable.has(name) && (
+                        <Badge tone="bad">Publishes fail</Badge>
+                      )}
                     </>
                   ),
                 },

@@ -7,6 +7,7 @@ import { edited, scalar } from "../../lib/fields";
 import { duration, plural } from "../../lib/format";
 import { href, navigate } from "../../lib/route";
 import { reloadMessages } from "../../messages/changes";
+import { describeDeletion } from "./deletion";
 
 const DURABILITY: [string, string][] = [
   ["fsync", "Synced on all in-sync replicas"],
@@ -63,7 +64,8 @@ export function openCreateTopic(): void {
           name="retention"
           label="Retention"
           placeholder="Cluster default"
-          hint="Such as 12h, 30d or forever."
+          unit="seconds"
+          hint="For no limit, type forever."
         />
         <Field name="durability" label="Acknowledge when" initial="fsync" options={DURABILITY} />
       </div>
@@ -107,9 +109,10 @@ export function openEditTopic({ name, config }: Topic): void {
       await send("PATCH", path`topics/${name}`, changes),
     );
   };
+  const losses = (read: Read) => describeDeletion(name, edited(initial, read));
   openDialog(
     `Configure ${name}`,
-    <Form submit="Save" action={action}>
+    <Form submit="Save" action={action} review={{ name, losses }}>
       <div class="fields">
         <Field {...field("replication")} label="Replication factor" isRequired />
         <Field
@@ -121,18 +124,20 @@ export function openEditTopic({ name, config }: Topic): void {
           {...field("retention")}
           label="Retention"
           placeholder="Forever"
+          unit="seconds"
           hint="Older messages are deleted."
         />
         <Field
           {...field("retention_bytes")}
           label="Size limit per partition"
           placeholder="None"
-          hint="Such as 10GiB."
+          unit="bytes"
         />
-        <Field {...field("ttl")} label="Default time to live" placeholder="None" />
+        <Field {...field("ttl")} label="Default time to live" unit="seconds" placeholder="None" />
         <Field
           {...field("max_message_bytes")}
           label="Maximum message size"
+          unit="bytes"
           placeholder="The node's limit"
         />
         <Field {...field("durability")} label="Acknowledge when" options={DURABILITY} />

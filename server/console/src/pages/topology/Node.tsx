@@ -10,7 +10,7 @@ import { RangePicker } from "../../components/RangePicker";
 import { Empty, Loaded, PartialNotice } from "../../components/States";
 import { Stats } from "../../components/Stats";
 import { numberColumn, Table } from "../../components/Table";
-import { cluster, nodeState } from "../../lib/cluster";
+import { cluster, leadCount, nodeState } from "../../lib/cluster";
 import {
   byteRate,
   bytes,
@@ -144,7 +144,7 @@ function Details({ node }: { node: ClusterNode }) {
               : node.zone && `Zone ${node.zone}`,
           ],
           ["Raft role", words(node.role), node.address],
-          ["Leads", count(node.leads), `of ${count(node.partitions)} replicas`],
+          ["Leads", count(leadCount(node)), `of ${count(node.partitions)} replicas`],
           [
             "Connections",
             count(host?.connections),

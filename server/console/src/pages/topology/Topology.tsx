@@ -1,11 +1,19 @@
 import type { Cluster, ClusterNode } from "../../api/broker";
 import { Badge } from "../../components/Badge";
 import { Card } from "../../components/Card";
+import { type Fact, Facts } from "../../components/Facts";
 import { Meter } from "../../components/Meter";
 import { Page } from "../../components/Page";
 import { Empty, Loaded, Notice, PartialNotice } from "../../components/States";
 import { type Column, numberColumn, Table } from "../../components/Table";
-import { cluster, nodeState } from "../../lib/cluster";
+import {
+  cluster,
+  leadCount,
+  nodeHealth,
+  nodeState,
+  reportsNodesDown,
+  topicOf,
+} from "../../lib/cluster";
 import { byteRate, plural, UNKNOWN } from "../../lib/format";
 import { useRates, type VisibleMetrics } from "../../lib/metrics";
 import { href } from "../../lib/route";
@@ -16,23 +24,33 @@ import { Memory } from "./Memory";
 
 const PARTITIONS_LISTED_MAX = 8;
 
-function Affected({ state, total, names }: { state: string; total: number; names: string[] }) {
-  if (total === 0) return null;
+function affected(state: string, total = 0, names: string[] = []): Fact[] {
+  if (total === 0) return [];
+  const links = (
+    <span class="links">
+      {names.slice(0, PARTITIONS_LISTED_MAX).map((name) => (
+        <a key={name} href={href("topics", topicOf(name), { tab: "partitions" })}>
+          {name}
+        </a>
+      ))}
+      {total > PARTITIONS_LISTED_MAX && "…"}
+    </span>
+  );
+  return [[plural(total, `${state} partition`), links]];
+}
+
+function UnhealthyPartitions({ of }: { of: Cluster["partitions"] }) {
+  const items = [
+    ...affected("lost", of.lost, of.lost_partitions),
+    ...affected("leaderless", of.leaderless, of.leaderless_partitions),
+    ...affected("unwritable", of.unwritable, of.unwritable_partitions),
+    ...affected("under-replicated", of.under_replicated, of.under_replicated_partitions),
+  ];
+  if (items.length === 0) return null;
   return (
-    <Notice tone={state === "under-replicated" ? "warn" : "bad"}>
-      <strong>{plural(total, `${state} partition`)}:</strong>{" "}
-      <span class="links">
-        {names.slice(0, PARTITIONS_LISTED_MAX).map((name) => (
-          <a
-            key={name}
-            href={href("topics", name.slice(0, name.lastIndexOf("/")), { tab: "partitions" })}
-          >
-            {name}
-          </a>
-        ))}
-        {total > PARTITIONS_LISTED_MAX && "…"}
-      </span>
-    </Notice>
+    <Card title="Unhealthy partitions">
+      <Facts items={items} />
+    </Card>
   );
 }
 
@@ -61,7 +79,7 @@ function Nodes({ status, metrics }: { status: Cluster; metrics: VisibleMetrics |
           cell: (node) => <Badge tone={nodeState(node).tone}>{nodeState(node).label}</Badge>,
         },
         { title: "Zone", value: (node) => node.zone, cell: (node) => node.zone || UNKNOWN },
-        numberColumn("Leads", (node) => node.leads),
+        numberColumn("Leads", leadCount),
         numberColumn("Replicas", (node) => node.partitions),
         numberColumn("Published", (node) => rates.get(node.node_id)?.byte_rate, byteRate),
         usage("CPU", "cpu"),
@@ -87,6 +105,7 @@ function Nodes({ status, metrics }: { status: Cluster; metrics: VisibleMetrics |
 
 export function Topology() {
   const metrics = useRates({ limit: 1 });
+  const health = nodeHealth.use();
   return (
     <Page
       title="Topology"
@@ -97,7 +116,7 @@ export function Topology() {
         </button>
       }
     >
-      <PartialNotice of={metrics.data} />
+      {!reportsNodesDown(health) && <PartialNotice of={metrics.data} />}
       {metrics.error && (
         <Notice tone="warn" about="request">
           <strong>Could not load traffic.</strong> {metrics.error.message}
@@ -106,21 +125,7 @@ export function Topology() {
       <Loaded from={cluster.use()} what="the cluster">
         {(status) => (
           <>
-            <Affected
-              state="lost"
-              total={status.partitions.lost}
-              names={status.partitions.lost_partitions}
-            />
-            <Affected
-              state="leaderless"
-              total={status.partitions.leaderless}
-              names={status.partitions.leaderless_partitions}
-            />
-            <Affected
-              state="under-replicated"
-              total={status.partitions.under_replicated}
-              names={status.partitions.under_replicated_partitions}
-            />
+            <UnhealthyPartitions of={status.partitions} />
             <ClusterMap status={status} metrics={metrics.data} />
             <Card title="Nodes">
               <Nodes status={status} metrics={metrics.data} />
