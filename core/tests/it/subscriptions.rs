@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use sprawl_core::broker::ShardOptions;
+use sprawl_core::broker::log::{Body, ControlRecord, Record};
 use sprawl_core::broker::request::{Request, Response, Settlement};
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
@@ -96,4 +98,22 @@ fn extending_a_lease_keeps_the_subscription() {
         node.sync();
     }
     assert_eq!(settle(&mut node, leased, Settlement::Ack), 1);
+}
+
+#[test]
+fn restart_does_not_create_a_cursor_above_the_checkpoint_again() {
+    let mut node = Node::start_with(Disk::default(), ShardOptions::default());
+    node.subscribe();
+    node.sync();
+    node.publish("a");
+    node.sync();
+    let mut node = node.crash_with(ShardOptions::default());
+    assert_eq!(node.pull().len(), 1);
+
+    let partition = node.view.topics[&topic()].partitions[0].partition;
+    let creations = node.disk.logs[&partition].iter().filter(|&bytes| {
+        let record = Record::open(partition, bytes.clone()).expect("record verifies");
+        matches!(record.body(), Ok(Body::Note(ControlRecord::CursorFixed { .. })))
+    });
+    assert_eq!(creations.count(), 1);
 }

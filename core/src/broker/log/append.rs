@@ -282,6 +282,7 @@ impl Replica {
         self.next = (delta.index.next(), delta.end(), delta.time);
         self.last_epoch = delta.epoch;
         self.checkpointed.bytes_since += record.len();
+        self.pending_cursors.on_appended(&delta);
         self.uncommitted.push_back(delta);
         self.cache.push(record.clone());
     }

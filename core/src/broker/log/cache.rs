@@ -66,6 +66,10 @@ impl EntryCache {
             return EvictOutcome::Empty;
         }
         let first = self.records.pop_front_if(|first| first.header().index <= commit);
+        // The budget counts only entries, and each partition in turn may have filled all of it.
+        if self.records.len() < self.records.capacity() / 4 {
+            self.records.shrink_to(2 * (self.records.len() + 1));
+        }
         first.map_or(EvictOutcome::Pinned, |record| EvictOutcome::Freed(self.on_removed(&record)))
     }
 
@@ -145,5 +149,25 @@ impl EntryCache {
             found.push(record.clone());
         }
         CacheRead::Hit(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::log::{ControlRecord, Replica, Role};
+    use crate::ids::{Epoch, PartitionId};
+
+    #[test]
+    fn eviction_frees_the_slots_of_the_entries() {
+        let mut replica = Replica::empty(PartitionId(1));
+        replica.role = Role::Leading { epoch: Epoch(1), start: EntryIndex(1) };
+        let mut cache = EntryCache::default();
+        for _ in 0..100 {
+            cache.push(replica.append_note(ControlRecord::NO_OP, WallTime(1)));
+        }
+        while matches!(cache.evict(EntryIndex(99)), EvictOutcome::Freed(_)) {}
+        assert_eq!(cache.len(), 1);
+        assert!(cache.records.capacity() < 8, "{} slots", cache.records.capacity());
     }
 }

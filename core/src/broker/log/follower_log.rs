@@ -4,6 +4,7 @@
 use super::delta::StateDelta;
 use super::entry::{BadEntry, Record};
 use super::id_queue::IdQueue;
+use super::pending_cursors::PendingCursors;
 use super::producers::Producers;
 use super::{Replica, Role};
 use crate::ids::{EntryIndex, Epoch};
@@ -91,13 +92,17 @@ impl Replica {
         self.cache.truncate_after(last)
     }
 
-    /// Rebuilds the ids and sequence numbers of the uncommitted entries from the log.
+    /// Rebuilds the ids, sequence numbers and cursors of the uncommitted entries from the log.
     pub(super) fn rebuild_uncommitted(&mut self) {
         (self.uncommitted_ids, self.uncommitted_sequences) =
             (IdQueue::default(), Producers::default());
         self.uncommitted_writers.clear();
+        self.pending_cursors = PendingCursors::default();
         let deltas = std::mem::take(&mut self.uncommitted);
-        deltas.iter().for_each(|delta| self.track_uncommitted(delta));
+        for delta in &deltas {
+            self.track_uncommitted(delta);
+            self.pending_cursors.on_appended(delta);
+        }
         self.uncommitted = deltas;
     }
 

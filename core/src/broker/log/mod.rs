@@ -40,6 +40,7 @@ mod manifest;
 mod message;
 mod ownership;
 mod pack;
+mod pending_cursors;
 mod producers;
 mod range_set;
 mod ranges;
@@ -94,6 +95,7 @@ pub(crate) use ownership::Ownership;
 pub use ownership::{Assignment, CursorChange, CursorChangeKind};
 pub use pack::{KafkaBatch, KafkaTimes, PACK_MESSAGES_MAX, Pack};
 pub(crate) use pack::{PACK_MESSAGE_BYTES_MAX, Packing, Run};
+use pending_cursors::PendingCursors;
 pub use producers::PRODUCERS_MAX;
 use producers::Producers;
 pub(crate) use range_set::RangeSet;
@@ -165,6 +167,9 @@ pub struct Replica {
     uncommitted_sequences: Producers,
     /// The writers that have uncommitted batches, with those batches included.
     uncommitted_writers: BTreeMap<ProducerId, WriterState>,
+    pending_cursors: PendingCursors,
+    /// The last entry that the recovery has read.
+    last_replayed: EntryIndex,
     checkpointed: CheckpointTracker,
     /// Entries below this index were deleted from disk.
     pub(crate) deleted_below: EntryIndex,
@@ -244,6 +249,8 @@ impl Replica {
             uncommitted_ids: IdQueue::default(),
             uncommitted_sequences: Producers::default(),
             uncommitted_writers: BTreeMap::new(),
+            pending_cursors: PendingCursors::default(),
+            last_replayed: last,
             checkpointed,
             deleted_below: EntryIndex(0),
             pinned_from: None,
@@ -351,6 +358,7 @@ impl Replica {
         }
         self.state.apply(&delta);
         self.untrack_writer(&delta);
+        self.pending_cursors.on_applied(&delta);
         match &delta.kind {
             DeltaKind::Message(..) => {
                 let mut is_reused = false;
@@ -377,6 +385,11 @@ impl Replica {
                 self.checkpointed.due = true;
             }
             DeltaKind::Control(_) => {}
+        }
+        if delta.index == self.last_replayed {
+            // A replay makes these buffers far larger than the partition's traffic does.
+            self.uncommitted.shrink_to_fit();
+            self.rebuild_uncommitted();
         }
         self.end_obsolete_backfill();
         if self.has_pending_deletion() && !self.is_pinned_by_dedup() && self.pinned().is_none() {

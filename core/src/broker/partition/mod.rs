@@ -217,9 +217,11 @@ impl Partition {
         self.create_cursor(subscription, at, ctx);
     }
 
+    /// Whether the cursor exists, or will once the log is committed.
     fn has_cursor(&self, subscription: &Subscription) -> bool {
         let cursor = self.replica.state.cursors.get(&subscription.id);
         cursor.is_some_and(|cursor| cursor.created() == subscription.created)
+            || self.replica.has_pending_cursor(&subscription.id, subscription.created)
     }
 
     /// Creates a missing cursor at the first pull. Only the bug `latest-at-first-pull` needs this.
