@@ -47,8 +47,8 @@ def stays_within_limit(load: Callable[[Run], None]) -> bool:
         run.acknowledged["data"] += run.publish("data", b"{}")
         load(run)
         time.sleep(HOLD_SECONDS)
-        memory = node.get("/metrics?format=json")["memory"]
-        peak = node.peak_memory()
+        memory = run.memory()
+        load_peak = node.peak_memory()
         run.sockets.close()
         node.kill()
         node.start()
@@ -56,10 +56,15 @@ def stays_within_limit(load: Callable[[Run], None]) -> bool:
         lost = 0
         for topic, count in run.acknowledged.items():
             lost += max(0, count - node.get(f"/topics/{topic}")["message_count"])
-        peak = max(peak, node.peak_memory())
+        # Coordinators and jobs resume after the node is ready.
+        time.sleep(HOLD_SECONDS)
+        restart_peak = node.peak_memory()
+    peak = max(load_peak, restart_peak)
     print(
-        f"{load.__name__}: peak {peak // MIB} MiB, {peak / LIMIT_BYTES:.2f} of the limit; "
-        f"pressure {memory['pressure']}, {memory['rejections']:,} rejections; "
+        f"{load.__name__}: peak {peak // MIB} MiB, {peak / LIMIT_BYTES:.2f} of the limit "
+        f"({load_peak // MIB} under load, {restart_peak // MIB} after the restart); "
+        f"pressure {memory['pressure']}, {memory['rejections']:,} rejections for pressure; "
+        f"{run.failed_publishes:,} publishes failed, "
         f"{run.acknowledged.total():,} messages acknowledged, {lost} lost",
         flush=True,
     )
@@ -69,7 +74,9 @@ def stays_within_limit(load: Callable[[Run], None]) -> bool:
 def partition(run: Run, numbers: range) -> None:
     for number in numbers[::500]:
         topic = run.node.create_topic(f"t{number}", 500)
-        batch = [{"topic": topic, "key": str(key), "payload": "x"} for key in range(2_000)]
+        batch = [
+            {"topic": topic, "key": str(key), "payload": "x"} for key in range(2_000)
+        ]
         run.node.call("POST", "/publish/batch", batch)
 
 
@@ -81,11 +88,16 @@ def http_connection(run: Run, numbers: range) -> None:
 def kafka_connection(run: Run, numbers: range) -> None:
     head = struct.pack(">iiiib", -1, 30_000, 1, MIB, 0)
     for _ in numbers:
-        run.stall(run.node.port, kafka_request(KAFKA_FETCH, 4, head, struct.pack(">qi", 0, MIB)))
+        run.stall(
+            run.node.port,
+            kafka_request(KAFKA_FETCH, 4, head, struct.pack(">qi", 0, MIB)),
+        )
 
 
 def mqtt_connection(run: Run, numbers: range) -> None:
-    for client in subscribers([run.mqtt_port], [f"d{n}" for n in numbers], "command/{}"):
+    for client in subscribers(
+        [run.mqtt_port], [f"d{n}" for n in numbers], "command/{}"
+    ):
         run.sockets.enter_context(client.socket)
 
 
@@ -156,7 +168,9 @@ def main(mode: str = "", *cases: str) -> None:
             measure_unit(*units[name])
     elif mode == "limit":
         loads = {load.__name__: load for load in LOADS}
-        failed = [name for name in cases or loads if not stays_within_limit(loads[name])]
+        failed = [
+            name for name in cases or loads if not stays_within_limit(loads[name])
+        ]
         sys.exit(f"failed: {', '.join(failed)}" if failed else 0)
     else:
         sys.exit(__doc__)

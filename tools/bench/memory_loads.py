@@ -10,6 +10,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 from mqtt import CONNACK, PUBACK, SUBACK, Client, await_each
 from nodes import Node
@@ -35,6 +36,11 @@ class Run:
         self.offered_bytes = offered_bytes
         self.sockets = contextlib.ExitStack()
         self.acknowledged: Counter[str] = Counter()
+        # The node's own count leaves out the publishes that a full request buffer rejects.
+        self.failed_publishes = 0
+
+    def memory(self) -> dict[str, Any]:
+        return dict(self.node.get("/metrics?format=json")["memory"])
 
     def stall(self, port: int, request: bytes) -> None:
         """Sends a request and reads nothing. Small segments keep the kernel's buffers small."""
@@ -45,10 +51,15 @@ class Run:
         client.sendall(request)
 
     def stall_get(self, path: str) -> None:
-        self.stall(self.node.http_port, f"GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n".encode())
+        self.stall(
+            self.node.http_port,
+            f"GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n".encode(),
+        )
 
     def publish(self, topic: str, payload: bytes) -> bool:
-        client = http.client.HTTPConnection("127.0.0.1", self.node.http_port, timeout=60)
+        client = http.client.HTTPConnection(
+            "127.0.0.1", self.node.http_port, timeout=60
+        )
         with contextlib.closing(client):
             try:
                 client.request("POST", f"/topics/{topic}/messages", payload)
@@ -61,13 +72,18 @@ class Run:
     def write_concurrently(self, write: Callable[[int], bool]) -> None:
         """Calls `write`, which sends 1 MiB to the topic `data`, until all bytes are offered."""
         with ThreadPoolExecutor(WRITERS) as pool:
-            self.acknowledged["data"] += sum(pool.map(write, range(self.offered_bytes // MIB)))
+            results = list(pool.map(write, range(self.offered_bytes // MIB)))
+        self.acknowledged["data"] += results.count(True)
+        self.failed_publishes += results.count(False)
 
     def store_large_messages(self) -> range:
         """Fills the topic `data`, and returns the numbers of the readers."""
         for _ in range(LARGE_COUNT):
             payload = os.urandom(LARGE_BYTES // 2).hex().encode()
-            self.acknowledged["data"] += self.publish("data", payload)
+            assert self.publish("data", payload), (
+                "a message for the readers was rejected"
+            )
+            self.acknowledged["data"] += 1
         return range(self.offered_bytes // LARGE_BYTES)
 
     def add_state(self, bytes_each: int, add: Callable[[int], bool]) -> None:
@@ -75,6 +91,9 @@ class Run:
         for number in range(self.offered_bytes // bytes_each):
             rejections = 0 if add(number) else rejections + 1
             if rejections == REJECTIONS_MAX:
+                assert self.memory()["rejections"] > 0, (
+                    "another limit ended the load early"
+                )
                 return
 
     def accepts(self, method: str, path: str, body: object) -> bool:
@@ -135,7 +154,9 @@ def http_publishes(run: Run) -> None:
 def kafka_publishes(run: Run) -> None:
     batch = kafka_batch(os.urandom(MIB - 100))
     head = struct.pack(">hhi", -1, -1, 30_000)
-    request = kafka_request(KAFKA_PRODUCE, 3, head, struct.pack(">i", len(batch)) + batch)
+    request = kafka_request(
+        KAFKA_PRODUCE, 3, head, struct.pack(">i", len(batch)) + batch
+    )
 
     def write(_: int) -> bool:
         with socket.create_connection(("127.0.0.1", run.node.port), 60) as client:
@@ -197,7 +218,7 @@ def mqtt_subscribers(run: Run) -> None:
 
 def mqtt_sessions(run: Run) -> None:
     """Opens persistent sessions with 100 long filters each, until the node takes no more."""
-    with contextlib.suppress(TimeoutError, ConnectionError, AssertionError):
+    try:
         for number in range(run.offered_bytes // 100_000):
             client = Client(run.mqtt_port, f"d{number}", is_persistent=True)
             run.sockets.enter_context(client.socket).settimeout(HOLD_SECONDS)
@@ -205,18 +226,25 @@ def mqtt_sessions(run: Run) -> None:
                 client.subscribe(f"{number}/{level:0900}")
             while client.counts[CONNACK] + client.counts[SUBACK] <= 100:
                 client.read()
+    except (TimeoutError, ConnectionError, AssertionError):
+        if run.memory()["pressure"] == "normal":
+            raise
 
 
 def partitions(run: Run) -> None:
     body = {"partitions": 256}
-    run.add_state(256 * 10_000, lambda number: run.accepts("PUT", f"/topics/t{number}", body))
+    run.add_state(
+        256 * 10_000, lambda number: run.accepts("PUT", f"/topics/t{number}", body)
+    )
 
 
 def groups(run: Run) -> None:
     run.node.create_topic("wide", 512)
 
     def add(number: int) -> bool:
-        return run.accepts("POST", "/subscribe", {"group": f"g{number}", "topics": ["wide"]})
+        return run.accepts(
+            "POST", "/subscribe", {"group": f"g{number}", "topics": ["wide"]}
+        )
 
     run.add_state(MIB, add)
 
