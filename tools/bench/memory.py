@@ -74,9 +74,7 @@ def stays_within_limit(load: Callable[[Run], None]) -> bool:
 def partition(run: Run, numbers: range) -> None:
     for number in numbers[::500]:
         topic = run.node.create_topic(f"t{number}", 500)
-        batch = [
-            {"topic": topic, "key": str(key), "payload": "x"} for key in range(2_000)
-        ]
+        batch = [{"topic": topic, "key": str(key), "payload": "x"} for key in range(2_000)]
         run.node.call("POST", "/publish/batch", batch)
 
 
@@ -88,16 +86,11 @@ def http_connection(run: Run, numbers: range) -> None:
 def kafka_connection(run: Run, numbers: range) -> None:
     head = struct.pack(">iiiib", -1, 30_000, 1, MIB, 0)
     for _ in numbers:
-        run.stall(
-            run.node.port,
-            kafka_request(KAFKA_FETCH, 4, head, struct.pack(">qi", 0, MIB)),
-        )
+        run.stall(run.node.port, kafka_request(KAFKA_FETCH, 4, head, struct.pack(">qi", 0, MIB)))
 
 
 def mqtt_connection(run: Run, numbers: range) -> None:
-    for client in subscribers(
-        [run.mqtt_port], [f"d{n}" for n in numbers], "command/{}"
-    ):
+    for client in subscribers([run.mqtt_port], [f"d{n}" for n in numbers], "command/{}"):
         run.sockets.enter_context(client.socket)
 
 
@@ -168,9 +161,7 @@ def main(mode: str = "", *cases: str) -> None:
             measure_unit(*units[name])
     elif mode == "limit":
         loads = {load.__name__: load for load in LOADS}
-        failed = [
-            name for name in cases or loads if not stays_within_limit(loads[name])
-        ]
+        failed = [name for name in cases or loads if not stays_within_limit(loads[name])]
         sys.exit(f"failed: {', '.join(failed)}" if failed else 0)
     else:
         sys.exit(__doc__)

@@ -51,15 +51,10 @@ class Run:
         client.sendall(request)
 
     def stall_get(self, path: str) -> None:
-        self.stall(
-            self.node.http_port,
-            f"GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n".encode(),
-        )
+        self.stall(self.node.http_port, f"GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n".encode())
 
     def publish(self, topic: str, payload: bytes) -> bool:
-        client = http.client.HTTPConnection(
-            "127.0.0.1", self.node.http_port, timeout=60
-        )
+        client = http.client.HTTPConnection("127.0.0.1", self.node.http_port, timeout=60)
         with contextlib.closing(client):
             try:
                 client.request("POST", f"/topics/{topic}/messages", payload)
@@ -80,9 +75,7 @@ class Run:
         """Fills the topic `data`, and returns the numbers of the readers."""
         for _ in range(LARGE_COUNT):
             payload = os.urandom(LARGE_BYTES // 2).hex().encode()
-            assert self.publish("data", payload), (
-                "a message for the readers was rejected"
-            )
+            assert self.publish("data", payload), "a message for the readers was rejected"
             self.acknowledged["data"] += 1
         return range(self.offered_bytes // LARGE_BYTES)
 
@@ -91,9 +84,7 @@ class Run:
         for number in range(self.offered_bytes // bytes_each):
             rejections = 0 if add(number) else rejections + 1
             if rejections == REJECTIONS_MAX:
-                assert self.memory()["rejections"] > 0, (
-                    "another limit ended the load early"
-                )
+                assert self.memory()["rejections"] > 0, "another limit ended the load early"
                 return
 
     def accepts(self, method: str, path: str, body: object) -> bool:
@@ -154,9 +145,7 @@ def http_publishes(run: Run) -> None:
 def kafka_publishes(run: Run) -> None:
     batch = kafka_batch(os.urandom(MIB - 100))
     head = struct.pack(">hhi", -1, -1, 30_000)
-    request = kafka_request(
-        KAFKA_PRODUCE, 3, head, struct.pack(">i", len(batch)) + batch
-    )
+    request = kafka_request(KAFKA_PRODUCE, 3, head, struct.pack(">i", len(batch)) + batch)
 
     def write(_: int) -> bool:
         with socket.create_connection(("127.0.0.1", run.node.port), 60) as client:
@@ -233,18 +222,14 @@ def mqtt_sessions(run: Run) -> None:
 
 def partitions(run: Run) -> None:
     body = {"partitions": 256}
-    run.add_state(
-        256 * 10_000, lambda number: run.accepts("PUT", f"/topics/t{number}", body)
-    )
+    run.add_state(256 * 10_000, lambda number: run.accepts("PUT", f"/topics/t{number}", body))
 
 
 def groups(run: Run) -> None:
     run.node.create_topic("wide", 512)
 
     def add(number: int) -> bool:
-        return run.accepts(
-            "POST", "/subscribe", {"group": f"g{number}", "topics": ["wide"]}
-        )
+        return run.accepts("POST", "/subscribe", {"group": f"g{number}", "topics": ["wide"]})
 
     run.add_state(MIB, add)
 
