@@ -57,13 +57,13 @@ pub(super) struct TableProgress {
     /// The publication at the last check. Absent until the first one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) publication: Option<PublicationVersion>,
-    /// The table as the published rows reflect it. Absent until the first check.
+    /// The table as the published rows reflect it. With snapshots, absent until the first check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) fingerprint: Option<Fingerprint>,
     /// The stage of the snapshot, if it replaces outdated rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reload: Option<Reload>,
-    /// Whether a source without snapshots has yet to report that published rows are outdated.
+    /// Whether the source has yet to report outdated rows or lost changes that no reload corrects.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) needs_report: bool,
     /// A hash of the options that chose the columns and rows. They need feature level 10.
@@ -111,7 +111,7 @@ pub(super) struct SnapshotOverlap {
     xmax: u32,
     /// The lower ids whose transactions were still running.
     running: Vec<u32>,
-    /// Whether an earlier release recorded this for a reload, which replaces no change.
+    /// Whether it replaces no change: it has no snapshot, or is from an earlier release's reload.
     #[serde(default)]
     is_reload: bool,
 }
@@ -239,6 +239,11 @@ impl SnapshotOverlap {
             running: running.iter().map(|id| *id as u32).collect(),
             is_reload: false,
         }
+    }
+
+    /// Returns an overlap that only marks where a new stream must begin (rule F6i).
+    pub(super) fn without_snapshot(&self) -> Self {
+        Self { lsn: self.lsn, xmax: self.xmax, running: Vec::new(), is_reload: true }
     }
 
     pub(super) fn contains(&self, commit_lsn: u64, xid: u32) -> bool {

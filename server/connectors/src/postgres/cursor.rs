@@ -9,7 +9,7 @@ use tokio_postgres::types::PgLsn;
 
 use super::change::{BatchBuilder, ChangeContext};
 use super::checkpoint::Checkpoint;
-use super::fingerprint::Fingerprint;
+use super::fingerprint::{Fingerprint, Impact};
 use super::log_reader::{LogProgress, LogReader};
 use super::publication::Publication;
 use super::published_table::{PublishedTable, catalog_version, identify, publication_version};
@@ -208,7 +208,7 @@ impl Cursor {
                 progress.needs_report |= may_have_gap;
                 continue;
             }
-            let has_changed = Fingerprint::refresh(
+            let impact = Fingerprint::refresh(
                 &mut progress.fingerprint,
                 &self.control,
                 &published.table,
@@ -221,11 +221,12 @@ impl Cursor {
             {
                 fingerprint.condense();
             }
-            if !has_changed && !may_have_gap {
+            if impact == Impact::Harmless && !may_have_gap {
                 continue;
             }
             if origin.takes_snapshots {
                 reload::start(&self.control, progress).await?;
+                progress.needs_report |= impact == Impact::OmittedChanges;
                 has_started = true;
             } else {
                 progress.needs_report = true;
@@ -239,15 +240,22 @@ impl Cursor {
         Ok(has_started)
     }
 
-    /// Adds a dead letter for each table that needs a reload, and gets none.
+    /// Adds a dead letter for each table that needs a reload and gets none, or whose reload
+    /// cannot recover all changes.
     fn report_outdated(&mut self, batch: &mut BatchBuilder) {
         let lsn = self.position.log.lsn;
         for (index, PublishedTable { id, table, .. }) in self.tables.iter().enumerate() {
             let progress = self.position.table_mut(id);
             if progress.needs_report {
-                let reason = "the table's columns, types or partitions changed, or its replica \
-                    identity or publication, so the topic may differ from it; it is not \
-                    reloaded, because snapshot is false or insert_only is true";
+                let reason = if progress.reload.is_some() {
+                    "the table's partitions changed, and PostgreSQL 13 and 14 can omit changes \
+                     after ATTACH PARTITION; a reload corrects the rows, but the topic may lack \
+                     events, such as those of a row that was inserted and deleted meanwhile"
+                } else {
+                    "the table's columns, types or partitions changed, or its replica identity or \
+                     publication, so the topic may differ from it; it is not reloaded, because \
+                     snapshot is false or insert_only is true"
+                };
                 let context = ChangeContext { table, operation: "alter", lsn };
                 let mut letters = vec![context.dead_letter(None, reason.to_owned())];
                 progress.needs_report = !batch.try_append(index, &mut letters);

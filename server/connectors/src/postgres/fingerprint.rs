@@ -123,14 +123,24 @@ pub(super) struct Fingerprint {
     last_oid: u32,
 }
 
+/// The effect on a topic of the statements between two fingerprints.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Impact {
+    Harmless,
+    /// The published rows may be outdated.
+    OutdatedRows,
+    /// In addition, the stream may omit the changes of an attached partition (rule F6i).
+    OmittedChanges,
+}
+
 impl Fingerprint {
-    /// Updates `stored`, and returns whether the rows published until now may be outdated.
+    /// Updates `stored`, and returns the effect of the statements since then.
     pub(super) async fn refresh(
         stored: &mut Option<Self>,
         session: &Session,
         table: &Table,
         part: &PublishedPart,
-    ) -> Result<bool, ConnectorError> {
+    ) -> Result<Impact, ConnectorError> {
         let listed = serde_json::json!(part.columns).to_string();
         let mut old = stored.clone().unwrap_or_default();
         let (oid, last_oid) = (table.oid.to_string(), old.last_oid.to_string());
@@ -165,6 +175,9 @@ impl Fingerprint {
         // Even an empty table may have been written, and the stream then omits it (rule F6i).
         let is_stream_outdated =
             table.stream_ignores_attach && (has_attached_new || is_rewritten || is_reattached);
+        // Dropping a partition changes the links too, which omits nothing if none was attached.
+        let may_omit_changes = table.stream_ignores_attach
+            && (has_attached_new || (is_reattached && has_any_attached(session, &oid).await?));
         let is_outdated = has_new_values
             || is_stream_outdated
             || has_new_types
@@ -176,7 +189,10 @@ impl Fingerprint {
                 *name = known;
             }
         }
-        Ok(stored.replace(new).is_some() && is_outdated)
+        if stored.replace(new).is_none() || !is_outdated {
+            return Ok(Impact::Harmless);
+        }
+        Ok(if may_omit_changes { Impact::OmittedChanges } else { Impact::OutdatedRows })
     }
 
     /// Updates the hash of the types, and returns whether published values may be outdated.
@@ -256,6 +272,13 @@ pub(super) async fn was_never_renamed(
 ) -> Result<bool, ConnectorError> {
     let sql = format!("SELECT $2::name IN ({NEVER_RENAMED})");
     session.query_value(&sql, &[&table.oid.to_string(), column]).await
+}
+
+/// Returns whether a table has a partition that `ATTACH PARTITION` may have added, at any time.
+async fn has_any_attached(session: &Session, oid: &str) -> Result<bool, ConnectorError> {
+    // After the object id 1, every partition counts as new.
+    let row = session.query_one(FINGERPRINT, &[oid, "1", "0", "null", "0", "0"]).await?;
+    Ok(row.try_get(10)?)
 }
 
 fn hash_names(names: &[i32]) -> u64 {

@@ -1,6 +1,7 @@
 //! The PostgreSQL sink and change-data source.
 
 mod attachments;
+mod baseline;
 mod cascade;
 mod change;
 mod checkpoint;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use sprawl_core::tasks::connectors::SourceTable;
 
+use super::baseline::Baseline;
 use super::checkpoint::{Checkpoint, SnapshotProgress, TableIdentity, TableProgress};
 use super::cursor::{Cursor, Origin};
 use super::gap::Gap;
@@ -153,9 +154,10 @@ impl PostgresSource {
         slot.prepare(&session, &tables).await?;
         let identities = require_published(&session, slot, &tables).await?;
         let mut position = Checkpoint::default();
+        let baselines = Baseline::read_all(&self.origin, &session, &tables).await?;
         let lsn = slot.create(&session).await?;
         position.advance(lsn);
-        self.start_tables(&mut position, tables, identities, lsn);
+        self.start_tables(&mut position, tables, identities, baselines, lsn);
         Ok(position)
     }
 
@@ -179,8 +181,9 @@ impl PostgresSource {
             Publication(slot.publication()).include(&session, &tables).await?;
         }
         let identities = require_published(&session, slot, &tables).await?;
+        let baselines = Baseline::read_all(&self.origin, &session, &tables).await?;
         self.await_older_transactions(&session).await?;
-        self.start_tables(&mut position, tables, identities, lsn);
+        self.start_tables(&mut position, tables, identities, baselines, lsn);
         Ok(position)
     }
 
@@ -238,25 +241,27 @@ impl PostgresSource {
         position: &mut Checkpoint,
         tables: Vec<PublishedTable>,
         identities: Vec<Option<TableIdentity>>,
+        baselines: Vec<Baseline>,
         lsn: u64,
     ) {
-        for (PublishedTable { id, table, selection, .. }, identity) in
-            tables.into_iter().zip(identities)
+        for ((PublishedTable { id, table, selection, .. }, identity), baseline) in
+            tables.into_iter().zip(identities).zip(baselines)
         {
             let progress = TableProgress {
                 snapshot: self.origin.takes_snapshots.then(SnapshotProgress::default),
                 load_lsn: self.origin.takes_snapshots.then_some(lsn),
-                overlap: None,
+                overlap: baseline.overlap,
                 key: table.key_signature(),
                 identity,
                 publication: None,
-                fingerprint: None,
+                fingerprint: baseline.fingerprint,
                 reload: None,
                 needs_report: false,
                 selection: selection.digest(),
             };
             position.tables.insert(id, progress);
         }
+        position.condense();
     }
 }
 

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 from change_data_model import SECRET, SERVER_SETUP, Application
-from connector_calls import JsonObject, connector_flags, create, read, table_config
+from connector_calls import JsonObject, connector_flags, create, dead_reasons, read, table_config
 from nodes import Node
 from postgres_server import ACCESS_RULES, Postgres
 
@@ -49,6 +49,7 @@ class Pipeline:
         self.node = node
         self.postgres = postgres
         self.name = f"seed{seed}"
+        self.version = version
         self.application = Application(seed, version)
         self.enter = f"SET search_path = {self.name}, public; SET timezone = 'UTC';"
         self.connectors: list[str] = []
@@ -157,8 +158,11 @@ class Pipeline:
             if connector["status"] != "running":
                 found[f"{role} connector"] = f"is {connector['status']}: {connector['error']}"
             if connector["dead_letters"]:
-                letter = read(self.node, connector["dead_letter_topic"], 1)[0]
-                found[f"{role} dead letters"] = letter["headers"]["Sprawl-Dead-Reason"]
+                reasons = dead_reasons(self.node, name, connector["dead_letters"])
+                # These versions must report an attach (rule F6i). The rows are compared anyway.
+                if self.version < 15 and "ATTACH PARTITION" in "".join(self.history):
+                    reasons = [one for one in reasons if "after ATTACH PARTITION" not in one]
+                found[f"{role} dead letters"] = "; ".join(reasons[:3])
         return {subject: text for subject, text in found.items() if text}
 
     def release_deadlock(self, problems: dict[str, str]) -> None:

@@ -705,6 +705,53 @@ def test_source_without_snapshots_reports_an_attach_and_follows_it(node: Node, s
 
 
 @pytest.mark.long
+def test_source_without_snapshots_reports_an_attach_while_it_starts(node: Node, shop: Shop) -> None:
+    shop.sql(PARTITIONED)
+    slots = f"SELECT 1 FROM pg_replication_slots WHERE slot_name LIKE 'sprawl_{shop.name}%'"
+    # The creation of the slot waits for this transaction, and so does the first check.
+    with shop.postgres.transaction(f"INSERT INTO {shop.name}.b VALUES (2)"):
+        shop.start("p", snapshot=False)
+        wait_for("the slot", lambda: shop.sql(slots))
+        shop.sql(WRITE_AND_ATTACH)
+    assert "partitions changed" in dead_reasons(node, shop.name, 1)[0]
+    shop.sql("INSERT INTO p VALUES (9)")
+    shop.expect("p", "insert 9")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_older", [False, True])
+def test_row_that_comes_and_goes_after_an_attach_is_published_or_reported(
+    node: Node, shop: Shop, is_older: bool
+) -> None:
+    high = "CREATE TABLE high (id int PRIMARY KEY)"
+    shop.sql(f"{high}; {PARTITIONED}" if is_older else f"{PARTITIONED}; {high}")
+    shop.start("p")
+    shop.expect("p", "snapshot 1")
+    with shop.paused():
+        shop.sql("""INSERT INTO high VALUES (8);
+            ALTER TABLE p ATTACH PARTITION high FOR VALUES IN (8, 9);
+            INSERT INTO p VALUES (9); DELETE FROM p WHERE id = 9""")
+    if is_before_15(shop):
+        assert "may lack events" in dead_reasons(node, shop.name, 1)[0]
+        wait_for("the finding", lambda: f"{shop.name} (" in node.request("GET", "/health")[1])
+        shop.expect_rows("p")
+    else:
+        shop.expect("p", "snapshot 1", "insert 9", "delete 9", "snapshot 1", "snapshot 8")
+        assert node.get(shop.path)["dead_letters"] == 0
+
+
+@pytest.mark.long
+def test_dropped_partition_is_not_reported_as_an_attach(node: Node, shop: Shop) -> None:
+    shop.sql(f"""{PARTITIONED}; CREATE TABLE nine PARTITION OF p FOR VALUES IN (9);
+        INSERT INTO p VALUES (9)""")
+    shop.start("p")
+    shop.expect("p", "snapshot 1", "snapshot 9")
+    shop.sql("DROP TABLE nine")
+    shop.expect_rows("p")
+    assert node.get(shop.path)["dead_letters"] == 0
+
+
+@pytest.mark.long
 def test_insert_only_follows_a_partition_in_and_out_or_is_refused(shop: Shop) -> None:
     shop.sql(f"{PARTITIONED}; CREATE TABLE low (LIKE p)")
     shop.start("p", insert_only=True)
