@@ -104,7 +104,8 @@ impl ConnectorConfig {
         let needs_level_10 = match self {
             Self::PostgresSource(options) => options.needs_level_10(),
             Self::S3Sink(options) => options.needs_level_10(),
-            Self::WebhookSink(_) | Self::PostgresSink(_) => false,
+            Self::PostgresSink(options) => options.accept_json_null_loss,
+            Self::WebhookSink(_) => false,
         };
         if needs_level_10 {
             CHANGE_DATA_LEVEL
@@ -122,6 +123,13 @@ impl ConnectorConfig {
     pub fn source_tables(&self, topic: &str) -> Vec<(String, String)> {
         let Self::PostgresSource(options) = self else { return Vec::new() };
         options.topics(topic)
+    }
+
+    /// Returns whether this is a sink that should keep JSON `null` apart from SQL `NULL`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_json_nulls(&self) -> bool {
+        matches!(self, Self::PostgresSink(options) if !options.accept_json_null_loss)
     }
 
     /// Returns what a message does at the destination of a sink.

@@ -186,6 +186,8 @@ fn change_data_options_need_level_10() {
     }
     let parquet = parse(S3Sink, "format", json!("parquet")).expect("valid");
     assert_eq!(parquet.edited(r#"{"column_prefix":"m_"}"#).expect("valid").level(), 10);
+    let sink = parse(PostgresSink, "accept_json_null_loss", json!(true)).expect("valid");
+    assert_eq!(sink.level(), 10);
     // An older node would refuse even the name of the option.
     let unset = parse(PostgresSource, "insert_only", json!(false)).expect("valid");
     assert_eq!(unset.to_json().get("insert_only"), None);

@@ -17,6 +17,10 @@ use tokio::time::{sleep, timeout};
 use super::definition::{ConnectorSettings, Definition};
 use super::positions::SinkPositions;
 use crate::Connectors;
+use crate::streams::may_lose_json_nulls;
+
+const JSON_NULL_LOSS: &str = "the sink may write JSON null as SQL NULL, because a job before it \
+    reads both as NULL; let it read the source's topic, or set accept_json_null_loss";
 
 /// The pause before a task that is not ready is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -144,10 +148,9 @@ impl Connectors {
         Definition::all(view).any(|one| one.source_topics().contains(topic))
     }
 
-    /// Returns whether a PostgreSQL sink reads a topic.
-    pub(crate) fn has_postgres_sink(view: &View, topic: &TopicName) -> bool {
-        Definition::all(view)
-            .any(|one| one.settings.topic == *topic && one.settings.kind == "postgres_sink")
+    /// Returns whether a topic has a sink that should keep JSON `null` apart from SQL `NULL`.
+    pub(crate) fn sink_needs_json_nulls(view: &View, topic: &TopicName) -> bool {
+        Definition::all(view).any(|one| one.settings.topic == *topic && needs_json_nulls(&one))
     }
 
     /// Describes a source that should write one of these topics, but has stopped or left out rows.
@@ -212,6 +215,9 @@ impl Connectors {
             (Some(state), None) => state.health.lag,
             (None, _) => None,
         };
+        let error = suspension.or(failure.map(|failure| failure.message.clone()));
+        let warning =
+            loses_json_nulls(&self.service.view(), &definition).then(|| JSON_NULL_LOSS.to_owned());
         let (name, topics) = (definition.name().to_owned(), definition.topics());
         let ConnectorSettings { kind, config, topic, dead_letter_topic, starts_at_latest } =
             definition.settings;
@@ -225,7 +231,7 @@ impl Connectors {
             dead_letter_topic,
             created: definition.created,
             status,
-            error: suspension.or(failure.map(|failure| failure.message.clone())),
+            error: error.or(warning),
             ownership,
             lag,
             messages: state.as_ref().map(|state| state.transferred),
@@ -260,6 +266,15 @@ impl Connectors {
         let ends = ids.iter().map(|id| Some((*id, stats.get(id)?.end)));
         Some(positions.lag(ends.collect::<Option<Vec<_>>>()?))
     }
+}
+
+/// Returns whether a sink may get JSON `null` as SQL `NULL`, and no user has accepted that.
+pub(super) fn loses_json_nulls(view: &View, definition: &Definition) -> bool {
+    needs_json_nulls(definition) && may_lose_json_nulls(view, &definition.settings.topic)
+}
+
+fn needs_json_nulls(definition: &Definition) -> bool {
+    definition.config().is_ok_and(|config| config.needs_json_nulls())
 }
 
 fn status_of(

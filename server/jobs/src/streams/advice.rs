@@ -82,7 +82,7 @@ pub(super) fn expiring_rows(view: &View, job: &JobDefinition) -> Option<String> 
 /// Warns of a job that passes JSON from a PostgreSQL source to a PostgreSQL sink.
 pub(super) fn lost_json_nulls(view: &View, job: &JobDefinition) -> Option<String> {
     let applies = may_select_json(&job.plan)
-        && Connectors::has_postgres_sink(view, &job.output)
+        && Connectors::sink_needs_json_nulls(view, &job.output)
         && has_source_json(view, &job.output);
     applies.then(|| {
         String::from(
@@ -91,6 +91,11 @@ pub(super) fn lost_json_nulls(view: &View, job: &JobDefinition) -> Option<String
              source's topic",
         )
     })
+}
+
+/// Returns whether a job writes JSON from a PostgreSQL source to a topic.
+pub(crate) fn may_lose_json_nulls(view: &View, topic: &TopicName) -> bool {
+    JobDefinition::writer_of(view, topic).is_some() && has_source_json(view, topic)
 }
 
 /// Returns whether a JSON column of a source's table may reach a topic.

@@ -113,9 +113,14 @@ def test_json_null_and_sql_null_stay_distinct_in_a_sink(node: Node, shop: Shop) 
 
 
 @pytest.mark.parametrize("columns", ["*", "id, j", "id"])
-def test_job_that_passes_json_to_a_sink_has_advice(node: Node, shop: Shop, columns: str) -> None:
+def test_job_that_passes_json_to_a_sink_is_reported(node: Node, shop: Shop, columns: str) -> None:
     def has_advice() -> bool:
         return "JSON null" in (node.get(f"/jobs/{job}").get("advice") or "")
+
+    def reports() -> list[bool]:
+        error = node.get(f"{shop.path}-sink").get("error") or ""
+        health = node.request("GET", "/health")[1]
+        return [has_advice(), "JSON null" in error, f"SQL NULL: {shop.name}-sink" in health]
 
     job = f"{shop.name}_copy"
     shop.sql("ALTER TABLE a ADD j jsonb; ALTER TABLE b ADD j jsonb")
@@ -125,7 +130,10 @@ def test_job_that_passes_json_to_a_sink_has_advice(node: Node, shop: Shop, colum
     node.call("POST", "/sql", {"sql": f"CREATE TABLE {job} AS {query}"})
     assert not has_advice()
     shop.start_sink(job)
-    assert has_advice() == (columns != "id")
+    wait_until(node, f"{shop.name}-sink", status="running", messages=1)
+    assert reports() == [columns != "id"] * 3
+    node.call("PATCH", f"{shop.path}-sink", {"config": {"accept_json_null_loss": True}})
+    wait_for("the reports to end", lambda: not any(reports()))
 
 
 def test_added_table_gets_a_snapshot_that_includes_older_transactions(shop):
