@@ -149,3 +149,23 @@ fn lease_extends_retention_by_at_most_eight_days_and_its_loss_is_reported() {
     assert_eq!(node.read_all(), [""; 0]);
     assert_eq!(losses(&node), (1, true));
 }
+
+#[test]
+fn first_lease_after_the_expiry_does_not_extend_retention() {
+    for is_released in [false, true] {
+        let mut node = node_with_slow_job();
+        let timely = tokens(&mut node);
+        node.publish("late");
+        node.sync();
+        advance(&mut node, 5 * MINUTE);
+        let late = tokens(&mut node);
+        assert_eq!(late.len(), 1);
+        if is_released {
+            assert_eq!(settle(&mut node, late, Settlement::Release), 1);
+        }
+        assert_eq!(settle(&mut node, timely, Settlement::Ack), 1);
+        advance(&mut node, MINUTE / 10);
+        assert_eq!(node.read_all(), [""; 0], "released: {is_released}");
+        assert_eq!(losses(&node).0, 1);
+    }
+}

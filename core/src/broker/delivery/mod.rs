@@ -118,7 +118,7 @@ impl Deliveries {
                 Subscriber::new(subscription.clone(), cursor.clone(), self.leader_epoch);
             if let Some(lapses) = self.lapses.remove(id) {
                 if lapses.count() > 0 {
-                    subscriber.on_returned(now.cluster);
+                    subscriber.on_predecessor_lost(now.cluster);
                 }
                 subscriber.inherit_lapses(lapses);
             }
@@ -126,7 +126,7 @@ impl Deliveries {
             if inherited_end.is_some_and(|end| cursor.floor() < end)
                 || cursor.ownership().assignment.owner.is_some()
             {
-                subscriber.on_returned(now.cluster);
+                subscriber.on_predecessor_lost(now.cluster);
             }
             self.started += 1;
             subscriber.serial = self.started;
@@ -437,6 +437,13 @@ impl Deliveries {
         self.delays.offsets().range(from..).copied()
     }
 
+    /// Notes that the messages below `end` have passed the retention time.
+    pub(crate) fn on_expired(&mut self, end: Offset, since: WallTime) {
+        for subscriber in self.subscribers.values_mut() {
+            subscriber.on_expired(end, since);
+        }
+    }
+
     /// The first message in `range` that any subscription has leased or is retrying. A retry that
     /// was due by `since`, and that no consumer has taken, does not count.
     pub(crate) fn first_unfinished(
@@ -452,9 +459,13 @@ impl Deliveries {
         served.chain(floors).filter(|offset| range.contains(offset)).min()
     }
 
-    /// Any message in `range` whose lease has a running timer.
+    /// Any spared message in `range` whose lease has a running timer.
     pub(crate) fn leased_in(&self, range: &Range<Offset>) -> Option<Offset> {
-        self.deadlines.iter().map(|(.., offset)| *offset).find(|offset| range.contains(offset))
+        let found = self.deadlines.iter().find(|(_, id, offset)| {
+            range.contains(offset)
+                && self.subscribers.get(id).is_some_and(|it| it.is_spared(*offset))
+        });
+        found.map(|(.., offset)| *offset)
     }
 
     /// The unacknowledged messages below `end`, and [`Subscriber::unfinished`], each summed over

@@ -269,10 +269,14 @@ impl Partition {
         let oldest_retried =
             oldest.map(|oldest| WallTime(oldest.0.saturating_sub(RETRY_EXTENSION_MILLIS_MAX)));
         let extensible = keep_from(oldest_retried, bytes_max).max(start)..keep;
-        let keep = self.first_unfinished(&extensible, ctx).unwrap_or(keep);
         let carry_above =
             bytes_max.map(|max| max.saturating_add(Limit::CarrySlackBytes.get(CARRY_SLACK_BYTES)));
         let by_size = keep_from(None, carry_above);
+        let since = WallTime(ctx.cluster_time.0.saturating_sub(self.due_kept_millis(ctx)));
+        if !extensible.is_empty() {
+            self.deliveries.on_expired(keep, since);
+        }
+        let keep = self.first_unfinished(&extensible, since, ctx).unwrap_or(keep);
         let mut delayed = self.protected(start..keep, time, ctx);
         // Age alone does not justify a copy: such a message is protected for minutes at most.
         let may_carry = ctx.resources.view.level >= SETTINGS_LEVEL && ctx.may_write();
@@ -294,12 +298,16 @@ impl Partition {
     }
 
     /// The first message in `range` that retention must keep for a lease or retry (rule T3).
-    fn first_unfinished(&self, range: &Range<Offset>, ctx: &Context<'_>) -> Option<Offset> {
+    fn first_unfinished(
+        &self,
+        range: &Range<Offset>,
+        since: WallTime,
+        ctx: &Context<'_>,
+    ) -> Option<Offset> {
         // One failing message must not keep a disk full, which stops all topics on it.
         if range.is_empty() || self.needs_space(ctx) {
             return None;
         }
-        let since = WallTime(ctx.cluster_time.0.saturating_sub(self.due_kept_millis(ctx)));
         self.deliveries.first_unfinished(range, since, &self.replica.state.cursors)
     }
 

@@ -158,6 +158,12 @@ pub(crate) struct Subscriber {
     retried_at: WallTime,
     /// The latest time at which a lease may have ended without counting an attempt.
     returned_at: WallTime,
+    /// The time at which this subscriber replaced one whose leases it does not know.
+    replaced_at: WallTime,
+    /// The messages below this offset have passed the retention time.
+    expired_below: Offset,
+    /// Those of them whose delivery had begun by then, until they are acknowledged.
+    spared: BTreeSet<Offset>,
     /// Messages that are being dead-lettered, with whether a consumer rejected each.
     dead_lettering: BTreeMap<Offset, bool>,
 }
@@ -190,6 +196,9 @@ impl Subscriber {
             retrying: BTreeSet::new(),
             retried_at: WallTime(0),
             returned_at: WallTime(0),
+            replaced_at: WallTime(0),
+            expired_below: Offset(0),
+            spared: BTreeSet::new(),
         }
     }
 
