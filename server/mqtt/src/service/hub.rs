@@ -91,6 +91,10 @@ pub(super) struct Missed {
     pub(super) delayed: Vec<LogPosition>,
     /// Whether there were too many of those.
     pub(super) is_incomplete: bool,
+    /// The number of all these messages.
+    pub(super) count: u64,
+    /// Whether any has QoS 1 or 2. The others may be dropped, so they never close the connection.
+    pub(super) is_reliable: bool,
 }
 
 impl Hub {
@@ -195,11 +199,12 @@ impl Registry {
                 continue;
             }
             let place = (position.partition, position.number);
+            let qos = options.qos;
             if mailbox.push((stored.clone(), options, place)) || is_kept {
                 continue;
             }
             if mailbox.feed == Feed::Hub {
-                mailbox.on_missed(stored.due().map(|_| position), &self.tailed);
+                mailbox.on_missed(qos, stored.due().map(|_| position), &self.tailed);
             } else {
                 statistics.dropped_messages.fetch_add(1, Ordering::Relaxed);
             }
@@ -270,6 +275,7 @@ impl Mailbox {
     /// own position.
     fn on_missed(
         &mut self,
+        qos: Qos,
         delayed: Option<&LogPosition>,
         tailed: &BTreeMap<PartitionId, LogPosition>,
     ) {
@@ -277,6 +283,8 @@ impl Mailbox {
             let from = tailed.iter().map(|(partition, next)| (*partition, next.offset)).collect();
             Box::new(Missed { from, ..Missed::default() })
         });
+        missed.count += 1;
+        missed.is_reliable |= qos > Qos::AtMostOnce;
         if missed.delayed.len() < MISSED_DELAYED_MAX {
             missed.delayed.extend(delayed.cloned());
         } else {

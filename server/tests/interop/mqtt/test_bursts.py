@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from mqtt_nodes import MqttNode
+from nodes import wait_for
 from wire import QUOTA_EXCEEDED, Client, numbered
 
 Connect = Callable[..., Client]
@@ -67,12 +68,23 @@ def test_message_that_falls_due_behind_a_burst_arrives_once(
     subscriber.assert_nothing_waits(name)
 
 
-def test_subscriber_is_disconnected_at_a_gap(tmp_path: Path, connect: Connect) -> None:
+def test_gap_disconnects_only_above_qos_0(tmp_path: Path, connect: Connect) -> None:
     with MqttNode(tmp_path) as node:
         subscriber = connect(to=node, ReceiveMaximum=1)
         subscriber.subscribe("a")
-        overflow(connect(to=node), "a")
+        tolerant = connect(to=node, ReceiveMaximum=1)
+        tolerant.subscribe("first")
+        tolerant.subscribe("a", 0)
+        publisher = connect(to=node)
+        for payload in (b"x", b"y"):
+            publisher.publish("first", payload)
+        overflow(publisher, "a")
         node.call("DELETE", "/topics/mqtt/messages")
         with pytest.raises(ConnectionResetError, match=f"DISCONNECT {QUOTA_EXCEEDED:#x}"):
             subscriber.payloads(BURST)
+        # Nine messages fill the mailbox.
+        assert take(tolerant, 11) == [b"x", b"y", *numbered(9)]
+        dropped = "sprawl_mqtt_dropped_messages_total"
+        wait_for("the metric", lambda: node.metric(dropped) == BURST - 9)
+        tolerant.assert_nothing_waits("a")
         assert node.metric("sprawl_mqtt_slow_consumers_total") == 1

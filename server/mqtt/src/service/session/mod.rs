@@ -197,7 +197,7 @@ impl MqttSession {
         let mailbox = hub.mailbox(self.context.number);
         mailbox.waker = Some(task.waker().clone());
         self.is_notified |= std::mem::take(&mut mailbox.is_notified);
-        let is_full = mailbox.missed.is_some();
+        let is_full = mailbox.missed.as_ref().is_some_and(|missed| missed.is_reliable);
         drop(hub);
         self.outbound.overflow.poll_stall(task, is_full)
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -48,14 +49,19 @@ struct Backlog {
     replay: Replay,
     filters: Arc<[Filter]>,
     request: Option<BoxFuture<'static, Result<Answer, ServiceError>>>,
+    /// Whether any message has QoS 1 or 2.
+    is_reliable: bool,
+    /// The number of messages that have not been found yet.
+    left: u64,
+    has_gap: bool,
 }
 
 enum Answer {
     Ordered(MergeOrder),
     Read(Vec<Record>, Offset),
     Deleted(PartitionId),
-    /// Retention has removed messages that the client may have wanted.
-    Trimmed,
+    /// Retention has removed messages that the client may have wanted. These follow them.
+    Trimmed(Vec<Record>, Offset),
 }
 
 impl Overflow {
@@ -77,7 +83,7 @@ impl Overflow {
                 let tails = hub.reopen(context.number);
                 let filters = hub.interest.filters().clone();
                 drop(hub);
-                if missed.is_incomplete {
+                if missed.is_incomplete && missed.is_reliable {
                     return Err(SessionFailure::SlowConsumer);
                 }
                 let backlog = Backlog::new(context, *missed, tails, filters, subscriptions);
@@ -93,7 +99,13 @@ impl Overflow {
                     Answer::Read(records, next) => backlog.replay.on_read(records, next),
                     Answer::Deleted(partition) => backlog.replay.on_deleted(partition),
                     // Only the end of its session can tell the client of a gap.
-                    Answer::Trimmed => return Err(SessionFailure::SlowConsumer),
+                    Answer::Trimmed(..) if backlog.is_reliable => {
+                        return Err(SessionFailure::SlowConsumer);
+                    }
+                    Answer::Trimmed(records, next) => {
+                        backlog.has_gap = true;
+                        backlog.replay.on_read(records, next);
+                    }
                 }
             }
             match backlog.replay.step() {
@@ -103,10 +115,17 @@ impl Overflow {
                 }
                 ReplayStep::Deliver(position, record) => {
                     if let Some(content) = select(context, subscriptions, &position, record) {
+                        backlog.left = backlog.left.saturating_sub(1);
                         return Ok(Some(content));
                     }
                 }
-                ReplayStep::Done => self.backlog = None,
+                ReplayStep::Done => {
+                    if backlog.has_gap {
+                        let statistics = context.mqtt.service.mqtt_statistics();
+                        statistics.dropped_messages.fetch_add(backlog.left, Ordering::Relaxed);
+                    }
+                    self.backlog = None;
+                }
             }
         }
     }
@@ -167,7 +186,14 @@ impl Backlog {
         }
         let order = read_order(context, ranges.iter().map(|(from, until)| (from, *until)));
         let request = Some(order.map(|read| read.map(Answer::Ordered)).boxed());
-        Self { replay: Replay::new(ranges, missed.delayed), filters, request }
+        Self {
+            replay: Replay::new(ranges, missed.delayed),
+            filters,
+            request,
+            is_reliable: missed.is_reliable,
+            left: missed.count,
+            has_gap: missed.is_incomplete,
+        }
     }
 }
 
@@ -218,7 +244,7 @@ async fn read(
             return Err(ServiceError::Unavailable(reason.to_owned()));
         }
         if page.start > from.offset {
-            return Ok(Answer::Trimmed);
+            return Ok(Answer::Trimmed(page.records, next));
         }
         Ok(Answer::Read(page.records, next))
     };
