@@ -600,6 +600,9 @@ pub enum Limit {
     IdEvictions,
     /// Offsets of a transaction that one step of the group coordinator commits.
     TransactionOffsets,
+    /// Bytes of other transactions' rows that the step of an offset commit rewrites.
+    #[doc(hidden)]
+    RewrittenOffsetBytes,
 }
 
 impl Limit {

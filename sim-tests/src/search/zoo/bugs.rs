@@ -439,6 +439,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     coordinator("commit-stamp-ignored", "Q6", "FetchedOffsetIsCurrent", &[]),
     // A transaction loses the offsets that the first step of its commit leaves.
     coordinator("offsets-committed-in-part", "Y7", "FetchedOffsetIsCurrent", &["stepwise-commits"]),
+    // A commit drops pending offsets only in memory, so that the next coordinator restores them.
+    coordinator("offset-floors-not-stored", "Y7", "BoundsHold", &["offset-floors"]),
     // The group coordinator accepts a Kafka client's commit from an earlier generation.
     cluster("zombie-commits-offset", "Q5", "ZombieCommitIsRefused", &["few-nodes", "kafka"]),
     // Offsets are reported while a transaction has undecided offsets for them.

@@ -258,6 +258,7 @@ const CHOICES: &[(Limit, &[u64])] = &[
     // Only the second turn finds the room that the first has made.
     (IdEvictions, &[2, 4]),
     (TransactionOffsets, &[1, 2]),
+    (RewrittenOffsetBytes, &[1]),
 ];
 
 /// The tables in which every node keeps long polls, such as its watches of MQTT sessions. Their

@@ -222,6 +222,7 @@ impl Offsets {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
+        self.transactions.check()?;
         self.commits.check()
     }
 

@@ -21,6 +21,8 @@ const OFFSETS_MAX: usize = 32_768;
 const OFFSETS_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of offsets that one step turns into commits.
 const STEP_OFFSETS_MAX: usize = 2_048;
+/// The maximum size of the other transactions' rows that a commit's step rewrites, in bytes.
+const REWRITTEN_BYTES_MAX: usize = 1 << 20;
 
 /// The least bytes that a rewritten row counts as, which limits their number in a step.
 const ROW_COST_MIN: usize = 2 << 10;
@@ -40,6 +42,8 @@ pub(super) struct TransactionalOffsets {
     /// The rows whose stored form may still hold dropped offsets.
     outdated: BTreeSet<Key>,
     floors: Floors,
+    /// A producer whose dropped offsets a new coordinator would have restored, against rule Y7.
+    unprotected: Option<u64>,
 }
 
 impl TransactionalOffsets {
@@ -122,7 +126,7 @@ impl TransactionalOffsets {
         committed: impl Fn(PartitionId) -> Option<u64>,
         ctx: &mut TaskContext<'_>,
     ) {
-        let mut budget = OFFSETS_BYTES_MAX;
+        let mut spent = 0;
         let mut floors = FloorsRow::new();
         for (key, (row, _)) in self.rows.range_mut(keys_of(group)) {
             let dropped = row.drop_below(&committed);
@@ -131,8 +135,13 @@ impl TransactionalOffsets {
             }
             // The commit itself must fit the step, so a row beyond the budget is rewritten later.
             let value = row.encode(ctx.view);
-            if let Some(left) = budget.checked_sub(value.len().max(ROW_COST_MIN)) {
-                budget = left;
+            let total = spent + value.len().max(ROW_COST_MIN);
+            let budget = match ctx.view.level >= LARGE_GROUPS_LEVEL {
+                true => Limit::RewrittenOffsetBytes.applied_to(total, REWRITTEN_BYTES_MAX),
+                false => OFFSETS_BYTES_MAX,
+            };
+            if total <= budget {
+                spent = total;
                 let name = rows::key(TRANSACTION_PREFIX, &key.0, key.1);
                 ctx.put(&name, value).expect("a smaller row fits the step and the table");
             } else {
@@ -143,7 +152,9 @@ impl TransactionalOffsets {
                 }
             }
         }
-        self.floors.add(group, floors, ctx);
+        if !is_planted("offset-floors-not-stored") {
+            self.floors.add(group, floors, ctx);
+        }
     }
 
     /// Rewrites one outdated row, or deletes the floors if there is none.
@@ -151,8 +162,24 @@ impl TransactionalOffsets {
         let Some(key) = self.outdated.pop_first() else { return self.floors.delete(ctx) };
         let Some((row, _)) = self.rows.get(&key) else { return };
         let name = rows::key(TRANSACTION_PREFIX, &key.0, key.1);
+        if ctx.view.level >= LARGE_GROUPS_LEVEL
+            && let Some(value) = ctx.get(&name)
+            && let Some(mut stored) = TransactionRow::decode(value)
+        {
+            stored.drop_below(|partition| self.floors.get(&key.0, partition));
+            if stored.offsets.len() != row.offsets.len() {
+                self.unprotected = Some(key.1);
+            }
+        }
         if ctx.put(&name, row.encode(ctx.view)).is_err() {
             self.outdated.insert(key);
+        }
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        match self.unprotected {
+            Some(id) => Err(format!("a failover would change the offsets of producer {id}")),
+            None => Ok(()),
         }
     }
 

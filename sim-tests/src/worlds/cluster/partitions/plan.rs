@@ -166,6 +166,7 @@ pub(crate) const CONDITIONS: &[(&str, Condition)] = &[
     ("shrinks-while-damaged", PartitionsPlan::shrinks_while_damaged),
     ("small-limits", |plan| !plan.limits.is_empty()),
     ("stepwise-commits", |plan| plan.limits.has(Limit::TransactionOffsets)),
+    ("offset-floors", |plan| plan.limits.has(Limit::RewrittenOffsetBytes)),
     ("aimed", |plan| !plan.aimed.is_empty()),
 ];
 
