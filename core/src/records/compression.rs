@@ -111,7 +111,9 @@ fn collect(
     let (mut output, mut length) = (Vec::<u8>::new(), 0_usize);
     while length <= limit {
         if length == output.len() {
-            let size = (length * 2).max(GROWTH_BYTES_MIN).min(limit + 1);
+            let doubled = (length * 2).max(GROWTH_BYTES_MIN);
+            // A buffer of exactly the limit would be copied again for one more byte.
+            let size = if doubled < limit { doubled } else { limit + 1 };
             output.reserve_exact(size - length);
             output.resize(size, 0);
         }
