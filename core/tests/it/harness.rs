@@ -432,7 +432,10 @@ impl Node {
     }
 
     pub(crate) fn publish_with(&mut self, id: &str, terms: PublishOptions) -> RequestId {
-        let draft = draft(id);
+        self.publish_draft(draft(id), terms)
+    }
+
+    pub(crate) fn publish_draft(&mut self, draft: Draft, terms: PublishOptions) -> RequestId {
         self.request(Request::Publish(PublishRequest {
             source: Source(1),
             topic: topic(),

@@ -1,27 +1,19 @@
 //! The conditions and recipients of the copies that a redrive stores.
 
-use sprawl_core::broker::log::{PublishOptions, PublishRequest};
+use sprawl_core::broker::log::PublishOptions;
 use sprawl_core::broker::origin_headers::REDRIVEN_TO;
 use sprawl_core::broker::redrive::Period;
-use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::subscription::DeliveryPatch;
-use sprawl_core::ids::Source;
 use sprawl_core::time::WallTime;
 
 use crate::dead_letters::read_topic;
 use crate::delivery::{offsets, subscribed};
-use crate::harness::{Node, draft, subscription, topic};
+use crate::harness::{Node, draft, subscription};
 
 fn publish(node: &mut Node, id: &str, header: (String, String)) {
     let mut draft = draft(id);
     draft.envelope.headers = vec![header];
-    let terms = PublishOptions::default();
-    node.request(Request::Publish(PublishRequest {
-        source: Source(1),
-        topic: topic(),
-        draft,
-        terms,
-    }));
+    node.publish_draft(draft, PublishOptions::default());
     node.sync();
 }
 

@@ -8,13 +8,12 @@ use sprawl_core::broker::command::CursorAction;
 use sprawl_core::broker::event::ShardEffect;
 use sprawl_core::broker::log::{
     CARRIED_BYTES_MAX, CommitStamp, CommittedOffset, DUE_KEPT, Draft, PublishOptions,
-    PublishRequest,
 };
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::broker::status::PartitionStatus;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::topic::ConfigPatch;
-use sprawl_core::ids::{EntryIndex, Epoch, NUMBER_MAX, Offset, PartitionId, Source};
+use sprawl_core::ids::{EntryIndex, Epoch, NUMBER_MAX, Offset, PartitionId};
 use sprawl_core::level::SETTINGS_LEVEL;
 
 use crate::cursors::cursor_request;
@@ -44,12 +43,7 @@ fn uncached() -> ShardOptions {
 fn publish(node: &mut Node, id: &str, bytes: usize, delay: Duration) {
     let draft = Draft { payload: vec![7; bytes].into(), ..draft(id) };
     let terms = PublishOptions { delay, ..PublishOptions::default() };
-    node.request(Request::Publish(PublishRequest {
-        source: Source(1),
-        topic: topic(),
-        draft,
-        terms,
-    }));
+    node.publish_draft(draft, terms);
     node.sync();
 }
 

@@ -107,7 +107,7 @@ class Shell:
     def run(self, command: str, keep: str = ".+", fails: bool = False, **values: object) -> None:
         """Notes a tool's status, the errors that it names, and the matches of `keep`.
 
-        `values` fill the command's placeholders with what differs between the sides.
+        `values` replace the command's `{name}` fields, which differ between the sides.
         """
         text, _, status = self.output(command.format(**values)).rpartition("\n")
         errors = sorted(set(re.findall(r"common\.errors\.(\w+)", text)))
