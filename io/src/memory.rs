@@ -21,6 +21,14 @@ const GRANT_DIVISOR: usize = 16;
 pub static READS: Meter = Meter(AtomicUsize::new(0));
 /// The cached pages and buffered writes of the tables of coordinators and jobs.
 pub static TASK_TABLES: Meter = Meter(AtomicUsize::new(0));
+/// The frames in the queues to and from other nodes.
+pub static PEER_QUEUES: Meter = Meter(AtomicUsize::new(0));
+/// The batches of connectors.
+pub static CONNECTORS: Meter = Meter(AtomicUsize::new(0));
+/// The bytes that the fetches of mirrors may return, and the pages that are not stored yet.
+pub static MIRRORS: Meter = Meter(AtomicUsize::new(0));
+/// The state and the results of running SQL queries.
+pub static QUERIES: Meter = Meter(AtomicUsize::new(0));
 
 static LIMIT: LazyLock<AtomicUsize> = LazyLock::new(|| AtomicUsize::new(initial_limit()));
 static USED: AtomicUsize = AtomicUsize::new(0);
@@ -40,8 +48,13 @@ pub enum Pressure {
 #[derive(Debug)]
 pub struct Meter(AtomicUsize);
 
-/// The size that one read may have. It counts towards [`READS`] until it is dropped.
-pub(crate) struct ReadGrant(usize);
+/// The bytes of one owner. They count towards a [`Meter`] until this is dropped.
+#[derive(Debug)]
+#[must_use]
+pub struct Charge {
+    meter: &'static Meter,
+    bytes: usize,
+}
 
 /// Sets the limit in bytes. Buffers that already exist keep their sizes.
 pub fn set_limit(bytes: usize) {
@@ -107,6 +120,18 @@ impl Meter {
         self.0.load(Ordering::Relaxed)
     }
 
+    /// Counts bytes that are in memory already.
+    pub fn charge(&'static self, bytes: usize) -> Charge {
+        self.replace(0, bytes);
+        Charge { meter: self, bytes }
+    }
+
+    /// Grants up to `wanted` bytes for a read. A read never waits, because the other owners may
+    /// wait for a slow store.
+    pub fn grant(&'static self, wanted: usize) -> Charge {
+        self.charge(wanted.min(READ_BYTES_MIN.max(self.free() / GRANT_DIVISOR)))
+    }
+
     /// Returns the unused part of the meter's share. Under pressure there is none.
     pub(crate) fn free(&self) -> usize {
         if pressure() > Pressure::Normal {
@@ -122,22 +147,22 @@ impl Meter {
     }
 }
 
-impl ReadGrant {
-    /// Grants up to `wanted` bytes. A read never waits, because others may wait for a slow store.
-    pub(crate) fn new(wanted: usize) -> Self {
-        let bytes = wanted.min(READ_BYTES_MIN.max(READS.free() / GRANT_DIVISOR));
-        READS.replace(0, bytes);
-        Self(bytes)
+impl Charge {
+    /// Returns the size in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
-    pub(crate) fn bytes(&self) -> usize {
-        self.0
+    /// Records the owner's new size in bytes.
+    pub fn set(&mut self, bytes: usize) {
+        self.meter.replace(self.bytes, bytes);
+        self.bytes = bytes;
     }
 }
 
-impl Drop for ReadGrant {
+impl Drop for Charge {
     fn drop(&mut self) {
-        READS.replace(self.0, 0);
+        self.set(0);
     }
 }
 
@@ -169,5 +194,16 @@ mod tests {
         meter.replace(0, 5);
         meter.replace(70, 20);
         assert_eq!(meter.bytes(), 25);
+    }
+
+    #[test]
+    fn full_share_still_grants_a_small_read_and_drops_release_everything() {
+        static METER: Meter = Meter(AtomicUsize::new(0));
+        let mut held = METER.charge(1);
+        held.set(limit() / SHARE_DIVISOR);
+        assert_eq!(METER.grant(8 << 20).bytes(), READ_BYTES_MIN);
+        assert_eq!(METER.grant(10).bytes(), 10);
+        drop(held);
+        assert_eq!(METER.bytes(), 0);
     }
 }

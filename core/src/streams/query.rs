@@ -190,6 +190,13 @@ impl QueryRun {
         self.first_error.as_deref()
     }
 
+    /// The size of the query's state and of the results that it holds, in bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        self.branches.iter().map(|one| one.state.bytes()).sum::<usize>() + self.bytes
+    }
+
     /// The pipeline of each `SELECT`, and whether it has open windows.
     pub(crate) fn pipelines(&mut self) -> impl Iterator<Item = (&mut Pipeline, bool)> {
         self.branches.iter_mut().map(|Branch { pipeline, state, .. }| {

@@ -38,7 +38,7 @@ use crate::call::{Call, ExitReason};
 use crate::clock::Clock;
 use crate::inspect::Inspection;
 use crate::load::Gauge;
-use crate::memory::ReadGrant;
+use crate::memory::READS;
 use crate::peer::{CallError, Counters, Lane, Network, Responder};
 use crate::storage::{ReadError, ReadRange, Storage};
 use crate::sync::watch::WatchReceiver;
@@ -486,7 +486,7 @@ where
         let (storage, completions) = (self.storage.clone(), self.outbox.completions.clone());
         tokio::spawn(async move {
             let turn = ReadTurn::take().await;
-            let grant = ReadGrant::new(range.bytes_max);
+            let grant = READS.grant(range.bytes_max);
             let result = storage.read(ReadRange { bytes_max: grant.bytes(), ..range }).await;
             let result = result.map_err(|error| read_failure(range.partition, error));
             let bytes: usize = result.iter().flatten().map(|record| record.len()).sum();
@@ -533,7 +533,7 @@ where
             let none = || Err(failure(NO_OBJECT_STORE.to_owned()));
             let done = match (wanted, archive_client) {
                 (RemoteRead::Messages { from, count_max, bytes_max }, Some(archive_client)) => {
-                    let grant = ReadGrant::new(bytes_max);
+                    let grant = READS.grant(bytes_max);
                     let limits = (count_max, grant.bytes());
                     let found = archive_client.read_messages(&place, from, limits).await;
                     let is_own = place.home.partition == partition;

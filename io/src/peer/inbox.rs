@@ -8,6 +8,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::incoming::{Datagram, Incoming, Responder};
 use super::{Lane, PeerIdentity};
+use crate::memory::{self, PEER_QUEUES};
 
 /// Maximum number of queued messages per lane.
 pub(super) const INBOX_FRAMES_MAX: usize = 4_096;
@@ -46,6 +47,7 @@ struct Inbox {
     sender: mpsc::Sender<Incoming>,
     /// The inbox's free space, as one permit per byte.
     permits: Arc<Semaphore>,
+    bytes_max: usize,
 }
 
 /// The senders of all lanes.
@@ -60,7 +62,11 @@ impl Inboxes {
         let lanes = Lane::ALL.map(|lane| {
             let (sender, receiver) = mpsc::channel(Limit::PeerInboxFrames.get(INBOX_FRAMES_MAX));
             receivers[usize::from(lane.number())] = Some(receiver);
-            Inbox { sender, permits: Arc::new(Semaphore::new(lane.inbox_bytes_max())) }
+            let mut bytes_max = lane.inbox_bytes_max();
+            if lane.follows_memory_limit() {
+                bytes_max = memory::scaled(bytes_max);
+            }
+            Inbox { sender, permits: Arc::new(Semaphore::new(bytes_max)), bytes_max }
         });
         let (datagrams, received) = mpsc::channel(Limit::PeerDatagrams.get(DATAGRAMS_MAX));
         (Self { lanes, datagrams }, Inbound { lanes: receivers, datagrams: Some(received) })
@@ -85,11 +91,14 @@ impl Inboxes {
         answer: Option<Responder>,
     ) {
         let inbox = self.inbox(lane);
-        let bytes = u32::try_from(body.len()).expect("a frame's length fits in u32");
+        let _charge = PEER_QUEUES.charge(body.len());
+        // Under a small memory limit, a frame can be larger than the inbox. It must still pass.
+        let bytes = body.len().min(inbox.bytes_max / 2);
+        let bytes = u32::try_from(bytes).expect("a frame's length fits in u32");
         let permit = inbox.permits.clone().acquire_many_owned(bytes).await;
         let _permit = permit.expect("the semaphore is never closed");
         // On error the message is dropped, and its responder notifies the requester.
-        let _ = inbox.sender.send(Incoming { from, lane, body, answer, _permit }).await;
+        let _ = inbox.sender.send(Incoming { from, lane, body, answer, _permit, _charge }).await;
     }
 
     /// Delivers a datagram without waiting. Returns whether it was accepted.

@@ -10,6 +10,7 @@ use super::counters::Counters;
 use super::frame::{Frame, Kind};
 use super::outbox::{Outbox, QueuedFrame};
 use super::{Lane, PeerIdentity};
+use crate::memory::Charge;
 
 /// A message or a request from another node.
 #[derive(Debug)]
@@ -24,6 +25,7 @@ pub struct Incoming {
     pub answer: Option<Responder>,
     /// Space in the lane's inbox, released on drop.
     pub(super) _permit: OwnedSemaphorePermit,
+    pub(super) _charge: Charge,
 }
 
 impl Incoming {

@@ -103,6 +103,11 @@ impl Lane {
         }
     }
 
+    /// Whether the lane's queues shrink with the memory limit. Only these lanes carry messages.
+    pub(super) fn follows_memory_limit(self) -> bool {
+        matches!(self, Self::Data | Self::Replica)
+    }
+
     /// Maximum bytes queued for the lane's receiver, across all peers. Beyond it, connections stop
     /// being read.
     #[must_use]

@@ -9,6 +9,7 @@ use sprawl_core::small_limits::Limit;
 
 use super::frame::{Frame, Kind};
 use super::lock;
+use crate::memory::{self, Charge, PEER_QUEUES};
 
 /// Maximum number of queued frames per connection.
 pub(super) const FRAMES_MAX: usize = 8_192;
@@ -30,7 +31,8 @@ pub(super) enum PushError {
 
 struct Queue {
     items: VecDeque<QueuedFrame>,
-    bytes: usize,
+    /// The size of `items`.
+    charge: Charge,
     closed: bool,
     /// The task that is waiting for a frame.
     writer: Option<Waker>,
@@ -40,26 +42,30 @@ struct Queue {
 pub(super) struct Outbox {
     queue: Mutex<Queue>,
     bytes_max: usize,
+    /// The part of `bytes_max` for which the memory limit has room.
+    share: usize,
 }
 
 impl Outbox {
     pub(super) fn new(bytes_max: usize) -> Self {
-        let queue = Queue { items: VecDeque::new(), bytes: 0, closed: false, writer: None };
-        Self { queue: Mutex::new(queue), bytes_max }
+        let charge = PEER_QUEUES.charge(0);
+        let queue = Queue { items: VecDeque::new(), charge, closed: false, writer: None };
+        Self { queue: Mutex::new(queue), bytes_max, share: memory::scaled(bytes_max) }
     }
 
     pub(super) fn push(&self, item: QueuedFrame) -> Result<(), PushError> {
         let mut queue = lock(&self.queue);
-        let bytes = queue.bytes + item.frame.wire_bytes();
+        let bytes = queue.charge.bytes() + item.frame.wire_bytes();
         if queue.closed {
             return Err(PushError::Closed);
         }
         if bytes > self.bytes_max
             || Limit::PeerOutboxFrames.is_reached(queue.items.len(), FRAMES_MAX)
+            || self.lacks_share(queue.charge.bytes(), &item.frame)
         {
             return Err(PushError::Full);
         }
-        queue.bytes = bytes;
+        queue.charge.set(bytes);
         queue.items.push_back(item);
         let writer = queue.writer.take();
         drop(queue);
@@ -77,11 +83,11 @@ impl Outbox {
             bytes += item.frame.wire_bytes();
             batch.push(item);
         }
-        queue.bytes -= bytes;
+        let left = queue.charge.bytes() - bytes;
+        queue.charge.set(left);
         assert!(
-            queue.bytes == 0 || !queue.items.is_empty(),
-            "the queue is empty but accounts for {} bytes",
-            queue.bytes
+            left == 0 || !queue.items.is_empty(),
+            "the queue is empty but accounts for {left} bytes"
         );
     }
 
@@ -99,7 +105,8 @@ impl Outbox {
         if let Some(at) = queue.items.iter().position(is_match)
             && let Some(item) = queue.items.remove(at)
         {
-            queue.bytes -= item.frame.wire_bytes();
+            let left = queue.charge.bytes() - item.frame.wire_bytes();
+            queue.charge.set(left);
         }
     }
 
@@ -129,6 +136,16 @@ impl Outbox {
             Poll::Pending
         });
         filled.await;
+    }
+
+    /// Whether the memory limit leaves no room for a frame. The frame's own size does not count
+    /// towards the share, so that the largest one passes under any limit.
+    fn lacks_share(&self, queued_bytes: usize, frame: &Frame) -> bool {
+        // Heartbeats and acknowledgements must not be lost behind a large message.
+        let is_small = frame.wire_bytes() <= self.share / FRAMES_MAX;
+        // A lost response would leave its caller with an unknown outcome.
+        let is_new_work = matches!(frame.kind, Kind::Ask | Kind::Tell);
+        queued_bytes >= self.share && frame.lane.follows_memory_limit() && is_new_work && !is_small
     }
 }
 
@@ -161,6 +178,19 @@ mod tests {
             assert_eq!(many.push(request(id, 0)), Ok(()));
         }
         assert_eq!(many.push(request(0, 0)), Err(PushError::Full));
+    }
+
+    #[test]
+    fn full_share_rejects_only_large_new_work() {
+        let outbox = Outbox { share: 1 << 20, ..Outbox::new(8 << 20) };
+        assert_eq!(outbox.push(request(1, 2 << 20)), Ok(()), "one frame may exceed the share");
+        assert_eq!(outbox.push(request(2, 1_000)), Err(PushError::Full));
+        assert_eq!(outbox.push(request(3, 10)), Ok(()));
+        let mut response = request(4, 1_000);
+        response.frame.kind = Kind::Answer;
+        assert_eq!(outbox.push(response), Ok(()));
+        outbox.withdraw(1);
+        assert_eq!(outbox.push(request(5, 1_000)), Ok(()));
     }
 
     #[test]

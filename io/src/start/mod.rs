@@ -507,7 +507,9 @@ where
             let gauge = self.gauges[usize::from(number)].clone();
             let (reports, tasks) = (report_sender.clone(), tasks.clone());
             let outbox = shard::Outbox { reports, completions, gauge, tasks };
-            let (shard, writer) = (Shard::recover(seed), self.to_writer.clone());
+            let mut shard = Shard::recover(seed);
+            shard.scale_replay(crate::memory::scaled);
+            let writer = self.to_writer.clone();
             let driver = ShardLoop::new(shard, me, inbox, io, archive.cloned(), writer, outbox);
             spawn_task(&self.stop, driver.run());
         }

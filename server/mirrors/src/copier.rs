@@ -17,13 +17,14 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::key_order::Prerequisite;
 use sprawl_core::level::{CHAINS_LEVEL, PACKS_LEVEL};
+use sprawl_server_service::memory::MIRRORS;
 use sprawl_server_service::owners::RECHECK_INTERVAL;
 use sprawl_server_service::{ServiceError, response};
 use tokio::time::sleep;
 
 use crate::Mirrors;
 use crate::link::LinkError;
-use crate::protocol::{Position, ReplyBody, SourcePage, SourceRequest};
+use crate::protocol::{FETCH_BYTES_MAX, Position, ReplyBody, SourcePage, SourceRequest};
 use crate::supervisor::Worker;
 use crate::topics::{LOST, RECREATED};
 
@@ -54,6 +55,7 @@ pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<Followed>) {
     let mut positions: Vec<Option<Offset>> = vec![None; partitions.len()];
     let (mut unstored, mut backoff) = (Vec::new(), BACKOFF.min);
     let mut held = Held::new();
+    let mut charge = MIRRORS.charge(0);
     for round in 0_usize.. {
         let unknown = partitions.iter().zip(&positions).filter(|(_, position)| position.is_none());
         let ends = worker.mirrors.local_ends(unknown.map(|(one, _)| one.local).collect()).await;
@@ -67,6 +69,7 @@ pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<Followed>) {
             join(fetch(&worker, &partitions, &positions, &mut held, round), join_all(stores)).await;
         let is_smooth = fetched.is_ok() && corrections.iter().all(Option::is_none);
         unstored = fetched.unwrap_or_default();
+        charge.set(entry_bytes(&unstored));
         for (index, position) in corrections.into_iter().flatten() {
             positions[index] = position;
             unstored.retain(|(other, ..)| *other != index);
@@ -84,6 +87,10 @@ pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<Followed>) {
             sleep(backoff).await;
         }
     }
+}
+
+fn entry_bytes(pages: &[Fetched]) -> usize {
+    pages.iter().flat_map(|(_, _, page)| &page.entries).map(|entry| entry.len()).sum()
 }
 
 /// Fetches from each known position that is not held. Returns the pages that need handling, and
@@ -124,7 +131,9 @@ async fn fetch(
         barriers: level >= CHAINS_LEVEL,
         ..Default::default()
     };
-    let reply = worker.link.fetch(request, bytes_max).await;
+    // The source sends at least one message, however small the grant is.
+    let grant = MIRRORS.grant(bytes_max.min(FETCH_BYTES_MAX) as usize);
+    let reply = worker.link.fetch(request, grant.bytes() as u64).await;
     worker.note_copy_error(reply.as_ref().err().map(ToString::to_string));
     let (body, bytes) = reply?;
     let pages = match body {

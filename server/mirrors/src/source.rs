@@ -18,6 +18,7 @@ use sprawl_core::level::{PACKS_LEVEL, SWITCHOVER_LEVEL};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
 use sprawl_server_service::authorization::Need;
+use sprawl_server_service::memory::MIRRORS;
 use sprawl_server_service::{Caller, Page, ServiceError, response};
 use tokio::time::timeout;
 
@@ -255,8 +256,10 @@ impl Mirrors {
         caller: &Caller,
         positions: &[Readable],
         form: Form,
-        mut room: usize,
+        bytes_max: usize,
     ) -> Vec<Option<SourcePage>> {
+        let grant = MIRRORS.grant(bytes_max);
+        let mut room = grant.bytes();
         let mut pages = Vec::new();
         for group in positions.chunks(CONCURRENT_PAGES) {
             if room == 0 {

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use sprawl_core::broker::status::ShardStatus;
 use sprawl_core::error::Refused;
-use sprawl_io::memory::{self, READS, TASK_TABLES};
-pub use sprawl_io::memory::{Pressure, pressure};
+use sprawl_io::memory::{self, PEER_QUEUES, READS, TASK_TABLES};
+pub use sprawl_io::memory::{CONNECTORS, Charge, MIRRORS, Pressure, QUERIES, pressure};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::health::{HealthFinding, Severity};
@@ -33,11 +33,17 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Under exhaustion, readers get this fraction of the limit per second. A client that does not read
 /// is closed after 30 s, so such clients together hold about 3% more.
 const READ_RATE_DIVISOR: usize = 1_024;
+/// Running queries together have this fraction of the limit.
+const QUERIES_DIVISOR: usize = 4;
+/// The size that a query may reach however little memory is free.
+const QUERY_BYTES_MIN: usize = 1 << 20;
 /// The number of parts that a health finding names.
 const NAMED_PARTS_MAX: usize = 3;
 
 const NO_ROOM: &str = "the node is close to its memory limit, and starts no topics, \
     subscriptions, groups, jobs or queries; delete some, add nodes, or raise --memory-limit";
+const NO_ROOM_FOR_QUERY: &str = "the node has no memory left for this query; retry later, narrow \
+    the query, or raise --memory-limit";
 const EXHAUSTED: &str = "the node is at its memory limit (--memory-limit)";
 
 /// The memory of a node at one moment.
@@ -96,6 +102,18 @@ impl Service {
         }
     }
 
+    /// Records the new size of a query in bytes. After an error the query must end: if it waited,
+    /// it would keep the memory that the others wait for.
+    pub fn charge_query(&self, charge: &mut Charge, bytes: usize) -> Result<(), ServiceError> {
+        let has_grown = bytes > charge.bytes();
+        charge.set(bytes);
+        let others = QUERIES.bytes().saturating_sub(bytes);
+        if has_grown && !query_fits(bytes, others, memory::limit(), pressure()) {
+            return Err(self.lack_of_memory(NO_ROOM_FOR_QUERY));
+        }
+        Ok(())
+    }
+
     /// Waits until there is memory for another MQTT connection. `open` counts the present ones.
     pub async fn await_memory_for_mqtt(&self, open: impl Fn() -> usize) {
         loop {
@@ -126,6 +144,10 @@ impl Service {
             ("requests", self.0.quotas.reserved() + frames),
             ("reads", READS.bytes()),
             ("responses", self.read_budget().used()),
+            ("peer_queues", PEER_QUEUES.bytes()),
+            ("connectors", CONNECTORS.bytes()),
+            ("mirrors", MIRRORS.bytes()),
+            ("queries", QUERIES.bytes()),
             ("connections", mqtt * MQTT_CONNECTION_BYTES + others * CONNECTION_BYTES),
             ("partitions", replicas * REPLICA_BYTES),
         ];
@@ -198,6 +220,16 @@ impl ReadPacer {
     }
 }
 
+/// Returns whether a query may hold `bytes` while the other queries hold `others`.
+fn query_fits(bytes: usize, others: usize, limit: usize, pressure: Pressure) -> bool {
+    if bytes <= QUERY_BYTES_MIN {
+        return true;
+    }
+    // The only large query may exceed the share, because a retry would find no more room.
+    let is_alone = others <= QUERY_BYTES_MIN;
+    pressure < Pressure::Exhausted && (is_alone || bytes + others <= limit / QUERIES_DIVISOR)
+}
+
 #[cfg(all(test, not(madsim)))]
 mod tests {
     use super::*;
@@ -210,6 +242,16 @@ mod tests {
         assert!(pacer.admit(300, 100, now));
         assert!(!pacer.admit(1, 100, now + Duration::from_secs(2)));
         assert!(pacer.admit(1, 100, now + Duration::from_secs(3)));
+    }
+
+    #[test]
+    fn queries_share_a_quarter_of_the_limit_unless_small_or_alone() {
+        let limit = 128 << 20;
+        assert!(query_fits(16 << 20, 16 << 20, limit, Pressure::High));
+        assert!(!query_fits(17 << 20, 16 << 20, limit, Pressure::Normal));
+        assert!(query_fits(64 << 20, 0, limit, Pressure::Normal));
+        assert!(!query_fits(2 << 20, 0, limit, Pressure::Exhausted));
+        assert!(query_fits(1 << 20, 64 << 20, limit, Pressure::Exhausted));
     }
 
     #[test]

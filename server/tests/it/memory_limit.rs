@@ -30,6 +30,10 @@ fn node_near_its_limit_rejects_new_topics_serves_reads_and_recovers() {
     let stored = request(&node.address, "POST", "/publish", r#"{"topic": "old", "payload": "x"}"#);
     assert_eq!(stored.status, 200, "{stored:?} {}", memory());
     assert_eq!(memory()["limit_bytes"], 128_u64 << 20);
+    let parts = memory()["parts"].clone();
+    for part in ["peer_queues", "connectors", "mirrors", "queries"] {
+        assert!(parts[part].is_u64(), "{part} is missing from {parts}");
+    }
     let rejections = || -> u64 {
         let text = String::from_utf8(get(&node.address, "/metrics").body).expect("UTF-8");
         let value = text.lines().find_map(|it| it.strip_prefix("sprawl_memory_rejections_total "));

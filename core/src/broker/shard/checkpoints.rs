@@ -11,9 +11,17 @@ const REPLAY_BYTES_MIN: usize = 16 << 10;
 const REPLAY_STATES_MIN: usize = 16;
 
 impl Shard {
+    /// Scales the bytes between two rounds of checkpoints. A restart keeps a summary of each
+    /// replayed entry in memory until it is committed again.
+    #[doc(hidden)]
+    pub fn scale_replay(&mut self, scale: fn(usize) -> usize) {
+        self.partitions.round_bytes = Some(scale(ROUND_BYTES));
+    }
+
     /// Writes a round of checkpoints if one is due.
     pub(super) fn bound_replay(&mut self, ctx: &mut InputContext<'_>) {
-        if Limit::CheckpointBytes.is_reached(self.partitions.replay_bytes, ROUND_BYTES) {
+        let round_bytes = self.partitions.round_bytes.unwrap_or(ROUND_BYTES);
+        if Limit::CheckpointBytes.is_reached(self.partitions.replay_bytes, round_bytes) {
             self.write_checkpoints(ctx);
         }
     }

@@ -38,6 +38,8 @@ pub(super) struct Partitions {
     touched: Vec<PartitionId>,
     /// The approximate bytes that were appended since the last round of checkpoints.
     pub(super) replay_bytes: usize,
+    /// The value of `replay_bytes` at which a round is due; `None` for the default.
+    pub(super) round_bytes: Option<usize>,
     /// An upper bound on the ids in all dedup windows. Only an exact count lowers it.
     pub(super) window_ids: usize,
 }

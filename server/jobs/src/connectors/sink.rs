@@ -18,6 +18,7 @@ use sprawl_core::level::CONNECTOR_OPTIONS_LEVEL;
 use sprawl_core::tasks::connectors::{COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX};
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::ServiceError;
+use sprawl_server_service::memory::CONNECTORS;
 
 use super::checkpoint::{CheckpointStore, Output};
 use super::dead_letter::dead_letter;
@@ -246,9 +247,13 @@ impl<'a> Sink<'a> {
         let (connectors, topic) = (self.connectors, self.topic());
         let (actor, mut batching) = (self.definition.actor(), self.config.batching());
         let allowed = connectors.service.admit_actor(&actor).map_err(|_| Interruption::Held)?.read;
+        let grant = CONNECTORS.grant(batching.bytes_max);
         if self.positions.parked.contains_key(&number) {
+            // The grant does not apply: a parked batch may need later messages to succeed.
             batching.messages_max *= self.growth;
             batching.bytes_max *= self.growth;
+        } else {
+            batching.bytes_max = grant.bytes();
         }
         batching.messages_max = allowed.messages.min(batching.messages_max as u64) as usize;
         batching.bytes_max = allowed.bytes.min(batching.bytes_max as u64) as usize;

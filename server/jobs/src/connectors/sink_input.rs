@@ -14,6 +14,7 @@ use sprawl_core::key_order::KeyOrder;
 use sprawl_core::streams::Value;
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::groups::commands::CONCURRENT_COMMANDS_MAX;
+use sprawl_server_service::memory::{CONNECTORS, Charge};
 use sprawl_server_service::schemas::{
     DecodeError, KEY_SCHEMA_HEADER, VALUE_SCHEMA_HEADER, is_wire_format, with_schema_id,
 };
@@ -42,7 +43,8 @@ pub(super) struct InputBatch {
     pub(super) is_held: bool,
     /// Whether keys are decoded too, and values lose no precision.
     is_exact: bool,
-    bytes: usize,
+    /// The size of the messages.
+    charge: Charge,
     /// Whether the view is known to have the schemas of all messages that were read so far.
     has_schemas: bool,
 }
@@ -199,14 +201,14 @@ impl Connectors {
             let found = original.headers.iter().rfind(|(name, _)| name.as_str() == wanted);
             found.and_then(|(_, value)| value.clone())
         });
-        input.bytes += original.bytes();
+        input.grow(original.bytes());
         input.originals.insert(offset, original);
         if let Some(payload) = message.payload.clone()
             && (value_schema.is_some() || is_wire_format(&payload))
         {
             match self.decode_for_sink(input, value_schema, &payload).await? {
                 Ok(json) => {
-                    input.bytes += json.len().saturating_sub(payload.len());
+                    input.grow(json.len().saturating_sub(payload.len()));
                     message.payload = Some(Bytes::from(json));
                     message.content_type = Some("application/json".to_owned());
                 }
@@ -288,12 +290,17 @@ impl InputBatch {
             is_checked: false,
             is_held: false,
             is_exact,
-            bytes: 0,
+            charge: CONNECTORS.charge(0),
             has_schemas: false,
         }
     }
 
+    fn grow(&mut self, bytes: usize) {
+        let total = self.charge.bytes() + bytes;
+        self.charge.set(total);
+    }
+
     fn is_full(&self, batching: Batching) -> bool {
-        self.originals.len() >= batching.messages_max || self.bytes >= batching.bytes_max
+        self.originals.len() >= batching.messages_max || self.charge.bytes() >= batching.bytes_max
     }
 }

@@ -12,6 +12,7 @@ use sprawl_core::tasks::connectors::{
     SourceTable,
 };
 use sprawl_core::zoo::is_planted;
+use sprawl_server_service::memory::{CONNECTORS, Charge};
 use tokio::time::{Instant, sleep};
 
 use super::checkpoint::{CheckpointStore, Output};
@@ -45,7 +46,7 @@ pub(super) struct Source<'a> {
     destinations: Destinations<'a>,
     connector: Box<dyn Connector>,
     /// The batch of an interrupted step. Reading it again would restart the source's stream.
-    uncommitted: Option<Changes>,
+    uncommitted: Option<(Changes, Charge)>,
     /// The unread input in bytes, and the time of that measurement.
     lag: Option<(u64, Instant)>,
     is_caught_up: bool,
@@ -93,10 +94,11 @@ impl<'a> Source<'a> {
         connectors.service.admit_actor(actor).map_err(|_| Interruption::Held)?;
         let committed = store.state().checkpoint.clone();
         let changes = match self.uncommitted.take() {
-            Some(changes) => changes,
+            Some((changes, _)) => changes,
             None => self.connector.read_changes(&committed).await?,
         };
-        let changes = self.uncommitted.insert(changes);
+        let bytes = changes.batch.messages.iter().map(|message| message.size()).sum();
+        let (changes, _) = self.uncommitted.insert((changes, CONNECTORS.charge(bytes)));
         if self.lag.is_none_or(|(_, at)| at.elapsed() >= LAG_INTERVAL) {
             self.lag = Some((changes.batch.lag_bytes, Instant::now()));
         }

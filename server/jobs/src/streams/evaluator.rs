@@ -10,6 +10,7 @@ use sprawl_core::ids::{PartitionId, TopicName};
 use sprawl_core::streams::{
     Environment, Extensions, FormatError, InputMessage, QueryRun, StateTooLarge, Value,
 };
+use sprawl_server_service::memory::{Charge, QUERIES};
 use sprawl_server_service::{Caller, Service, ServiceError};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -33,6 +34,7 @@ pub(super) struct Evaluator {
     /// Absent during a slice, so that an abandoned query keeps its slot until its thread is free.
     query: Option<Box<(QueryRun, QuerySlot)>>,
     extensions: Arc<CancellableExtensions>,
+    charge: Charge,
     _cancel: DropGuard,
 }
 
@@ -59,6 +61,7 @@ impl Evaluator {
             jobs: jobs.clone(),
             query: Some(Box::new((run, slot))),
             extensions: Arc::new(extensions),
+            charge: QUERIES.charge(0),
             _cancel: ended.drop_guard(),
         }
     }
@@ -86,7 +89,9 @@ impl Evaluator {
             (work(&mut query.0, &Environment::new(&view, &*extensions)), query)
         })
         .await?;
+        let bytes = query.0.held_bytes();
         self.query = Some(query);
+        self.jobs.service.charge_query(&mut self.charge, bytes)?;
         Ok(result)
     }
 }
