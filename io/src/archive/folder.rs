@@ -117,6 +117,26 @@ impl ObjectStore for Folder {
         })
     }
 
+    fn list_sizes<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: &'a str,
+    ) -> ObjectFuture<'a, Vec<(String, u64)>> {
+        let root = self.path.clone();
+        let name_prefix = prefix.to_owned();
+        let after = after.to_owned();
+        self.run_blocking(prefix, move |path| {
+            // One page has all objects, because each page reads the whole directory.
+            let mut found = BTreeSet::new();
+            collect_names(&path, &name_prefix, &mut found)?;
+            let sizes = found.into_iter().filter(|name| *name > after).filter_map(|name| {
+                let size = fs::metadata(root.join(&name)).ok()?.len();
+                Some((name, size))
+            });
+            Ok(sizes.collect::<Vec<_>>())
+        })
+    }
+
     fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         self.run_blocking(name, |path| match fs::remove_file(path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),

@@ -93,6 +93,15 @@ impl ObjectStore for MeteredStore {
         self.objects.list(prefix, after)
     }
 
+    fn list_sizes<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: &'a str,
+    ) -> ObjectFuture<'a, Vec<(String, u64)>> {
+        add(&self.list, 1);
+        self.objects.list_sizes(prefix, after)
+    }
+
     fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         add(&self.remove, 1);
         self.objects.remove(name)

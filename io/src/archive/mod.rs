@@ -84,6 +84,8 @@ const TAIL_BYTES: u64 = 16 << 10;
 const READ_AHEAD_BYTES: u64 = 4 << 20;
 /// Error for a request to archive no entries.
 const NOTHING_TO_ARCHIVE: &str = "there is nothing to archive";
+/// The leader epoch of a new partition. No earlier leader can have left objects behind.
+const FIRST_EPOCH: Epoch = Epoch(1);
 /// Capacity of the block cache.
 const CACHE_BYTES: usize = 64 << 20;
 
@@ -507,6 +509,9 @@ impl ArchiveClient {
         epoch: Epoch,
         referenced: &[Segment],
     ) -> Result<(), ObjectError> {
+        if epoch == FIRST_EPOCH {
+            return Ok(());
+        }
         let prefix = Segment::prefix(cluster, partition);
         let referenced: BTreeSet<String> =
             referenced.iter().map(|segment| segment.name(cluster, partition)).collect();

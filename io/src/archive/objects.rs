@@ -58,6 +58,18 @@ pub trait ObjectStore: Debug + Send + Sync + 'static {
     /// Returns at most [`LISTED_MAX`] names, and fewer only if there are no more.
     fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> ObjectFuture<'a, Vec<String>>;
 
+    /// Lists a page of names as `list` does, each with the size of its object.
+    ///
+    /// The page may have any length, and may omit objects: callers look those up with `get`.
+    #[doc(hidden)]
+    fn list_sizes<'a>(
+        &'a self,
+        _prefix: &'a str,
+        _after: &'a str,
+    ) -> ObjectFuture<'a, Vec<(String, u64)>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
     /// Deletes an object. Succeeds if it does not exist.
     fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()>;
 

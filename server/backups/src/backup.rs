@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use crate::copy::{Copier, Setback};
 use crate::cut::{self, Snapshot};
 use crate::manifest::{self, Manifest, ObjectRef, Summary, TopicSummary};
-use crate::repository::{REQUESTS_MAX, is_permanent};
+use crate::repository::{REQUESTS_MAX, data_folder, is_permanent};
 use crate::runner::{TRANSFERS_MAX, Work};
 
 /// The cuts that one backup tries, and the pauses between them. They outlast a failover.
@@ -96,16 +96,20 @@ impl Work {
     async fn check_presence(
         &self,
         copier: &Copier<'_>,
-        all: Vec<ObjectRef>,
+        mut objects: Vec<ObjectRef>,
     ) -> Result<(), Setback> {
-        self.repository.store.check_place(self.operation.backup.cluster).await?;
-        let checks = stream::iter(all).map(|object| async move {
+        let cluster = self.operation.backup.cluster;
+        self.repository.store.check_place(cluster).await?;
+        // Only the objects that the listing does not confirm cost a request each.
+        let listed = self.repository.store.listed_sizes(&data_folder(cluster)).await;
+        objects.retain(|object| listed.get(&object.name) != Some(&object.bytes));
+        let checks = stream::iter(objects).map(|object| async move {
             let size = self.repository.store.size(&object.name).await?;
             Ok::<_, Setback>((size != Some(object.bytes)).then_some(object))
         });
         let checked: Vec<_> = checks.buffer_unordered(REQUESTS_MAX).try_collect().await?;
         let lost: Vec<ObjectRef> = checked.into_iter().flatten().collect();
-        lost.iter().for_each(|object| copier.forget(object));
+        copier.forget(&lost);
         let Some(ObjectRef { name, .. }) = lost.first() else { return Ok(()) };
         Err(Setback::Retry(format!("the object {name} is missing or truncated")))
     }

@@ -1,7 +1,7 @@
 //! Copies the partitions of a cut into the repository, and reuses what earlier backups hold
 //! (rule BK3).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -78,11 +78,12 @@ impl<'a> Copier<'a> {
         self.uploaded.load(Ordering::Relaxed)
     }
 
-    /// Stops reusing an object.
-    pub(crate) fn forget(&self, lost: &ObjectRef) {
+    /// Stops reusing these objects.
+    pub(crate) fn forget(&self, lost: &[ObjectRef]) {
+        let names: BTreeSet<&str> = lost.iter().map(|object| object.name.as_str()).collect();
         let mut known = self.known();
-        known.segments.retain(|_, object| object != lost);
-        known.chunks.retain(|_, chunk| chunk.object != *lost);
+        known.segments.retain(|_, object| !names.contains(object.name.as_str()));
+        known.chunks.retain(|_, chunk| !names.contains(chunk.object.name.as_str()));
     }
 
     pub(crate) async fn write(&self, content: Bytes) -> Result<ObjectRef, ArchiveReadError> {
@@ -180,7 +181,7 @@ impl<'a> Copier<'a> {
         // is the same, so are all before it (rule P2).
         let entry = self.read(partition, (newest.segment.last, newest.segment.last)).await?;
         if entry[0].checksum() != newest.last_checksum {
-            self.known().chunks.retain(|(id, _), _| *id != partition.id);
+            self.known().forget_chunks(partition.id);
             chunks.clear();
         }
         Ok(chunks)
@@ -243,6 +244,14 @@ impl<'a> Copier<'a> {
 }
 
 impl Known {
+    fn forget_chunks(&mut self, id: PartitionId) {
+        let own = self.chunks.range((id, EntryIndex(0))..=(id, EntryIndex(u64::MAX)));
+        let keys: Vec<_> = own.map(|(key, _)| *key).collect();
+        for key in &keys {
+            self.chunks.remove(key);
+        }
+    }
+
     /// Returns the consecutive chunks from the one that has `first`, as far as they end by `last`.
     fn run(&self, id: PartitionId, (first, last): (EntryIndex, EntryIndex)) -> Vec<Chunk> {
         let (mut run, mut next) = (Vec::new(), first);

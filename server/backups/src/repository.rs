@@ -163,7 +163,7 @@ fn summary_name(cluster: ClusterId, name: &BackupName) -> String {
     format!("{INDEX}{cluster}/{name}")
 }
 
-fn data_folder(cluster: ClusterId) -> String {
+pub(crate) fn data_folder(cluster: ClusterId) -> String {
     format!("{cluster}/data/")
 }
 

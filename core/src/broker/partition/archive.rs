@@ -45,6 +45,9 @@ const COMPACTION_BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 const MARKER_GRACE: Duration = Duration::from_secs(8);
 /// The maximum state uploads in flight per shard.
 const STATE_UPLOADS_MAX: usize = 8;
+/// The interval at which a state upload that a backup waits for asks for its turn again. A backup
+/// archives few partitions at a time, so few ask this often.
+const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const TOO_MANY_SEGMENTS: &str = "the partition has the maximum number of segments in the object \
      store; reduce its retention or raise --segment-size";
@@ -291,7 +294,9 @@ impl Partition {
         } else if self.needs_state_upload(ctx)
             && Arc::strong_count(&ctx.resources.state_uploads) > STATE_UPLOADS_MAX
         {
-            self.archiving.others.not_before = now + POLL_INTERVAL;
+            let wait =
+                if self.needs_backup_state(ctx) { BACKUP_POLL_INTERVAL } else { POLL_INTERVAL };
+            self.archiving.others.not_before = now + wait;
         } else if let Some(next) = self.next_operation(&options, cluster, ctx) {
             self.archiving.upload_permit =
                 self.needs_state_upload(ctx).then(|| ctx.resources.state_uploads.clone());

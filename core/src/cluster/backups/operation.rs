@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::name::BackupName;
-use super::{encode, key, records};
+use super::{encode, key, last_record, records};
 use crate::cluster::metadata::{SettingUpdate, View};
 use crate::ids::{Boot, ClusterId, DiskId, TopicName};
 use crate::time::WallTime;
@@ -149,7 +149,8 @@ impl Operation {
     /// Returns the operation that has not ended, if any.
     #[must_use]
     pub fn running(view: &View) -> Option<Self> {
-        Self::all(view).last().filter(|newest| newest.outcome.is_none())
+        // Every partition asks this throughout a backup, so the older records are not decoded.
+        last_record::<Self>(view, PREFIX).filter(|newest| newest.outcome.is_none())
     }
 
     /// Plans the start of an operation, and the removal of the oldest records.

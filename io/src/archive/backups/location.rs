@@ -134,6 +134,22 @@ impl ObjectStore for Below {
         })
     }
 
+    fn list_sizes<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: &'a str,
+    ) -> ObjectFuture<'a, Vec<(String, u64)>> {
+        Box::pin(async move {
+            let after = if after.is_empty() { String::new() } else { self.key(after) };
+            let page = self.objects.list_sizes(&self.key(prefix), &after).await?;
+            let sizes = page.into_iter().filter_map(|(key, size)| {
+                let name = key.strip_prefix(&self.prefix)?;
+                Some((name.to_owned(), size))
+            });
+            Ok(sizes.collect::<Vec<_>>())
+        })
+    }
+
     fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         Box::pin(async move { self.objects.remove(&self.key(name)).await })
     }

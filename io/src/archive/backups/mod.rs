@@ -6,6 +6,7 @@
 mod location;
 mod segments;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
@@ -95,6 +96,25 @@ impl BackupStore {
             Ok((_, size)) => Ok(Some(size)),
             Err(ArchiveReadError::Damaged(_)) => Ok(None),
             Err(error @ ArchiveReadError::Away(_)) => Err(error),
+        }
+    }
+
+    /// Returns the sizes of the objects below `prefix`, as far as listings tell them. The result
+    /// may omit any object, so a failure only ends it early.
+    ///
+    /// It is empty if the store is encrypted: only a read shows that an object's key still exists.
+    #[doc(hidden)]
+    pub async fn listed_sizes(&self, prefix: &str) -> BTreeMap<String, u64> {
+        let mut sizes = BTreeMap::new();
+        let mut after = String::new();
+        loop {
+            let page = with_timeout(REQUEST_TIMEOUT, self.objects.list_sizes(prefix, &after)).await;
+            let page = page.unwrap_or_default();
+            match page.last() {
+                Some((last, _)) if *last > after => after.clone_from(last),
+                Some(_) | None => return sizes,
+            }
+            sizes.extend(page);
         }
     }
 

@@ -114,6 +114,14 @@ impl ObjectStore for BackupBucket {
         Box::pin(async move { self.store().await?.list(prefix, after).await })
     }
 
+    fn list_sizes<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: &'a str,
+    ) -> ObjectFuture<'a, Vec<(String, u64)>> {
+        Box::pin(async move { self.store().await?.list_sizes(prefix, after).await })
+    }
+
     fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         Box::pin(async move { self.store().await?.remove(name).await })
     }

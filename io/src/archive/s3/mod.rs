@@ -266,6 +266,25 @@ impl ObjectStore for S3 {
         })
     }
 
+    fn list_sizes<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: &'a str,
+    ) -> ObjectFuture<'a, Vec<(String, u64)>> {
+        let list =
+            self.client.list_objects_v2().bucket(&self.bucket).prefix(self.prefix.key(prefix));
+        let list = if after.is_empty() { list } else { list.start_after(self.prefix.key(after)) };
+        Box::pin(async move {
+            let found = list.send().await.map_err(to_object_error)?;
+            let sizes = found.contents().iter().filter_map(|object| {
+                let name = self.prefix.name(object.key()?)?;
+                let size = u64::try_from(object.size()?).ok()?;
+                Some((name.to_owned(), size))
+            });
+            Ok(sizes.collect::<Vec<_>>())
+        })
+    }
+
     fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         let remove =
             self.client.delete_object().bucket(&self.bucket).key(self.prefix.key(name)).send();

@@ -162,6 +162,36 @@ def test_later_backup_shares_objects_and_outlives_the_earlier_one(tmp_path, stor
         assert objects(tmp_path / "objects") == []
 
 
+def test_requests_of_a_backup_follow_the_changed_partitions(tmp_path, store):
+    # More than the requests that do not depend on the partitions, so the division drops those.
+    partitions = 64
+
+    def requests(node):
+        return sum(node.get("/metrics?format=json")["object_store"]["requests"].values())
+
+    def requests_per_partition(node):
+        before = requests(node)
+        node.call("POST", "/backup")
+        return (requests(node) - before) // partitions
+
+    with Node(tmp_path, store) as node:
+        node.call("POST", "/backup")
+        node.create_topic("orders", partitions)
+        assert requests_per_partition(node) == 1
+        batch = [{"topic": "orders", "key": str(key), "payload": "x"} for key in range(1_000)]
+        node.call("POST", "/publish/batch", batch)
+        assert requests_per_partition(node) == 10
+        assert requests_per_partition(node) == 0
+
+
+def test_later_backup_replaces_a_truncated_object(tmp_path, store):
+    with Node(tmp_path, store) as node:
+        publish(node, "orders", [1], payload=os.urandom(50_000).hex())
+        node.call("POST", "/backup")
+        os.truncate(objects(tmp_path / "objects")[-1], 1_000)
+        ctl(node, "backup", "verify", node.call("POST", "/backup")["name"])
+
+
 @pytest.mark.parametrize("fault", ["flipped", "missing"])
 def test_damaged_object_is_named_and_nothing_is_restored(tmp_path, store, fault):
     with Node(tmp_path, store, name="old") as old:
