@@ -1,0 +1,187 @@
+"""Measures three nodes with many partitions. See docs/reference/benchmarks.md.
+
+Usage: SPRAWL_BINARIES=target/fast python3 -B tools/bench/scale.py aged|failover [PARTITIONS]
+
+`aged` needs a C compiler.
+"""
+
+import contextlib
+import json
+import mmap
+import re
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "server/tests/interop"))
+
+from nodes import Node, running_cluster
+
+Message = dict[str, str]
+
+TOPIC_PARTITIONS = 100
+BATCH_MESSAGES = 5_000
+WAIT_SECONDS = 180
+WEEK_SECONDS = 7 * 24 * 3_600
+RSS_BYTES_MAX = 400e6
+WRITABLE_SECONDS_MAX = 5
+LEADERSHIPS_SECONDS_MAX = 30
+SERVING = "sprawl_partitions_serving"
+
+
+def poll(what: str, condition: Callable[[], bool]) -> None:
+    """Asks less often than `wait_for`, because the metrics of a large node are costly."""
+    deadline = time.monotonic() + WAIT_SECONDS
+    while not condition():
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"timed out waiting for {what}")
+        time.sleep(0.25)
+
+
+def download(node: Node, path: str, media_type: str) -> bytes:
+    request = urllib.request.Request(node.url + path, headers={"Accept": media_type})
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with direct.open(request, timeout=60) as response:
+        return bytes(response.read())
+
+
+def metric(node: Node, name: str) -> float:
+    """Returns 0 if the node omits the metric, as a busy one may."""
+    text = download(node, "/metrics", "text/plain").decode()
+    return sum(map(float, re.findall(rf"^{name} (\S+)", text, re.MULTILINE)))
+
+
+def serving(nodes: list[Node]) -> float:
+    return sum(metric(node, SERVING) for node in nodes)
+
+
+def publish(node: Node, messages: list[Message]) -> None:
+    """Repeats each message until it is acknowledged."""
+    pending: list[Message] = []
+
+    def is_stored() -> bool:
+        try:
+            status, text = node.request("POST", "/publish/batch", pending)
+        except OSError:
+            return False
+        assert status in (200, 207, 408, 429, 503, 504), text
+        if status == 207:
+            results = zip(pending, json.loads(text), strict=True)
+            pending[:] = [message for message, result in results if result["stored"] != "yes"]
+        return bool(status == 200)
+
+    for first in range(0, len(messages), BATCH_MESSAGES):
+        pending[:] = messages[first : first + BATCH_MESSAGES]
+        poll("a batch to be stored", is_stored)
+
+
+def create_partitions(nodes: list[Node], count: int) -> list[Message]:
+    """Returns one message for each new partition."""
+    node = nodes[0]
+    topics = [f"t{number}" for number in range(count // TOPIC_PARTITIONS)]
+    for topic in topics:
+        node.call("PUT", f"/topics/{topic}", {"partitions": TOPIC_PARTITIONS, "replication": 3})
+    poll("all leaders", lambda: serving(nodes) >= count)
+    probes = [{"topic": topics[0], "key": str(key), "payload": "x"} for key in range(2_000)]
+    results = node.call("POST", "/publish/batch", probes)
+    keys = {result["partition"]: str(key) for key, result in enumerate(results)}
+    assert len(keys) == TOPIC_PARTITIONS
+    return [
+        {"topic": topic, "key": key, "payload": "x" * 20}
+        for topic in topics
+        for key in keys.values()
+    ]
+
+
+def fast_clock(folder: Path) -> tuple[dict[str, str], memoryview]:
+    """Returns the variables for a node, and a cell with the seconds that its clocks are ahead."""
+    library = folder / "fast_clock.so"
+    source = Path(__file__).with_name("fast_clock.c")
+    subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
+    cell = folder / "ahead"
+    cell.write_bytes(bytes(8))
+    with cell.open("r+b") as file:
+        ahead = memoryview(mmap.mmap(file.fileno(), 8)).cast("q")
+    return {"LD_PRELOAD": str(library), "FAST_CLOCK_FILE": str(cell)}, ahead
+
+
+def resident_bytes(node: Node) -> int:
+    status = Path(f"/proc/{node.process.pid}/status").read_text()
+    return int(re.findall(r"VmRSS:\s*(\d+)", status)[0]) * 1_024
+
+
+def aged(folder: Path, count: int = 10_000) -> bool:
+    variables, ahead = fast_clock(folder)
+    nodes = [Node(folder, name=f"node-{n}", variables=variables) for n in "123"]
+    with contextlib.ExitStack() as stack:
+        # One node ages alone, because peers would take each skip of the clock for a failure.
+        first = stack.enter_context(nodes[0])
+        messages = create_partitions([first], count)
+        while ahead[0] < WEEK_SECONDS:
+            publish(first, messages)
+            # The time index keeps about a block per twentieth of the age, so this fills it.
+            ahead[0] += max(10, (WEEK_SECONDS - ahead[0]) // 30)
+        print(f"after a week, alone: {resident_bytes(first) / 1e6:.0f} MB", flush=True)
+        for node in nodes[1:]:
+            node.flags += ["--seeds", f"127.0.0.1:{first.peer_port}"]
+            stack.enter_context(node)
+        poll("all replicas", lambda: all(metric(n, "sprawl_partitions") >= count for n in nodes))
+        poll("all copies", lambda: metric(first, "sprawl_partitions_under_replicated") == 0)
+        publish(first, messages)
+        # The allocator returns freed memory in this time.
+        time.sleep(10)
+        sizes = [resident_bytes(node) for node in nodes]
+        for node, size in zip(nodes, sizes, strict=True):
+            print(f"{node.name}: {size / 1e6:.0f} MB, peak {node.peak_memory() / 1e6:.0f} MB")
+            print(f"  of which the read cache: {metric(node, 'sprawl_cached_bytes') / 1e6:.0f} MB")
+    return max(sizes) < RSS_BYTES_MAX
+
+
+def failover(folder: Path, count: int = 50_000) -> bool:
+    with running_cluster([Node(folder, name=f"node-{n}") for n in "123"]) as nodes:
+        messages = create_partitions(nodes, count)
+        members = nodes[0].get("/cluster/status")["nodes"]
+        name = next(member["node_id"] for member in members if member["role"] == "voter")
+        victim = next(node for node in nodes if node.name == name)
+        survivors = [node for node in nodes if node is not victim]
+        began = time.monotonic()
+        publish(survivors[0], messages)
+        print(f"a write to every partition takes {time.monotonic() - began:.1f} s", flush=True)
+        led = serving([victim])
+        total = max(count, serving(nodes))
+        assert led > 0
+
+        began = time.monotonic()
+        victim.kill()
+        poll("new leaders", lambda: serving(survivors) >= total)
+        publish(survivors[0], messages[:: TOPIC_PARTITIONS + 1])
+        writable = time.monotonic() - began
+        print(f"writable {writable:.1f} s after kill -9", flush=True)
+        publish(survivors[0], messages)
+        print(f"every partition written after {time.monotonic() - began:.1f} s", flush=True)
+
+        began = time.monotonic()
+        victim.start()
+        victim.wait_until_ready()
+        print(f"ready {time.monotonic() - began:.1f} s after the restart", flush=True)
+        poll("the leaderships", lambda: serving([victim]) >= 0.95 * led)
+        back = time.monotonic() - began
+        print(f"95 % of {led:,.0f} leaderships back after {back:.1f} s")
+    return writable <= WRITABLE_SECONDS_MAX and back <= LEADERSHIPS_SECONDS_MAX
+
+
+def main(case: str = "", *counts: str) -> None:
+    cases = {"aged": aged, "failover": failover}
+    if case not in cases:
+        sys.exit(__doc__)
+    with tempfile.TemporaryDirectory() as folder:
+        is_met = cases[case](Path(folder), *map(int, counts))
+    sys.exit(0 if is_met else "the target was missed")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
