@@ -22,6 +22,7 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "server/tests/interop"
 
 from memory_loads import HOLD_SECONDS, KAFKA_FETCH, LOADS, MIB, Run, kafka_request
 from mqtt import mqtt_node, subscribers
+from nodes import reserve_port
 
 LIMIT_BYTES = int(os.environ.get("MEMORY_LIMIT_MIB", "512")) * MIB
 LOAD_FACTOR = int(os.environ.get("LOAD_FACTOR", "10"))
@@ -35,7 +36,9 @@ def new_run(flags: list[str]) -> Iterator[Run]:
     with tempfile.TemporaryDirectory() as folder:
         node, port = mqtt_node(folder)
         node.flags += ["--shards", "2", "--mqtt-max-connections", "8000", *flags]
-        run = Run(node, port, LOAD_FACTOR * LIMIT_BYTES)
+        grpc_port = reserve_port()
+        node.flags += ["--grpc-port", str(grpc_port)]
+        run = Run(node, port, grpc_port, LOAD_FACTOR * LIMIT_BYTES)
         with node, run.sockets:
             node.create_topic("data")
             yield run

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+import raw_grpc
 from mqtt import CONNACK, PUBACK, SUBACK, Client, await_each
 from nodes import Node
 
@@ -30,9 +31,10 @@ KAFKA_FETCH = 1
 class Run:
     """One node under one load, and the messages that it has acknowledged."""
 
-    def __init__(self, node: Node, mqtt_port: int, offered_bytes: int) -> None:
+    def __init__(self, node: Node, mqtt_port: int, grpc_port: int, offered_bytes: int) -> None:
         self.node = node
         self.mqtt_port = mqtt_port
+        self.grpc_port = grpc_port
         self.offered_bytes = offered_bytes
         self.sockets = contextlib.ExitStack()
         self.acknowledged: Counter[str] = Counter()
@@ -101,12 +103,7 @@ def kafka_request(key: int, version: int, head: bytes, partition: bytes) -> byte
 
 
 def kafka_length(length: int) -> bytes:
-    rest = 2 * length
-    digits = b""
-    while rest > 127:
-        digits += bytes([rest & 127 | 128])
-        rest >>= 7
-    return digits + bytes([rest])
+    return raw_grpc.varint(2 * length)
 
 
 def crc32c(data: bytes) -> int:
@@ -159,6 +156,18 @@ def kafka_publishes(run: Run) -> None:
     run.write_concurrently(write)
 
 
+def grpc_publishes(run: Run) -> None:
+    message = raw_grpc.field(1, b"data") + raw_grpc.field(2, os.urandom(MIB))
+    request = raw_grpc.field(1, message)
+
+    def write(_: int) -> bool:
+        return raw_grpc.call(run.grpc_port, "PublisherService/Publish", request)
+
+    assert write(0), "the idle node rejected a gRPC publish"
+    run.acknowledged["data"] += 1
+    run.write_concurrently(write)
+
+
 def http_fetches(run: Run) -> None:
     for number in run.store_large_messages():
         run.stall_get(f"/topics/data/messages?offset={number % LARGE_COUNT}")
@@ -171,12 +180,26 @@ def kafka_fetches(run: Run) -> None:
         run.stall(run.node.port, kafka_request(KAFKA_FETCH, 4, head, partition))
 
 
-def stall_subscribers(run: Run, route: str) -> None:
+def grpc_fetches(run: Run) -> None:
+    method = "ConsumerService/Fetch"
+    for number in run.store_large_messages():
+        # The message at offset 0 is small, and would be alone in its response.
+        request = raw_grpc.field(1, b"data") + raw_grpc.field(3, 1 + number % LARGE_COUNT)
+        if number == 0:
+            assert raw_grpc.call(run.grpc_port, method, request), "the idle node rejected a fetch"
+        run.stall(run.grpc_port, raw_grpc.small_call(method, request, raw_grpc.END_STREAM))
+
+
+def subscribe_readers(run: Run) -> range:
     readers = run.store_large_messages()
     for number in readers:
         body = {"id": f"s{number}", "topics": ["data"], "from": number % LARGE_COUNT}
         run.node.call("POST", "/subscribe", body)
-    for number in readers:
+    return readers
+
+
+def stall_subscribers(run: Run, route: str) -> None:
+    for number in subscribe_readers(run):
         run.stall_get(f"/subscriptions/s{number}/{route}")
 
 
@@ -186,6 +209,12 @@ def pulls(run: Run) -> None:
 
 def streams(run: Run) -> None:
     stall_subscribers(run, "stream")
+
+
+def grpc_streams(run: Run) -> None:
+    for number in subscribe_readers(run):
+        request = raw_grpc.field(1, f"s{number}".encode()) + raw_grpc.field(2, LARGE_COUNT)
+        run.stall(run.grpc_port, raw_grpc.small_call("ConsumerService/Subscribe", request, 0))
 
 
 def mqtt_subscribers(run: Run) -> None:
@@ -251,10 +280,13 @@ LOADS = [
     uploads,
     http_publishes,
     kafka_publishes,
+    grpc_publishes,
     http_fetches,
     kafka_fetches,
+    grpc_fetches,
     pulls,
     streams,
+    grpc_streams,
     mqtt_subscribers,
     mqtt_sessions,
     partitions,
