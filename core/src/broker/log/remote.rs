@@ -166,6 +166,40 @@ impl RemoteLog {
         below: EntryIndex,
         segment_bytes: u64,
     ) -> Option<Vec<Segment>> {
+        self.newest_mergeable(start, below, segment_bytes).or_else(|| {
+            // Earlier releases left long runs of tiny segments behind large ones.
+            let end = self.end_of_tiny_run(below, segment_bytes)?;
+            self.newest_mergeable(start, end, segment_bytes)
+        })
+    }
+
+    /// The entry after the newest run of evicted segments below entry `below` that were never
+    /// merged, and are small and many enough for a merge.
+    fn end_of_tiny_run(&self, below: EntryIndex, segment_bytes: u64) -> Option<EntryIndex> {
+        let count_min = Limit::MergedSegments.get(MERGE_SEGMENTS_MIN);
+        let mut count = 0;
+        for position in (0..self.evicted_below(below)).rev() {
+            let segment = &self.segments[position];
+            let is_tiny = segment.log_bytes.saturating_mul(count_min as u64) <= segment_bytes;
+            if !is_tiny || segment.compaction != 0 {
+                count = 0;
+                continue;
+            }
+            count += 1;
+            if count >= count_min {
+                return Some(self.segments[position + count - 1].last.next());
+            }
+        }
+        None
+    }
+
+    /// Like `mergeable`, among the newest segments that fit into one.
+    fn newest_mergeable(
+        &self,
+        start: Offset,
+        below: EntryIndex,
+        segment_bytes: u64,
+    ) -> Option<Vec<Segment>> {
         let mut selected = self.newest_evicted(below, segment_bytes, false)?;
         // A merge would keep trimmed messages in the store for another retention time.
         selected.retain(|segment| segment.start >= start);
@@ -573,6 +607,26 @@ mod tests {
             rewritten += log_bytes;
         }
         assert!(rewritten <= 10 * 1_000 * UPLOADS, "{rewritten} bytes were rewritten");
+    }
+
+    #[test]
+    fn tiny_segments_behind_full_ones_are_merged() {
+        const FULL: u64 = 1 << 20;
+        let mut archive = RemoteLog::default();
+        for number in 0..200 {
+            let log_bytes = if number % 100 == 99 { FULL } else { 1_000 };
+            archive.add(&Segment { log_bytes, ..segment(1, number) }, Epoch(1), EntryIndex(1));
+        }
+        archive.evict_below(ALL);
+        for compaction in 1..=2 {
+            let selected = archive.mergeable(Offset(0), ALL, FULL).expect("a merge");
+            assert_eq!(selected.len(), 99);
+            let Segment { last, end, to, .. } = selected[98];
+            let merged = Segment { last, end, to, log_bytes: 99_000, compaction, ..selected[0] };
+            archive.replace(&[merged], Epoch(1), to);
+        }
+        assert_eq!((archive.segments.len(), archive.check()), (4, Ok(())));
+        assert_eq!(archive.mergeable(Offset(0), ALL, FULL), None);
     }
 
     #[test]
