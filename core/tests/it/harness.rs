@@ -54,6 +54,8 @@ pub(crate) struct Disk {
     pub(crate) failed_compactions: u32,
     /// The id of the cluster that a node bootstraps on this disk.
     pub(crate) cluster: ClusterId,
+    /// Whether only the test raises the feature level, as if another node ran an older release.
+    pub(crate) holds_level: bool,
 }
 
 impl Default for Disk {
@@ -75,6 +77,7 @@ impl Default for Disk {
             store_is_down,
             failed_compactions,
             cluster,
+            holds_level: false,
         }
     }
 }
@@ -236,6 +239,7 @@ impl Node {
         assert_eq!(control.check(), Ok(()));
         for effect in effects {
             match effect {
+                ControlEffect::Decide(Change::Raise { .. }) if self.disk.holds_level => {}
                 ControlEffect::Propose(change) | ControlEffect::Decide(change) => {
                     self.unsynced.push_back(Unsynced::Change(change));
                 }
@@ -402,6 +406,14 @@ impl Node {
         while !self.unsynced.is_empty() {
             self.sync_one();
         }
+    }
+
+    /// Raises the feature level, and keeps the controller from raising it further.
+    pub(crate) fn hold_level(&mut self, level: u32) {
+        self.disk.holds_level = true;
+        self.unsynced.push_back(Unsynced::Change(Change::Raise { level }));
+        self.sync();
+        assert_eq!(self.view.level, level);
     }
 
     pub(crate) fn advance(&mut self, duration: Duration) {

@@ -170,6 +170,21 @@ fn idle_producer_expires_after_a_day_unless_its_transaction_is_open() {
 }
 
 #[test]
+fn producer_of_an_idle_partition_expires_after_an_upgrade() {
+    let mut node = with_transactions(ConfigPatch::default());
+    mark(&mut node, 2, MarkerKind::Commit);
+    for level in [AGEING_LEVEL - 1, AGEING_LEVEL] {
+        node.hold_level(level);
+        for _ in 0..25 {
+            node.advance(Duration::from_secs(3_600));
+            node.sync();
+        }
+    }
+    mark(&mut node, 3, MarkerKind::Begin);
+    assert_eq!(produce(&mut node, Some(2), 0), Err(Refused::Append(AppendError::UnknownWriter)));
+}
+
+#[test]
 fn control_records_of_a_partition_without_messages_are_trimmed() {
     let mut node = start(ConfigPatch::default());
     node.unsynced.push_back(Unsynced::Change(Change::Raise { level: AGEING_LEVEL }));

@@ -17,6 +17,7 @@ use sprawl_core::cluster::topic::{ConfigPatch, Tier, TopicConfig};
 use sprawl_core::error::ReadFailure;
 use sprawl_core::health::ConcernKind;
 use sprawl_core::ids::*;
+use sprawl_core::level::AGEING_LEVEL;
 use sprawl_core::time::WallTime;
 
 use crate::harness::{Disk, Node, draft, published, subscription, topic};
@@ -516,6 +517,24 @@ fn restored_values_are_compacted_and_the_source_keeps_its_objects() {
     assert!(objects.iter().all(|name| node.disk.objects.contains_key(name)));
     let mut node = node.crash_with(options());
     assert_eq!(read_from(&mut node, Offset(0)), [Offset(1), Offset(4)]);
+}
+
+#[test]
+fn idle_restored_table_is_compacted_after_an_upgrade() {
+    let mut node = Node::start_with(Disk::default(), options());
+    publish_values(&mut node, &[("a", "1"), ("a", "2")]);
+    advance(&mut node, 300);
+    let source = node.disk.cluster;
+    let mut node = Node::start_with(only_objects(node.disk), options());
+    node.hold_level(AGEING_LEVEL - 1);
+    restore(&mut node, source);
+    enable_compaction(&mut node);
+    advance(&mut node, 300);
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_below(2));
+
+    node.hold_level(AGEING_LEVEL);
+    advance(&mut node, 60);
+    assert_eq!(read_from(&mut node, Offset(0)), [Offset(1)]);
 }
 
 /// Simulates the loss of all nodes and their disks: only the object store remains.

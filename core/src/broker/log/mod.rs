@@ -356,7 +356,7 @@ impl Replica {
             let next = self.uncommitted.iter().take(PREFETCHED_IDS);
             self.state.dedup.prefetch(next.filter_map(StateDelta::id));
         }
-        self.state.apply(&delta);
+        self.apply_to_state(&delta);
         self.untrack_writer(&delta);
         self.pending_cursors.on_applied(&delta);
         match &delta.kind {
@@ -401,6 +401,22 @@ impl Replica {
             self.checkpointed.due = true;
         }
         Some(delta)
+    }
+
+    /// Applies an entry, and asks for a checkpoint if a clean-up has halved the time index and the
+    /// producers. An idle partition would otherwise load its large checkpoint at every start.
+    fn apply_to_state(&mut self, delta: &StateDelta) {
+        let is_clean_up = matches!(
+            delta.kind,
+            DeltaKind::Control(
+                ControlRecord::ThinTimeIndex { .. } | ControlRecord::ExpireProducers { .. }
+            )
+        );
+        let cost_before = is_clean_up.then(|| self.state.trim_cost());
+        self.state.apply(delta);
+        if cost_before.is_some_and(|before| self.state.trim_cost() < before / 2) {
+            self.checkpointed.due = true;
+        }
     }
 
     /// Returns a checkpoint to write with the next entries, if one is due.

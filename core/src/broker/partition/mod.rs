@@ -168,6 +168,15 @@ impl Partition {
         self.ensure_cursors(ctx);
     }
 
+    /// Schedules the clean-up that a new feature level allows. An idle partition gets no other
+    /// input that would do so.
+    pub(crate) fn on_level_raised(&mut self, ctx: &Context<'_>) {
+        // The last check for a compaction may have left out restored segments.
+        self.archiving.compacted = None;
+        self.plan_retention(ctx);
+        self.plan_archiving(ctx);
+    }
+
     /// Creates the missing cursors of the topic's subscriptions.
     fn ensure_cursors(&mut self, ctx: &mut Context<'_>) {
         let view = ctx.resources.view.clone();

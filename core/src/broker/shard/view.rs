@@ -41,6 +41,11 @@ impl Shard {
                 self.with_partition(id, ctx, |partition, ctx| partition.plan_archiving(ctx));
             }
         }
+        if old.level != view.level {
+            for id in self.partitions.ids() {
+                self.with_partition(id, ctx, |partition, ctx| partition.on_level_raised(ctx));
+            }
+        }
         for partition in self.partitions.take_orphans(&view, self.node.0) {
             ctx.effects.push(ShardEffect::Erase { partition });
         }
