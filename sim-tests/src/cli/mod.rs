@@ -111,7 +111,7 @@ enum Command {
     /// Plant each known bug, and check that the expected invariant catches it
     #[cfg(zoo)]
     Zoo(zoo::ZooArgs),
-    /// Print the tables of planted bugs, and check the documentation's tables of faults
+    /// Print the tables of planted bugs, and check the manual's pages of faults and invariants
     #[cfg(zoo)]
     Tables(tables::TablesArgs),
     /// Explain how to build the simulator with planted bugs

@@ -9,6 +9,7 @@ mod attributes_preserved;
 pub(crate) mod backups;
 mod batch_keeps_order;
 mod bounds_hold;
+pub(crate) mod catalog;
 mod clock_skew;
 mod cluster_deliveries;
 mod cluster_messages;
@@ -64,6 +65,7 @@ pub(crate) use at_least_once::check_subscriptions;
 pub(crate) use attributes_preserved::{check_attributes, check_letter_attributes};
 pub(crate) use batch_keeps_order::check_batch;
 pub(crate) use bounds_hold::BoundsHold;
+pub(crate) use catalog::is_liveness;
 pub(crate) use clock_skew::ClockError;
 pub(crate) use cluster_deliveries::{Confirmation, PullContext, SubscriptionHistory};
 pub(crate) use cluster_messages::{MessagePosition, OffsetsById, PublishHistory, add_record};
@@ -97,58 +99,6 @@ use violations::Violations;
 
 use crate::event_log::ViolationPrinter;
 use crate::explain::Timeline;
-
-/// Whether the invariant is about progress rather than safety.
-pub(crate) fn is_liveness(name: &str) -> bool {
-    [
-        "WritableWithin",
-        "GroupsDrain",
-        "GroupsSettle",
-        "MovesFinish",
-        "OperationsFinish",
-        "EveryRequestResolves",
-        "ChangeKnownWithin",
-        "FailureDetectedWithin",
-        "LeaderWithin",
-        "Converges",
-        "ProposalsAgreed",
-        "NoOscillation",
-        "LoadSettles",
-        "GoodputReturns",
-        "ServesOnWithin",
-        "ServesAgainWithin",
-        "MajorityMakesProgress",
-        "DirectLinksReturn",
-        "CongestionIsBypassed",
-        "CopiesAreMade",
-        "CopiesAreSpread",
-        "ResumesWithin",
-        "LostCoordinatorIsReported",
-        "ReplicasHeal",
-        "UncleanElectionResumes",
-        "RoomReturns",
-        "RotationFinishes",
-        "TransactionsEnd",
-        "AbandonedTransactionTimesOut",
-        "KafkaGroupSettles",
-        "SilentMemberIsEvicted",
-        "SupersededRecordsGo",
-        "CommittedReachesEveryReader",
-        "WillIsPublished",
-        "SessionExpires",
-        "ReplacedConnectionCloses",
-        "RetainedConverges",
-        "JobsDrain",
-        "ConnectorsDrain",
-        "RegistryServes",
-        "MirrorCatchesUp",
-        "PromotionFinishes",
-        "FailbackFinishes",
-        "BackupCompletes",
-        "OneSideWritable",
-    ]
-    .contains(&name)
-}
 
 /// The violations of a run and the state of its checkers. Clones share the state.
 #[derive(Clone, Debug)]

@@ -1,0 +1,881 @@
+//! An invariant has the same name here, in the code and in failure messages. To find its checker,
+//! search `sim-tests/src` for the name. The *Raft model* and the *placement checker* are in
+//! `core/src/testing/`.
+//!
+//! Checkers only observe. They judge safety from the simulated disks and from what clients saw,
+//! never from a node's own reports, and they also run when a plan has no faults. A *final check*
+//! runs after healing. *Progress* means a smaller backlog, or a later offset, than at any time
+//! since the workload ended.
+//!
+//! The checkers of `--groups` rebuild each committed log from the disk writes, and also apply
+//! AckBindsContent, AtLeastOnce, CursorNeverRegresses, PipelineKeepsOrder and RestoreIsAPrefix to
+//! that workload. A deposed leader may still serve pulls and accept acknowledgements that never
+//! commit, so rules about those apply to the current leader's responses.
+//!
+//! The checkers of `--security` judge grants with their own model, which expands each pattern to a
+//! list of present and future topics. The *canary* is a word in all zone names, and in the topics,
+//! roles, tokens and messages of that workload.
+
+/// An entry of the catalog. The comment above it gives the statement, then `Checked:` with the
+/// place and time of the check, and then `Exempt:` for each case that the checker excuses.
+///
+/// `tables` builds `docs/internals/invariants.md` from those comments and from that of this module.
+pub(crate) struct Invariant {
+    pub(crate) name: &'static str,
+    is_liveness: bool,
+}
+
+/// All invariants, under the titles of their areas.
+pub(crate) const AREAS: &[(&str, &[Invariant])] = &[
+    ("Messages", MESSAGES),
+    ("Subscriptions and groups", CONSUMERS),
+    ("Replication", REPLICATION),
+    ("Metadata and placement", METADATA),
+    ("Gossip", GOSSIP),
+    ("Availability", AVAILABILITY),
+    ("Nodes and tasks", NODES),
+    ("Segment store", STORAGE),
+    ("Object store and backups", ARCHIVE),
+    ("Mirrors", MIRRORS),
+    ("Security", SECURITY),
+    ("Kafka", KAFKA),
+    ("MQTT", MQTT),
+    ("SQL, connectors and schemas", STREAMS),
+    ("Costs", COSTS),
+];
+
+/// Whether the invariant is about progress rather than safety.
+pub(crate) fn is_liveness(name: &str) -> bool {
+    let mut all = AREAS.iter().flat_map(|(_, invariants)| invariants.iter());
+    all.any(|invariant| invariant.name == name && invariant.is_liveness)
+}
+
+const fn safety(name: &'static str) -> Invariant {
+    Invariant { name, is_liveness: false }
+}
+
+const fn liveness(name: &'static str) -> Invariant {
+    Invariant { name, is_liveness: true }
+}
+
+const MESSAGES: &[Invariant] = &[
+    // Every acknowledged message is read back at its offset. If faults destroyed every in-sync
+    // replica, the read fails instead. Checked: at the end.
+    // Exempt: On a single node, an offset whose read reports corruption, in a topic that a fault
+    // has corrupted. There is no other copy.
+    // Exempt: In a topic that acknowledges before the sync, a message sent before an election on
+    // trust. Rule P4e allows that loss.
+    // Exempt: In a cluster, the messages before the first retained one, in topics that age or that
+    // `--overlap` purges. The clients do not know where each trim ended.
+    safety("NothingAckedIsLost"),
+    // When a node acknowledges a publish, the message is synced to its disk. Checked: each
+    // response.
+    safety("AckMeansDurable"),
+    // The entry at the acknowledged offset is the acknowledged message, by id or producer sequence.
+    // Checked: each response.
+    safety("AckBindsContent"),
+    // An epoch and an index identify one entry across all writes, synced or not. Checked: each
+    // write.
+    safety("EpochIndexNamesOneEntry"),
+    // The messages of a partition have the offsets 0, 1, 2, … without gaps. Checked: each sync; at
+    // the end.
+    safety("OffsetsDense"),
+    // A recovery from id lists knows every id that a replay of the whole window finds (D7).
+    // Checked: the disk; each start.
+    safety("IdListsAreComplete"),
+    // A partition holds a message id once, and all responses for that id give the same position. If
+    // a fault has destroyed the only copy, a retry may store the message again (P8a). Checked:
+    // `log.rs`, `messages.rs`, `cluster_messages.rs`.
+    safety("NoDuplicateId"),
+    // A partition holds a producer sequence once, even if it was retried under other ids, and all
+    // responses for it give the same position. Checked: each sync; at the end.
+    safety("NumberStandsOnce"),
+    // A message that was read during the run is at the same offset at the end. Checked: at the end.
+    safety("NothingObservedIsLost"),
+    // Every read of an offset returns the same message. Checked: each read.
+    safety("CommittedIsImmutable"),
+    // A commit index never decreases within one boot. Checked: `commit_never_regresses.rs`.
+    safety("CommitNeverRegresses"),
+    // A message is not stored if every attempt to publish it was rejected. Checked: at the end.
+    safety("RefusedMeansAbsent"),
+    // Every message that is read was published. Checked: each read; at the end.
+    safety("NoPhantom"),
+    // A message is read byte for byte as it was published. Checked: each read; at the end.
+    safety("NoCorruptByteServed"),
+    // A message with an expected offset is stored only at that offset. Checked: at the end.
+    safety("StandsAsExpected"),
+    // The messages of one request keep their order within each partition. Checked: each response.
+    safety("BatchKeepsOrder"),
+    // Acknowledged publishes of one key, pipelined through one node without client retries, are
+    // stored in submission order. Checked: at the end.
+    safety("PipelineKeepsOrder"),
+    // In a cluster, a message keeps its key, content type, headers, delay, TTL and priority. A dead
+    // letter keeps the first three. Checked: each read.
+    safety("AttributesPreserved"),
+    // Retention removes no message younger than the topic's retention age in true time, and no
+    // delayed message that has just become due. Checked: at the end.
+    safety("NothingUnexpiredDeleted"),
+    // A read returns ascending offsets, from the requested position on. Checked: each read.
+    safety("MonotonicPoll"),
+    // A read by offset, time or id skips only expired messages. Checked: at the end.
+    safety("NoSkip"),
+    // A message that was purged, or deleted with its topic, never reappears. Checked:
+    // `client/administrator.rs`.
+    safety("PurgedMeansGone"),
+    // The objects of a deleted topic are eventually removed, even if the object store failed at the
+    // time. Checked: at the end.
+    safety("NothingIsLeftBehind"),
+    // While the admission queue has space, a client with nothing queued is not rejected on arrival
+    // because of other clients' load. Checked: each response.
+    safety("LightLoadIsServed"),
+    // An atomic batch is committed whole, contiguously and once, or not at all. No disk write,
+    // commit index or restored log ends inside one. Checked: groups, each write and commit.
+    safety("BatchIsAtomic"),
+    // A writer's committed batches continue its sequence, or start a later epoch at 0. A sequence
+    // that is reported as passed is stored. Checked: groups, each commit.
+    safety("WriterHasNoGap"),
+    // A read of a compacted topic returns messages at their original offsets. It lacks only
+    // superseded ones, and tombstones of keys of which nothing else remains. Checked: groups, each
+    // read.
+    safety("CompactionKeepsNewest"),
+];
+
+const CONSUMERS: &[Invariant] = &[
+    // A subscription receives the messages published after its creation was acknowledged. Checked:
+    // at the end.
+    // Exempt: In a topic that acknowledges before the sync, an undelivered message sent before an
+    // election on trust. The subscription's start may have been lost.
+    safety("SubscribedMeansFromHere"),
+    // Each matching subscription acknowledges or dead-letters every committed message, unless the
+    // message expired or was removed. Checked: at the end.
+    // Exempt: On a single node, the messages from the first offset whose read reports corruption.
+    // The whole topic if it also has priorities or delays, if the end of its log is unreadable, or
+    // if its dead letters are corrupt. A subscription never skips damage (P8c), and a priority or a
+    // delay can put it before earlier messages. A suspended replica delivers nothing.
+    // Exempt: In a cluster, the messages before the first retained one, in topics that age or that
+    // `--overlap` purges. The clients do not know where each trim ended.
+    safety("AtLeastOnce"),
+    // A leader never redelivers a message in the epoch in which it has confirmed its
+    // acknowledgement. Checked: each delivery.
+    // Exempt: A request during which a deposed leader could have responded. Its acknowledgements
+    // never commit (S3).
+    safety("CursorNeverRegresses"),
+    // A message is dead-lettered at most once per subscription, with its content unchanged.
+    // Checked: each read of dead letters.
+    safety("DeadLettersOnce"),
+    // A subscription receives only messages that match its topics and filter. Checked: each
+    // delivery.
+    safety("OnlyWanted"),
+    // Deliveries of a message stay within the subscription's limit, plus one per restart or leader
+    // change. Prefetching adds one per leader. Checked: each delivery.
+    safety("MaxDeliveries"),
+    // A suspect is delivered alone. Under its first leader, a prefetched message reaches a later
+    // attempt only after a nack or as a suspect. Checked: each delivery under `--prefetch`.
+    safety("PrefetchIsFree"),
+    // First deliveries of a key to a subscription are in offset order, within one boot (in a
+    // cluster, one leader epoch) and among pulls that do not overlap. Messages with their own delay
+    // or priority are exempt. Checked: each delivery.
+    safety("KeyOrder"),
+    // No subscription receives a message before its delay has elapsed in true time (in a cluster,
+    // within the clock skew). Checked: each delivery.
+    // Exempt: The spread of the nodes' cluster times, up to the sum of the plan's clock jumps,
+    // drift and longest link delay, plus 250 ms. One node stamps a message, and another delivers
+    // it.
+    safety("NotBeforeDelay"),
+    // No client receives a message after its TTL has elapsed in true time (in a cluster, within the
+    // clock skew). No MQTT delivery begins on a connection that was opened after the message
+    // expired. Checked: each read.
+    // Exempt: The spread of the nodes' cluster times, up to the sum of the plan's clock jumps,
+    // drift and longest link delay, plus 250 ms. One node stamps a message, and another delivers
+    // it.
+    safety("NoExpiredDelivery"),
+    // A generation assigns a partition to one member, and one member receives its messages in each
+    // cursor epoch. No other member receives any while a live member holds a lease there. Checked:
+    // groups, each heartbeat and delivery.
+    safety("OneOwner"),
+    // Once a message was delivered in a later cursor epoch, the leader reports every token of an
+    // earlier one as expired. Checked: groups, each acknowledgement.
+    safety("StaleAckIsRefused"),
+    // Neither the coordinator nor a partition accepts a commit under a generation below one that it
+    // has reported, or from a member that never joined. Checked: groups, each commit.
+    safety("StaleCommitIsRefused"),
+    // After an acknowledged commit or reset, no owner receives an earlier message, and no read
+    // reports an earlier offset, until another one rewinds the cursor. Checked: groups, each
+    // delivery and read.
+    safety("CommitIsKept"),
+    // A member receives a message only if each earlier one of its key was acknowledged, or precedes
+    // it in the same pull or in the pulls that it continues. A nack revokes the later leases of its
+    // key. Checked: groups, each delivery.
+    safety("GroupKeyOrder"),
+    // A subscription or group receives a message only after it has acknowledged the earlier ones of
+    // that key in other partitions. Checked: groups, each delivery.
+    safety("MoveKeepsKeyOrder"),
+    // A topic stores a message once, even if it is retried under its id or producer sequence after
+    // its key has moved. Checked: groups, each commit.
+    safety("MoveKeepsDedup"),
+    // Only the partition that has a slot stores its messages. During a move, the donor stores none
+    // after the receiver's first. Checked: groups, each commit.
+    safety("OnePartitionPerSlot"),
+    // A topic's key ranges cover all slots without overlap, and no partition number disappears.
+    // Checked: groups, each view.
+    safety("RangesCoverSlots"),
+    // After the workload, with no 60 s without progress and within 10 minutes, a group has exactly
+    // its live members, with even shares. Each partition serves its member and has no lag. Checked:
+    // final check under `--groups`.
+    liveness("GroupsSettle"),
+    // Within 60 s of the end of the workload, no key range move is pending. Checked: final check
+    // under `--groups`.
+    liveness("MovesFinish"),
+    // Under one leader, a leased message is not redelivered before its deadline, also after an
+    // extension. In a calm cluster, it is redelivered within 2 s of that deadline or of its
+    // release. Checked: lifecycle, each pull.
+    safety("LeaseKeepsTime"),
+    // Under one coordinator, a silent member stays in its group for its session timeout. In a calm
+    // cluster, it is removed within 2 s after that. Checked: lifecycle, each description of a
+    // group.
+    safety("SessionKeepsTime"),
+    // In a calm cluster, a subscription outlives its `expires` while it is used, and is deleted
+    // soon after it has been idle for that long. Checked: final check under `--lifecycle`.
+    safety("SubscriptionKeepsTime"),
+    // A deleted topic is in no later view. A new topic or group of the same name has none of the
+    // old one's messages, settings or members. Checked: lifecycle, each creation, deletion and
+    // read.
+    safety("DeletedMeansGone"),
+    // Within 60 s in a healed cluster, every client finishes its episode. Abandoned moves finish,
+    // abandoned subscriptions expire, a topic whose deletion was abandoned is gone or writable, and
+    // no node holds a deleted partition. Checked: final check under `--lifecycle`.
+    liveness("OperationsFinish"),
+    // In each generation of a consumer group, the coordinator assigns a partition to at most one
+    // member. Checked: `Machine::check`; each step.
+    safety("OneAssigneePerPartition"),
+    // Within 60 s of healing, every subscription has received all of its messages. Checked: the run
+    // itself.
+    liveness("GroupsDrain"),
+];
+
+const REPLICATION: &[Invariant] = &[
+    // In each epoch of a partition, at most one node reconciles other replicas or sends them
+    // entries or snapshots. Checked: each replication message.
+    safety("OneLeaderPerEpoch"),
+    // Two replicas that have applied up to the same index have applied the same entries. Checked:
+    // twice a second and at the end.
+    // Exempt: A partition that is loaded from a backup, until it first serves. Its leader has the
+    // checkpoint before the entries (BK6).
+    // Exempt: A partition after an unclean election, in all checks of committed prefixes and
+    // manifests. It has given up committed entries (P4h).
+    safety("CommittedPrefixAgrees"),
+    // Every member of the latest committed ISR that has not lost its data holds, synced, all
+    // entries that any node has applied. The last of them equals the entry on the disk of the node
+    // that applied it first. Checked: twice a second and after each fault.
+    // Exempt: A partition that is loaded from a backup, until it first serves. Its leader has the
+    // checkpoint before the entries (BK6).
+    safety("InSyncHoldsCommitted"),
+    // Within 60 s of healing, each partition has exactly its target number of in-sync replicas.
+    // Checked: final check.
+    liveness("CopiesAreMade"),
+    // With one zone, replica counts then differ by at most one between nodes, not counting
+    // partitions that are placed by load. With several, no zone holds two more replicas of a
+    // partition than a zone with a spare node. Checked: final check.
+    liveness("CopiesAreSpread"),
+    // If each entry is intact on some disk, then within 90 s of the last crash every replica holds
+    // the original of each damaged entry that it retains, and every partition is fully replicated.
+    // Checked: final check under `--repair`.
+    // Exempt: Runs with fewer than three running nodes, and partitions that were corrupted before
+    // the check.
+    liveness("ReplicasHeal"),
+    // In a topic that allows it, a replica outside the ISR takes over within 60 s when the only
+    // member dies, and the ISR is complete again after that member's return. The checks of
+    // committed prefixes and manifests skip such a partition from then on. Checked: final check
+    // under `--kafka-4`.
+    liveness("UncleanElectionResumes"),
+    // No message gets the offset of one that an unclean election has lost. Checked: the same check.
+    safety("OffsetsNeverReused"),
+    // No repair, snapshot or removal of a replica deletes the last intact copy of a retained entry.
+    // Checked: `--repair`, throughout the repair.
+    safety("LastCopyIsKept"),
+];
+
+const METADATA: &[Invariant] = &[
+    // Each term of the metadata Raft group has at most one leader. Checked: Raft model.
+    safety("ElectionSafety"),
+    // Synced Raft log entries survive a restart. Checked: Raft model.
+    safety("LogDurable"),
+    // A Raft log entry has one content and one predecessor, and a member acknowledges it only once
+    // it is on disk. Checked: Raft model.
+    safety("LogMatching"),
+    // A Raft leader holds all committed entries, and no log loses one. Checked: Raft model.
+    safety("LeaderCompleteness"),
+    // All members commit the same entries and reach the same state. Checked: Raft model.
+    safety("StateMachineSafety"),
+    // A committed Raft entry is on the disks of a majority of each voter set. Checked: Raft model.
+    safety("CommittedOnQuorum"),
+    // A member's term never decreases, and its stored vote survives a restart. Checked: Raft model.
+    safety("VoteDurable"),
+    // A member votes for one candidate per term, and stores the vote before it responds or leads.
+    // Checked: Raft model.
+    safety("OneVotePerTerm"),
+    // A snapshot on the same disk covers all purged Raft entries. Checked: Raft model.
+    safety("SnapshotCoversPurged"),
+    // A metadata version has the same content on every node. Checked: each view.
+    safety("ViewsArePrefixes"),
+    // Nodes with the same seeds never bootstrap more than one cluster. Checked: each view.
+    safety("OneClusterPerSeeds"),
+    // An acknowledged metadata change is in the view of the node that acknowledged it, and in every
+    // later view. Checked: `metadata_linearizable.rs`.
+    safety("MetadataLinearizable"),
+    // After healing, and after the leader is then killed, the metadata Raft group has a leader
+    // within 10 s. In a sweep, 99 % take at most 2 s. Checked: final check.
+    // Exempt: The 99 % limits leave out runs that heal before a moved node has registered its new
+    // address. Up to 100 runs, they apply to the second slowest. That node first waits 2 s for its
+    // old address.
+    liveness("LeaderWithin"),
+    // Under steady load reports, within 800 s no leader or replica has moved for 140 s. No node
+    // above 115 % of the mean then has a move left that would clearly relieve it, and nothing moves
+    // when the reports stop. Checked: final check under `--load`.
+    liveness("LoadSettles"),
+    // After healing, a metadata change commits through every node. Checked: final check.
+    liveness("ProposalsAgreed"),
+    // Nodes with the same metadata compute the same placement. Checked: placement checker.
+    safety("PlacementAgrees"),
+    // No two replicas of a partition are placed in one zone while another zone has a spare node.
+    // Checked: placement checker.
+    safety("ReplicasSpread"),
+    // Within a zone, placement chooses no node above its load limit while one below the limit
+    // remains. Checked: placement checker.
+    safety("BoundedLoad"),
+];
+
+const GOSSIP: &[Invariant] = &[
+    // After healing, on good links, no node is declared down or up again, even if wall clocks jump.
+    // Checked: final check.
+    liveness("NoOscillation"),
+    // Without faults other than 1 % loss and 100 ms pauses, gossip declares no live node failed.
+    // Checked: gossip, each failure declaration.
+    safety("NoFalseFailed"),
+    // A node's record of a member never returns to an older incarnation. Checked: gossip, each
+    // event.
+    safety("IncarnationMonotone"),
+    // Without faults, 99 % of joins, restarts, leaves and failure declarations reach every live
+    // node within 50 ms, and all do within the run's limit. Checked: gossip.
+    liveness("ChangeKnownWithin"),
+    // Without other faults, every live node learns of a crash within 5 s, and of half of the
+    // crashes within 3 s, even if a third of the nodes crash at once. Checked: gossip.
+    liveness("FailureDetectedWithin"),
+    // Within 60 s of healing, and of each later final check, all live nodes have the same, correct
+    // membership, are registered, and share one metadata view. Checked: gossip, final check.
+    liveness("Converges"),
+];
+
+const AVAILABILITY: &[Invariant] = &[
+    // After healing, on good links, 16 concurrent forwarded publishes take no longer than 8
+    // sequential ones. Checked: final check.
+    // Exempt: If a limit on concurrent writes or requests is small, 16 publishes may take 64 times
+    // as long as one, instead of 8. A measurement is repeated, at most twice, if the metadata
+    // changed or a link was relayed. Such a limit makes publishes take turns, and a leader may move
+    // during one measurement.
+    // Exempt: In a saved plan without `is_strict`: goodput under those small limits, any two slow
+    // measurements, and the optional workloads if any partition is unavailable. The plan must
+    // replay as it was recorded.
+    liveness("GoodputReturns"),
+    // Within 1.2 s of a shutdown request, the process has exited and every partition accepts
+    // writes. Failure detection alone would take 1.5 s. Checked: final check.
+    liveness("ServesOnWithin"),
+    // Within 10 s of a third of the machines being killed at once, every partition with a surviving
+    // ISR member accepts writes. Checked: final check.
+    liveness("ServesAgainWithin"),
+    // After a mass failure, a client of any feature whose partitions kept an ISR member is never
+    // without progress for more than 5 s. One that needs a restarting machine gets its downtime
+    // too. Checked: probes.
+    liveness("ResumesWithin"),
+    // A client whose coordinator has lost all replicas gets an error. Checked: probes.
+    liveness("LostCoordinatorIsReported"),
+    // Across a mass failure, consumers get every message and committed offsets never fall.
+    // Idempotent and transactional records, QoS 2 messages and a job's inputs count exactly once.
+    // Checked: probes.
+    safety("NothingLostOrRepeated"),
+    // After healing, every partition accepts a write within 15 s. In a sweep of clusters, 99 % take
+    // at most 5 s. After a mass failure, the limit is 5 s. Checked: final check.
+    // Exempt: On a single node, a corrupted topic. It may wait for an operator.
+    // Exempt: The 99 % limits leave out runs that heal before a moved node has registered its new
+    // address. Up to 100 runs, they apply to the second slowest. That node first waits 2 s for its
+    // old address.
+    liveness("WritableWithin"),
+    // Under lasting faults, every healthy node serves metadata changes, and publishes, pulls, acks
+    // and fetches on every available topic, within 30 s, and later again within 15 s. In between,
+    // each optional workload advances within 60 s. Checked: `--liveness`.
+    // Exempt: A partition without a healthy ISR member that may lead, or with fewer healthy nodes
+    // than its minimum ISR. Unless its topic belongs to the ordinary clients, the optional
+    // workloads are then excused too. It cannot commit, and any workload may depend on it.
+    // Exempt: No link is broken that only two relays could bypass, nor one of a node that dials
+    // plaintext during a TLS rollout. Rule C11 does not relay these.
+    // Exempt: In a saved plan without `is_strict`: goodput under those small limits, any two slow
+    // measurements, and the optional workloads if any partition is unavailable. The plan must
+    // replay as it was recorded.
+    // Exempt: No node is lost if the healthy ones would lose a majority of the nodes or voters, or
+    // if it is in the ISR of a corrupt partition.
+    liveness("MajorityMakesProgress"),
+    // Under lasting faults, each partition answers a read that needs a commit within 30 s, or a
+    // healthy node reports a problem with it. Checked: `--liveness`.
+    safety("HealthReportsOutages"),
+    // Under lasting faults, no node's health or alert metrics contradict the faults, or the results
+    // of reads, for 120 s. A node that is cut off names the unreachable nodes as the root cause.
+    // Checked: `--liveness`.
+    // Exempt: If the runs do not inject the cause of an alert, such as `SprawlVersionsMixed`, the
+    // check finds only false alerts.
+    safety("MonitoringTellsTheTruth"),
+    // Within 90 s, both ends of a congested link use a relay; within 90 s of its recovery, neither
+    // does. Checked: final check under `--routing`.
+    liveness("CongestionIsBypassed"),
+    // Within 30 s of converging after healing, no node still relays around a broken link. Checked:
+    // final check.
+    liveness("DirectLinksReturn"),
+    // After healing, every request gets a response within 15 s, and no pull stays unanswered.
+    // Checked: the run itself.
+    liveness("EveryRequestResolves"),
+];
+
+const NODES: &[Invariant] = &[
+    // Nothing is stored or sent in a format above the cluster's feature level. Checked: each effect
+    // and disk write.
+    safety("FormsFitLevel"),
+    // A data directory's format number is raised before it holds data in a newer format. Checked:
+    // each disk write.
+    safety("DirectoryFormatCoversData"),
+    // A task's table equals the fold of every message that its partition ever committed, up to the
+    // task's position. Checked: groups, each step.
+    safety("TableIsFoldOfLog"),
+    // A task's batch commits only in the leader epoch in which that task runs. Checked: groups,
+    // each commit.
+    safety("DeposedTaskCommitsNothing"),
+    // A node exits only on request, or because of the state of its disk. Checked: `nodes_go_on.rs`.
+    safety("NodesGoOn"),
+    // A node with corrupt metadata reports the error and exits. It treats the metadata neither as
+    // valid nor as empty. Checked: `damage_stops_the_start.rs`.
+    safety("DamageStopsTheStart"),
+    // A node started on a clone of a running node's directory, or on a directory rolled back to
+    // before its latest boot, exits with an error. The original keeps running. Checked: final
+    // check.
+    safety("CopiesAreRefused"),
+    // A request is forwarded between nodes at most three times, and every hop is counted. Checked:
+    // `Machine::check`; each step.
+    safety("HopBound"),
+    // Every queue, map and window stays within its limit, and a state machine's tables are
+    // consistent with each other. Checked: `Machine::check`; each step.
+    safety("BoundsHold"),
+    // No state machine or driver panics. Checked: the run itself.
+    safety("NoPanic"),
+];
+
+const STORAGE: &[Invariant] = &[
+    // After any crash the segment store opens, and holds the result of a prefix of the batches. The
+    // prefix includes every synced batch, and everything that an earlier recovery showed. Checked:
+    // storage and `--segments`, each restart.
+    safety("RecoveryKeepsPrefix"),
+    // Every read of the segment store agrees with a model of the written batches, also during
+    // writes, flushes and passes of the cleaner. The store fails only after a fault. Checked:
+    // storage, reads with random bounds, and all content after each pass; `--segments`, reads of
+    // messages.
+    // Exempt: A read or seek whose entries were replaced while it ran. A trim may end a read early,
+    // but not fail it. Under `--segments`, reads of a partition with unsynced writes.
+    safety("StoreMatchesModel"),
+    // A batch that is rejected for lack of space changes nothing that a read returns. Checked:
+    // storage, each rejection.
+    safety("RejectedBatchHasNoEffect"),
+    // After corruption of synced data, the segment store refuses to open and changes nothing, or
+    // reports the affected entries as unreadable. It returns neither wrong data nor a shorter log,
+    // and entries in other extents stay readable. After a power loss, this holds up to the durable
+    // sync marker. Checked: storage, at the end.
+    safety("CorruptionIsReported"),
+    // However often it is interrupted, a migration keeps every readable entry, and every corrupt
+    // entry stays visible as corrupt. Checked: storage, one seed in four.
+    safety("MigrationKeepsEntries"),
+    // After a full pass of the cleaner on a healthy disk, no file holds a deleted entry, the index
+    // knows every file, and the files take at most twice the live bytes. Checked: storage, each
+    // such pass.
+    safety("ReclaimFreesSpace"),
+];
+
+const ARCHIVE: &[Invariant] = &[
+    // Every retained message that a disk evicts, or may evict, is in an object that the committed
+    // manifest lists and that the cluster's store holds at that moment. Checked: each manifest
+    // change and eviction.
+    safety("EvictedMeansUploaded"),
+    // A partition's manifest has one history across replicas and restarts, and its segments have no
+    // gap or overlap. Checked: each step.
+    // Exempt: A partition after an unclean election, in all checks of committed prefixes and
+    // manifests. It has given up committed entries (P4h).
+    safety("ManifestLinear"),
+    // The local log starts at exactly the index and offset at which a segment ends. Checked: each
+    // manifest change.
+    safety("SeamExact"),
+    // While a topic exists, no node deletes an object that the committed manifest lists, now or
+    // later. Checked: each deletion and manifest change.
+    safety("NoReferencedObjectDeleted"),
+    // Once an entry of an epoch is committed, no object from an earlier epoch enters the manifest.
+    // Checked: each manifest change.
+    safety("StaleUploaderRefused"),
+    // After the loss of all disks, a new cluster restores the archived prefix of each topic: the
+    // same messages at the same offsets, and the subscriptions. Checked: final check with an object
+    // store.
+    safety("RestoreIsAPrefix"),
+    // If local retention would keep archived data for long, a full disk regains space within 400 s,
+    // and every partition regains its replicas. Checked: final check with an object store.
+    liveness("RoomReturns"),
+    // The healed cluster completes a backup within 300 s. Checked: final check under `--backups`.
+    liveness("BackupCompletes"),
+    // After all disks and the archive are destroyed, each complete backup restores into a new
+    // cluster, even if that loses power meanwhile. TransactionIsAtomic and the checks of jobs hold
+    // there. Checked: the same check.
+    safety("BackupRestores"),
+    // A restored backup has every message, committed record, MQTT session and queued MQTT message
+    // that was acknowledged before its request. Checked: the same check.
+    safety("BackupHoldsAcknowledged"),
+    // Of a chain of writes to several partitions, each sent after the response to the last, a
+    // backup has a prefix. Writes that the live cluster has lost, as `durability: leader` allows,
+    // do not count. Checked: the same check.
+    safety("BackupIsConsistent"),
+];
+
+const MIRRORS: &[Invariant] = &[
+    // Each page that a mirror serves has the source's messages of those offsets, with the same ids,
+    // content, timestamps, expiries and priorities. It has no aborted message. It lacks only
+    // messages that expiry, compaction or retention may have removed, and those purged before the
+    // mirror started. Checked: mirror, each read.
+    // Exempt: Messages that a purge removed before they were copied, once the mirror was resumed.
+    // The operator has accepted the gap.
+    safety("MirrorIsPrefix"),
+    // No message of the source is at or after the `end_offset` that a promotion reports. The
+    // reported missing range exists at the source. After a planned promotion, both clusters' copies
+    // end at the same offset. Checked: mirror, each read, and at the end.
+    safety("PromotedTakesNoCopies"),
+    // A mirrored topic acknowledges and stores no publish before its promotion, and none below the
+    // reported `end_offset`. Checked: mirror, each publish and read.
+    safety("MirrorRefusesPublishes"),
+    // A mirror that has reached its source never fails. Within 90 s of healing, it has all
+    // partitions of the source, with the same ends. Checked: mirror.
+    liveness("MirrorCatchesUp"),
+    // Within 90 s of healing, or of catching up, a repeated promotion succeeds and the topics
+    // accept publishes. Checked: mirror.
+    liveness("PromotionFinishes"),
+    // After a planned switchover that is requested once and loses a node, each topic is writable in
+    // exactly one cluster within 90 s of healing. Checked: mirror.
+    liveness("OneSideWritable"),
+    // After a failback, the former source has the promoted cluster's messages at the same offsets.
+    // Each of its own earlier messages is still in place, or in the topic of diverged messages.
+    // Checked: at the end.
+    safety("FailbackLosesNothing"),
+    // Within 180 s, a repeated failback succeeds and the former source catches up. Checked: mirror.
+    liveness("FailbackFinishes"),
+    // No replica, not even a follower that is out of sync, answers a read of a committed offset
+    // with an earlier next offset. Checked: mirror, each read.
+    safety("ReaderNeverSentBack"),
+];
+
+const SECURITY: &[Invariant] = &[
+    // A client publishes, reads, subscribes or creates a topic only if the serving node's view held
+    // its token and a grant at some time during the request. A denied message is not stored.
+    // Checked: security, each response, read and view.
+    safety("AccessNeedsGrant"),
+    // A client creates or consumes a wildcard subscription only with a grant on every topic that
+    // the pattern can ever match. Checked: security, each response.
+    safety("WildcardNeedsWholeGrant"),
+    // A stream or long poll gets no message that was published after its node applied the loss of
+    // the token or grant. The stream ends within 5 s. Checked: security, each delivery, and twice a
+    // second.
+    safety("RevocationReachesStreams"),
+    // A token's secret works until its overlap ends, however often the token is rotated, and no
+    // longer. Checked: security, each rotation.
+    safety("RotationKeepsSecretInUse"),
+    // A job passes a message on only if some node knew a grant of the job's owner after the message
+    // was published. Checked: security, each result that is read.
+    safety("JobNeedsGrant"),
+    // A message reaches a custom dead-letter target only if some node knew a grant of the target's
+    // owner after the message was published. Checked: security, each dead letter that is read.
+    safety("DeadLetterNeedsGrant"),
+    // Once the revocation of a token is acknowledged, no later view holds the token. Checked:
+    // security, each view.
+    safety("RevocationIsFinal"),
+    // A node with a root key encrypts every entry, checkpoint, metadata value and object, except
+    // markers and wrapped keys. No file or object contains the canary. Checked: security, each
+    // write and upload.
+    safety("NothingStoredInClear"),
+    // A node with a cluster key encrypts each gossip datagram under a new nonce, from feature level
+    // 5 on or once it dials TLS. The canary is on no connection that must use TLS. Checked:
+    // security, each send.
+    safety("NothingSentInClear"),
+    // The durable keys file has the key of every write, and each new version of the file keeps the
+    // keys of all stored data. Checked: each write.
+    safety("DataStaysDecryptable"),
+    // A node with a wrong root key, or none, does not start from an encrypted disk. It writes no
+    // file, and does not open the database. Checked: three starts in ten.
+    safety("WrongKeyStopsTheStart"),
+    // Within 60 s of the end of the workload, each rotation of the cluster key or the root key is
+    // complete on all nodes. Checked: final check under `--security`.
+    liveness("RotationFinishes"),
+];
+
+const KAFKA: &[Invariant] = &[
+    // A Kafka producer's record has one offset, which is the acknowledged one. An idempotent
+    // producer's records are stored in the order in which it wrote them. Checked: kafka, each
+    // response, and at the end.
+    safety("ProducedOnceInOrder"),
+    // A `read_committed` fetch, an offset fetch, a subscription, an MQTT session and a SQL job
+    // return nothing of a transaction whose commit was not requested. Checked: kafka, each
+    // response.
+    safety("ReadsOnlyCommitted"),
+    // If a commit was acknowledged, or any record or offset of the transaction was visible, all its
+    // records in uncompacted topics are read back, unless they were trimmed. Checked: kafka, at the
+    // end.
+    safety("TransactionIsAtomic"),
+    // A committed transaction's record in a compacted topic is read back, unless a later committed
+    // record has its key. No value outlasts its tombstone. Checked: kafka, at the end.
+    safety("CompactionKeepsCommitted"),
+    // Once a group has acknowledged the offset of a transaction that goes on to commit, no
+    // OffsetFetch with `require_stable` returns an earlier one. Checked: kafka, at the end.
+    safety("StableOffsetIsCurrent"),
+    // After a second InitProducerId, or an EndTxn of KIP-890, has succeeded, the earlier epoch can
+    // neither write nor commit. Checked: kafka, one transaction in ten.
+    safety("FencedProducerIsRefused"),
+    // After the workload, with no 60 s without progress and within 10 minutes, the last stable
+    // offset of every partition reaches its end, every group has a stable offset, and a committed
+    // reader reads every log. Checked: final check under `--kafka`.
+    liveness("TransactionsEnd"),
+    // All members of a Kafka group's generation get their partitions from the same assignment.
+    // Checked: kafka, each SyncGroup response.
+    safety("OneAssignmentPerGeneration"),
+    // An OffsetCommit fails if a later generation was complete when it was sent. Checked: kafka,
+    // each response.
+    safety("ZombieCommitIsRefused"),
+    // OffsetFetch returns no offset that an acknowledged commit has replaced, and no late record
+    // puts one back into the cursor. Checked: kafka, each response.
+    safety("FetchedOffsetIsCurrent"),
+    // A node never answers a valid token with a SASL error, which clients take as final. Checked:
+    // kafka with security, each connection.
+    safety("ValidCredentialIsAccepted"),
+    // No member of the consumer protocol gets a partition that a live member has not given up.
+    // Checked: kafka-4, each heartbeat.
+    safety("OneConsumerPerPartition"),
+    // No coordinator forgets such a member within its session. Checked: kafka-4, each heartbeat.
+    safety("LiveMemberIsKept"),
+    // A member cannot commit with an epoch in which it lost partitions. Checked: kafka-4, after a
+    // revocation.
+    safety("StaleEpochIsRefused"),
+    // A share group's position does not pass a record that was released, or held when its session
+    // ended. Checked: kafka-4, after each session.
+    safety("UnacceptedRecordStays"),
+    // A transaction's offset does not replace one that was committed after it was sent. Checked:
+    // kafka-4, about every 2 s.
+    safety("LaterOffsetStays"),
+    // Each request to a classic group has the reply and the effect that the protocol prescribes.
+    // Between requests only timeouts change the group, neither early nor late. A failover loses no
+    // generation or assignment. Checked: coordinator world, each call.
+    // Exempt: A coordinator's later calls, once the writes before a call have failed to commit. A
+    // timer may be late while writes are in flight.
+    safety("ClassicGroupFollowsProtocol"),
+    // The same for consumer and share groups. A member gets a partition of its target once no other
+    // member may consume it, and not before. Checked: coordinator world, each call.
+    // Exempt: The same cases as for ClassicGroupFollowsProtocol.
+    safety("ConsumerGroupFollowsProtocol"),
+    // The same for a transactional id. No two producers get the same epoch, and an added partition
+    // accepts the producer's writes. Checked: coordinator world, each call.
+    // Exempt: The same cases as for ClassicGroupFollowsProtocol.
+    safety("TransactionFollowsProtocol"),
+    // Group members that commit their offsets in transactions write one result for each committed
+    // input record, and no other. Checked: kafka-groups, at the end.
+    safety("ProcessedExactlyOnce"),
+    // A group that changes its protocol loses no member, and gives no partition to a member while
+    // another may consume it. Checked: coordinator world, each call.
+    safety("MixedGroupKeepsOwners"),
+    // No record of a share group becomes a dead letter because its last delivery was in a fetch
+    // with a record that crashes consumers. Checked: coordinator world, final check.
+    safety("PoisonRecordFailsAlone"),
+    // Within 60 s of the end of the workload, a Kafka group is stable with exactly its live
+    // members. They own each partition once, and have committed its end. Checked: final check under
+    // `--kafka-groups`; without the commits, in the coordinator world.
+    liveness("KafkaGroupSettles"),
+    // A member that falls silent is removed within its session timeout and 3 s. The time restarts
+    // when a partition changes its leader or ISR. Checked: final check under `--kafka-groups`.
+    liveness("SilentMemberIsEvicted"),
+    // The last stable offset passes an abandoned transaction within its timeout and 3 s, counted in
+    // the same way. Checked: final check under `--kafka-groups` and `--shared-topics`.
+    liveness("AbandonedTransactionTimesOut"),
+    // An acknowledged change of a topic, its configs, its start, an offset, a group or an ACL is
+    // visible on the same connection. Changes of topics are visible at the end, and a re-created
+    // topic is empty. Checked: kafka-admin, each change, and at the end.
+    safety("AdminChangeIsKept"),
+    // Within 60 s of the end of the workload, a subscription, a persistent MQTT session and a SQL
+    // job have every committed record of a topic that is split and merged. Checked: final check
+    // under `--shared-topics`.
+    liveness("CommittedReachesEveryReader"),
+    // CreatePartitions fails for a compacted topic with `range` routing. Checked: shared-topics,
+    // each attempt.
+    safety("CompactedTopicIsNotResized"),
+    // A tombstone that is the newest committed record of its key is read back, unless an object
+    // store with a short local retention may have removed it. Checked: shared-topics, at the end.
+    safety("TombstoneIsRetained"),
+    // Without an object store or a request, a small compacted topic has one record per key within
+    // 18 s of the last write or change of a leader. Checked: final check under `--shared-topics`.
+    liveness("SupersededRecordsGo"),
+];
+
+const MQTT: &[Invariant] = &[
+    // The times in which two MQTT connections with one client id act do not overlap. A connection
+    // to a persistent session acts from its CONNACK until the last SUBSCRIBE or QoS 2 message that
+    // is accepted from it, or the publish of the last message that it receives. Checked: mqtt, each
+    // such packet.
+    safety("OneActingConnection"),
+    // Within 60 s of the end of the workload, every connection whose session was taken over is
+    // closed. Checked: final check under `--mqtt`.
+    liveness("ReplacedConnectionCloses"),
+    // After its first CONNACK, a persistent session is present on every node until it expires.
+    // Checked: mqtt, each CONNACK, and the final list.
+    safety("SessionSurvives"),
+    // A session is gone after a clean start. After recovery, it is gone at the expiry that its
+    // DISCONNECT set, or within 5 s of the expiry of a broken connection. No expired session is
+    // left at the end. Checked: mqtt-fleet, each CONNACK, and the final list.
+    // Exempt: An error of 250 ms in the sessions world. In a cluster, the plan's clock jumps and
+    // drift, and the deadlines of clients that connect before it has recovered.
+    liveness("SessionExpires"),
+    // A node disconnects no client for a silence of less than 1.5 keep-alives. After recovery, it
+    // disconnects a silent one within 2 s more. Checked: mqtt-fleet, each visitor.
+    // Exempt: The same cases of a cluster as for SessionExpires.
+    safety("KeepAliveHolds"),
+    // A delivery has the QoS, retain flag and identifiers of the client's subscriptions at some
+    // time since the publish. So nothing that is published after an UNSUBACK arrives, and nothing
+    // queued before a clean start. Checked: mqtt-fleet, each delivery.
+    safety("MqttFollowsSubscriptions"),
+    // A message of QoS 0 arrives at most once, except as a retained message. Checked: mqtt-fleet,
+    // each delivery.
+    safety("MqttAtMostOnce"),
+    // A persistent session receives every acknowledged message that was published after its SUBACK,
+    // and so does some member of a shared subscription. A session that ends may miss the last
+    // messages of a topic, but no earlier ones. Checked: mqtt, final check.
+    // Exempt: In the sessions world, messages that have expired or were trimmed.
+    safety("MqttAtLeastOnce"),
+    // A QoS 2 subscription passes a QoS 2 message to the application at most once. Checked: mqtt,
+    // each delivery.
+    safety("MqttExactlyOnce"),
+    // The first deliveries of one publisher's messages with one topic and QoS are in the order of
+    // publishing. Checked: mqtt, each delivery.
+    safety("MqttKeepsOrder"),
+    // A QoS 2 subscription receives the will of a connection at most once. Checked: mqtt, each
+    // will.
+    safety("WillAtMostOnce"),
+    // No will is published if the connection's normal DISCONNECT took effect, or while the
+    // connection still acts. Checked: mqtt, each will, and each such packet.
+    safety("WillOnlyAfterFailure"),
+    // The will of a connection that ended without DISCONNECT arrives, unless it has a delay and the
+    // session may have resumed. Checked: mqtt, final check.
+    // Exempt: In the sessions world, the wills of a seed that withholds their grant.
+    liveness("WillIsPublished"),
+    // A will waits for its delay or the end of its session, and a resumption before that cancels
+    // it. After recovery, it arrives within 10 s of being due. Checked: mqtt-fleet, each will.
+    // Exempt: The same cases as for SessionExpires.
+    safety("WillIsTimely"),
+    // A subscriber receives no retained value whose replacement had its PUBACK before the
+    // SUBSCRIBE, or has already arrived. A resent QoS 1 value may be stored again later. Checked:
+    // mqtt, each value.
+    safety("RetainedIsCurrent"),
+    // Within 60 s of the end of the workload, a connected subscriber and a new one on each node
+    // have the same retained values, which the last writes explain. Checked: mqtt, final check.
+    liveness("RetainedConverges"),
+    // The replies of the MQTT session task, its counters and the messages that it stores agree with
+    // a model of each session. A refused update changes nothing, and an ended session leaves no
+    // rows. Checked: sessions world, each reply, and at the end.
+    // Exempt: A session whose connect or deletion had an unknown outcome, in all checks of the
+    // sessions world. Its client takes a new id.
+    safety("SessionMatchesModel"),
+];
+
+const STREAMS: &[Invariant] = &[
+    // A job's output topic has one message for each selected row, joined pair or window of a key. A
+    // table's topic repeats no update. Checked: streams, final check.
+    safety("JobResultsOnce"),
+    // A job's results equal those of a batch evaluation over the stored input messages that are not
+    // in its errors topic. For a table, the newest row of each key counts. Checked: streams, final
+    // check.
+    // Exempt: Where the order between partitions decides, the job world accepts each possible
+    // result.
+    safety("JobMatchesBatch"),
+    // A job's errors topic has each undecodable or failed row once, with its reason and position.
+    // Any other row in it is late, and appears once. A table that is replaced reads its input
+    // again, and reports a row once for each statement. Checked: streams, final check.
+    safety("JobErrorsOnce"),
+    // A row that is within the grace period of every earlier row of its partition is not late, also
+    // behind another job. Checked: streams, final check.
+    safety("TimelyRowIsNotLate"),
+    // A key's rows keep their order through a topic that splits and merges: the writing job leaves
+    // a barrier between its partitions, and the reading job obeys it. Checked: streams, final
+    // check.
+    safety("JobsKeepKeyOrder"),
+    // A running job reports no watermark below an earlier one. Checked: streams, each status.
+    safety("WatermarkNeverFalls"),
+    // Once a table has read all of its input, lookups by key and by range, and a one-off query,
+    // return the batch result. At any time, the rows of a table with one task are the batch result
+    // at the positions that the lookup reports. Checked: streams, final check.
+    safety("LookupMatchesBatch"),
+    // The topic of a source connector has exactly the positions below its checkpoint, once each,
+    // and in order within a partition. Checked: streams, final check.
+    safety("SourceOnceInOrder"),
+    // Within 60 s of the end of the workload, every job exists, runs and has no lag. It can then be
+    // dropped. Checked: final check under `--streams`.
+    liveness("JobsDrain"),
+    // No transaction of a sink leaves a row with an older change than it had. Checked: each write
+    // under `--connectors`.
+    safety("SinkNeverGoesBack"),
+    // Each change of the source has one offset, and is in one object. Checked: each write under
+    // `--connectors`.
+    safety("SinkWritesOnce"),
+    // A sink in mode `insert` adds no change twice. Checked: each write under `--connectors`.
+    safety("SinkInsertsOnce"),
+    // Simultaneous and interrupted redrives store each dead letter once. Checked: at the end of a
+    // `--connectors` run; under faults with `chosen_redrives`.
+    safety("RedrivenOnce"),
+    // In a compacted topic, no redriven copy follows a newer message of its key. Checked: after a
+    // redrive under `--connectors`.
+    safety("RedriveIsNewest"),
+    // A source's topic has every logged row, and tombstones for exactly the rows that each
+    // truncation or reload removed. The source stops if a failover loses a published row. Checked:
+    // final check under `--connectors`.
+    safety("SourceMatchesTable"),
+    // After the workload, with no 120 s without progress and within 10 minutes, the bucket and the
+    // inserting sink have every change, and the table the newest of each row. Checked: final check
+    // under `--connectors`.
+    liveness("ConnectorsDrain"),
+    // An id names one schema, even after a permanent deletion. No node reports an acknowledged id
+    // as missing. Checked: each response under `--schemas`.
+    safety("SchemaIdsAreStable"),
+    // A subject never accepts two schemas that conflict, even through different nodes at once.
+    // Checked: each registration under `--schemas`.
+    safety("SchemaVersionsAreCompatible"),
+    // A node that knows a topic's subject accepts no invalid message, and does not reject a valid
+    // one under an acknowledged id. Checked: each publish under `--schemas`.
+    safety("SchemasAreEnforced"),
+    // Within 60 s of the end of the workload, the registry accepts a change and returns every
+    // acknowledged schema. Checked: final check under `--schemas`.
+    liveness("RegistryServes"),
+];
+
+const COSTS: &[Invariant] = &[
+    // The memory of each state machine is bounded by the live partitions and clients. Checked:
+    // ageing world, each day.
+    safety("StateFollowsLiveData"),
+    // The checkpoint of a lightly used partition stays below a fixed size. Checked: ageing world,
+    // each day.
+    safety("CheckpointsStaySmall"),
+    // The bytes that a partition writes in a day are bounded by its messages of that day. Checked:
+    // ageing world, each day.
+    safety("WritesFollowTraffic"),
+    // The bytes on disk and in the object store are bounded by the live messages. Checked: ageing
+    // world, each day.
+    safety("StorageFollowsLiveData"),
+    // A snapshot of the metadata is bounded by the live partitions and clients. Checked: ageing
+    // world, each day.
+    safety("MetadataFollowsLiveData"),
+    // A slow partition has few objects besides those of the last day, and a deleted one has none.
+    // Checked: ageing world, each day.
+    safety("ObjectsFollowLiveData"),
+    // A partition's operations on the object store in a day are bounded by its messages of that
+    // day. Checked: ageing world, each day.
+    safety("RequestsFollowTraffic"),
+];
