@@ -1,4 +1,4 @@
-"""Patterns of the tests that fail on Sprawl. docs/reference/compatibility.md explains them."""
+"""Patterns of the tests that fail on Sprawl, each with its reason."""
 
 FAILURES = [
     # There is no topic __consumer_offsets.

@@ -1,4 +1,4 @@
-"""Seeded operations of the Java client. docs/reference/kafka-differences.md lists the variables."""
+"""Seeded operations of the Java client. .ci/suites/reference-kafka lists the variables."""
 
 import os
 import re
