@@ -36,6 +36,13 @@ const SCHEMAS: &str = concat!(
     include_str!("../../../docs/guide/schemas.md"),
     include_str!("../../../docs/guide/schema-management.md")
 );
+// These check the routes and cases that the guide leaves out.
+const HTTP_CHECKS: &str = include_str!("api_checks/http.md");
+const GROUP_CHECKS: &str = include_str!("api_checks/groups.md");
+const PARTITION_CHECKS: &str = include_str!("api_checks/partitions.md");
+const SCHEMA_CHECKS: &str = include_str!("api_checks/schemas.md");
+const SQL_CHECKS: &str = include_str!("api_checks/sql.md");
+const CONNECTOR_CHECKS: &str = include_str!("api_checks/connectors.md");
 /// Requests that the manual describes without an example.
 const CHECKS: &str = include_str!("doc_examples.md");
 /// The first section of `CHECKS` that needs more than one new node.
@@ -223,15 +230,21 @@ fn examples_cover_every_command_and_endpoint() {
         BACKUP,
         ENCRYPTION,
         GUIDE,
+        HTTP_CHECKS,
         QUOTAS,
         GROUPS,
+        GROUP_CHECKS,
         AUTHENTICATION,
         CHECKS,
         CONNECTORS,
+        CONNECTOR_CHECKS,
         SQL,
+        SQL_CHECKS,
         PARTITIONS,
+        PARTITION_CHECKS,
         PREDICTION,
         SCHEMAS,
+        SCHEMA_CHECKS,
         TLS,
     ];
     let examples: Vec<_> = pages.into_iter().flat_map(examples).collect();
@@ -277,12 +290,13 @@ mod interop {
 
     #[test]
     fn guide_examples_work() {
-        run_examples(&format!("{GUIDE}{}", section(CHECKS, AFTER_GUIDE)), 60);
+        run_examples(GUIDE, 11);
+        run_examples(&format!("{HTTP_CHECKS}{}", section(CHECKS, AFTER_GUIDE)), 60);
     }
 
     #[test]
     fn sql_examples_work() {
-        run_examples(SQL, 10);
+        run_examples(&format!("{SQL}{SQL_CHECKS}"), 10);
     }
 
     #[test]
@@ -294,7 +308,8 @@ mod interop {
         let webhook_address = webhook.local_addr().expect("a bound address").to_string();
         let secrets = secrets.to_str().expect("a UTF-8 path");
         let flags = ["--connector-allow", &webhook_address, "--connector-secrets-dir", secrets];
-        let page = CONNECTORS.replace(DOCUMENTED_WEBHOOK, &webhook_address);
+        let page = format!("{CONNECTORS}{CONNECTOR_CHECKS}");
+        let page = page.replace(DOCUMENTED_WEBHOOK, &webhook_address);
         run_examples_on(&start_with(folder.path(), &flags), folder.path(), "", &page, 3);
     }
 
@@ -330,7 +345,8 @@ mod interop {
 
     #[test]
     fn group_examples_work() {
-        run_examples(GROUPS, 14);
+        run_examples(GROUPS, 3);
+        run_examples(GROUP_CHECKS, 14);
     }
 
     #[test]
@@ -341,12 +357,14 @@ mod interop {
 
     #[test]
     fn partition_examples_work() {
-        run_examples(PARTITIONS, 9);
+        run_examples(PARTITIONS, 2);
+        run_examples(PARTITION_CHECKS, 9);
     }
 
     #[test]
     fn schema_examples_work() {
-        run_examples(SCHEMAS, 10);
+        run_examples(SCHEMAS, 5);
+        run_examples(SCHEMA_CHECKS, 10);
     }
 
     #[test]
