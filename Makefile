@@ -9,6 +9,8 @@
 # make release       builds them for production, with LTO, into target/release
 # make dist          builds a tarball and a Debian package into target/dist
 # make console       rebuilds the web console into server/console/dist
+# make docs          regenerates the reference pages of the manual from the code
+# make site          builds the manual as a site with search, into target/site
 # make openapi       checks a node against its own /openapi.json, at full size
 # make fuzz          looks for bytes that break a parser, FUZZ_SECONDS (60) for each
 # make soak          runs real nodes under faults for an hour: make soak ARGS="--seconds 60"
@@ -17,7 +19,7 @@
 # Other tools go into ~/.cache/sprawl. The variables at the top of .ci/scenarios, .ci/interop and
 # .ci/test-all can be set on the command line: make test CLUSTER_SEEDS=1000
 
-.PHONY: help build fast run release dist test test-interop test-all sim-coverage lint console openapi fuzz soak
+.PHONY: help build fast run release dist test test-interop test-all sim-coverage lint console docs site openapi fuzz soak
 .DEFAULT_GOAL := help
 
 help:
@@ -63,6 +65,12 @@ lint:
 
 console:
 	@.ci/console build
+
+docs: $(if $(SPRAWL_BINARIES),,build)
+	@.ci/docs generate
+
+site:
+	@.ci/docs site
 
 openapi:
 	@SPRAWL_LONG=1 .ci/interop openapi
