@@ -16,7 +16,14 @@ from pathlib import Path
 
 import pytest
 from change_data_model import SECRET, SERVER_SETUP, Application
-from connector_calls import JsonObject, connector_flags, create, dead_reasons, read, table_config
+from connector_calls import (
+    JsonObject,
+    connector_flags,
+    create,
+    dead_reasons,
+    read,
+    table_config,
+)
 from nodes import Node
 from postgres_server import ACCESS_RULES, Postgres
 
