@@ -21,6 +21,7 @@ from monitored_cluster import (
 from nodes import wait_for
 
 RUNBOOKS = MONITORING.parents[1] / "docs/operating/runbooks.md"
+REFERENCE = MONITORING.parents[1] / "docs/reference/alerts.md"
 PROCEDURES = "".join(
     RUNBOOKS.with_stem(name).read_text() for name in ("runbooks", "repairs", "troubleshooting")
 )
@@ -88,14 +89,30 @@ def test_every_alert_is_tested_firing_and_quiet():
     assert {check["alertname"] for check in checks if not check["exp_alerts"]} == set(ALERTS)
 
 
-def test_every_alert_links_to_its_runbook():
-    sections = dict(
-        re.findall(r"^### (\w+)\n(.*?)(?=^#|\Z)", RUNBOOKS.read_text(), re.MULTILINE | re.DOTALL)
-    )
-    assert set(sections) == set(ALERTS)
+def alert_sections(page: str) -> dict[str, str]:
+    sections = re.findall(r"^### (\w+)\n(.*?)(?=^#|\Z)", page, re.MULTILINE | re.DOTALL)
+    assert sorted(name for name, _ in sections) == sorted(ALERTS)
+    return dict(sections)
+
+
+def test_every_alert_links_to_a_runbook_with_a_remedy():
+    sections = alert_sections(RUNBOOKS.read_text())
     for name, alert in ALERTS.items():
         assert alert["annotations"]["runbook_url"] == f"docs/operating/runbooks.md#{name.lower()}"
-        assert sections[name].strip(), f"the runbook of {name} is empty"
+        remedy = sections[name].partition("**Fix.**")[2]
+        assert remedy.strip(), f"the runbook of {name} has no remedy after **Fix.**"
+
+
+def test_reference_has_the_condition_and_severity_of_every_alert():
+    sections = alert_sections(REFERENCE.read_text())
+    for name, alert in ALERTS.items():
+        for part in (
+            f"```text\n{alert['expr'].strip()}\n```",
+            f"has held for {alert['for']}." if "for" in alert else "once this holds.",
+            f"The alert is `{alert['labels']['severity']}`",
+            f"(../operating/runbooks.md#{name.lower()})",
+        ):
+            assert part in sections[name], name
 
 
 def test_sprawlctl_accepts_the_runbook_commands():
