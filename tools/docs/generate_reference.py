@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 from pathlib import Path
 
+from codes_page import codes
 from help_pages import configuration, sprawlctl
 from limits_page import limits
 from monitoring_pages import alerts, metrics
@@ -42,6 +43,7 @@ def generate(binaries: Path) -> dict[Path, str]:
             "metrics": pool.submit(metrics),
             "limits": pool.submit(limits),
             "alerts": pool.submit(alerts),
+            "codes": pool.submit(codes),
             "operator-fields": pool.submit(operator_fields),
         }
     pages = {}
