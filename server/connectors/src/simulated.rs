@@ -86,6 +86,10 @@ impl ConnectorConfig {
         CONNECTOR_OPTIONS_LEVEL
     }
 
+    pub fn needs_json_nulls(&self) -> bool {
+        false
+    }
+
     pub fn effect(&self) -> SinkEffect {
         match self.writes_columns() {
             true if self.options.inserts => SinkEffect::Insert,
