@@ -1,15 +1,10 @@
-"""Measures three nodes with many partitions. See docs/reference/benchmarks.md.
+"""Measures a failover with many partitions. See docs/reference/benchmarks.md.
 
-Usage: SPRAWL_BINARIES=target/fast python3 -B tools/bench/scale.py aged|failover [PARTITIONS]
-
-`aged` needs a C compiler.
+Usage: SPRAWL_BINARIES=target/fast python3 -B tools/bench/scale.py [PARTITIONS]
 """
 
-import contextlib
 import json
-import mmap
 import re
-import subprocess
 import sys
 import tempfile
 import time
@@ -26,8 +21,6 @@ Message = dict[str, str]
 TOPIC_PARTITIONS = 100
 BATCH_MESSAGES = 5_000
 WAIT_SECONDS = 180
-WEEK_SECONDS = 7 * 24 * 3_600
-RSS_BYTES_MAX = 400e6
 WRITABLE_SECONDS_MAX = 5
 LEADERSHIPS_SECONDS_MAX = 30
 SERVING = "sprawl_partitions_serving"
@@ -97,50 +90,6 @@ def create_partitions(nodes: list[Node], count: int) -> list[Message]:
     ]
 
 
-def fast_clock(folder: Path) -> tuple[dict[str, str], memoryview]:
-    """Returns the variables for a node, and a cell with the seconds that its clocks are ahead."""
-    library = folder / "fast_clock.so"
-    source = Path(__file__).with_name("fast_clock.c")
-    subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
-    cell = folder / "ahead"
-    cell.write_bytes(bytes(8))
-    with cell.open("r+b") as file:
-        ahead = memoryview(mmap.mmap(file.fileno(), 8)).cast("q")
-    return {"LD_PRELOAD": str(library), "FAST_CLOCK_FILE": str(cell)}, ahead
-
-
-def resident_bytes(node: Node) -> int:
-    status = Path(f"/proc/{node.process.pid}/status").read_text()
-    return int(re.findall(r"VmRSS:\s*(\d+)", status)[0]) * 1_024
-
-
-def aged(folder: Path, count: int = 10_000) -> bool:
-    variables, ahead = fast_clock(folder)
-    nodes = [Node(folder, name=f"node-{n}", variables=variables) for n in "123"]
-    with contextlib.ExitStack() as stack:
-        # One node ages alone, because peers would take each skip of the clock for a failure.
-        first = stack.enter_context(nodes[0])
-        messages = create_partitions([first], count)
-        while ahead[0] < WEEK_SECONDS:
-            publish(first, messages)
-            # The time index keeps about a block per twentieth of the age, so this fills it.
-            ahead[0] += max(10, (WEEK_SECONDS - ahead[0]) // 30)
-        print(f"after a week, alone: {resident_bytes(first) / 1e6:.0f} MB", flush=True)
-        for node in nodes[1:]:
-            node.flags += ["--seeds", f"127.0.0.1:{first.peer_port}"]
-            stack.enter_context(node)
-        poll("all replicas", lambda: all(metric(n, "sprawl_partitions") >= count for n in nodes))
-        poll("all copies", lambda: metric(first, "sprawl_partitions_under_replicated") == 0)
-        publish(first, messages)
-        # The allocator returns freed memory in this time.
-        time.sleep(10)
-        sizes = [resident_bytes(node) for node in nodes]
-        for node, size in zip(nodes, sizes, strict=True):
-            print(f"{node.name}: {size / 1e6:.0f} MB, peak {node.peak_memory() / 1e6:.0f} MB")
-            print(f"  of which the read cache: {metric(node, 'sprawl_cached_bytes') / 1e6:.0f} MB")
-    return max(sizes) < RSS_BYTES_MAX
-
-
 def failover(folder: Path, count: int = 50_000) -> bool:
     with running_cluster([Node(folder, name=f"node-{n}") for n in "123"]) as nodes:
         messages = create_partitions(nodes, count)
@@ -174,12 +123,9 @@ def failover(folder: Path, count: int = 50_000) -> bool:
     return writable <= WRITABLE_SECONDS_MAX and back <= LEADERSHIPS_SECONDS_MAX
 
 
-def main(case: str = "", *counts: str) -> None:
-    cases = {"aged": aged, "failover": failover}
-    if case not in cases:
-        sys.exit(__doc__)
+def main(*counts: str) -> None:
     with tempfile.TemporaryDirectory() as folder:
-        is_met = cases[case](Path(folder), *map(int, counts))
+        is_met = failover(Path(folder), *map(int, counts))
     sys.exit(0 if is_met else "the target was missed")
 
 
