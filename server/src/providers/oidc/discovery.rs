@@ -47,6 +47,9 @@ impl Discovery {
         let document = Url::parse(&url).map_err(|_| StartError::Url(url))?;
         // A redirect could lead to plain HTTP.
         let client = Client::builder().redirect(Policy::none()).timeout(REQUEST_TIMEOUT);
+        // A provider may close an idle connection just as it is reused. That would fail a sign-in,
+        // because a code cannot be sent twice.
+        let client = client.pool_max_idle_per_host(0);
         let client = client.tls_backend_preconfigured(tls_config(provider.settings.ca.as_deref())?);
         // Only loopback providers use plain HTTP, for which a proxy must not answer.
         let client = if is_loopback(document.host_str()) { client.no_proxy() } else { client };
