@@ -18,8 +18,10 @@ pub(crate) struct TopicLimit {
 impl TopicLimit {
     /// Parses a duration, or `none`.
     pub(crate) fn age(given: &str) -> Result<Self, String> {
-        let assumption = bare_number(given)
-            .map(|number| format!("{number} means {number} seconds; for days, write {number}d"));
+        let assumption = bare_number(given).map(|number| match number {
+            "0" => "0 means 0 seconds; for no limit, write none".to_owned(),
+            _ => format!("{number} means {number} seconds; for days, write {number}d"),
+        });
         Ok(Self { value: values::seconds_or_none(given)?, assumption })
     }
 

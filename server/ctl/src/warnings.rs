@@ -1,5 +1,7 @@
 //! `sprawlctl warnings`: lists the active warnings, each with its cause and remedy.
 
+use std::io::{self, IsTerminal as _};
+
 use serde_json::Value;
 
 use crate::client::Client;
@@ -16,6 +18,10 @@ fn list(response: &Value) -> anyhow::Result<()> {
         output::warn("the list is incomplete: a node did not report, or there are too many");
     }
     let Some(all) = response["warnings"].as_array().filter(|all| !all.is_empty()) else {
+        // Scripts compare the output, so only a terminal gets the hint.
+        if io::stderr().is_terminal() {
+            output::warn("for current faults, such as a lack of memory, run `sprawlctl status`");
+        }
         return output::line("no warnings");
     };
     for warning in all {

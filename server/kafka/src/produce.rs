@@ -240,7 +240,7 @@ impl Submitter<'_> {
                     if error::classify(&error, Scope::Produce)
                         == ResponseError::MessageTooLarge =>
                 {
-                    return Err(self.too_large(&error.to_string()));
+                    return Err(self.too_large(&target, &error.to_string()));
                 }
                 Err(error) => self.await_quota(error).await?,
             }
@@ -261,17 +261,19 @@ impl Submitter<'_> {
         let remedy = if bytes > PAYLOAD_BYTES_MAX {
             "send smaller ones"
         } else if bytes > kafka.batch_room() {
-            "raise --memory-limit"
+            "raise --memory-limit, which also caps max.message.bytes"
         } else {
             "raise the topic's max.message.bytes"
         };
         let reason = format!("a batch has {bytes} bytes, above the limit of {limit}; {remedy}");
-        Err(self.too_large(&reason))
+        Err(self.too_large(target, &reason))
     }
 
     /// Rejects a batch with an error that clients do not retry, and shows that in health.
-    fn too_large(&self, reason: &str) -> Rejection {
-        self.ctx.service.report_kafka_too_large(self.ctx.caller.address, reason);
+    fn too_large(&self, target: &ProduceTarget, reason: &str) -> Rejection {
+        self.ctx.service.log_kafka_too_large(target.topic.as_str(), reason);
+        let detail = format!("{reason} (the node's log names the topic)");
+        self.ctx.service.report_kafka_too_large(self.ctx.caller.address, &detail);
         Rejection::new(ResponseError::MessageTooLarge, &reason)
     }
 
@@ -289,7 +291,10 @@ impl Submitter<'_> {
         let opened = open_batch(batch, limit).map_err(|error| {
             self.has_bomb |= error == BatchError::DecompressedTooLarge;
             match error.response_error() {
-                ResponseError::MessageTooLarge => self.too_large(&error.to_string()),
+                ResponseError::MessageTooLarge if error == BatchError::DecompressedTooLarge => {
+                    self.too_large(target, &kafka.describe_overexpanded(limit))
+                }
+                ResponseError::MessageTooLarge => self.too_large(target, &error.to_string()),
                 code => Rejection::new(code, &error),
             }
         })?;
@@ -297,7 +302,7 @@ impl Submitter<'_> {
         let footprint = records.footprint();
         if footprint > kafka.footprint_max() {
             let reason = format!("a decoded batch takes {footprint} bytes; raise --memory-limit");
-            return Err(self.too_large(&reason));
+            return Err(self.too_large(target, &reason));
         }
         Ok(records)
     }

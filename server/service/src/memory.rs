@@ -35,6 +35,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const READ_RATE_DIVISOR: usize = 1_024;
 /// Running queries together have this fraction of the limit.
 const QUERIES_DIVISOR: usize = 4;
+/// One body may have this fraction of the limit, because the node holds several copies of it.
+const BODY_DIVISOR: usize = 4;
 /// The size that a query may reach however little memory is free.
 const QUERY_BYTES_MIN: usize = 1 << 20;
 /// The number of parts that a health finding names.
@@ -75,6 +77,12 @@ struct ReadPacer {
 }
 
 impl Service {
+    /// Returns the size of the largest body or batch for which the memory limit has room.
+    #[must_use]
+    pub fn memory_for_one_body() -> usize {
+        memory::limit() / BODY_DIVISOR
+    }
+
     /// Checks that there is memory for something that lasts, such as a topic or a query.
     pub fn check_memory_for_state(&self) -> Result<(), ServiceError> {
         if pressure() == Pressure::Normal { Ok(()) } else { Err(self.lack_of_memory(NO_ROOM)) }

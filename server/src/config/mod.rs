@@ -382,7 +382,8 @@ fn validate_all(
     let rate = |text: &str| rate(text).map_err(|why| why.replace("for no limit", "to turn it off"));
     let dedup_max_bytes = raw.size(OptionId::DedupMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;
     let cache_max_bytes = raw.size(OptionId::MemoryMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;
-    let fixed_bytes = cache_max_bytes.unwrap_or(0) + dedup_max_bytes.unwrap_or(0);
+    let fixed_bytes =
+        cache_max_bytes.unwrap_or(0) + dedup_max_bytes.unwrap_or(0) + config.insight.fixed_bytes();
     let memory_limit = raw.parsed(OptionId::MemoryLimit, |text| memory_limit(text, fixed_bytes))?;
     let scrub_rate =
         raw.parsed(OptionId::ScrubRate, rate)?.unwrap_or(Some(sprawl_io::scrubber::SCRUB_RATE));
@@ -538,7 +539,8 @@ fn memory_limit(text: &str, fixed_bytes: u64) -> Result<u64, String> {
     }
     if bytes < 2 * fixed_bytes {
         return Err(format!(
-            "must be at least twice the {} of --memory-max-size and --dedup-max-size",
+            "must be at least twice the {} of --memory-max-size, --dedup-max-size and \
+             --metrics-history-size",
             size::render(fixed_bytes)
         ));
     }

@@ -51,6 +51,9 @@ fn memory_limit_must_leave_room_beside_the_fixed_caches() {
     assert!(start(&cache, &[("SPRAWL_MEMORY_LIMIT", "512MiB")]).is_ok());
     let error = start(&cache, &[("SPRAWL_MEMORY_LIMIT", "511MiB")]).expect_err("too little");
     assert!(error.contains("twice the 256MiB"), "{error}");
+    let history = ["--memory-limit=128MiB", "--metrics-history-size=512MiB"];
+    let error = start(&history, &[]).expect_err("too little");
+    assert!(error.contains("twice the 512MiB"), "{error}");
     let error = start(&["--memory-limit=1MiB"], &[]).expect_err("too little");
     assert!(error.contains("at least 128MiB"), "{error}");
 }

@@ -133,6 +133,10 @@ fn describe_created(CreatedTopic { config, configs }: CreatedTopic) -> Creatable
 }
 
 fn parse_new_topic(topic: &CreatableTopic) -> Result<(TopicName, NewTopic), Failure> {
+    if matches!(topic.name.0.as_str(), "." | "..") {
+        let reason = "a topic cannot be named '.' or '..'";
+        return Err(Failure::new(ResponseError::InvalidTopicException, reason));
+    }
     let name = TopicName::parse_any(topic.name.0.as_str());
     let name = name
         .map_err(|error| Failure::new(ResponseError::InvalidTopicException, &error.to_string()))?;

@@ -25,7 +25,7 @@ use crate::codec::OpenedBatch;
 
 /// A partition to which the caller may produce.
 pub(crate) struct ProduceTarget {
-    topic: TopicName,
+    pub(crate) topic: TopicName,
     partition: PartitionId,
     is_compacted: bool,
     /// The topic's `max.message.bytes`.

@@ -2,6 +2,7 @@
 
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 use sprawl_core::ids::SubscriptionId;
+use sprawl_server_service::Service;
 
 use crate::Kafka;
 
@@ -36,6 +37,18 @@ impl Kafka {
             false => "--kafka-max-request-size",
         };
         format!("the request has {bytes} bytes, above the limit of {limit}; raise {option}")
+    }
+
+    /// Explains that a batch exceeds [`expanded_bytes_max`](Self::expanded_bytes_max).
+    pub(crate) fn describe_overexpanded(&self, limit: usize) -> String {
+        let remedy = if limit >= PAYLOAD_BYTES_MAX {
+            "send smaller ones"
+        } else if limit >= self.batch_room() {
+            "send smaller ones, or raise --memory-limit"
+        } else {
+            "send smaller ones, or raise the topic's max.message.bytes"
+        };
+        format!("a batch has more than {limit} bytes after decompression; {remedy}")
     }
 
     /// Shows in health that `what` of a group exceed their limit.
@@ -73,6 +86,15 @@ impl Kafka {
     /// Returns the size up to which a batch and its request both fit in an idle client's quota of
     /// buffered bytes. A larger one would wait for ever.
     pub(crate) fn batch_room(&self) -> usize {
-        PAYLOAD_BYTES_MAX.min(self.service.limits().bodies_bytes_max / 3)
+        let room = PAYLOAD_BYTES_MAX.min(self.service.limits().bodies_bytes_max / 3);
+        // A large `--body-max-size` can raise the quota beyond the memory limit.
+        room.min(Service::memory_for_one_body())
+    }
+
+    /// Lowers a value of `max.message.bytes` to the size for which this node has memory.
+    pub(super) fn effective_batch_limit(&self, configured: String) -> String {
+        let room = self.batch_room();
+        let is_above = configured.parse::<usize>().is_ok_and(|bytes| bytes > room);
+        if is_above && room < PAYLOAD_BYTES_MAX { room.to_string() } else { configured }
     }
 }

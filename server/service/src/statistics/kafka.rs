@@ -14,6 +14,8 @@ use crate::quotas::lock;
 
 /// The time for which health reports a request that was too large.
 const REPORTED_FOR: Duration = Duration::from_secs(300);
+/// The time between two log lines about batches that were too large.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The traffic of this node's Kafka listener since its start.
 #[derive(Debug, Default)]
@@ -28,6 +30,8 @@ pub struct KafkaStatistics {
     pub too_large: AtomicU64,
     /// The node's uptime at the latest of them, and its description.
     latest_too_large: Mutex<Option<(Duration, String)>>,
+    /// The uptime from which the next of them is logged.
+    next_log_at: Mutex<Duration>,
     pub received_bytes: AtomicU64,
     pub sent_bytes: AtomicU64,
     /// Bounded by the number of supported APIs.
@@ -68,6 +72,16 @@ impl Service {
         count(&self.0.kafka.too_large, 1);
         let detail = format!("rejected a Kafka request from {sender}: {reason}");
         *lock(&self.0.kafka.latest_too_large) = Some((self.uptime(), detail));
+    }
+
+    /// Logs the topic of a batch that was too large. Readers of health may lack access to it.
+    pub fn log_kafka_too_large(&self, topic: &str, reason: &str) {
+        let now = self.uptime();
+        let mut next_at = lock(&self.0.kafka.next_log_at);
+        if now >= *next_at {
+            *next_at = now + LOG_INTERVAL;
+            tracing::warn!(topic, reason, "rejected a Kafka batch");
+        }
     }
 
     pub(crate) fn check_kafka_sizes(&self) -> Option<HealthFinding> {

@@ -21,11 +21,18 @@ pub(super) fn start(config: &mut Config, extras: &mut ExtraConfig) -> anyhow::Re
         tracing::warn!(limit, available, "--memory-limit exceeds the memory of the cgroup or host");
     }
     let fixed = extras.cache_max_bytes.unwrap_or(0) + extras.dedup_max_bytes.unwrap_or(0);
-    if fixed > limit / 2 {
+    if fixed + config.insight.fixed_bytes() > limit / 2 {
         tracing::warn!(
             limit,
-            "--memory-max-size and --dedup-max-size take more than half of the memory; the node \
-             may reject work once they are full"
+            "--memory-max-size, --dedup-max-size and --metrics-history-size take more than half \
+             of the memory; the node may reject work once they are full"
+        );
+    }
+    if config.body_max_bytes as u64 > limit / 4 {
+        tracing::warn!(
+            limit,
+            "--body-max-size exceeds a quarter of the memory; larger Kafka batches are rejected, \
+             and larger bodies may be; lower it, or raise --memory-limit"
         );
     }
     memory::set_limit(limit as usize);

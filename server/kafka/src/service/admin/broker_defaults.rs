@@ -51,6 +51,9 @@ impl Kafka {
         topic: &TopicConfig,
     ) -> String {
         match (setting, setting.of_topic(topic)) {
+            (ClusterDefault::MessageBytesMax, Some(bytes)) => {
+                self.effective_batch_limit(bytes.to_string())
+            }
             (_, Some(value)) => value.to_string(),
             (ClusterDefault::GroupExpiry, None) => match view.defaults().get(setting) {
                 Some(millis) => millis.div_ceil(MINUTE_MILLIS).to_string(),
@@ -131,6 +134,7 @@ fn parse_edit(ConfigChange { name, edit }: &ConfigChange) -> Result<DefaultEdit,
             Some(number.saturating_mul(MINUTE_MILLIS)).filter(|it| *it <= max)
         }
         ClusterDefault::Retention => Some(number).filter(|it| *it <= max),
+        ClusterDefault::MessageBytesMax => Some(number.min(max)),
         _ => Some(number),
     };
     Ok(DefaultEdit::Set(setting, value))

@@ -83,6 +83,8 @@ impl Kafka {
                 }
                 (None, None) => (definition.default.to_owned(), ConfigSource::Default),
             };
+            let value =
+                if name == MAX_MESSAGE_BYTES { self.effective_batch_limit(value) } else { value };
             ConfigEntry {
                 name: definition.name,
                 value,
