@@ -20,7 +20,7 @@ fn list(response: &Value) -> anyhow::Result<()> {
     let Some(all) = response["warnings"].as_array().filter(|all| !all.is_empty()) else {
         // Scripts compare the output, so only a terminal gets the hint.
         if io::stderr().is_terminal() {
-            output::warn("for current faults, such as a lack of memory, run `sprawlctl status`");
+            output::warn("for current faults, such as low memory, run `sprawlctl diagnose`");
         }
         return output::line("no warnings");
     };
