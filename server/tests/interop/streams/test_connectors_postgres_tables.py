@@ -702,7 +702,7 @@ def test_source_without_snapshots_reports_an_attach_and_follows_it(node: Node, s
     shop.start("p", snapshot=False)
     streams = f"""SELECT 1 FROM pg_stat_replication
         WHERE application_name = 'sprawl {shop.name}' AND state = 'streaming'"""
-    wait_for("the stream", lambda: shop.sql(streams))
+    wait_for("the stream", lambda: shop.sql(streams, user="postgres"))
     shop.sql("INSERT INTO p VALUES (2)")
     shop.expect("p", "insert 2")
     with shop.paused():
