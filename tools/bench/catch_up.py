@@ -1,4 +1,4 @@
-"""Measures the bytes that a node reads for a catch-up. See docs/reference/benchmarks.md.
+"""Measures the bytes that a node reads for a catch-up. See docs/reference/benchmarks-scale.md.
 
 Usage: SPRAWL_BINARIES=target/fast python3 -B tools/bench/catch_up.py disk|minio
 

@@ -1,4 +1,4 @@
-"""Measures a node's memory per unit, and under overload. See docs/reference/benchmarks.md.
+"""Measures a node's memory per unit, and under overload. See docs/reference/benchmarks-scale.md.
 
 Usage: SPRAWL_BINARIES=target/fast python3 -B tools/bench/memory.py sizes|limit [CASE...]
 

@@ -1,4 +1,4 @@
-"""Measures a failover with many partitions. See docs/reference/benchmarks.md.
+"""Measures a failover with many partitions. See docs/reference/benchmarks-scale.md.
 
 Usage: SPRAWL_BINARIES=target/fast python3 -B tools/bench/scale.py [PARTITIONS]
 """
