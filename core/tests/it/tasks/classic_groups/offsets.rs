@@ -156,6 +156,9 @@ fn large_transactions_do_not_rewind_a_later_commit_after_a_failover() {
     fixture.cluster.fail_over(GROUPS_TOPIC, log);
     fixture.cluster.release(|_| false);
     fixture.cluster.advance(SECOND);
+    // A commit of an earlier coordinator does not settle. The first read imports it.
+    assert_eq!(fixture.known_offset(), None);
+    fixture.cluster.advance(SECOND);
     assert_eq!(fixture.known_offset(), Some(2));
 
     // The third coordinator finds rewritten rows instead of floors.
