@@ -15,6 +15,7 @@ const RUNNING_READS_MAX: usize = 32;
 const REDUCED_READS_MAX: usize = 2;
 /// Under exhaustion, each turn reads this fraction of the limit per second.
 const RATE_DIVISOR: usize = 256;
+const PRESSURE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 static RUNNING: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(memory::scaled(RUNNING_READS_MAX).max(REDUCED_READS_MAX)));
@@ -38,9 +39,15 @@ impl ReadTurn {
 
     /// Ends the turn of a read that has returned `bytes`.
     pub(super) async fn end(self, bytes: usize) {
-        if memory::pressure() == Pressure::Exhausted {
-            let rate = memory::limit() / RATE_DIVISOR;
-            tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / rate as f64)).await;
+        if memory::pressure() != Pressure::Exhausted {
+            return;
+        }
+        let rate = memory::limit() / RATE_DIVISOR;
+        let mut pause = Duration::from_secs_f64(bytes as f64 / rate as f64);
+        // The pause after a large message lasts many seconds, and must not outlast the exhaustion.
+        while !pause.is_zero() && memory::pressure() == Pressure::Exhausted {
+            tokio::time::sleep(pause.min(PRESSURE_CHECK_INTERVAL)).await;
+            pause = pause.saturating_sub(PRESSURE_CHECK_INTERVAL);
         }
     }
 }
