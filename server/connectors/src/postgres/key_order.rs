@@ -8,12 +8,14 @@ use super::table::{Table, quote};
 use crate::error::ConnectorError;
 
 /// For each key column of table `$1`: its name, its base type, the type that its operators take,
-/// and the operators with the B-tree strategies 3 (equal) and 5 (greater).
+/// and the operators with the B-tree strategies 3 (equal) and 5 (greater). The first `LIMIT`
+/// keeps the planner from resolving the base types of all other columns too.
 const OPERATORS: &str = "SELECT a.attname::text, format_type(base.id, -1), \
     format_type(CASE operand.typtype WHEN 'p' THEN base.id ELSE operand.oid END, -1), \
     operators.equal, operators.greater \
     FROM pg_index i CROSS JOIN generate_series(0, i.indnkeyatts - 1) place \
-    JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = i.indkey[place] \
+    CROSS JOIN LATERAL (SELECT attname, atttypid FROM pg_attribute \
+        WHERE attrelid = i.indrelid AND attnum = i.indkey[place] LIMIT 1) a \
     JOIN pg_opclass c ON c.oid = i.indclass[place] \
     JOIN pg_type operand ON operand.oid = c.opcintype, \
     LATERAL (WITH RECURSIVE chain (id, depth) AS (SELECT a.atttypid, 0 UNION ALL \
