@@ -23,8 +23,7 @@ use rows::{BODY_BYTES_MAX, PRIORITY_TOO_HIGH, Row};
 
 /// The number of times that all cases are sent while memory is measured.
 const ROUNDS: usize = 10;
-/// The allowed growth of a node's resident memory after bad input; see
-/// `docs/operating/production.md`.
+/// The allowed growth of a node's resident memory after bad input.
 pub(crate) const GROWTH_BYTES_MAX: u64 = 32 << 20;
 /// The number of valid messages stored beforehand.
 const MESSAGES: usize = 100;
