@@ -104,6 +104,22 @@ fn rebalancing_converges_after_a_node_was_briefly_full() {
 }
 
 #[test]
+fn new_zone_gets_replicas_although_a_node_was_briefly_full() {
+    for full in 1..=3 {
+        let mut harness = Harness::with_zones(&["a", "a", "b"], 6);
+        harness.set_all_log_ends();
+        harness.set_full(full, true);
+        harness.settle(4);
+        harness.set_full(full, false);
+        harness.register_in(DiskId(4), 1, "c");
+        harness.set_all_log_ends();
+        harness.settle(60);
+        let held: Vec<usize> = harness.loads().iter().map(|(held, _)| *held).collect();
+        assert_eq!([held[0] + held[1], held[2], held[3]], [6; 3], "node {full} was full");
+    }
+}
+
+#[test]
 fn decommissioning_node_is_drained() {
     let mut harness = Harness::new(4, 20);
     harness.set_all_log_ends();

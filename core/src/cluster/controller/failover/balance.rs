@@ -260,10 +260,11 @@ impl Balancer {
         let has_space = |node: &&Candidate| !self.full.contains_key(&node.disk);
         let held = candidates.nodes().iter().filter(has_space).map(|node| (node.disk, node.held));
         let unpinned = Candidates::unpinned(view, elector.pins);
+        let all_nodes = candidates;
         let candidates =
             Candidates::new(unpinned.nodes().iter().filter(has_space).cloned().collect());
         let is_even = placement::are_even(candidates.nodes().iter().map(Candidate::fill));
-        if is_even && !candidates.have_zones() || held.clone().eq(self.stuck.iter().copied()) {
+        if is_even && !all_nodes.have_zones() || held.clone().eq(self.stuck.iter().copied()) {
             return BTreeMap::new();
         }
         // Replicas on disks that were full are left out of the balance.
@@ -285,6 +286,9 @@ impl Balancer {
                 .is_some_and(|one| !elector.is_unhealthy(one) && !has_full_replica(one))
         };
         let mut moves = moves(&candidates, &owners, &is_healthy, limit);
+        if moves.is_empty() && !self.full.is_empty() {
+            moves = self.spread_beside_full_disks(elector, all_nodes.clone(), limit);
+        }
         if moves.is_empty() && moving == 0 {
             self.stuck = held.collect();
         }
@@ -295,6 +299,40 @@ impl Balancer {
         }
         let preference = |to| Preference { new_replica: Some(to), ..Preference::default() };
         moves.into_iter().map(|step| (step.partition, preference(step.to))).collect()
+    }
+
+    /// Plans up to `limit` moves out of crowded zones, for partitions with a replica on a disk that
+    /// was full. The balance leaves them out, but they must still survive the loss of a zone.
+    fn spread_beside_full_disks(
+        &self,
+        elector: &Elector<'_>,
+        mut candidates: Candidates,
+        limit: usize,
+    ) -> Vec<Move> {
+        let view = elector.view;
+        let was_full = |disk: &DiskId| self.full.contains_key(disk);
+        let partitions = view.partitions.values().filter(|partition| {
+            partition.replicas.iter().any(was_full)
+                && partition.replicas.len() == view.replicas_wanted(&partition.config)
+                && !elector.is_unhealthy(partition)
+        });
+        let moves = partitions.filter_map(|partition| {
+            let (owners, others): (Vec<&Candidate>, Vec<&Candidate>) =
+                candidates.nodes().iter().partition(|node| partition.replicas.contains(&node.disk));
+            let zone_replicas =
+                |node: &Candidate| owners.iter().filter(|owner| owner.zone == node.zone).count();
+            let source =
+                owners.iter().max_by_key(|node| (zone_replicas(node), was_full(&node.disk)))?;
+            let target = others
+                .iter()
+                .filter(|node| !was_full(&node.disk))
+                .filter(|node| zone_replicas(node) + 1 < zone_replicas(source))
+                .min_by(|one, other| one.fill().compare(&other.fill()))?;
+            let step = Move { partition: partition.id, from: source.disk, to: target.disk };
+            candidates.take(step.to);
+            Some(step)
+        });
+        moves.take(limit).collect()
     }
 
     /// Returns the size of the larger of the two cooldown maps.

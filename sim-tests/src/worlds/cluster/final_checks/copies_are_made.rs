@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Partition, Pins, View};
 use sprawl_core::cluster::placement::Candidates;
 use sprawl_core::ids::DiskId;
@@ -18,6 +19,13 @@ use crate::worlds::cluster::world::World;
 /// Waits until CopiesAreMade and CopiesAreSpread hold. Returns whether all partitions are fully
 /// replicated.
 pub(super) async fn await_full_replication(world: &mut World) -> bool {
+    let was_any_disk_full = !world.observer.disks_once_full().is_empty();
+    if world.plan.zones <= 1 && was_any_disk_full && imbalance(world).is_some() {
+        // The replicas on such a disk stay out of the balance for an hour, or until this request.
+        for (_, node) in running_nodes(world) {
+            node.control(ControlRequest::Rebalance).await;
+        }
+    }
     await_replicas(world, imbalance).await
 }
 
@@ -56,8 +64,14 @@ fn imbalance(world: &World) -> Option<String> {
     let held: Vec<usize> = view.nodes.keys().map(unpinned).collect();
     if world.plan.zones > 1 {
         let places = Candidates::of(&view);
+        let once_full = world.observer.disks_once_full();
         return view.partitions.values().find_map(|one| {
-            let (zone, has, most) = places.neglected(&one.replicas)?;
+            let mut usable = places.nodes().to_vec();
+            usable.retain(|node| {
+                one.replicas.contains(&node.disk) || !once_full.contains(&node.disk)
+            });
+            let usable = Candidates::new(usable);
+            let (zone, has, most) = usable.neglected(&one.replicas)?;
             let (id, topic) = (one.id, &one.topic);
             Some(format!(
                 "'{topic}' ({id}) has {has} replicas in zone '{zone}' and {most} in another"

@@ -80,6 +80,8 @@ struct ObserverState {
     placement: PlacementChecker,
     /// The newest view, the nodes that it marks down, and the number of liveness changes.
     newest: (Arc<View>, BTreeSet<DiskId>, u64),
+    /// The disks that any view has marked as full.
+    once_full: BTreeSet<DiskId>,
     moves: Moves,
     phases: PhaseTriggers,
     marks: MarkTriggers,
@@ -123,6 +125,7 @@ impl ClusterObserver {
             leaders: OneLeaderPerEpoch::default(),
             placement: PlacementChecker::default(),
             newest: Default::default(),
+            once_full: BTreeSet::new(),
             moves: Moves::default(),
             phases: PhaseTriggers::default(),
             marks: MarkTriggers::default(),
@@ -351,6 +354,11 @@ impl ClusterObserver {
         self.lock().moves
     }
 
+    /// Returns the disks that the metadata has marked as full at any time.
+    pub(super) fn disks_once_full(&self) -> BTreeSet<DiskId> {
+        self.lock().once_full.clone()
+    }
+
     /// Returns the newest metadata view of any node.
     pub(super) fn newest_view(&self) -> Arc<View> {
         self.lock().newest.0.clone()
@@ -504,6 +512,7 @@ impl ObserverState {
             *verdicts += found.symmetric_difference(down).count() as u64;
             self.findings.tiers(|tiers| tiers.on_view(view));
             self.groups.iter().for_each(|groups| groups.lock().on_view(view, &self.findings));
+            self.once_full.extend(view.nodes.keys().copied().filter(|disk| view.is_full(*disk)));
             self.moves.record(newest, view);
             Phase::of_views(newest, view, |phase| self.phases.on_phase(machine, phase));
             self.event_log.on_view(view);
