@@ -9,6 +9,7 @@ use super::plan::{Join, JoinKind};
 use super::state::{KEY_BYTES_MAX, Section, State, bounded_key, read_time, time_key};
 use super::value::Value;
 use crate::wire;
+use crate::zoo::is_planted;
 
 /// One of the two sources of a plan. This is a stored form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +77,9 @@ pub(super) fn store(
 ) {
     let (section, last_partner) = match side {
         Side::Left => (Section::Left, row.time + upper),
+        Side::Right if is_planted("right-join-row-expires-by-upper") => {
+            (Section::Right, row.time + upper)
+        }
         Side::Right => (Section::Right, row.time - lower),
     };
     let key = section.key(&[key, &time_key(row.time), &arrival.to_be_bytes()]);

@@ -84,7 +84,10 @@ impl ArchiveClient {
             let found = self.list_folders(&folder).await;
             let found = found.map_err(|error| format!("object store request failed: {error}"))?;
             let numbers = found.iter().filter_map(|name| u64::from_str_radix(name, 16).ok());
-            let is_orphaned = |id: &PartitionId| view.has_deleted(*id) && !view.spares(*id);
+            let is_orphaned = |id: &PartitionId| {
+                view.has_deleted(*id)
+                    && (!view.spares(*id) || is_planted("collector-deletes-spared-objects"))
+            };
             orphaned.extend(numbers.map(PartitionId).filter(is_orphaned));
         }
         Ok(orphaned)

@@ -16,6 +16,7 @@ use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Sub
 use sprawl_core::cluster::topic::Topic;
 use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
 use sprawl_core::small_limits::Limit;
+use sprawl_core::zoo::is_planted;
 use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::timeout;
 
@@ -150,7 +151,9 @@ impl Mirrors {
         let mut position = self.move_cursor(mirror, &local, partition, acks.floor).await?;
         let ranges = [(Offset(0), acks.floor)].into_iter().chain(acks.ranges.iter().copied());
         let acknowledge = CursorAction::Acknowledge(ranges.collect());
-        if position.committed < acks.floor || !acks.ranges.is_empty() {
+        if position.committed < acks.floor
+            || !acks.ranges.is_empty() && !is_planted("switchover-drops-ack-ranges")
+        {
             position = self.change_cursor(&local, partition, acknowledge.clone()).await?;
         } else if position.lag < acks.lag {
             // Unlike the source's count, a report leaves out the messages that are not due.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::ids::Offset;
 use crate::time::WallTime;
+use crate::zoo::is_planted;
 
 /// Delayed messages, indexed by due time and by offset.
 ///
@@ -46,6 +47,8 @@ impl DelayQueue {
     pub(crate) fn trim(&mut self, below: Offset) {
         if self.offsets.first().is_some_and(|&first| first < below) {
             self.offsets = self.offsets.split_off(&below);
+            let below =
+                if is_planted("trim-drops-first-delay-timer") { below.next() } else { below };
             self.by_time.retain(|&(_, offset)| offset >= below);
         }
     }

@@ -13,6 +13,7 @@ use crate::broker::log::Record;
 use crate::digest::Digest;
 use crate::ids::{Offset, Priority};
 use crate::time::WallTime;
+use crate::zoo::is_planted;
 
 /// The number of held messages of a group in one partition at which the leader stops reading
 /// ahead for messages of other keys.
@@ -74,7 +75,8 @@ impl KeyOrder {
     }
 
     pub(super) fn begin_pull(&mut self, received: Option<DeliveryId>) {
-        let continues = received.is_some() && received == self.last_sent;
+        let continues = received.is_some()
+            && (received == self.last_sent || is_planted("lost-pull-continues-run"));
         self.reading = Some(Reading { run: self.run + u64::from(!continues), received });
     }
 

@@ -321,7 +321,11 @@ impl State {
             ranges: take_ranges(&mut parts, stored.end)?,
             transactions: take_transactions(&mut parts, stored.end)?,
             create_times: take_create_times(&mut parts, stored.end)?,
-            delayed: stored.delayed,
+            delayed: if is_planted("checkpoint-forgets-delays") {
+                BTreeSet::new()
+            } else {
+                stored.delayed
+            },
             recently_due: stored.lately,
             carried,
             survivors,

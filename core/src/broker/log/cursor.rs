@@ -11,6 +11,7 @@ use super::ownership::Ownership;
 use super::range_set::RangeSet;
 use crate::ids::{ChangeIndex, Offset};
 use crate::time::WallTime;
+use crate::zoo::is_planted;
 
 /// Number of acknowledged ranges above a cursor's floor at which its subscription is served in log
 /// order, regardless of priority.
@@ -200,7 +201,10 @@ impl Cursor {
     /// Copies the cursor, truncated at `end`, for the subscription of a restored partition. The
     /// copy has no owner, because generations and members belong to the source cluster.
     pub(crate) fn inherit(&self, created: ChangeIndex, end: Offset) -> Self {
-        let mut cursor = Self::at(created, self.floor.min(end));
+        let mut cursor = Self::at(
+            created,
+            if is_planted("restored-cursor-beyond-end") { self.floor } else { self.floor.min(end) },
+        );
         self.above
             .iter()
             .for_each(|(first, range_end)| cursor.acknowledge_range(first, range_end.min(end)));

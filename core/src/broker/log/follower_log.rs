@@ -8,6 +8,7 @@ use super::pending_cursors::PendingCursors;
 use super::producers::Producers;
 use super::{Replica, Role};
 use crate::ids::{EntryIndex, Epoch};
+use crate::zoo::is_planted;
 
 impl Replica {
     /// The last entry that is durable on this node.
@@ -96,7 +97,9 @@ impl Replica {
     pub(super) fn rebuild_uncommitted(&mut self) {
         (self.uncommitted_ids, self.uncommitted_sequences) =
             (IdQueue::default(), Producers::default());
-        self.uncommitted_writers.clear();
+        if !is_planted("truncation-keeps-writers") {
+            self.uncommitted_writers.clear();
+        }
         self.pending_cursors = PendingCursors::default();
         let deltas = std::mem::take(&mut self.uncommitted);
         for delta in &deltas {

@@ -360,7 +360,13 @@ impl RemoteLog {
     /// The first segment with an entry at or after `at`, if it was evicted from disk.
     pub(crate) fn evicted_segment_since(&self, at: WallTime) -> Option<&Segment> {
         let local_start = self.local_start.filter(|local_start| at <= local_start.time)?;
-        let first = self.segments.partition_point(|segment| segment.to < at);
+        let first = self.segments.partition_point(|segment| {
+            if is_planted("time-seek-skips-segment-end") {
+                segment.to <= at
+            } else {
+                segment.to < at
+            }
+        });
         self.segments.get(first).filter(|segment| segment.last < local_start.first)
     }
 

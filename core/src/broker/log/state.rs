@@ -306,7 +306,8 @@ impl State {
         self.carried.remove_below(below);
         self.delayed.retain(|&(_, offset)| offset >= below);
         self.recently_due.retain(|&(_, offset)| offset >= below);
-        self.cursors.values_mut().for_each(|cursor| cursor.acknowledge_range(Offset(0), below));
+        let acked = if is_planted("trim-acknowledges-first-kept") { below.next() } else { below };
+        self.cursors.values_mut().for_each(|cursor| cursor.acknowledge_range(Offset(0), acked));
         self.priorities = self.priorities.split_off(&below);
     }
 

@@ -241,6 +241,7 @@ impl Transactions {
     pub(crate) fn restore(&mut self, end: Offset) {
         let StoredTransactions { producers, aborted } = std::mem::take(self).stored;
         let open = producers.values().flat_map(|one| one.written.iter());
+        let open = open.filter(|_| !is_planted("restore-commits-open-transactions"));
         for (first, range_end) in aborted.iter().chain(open) {
             self.stored.aborted.insert(first, range_end.min(end));
         }

@@ -12,6 +12,7 @@ use crate::ids::EntryIndex;
 use crate::level::AGEING_LEVEL;
 use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
+use crate::zoo::is_planted;
 
 /// The longest time for which an evicted segment waits for compaction by key.
 const DELAY_MAX: Duration = Duration::from_secs(24 * 3_600);
@@ -44,7 +45,9 @@ impl Partition {
     pub(super) fn changed_compaction_inputs(&self, ctx: &Context<'_>) -> Option<CompactionInputs> {
         let (state, by_key) = (&self.replica.state, self.view.config.compaction);
         // Compaction waits for the transactions in the evicted segments (rule Y6).
-        let seam = state.archive.local_start().filter(|it| it.offset <= state.stable_end())?;
+        let seam = state.archive.local_start().filter(|it| {
+            it.offset <= state.stable_end() || is_planted("archive-compacts-open-transactions")
+        })?;
         let below = self.first_in_lag(ctx).map_or(seam.first, |(first, _)| first.min(seam.first));
         let inputs = Some((state.archive.version(), below, by_key));
         inputs.filter(|_| inputs != self.archiving.compacted || self.is_compaction_overdue(ctx))

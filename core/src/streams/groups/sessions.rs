@@ -6,6 +6,7 @@ use crate::streams::accumulator::Sign;
 use crate::streams::plan::Aggregation;
 use crate::streams::state::{Section, State, read_time};
 use crate::wire;
+use crate::zoo::is_planted;
 
 impl Groups {
     /// Adds a row to the session that holds it or to a new one, which absorbs the next session if
@@ -32,7 +33,11 @@ impl Groups {
             key
         });
         let session = self.open(key, state, create);
-        session.window.1 = session.window.1.max(end);
+        session.window.1 = if is_planted("session-window-end-moves-back") {
+            end
+        } else {
+            session.window.1.max(end)
+        };
         session.update(form, aggregation, (row, Sign::Add), state);
         if let Some(next) = next {
             session.merge(next);

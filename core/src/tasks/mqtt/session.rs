@@ -220,7 +220,7 @@ impl Session {
     /// Frees a packet id of the client.
     pub(super) fn release(&mut self, packet_id: u16, ctx: &mut TaskContext<'_>) {
         let key = self.unreleased_key(packet_id);
-        if ctx.read(&key).is_some() {
+        if ctx.read(&key).is_some() && !is_planted("mqtt-release-keeps-row") {
             rows::delete(&key, ctx);
             self.unreleased -= 1;
         }

@@ -124,7 +124,8 @@ impl Transaction {
 
     /// Whether the participant has yet to confirm this marker, and no later one has replaced it.
     pub(super) fn awaits(&self, pending: &PendingMarker) -> bool {
-        self.row.marker() == Some(pending.marker) && self.unconfirmed.contains(&pending.participant)
+        (self.row.marker() == Some(pending.marker) || is_planted("stale-marker-confirms-next"))
+            && self.unconfirmed.contains(&pending.participant)
     }
 
     /// Records that a participant has its marker, or no longer exists.

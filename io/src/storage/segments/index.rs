@@ -174,7 +174,10 @@ impl Index {
             known = known_partition(&mut self.partitions, &mut self.table, partition);
             known.vacant.end = next.map_or(u64::MAX, |row| row.indexes.start);
         }
-        (known.vacant.start, known.start) = (extent.end(), known.start.min(extent.first));
+        known.vacant.start = extent.end();
+        if !is_planted("index-start-not-lowered") {
+            known.start = known.start.min(extent.first);
+        }
         let file = self.position.file;
         if let Some(row) = known.open.take_if(|open| !open.continues_with(extent.first, file)) {
             put_row(&mut self.table, partition, &row);

@@ -132,7 +132,9 @@ impl ShareSession {
         let [ended @ .., (_, renewed)] = &verdicts;
         for token in renewed {
             let expires = Instant::now() + self.lock_duration;
-            self.held.entry((key, token.offset)).and_modify(|lease| lease.expires = expires);
+            if !is_planted("share-renewal-keeps-expiry") {
+                self.held.entry((key, token.offset)).and_modify(|lease| lease.expires = expires);
+            }
         }
         for token in ended.iter().flat_map(|(_, tokens)| tokens) {
             self.held.remove(&(key, token.offset));

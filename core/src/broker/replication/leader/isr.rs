@@ -8,6 +8,7 @@ use crate::cluster::message::ReplicaReport;
 use crate::cluster::metadata::{IsrAddition, IsrChange, IsrMember, IsrState, Partition, View};
 use crate::ids::DiskId;
 use crate::marks::rare_branch;
+use crate::zoo::is_planted;
 
 /// The multiple of the stall limit for which a leader keeps its role while all disks stall.
 const SHARED_STALL_FACTOR: u32 = 4;
@@ -56,7 +57,7 @@ impl Leader {
     ) -> bool {
         let is_needed = || !ctx.view.is_enough(&partition.in_sync, partition.min_in_sync);
         self.has_all_committed(progress)
-            && progress.received() >= self.received
+            && (progress.received() >= self.received || is_planted("joiner-lacks-received-entries"))
             && (progress.may_rejoin(ctx.now) || is_needed())
     }
 

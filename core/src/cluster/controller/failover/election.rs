@@ -122,7 +122,10 @@ impl Elector<'_> {
     fn greatest_intact(&self, partition: &Partition, ends: &ReplicaEnds) -> Option<DiskId> {
         let intact = ends.iter().filter(|(_, end)| !end.damaged);
         let greatest = intact
-            .max_by_key(|(disk, end)| (end.epoch, end.last, std::cmp::Reverse(**disk)))
+            .max_by_key(|(disk, end)| {
+                let epoch = (!is_planted("longest-log-trusted")).then_some(end.epoch);
+                (epoch, end.last, std::cmp::Reverse(**disk))
+            })
             .map(|(disk, _)| *disk);
         greatest.filter(|disk| partition.replicas.contains(disk) && self.view.is_up(*disk))
     }

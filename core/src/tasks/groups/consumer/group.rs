@@ -113,7 +113,9 @@ impl ConsumerGroup {
             // A delayed copy of a join says nothing about what the member has by now.
             beat.owned.take().filter(|_| epoch > ConsumerHeartbeat::JOIN)
         };
-        let is_changed = update_profile(&mut member, beat) || known.is_none();
+        let is_changed = update_profile(&mut member, beat)
+            && !is_planted("resubscription-keeps-targets")
+            || known.is_none();
         if is_changed {
             check_size(&member)?;
         }
