@@ -771,6 +771,47 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     ageing("segments-never-merged", "O8", "ObjectsFollowLiveData"),
     // The record of an upload causes another upload.
     ageing("control-records-uploaded", "O8", "RequestsFollowTraffic"),
+    // An election on trust ranks logs by length without their epoch.
+    cluster("longest-log-trusted", "–", "NothingAckedIsLost", &[]),
+    // A trim also acknowledges the first retained message in the stored cursors.
+    cluster("trim-acknowledges-first-kept", "–", "NothingAckedIsLost", &[]),
+    // Truncation keeps the sequences of removed writer batches.
+    cluster("truncation-keeps-writers", "–", "NothingAckedIsLost", &[]),
+    // An append below the lookup start does not lower it.
+    cluster("index-start-not-lowered", "–", "NothingAckedIsLost", &[]),
+    // The garbage collector ignores that a removed partition is spared.
+    cluster("collector-deletes-spared-objects", "–", "NothingAckedIsLost", &[]),
+    // Opening a checkpoint drops the delayed set.
+    cluster("checkpoint-forgets-delays", "–", "NothingAckedIsLost", &[]),
+    // A pull continues the run whichever delivery it names.
+    cluster("lost-pull-continues-run", "–", "NothingAckedIsLost", &[]),
+    // A follower joins the ISR without the entries that were acknowledged on receipt.
+    cluster("joiner-lacks-received-entries", "–", "NothingAckedIsLost", &[]),
+    // A purge that removes delayed messages also drops the timer of a delayed message exactly at
+    // the new start, which this leader then never delivers..
+    cluster("trim-drops-first-delay-timer", "–", "NothingAckedIsLost", &[]),
+    // A seek by time skips an evicted segment that ends exactly at that time.
+    cluster("time-seek-skips-segment-end", "–", "NothingAckedIsLost", &[]),
+    // A restore does not abort the transactions that were open at its cut.
+    cluster("restore-commits-open-transactions", "–", "NothingAckedIsLost", &[]),
+    // The late confirmation of a begin marker counts for the end marker.
+    cluster("stale-marker-confirms-next", "–", "NothingAckedIsLost", &[]),
+    // A known member that changes its subscription does not outdate the targets.
+    cluster("resubscription-keeps-targets", "–", "NothingAckedIsLost", &[]),
+    // A renewal does not extend the lease in the share session.
+    cluster("share-renewal-keeps-expiry", "–", "NothingAckedIsLost", &[]),
+    // PUBREL does not free the stored packet id.
+    cluster("mqtt-release-keeps-row", "–", "NothingAckedIsLost", &[]),
+    // A row that arrives out of order inside a session window moves its end back.
+    cluster("session-window-end-moves-back", "–", "NothingAckedIsLost", &[]),
+    // A right row of an interval join expires by the formula for left rows.
+    cluster("right-join-row-expires-by-upper", "–", "NothingAckedIsLost", &[]),
+    // A switchover copies acknowledged ranges only if the floor is behind.
+    cluster("switchover-drops-ack-ranges", "–", "NothingAckedIsLost", &[]),
+    // Compaction does not wait for open transactions in evicted segments.
+    cluster("archive-compacts-open-transactions", "–", "NothingAckedIsLost", &[]),
+    // A restored cursor is not cut to the restored end.
+    cluster("restored-cursor-beyond-end", "–", "NothingAckedIsLost", &[]),
 ];
 
 const fn node(
