@@ -21,8 +21,12 @@ const GRANT_DIVISOR: usize = 16;
 pub static READS: Meter = Meter(AtomicUsize::new(0));
 /// The cached pages and buffered writes of the tables of coordinators and jobs.
 pub static TASK_TABLES: Meter = Meter(AtomicUsize::new(0));
-/// The frames in the queues to and from other nodes.
-pub static PEER_QUEUES: Meter = Meter(AtomicUsize::new(0));
+/// The frames in the queues from other nodes.
+pub static PEER_INBOXES: Meter = Meter(AtomicUsize::new(0));
+/// The frames in the queues to other nodes.
+pub static PEER_OUTBOXES: Meter = Meter(AtomicUsize::new(0));
+/// The room for the transfers of a backup or a restore, and the partition states of a backup.
+pub static BACKUPS: Meter = Meter(AtomicUsize::new(0));
 /// The batches of connectors.
 pub static CONNECTORS: Meter = Meter(AtomicUsize::new(0));
 /// The bytes that the fetches of mirrors may return, and the pages that are not stored yet.
@@ -64,6 +68,11 @@ pub fn set_limit(bytes: usize) {
 /// Returns the limit in bytes.
 pub fn limit() -> usize {
     LIMIT.load(Ordering::Relaxed)
+}
+
+/// Returns the share of one [`Meter`] in bytes.
+pub fn share() -> usize {
+    limit() / SHARE_DIVISOR
 }
 
 /// Records a measurement of the process's memory.
@@ -137,7 +146,7 @@ impl Meter {
         if pressure() > Pressure::Normal {
             return 0;
         }
-        (limit() / SHARE_DIVISOR).saturating_sub(self.bytes())
+        share().saturating_sub(self.bytes())
     }
 
     /// Records that one owner's size has changed.

@@ -8,7 +8,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::incoming::{Datagram, Incoming, Responder};
 use super::{Lane, PeerIdentity};
-use crate::memory::{self, PEER_QUEUES};
+use crate::memory::{self, PEER_INBOXES};
 
 /// Maximum number of queued messages per lane.
 pub(super) const INBOX_FRAMES_MAX: usize = 4_096;
@@ -91,7 +91,7 @@ impl Inboxes {
         answer: Option<Responder>,
     ) {
         let inbox = self.inbox(lane);
-        let _charge = PEER_QUEUES.charge(body.len());
+        let _charge = PEER_INBOXES.charge(body.len());
         // Under a small memory limit, a frame can be larger than the inbox. It must still pass.
         let bytes = body.len().min(inbox.bytes_max / 2);
         let bytes = u32::try_from(bytes).expect("a frame's length fits in u32");

@@ -9,10 +9,16 @@ use sprawl_core::small_limits::Limit;
 
 use super::frame::{Frame, Kind};
 use super::lock;
-use crate::memory::{self, Charge, PEER_QUEUES};
+use crate::memory::{self, Charge, PEER_OUTBOXES};
 
 /// Maximum number of queued frames per connection.
 pub(super) const FRAMES_MAX: usize = 8_192;
+/// All send queues together have this fraction of the memory limit. It exceeds the shares of the
+/// queues to one peer, so that one stalled peer does not slow down the others.
+const NODE_SHARE_DIVISOR: usize = 4;
+/// A queue keeps this fraction of its share however full the others are, so that replication to
+/// healthy peers continues.
+const KEPT_SHARE_DIVISOR: usize = 16;
 
 /// A queued frame.
 #[derive(Debug)]
@@ -44,13 +50,17 @@ pub(super) struct Outbox {
     bytes_max: usize,
     /// The part of `bytes_max` for which the memory limit has room.
     share: usize,
+    /// The size of all send queues of the node from which `share` shrinks.
+    node_share: usize,
 }
 
 impl Outbox {
     pub(super) fn new(bytes_max: usize) -> Self {
-        let charge = PEER_QUEUES.charge(0);
+        let charge = PEER_OUTBOXES.charge(0);
         let queue = Queue { items: VecDeque::new(), charge, closed: false, writer: None };
-        Self { queue: Mutex::new(queue), bytes_max, share: memory::scaled(bytes_max) }
+        let share = memory::scaled(bytes_max);
+        let node_share = memory::limit() / NODE_SHARE_DIVISOR;
+        Self { queue: Mutex::new(queue), bytes_max, share, node_share }
     }
 
     pub(super) fn push(&self, item: QueuedFrame) -> Result<(), PushError> {
@@ -145,7 +155,9 @@ impl Outbox {
         let is_small = frame.wire_bytes() <= self.share / FRAMES_MAX;
         // A lost response would leave its caller with an unknown outcome.
         let is_new_work = matches!(frame.kind, Kind::Ask | Kind::Tell);
-        queued_bytes >= self.share && frame.lane.follows_memory_limit() && is_new_work && !is_small
+        let is_node_full = PEER_OUTBOXES.bytes() >= self.node_share;
+        let share = if is_node_full { self.share / KEPT_SHARE_DIVISOR } else { self.share };
+        queued_bytes >= share && frame.lane.follows_memory_limit() && is_new_work && !is_small
     }
 }
 
@@ -190,6 +202,19 @@ mod tests {
         response.frame.kind = Kind::Answer;
         assert_eq!(outbox.push(response), Ok(()));
         outbox.withdraw(1);
+        assert_eq!(outbox.push(request(5, 1_000)), Ok(()));
+    }
+
+    #[test]
+    fn queue_shrinks_but_keeps_sending_while_others_fill_the_share_of_the_node() {
+        let stalled = Outbox::new(8 << 20);
+        assert_eq!(stalled.push(request(1, 2 << 20)), Ok(()));
+        let mut outbox = Outbox { share: 1 << 20, node_share: 2 << 20, ..Outbox::new(8 << 20) };
+        assert_eq!(outbox.push(request(2, 64 << 10)), Ok(()));
+        assert_eq!(outbox.push(request(3, 1_000)), Err(PushError::Full));
+        assert_eq!(outbox.push(request(4, 10)), Ok(()), "a heartbeat passes");
+        // Concurrent tests use the same meter, so draining `stalled` might not make room.
+        outbox.node_share = usize::MAX;
         assert_eq!(outbox.push(request(5, 1_000)), Ok(()));
     }
 

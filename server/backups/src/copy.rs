@@ -119,7 +119,9 @@ impl<'a> Copier<'a> {
         copy.chunks = self.reusable_chunks(partition, (next, last)).await?;
         copy.chunks.iter().for_each(|chunk| self.work.advance(chunk.segment.log_bytes));
         next = copy.chunks.last().map_or(next, |chunk| chunk.segment.last.next());
+        let chunk_bytes = image.local_bytes().min(CHUNK_BYTES as u64);
         while next <= last {
+            let _room = self.work.budget.reserve(chunk_bytes).await;
             let chunk = self.copy_chunk(partition, (next, last)).await?;
             self.work.advance(chunk.segment.log_bytes);
             next = chunk.segment.last.next();
@@ -139,6 +141,8 @@ impl<'a> Copier<'a> {
         if let Some(object) = self.known().segments.get(&name) {
             return Ok(object.clone());
         }
+        // A segment that is rebuilt is also in memory uncompressed.
+        let _room = self.work.budget.reserve(segment.object_bytes.max(segment.log_bytes)).await;
         let archive = self.work.service.archive().map_err(Setback::Fatal)?;
         let content = match archive.download_segment(home, segment).await {
             // Retention or compaction may have deleted it since the cut, or the store has lost it.

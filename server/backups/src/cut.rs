@@ -10,6 +10,7 @@ use sprawl_core::cluster::backups::{Cut, CutId, CutPoint, CutStep};
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
+use sprawl_io::memory::{BACKUPS, Charge};
 use sprawl_server_service::Service;
 use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, bad_reply};
 use tokio::time::{Instant, timeout};
@@ -30,6 +31,8 @@ pub(crate) struct Snapshot {
     pub(crate) time: WallTime,
     /// The time from the first hold to the last release.
     pub(crate) pause: Duration,
+    /// The encoded sizes of the states in `partitions`.
+    _charges: Vec<Charge>,
 }
 
 /// Makes one attempt at a cut. The error says why it failed.
@@ -52,11 +55,13 @@ pub(crate) async fn take(service: &Service, id: CutId) -> Result<Snapshot, Strin
     };
     let time = service.control_status().await.map_err(|error| error.to_string())?.time;
     let reads = stream::iter(held).map(|(partition, _)| async move {
-        let image = read_state(service, &partition, id).await;
-        image.map_err(|error| failure(&partition, error)).map(|image| (partition, image))
+        let read = read_state(service, &partition, id).await;
+        let (image, charge) = read.map_err(|error| failure(&partition, error))?;
+        Ok::<_, String>(((partition, image), charge))
     });
-    let partitions = reads.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await?;
-    Ok(Snapshot { view, partitions, time, pause })
+    let states: Vec<_> = reads.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await?;
+    let (partitions, charges): (Vec<_>, Vec<_>) = states.into_iter().unzip();
+    Ok(Snapshot { view, partitions, time, pause, _charges: charges })
 }
 
 /// Has all leaders drop the cuts before `id`. Fails if one does not answer.
@@ -123,7 +128,7 @@ async fn read_state(
     service: &Service,
     partition: &Partition,
     cut: CutId,
-) -> Result<PartitionImage, String> {
+) -> Result<(PartitionImage, Charge), String> {
     let mut state = Vec::new();
     loop {
         let read = Command::Cut(CutCommand::ReadState { cut, at: state.len() as u64 });
@@ -133,7 +138,8 @@ async fn read_state(
         };
         state.extend_from_slice(&piece);
         if state.len() as u64 >= size || piece.is_empty() {
-            return PartitionImage::open(partition.id, &state).map_err(|error| error.to_string());
+            let image = PartitionImage::open(partition.id, &state).map_err(|it| it.to_string())?;
+            return Ok((image, BACKUPS.charge(state.len())));
         }
     }
 }

@@ -7,6 +7,7 @@
 mod absence;
 mod admin;
 mod backup;
+mod budget;
 mod commands;
 mod copy;
 mod cut;

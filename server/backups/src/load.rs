@@ -39,6 +39,8 @@ pub(crate) struct Load<'a> {
 impl Work {
     pub(crate) async fn load(&self, load: &Load<'_>) -> Result<(), ServiceError> {
         let Some(origin) = load.target.origin.filter(|it| it.is_in_backup()) else { return Ok(()) };
+        // One reservation covers all steps, so that a wait for memory never counts as a stall.
+        let _room = self.budget.reserve(load.copy.loading_bytes()).await;
         let (mut step, mut state, mut entries) = (LoadStep::Status, None, Vec::new());
         let (mut latest, mut changed) = (None, Instant::now());
         loop {

@@ -158,6 +158,18 @@ impl PartitionCopy {
         self.objects().map(|object| object.bytes).sum()
     }
 
+    /// Returns the most data that a restore holds at once: the state, and one object with its
+    /// decompressed entries.
+    pub(crate) fn loading_bytes(&self) -> u64 {
+        let state = match &self.state {
+            StateCopy::Inline(state) => state.len() as u64,
+            StateCopy::Object(object) => object.bytes,
+        };
+        let segments = self.segments.iter().map(|one| one.object.bytes + one.segment.log_bytes);
+        let chunks = self.chunks.iter().map(|one| one.object.bytes + one.segment.log_bytes);
+        state + segments.chain(chunks).max().unwrap_or(0)
+    }
+
     /// Finds a chunk, or else an unchanged segment of this partition, that has an entry.
     pub(crate) fn holder_of(&self, index: EntryIndex) -> Option<(&Segment, &ObjectRef)> {
         let chunks = self.chunks.iter().map(|one| (&one.segment, &one.object));

@@ -11,11 +11,13 @@ use sprawl_core::cluster::metadata::{CatalogChange, SettingUpdate, View};
 use sprawl_core::error::Refused;
 use sprawl_core::level::BACKUPS_LEVEL;
 use sprawl_io::archive::ArchiveReadError;
+use sprawl_io::memory;
 use sprawl_server_service::{Caller, Service, ServiceError};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{sleep, timeout};
 
 use crate::Backups;
+use crate::budget::TransferBudget;
 use crate::manifest::ObjectRef;
 use crate::repository::{Repository, is_permanent};
 
@@ -33,6 +35,7 @@ pub(crate) struct Work {
     pub(crate) repository: Repository,
     /// The client that started it on this node.
     pub(crate) caller: Option<Caller>,
+    pub(crate) budget: TransferBudget,
     progress: Mutex<Progress>,
 }
 
@@ -87,6 +90,7 @@ impl Backups {
                             operation,
                             repository,
                             caller,
+                            budget: TransferBudget::new(memory::share()),
                             progress: Mutex::default(),
                         };
                         let outcome = tokio::select! {
@@ -165,6 +169,7 @@ impl Work {
     pub(crate) async fn verify(&self, objects: Vec<ObjectRef>) -> Outcome {
         self.enter(Phase::Verifying, objects.iter().map(|object| object.bytes).sum());
         let reads = stream::iter(objects).map(|object| async move {
+            let _room = self.budget.reserve(object.bytes).await;
             let read = self.repository.read(&object).await;
             self.advance(object.bytes);
             match read {

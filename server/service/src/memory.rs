@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use sprawl_core::broker::status::ShardStatus;
 use sprawl_core::error::Refused;
-use sprawl_io::memory::{self, PEER_QUEUES, READS, TASK_TABLES};
+use sprawl_io::memory::{self, BACKUPS, PEER_INBOXES, PEER_OUTBOXES, READS, TASK_TABLES};
 pub use sprawl_io::memory::{CONNECTORS, Charge, MIRRORS, Pressure, QUERIES, pressure};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -152,7 +152,8 @@ impl Service {
             ("requests", self.0.quotas.reserved() + frames),
             ("reads", READS.bytes()),
             ("responses", self.read_budget().used()),
-            ("peer_queues", PEER_QUEUES.bytes()),
+            ("peer_queues", PEER_INBOXES.bytes() + PEER_OUTBOXES.bytes()),
+            ("backups", BACKUPS.bytes()),
             ("connectors", CONNECTORS.bytes()),
             ("mirrors", MIRRORS.bytes()),
             ("queries", QUERIES.bytes()),

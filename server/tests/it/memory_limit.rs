@@ -31,7 +31,7 @@ fn node_near_its_limit_rejects_new_topics_serves_reads_and_recovers() {
     assert_eq!(stored.status, 200, "{stored:?} {}", memory());
     assert_eq!(memory()["limit_bytes"], 128_u64 << 20);
     let parts = memory()["parts"].clone();
-    for part in ["peer_queues", "connectors", "mirrors", "queries"] {
+    for part in ["peer_queues", "backups", "connectors", "mirrors", "queries"] {
         assert!(parts[part].is_u64(), "{part} is missing from {parts}");
     }
     let rejections = || -> u64 {
