@@ -23,7 +23,8 @@ use crate::runner::Work;
 
 /// The size of the entries at which a chunk ends.
 const CHUNK_BYTES: usize = 8 << 20;
-/// The size below which the last chunk is written again with the entries after it.
+/// The size below which the last chunk is written again with the entries after it, and the
+/// newest segment is read from the leader.
 const SMALL_CHUNK_BYTES: u64 = 256 << 10;
 /// The largest state that is kept in the manifest.
 const INLINE_STATE_BYTES_MAX: usize = 16 << 10;
@@ -107,8 +108,11 @@ impl<'a> Copier<'a> {
         };
         let mut copy =
             PartitionCopy { id: partition.id, state, segments: Vec::new(), chunks: Vec::new() };
-        for (home, segment) in image.segments(self.work.operation.backup.cluster) {
-            let object = self.copy_segment(partition, home, &segment).await?;
+        let segments = image.segments(self.work.operation.backup.cluster);
+        let newest = segments.last().map(|(_, segment)| *segment);
+        for (home, segment) in segments {
+            let is_newest = newest == Some(segment);
+            let object = self.copy_segment(partition, home, &segment, is_newest).await?;
             self.work.advance(segment.object_bytes);
             copy.segments.push(SegmentCopy { home, segment, object });
         }
@@ -136,6 +140,7 @@ impl<'a> Copier<'a> {
         partition: &Partition,
         home: RemotePartition,
         segment: &Segment,
+        is_newest: bool,
     ) -> Result<ObjectRef, Setback> {
         let name = name_of(home, segment);
         if let Some(object) = self.known().segments.get(&name) {
@@ -143,30 +148,51 @@ impl<'a> Copier<'a> {
         }
         // A segment that is rebuilt is also in memory uncompressed.
         let _room = self.work.budget.reserve(segment.object_bytes.max(segment.log_bytes)).await;
-        let archive = self.work.service.archive().map_err(Setback::Fatal)?;
-        let content = match archive.download_segment(home, segment).await {
-            // Retention or compaction may have deleted it since the cut, or the store has lost it.
-            Err(ArchiveReadError::Damaged(reason)) => {
-                let is_own = home.partition == partition.id && segment.compaction == 0;
-                let rebuilt = if is_own { self.rebuild(partition, segment).await } else { None };
-                rebuilt.ok_or(Setback::Retry(reason))?
-            }
-            other => other?,
-        };
+        let content = self.read_segment(partition, home, segment, is_newest).await?;
         let object = self.write(content).await?;
         self.known().segments.insert(name, object.clone());
         Ok(object)
     }
 
+    /// Returns the object of a segment, from the archive or from the leader.
+    async fn read_segment(
+        &self,
+        partition: &Partition,
+        home: RemotePartition,
+        segment: &Segment,
+        is_newest: bool,
+    ) -> Result<Bytes, Setback> {
+        let is_own = home.partition == partition.id && segment.compaction == 0;
+        let is_small = segment.log_bytes < Limit::BackupKeptChunkBytes.get(SMALL_CHUNK_BYTES);
+        // The leader has usually just archived this one, so a short read saves a request.
+        if is_own
+            && is_newest
+            && is_small
+            && let Some((rebuilt, content)) = self.rebuild(partition, segment).await
+            && is_same_segment(&rebuilt, segment)
+        {
+            return Ok(content);
+        }
+        let archive = self.work.service.archive().map_err(Setback::Fatal)?;
+        match archive.download_segment(home, segment).await {
+            // Retention or compaction may have deleted it since the cut, or the store has lost it.
+            Err(ArchiveReadError::Damaged(reason)) => {
+                let rebuilt = if is_own { self.rebuild(partition, segment).await } else { None };
+                rebuilt.map(|(_, content)| content).ok_or(Setback::Retry(reason))
+            }
+            other => other.map_err(Setback::from),
+        }
+    }
+
     /// Builds the object of a segment from the leader's disk, if that still has all of its entries.
-    async fn rebuild(&self, partition: &Partition, segment: &Segment) -> Option<Bytes> {
+    async fn rebuild(&self, partition: &Partition, segment: &Segment) -> Option<(Segment, Bytes)> {
         let (mut entries, mut next) = (Vec::<Record>::new(), segment.first);
         while next <= segment.last {
             entries.extend(self.read(partition, (next, segment.last)).await.ok()?);
             next = entries.last()?.header().index.next();
         }
         let (rebuilt, object) = pack_entries(partition.id, &entries).await?;
-        ((rebuilt.last, rebuilt.end) == (segment.last, segment.end)).then_some(object)
+        ((rebuilt.last, rebuilt.end) == (segment.last, segment.end)).then_some((rebuilt, object))
     }
 
     /// Returns the known chunks that hold the entries from `first` on.
@@ -271,4 +297,41 @@ impl Known {
 
 fn name_of(home: RemotePartition, segment: &Segment) -> String {
     segment.name(home.cluster, home.partition)
+}
+
+/// Whether a rebuilt segment has the bounds, times and sizes of the archived one. An unclean
+/// election may have replaced the entries since the cut.
+fn is_same_segment(rebuilt: &Segment, archived: &Segment) -> bool {
+    // The object does not contain the epoch of its upload.
+    let in_same_epoch = Segment { epoch: archived.epoch, ..*rebuilt };
+    in_same_epoch == *archived
+}
+
+#[cfg(test)]
+mod tests {
+    use sprawl_core::ids::{Epoch, Offset};
+    use sprawl_core::time::WallTime;
+
+    use super::*;
+
+    #[test]
+    fn rebuilt_segment_may_differ_only_in_its_epoch() {
+        let archived = Segment {
+            epoch: Epoch(3),
+            first: EntryIndex(1),
+            last: EntryIndex(2),
+            start: Offset(0),
+            end: Offset(1),
+            from: WallTime(10),
+            to: WallTime(20),
+            log_bytes: 100,
+            object_bytes: 150,
+            messages: 1,
+            compaction: 0,
+        };
+        let rebuilt = Segment { epoch: Epoch::default(), ..archived };
+        assert!(is_same_segment(&rebuilt, &archived));
+        assert!(!is_same_segment(&Segment { to: WallTime(21), ..rebuilt }, &archived));
+        assert!(!is_same_segment(&Segment { object_bytes: 151, ..rebuilt }, &archived));
+    }
 }

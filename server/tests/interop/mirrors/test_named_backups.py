@@ -180,7 +180,7 @@ def test_requests_of_a_backup_follow_the_changed_partitions(tmp_path, store):
         assert requests_per_partition(node) == 1
         batch = [{"topic": "orders", "key": str(key), "payload": "x"} for key in range(1_000)]
         node.call("POST", "/publish/batch", batch)
-        assert requests_per_partition(node) == 10
+        assert requests_per_partition(node) == 9
         assert requests_per_partition(node) == 0
 
 
