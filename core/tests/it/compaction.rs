@@ -187,6 +187,20 @@ fn busy_topic_stays_small_and_a_large_table_is_rewritten_rarely() {
 }
 
 #[test]
+fn new_leader_compacts_a_message_that_has_waited_for_a_day() {
+    let mut node = start();
+    put_all(&mut node, "abcdefghijkl", LARGE);
+    compact(&mut node);
+    put(&mut node, "a", Some(10));
+    for first in [0, 1] {
+        node.disk.wall += 13 * 3_600_000;
+        node = node.crash();
+        advance(&mut node, 30);
+        assert_eq!(offsets(&mut node), (first..13).collect::<Vec<u64>>());
+    }
+}
+
+#[test]
 fn topic_without_compaction_is_left_alone() {
     let mut node = start();
     put_all(&mut node, "aaa", 10);

@@ -170,6 +170,31 @@ fn idle_producer_expires_after_a_day_unless_its_transaction_is_open() {
 }
 
 #[test]
+fn idle_producer_expires_although_no_leader_lasts_a_day() {
+    for has_other_traffic in [false, true] {
+        let mut node = with_transactions(ConfigPatch::default());
+        mark(&mut node, 2, MarkerKind::Commit);
+        node.hold_level(AGEING_LEVEL);
+        // The last leader starts after 30 hours, and still recognizes a prompt retry.
+        for _ in 0..4 {
+            node = node.crash();
+            node.sync();
+            assert_eq!(produce(&mut node, Some(1), 0), Ok((2, true)));
+            for _ in 0..10 {
+                node.advance(Duration::from_secs(3_600));
+                node.sync();
+            }
+            if has_other_traffic {
+                produce(&mut node, None, 0).expect("stored");
+            }
+        }
+        mark(&mut node, 3, MarkerKind::Begin);
+        let outcome = produce(&mut node, Some(2), 0);
+        assert_eq!(outcome, Err(Refused::Append(AppendError::UnknownWriter)));
+    }
+}
+
+#[test]
 fn producer_of_an_idle_partition_expires_after_an_upgrade() {
     let mut node = with_transactions(ConfigPatch::default());
     mark(&mut node, 2, MarkerKind::Commit);
@@ -182,6 +207,25 @@ fn producer_of_an_idle_partition_expires_after_an_upgrade() {
     }
     mark(&mut node, 3, MarkerKind::Begin);
     assert_eq!(produce(&mut node, Some(2), 0), Err(Refused::Append(AppendError::UnknownWriter)));
+}
+
+#[test]
+fn idle_partition_that_keeps_its_messages_appends_nothing() {
+    let entries_after_three_days = |node: &mut Node| {
+        for _ in 0..72 {
+            node.advance(Duration::from_secs(3_600));
+            node.sync();
+        }
+        node.disk.logs[&PARTITION].len()
+    };
+    let patch = ConfigPatch { retention: Some(None), ..ConfigPatch::default() };
+    let mut node = with_transactions(patch);
+    mark(&mut node, 2, MarkerKind::Commit);
+    node.hold_level(AGEING_LEVEL);
+    node.subscribe();
+    node.sync();
+    let settled = entries_after_three_days(&mut node);
+    assert_eq!(entries_after_three_days(&mut node), settled);
 }
 
 #[test]

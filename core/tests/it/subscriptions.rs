@@ -85,6 +85,21 @@ fn unused_subscription_expires() {
 }
 
 #[test]
+fn unused_subscription_expires_despite_daily_restarts() {
+    let expires = Some(7 * 86_400 * SECOND);
+    let mut node = subscribed(DeliveryPatch { expires, ..DeliveryPatch::default() });
+    for day in 0..15 {
+        assert!(day > 7 || node.view.subscriptions.contains_key(&subscription()), "day {day}");
+        node = node.crash();
+        for _ in 0..24 {
+            node.advance(3_600 * SECOND);
+            node.sync();
+        }
+    }
+    assert!(!node.view.subscriptions.contains_key(&subscription()));
+}
+
+#[test]
 fn extending_a_lease_keeps_the_subscription() {
     let expires = Some(60 * SECOND);
     let mut node = subscribed(DeliveryPatch { expires, ..DeliveryPatch::default() });

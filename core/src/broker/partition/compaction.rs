@@ -69,6 +69,8 @@ pub(super) struct LocalCompaction {
     completes_at: EntryIndex,
     /// Whether the previous round found mostly new keys.
     is_growing: bool,
+    /// Whether this leader has begun a round.
+    has_begun: bool,
 }
 
 #[derive(Debug, Default)]
@@ -197,6 +199,17 @@ impl Partition {
             && state.time_index.time_of(first).is_some_and(|appended| appended > cutoff)
     }
 
+    /// Whether this leader has begun no round, and a message has waited longer than `DELAY_MAX`.
+    fn is_first_round_overdue(&self, lag: Duration, ctx: &Context<'_>) -> bool {
+        if self.compaction.has_begun {
+            return false;
+        }
+        let state = &self.replica.state;
+        let first = state.start.max(state.survivors.end_offset());
+        let cutoff = minus(ctx.cluster_time, lag + DELAY_MAX);
+        state.time_index.time_of(first).is_some_and(|appended| appended < cutoff)
+    }
+
     fn begin_round_if_due(&mut self, ctx: &mut Context<'_>) {
         let (state, now) = (&self.replica.state, ctx.now.since_start);
         let lag = ctx.resources.view.compaction_lag(&self.view.topic);
@@ -210,8 +223,12 @@ impl Partition {
         let (aged_end, aged_bytes) = aged.flatten().unzip();
         let new = aged_bytes.unwrap_or(state.time_index.bytes());
         let lag_max = ctx.resources.view.compaction_lag_max(&self.view.topic);
-        let delay_max =
+        let mut delay_max =
             lag_max.map_or(DELAY_MAX, |max| max.saturating_sub(lag.unwrap_or_default()));
+        if self.is_first_round_overdue(lag.unwrap_or_default(), ctx) {
+            // Otherwise each new leader would start the wait again.
+            delay_max = delay_max.min(DELAY_MIN);
+        }
         self.compaction.check_at = self.round_due_at(new, delay_max, now);
         if self.compaction.check_at.take_if(|at| *at <= now).is_none() {
             return;
@@ -231,6 +248,7 @@ impl Partition {
         let end = aged_end.unwrap_or(LocalLogStart { first, offset, time });
         self.compaction.phase = Phase::Begun(end, now + READER_GRACE);
         self.compaction.waiting_since = None;
+        self.compaction.has_begun = true;
     }
 
     /// Starts the round that ends at `end`, once its `Begin` is committed, the time `at` has come
@@ -322,7 +340,8 @@ impl Partition {
             Some(Err(_)) | None => {
                 ctx.counters().compaction.failures += 1;
                 let not_before = ctx.now.since_start + FAILURE_BACKOFF;
-                self.compaction = LocalCompaction { not_before, ..LocalCompaction::default() };
+                self.compaction =
+                    LocalCompaction { not_before, has_begun: true, ..LocalCompaction::default() };
             }
         }
         self.continue_compaction(ctx);

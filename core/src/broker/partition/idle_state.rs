@@ -15,6 +15,8 @@ use crate::zoo::is_planted;
 /// The shortest time for which an idle Kafka producer is remembered. It is the default of Kafka's
 /// `producer.id.expiration.ms`.
 const PRODUCER_EXPIRY: Duration = Duration::from_secs(24 * 3_600);
+/// The time that a new leader gives producers to retry, since an outage may have kept them idle.
+const RETRY_GRACE: Duration = Duration::from_secs(1_800);
 /// The size and the age from which a log without messages is trimmed.
 const EMPTY_LOG_BYTES: usize = 16 << 10;
 const EMPTY_LOG_AGE: Duration = Duration::from_secs(3_600);
@@ -23,8 +25,10 @@ const EMPTY_LOG_AGE: Duration = Duration::from_secs(3_600);
 #[derive(Debug, Default)]
 pub(super) struct IdleState {
     /// The time at which the producers expire that have no message from this offset on. The log
-    /// cannot tell their age, because retention or a purge may have removed their messages.
+    /// cannot tell their age once retention or a purge has removed their messages.
     producers_expire: Option<(Time, Offset)>,
+    /// Whether this leader has looked for producers that became idle under earlier leaders.
+    has_checked_log: bool,
     /// The entry of this leader's last `TrimEmpty`.
     trimmed_at: EntryIndex,
 }
@@ -39,6 +43,12 @@ impl Partition {
         let state = &self.replica.state;
         // The first Kafka producer starts the index of create times.
         if state.create_times.is_some() && !state.writers.is_empty() {
+            if !self.idle_state.has_checked_log {
+                self.idle_state.has_checked_log = true;
+                // Otherwise no producer would expire while leaders change daily.
+                let below = self.overdue_producers_below(ctx);
+                self.idle_state.producers_expire = below.map(|below| (now + RETRY_GRACE, below));
+            }
             self.idle_state.producers_expire.get_or_insert((now + PRODUCER_EXPIRY, state.end));
         }
         if self.is_empty_log_too_long(ctx) {
@@ -62,6 +72,19 @@ impl Partition {
             self.write_control_records(vec![ControlRecord::TrimEmpty], ctx);
             self.idle_state.trimmed_at = self.replica.last();
         }
+    }
+
+    /// The offset below which all messages are older than `PRODUCER_EXPIRY`, if that makes some
+    /// producer idle.
+    fn overdue_producers_below(&self, ctx: &Context<'_>) -> Option<Offset> {
+        let state = &self.replica.state;
+        let cutoff = minus(ctx.cluster_time, PRODUCER_EXPIRY);
+        let below = if state.time_index.newest().is_some_and(|newest| newest < cutoff) {
+            state.end
+        } else {
+            state.time_index.keep_from(Some(cutoff), None, state.end)?
+        };
+        (!state.idle_producers(below).is_empty()).then_some(below)
     }
 
     fn may_remove_idle_state(&self, ctx: &Context<'_>) -> bool {

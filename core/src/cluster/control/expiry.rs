@@ -20,6 +20,9 @@ const USES_PER_CHANGE_MAX: usize = 1_000;
 /// A subscription's last-use time is recorded with a resolution of its lifetime divided by this
 /// number.
 const LIFETIME_PARTS: u32 = 8;
+/// The longest time for which a new controller spares a subscription that has been unused for twice
+/// its lifetime.
+const OVERDUE_WAIT_MILLIS_MAX: u64 = 6 * 3_600_000;
 
 impl Control {
     /// Schedules the next expiry sweep, so that several sweeps run within the shortest lifetime of
@@ -72,7 +75,8 @@ impl Control {
             let last_used = self.last_used.get(id).copied().unwrap_or(subscription.used);
             let part = resolution_ms(lifetime);
             if last_used.0 + lifetime.as_millis() as u64 + grace * part < at.0 {
-                if self.expiring_since.is_some_and(|since| since.0 + 2 * part <= at.0)
+                let wait = controller_wait_ms(lifetime, at.0 - last_used.0);
+                if self.expiring_since.is_some_and(|since| since.0 + wait <= at.0)
                     && !is_planted("idle-subscriptions-stay")
                 {
                     expired.push((id.clone(), last_used));
@@ -93,6 +97,16 @@ impl Control {
         self.sweep_at = None;
         self.schedule_sweep();
     }
+}
+
+/// Returns the time for which a new controller spares an expired subscription, in milliseconds.
+fn controller_wait_ms(lifetime: Duration, unused_ms: u64) -> u64 {
+    let wait = 2 * resolution_ms(lifetime);
+    if Duration::from_millis(unused_ms / 2) < lifetime {
+        return wait;
+    }
+    // With daily restarts, no controller lasts for the full wait.
+    wait.min(OVERDUE_WAIT_MILLIS_MAX)
 }
 
 /// Returns the resolution of the last-use time for a subscription with this lifetime, in
