@@ -158,6 +158,18 @@ impl RemoteLog {
         is_due.then_some(selected)
     }
 
+    /// Whether the evicted segments are too many for one compaction, whose input and output must
+    /// both fit in [`SEGMENTS_MAX`]. The oldest ones then keep their superseded messages.
+    pub(crate) fn is_too_long_to_compact(&self) -> bool {
+        self.segments.len() + self.evicted_below(EntryIndex(u64::MAX)) >= SEGMENTS_MAX
+    }
+
+    /// Whether retired segments take up room that a compaction of all evicted ones needs.
+    pub(crate) fn is_compaction_limited_by_retired(&self) -> bool {
+        let evicted = self.evicted_below(EntryIndex(u64::MAX));
+        !self.retired.is_empty() && !self.has_room_for(evicted + 1)
+    }
+
     /// Selects many small evicted segments below entry `below`, to merge them into one (rule O8).
     /// `start` is the first retained offset.
     pub(crate) fn mergeable(
@@ -594,6 +606,35 @@ mod tests {
         segments.iter_mut().for_each(|segment| segment.compaction = 9);
         archive.replace(&segments, Epoch(1), WallTime(900));
         assert_eq!(archive.compactable(ALL, u64::MAX, true, false), None);
+    }
+
+    #[test]
+    fn table_is_compacted_whole_or_known_to_be_too_long() {
+        let half = SEGMENTS_MAX / 2;
+        for count in [half - 1, half] {
+            let mut archive = RemoteLog::default();
+            for number in 0..count as u64 {
+                archive.add(&segment(1, number), Epoch(1), EntryIndex(1));
+            }
+            archive.evict_below(ALL);
+            assert_eq!(compactable(&archive).len(), half - 1);
+            assert_eq!(archive.is_too_long_to_compact(), count == half);
+        }
+    }
+
+    #[test]
+    fn table_is_compacted_whole_once_retired_segments_are_deleted() {
+        let mut archive = RemoteLog::default();
+        for number in 0..12_000 {
+            archive.add(&segment(1, number), Epoch(1), EntryIndex(1));
+        }
+        archive.evict_below(ALL);
+        archive.trim(segment(1, 6_000).start, WallTime(500), 0);
+        assert!(archive.is_compaction_limited_by_retired() && !archive.is_too_long_to_compact());
+        assert!(compactable(&archive).len() < 6_000);
+        archive.drop_retired(WallTime(500));
+        assert!(!archive.is_compaction_limited_by_retired());
+        assert_eq!(compactable(&archive).len(), 6_000);
     }
 
     #[test]

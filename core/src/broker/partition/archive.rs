@@ -516,6 +516,12 @@ impl Partition {
                 self.append_archive_record(ControlRecord::Released { below }, ctx);
             }
             (Operation::Remove(until), ArchiveDone::Done) => {
+                if self.view.config.compaction
+                    && self.replica.state.archive.is_compaction_limited_by_retired()
+                {
+                    // The last check had no room for the oldest segments, so it is repeated.
+                    self.archiving.compacted = None;
+                }
                 self.append_archive_record(ControlRecord::Forgotten { until }, ctx);
             }
             (work, done) => {

@@ -71,7 +71,10 @@ impl Partition {
         if self.retention.retry_lost_at.is_some_and(|at| now.since(at) < LOSS_REPORTED_FOR) {
             all.push(Concern::new(ConcernKind::RetriesLost, id, ""));
         }
-        if lasts(self.archiving.compaction_due_since, COMPACTION_BEHIND_AFTER) {
+        if self.view.config.compaction && state.archive.is_too_long_to_compact() {
+            let detail = "too many segments to compact the oldest; raise --segment-size";
+            all.push(Concern::new(ConcernKind::CompactionBehind, id, detail));
+        } else if lasts(self.archiving.compaction_due_since, COMPACTION_BEHIND_AFTER) {
             all.push(Concern::new(ConcernKind::CompactionBehind, id, ""));
         }
         if lasts(self.transfers.donating_since(), SLOW_WORK_AFTER) {

@@ -114,7 +114,7 @@ pub enum HealthCode {
     MemoryHigh,
     /// The node is at its memory limit, and rejects publishes.
     MemoryExhausted,
-    /// Compactions in the object store have been due for an hour.
+    /// Compactions in the object store have been due for an hour, or cannot cover all segments.
     CompactionBehind,
 }
 
