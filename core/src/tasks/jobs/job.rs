@@ -136,6 +136,9 @@ impl Job {
     /// Drops what the pipeline holds, and continues from the table.
     pub(super) fn reload_pipeline(&mut self, ctx: &mut TaskContext<'_>) {
         self.pipeline = load_pipeline(&self.definition, self.shares.1, ctx);
+        for upstream in &mut self.upstreams {
+            upstream.is_applied = false;
+        }
         self.update_inputs(ctx);
     }
 

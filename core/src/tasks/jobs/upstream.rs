@@ -38,6 +38,8 @@ pub(super) struct Upstream {
     running: Option<(Survey, Phase)>,
     /// The newest complete survey.
     known: Option<Survey>,
+    /// Whether that survey has moved the clocks of the current pipeline.
+    pub(super) is_applied: bool,
     /// The highest watermark that makes no row late that would be timely without the upstream.
     pub(super) ceiling: i64,
     /// The input that was stored up to this time has had its effect on this task.
@@ -64,6 +66,20 @@ struct Survey {
     watermark: i64,
     fetched_until: WallTime,
     report: JobReport,
+}
+
+impl Survey {
+    /// Whether nothing has changed since `earlier`. A quiet lane changes when it becomes idle.
+    fn repeats(&self, earlier: &Self, idle_timeout: Duration) -> bool {
+        let comparable = |survey: &Self| {
+            let mut report = survey.report.clone();
+            for lane in &mut report.lanes {
+                lane.quiet_for = (lane.quiet_for >= Some(idle_timeout)).then_some(idle_timeout);
+            }
+            report
+        };
+        self.watermark == earlier.watermark && comparable(self) == comparable(earlier)
+    }
 }
 
 #[derive(Debug)]
@@ -118,6 +134,7 @@ impl Upstream {
             exchange: Exchange::default(),
             running: None,
             known: None,
+            is_applied: false,
             ceiling: i64::MIN,
             complete_until: WallTime(0),
             stalled_since: None,
@@ -154,7 +171,10 @@ impl Upstream {
             let survey = Survey { started: now, watermark, fetched_until, report };
             self.running = Some((survey, Phase::Reports));
         }
-        let Some(survey) = self.continue_survey(ctx) else { return };
+        let is_optional = self.is_applied && !is_held && !is_asked;
+        let Some(survey) = self.continue_survey(is_optional, need.idle_timeout, ctx) else {
+            return;
+        };
         let noted = (survey.watermark, &survey.report);
         let before = (self.ceiling, self.complete_until);
         let (ceiling, complete_until) = match self.writer {
@@ -170,6 +190,7 @@ impl Upstream {
         self.stalled_since.take_if(|_| has_progressed);
         self.exchange.pause(has_progressed || is_asked, now);
         self.known = Some(survey);
+        self.is_applied = true;
     }
 
     /// Whether the task knows how far the upstream was at this time or later.
@@ -198,8 +219,14 @@ impl Upstream {
         })
     }
 
-    /// Returns the running survey once it is complete.
-    fn continue_survey(&mut self, ctx: &mut TaskContext<'_>) -> Option<Survey> {
+    /// Returns the running survey once it is complete. Drops an optional one that brings no news,
+    /// because each read of an end appends an entry to a replicated partition (rule R9).
+    fn continue_survey(
+        &mut self,
+        is_optional: bool,
+        idle_timeout: Duration,
+        ctx: &mut TaskContext<'_>,
+    ) -> Option<Survey> {
         loop {
             let (survey, phase) = self.running.as_mut()?;
             let next = match (&*phase, &self.writer) {
@@ -209,9 +236,13 @@ impl Upstream {
                     let reports: Option<Vec<_>> =
                         self.exchange.poll(calls, ctx)?.iter().map(report_in).collect();
                     let report = reports.and_then(|all| all.into_iter().reduce(JobReport::merge));
-                    report.filter(|it| it.view <= ctx.view.version).map(|report| {
+                    report.filter(|it| it.view <= ctx.view.version).and_then(|report| {
                         survey.report = report;
-                        ends_of(&self.topic, ctx)
+                        let known = self.known.as_ref().filter(|_| is_optional);
+                        if known.is_some_and(|known| survey.repeats(known, idle_timeout)) {
+                            return None;
+                        }
+                        Some(ends_of(&self.topic, ctx))
                     })
                 }
                 (Phase::Ends(names), _) => {
@@ -275,4 +306,29 @@ fn ends_of(topic: &TopicName, ctx: &TaskContext<'_>) -> Phase {
     let count = ctx.view.topics.get(topic).map_or(0, |found| found.partitions.len() as u32);
     let names = (0..count).map(|number| TopicPartition { topic: topic.clone(), number });
     Phase::Ends(names.filter(|name| ctx.input(name).is_some()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn survey(quiet_secs: u64) -> Survey {
+        let lane = Lane { quiet_for: Some(Duration::from_secs(quiet_secs)), ..Lane::default() };
+        let report = JobReport { lanes: vec![lane], ..JobReport::default() };
+        Survey { started: Time(0), watermark: 0, fetched_until: WallTime(quiet_secs), report }
+    }
+
+    #[test]
+    fn survey_of_an_unchanged_upstream_is_a_repeat() {
+        let timeout = Duration::from_secs(10);
+        assert!(survey(9).repeats(&survey(1), timeout));
+        assert!(survey(99).repeats(&survey(10), timeout));
+        assert!(!survey(10).repeats(&survey(9), timeout), "the lane has become idle");
+
+        let later = Survey { watermark: 1, ..survey(1) };
+        assert!(!later.repeats(&survey(1), timeout));
+        let mut advanced = survey(1);
+        advanced.report.floors.push(("time".to_owned(), 5));
+        assert!(!advanced.repeats(&survey(1), timeout));
+    }
 }
