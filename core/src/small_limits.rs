@@ -653,8 +653,8 @@ impl Limit {
 
 #[cfg(madsim)]
 std::thread_local! {
-    /// The value of each shrunk limit, and whether it was reached.
-    static SHRUNK: std::cell::RefCell<std::collections::BTreeMap<Limit, (u64, bool)>> =
+    /// The value of each shrunk limit, and how often it was reached.
+    static SHRUNK: std::cell::RefCell<std::collections::BTreeMap<Limit, (u64, u64)>> =
         const { std::cell::RefCell::new(std::collections::BTreeMap::new()) };
 }
 
@@ -662,13 +662,20 @@ std::thread_local! {
 impl Limit {
     /// Shrinks these limits on this thread, and restores all others.
     pub fn shrink(values: impl IntoIterator<Item = (Self, u64)>) {
-        SHRUNK.set(values.into_iter().map(|(limit, value)| (limit, (value, false))).collect());
+        SHRUNK.set(values.into_iter().map(|(limit, value)| (limit, (value, 0))).collect());
     }
 
     /// Whether this limit is shrunk on this thread, and an amount has reached it.
     #[must_use]
     pub fn was_reached(self) -> bool {
-        SHRUNK.with_borrow(|all| all.get(&self).is_some_and(|(_, is_reached)| *is_reached))
+        self.times_reached() > 0
+    }
+
+    /// Returns how often an amount has reached this limit, or 0 if it is not shrunk on this thread.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn times_reached(self) -> u64 {
+        SHRUNK.with_borrow(|all| all.get(&self).map_or(0, |(_, times)| *times))
     }
 
     fn small_value(self) -> Option<u64> {
@@ -677,8 +684,8 @@ impl Limit {
 
     fn note_reached(self) {
         SHRUNK.with_borrow_mut(|all| {
-            if let Some((_, is_reached)) = all.get_mut(&self) {
-                *is_reached = true;
+            if let Some((_, times)) = all.get_mut(&self) {
+                *times += 1;
             }
         });
     }

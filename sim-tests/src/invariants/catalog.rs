@@ -424,6 +424,9 @@ const AVAILABILITY: &[Invariant] = &[
     // Checked: `--liveness`.
     // Exempt: If the runs do not inject the cause of an alert, such as `SprawlVersionsMixed`, the
     // check finds only false alerts.
+    // Exempt: For `SprawlForwardingRetries`, one retry for each call that a small `peer-calls` or
+    // `inbound-requests` limit rejected, on any node, since the previous scrape. Long polls can
+    // keep such a table full, and the alert is then right.
     safety("MonitoringTellsTheTruth"),
     // Within 90 s, both ends of a congested link use a relay; within 90 s of its recovery, neither
     // does. Checked: final check under `--routing`.

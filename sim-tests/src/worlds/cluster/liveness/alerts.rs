@@ -7,6 +7,8 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{DiskId, SubscriptionId};
 use sprawl_server::VERSION;
 
+use crate::invariants::wording;
+
 /// The state of the cluster, from the injected faults and from the results of clients' requests.
 #[derive(Debug, Default)]
 pub(super) struct Truth {
@@ -22,6 +24,8 @@ pub(super) struct Truth {
     pub(super) provokes_failures: bool,
     /// Whether the nodes keep an audit log.
     pub(super) has_audit_log: bool,
+    /// The calls between nodes that small limits have rejected since the previous round.
+    pub(super) rejected_calls: u64,
 }
 
 /// The metrics of one node, by name and labels.
@@ -46,6 +50,7 @@ type Verdict = fn(&Truth) -> Option<bool>;
 const ANY: Fires = Fires::AtLeast(1.0);
 /// The only metric below that a node may lack: it exists only with an audit log.
 const AUDIT_METRIC: &str = "sprawl_audit_dropped_events_total";
+const RETRIES_METRIC: &str = "sprawl_call_retries_total";
 
 /// The alerts that each node of the healthy majority must get right.
 pub(super) const ALERTS: &[(&str, &str, Fires, Verdict)] = &[
@@ -56,7 +61,7 @@ pub(super) const ALERTS: &[(&str, &str, Fires, Verdict)] = &[
     ("PartitionsLeaderless", "sprawl_partitions_leaderless", ANY, only_in_outage),
     ("PartitionsUnwritable", "sprawl_partitions_unwritable", ANY, only_in_outage),
     ("PartitionsUnderReplicated", "sprawl_partitions_under_replicated", ANY, with_few_replicas),
-    ("ForwardingRetries", "sprawl_call_retries_total", Fires::WhileRising, only_in_outage),
+    ("ForwardingRetries", RETRIES_METRIC, Fires::WhileRising, only_in_outage),
     ("VersionsMixed", "sprawl_node", Fires::WithOtherVersion, never),
     ("DiskFull", "sprawl_disk_full", ANY, never),
     ("DiskStalled", "sprawl_disk_wait_seconds", Fires::AtLeast(10.0), never),
@@ -107,20 +112,25 @@ impl Scrape {
                 }
                 continue;
             };
+            let rise = value - previous.value(metric).unwrap_or(0.0);
+            // A rejected call explains one retry, even while every partition is served.
+            if metric == RETRIES_METRIC && rise <= truth.rejected_calls as f64 {
+                continue;
+            }
             let fires = match condition {
                 Fires::AtLeast(threshold) => value >= threshold,
                 Fires::BelowNodes => {
                     self.value("sprawl_cluster_nodes").is_none_or(|all| value < all)
                 }
                 Fires::AtZero => value == 0.0,
-                Fires::WhileRising => value > previous.value(metric).unwrap_or(0.0),
+                Fires::WhileRising => rise > 0.0,
                 Fires::WithOtherVersion => {
                     self.value(&format!("{metric}{{version=\"{VERSION}\"}}")).is_none()
                 }
             };
             if verdict(truth) == Some(!fires) {
-                let kind = if fires { "false" } else { "missing" };
-                mistakes.push(format!("the alert Sprawl{alert} on {metric} is {kind}"));
+                let kind = if fires { "fires without a cause" } else { "fails to fire" };
+                mistakes.push(format!("the alert Sprawl{alert} on {metric} {kind}"));
             }
         }
         let outages = ["sprawl_partitions_leaderless", "sprawl_partitions_unwritable"];
@@ -157,6 +167,32 @@ impl Truth {
     /// Whether clients get all that they ask for.
     pub(super) fn serves_all(&self) -> bool {
         self.unserved.is_empty() && !self.has_corruption
+    }
+
+    /// Describes the state of the cluster, as a clause of a violation.
+    pub(super) fn describe(&self) -> String {
+        let nodes = match self.lost_nodes {
+            0 => "no node is lost".to_owned(),
+            1 => "1 node is lost".to_owned(),
+            count => format!("{count} nodes are lost"),
+        };
+        let partitions = if self.unserved.is_empty() {
+            "every partition is served".to_owned()
+        } else {
+            format!("reads of {} fail", wording::list(&self.unserved))
+        };
+        let mut facts = vec![nodes, partitions];
+        if self.lacks_replicas {
+            facts.push("a partition has too few replicas".to_owned());
+        }
+        if self.has_corruption {
+            facts.push("a replica is corrupt".to_owned());
+        }
+        if self.rejected_calls > 0 {
+            let count = self.rejected_calls;
+            facts.push(format!("small limits rejected {count} of the last round's calls"));
+        }
+        wording::list(facts)
     }
 }
 
@@ -219,5 +255,24 @@ mod tests {
         let empty = Scrape::default();
         let truth = Truth { has_audit_log: true, ..Truth::default() };
         assert_eq!(empty.mistakes(&empty, &truth).len(), ALERTS.len());
+    }
+
+    #[test]
+    fn each_rejected_call_excuses_one_retry() {
+        let previous = Scrape::parse("sprawl_call_retries_total 10");
+        let current = Scrape::parse("sprawl_call_retries_total 13");
+        let is_mistake = |rejected_calls: u64| {
+            let truth = Truth { rejected_calls, ..Truth::default() };
+            current.mistakes(&previous, &truth).iter().any(|one| one.contains(RETRIES_METRIC))
+        };
+        assert!(is_mistake(0));
+        assert!(is_mistake(2));
+        assert!(!is_mistake(3));
+    }
+
+    #[test]
+    fn truth_reads_as_prose() {
+        let truth = Truth { lost_nodes: 1, ..Truth::default() };
+        assert_eq!(truth.describe(), "1 node is lost and every partition is served");
     }
 }

@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
 use madsim::runtime::Handle;
 use serde_json::Value;
+use sprawl_core::small_limits::Limit;
 use sprawl_io::handle::NodeHandle;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -20,6 +21,7 @@ use super::alerts::{Scrape, Truth};
 use super::faults::Damage;
 use super::health::is_served;
 use crate::client::{HttpClient, HttpResult};
+use crate::invariants::wording;
 use crate::worlds::cluster::final_checks::poll_until;
 use crate::worlds::cluster::machine::Machine;
 use crate::worlds::cluster::world::World;
@@ -31,6 +33,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 const MISTAKE_LIMIT: Duration = Duration::from_secs(120);
 /// The findings that tell an operator that requests fail.
 const OUTAGE_CODES: [&str; 2] = ["partitions_leaderless", "partitions_frozen"];
+/// The tables of calls between nodes. If one is small, long polls can keep it full, and the callers
+/// retry for as long as that lasts.
+const CALL_LIMITS: [Limit; 2] = [Limit::PeerCalls, Limit::InboundRequests];
 
 /// The responses of one node.
 struct Report {
@@ -44,8 +49,10 @@ pub(super) async fn check(world: &mut World, damage: &Damage) {
     let deadline = world.began.elapsed() + MISTAKE_LIMIT;
     let mut latest: BTreeMap<usize, Report> = BTreeMap::new();
     let mut lasting: Option<BTreeSet<(usize, String)>> = None;
+    let mut rejected_before = count_rejected_calls();
     loop {
-        let truth = find_truth(world, &damage.healthy).await;
+        let truth = find_truth(world, &damage.healthy, rejected_before).await;
+        rejected_before += truth.rejected_calls;
         let mut mistakes = BTreeSet::new();
         for machine in &machines {
             let Some(node) = machine.running_node() else { continue };
@@ -65,12 +72,15 @@ pub(super) async fn check(world: &mut World, damage: &Damage) {
         }
         mistakes.retain(|mistake| lasting.as_ref().is_none_or(|all| all.contains(mistake)));
         let Some(&(first, _)) = mistakes.first() else { break };
-        let summary = format!("by machine, {mistakes:?}, with {truth:?}");
+        let summary = describe_mistakes(&mistakes, &truth);
         world.observer.log_world(&format!("monitoring is wrong: {summary}"));
         if world.began.elapsed() >= deadline {
-            let health = latest.get(&first).map(|report| report.health["findings"].to_string());
-            let health = health.unwrap_or_default();
-            let detail = format!("for {MISTAKE_LIMIT:?}: {summary}; machine {first} says {health}");
+            let findings = latest.get(&first).map(Report::describe_findings);
+            let findings = wording::optional(findings, "unknown");
+            let detail = format!(
+                "monitoring has been wrong for {MISTAKE_LIMIT:?}: {summary}; the health findings \
+                 of machine {first} are {findings}"
+            );
             world.findings.violated("MonitoringTellsTheTruth", detail);
             break;
         }
@@ -80,7 +90,20 @@ pub(super) async fn check(world: &mut World, damage: &Damage) {
     Handle::current().kill(clients.id());
 }
 
-async fn find_truth(world: &mut World, healthy: &[Machine]) -> Truth {
+fn describe_mistakes(mistakes: &BTreeSet<(usize, String)>, truth: &Truth) -> String {
+    let clauses: Vec<String> = mistakes
+        .iter()
+        .map(|(number, mistake)| format!("on machine {number}, {mistake}"))
+        .collect();
+    format!("{}; in fact, {}", clauses.join("; "), truth.describe())
+}
+
+/// Returns the number of calls that small limits have rejected in this run, on all nodes.
+fn count_rejected_calls() -> u64 {
+    CALL_LIMITS.into_iter().map(Limit::times_reached).sum()
+}
+
+async fn find_truth(world: &mut World, healthy: &[Machine], rejected_before: u64) -> Truth {
     let nodes: Vec<NodeHandle> = healthy.iter().filter_map(Machine::handle).collect();
     let disks: BTreeSet<_> = nodes.iter().map(|node| node.identity().disk).collect();
     let partitions: Vec<_> = world.observer.newest_view().partitions.values().cloned().collect();
@@ -107,6 +130,7 @@ async fn find_truth(world: &mut World, healthy: &[Machine]) -> Truth {
             || plan.connectors.is_some()
             || plan.backups,
         has_audit_log: plan.security.is_some(),
+        rejected_calls: count_rejected_calls() - rejected_before,
     }
 }
 
@@ -132,6 +156,16 @@ async fn ask(mut http: HttpClient) -> Option<Report> {
 impl Report {
     fn has(&self, code: &str) -> bool {
         self.health["findings"].as_array().into_iter().flatten().any(|one| one["code"] == code)
+    }
+
+    fn describe_findings(&self) -> String {
+        let findings = self.health["findings"].as_array().into_iter().flatten();
+        wording::list(findings.map(|finding| {
+            let code = finding["code"].as_str().unwrap_or_default();
+            let status = finding["status"].as_str().unwrap_or_default();
+            let detail = finding["detail"].as_str().unwrap_or_default();
+            format!("{code} ({status}: {detail})")
+        }))
     }
 
     fn mistakes_in_majority(
