@@ -20,6 +20,8 @@ mod size;
 mod small_limits;
 mod source;
 
+use std::sync::OnceLock;
+
 use source::Source;
 
 /// Fails if there are violations, and prints one per line.
@@ -31,7 +33,8 @@ fn assert_clean(violations: &[String]) {
 /// Runs a check on every source file in the tree.
 #[track_caller]
 fn check_tree(check: impl Fn(&Source) -> Vec<String>) {
-    let tree = source::tree();
+    static TREE: OnceLock<Vec<Source>> = OnceLock::new();
+    let tree = TREE.get_or_init(source::tree);
     assert!(tree.len() > 20, "only {} source files were found", tree.len());
     assert_clean(&tree.iter().flat_map(check).collect::<Vec<_>>());
 }

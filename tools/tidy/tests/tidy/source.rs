@@ -87,19 +87,20 @@ fn walk(folder: &str, paths: &mut Vec<String>) {
 
 /// Replaces literals, and optionally comments, with spaces. Byte positions are preserved.
 pub(super) fn blank(text: &str, comments_too: bool) -> String {
-    let mut out = String::with_capacity(text.len());
-    let mut rest = text;
-    while !rest.is_empty() {
-        let (length, what) = token(rest);
-        let (lexeme, after) = rest.split_at(length);
+    let mut out = text.as_bytes().to_vec();
+    let mut at = 0;
+    while at < text.len() {
+        let (length, what) = token(&text[at..]);
         if what == TokenKind::Literal || (what == TokenKind::Comment && comments_too) {
-            out.extend(lexeme.bytes().map(|byte| if byte == b'\n' { '\n' } else { ' ' }));
-        } else {
-            out.push_str(lexeme);
+            for byte in &mut out[at..at + length] {
+                if *byte != b'\n' {
+                    *byte = b' ';
+                }
+            }
         }
-        rest = after;
+        at += length;
     }
-    out
+    String::from_utf8(out).expect("only whole characters are replaced")
 }
 
 #[derive(PartialEq, Eq)]
@@ -109,8 +110,12 @@ enum TokenKind {
     Literal,
 }
 
-/// Returns the length and kind of the first token of `rest`.
+/// Returns the length and kind of the first token of `rest`. A run of plain code is one token.
 fn token(rest: &str) -> (usize, TokenKind) {
+    let plain = plain_code(rest);
+    if plain > 0 {
+        return (plain, TokenKind::Code);
+    }
     if rest.starts_with("//") {
         return (rest.find('\n').unwrap_or(rest.len()), TokenKind::Comment);
     }
@@ -135,6 +140,19 @@ fn token(rest: &str) -> (usize, TokenKind) {
         "" => (after.chars().next().map_or(0, char::len_utf8), TokenKind::Code),
         _ => (word, TokenKind::Code),
     }
+}
+
+/// Returns the length of the code before anything that could start a comment or a literal.
+fn plain_code(rest: &str) -> usize {
+    // Most tests run this over the whole tree, and a debug build does not inline an iterator.
+    let bytes = rest.as_bytes();
+    let mut end = 0;
+    while end < bytes.len() && !matches!(bytes[end], b'/' | b'"' | b'\'') {
+        end += 1;
+    }
+    // A prefix such as `br#` belongs to its literal.
+    let before_hashes = rest[..end].trim_end_matches('#');
+    before_hashes.trim_end_matches(|c: char| c.is_alphanumeric() || c == '_').len()
 }
 
 /// Whether a quote starts a character literal rather than a lifetime.
