@@ -19,13 +19,16 @@ const PUBLISHES_MAX: usize = 1_000;
 /// Returns a payload that compresses poorly.
 pub(crate) fn random_payload(seed: u64) -> String {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let letter = || {
+    let mut payload = Vec::with_capacity(PAYLOAD_BYTES);
+    for _ in 0..PAYLOAD_BYTES / 8 {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        char::from(b'0' + (state % 75) as u8)
-    };
-    std::iter::repeat_with(letter).take(PAYLOAD_BYTES).collect()
+        // Eight characters from `0` to `o` at once, because tests are not optimized.
+        let characters = (state & 0x3f3f_3f3f_3f3f_3f3f) + 0x3030_3030_3030_3030;
+        payload.extend_from_slice(&characters.to_le_bytes());
+    }
+    String::from_utf8(payload).expect("the characters are ASCII")
 }
 
 /// Publishes until the node rejects a message. Returns the number of acknowledged messages.

@@ -310,7 +310,9 @@ async fn large_message_round_trips<B: Harness>(harness: &mut B) {
     let storage = open(&disk).await;
     let mut log = ModelLog::new(1);
     log.message("before");
-    let payload: Vec<u8> = (0..LARGE_BYTES).map(|at| (at % 251) as u8).collect();
+    let pattern: Vec<u8> = (0..251).collect();
+    let mut payload = pattern.repeat(LARGE_BYTES.div_ceil(pattern.len()));
+    payload.truncate(LARGE_BYTES);
     log.message(payload);
     log.message("after");
     commit(&storage, &log.batch()).await;

@@ -66,6 +66,8 @@ fn accepted_together(lines: &BTreeSet<String>, folder: &Path) -> BTreeSet<String
     for ((command, ..), arguments) in batches {
         for batch in arguments.chunks(BATCH_FLAGS) {
             if is_accepted(&format!("{command} {}", batch.join(" ")), folder) {
+                // A command that takes these flags exists, so it needs no process of its own.
+                accepted.insert(command.to_owned());
                 accepted.extend(batch.iter().map(|argument| format!("{command} {argument}")));
             }
         }
