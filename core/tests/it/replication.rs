@@ -179,7 +179,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(Config {
         failure_persistence: Some(Box::new(FileFailurePersistence::Direct(REGRESSIONS))),
-        cases: if is_long_tier() { 4_000 } else { 600 },
+        cases: if is_long_tier() { 4_000 } else { 200 },
         max_shrink_iters: 20_000,
         ..Config::default()
     })]

@@ -22,7 +22,9 @@ mod streams;
 use rows::{BODY_BYTES_MAX, PRIORITY_TOO_HIGH, Row};
 
 /// The number of times that all cases are sent while memory is measured.
-const ROUNDS: usize = 10;
+const ROUNDS: usize = 2;
+/// The number of those rounds in `make test-all`.
+const LONG_ROUNDS: usize = 10;
 /// The allowed growth of a node's resident memory after bad input.
 pub(crate) const GROWTH_BYTES_MAX: u64 = 32 << 20;
 /// The number of valid messages stored beforehand.
@@ -110,7 +112,9 @@ fn every_endpoint_rejects_bad_input() {
     let resident_before = resident_bytes(&node);
     // On a slow machine, the rounds outlast the two minutes for which a stored id is remembered.
     let repeatable = || rows.iter().filter(|row| row.detail != "already stored");
-    for _ in 0..ROUNDS {
+    let is_long_tier = std::env::var_os("NEXTEST_PROFILE").is_some_and(|name| name == "long");
+    let rounds = if is_long_tier { LONG_ROUNDS } else { ROUNDS };
+    for _ in 0..rounds {
         repeatable().for_each(|row| send(at, row));
     }
     let resident_after = resident_bytes(&node);

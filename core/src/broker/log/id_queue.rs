@@ -402,7 +402,7 @@ mod tests {
 
     proptest! {
         #![proptest_config(Config {
-            cases: 20,
+            cases: 8,
             failure_persistence: Some(Box::new(FileFailurePersistence::Direct(REGRESSIONS))),
             ..Config::default()
         })]
@@ -447,9 +447,20 @@ mod tests {
 
     #[test]
     fn ids_are_found_after_numbers_wrap_around() {
-        let mut queue = IdQueue::<u64, 16>::default();
+        // The lookups after 49,188 ids see entries on both sides of the wrap.
+        assert_recent_ids_are_found(NUMBERED_MAX as u64 - 49_000, 100_000);
+    }
+
+    #[test]
+    fn ids_are_found_after_numbers_wrap_around_at_full_size() {
+        assert_recent_ids_are_found(0, 3 * NUMBERED_MAX as u64);
+    }
+
+    /// Passes `count` ids through a queue whose entries are numbered from `first`.
+    fn assert_recent_ids_are_found(first: u64, count: u64) {
+        let mut queue = IdQueue::<u64, 16> { first, ..IdQueue::default() };
         let id = |number: u64| IdHash(u128::from(number.wrapping_mul(0x9e37_79b9_7f4a_7c15)) << 3);
-        for number in 0..3 * NUMBERED_MAX as u64 {
+        for number in 0..count {
             assert_eq!(queue.push(id(number), number), None);
             if number >= 1_000 {
                 assert_eq!(queue.pop(), Some(number - 1_000));

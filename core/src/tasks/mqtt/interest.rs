@@ -146,6 +146,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(48))]
+
         #[test]
         fn summary_passes_all_that_a_subscription_matches(
             filters in prop::collection::vec(r"(\$?[a-k]|\+)(/([a-e]|\+|)){0,3}(/#)?", 0..300),

@@ -11,6 +11,7 @@ use sprawl_core::ids::Offset;
 
 use super::{DAY, LARGE, ask, compact, consume, offsets, publish, put, read, start};
 use crate::harness::{Node, topic};
+use crate::is_long_tier;
 use crate::tiering::{self, advance, status};
 
 const REGRESSIONS: &str =
@@ -125,7 +126,7 @@ fn run(mut node: Node, step: Step, history: &mut History) -> Node {
 
 proptest! {
     #![proptest_config(Config {
-        cases: 96,
+        cases: if is_long_tier() { 96 } else { 24 },
         failure_persistence: Some(Box::new(FileFailurePersistence::Direct(REGRESSIONS))),
         ..Config::default()
     })]

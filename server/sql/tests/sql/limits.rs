@@ -142,7 +142,13 @@ fn damaged_statements_never_panic() {
     };
     let (view, mut accepted) = (View::default(), 0);
     let env = Environment::new(&view, &Fixture);
+    let is_long_tier = std::env::var_os("NEXTEST_PROFILE").is_some_and(|name| name == "long");
+    let accepted_min = if is_long_tier { 500 } else { 200 };
     for round in 0..20_000 {
+        // Only `make test-all` runs every round.
+        if !is_long_tier && accepted > accepted_min {
+            break;
+        }
         let mut tokens: Vec<_> = VALID[round % VALID.len()].split(' ').collect();
         for _ in 0..=below(2) {
             let (at, word) = (below(tokens.len()), words[below(words.len())]);
@@ -170,5 +176,5 @@ fn damaged_statements_never_panic() {
             }
         }
     }
-    assert!(accepted > 500, "only {accepted} statements were accepted");
+    assert!(accepted > accepted_min, "only {accepted} statements were accepted");
 }
