@@ -181,10 +181,7 @@ impl Query {
 
     /// Computes the result over the messages that are not excluded.
     pub(crate) fn evaluate(self, topics: &Topics, excluded: &Excluded) -> Vec<Value> {
-        let events = |topic: &'static str| {
-            let kept = topics.messages(topic).filter(|(at, _)| !excluded.contains(&(topic, *at)));
-            kept.filter_map(|(_, message)| decode::<Event>(message)).collect::<Vec<_>>()
-        };
+        let events = |topic: &'static str| included_events(topic, topics, excluded);
         let orders = events(self.sources().first().copied().unwrap_or(ORDERS));
         let large = orders.iter().filter(|order| self.keeps(order));
         match self {
@@ -226,6 +223,22 @@ impl Query {
             Self::TableJoin | Self::ChainedJoin => table_join(&orders, topics),
         }
     }
+
+    /// Computes the result of a job that was planned below feature level 9. Such a job leaves a
+    /// late row out of all its hopping windows, including the open ones.
+    pub(crate) fn evaluate_old_plan(self, topics: &Topics, excluded: &Excluded) -> Vec<Value> {
+        if self != Self::Hopping {
+            return self.evaluate(topics, excluded);
+        }
+        let orders = included_events(ORDERS, topics, excluded);
+        let large = orders.iter().filter(|order| self.keeps(order));
+        aggregate(hopping_windows(large, WINDOW_SLIDE))
+    }
+}
+
+fn included_events(topic: &'static str, topics: &Topics, excluded: &Excluded) -> Vec<Event> {
+    let kept = topics.messages(topic).filter(|(at, _)| !excluded.contains(&(topic, *at)));
+    kept.filter_map(|(_, message)| decode::<Event>(message)).collect()
 }
 
 /// The start and the end of a window.
@@ -305,6 +318,8 @@ fn table_join(orders: &[Event], topics: &Topics) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use sprawl_core::broker::log::ExtendedMessage;
+
     use super::super::topics::event_at;
     use super::*;
 
@@ -323,6 +338,24 @@ mod tests {
         assert_eq!(counts(Query::Tumbling, &times), json!([[3_000, 3], [4_500, 1]]));
         assert_eq!(counts(Query::Sessions, &times), json!([[3_000, 2], [3_799, 1], [4_500, 1]]));
         assert_eq!(counts(Query::Hopping, &[3_000]), json!([[2_000, 1], [2_500, 1], [3_000, 1]]));
+    }
+
+    #[test]
+    fn late_row_counts_in_its_open_windows_unless_the_plan_is_old() {
+        let error = "the event time 2600 is too far behind the watermark 3800".to_owned();
+        let late = ExtendedMessage {
+            headers: [("sprawl-error".to_owned(), Some(error.into()))].into(),
+            payload: Some(event_at(2_600).into()),
+            ..ExtendedMessage::default()
+        };
+        let mut topics = Topics::default().with(ORDERS, 0, &[event_at(4_800), event_at(2_600)]);
+        topics.insert(&Query::Hopping.errors_topic(), (0, 0), late);
+        let excluded = Excluded::from([(ORDERS, (0, 1))]);
+
+        let current = Query::Hopping.evaluate(&topics, &excluded);
+        let ends: Value = current.iter().map(|row| row["window_end"].clone()).collect();
+        assert_eq!(ends, json!([4_000, 5_000, 5_500, 6_000]));
+        assert_eq!(Query::Hopping.evaluate_old_plan(&topics, &excluded), &current[1..]);
     }
 
     #[test]

@@ -153,7 +153,9 @@ impl World {
         });
         let streams = plan.streams.as_ref().map(|streams| {
             let (endpoints, findings) = (endpoints.clone(), findings.clone());
-            StreamsWorkload::new((streams, plan.seed), endpoints, findings, observer.clone())
+            let has_upgrades = !plan.upgrades_ms.is_empty();
+            let observer = observer.clone();
+            StreamsWorkload::new((streams, plan.seed), has_upgrades, endpoints, findings, observer)
         });
         let connectors = plan.connectors.as_ref().map(|connectors| {
             let (endpoints, findings) = (endpoints.clone(), findings.clone());

@@ -20,6 +20,7 @@ use madsim::task::JoinHandle;
 use serde_json::Value;
 use sprawl_core::cluster::metadata::Partition;
 use sprawl_core::ids::TopicName;
+use sprawl_core::tasks::jobs::{JobDefinition, job_topic};
 
 use client::Client;
 
@@ -61,6 +62,8 @@ const COUNTED: [&str; 10] = [
 pub(super) struct StreamsWorkload {
     plan: Arc<StreamsPlan>,
     seed: u64,
+    /// Whether some nodes start with an older version.
+    has_upgrades: bool,
     endpoints: Endpoints,
     findings: Findings,
     observer: ClusterObserver,
@@ -91,6 +94,7 @@ struct WorkloadState {
 impl StreamsWorkload {
     pub(super) fn new(
         (plan, seed): (&StreamsPlan, u64),
+        has_upgrades: bool,
         endpoints: Endpoints,
         findings: Findings,
         observer: ClusterObserver,
@@ -100,7 +104,7 @@ impl StreamsWorkload {
         let uncreated = plan.jobs.iter().map(|job| (job.query.name(), String::new())).collect();
         let state = WorkloadState { counts, uncreated, ..WorkloadState::default() };
         let (plan, state) = (Arc::new(plan.clone()), Arc::new(Mutex::new(state)));
-        Self { plan, seed, endpoints, findings, observer, clients, state }
+        Self { plan, seed, has_upgrades, endpoints, findings, observer, clients, state }
     }
 
     /// Starts all clients.
@@ -137,6 +141,13 @@ impl StreamsWorkload {
     fn partitions(&self, topic: &str) -> Vec<Arc<Partition>> {
         let (view, topic) = (self.observer.newest_view(), topic_name(topic));
         (0..).map_while(|number| view.partition_number(&topic, number).cloned()).collect()
+    }
+
+    /// Whether a job was planned below feature level 9, which only an upgrade justifies.
+    fn has_old_plan(&self, query: Query) -> bool {
+        let topic = job_topic(query.name()).expect("the job name is valid");
+        let definition = JobDefinition::of(&self.observer.newest_view(), &topic);
+        self.has_upgrades && definition.is_some_and(|job| !job.plan.is_revised())
     }
 
     /// Returns the number of input rows that each job has reported, if that number keeps rising.

@@ -109,7 +109,12 @@ impl Client {
         }
         self.read(&[name, &query.errors_topic()], reading).await?;
         let (topics, grace_ms) = (&reading.topics, self.shared.plan.grace_ms);
-        let batch = query.evaluate(topics, &check_error_rows(query, grace_ms, topics, findings));
+        let excluded = check_error_rows(query, grace_ms, topics, findings);
+        let batch = if self.shared.has_old_plan(query) {
+            query.evaluate_old_plan(topics, &excluded)
+        } else {
+            query.evaluate(topics, &excluded)
+        };
         check_results(query, topics, &batch, findings);
         if matches!(query, Query::Keyed | Query::Merged) {
             self.check_order_of(name, topics, findings).await?;
