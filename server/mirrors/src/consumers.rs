@@ -15,6 +15,7 @@ use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Subscription};
 use sprawl_core::cluster::topic::Topic;
 use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
+use sprawl_core::level::SWITCHOVER_LEVEL;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::{Caller, ServiceError};
@@ -188,10 +189,8 @@ impl Mirrors {
         if offset == local.committed || is_in_use(&local) || !may_move() {
             return Ok(local);
         }
-        // The generation fences this commit if a member has joined since the report.
-        let commit =
-            CursorAction::Commit { offset, generation: Some(local.generation), member: None };
-        self.change_cursor(subscription, partition, commit).await
+        let action = move_action(&local, offset, self.service.view().level);
+        self.change_cursor(subscription, partition, action).await
     }
 
     async fn change_cursor(
@@ -229,6 +228,16 @@ impl Mirrors {
         };
         Ok(position)
     }
+}
+
+/// Returns the action that moves a cursor from its reported position to `offset`.
+fn move_action(local: &CursorPosition, offset: Offset, level: u32) -> CursorAction {
+    // A commit that arrives after a switchover has moved the cursor further would rewind it.
+    if offset > local.committed && level >= SWITCHOVER_LEVEL {
+        return CursorAction::Acknowledge(vec![(Offset(0), offset)]);
+    }
+    // The generation fences this commit if a member has joined since the report.
+    CursorAction::Commit { offset, generation: Some(local.generation), member: None }
 }
 
 fn is_in_use(position: &CursorPosition) -> bool {
@@ -311,4 +320,33 @@ fn creation(mirror: &Mirror, view: &View, source: &SourceConsumer) -> Option<Con
             ControlRequest::Subscribe { id, topics, from, delivery }
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use sprawl_core::ids::Generation;
+    use sprawl_core::time::WallTime;
+
+    use super::*;
+
+    #[test]
+    fn cursor_advances_by_acknowledgement_and_rewinds_by_commit() {
+        let local = CursorPosition {
+            committed: Offset(5),
+            start: Offset(0),
+            end: Offset(9),
+            lag: 4,
+            oldest: None,
+            now: WallTime(0),
+            in_flight: 0,
+            generation: Generation(2),
+            owner: None,
+        };
+        let generation = Some(local.generation);
+        let commit = |offset| CursorAction::Commit { offset, generation, member: None };
+        let acknowledge = CursorAction::Acknowledge(vec![(Offset(0), Offset(7))]);
+        assert_eq!(move_action(&local, Offset(7), SWITCHOVER_LEVEL), acknowledge);
+        assert_eq!(move_action(&local, Offset(3), SWITCHOVER_LEVEL), commit(Offset(3)));
+        assert_eq!(move_action(&local, Offset(7), SWITCHOVER_LEVEL - 1), commit(Offset(7)));
+    }
 }
