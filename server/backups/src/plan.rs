@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use sprawl_core::broker::replication::RestorePoint;
 use sprawl_core::cluster::backups::BackupName;
 use sprawl_core::cluster::metadata::{View, is_own_topic};
-use sprawl_core::ids::{ClusterId, TopicName};
+use sprawl_core::ids::{ClusterId, Offset, TopicName};
 use sprawl_core::time::WallTime;
 use sprawl_io::archive::ArchiveClient;
 use sprawl_server_formats::duration::rfc3339;
@@ -45,6 +46,8 @@ struct Difference {
     is_diminished: bool,
     /// Whether it has another topic of that name, which had no message at the wanted time.
     is_replaced: bool,
+    /// The number of partitions whose archive ends before the backup does.
+    partitions_behind: usize,
 }
 
 impl Backups {
@@ -158,11 +161,13 @@ impl Backups {
         }
         for (summary, difference) in wanted {
             let topic = &summary.name;
-            let Difference { is_diminished, is_replaced, .. } =
+            let Difference { is_diminished, is_replaced, partitions_behind, .. } =
                 difference.unwrap_or(Difference::GONE);
             if named.is_empty() && is_own_topic(topic) && view.topics.contains_key(topic) {
                 continue;
             }
+            // The cluster writes to its own topics during a backup, so they are often behind.
+            let is_behind = partitions_behind > 0 && (!is_own_topic(topic) || !named.is_empty());
             // Without a time, the latest state is wanted, even if the topic was deleted in it.
             if is_exact || until.is_some() && (is_replaced || is_diminished && reaches) {
                 sources.topics.insert(topic.clone(), name.clone());
@@ -175,6 +180,12 @@ impl Backups {
                     "the archive has lost messages of topic '{topic}'; for them, run \
                      `sprawlctl restore --backup {name} {topic} --as NAME`"
                 ));
+            } else if is_behind {
+                sources.problems.push(format!(
+                    "topic '{topic}' has later messages in a backup than in the archive, in \
+                     {partitions_behind} of its partitions; for them, run \
+                     `sprawlctl restore --backup {name} {topic} --as NAME`"
+                ));
             }
         }
         Ok(())
@@ -183,7 +194,8 @@ impl Backups {
 
 impl Difference {
     /// That of a topic which the archive lacks.
-    const GONE: Self = Self { is_newer: false, is_diminished: true, is_replaced: true };
+    const GONE: Self =
+        Self { is_newer: false, is_diminished: true, is_replaced: true, partitions_behind: 0 };
 }
 
 impl Archive<'_> {
@@ -203,7 +215,7 @@ impl Archive<'_> {
         if first(&self.view) != first(metadata) {
             let mut segments = points.iter().flatten().flat_map(|it| &it.segments);
             let is_replaced = segments.all(|(_, segment)| Some(segment.from) > until);
-            return Ok(Some(Difference { is_newer: true, is_diminished: true, is_replaced }));
+            return Ok(Some(Difference { is_newer: true, is_replaced, ..Difference::GONE }));
         }
         let mut difference = Difference::default();
         for (point, (start, end)) in points.iter().zip(&backup.offsets) {
@@ -211,7 +223,55 @@ impl Archive<'_> {
                 point.as_ref().is_some_and(|it| it.messages > 0 && it.end > *end);
             difference.is_diminished |=
                 start < end && point.as_ref().is_none_or(|it| it.start > *start);
+            if start < end && ends_before(point.as_ref(), *end, until) {
+                difference.partitions_behind += 1;
+            }
         }
         Ok(Some(difference))
+    }
+}
+
+/// Whether a partition's archive reaches neither the offset `end` nor a time after `until`.
+fn ends_before(point: Option<&RestorePoint>, end: Offset, until: Option<WallTime>) -> bool {
+    let Some(point) = point else { return true };
+    match point.newest {
+        Some(newest) => point.end < end && until.is_none_or(|until| newest <= until),
+        // Without segments, the offsets continue after the messages that were not archived.
+        None => point.end.0.saturating_sub(point.lost) < end.0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sprawl_core::cluster::remote::{Origin, RemotePartition};
+    use sprawl_core::ids::{EntryIndex, Epoch, PartitionId};
+
+    use super::*;
+
+    fn purged_up_to(end: Offset) -> RestorePoint {
+        let home = RemotePartition { cluster: ClusterId(1), partition: PartitionId(1) };
+        let origin = Origin { home, epoch: Epoch(1), index: EntryIndex(9) };
+        let segments = Vec::new();
+        RestorePoint { origin, start: end, end, messages: 0, lost: 0, newest: None, segments }
+    }
+
+    #[test]
+    fn shorter_archive_is_behind_unless_it_passes_the_wanted_time() {
+        let newest = Some(WallTime(100));
+        let point =
+            RestorePoint { start: Offset(0), messages: 5, newest, ..purged_up_to(Offset(5)) };
+        assert!(!ends_before(Some(&point), Offset(5), None));
+        assert!(ends_before(Some(&point), Offset(6), None));
+        assert!(ends_before(Some(&point), Offset(6), Some(WallTime(100))));
+        assert!(!ends_before(Some(&point), Offset(6), Some(WallTime(99))));
+    }
+
+    #[test]
+    fn empty_archive_is_behind_unless_it_was_purged() {
+        let purged = purged_up_to(Offset(5));
+        assert!(!ends_before(Some(&purged), Offset(5), None));
+        let unarchived = RestorePoint { lost: 2, ..purged };
+        assert!(ends_before(Some(&unarchived), Offset(5), None));
+        assert!(ends_before(None, Offset(5), None));
     }
 }
