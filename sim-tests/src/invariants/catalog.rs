@@ -153,7 +153,8 @@ const CONSUMERS: &[Invariant] = &[
     // if its dead letters are corrupt. A subscription never skips damage (P8c), and a priority or a
     // delay can put it before earlier messages. A suspended replica delivers nothing.
     // Exempt: In a cluster, the messages before the first retained one, in topics that age or that
-    // `--overlap` purges. The clients do not know where each trim ended.
+    // `--overlap` purges. The clients do not know where each trim ended. Retention goes on after
+    // the read-back, so the check reads the start of these logs again before it fails.
     safety("AtLeastOnce"),
     // A leader never redelivers a message in the epoch in which it has confirmed its
     // acknowledgement. Checked: each delivery.
