@@ -1,10 +1,12 @@
 //! HealthReportsOutages: a partition that serves no reader is among the concerns of a healthy node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use sprawl_core::broker::request::{FetchFrom, Request, Response};
 use sprawl_core::cluster::metadata::Partition;
+use sprawl_core::error::Refused;
 use sprawl_core::health::STUCK_AFTER;
 use sprawl_core::ids::{Offset, PartitionId};
 use sprawl_io::handle::NodeHandle;
@@ -32,9 +34,37 @@ pub(super) async fn check(world: &mut World, healthy: &[Machine]) {
     }
 }
 
+/// Returns the partitions that cannot commit. The reads take turns among `nodes`.
+pub(super) async fn find_unserved(
+    nodes: Vec<NodeHandle>,
+    partitions: Vec<Arc<Partition>>,
+) -> Vec<PartitionId> {
+    let mut reads = Vec::new();
+    for (partition, entry) in partitions.iter().zip(nodes.iter().cycle()) {
+        reads.push(fetch_beyond_end(entry, partition));
+    }
+    let responses = join_all(reads).await;
+    let mut unserved = Vec::new();
+    for (index, mut response) in responses.into_iter().enumerate() {
+        let partition = &partitions[index];
+        // The burst above can overflow a small queue by itself, so repeat a rejected read alone.
+        if matches!(response, Response::Refused(Refused::Overloaded(_))) {
+            response = fetch_beyond_end(&nodes[index % nodes.len()], partition).await;
+        }
+        if !matches!(response, Response::Fetched { .. }) {
+            unserved.push(partition.id);
+        }
+    }
+    unserved
+}
+
 /// Returns whether a partition can commit: only then does its leader answer a fetch beyond its end
 /// (rule R9).
-pub(super) async fn is_served(entry: &NodeHandle, partition: &Partition) -> bool {
+async fn is_served(entry: &NodeHandle, partition: &Partition) -> bool {
+    matches!(fetch_beyond_end(entry, partition).await, Response::Fetched { .. })
+}
+
+async fn fetch_beyond_end(entry: &NodeHandle, partition: &Partition) -> Response {
     let request = Request::Fetch {
         topic: partition.topic.clone(),
         partition: partition.number,
@@ -42,7 +72,7 @@ pub(super) async fn is_served(entry: &NodeHandle, partition: &Partition) -> bool
         count_max: 1,
         wait: Duration::ZERO,
     };
-    matches!(entry.request(request).await, Response::Fetched { .. })
+    entry.request(request).await
 }
 
 async fn is_silently_stuck(nodes: &[NodeHandle], id: PartitionId) -> bool {

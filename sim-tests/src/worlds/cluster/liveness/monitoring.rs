@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
 use madsim::runtime::Handle;
 use serde_json::Value;
@@ -19,7 +18,7 @@ use tokio::time::timeout;
 
 use super::alerts::{Scrape, Truth};
 use super::faults::Damage;
-use super::health::is_served;
+use super::health::find_unserved;
 use crate::client::{HttpClient, HttpResult};
 use crate::invariants::wording;
 use crate::worlds::cluster::final_checks::poll_until;
@@ -107,15 +106,7 @@ async fn find_truth(world: &mut World, healthy: &[Machine], rejected_before: u64
     let nodes: Vec<NodeHandle> = healthy.iter().filter_map(Machine::handle).collect();
     let disks: BTreeSet<_> = nodes.iter().map(|node| node.identity().disk).collect();
     let partitions: Vec<_> = world.observer.newest_view().partitions.values().cloned().collect();
-    let task = tokio::spawn(async move {
-        let mut reads = Vec::new();
-        for (partition, entry) in partitions.iter().zip(nodes.iter().cycle()) {
-            reads.push(is_served(entry, partition));
-        }
-        let served = join_all(reads).await;
-        let failed = partitions.iter().zip(served).filter(|(_, has_answered)| !has_answered);
-        failed.map(|(partition, _)| partition.id).collect::<Vec<_>>()
-    });
+    let task = tokio::spawn(find_unserved(nodes, partitions));
     let failed = finish(world, task).await;
     let view = world.observer.newest_view();
     let unserved = failed.iter().filter_map(|id| view.partitions.get(id));
