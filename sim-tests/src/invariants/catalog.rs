@@ -428,6 +428,8 @@ const AVAILABILITY: &[Invariant] = &[
     // Exempt: For `SprawlForwardingRetries`, one retry for each call that a small `peer-calls` or
     // `inbound-requests` limit rejected, on any node, since the previous scrape. Long polls can
     // keep such a table full, and the alert is then right.
+    // Exempt: `SprawlForwardingRetries` may fire if a topic was resized in every round of scrapes.
+    // Nodes retry requests while a key range moves, and until the leader has the new metadata.
     safety("MonitoringTellsTheTruth"),
     // Within 90 s, both ends of a congested link use a relay; within 90 s of its recovery, neither
     // does. Checked: final check under `--routing`.

@@ -50,6 +50,7 @@ type Verdict = fn(&Truth) -> Option<bool>;
 const ANY: Fires = Fires::AtLeast(1.0);
 /// The only metric below that a node may lack: it exists only with an audit log.
 const AUDIT_METRIC: &str = "sprawl_audit_dropped_events_total";
+const FALSE_ALERT: &str = "fires without a cause";
 const RETRIES_METRIC: &str = "sprawl_call_retries_total";
 
 /// The alerts that each node of the healthy majority must get right.
@@ -129,7 +130,7 @@ impl Scrape {
                 }
             };
             if verdict(truth) == Some(!fires) {
-                let kind = if fires { "fires without a cause" } else { "fails to fire" };
+                let kind = if fires { FALSE_ALERT } else { "fails to fire" };
                 mistakes.push(format!("the alert Sprawl{alert} on {metric} {kind}"));
             }
         }
@@ -194,6 +195,11 @@ impl Truth {
         }
         wording::list(facts)
     }
+}
+
+/// Returns whether a mistake is that `SprawlForwardingRetries` fires.
+pub(super) fn is_false_retries_alert(mistake: &str) -> bool {
+    mistake.contains(RETRIES_METRIC) && mistake.ends_with(FALSE_ALERT)
 }
 
 /// Returns the name of a series, and its labels without their braces.
@@ -263,7 +269,7 @@ mod tests {
         let current = Scrape::parse("sprawl_call_retries_total 13");
         let is_mistake = |rejected_calls: u64| {
             let truth = Truth { rejected_calls, ..Truth::default() };
-            current.mistakes(&previous, &truth).iter().any(|one| one.contains(RETRIES_METRIC))
+            current.mistakes(&previous, &truth).iter().any(|one| is_false_retries_alert(one))
         };
         assert!(is_mistake(0));
         assert!(is_mistake(2));

@@ -16,7 +16,7 @@ use sprawl_io::handle::NodeHandle;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::alerts::{Scrape, Truth};
+use super::alerts::{Scrape, Truth, is_false_retries_alert};
 use super::faults::Damage;
 use super::health::find_unserved;
 use crate::client::{HttpClient, HttpResult};
@@ -49,6 +49,8 @@ pub(super) async fn check(world: &mut World, damage: &Damage) {
     let mut latest: BTreeMap<usize, Report> = BTreeMap::new();
     let mut lasting: Option<BTreeSet<(usize, String)>> = None;
     let mut rejected_before = count_rejected_calls();
+    let mut previous_view = world.observer.newest_view();
+    let mut keeps_resizing = true;
     loop {
         let truth = find_truth(world, &damage.healthy, rejected_before).await;
         rejected_before += truth.rejected_calls;
@@ -70,6 +72,13 @@ pub(super) async fn check(world: &mut World, damage: &Damage) {
             latest.insert(number, report);
         }
         mistakes.retain(|mistake| lasting.as_ref().is_none_or(|all| all.contains(mistake)));
+        let view = world.observer.newest_view();
+        keeps_resizing &= view.topics_with_new_layout(&previous_view).next().is_some();
+        previous_view = view;
+        if keeps_resizing && world.began.elapsed() >= deadline {
+            // Nodes retry requests during a resize, and no round was free of one.
+            mistakes.retain(|(_, mistake)| !is_false_retries_alert(mistake));
+        }
         let Some(&(first, _)) = mistakes.first() else { break };
         let summary = describe_mistakes(&mistakes, &truth);
         world.observer.log_world(&format!("monitoring is wrong: {summary}"));
