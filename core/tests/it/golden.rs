@@ -445,4 +445,6 @@ fn control_records_of_level_10_are_stable() {
     assert_eq!(hex(&wire::encode(&thin)), "01140203");
     assert_eq!(hex(&wire::encode(&ControlRecord::ExpireProducers { below: Offset(4) })), "011504");
     assert_eq!(hex(&wire::encode(&ControlRecord::TrimEmpty)), "0116");
+    let start = ControlRecord::StartAfter { leader: DiskId(9), boot: Boot(1), previous: Epoch(2) };
+    assert_eq!(hex(&wire::encode(&start)), "0117090102");
 }

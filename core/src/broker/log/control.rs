@@ -8,7 +8,7 @@ use super::ranges::RangeRecord;
 use super::survivors::CompactionRecord;
 use super::transactions::TransactionMarker;
 use super::{CarriedMessage, CursorChange, LeaseChange, Segment};
-use crate::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Offset, SubscriptionId};
+use crate::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Epoch, Offset, SubscriptionId};
 use crate::level::{
     AGEING_LEVEL, BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, PACKS_LEVEL,
     SETTINGS_LEVEL, SWITCHOVER_LEVEL, Versioned,
@@ -128,11 +128,30 @@ pub enum ControlRecord {
     /// Removes the older control records of a log that has no messages.
     #[doc(hidden)]
     TrimEmpty,
+    /// A `Start` that identifies the entry before it, so that a repair can prove a copy (rule P8a).
+    #[doc(hidden)]
+    StartAfter {
+        /// The leader.
+        leader: DiskId,
+        /// The leader's boot, which distinguishes restarts of its node.
+        boot: Boot,
+        /// The epoch of the preceding entry.
+        previous: Epoch,
+    },
 }
 
 impl ControlRecord {
     /// A control record that only advances the log and its time.
     pub(crate) const NO_OP: Self = Self::Trim { below: Offset(0) };
+
+    /// Builds a leader's first entry, for a log that ends in the epoch `previous` (0 if empty).
+    pub(crate) fn start(leader: DiskId, boot: Boot, previous: Epoch, level: u32) -> Self {
+        if level >= AGEING_LEVEL && previous > Epoch(0) {
+            Self::StartAfter { leader, boot, previous }
+        } else {
+            Self::Start { leader, boot }
+        }
+    }
 
     /// Whether the record tracks consumers or ids, and so must not push messages out of retention.
     pub(super) fn is_exempt_from_retention(&self) -> bool {
@@ -170,9 +189,10 @@ impl Versioned for ControlRecord {
             Self::Transaction(_) | Self::OffsetCommitted(_) | Self::IndexCreateTimes => KAFKA_LEVEL,
             Self::Skip => MIRRORS_LEVEL,
             Self::Dedup(_) => PACKS_LEVEL,
-            Self::ThinTimeIndex { .. } | Self::ExpireProducers { .. } | Self::TrimEmpty => {
-                AGEING_LEVEL
-            }
+            Self::ThinTimeIndex { .. }
+            | Self::ExpireProducers { .. }
+            | Self::TrimEmpty
+            | Self::StartAfter { .. } => AGEING_LEVEL,
         }
     }
 }

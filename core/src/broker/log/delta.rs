@@ -114,7 +114,10 @@ impl StateDelta {
 
     /// Whether the entry is the first of its leader.
     pub(crate) fn is_start(&self) -> bool {
-        matches!(self.kind, DeltaKind::Control(ControlRecord::Start { .. }))
+        matches!(
+            self.kind,
+            DeltaKind::Control(ControlRecord::Start { .. } | ControlRecord::StartAfter { .. })
+        )
     }
 
     /// Whether the entry's offset continues a log that ends at `end`.

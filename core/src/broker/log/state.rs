@@ -199,7 +199,9 @@ impl State {
 
     fn apply_control(&mut self, note: &ControlRecord) {
         match note {
-            ControlRecord::Start { .. } | ControlRecord::Dedup(_) => {}
+            ControlRecord::Start { .. }
+            | ControlRecord::StartAfter { .. }
+            | ControlRecord::Dedup(_) => {}
             ControlRecord::Range(record) => self.ranges.apply(record, self.end),
             ControlRecord::CursorFixed { subscription, created, at } => {
                 self.fix_cursor(subscription, *created, *at);

@@ -320,6 +320,7 @@ impl Partition {
             DeltaKind::Control(ControlRecord::Compaction(_)) => self.on_compaction_committed(ctx),
             DeltaKind::Control(
                 ControlRecord::Start { .. }
+                | ControlRecord::StartAfter { .. }
                 | ControlRecord::CursorFixed { .. }
                 | ControlRecord::Progress { .. }
                 | ControlRecord::Leases { .. }

@@ -262,7 +262,8 @@ impl Replication {
         let cut_after = is_planted("leader-cuts-its-tail").then_some(ctx.replica.commit());
         cut_after.into_iter().for_each(|last| self.truncate_after(last, ctx));
         let (leader, boot) = self.me;
-        let record = ctx.replica.lead(partition, ControlRecord::Start { leader, boot }, time);
+        let note = ControlRecord::start(leader, boot, ctx.replica.last_epoch(), ctx.view.level);
+        let record = ctx.replica.lead(partition, note, time);
         let start = record.header().index;
         let mut records = vec![record];
         // Lost messages may have had these offsets, and their readers would skip new ones (P4h).

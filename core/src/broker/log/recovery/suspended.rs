@@ -42,14 +42,17 @@ impl Recovery {
         count.min(next.map_or(self.end, |next| next.index).0.saturating_sub(first.0) as usize)
     }
 
-    /// Returns the epoch of a missing entry whose gap ends at a `Start`, if it is certain. The last
-    /// copy of such an entry may be on the deposed leader, which has no later entry as a proof.
+    /// Returns the last epoch of the gap at `index`, if a `Start` follows and makes it certain. The
+    /// last copy of the gap may be on the deposed leader, which has no later entry as a proof.
     fn epoch_before_start(&self, index: EntryIndex, accepted: Epoch) -> Option<Epoch> {
         let (_, ReplayEntry { delta: next, .. }) = self.later.range(index..).next()?;
         if !next.is_start() {
             return None;
         }
         let gap = self.gaps(accepted).into_iter().find(|gap| gap.indexes.contains(&index))?;
+        if let DeltaKind::Control(ControlRecord::StartAfter { previous, .. }) = &next.kind {
+            return Some(*previous);
+        }
         // The gap continues the epoch before it, unless it hides the `Start` of another one.
         let hides_no_start =
             next.epoch == gap.epoch.next() || gap.holds_only_messages(self.has_packs);
@@ -146,5 +149,79 @@ impl Recovery {
             Gap { indexes, offsets, epoch, time, blocks: Vec::new() }
         };
         missing.iter().map(describe).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::broker::log::{Body, Header, Timing};
+    use crate::ids::{Boot, DiskId, PartitionId};
+    use crate::level::AGEING_LEVEL;
+    use crate::time::WallTime;
+
+    const PARTITION: PartitionId = PartitionId(7);
+
+    /// Builds a log of control records with these epochs.
+    fn log(epochs: &[u64], level: u32) -> Vec<Record> {
+        let mut records = Vec::new();
+        let mut previous = Epoch(0);
+        for (index, &epoch) in (1..).zip(epochs) {
+            let header = Header {
+                epoch: Epoch(epoch),
+                index: EntryIndex(index),
+                offset: Offset(0),
+                time: WallTime(5),
+                is_message: false,
+                timing: Timing::default(),
+            };
+            let note = if header.epoch == previous {
+                ControlRecord::NO_OP
+            } else {
+                ControlRecord::start(DiskId(1), Boot(1), previous, level)
+            };
+            records.push(Record::seal(PARTITION, header, &Body::Note(note)));
+            previous = header.epoch;
+        }
+        records
+    }
+
+    /// Replays a log in which only the first and the last entry are intact.
+    fn suspended(records: &[Record]) -> Recovery {
+        let mut recovery = Recovery::begin(PARTITION, None);
+        for (at, record) in records.iter().enumerate() {
+            let is_intact = at == 0 || at + 1 == records.len();
+            let bytes = if is_intact { record.bytes().clone() } else { Bytes::new() };
+            recovery.feed(record.header().index, bytes);
+        }
+        assert!(recovery.is_waiting());
+        recovery
+    }
+
+    #[test]
+    fn start_proves_only_the_original_entries_before_it() {
+        let cases: [(&[u64], &[u64]); 3] =
+            [(&[1, 2, 3], &[1, 1]), (&[1, 1, 3], &[1, 2]), (&[1, 1, 3, 4], &[1, 2, 2])];
+        for (epochs, divergent) in cases {
+            let records = log(epochs, AGEING_LEVEL);
+            let last = records.len() - 1;
+            let accepted = Epoch(epochs[last]);
+            let mut recovery = suspended(&records);
+            let stale = log(divergent, AGEING_LEVEL);
+            assert_eq!(recovery.proven(&stale[1..], accepted), 0, "{epochs:?}");
+
+            let originals = &records[1..last];
+            assert_eq!(recovery.proven(originals, accepted), originals.len(), "{epochs:?}");
+            recovery.supply(originals);
+            assert!(recovery.finish().damaged().is_none(), "{epochs:?}");
+        }
+    }
+
+    #[test]
+    fn start_of_an_earlier_level_does_not_prove_an_ambiguous_entry() {
+        let records = log(&[1, 2, 3], AGEING_LEVEL - 1);
+        assert_eq!(suspended(&records).proven(&records[1..2], Epoch(3)), 0);
     }
 }
