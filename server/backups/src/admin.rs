@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use crate::Backups;
 use crate::manifest::Summary;
 use crate::repository::{REQUESTS_MAX, Repository, is_permanent};
+use crate::runner::Requester;
 
 /// The longest time that one request waits for a backup.
 const BACKUP_WAIT_MAX: Duration = Duration::from_secs(600);
@@ -31,6 +32,8 @@ pub struct NewBackup {
     pub location: Option<String>,
     /// Whether it shares no object with earlier backups.
     pub is_full: bool,
+    /// Whether it skips archiving the topics of clients.
+    pub skips_archive: bool,
 }
 
 /// Names an existing backup. The cluster is needed only if several others have the name.
@@ -102,7 +105,7 @@ impl Backups {
         new: NewBackup,
     ) -> Result<Operation, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
-        let NewBackup { name, location, is_full } = new;
+        let NewBackup { name, location, is_full, skips_archive } = new;
         let (repository, cluster) =
             (Repository::open(&self.service, location.as_deref())?, self.own_cluster()?);
         if let Some(name) = &name
@@ -115,7 +118,8 @@ impl Backups {
         let backup =
             BackupRef::new(location, cluster, name.unwrap_or_else(|| self.default_name(None)));
         let kind = OperationKind::Backup { is_full, schedule: None };
-        self.begin((kind, backup), Some(caller), |_| Vec::new()).await
+        let requester = Requester { caller: caller.clone(), skips_archive };
+        self.begin((kind, backup), Some(requester), |_| Vec::new()).await
     }
 
     /// Makes a backup in the cluster's object store once no other operation runs, and waits for it.
@@ -242,7 +246,8 @@ impl Backups {
         self.service.authorize(caller, Need::ADMIN)?;
         let repository = Repository::open(&self.service, address.location.as_deref())?;
         let backup = self.find(&repository, address).await?;
-        self.begin((kind, backup), Some(caller), |_| Vec::new()).await
+        let requester = Requester { caller: caller.clone(), skips_archive: false };
+        self.begin((kind, backup), Some(requester), |_| Vec::new()).await
     }
 
     /// Opens a location. Any but the default makes the node use its credentials or its disks.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::backoff::Backoff;
 use sprawl_core::cluster::backups::{BackupName, CutId, Phase};
+use sprawl_core::cluster::metadata::is_own_topic;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::catalog::catalog_counts::CatalogCounts;
@@ -30,6 +31,10 @@ impl Work {
         let (service, number) = (&self.service, self.operation.number);
         // What the archive has need not be read from the leaders, and no backup copies it twice.
         let time = match service.node().archive() {
+            // A restore trusts the archive for the metadata and the cluster's own topics.
+            Some(_) if self.skips_archive => {
+                service.archive_topics(is_own_topic).boxed().await?.time
+            }
             Some(_) => service.archive_everything().boxed().await?.time,
             None => service.control_status().await?.time,
         };

@@ -101,6 +101,9 @@ impl Backups {
                 .map(|name| format!("topic '{name}' is only in the later backup '{}'", next.name))
                 .collect();
             sources.problems.extend(gone);
+            if let Some(archive) = &archive {
+                archive.report_unarchived(&mut sources, &repository, next, topics, until).await?;
+            }
         }
         Ok(sources)
     }
@@ -180,6 +183,8 @@ impl Backups {
                     "the archive has lost messages of topic '{topic}'; for them, run \
                      `sprawlctl restore --backup {name} {topic} --as NAME`"
                 ));
+            } else if archive.is_some_and(|it| it.predates(topic, metadata)) {
+                sources.add_later_topic(topic, name, archive);
             } else if is_behind {
                 sources.problems.push(format!(
                     "topic '{topic}' has later messages in a backup than in the archive, in \
@@ -192,6 +197,25 @@ impl Backups {
     }
 }
 
+impl RestoreSources {
+    /// Takes a topic from a backup, or reports it if the archive has an earlier form of it.
+    fn add_later_topic(
+        &mut self,
+        topic: &TopicName,
+        backup: &BackupName,
+        archive: Option<&Archive<'_>>,
+    ) {
+        if archive.is_some_and(|it| it.view.topics.contains_key(topic)) {
+            self.problems.push(format!(
+                "topic '{topic}' has partitions that are only in a backup; for them, run \
+                 `sprawlctl restore --backup {backup} {topic} --as NAME`"
+            ));
+        } else {
+            self.topics.insert(topic.clone(), backup.clone());
+        }
+    }
+}
+
 impl Difference {
     /// That of a topic which the archive lacks.
     const GONE: Self =
@@ -199,6 +223,45 @@ impl Difference {
 }
 
 impl Archive<'_> {
+    /// Whether a backup's topic was created, or got partitions, after the archived metadata.
+    fn predates(&self, topic: &TopicName, metadata: &View) -> bool {
+        let archived = self.view.topics.get(topic).map(|it| &it.partitions);
+        let backed_up = metadata.topics.get(topic).map(|it| &it.partitions);
+        self.view.version < metadata.version && archived != backed_up && !is_own_topic(topic)
+    }
+
+    /// Reports the topics whose messages up to `until` may be only in the backup after that time.
+    async fn report_unarchived(
+        &self,
+        sources: &mut RestoreSources,
+        repository: &Repository,
+        later: &Summary,
+        named: &[TopicName],
+        until: Option<WallTime>,
+    ) -> Result<(), ServiceError> {
+        let metadata = match repository.contents(later).await {
+            // A damaged backup must not block a restore that does not use it.
+            Err(error) if is_permanent(&error) => return Ok(()),
+            other => other?.1,
+        };
+        let name = &later.name;
+        for summary in &later.topics {
+            let topic = &summary.name;
+            let is_wanted = named.is_empty() || named.contains(topic);
+            if !is_wanted || is_own_topic(topic) || sources.topics.contains_key(topic) {
+                continue;
+            }
+            let difference = self.compare(summary, &metadata, until).await?;
+            if difference.is_some_and(|it| it.partitions_behind > 0) {
+                sources.problems.push(format!(
+                    "topic '{topic}' may lack messages that are only in a later backup; for them, \
+                     run `sprawlctl restore --backup {name} {topic} --as NAME`"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Compares a topic with its backup. Returns `None` if the archive lacks it.
     async fn compare(
         &self,

@@ -28,6 +28,13 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The wait for an operation of this node whose outcome is recorded to end.
 const TURN_WAIT: Duration = Duration::from_secs(1);
 
+/// The client that starts an operation, and its choices that the catalog does not record.
+pub(crate) struct Requester {
+    pub(crate) caller: Caller,
+    /// This needs no record, because a backup never resumes after a restart or on another node.
+    pub(crate) skips_archive: bool,
+}
+
 /// A running operation.
 pub(crate) struct Work {
     pub(crate) service: Service,
@@ -35,6 +42,8 @@ pub(crate) struct Work {
     pub(crate) repository: Repository,
     /// The client that started it on this node.
     pub(crate) caller: Option<Caller>,
+    /// Whether a backup skips archiving the topics of clients.
+    pub(crate) skips_archive: bool,
     pub(crate) budget: TransferBudget,
     progress: Mutex<Progress>,
 }
@@ -47,7 +56,7 @@ impl Backups {
     pub(crate) async fn begin(
         &self,
         (kind, backup): (OperationKind, BackupRef),
-        caller: Option<&Caller>,
+        requester: Option<Requester>,
         updates: impl Fn(&View) -> Vec<SettingUpdate>,
     ) -> Result<Operation, ServiceError> {
         self.check_level().await?;
@@ -61,7 +70,7 @@ impl Backups {
             Ok::<_, ServiceError>((change([own, updates(view)].concat()), operation))
         };
         let operation = self.service.edit_catalog(plan).await?;
-        tokio::spawn(self.clone().run(operation.clone(), caller.cloned(), turn).boxed());
+        tokio::spawn(self.clone().run(operation.clone(), requester, turn).boxed());
         Ok(operation)
     }
 
@@ -76,10 +85,12 @@ impl Backups {
     pub(crate) async fn run(
         self,
         operation: Operation,
-        caller: Option<Caller>,
+        requester: Option<Requester>,
         _: OwnedMutexGuard<()>,
     ) {
         let service = self.service.clone();
+        let skips_archive = requester.as_ref().is_some_and(|it| it.skips_archive);
+        let caller = requester.map(|it| it.caller);
         let run = async {
             let (outcome, progress) =
                 match Repository::open(&service, operation.backup.location.as_deref()) {
@@ -90,6 +101,7 @@ impl Backups {
                             operation,
                             repository,
                             caller,
+                            skips_archive,
                             budget: TransferBudget::new(memory::share()),
                             progress: Mutex::default(),
                         };

@@ -33,13 +33,16 @@ pub(crate) struct Arguments {
     /// Copy everything, and share no object with earlier backups
     #[arg(long)]
     full: bool,
+    /// Skip archiving your topics first, which saves requests; the backup is still complete
+    #[arg(long)]
+    no_archive: bool,
 }
 
 impl Arguments {
     /// Returns the arguments of `backups`, which lists by default instead of making a backup.
     pub(crate) fn of_plural(command: Option<Command>) -> Self {
         let command = command.or(Some(Command::List { location: None }));
-        Self { command, name: None, location: None, full: false }
+        Self { command, name: None, location: None, full: false, no_archive: false }
     }
 }
 
@@ -189,14 +192,18 @@ async fn back_up(
     arguments: &Arguments,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let Arguments { name, location, full, .. } = arguments;
-    let is_plain = name.is_none() && location.is_none() && !full;
+    let Arguments { name, location, full, no_archive, .. } = arguments;
+    let is_plain = name.is_none() && location.is_none() && !full && !no_archive;
     let is_supported =
         client.find("/backup-operations").await?.is_some_and(|it| it["supported"] == true);
     let backup = if is_plain && !is_supported {
         client.request(Method::POST, "/backup", None, REQUEST_TIMEOUT).await?
     } else {
-        let body = json!({"name": name, "location": location, "full": full});
+        let mut body = json!({"name": name, "location": location, "full": full});
+        // Older nodes reject the field, even if it is false.
+        if *no_archive {
+            body["no_archive"] = true.into();
+        }
         let ended = operation::perform(client, Method::POST, "/backups", Some(&body)).await?;
         if let Some(error) = ended["error"].as_str() {
             anyhow::bail!("the backup is incomplete; run it again: {error}");

@@ -87,11 +87,23 @@ impl Service {
     /// Archives all messages, consumer positions and metadata, and returns once the object store
     /// has them. The caller must be authorized.
     pub async fn archive_everything(&self) -> Result<BackupReport, ServiceError> {
+        self.archive_topics(|_| true).await
+    }
+
+    /// Archives the chosen topics and all metadata. The caller must be authorized.
+    #[doc(hidden)]
+    pub async fn archive_topics(
+        &self,
+        is_chosen: fn(&TopicName) -> bool,
+    ) -> Result<BackupReport, ServiceError> {
         let archive = self.archive()?;
         let time = self.control_status().await?.time;
         self.sync_catalog().await?;
         let view = self.view();
-        let archived = view.topics.values().filter(|topic| !topic.name.is_internal());
+        let archived = view
+            .topics
+            .values()
+            .filter(|topic| !topic.name.is_internal() && is_chosen(&topic.name));
         let partitions: Vec<(TopicName, u32)> = archived
             .flat_map(|topic| (0..topic.partitions.len() as u32).map(|at| (topic.name.clone(), at)))
             .collect();

@@ -182,6 +182,14 @@ def test_requests_of_a_backup_follow_the_changed_partitions(tmp_path, store):
         node.call("POST", "/publish/batch", batch)
         assert requests_per_partition(node) == 9
         assert requests_per_partition(node) == 0
+        node.call("POST", "/publish/batch", batch)
+        before = requests(node)
+        ctl(node, "backup", "--no-archive", "--name", "cheap")
+        assert (requests(node) - before) // partitions == 1
+        node.kill()
+    with Node(tmp_path, store, name="new") as new:
+        assert "restored backup cheap" in ctl(new, "restore")
+        assert sum(one["message_count"] for one in new.partitions("orders")) == 2 * len(batch)
 
 
 def test_later_backup_replaces_a_truncated_object(tmp_path, store):

@@ -106,6 +106,9 @@ pub(super) struct BackupRequest {
     pub(super) location: Option<String>,
     /// Whether to copy everything, and share no object with earlier backups.
     pub(super) full: bool,
+    /// Whether to skip archiving your topics first. This saves requests to the object store, and
+    /// the backup is still complete.
+    pub(super) no_archive: bool,
 }
 
 /// A request for a restore.

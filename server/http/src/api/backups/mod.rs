@@ -172,9 +172,10 @@ async fn start_backup(
     _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
-    let BackupRequest { name, location, full } = options(&service, request).await?;
+    let BackupRequest { name, location, full, no_archive } = options(&service, request).await?;
     let name = name.map(|name| PathParam(name).parse()).transpose()?;
-    Ok(started(backups.start_backup(&caller, NewBackup { name, location, is_full: full }).await?))
+    let new = NewBackup { name, location, is_full: full, skips_archive: no_archive };
+    Ok(started(backups.start_backup(&caller, new).await?))
 }
 
 /// Returns the contents of a backup.
