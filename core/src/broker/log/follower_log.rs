@@ -150,23 +150,56 @@ mod tests {
     use crate::ids::{MessageId, Offset, PartitionId};
     use crate::time::WallTime;
 
+    fn id(name: &str) -> MessageId {
+        name.parse().expect("an id")
+    }
+
+    fn append(replica: &mut Replica, index: u64, time: u64, name: &str) {
+        let envelope = Envelope {
+            id: id(name),
+            key: None,
+            sequence: None,
+            content_type: None,
+            headers: Vec::new(),
+        };
+        let body = Body::Message(Draft { envelope, payload: Bytes::new() });
+        let header = Header {
+            epoch: Epoch(1),
+            index: EntryIndex(index),
+            offset: Offset(index - 1),
+            time: WallTime(time),
+            is_message: true,
+            timing: Timing::default(),
+        };
+        let record = Record::seal(replica.id, header, &body);
+        replica.append_replicated(&record).expect("the entry follows the log");
+    }
+
+    #[test]
+    fn queues_of_a_catch_up_can_be_freed_once_it_is_committed() {
+        let mut replica = Replica::empty(PartitionId(7));
+        for index in 1..=100 {
+            append(&mut replica, index, 1, &index.to_string());
+        }
+        replica.persist(EntryIndex(100));
+        replica.apply_to(EntryIndex(99));
+        assert!(!replica.has_spare_queues());
+        replica.apply_to(EntryIndex(100));
+        assert!(replica.has_spare_queues());
+
+        replica.release_spare_queues();
+        assert_eq!(replica.uncommitted.capacity() + replica.uncommitted_ids.capacity(), 0);
+        append(&mut replica, 101, 1, "next");
+        assert!(replica.remembers(id("next").hash()));
+        assert_eq!(replica.check(), Ok(()));
+    }
+
     #[test]
     fn reused_id_is_still_known_while_uncommitted() {
-        let (partition, epoch) = (PartitionId(7), Epoch(1));
-        let id = |name: &str| name.parse::<MessageId>().expect("an id");
-        let mut replica = Replica::empty(partition);
+        let mut replica = Replica::empty(PartitionId(7));
         let later = WINDOW_MILLIS_MAX + 2;
         for (number, time, name) in [(1, 1, "x"), (2, later, "y"), (3, later, "x")] {
-            let (sequence, headers) = (None, Vec::new());
-            let envelope =
-                Envelope { id: id(name), key: None, sequence, content_type: None, headers };
-            let body = Body::Message(Draft { envelope, payload: Bytes::new() });
-            let (index, offset, time) = (EntryIndex(number), Offset(number - 1), WallTime(time));
-            let timing = Timing::default();
-            let header = Header { epoch, index, offset, time, is_message: true, timing };
-            replica
-                .append_replicated(&Record::seal(partition, header, &body))
-                .expect("the entry follows the log");
+            append(&mut replica, number, time, name);
         }
         replica.persist(EntryIndex(3));
         replica.apply_to(EntryIndex(2));

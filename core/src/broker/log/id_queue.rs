@@ -173,6 +173,10 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
         Some(entry.value)
     }
 
+    pub(crate) fn capacity(&self) -> usize {
+        self.entries.capacity()
+    }
+
     /// Releases the spare capacity, if that is most of it.
     pub(crate) fn release_spare(&mut self) {
         if self.entries.capacity() > 2 * self.entries.len() {

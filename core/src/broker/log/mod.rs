@@ -196,6 +196,8 @@ struct CheckpointTracker {
 
 /// Capacity that `uncommitted_ids` keeps when it shrinks.
 const UNCOMMITTED_CAPACITY: usize = 2_048;
+/// The capacity, in entries or ids, up to which an empty queue is not worth freeing.
+const IDLE_CAPACITY: usize = 8;
 /// Bytes of entries after which a checkpoint is due.
 const CHECKPOINT_BYTES: usize = 16 << 20;
 /// The size of trimmed entries from which their ids move into the checkpoint: in all, and per id
@@ -347,6 +349,18 @@ impl Replica {
             self.persisted
         );
         self.persisted = index;
+    }
+
+    /// Whether all entries are committed, and a burst has left their queues with spare capacity.
+    pub(crate) fn has_spare_queues(&self) -> bool {
+        // One pack has many ids.
+        let capacity = self.uncommitted.capacity().max(self.uncommitted_ids.capacity());
+        self.uncommitted.is_empty() && capacity > IDLE_CAPACITY
+    }
+
+    pub(crate) fn release_spare_queues(&mut self) {
+        self.uncommitted.shrink_to_fit();
+        self.uncommitted_ids.release_spare();
     }
 
     /// Applies and returns the next entry, if it is at or below `commit`.

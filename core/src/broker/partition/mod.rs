@@ -113,6 +113,8 @@ pub(crate) struct Partition {
     reserve_again_at: Option<Time>,
     /// The time for which the shard has set this partition's timer; never later than `wakeup`.
     pub(super) timer: Option<Time>,
+    /// Whether the shard lists this partition among those with spare capacity in their queues.
+    pub(super) keeps_spare_queues: bool,
 }
 
 impl Partition {
@@ -152,6 +154,7 @@ impl Partition {
             seek_retry_at: None,
             reserve_again_at: None,
             timer: None,
+            keeps_spare_queues: false,
         }
     }
 

@@ -431,6 +431,10 @@ impl Partition {
 }
 
 impl PendingPublishes {
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.originals.shrink_to_fit();
+    }
+
     fn push_duplicate(&mut self, publish: PendingPublish) {
         self.duplicates_len += 1;
         self.duplicates_check_at.get_or_insert(publish.deadline);

@@ -23,6 +23,10 @@ struct UncountedAppend {
 }
 
 impl UncountedAppends {
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.0.shrink_to_fit();
+    }
+
     /// Remembers the number and the payload size of the messages in newly appended `records`.
     pub(super) fn push(&mut self, records: &[Record], messages: u64, bytes: usize) {
         let Some(record) = records.last() else { return };

@@ -157,6 +157,19 @@ impl Partition {
         self.advance(ctx);
     }
 
+    /// Frees the capacity that a burst has left in the queues of uncommitted entries. A partition
+    /// in the middle of another burst keeps it, and the shard lists it again afterwards.
+    pub(crate) fn release_spare_queues(&mut self) {
+        self.keeps_spare_queues = false;
+        if self.replica.has_spare_queues() {
+            self.replica.release_spare_queues();
+            self.unsynced.shrink_to_fit();
+            self.uncommitted.shrink_to_fit();
+            self.publishes.shrink_to_fit();
+            self.uncounted.shrink_to_fit();
+        }
+    }
+
     /// Handles the completion of all writes up to `number`.
     pub(crate) fn on_stored(&mut self, number: u64, ctx: &mut Context<'_>) {
         self.replicate(ctx, |replication, repl_ctx| replication.stored(number, repl_ctx));

@@ -1,6 +1,6 @@
 //! The partitions that a shard hosts, and their timers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::broker::context::Context;
@@ -19,6 +19,9 @@ use crate::time::Time;
 const WRITES_PER_PARTITION: u64 = 1 << 40;
 /// The maximum number of partitions with a buffered early message.
 const EARLY_MESSAGES_MAX: usize = 4_096;
+/// The number of partitions that keep the capacity to which a burst has grown their queues. Busy
+/// partitions reuse it, but after a catch-up every partition has some.
+const PARTITIONS_WITH_SPARE_QUEUES: usize = 16;
 
 /// A leader's message for a partition that is not in the view yet, and its sender.
 type EarlyMessage = ((DiskId, Boot), ReplicaMessage);
@@ -34,6 +37,8 @@ pub(super) struct Partitions {
     opened_count: u64,
     early_messages: BTreeMap<PartitionId, EarlyMessage>,
     timers: PartitionTimers,
+    /// The partitions that keep spare capacity in their queues, oldest first.
+    with_spare_queues: VecDeque<PartitionId>,
     /// The partitions that the last input touched, for invariant checkers.
     touched: Vec<PartitionId>,
     /// The approximate bytes that were appended since the last round of checkpoints.
@@ -114,6 +119,7 @@ impl Partitions {
         ctx: &mut Context<'_>,
         work: impl FnOnce(&mut Partition, &mut Context<'_>) -> R,
     ) -> Option<(R, &mut Partition)> {
+        self.release_oldest_spare_queues();
         let partition = self.open.get_mut(&id)?.as_mut();
         if self.touched.last() != Some(&id) {
             self.touched.push(id);
@@ -134,7 +140,20 @@ impl Partitions {
             &ctx.resources.clock,
         );
         self.timers.arm(id, &mut partition.timer, wakeup);
+        if !partition.keeps_spare_queues && partition.replica.has_spare_queues() {
+            partition.keeps_spare_queues = true;
+            self.with_spare_queues.push_back(id);
+        }
         Some((result, partition))
+    }
+
+    fn release_oldest_spare_queues(&mut self) {
+        if self.with_spare_queues.len() > PARTITIONS_WITH_SPARE_QUEUES
+            && let Some(id) = self.with_spare_queues.pop_front()
+            && let Some(partition) = self.open.get_mut(&id)
+        {
+            partition.release_spare_queues();
+        }
     }
 
     /// Returns a partition for a change outside any input, and makes its timer due.

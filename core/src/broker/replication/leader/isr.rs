@@ -17,7 +17,7 @@ impl Leader {
     /// Whether a follower is behind and has made no progress for the stall limit.
     fn is_lagging(&self, disk: DiskId, ctx: &ReplicationContext<'_>) -> bool {
         let is_behind = |progress: &&Progress| progress.durable < ctx.replica.last();
-        let progress = self.followers.get(&disk).filter(is_behind);
+        let progress = self.progress_of(disk).filter(is_behind);
         progress.is_some_and(|progress| ctx.now.since(progress.progressed_at) >= self.stall_limit)
     }
 
@@ -43,7 +43,7 @@ impl Leader {
                 && progress.may_rejoin(ctx.now)
                 && state_on_join(partition, (**disk, progress), ctx.view).is_some()
         };
-        self.followers.iter().filter(joins).map(|(disk, _)| *disk).collect()
+        self.all_progress().filter(joins).map(|(disk, _)| *disk).collect()
     }
 
     /// Whether a follower may join the ISR: it has all committed entries, and has received all that
@@ -80,7 +80,7 @@ impl Leader {
         let added = self.additions(partition, ctx);
         if self.is_disk_stalled(ctx) && partition.in_sync.len() > 1 && added.is_empty() {
             let is_ahead = |progress: &Progress| progress.durable > self.local_progress.0;
-            if !self.isr.iter().filter_map(|disk| self.followers.get(disk)).any(is_ahead)
+            if !self.isr.iter().filter_map(|disk| self.progress_of(*disk)).any(is_ahead)
                 && ctx.now.since(self.local_progress.1) < SHARED_STALL_FACTOR * self.stall_limit
             {
                 // All members are stalled, so no other leader or ISR would be faster.
@@ -157,7 +157,7 @@ impl Leader {
 
     /// The followers that can join the ISR, or be promoted from backfilling to complete.
     fn additions(&self, partition: &Partition, ctx: &ReplicationContext<'_>) -> Vec<IsrAddition> {
-        let followers = self.followers.iter();
+        let followers = self.all_progress();
         let ready = followers.filter(|(_, progress)| self.may_join(partition, progress, ctx));
         let ready = ready.filter_map(|(&disk, progress)| {
             let standing = state_on_join(partition, (disk, progress), ctx.view)?;

@@ -62,7 +62,8 @@ pub(crate) struct Leader {
     relied_on: BTreeSet<DiskId>,
     /// The ISRs proposed at `version`, with their changes. Any of them may be committed.
     proposed: Vec<(BTreeSet<DiskId>, IsrChange)>,
-    followers: BTreeMap<DiskId, Progress>,
+    /// Boxed, because a B-tree node has room for eleven values.
+    followers: BTreeMap<DiskId, Box<Progress>>,
     tally: Tally,
     /// The last round (replication session) number allocated to any follower.
     rounds: u64,
@@ -149,7 +150,7 @@ impl Leader {
             let waits = |one: &&mut Progress| {
                 matches!(one.stage, ProgressStage::Diverged | ProgressStage::Reconciling)
             };
-            let waiting = self.followers.values_mut().filter(waits);
+            let waiting = self.followers.values_mut().map(Box::as_mut).filter(waits);
             waiting.for_each(|progress| progress.reconcile(ctx.now));
         }
         // If a member cannot lead, one that crashes could hold a message's only usable copy.
@@ -157,7 +158,8 @@ impl Leader {
             && partition.in_sync.iter().all(IsrMember::is_electable);
         self.followers.retain(|disk, _| partition.replicas.contains(disk));
         for &disk in partition.replicas.iter().filter(|disk| **disk != self.me.0) {
-            let progress = self.followers.entry(disk).or_insert_with(|| Progress::new(ctx.now));
+            let progress =
+                self.followers.entry(disk).or_insert_with(|| Box::new(Progress::new(ctx.now)));
             let node = ctx.view.nodes.get(&disk);
             progress.is_up = node.is_some_and(|node| node.down.is_none());
             if !progress.is_up && progress.stage == ProgressStage::Installing {
@@ -374,7 +376,7 @@ impl Leader {
         round: u64,
         now: Time,
     ) -> Option<&mut Progress> {
-        let progress = self.followers.get_mut(&from)?;
+        let progress = self.followers.get_mut(&from)?.as_mut();
         let is_current = progress.observe_boot(boot, now) && progress.round() == round;
         if is_current {
             progress.responded_at = now;
@@ -555,7 +557,15 @@ impl Leader {
             let is_streaming = progress.stage == ProgressStage::Streaming;
             FollowerStatus { disk, held: progress.durable, is_streaming }
         };
-        self.followers.iter().map(status).collect()
+        self.all_progress().map(status).collect()
+    }
+
+    fn progress_of(&self, follower: DiskId) -> Option<&Progress> {
+        self.followers.get(&follower).map(Box::as_ref)
+    }
+
+    fn all_progress(&self) -> impl Iterator<Item = (&DiskId, &Progress)> {
+        self.followers.iter().map(|(disk, progress)| (disk, progress.as_ref()))
     }
 
     /// The time of the next timer.
@@ -590,6 +600,9 @@ impl Leader {
                 "(2) too many followers ({followers}) or ISR proposals ({proposals})"
             ));
         }
-        self.followers.values().try_for_each(Progress::check).map_err(|what| format!("(3) {what}"))
+        self.followers
+            .values()
+            .try_for_each(|progress| progress.check())
+            .map_err(|what| format!("(3) {what}"))
     }
 }

@@ -62,7 +62,7 @@ impl Leader {
             (one.is_outdated || Self::is_stuck_on_full_disk(**disk, one, ctx))
                 && !self.relies_on(**disk)
         };
-        let followers = self.followers.iter().filter(needs);
+        let followers = self.all_progress().filter(needs);
         let followers: Vec<DiskId> = followers.map(|(disk, _)| *disk).collect();
         followers.into_iter().for_each(|disk| self.replace_follower_log(disk, ctx));
     }
