@@ -8,6 +8,7 @@ import re
 import sys
 import tempfile
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
@@ -43,8 +44,13 @@ def download(node: Node, path: str, media_type: str) -> bytes:
 
 
 def metric(node: Node, name: str) -> float:
-    """Returns 0 if the node omits the metric, as a busy one may."""
-    text = download(node, "/metrics", "text/plain").decode()
+    """Returns 0 if the node is too busy to report the metric."""
+    try:
+        text = download(node, "/metrics", "text/plain").decode()
+    except urllib.error.HTTPError as error:
+        if error.code != 503:
+            raise
+        return 0
     return sum(map(float, re.findall(rf"^{name} (\S+)", text, re.MULTILINE)))
 
 
