@@ -774,7 +774,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // An election on trust ranks logs by length without their epoch.
     cluster("longest-log-trusted", "–", "NothingAckedIsLost", &[]),
     // A trim also acknowledges the first retained message in the stored cursors.
-    cluster("trim-acknowledges-first-kept", "–", "NothingAckedIsLost", &[]),
+    ageing("trim-acknowledges-first-kept", "S8", "AtLeastOnce"),
     // Truncation keeps the sequences of removed writer batches.
     cluster("truncation-keeps-writers", "–", "NothingAckedIsLost", &[]),
     // An append below the lookup start does not lower it.
@@ -782,16 +782,16 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // The garbage collector ignores that a removed partition is spared.
     cluster("collector-deletes-spared-objects", "–", "NothingAckedIsLost", &[]),
     // Opening a checkpoint drops the delayed set.
-    cluster("checkpoint-forgets-delays", "–", "NothingAckedIsLost", &[]),
+    ageing("checkpoint-forgets-delays", "P6", "NotBeforeDelay"),
     // A pull continues the run whichever delivery it names.
     cluster("lost-pull-continues-run", "–", "NothingAckedIsLost", &[]),
     // A follower joins the ISR without the entries that were acknowledged on receipt.
     cluster("joiner-lacks-received-entries", "–", "NothingAckedIsLost", &[]),
     // A purge that removes delayed messages also drops the timer of a delayed message exactly at
-    // the new start, which this leader then never delivers..
-    cluster("trim-drops-first-delay-timer", "–", "NothingAckedIsLost", &[]),
+    // the new start, which this leader then never delivers.
+    ageing("trim-drops-first-delay-timer", "S8", "AtLeastOnce"),
     // A seek by time skips an evicted segment that ends exactly at that time.
-    cluster("time-seek-skips-segment-end", "–", "NothingAckedIsLost", &[]),
+    ageing("time-seek-skips-segment-end", "–", "NoSkip"),
     // A restore does not abort the transactions that were open at its cut.
     cluster("restore-commits-open-transactions", "–", "NothingAckedIsLost", &[]),
     // The late confirmation of a begin marker counts for the end marker.
@@ -809,7 +809,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // A switchover copies acknowledged ranges only if the floor is behind.
     cluster("switchover-drops-ack-ranges", "–", "NothingAckedIsLost", &[]),
     // Compaction does not wait for open transactions in evicted segments.
-    cluster("archive-compacts-open-transactions", "–", "NothingAckedIsLost", &[]),
+    ageing("archive-compacts-open-transactions", "Y6", "CompactionKeepsNewest"),
     // A restored cursor is not cut to the restored end.
     cluster("restored-cursor-beyond-end", "–", "NothingAckedIsLost", &[]),
 ];

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use sprawl_core::broker::event::{ArchiveDone, ArchiveWork, RemoteRead, ShardInput};
-use sprawl_core::broker::log::{Compaction, CompactionOptions, CompactionScans, Record, Segment};
+use sprawl_core::broker::log::{Compaction, CompactionScans, Record, Segment};
 use sprawl_core::error::ReadFailure;
-use sprawl_core::ids::{EntryIndex, Epoch, PartitionId, ReadId};
+use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId, ReadId};
+use sprawl_core::time::WallTime;
 
 use super::World;
 use super::metadata::CLUSTER;
@@ -45,10 +46,20 @@ impl World {
                 ShardInput::Archived { partition, number, result }
             }
             ArchiveRequest::Read { read, partition, segment, wanted } => {
-                let result = self.archive.read(partition, &segment, wanted);
-                let result = if is_lost { Err(UNAVAILABLE.to_owned()) } else { result };
+                let records = self.archive.get(partition, &segment);
+                let records = if is_lost { Err(UNAVAILABLE.to_owned()) } else { records };
                 let failure = |reason| ReadFailure { partition, index: EntryIndex(0), reason };
-                ShardInput::ReadDone { read, result: result.map_err(failure) }
+                let records = records.map_err(failure);
+                match wanted {
+                    RemoteRead::Messages { from, count_max, .. } => {
+                        let result = records.map(|records| page(records, from, count_max));
+                        ShardInput::ReadDone { read, result }
+                    }
+                    RemoteRead::Since(at) => {
+                        let result = records.map(|records| seek(&segment, records, at));
+                        ShardInput::Sought { read, result }
+                    }
+                }
             }
         };
         let delay = self.latency(plan.latency_us_max);
@@ -97,10 +108,11 @@ impl ArchiveModel {
                 Ok(ArchiveDone::Put(Box::new(segment)))
             }
             ArchiveWork::Compact { epoch, segments, terms, .. } if terms.by_key => {
-                let (bounds, records) = self.compact(partition, &segments, terms)?;
-                let compacted = Segment { epoch, compaction: number, ..bounds };
-                self.put(partition, &compacted, records);
-                Ok(ArchiveDone::Compacted(vec![compacted]))
+                self.compact(partition, epoch, number, &segments, Compaction::new(terms))
+            }
+            ArchiveWork::CompactWithout { epoch, segments, terms, aborted, .. } => {
+                let rules = Compaction::new(terms).without(&aborted);
+                self.compact(partition, epoch, number, &segments, rules)
             }
             ArchiveWork::Compact { epoch, segments, .. } => {
                 let mut records = Vec::new();
@@ -141,25 +153,26 @@ impl ArchiveModel {
             ArchiveWork::Keep { .. } => Ok(ArchiveDone::Done),
             ArchiveWork::Restore { .. }
             | ArchiveWork::PutSurvivors { .. }
-            | ArchiveWork::CompactRestored { .. }
-            | ArchiveWork::CompactWithout { .. } => {
+            | ArchiveWork::CompactRestored { .. } => {
                 panic!("no client of this world causes the operation {work:?}")
             }
         }
     }
 
-    /// Returns the entries that a compaction by key keeps, and the bounds of their segment.
+    /// Stores the entries that a compaction keeps, as one segment.
     fn compact(
-        &self,
+        &mut self,
         partition: PartitionId,
+        epoch: Epoch,
+        number: u64,
         segments: &[Segment],
-        options: CompactionOptions,
-    ) -> Result<(Segment, Vec<Record>), String> {
+        rules: Compaction,
+    ) -> Result<ArchiveDone, String> {
         let mut records = Vec::new();
         for segment in segments {
             records.extend_from_slice(self.get(partition, segment)?);
         }
-        let mut scans = CompactionScans::new(Compaction::new(options), partition);
+        let mut scans = CompactionScans::new(rules, partition);
         while scans.start_scan() {
             for record in &records {
                 scans.scan(record).map_err(|error| error.to_string())?;
@@ -175,20 +188,9 @@ impl ArchiveModel {
         let messages = kept.iter().map(|record| record.end().0 - record.header().offset.0).sum();
         let bounds =
             Segment { last, end, to, log_bytes, object_bytes: log_bytes, messages, ..segments[0] };
-        Ok((bounds, kept))
-    }
-
-    fn read(
-        &self,
-        partition: PartitionId,
-        segment: &Segment,
-        wanted: RemoteRead,
-    ) -> Result<Vec<Record>, String> {
-        let RemoteRead::Messages { from, count_max, .. } = wanted else {
-            panic!("no client of this world reads by time");
-        };
-        let records = self.get(partition, segment)?.iter();
-        Ok(records.filter(|record| record.count_from(from) > 0).take(count_max).cloned().collect())
+        let compacted = Segment { epoch, compaction: number, ..bounds };
+        self.put(partition, &compacted, kept);
+        Ok(ArchiveDone::Compacted(vec![compacted]))
     }
 
     fn get(&self, partition: PartitionId, segment: &Segment) -> Result<&[Record], String> {
@@ -207,6 +209,19 @@ impl ArchiveModel {
         for (name, _) in self.objects.extract_if(.., |name, _| is_selected(name)) {
             self.findings.tiers(|tiers| tiers.on_object(&name, ObjectState::Removed));
         }
+    }
+}
+
+fn page(records: &[Record], from: Offset, count_max: usize) -> Vec<Record> {
+    records.iter().filter(|record| record.count_from(from) > 0).take(count_max).cloned().collect()
+}
+
+/// Returns the offset of a segment's first entry at or after `at`.
+fn seek(segment: &Segment, records: &[Record], at: WallTime) -> Option<Offset> {
+    match records.iter().map(Record::header).find(|header| header.time >= at) {
+        Some(header) => Some(header.offset),
+        // Compaction may have removed the last entries.
+        None => (segment.to >= at).then_some(segment.end),
     }
 }
 

@@ -7,6 +7,7 @@
 mod budgets;
 mod meter;
 mod plan;
+mod probes;
 mod topics;
 mod visitors;
 
@@ -95,7 +96,8 @@ impl AgeingWorld {
             }
         }
         self.costs.check_growth(&self.world.findings);
-        self.read_back()
+        self.read_back()?;
+        self.run_probes()
     }
 
     fn restart(&mut self) -> Option<()> {

@@ -14,6 +14,8 @@ const SHORT_DAYS: u64 = 21;
 const DAYS_MAX: u64 = 10 * FULL_DAYS;
 /// With a shorter retention time, a day has more trims than the budget for writes allows.
 const RETENTION_DAYS_MIN: u64 = 2;
+const PROBE_ROUNDS: u64 = 24;
+const PROBE_ROUNDS_MAX: u64 = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -28,6 +30,9 @@ pub(crate) struct AgeingPlan {
     /// The days between two restarts. A restart hides a leak of memory, so some runs have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) restart_days: Option<u64>,
+    /// The rounds after the last day, in which the node is compared with an exact model.
+    #[serde(default)]
+    pub(super) probe_rounds: u64,
 }
 
 impl AgeingPlan {
@@ -35,7 +40,7 @@ impl AgeingPlan {
     pub(crate) const PARTS: ShrinkableParts = ShrinkableParts {
         lists: &[],
         options: &[],
-        numbers: &[("/days", 1)],
+        numbers: &[("/days", 1), ("/probe_rounds", 0)],
         magnitudes: &[],
         pauses: &[],
     };
@@ -52,6 +57,7 @@ impl AgeingPlan {
             retention_days: rng.range(RETENTION_DAYS_MIN, 7),
             has_object_store: seed.is_multiple_of(2),
             restart_days: restarts.then(|| rng.range(7, 20)),
+            probe_rounds: PROBE_ROUNDS,
         }
     }
 
@@ -66,6 +72,9 @@ impl AgeingPlan {
         }
         if self.restart_days == Some(0) {
             return Err("restart_days must be at least 1".to_owned());
+        }
+        if self.probe_rounds > PROBE_ROUNDS_MAX {
+            return Err(format!("probe_rounds must be at most {PROBE_ROUNDS_MAX}"));
         }
         Ok(())
     }

@@ -5,12 +5,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{Draft, Envelope, ExtendedMessage, PublishOptions, PublishRequest};
+use sprawl_core::broker::log::{
+    Draft, Envelope, ExtendedMessage, PublishOptions, PublishRequest, Record,
+};
 use sprawl_core::broker::request::{LocalRequest, ProducerBatch, Request, Response, Settlement};
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::subscription::{Delivery, StartFrom};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::{KafkaProducer, Offset, PartitionId, Source, TopicName};
+use sprawl_core::time::WallTime;
 
 use super::{AgeingWorld, DAY, ROUNDS_PER_DAY, ROUNDS_PER_HOUR, name};
 use crate::worlds::cluster::messaging::fetch;
@@ -32,7 +35,7 @@ pub(super) const EMPTY: &str = "empty";
 /// The subscription that consumes the slow topic and the temporary ones.
 const READER: &str = "reader";
 
-const PAYLOAD: &[u8] = &[b'x'; 100];
+pub(super) const PAYLOAD: &[u8] = &[b'x'; 100];
 /// The approximate size of a message in the log.
 pub(super) const MESSAGE_BYTES: u64 = 160;
 const BURSTY_BYTES: u64 = 64 << 10;
@@ -114,22 +117,12 @@ impl AgeingWorld {
 
     /// Checks that the node has not met its budgets by dropping live messages.
     pub(super) fn read_back(&mut self) -> Option<()> {
-        for topic in [SLOW, KAFKA, LEDGER, TABLE, IDLE].map(name::<TopicName>) {
-            let mut found = BTreeSet::new();
-            let Range { start: mut from, end } = self.topics[&topic].live(self.world.now);
-            while from < end {
-                let request = fetch(&topic, 0, Offset(from), PAGE_MESSAGES, Duration::ZERO);
-                let response = self.request(request)?;
-                let Response::Fetched { records, next, .. } = &response else {
-                    return self.unexpected(response);
-                };
-                if next.0 <= from {
-                    return self.unexpected(response);
-                }
-                found.extend(records.iter().map(|record| record.header().offset.0));
-                from = next.0;
-            }
-            let mut live = self.topics[&topic].live(self.world.now);
+        for topic in [SLOW, KAFKA, LEDGER, TABLE, IDLE] {
+            let topic_name: TopicName = name(topic);
+            let first = self.topics[&topic_name].live(self.world.now).start;
+            let records = self.read_from(topic, Offset(first))?;
+            let found: BTreeSet<u64> = records.iter().map(|one| one.header().offset.0).collect();
+            let mut live = self.topics[&topic_name].live(self.world.now);
             if let Some(offset) = live.find(|offset| !found.contains(offset)) {
                 let detail = format!("topic {topic} has lost the live message at offset {offset}");
                 self.world.findings.violated("NothingAckedIsLost", detail);
@@ -138,12 +131,35 @@ impl AgeingWorld {
         Some(())
     }
 
+    /// Reads up to the end of a topic, which must have no open transaction.
+    pub(super) fn read_from(&mut self, topic: &str, mut from: Offset) -> Option<Vec<Record>> {
+        let mut found = Vec::new();
+        while from < self.end_of(topic) {
+            let request = fetch(&name(topic), 0, from, PAGE_MESSAGES, Duration::ZERO);
+            let response = self.request(request)?;
+            let Response::Fetched { records, next, .. } = &response else {
+                return self.unexpected(response);
+            };
+            if *next <= from {
+                return self.unexpected(response);
+            }
+            found.extend_from_slice(records);
+            from = *next;
+        }
+        Some(found)
+    }
+
+    /// Returns the offset that the next message of a topic gets.
+    pub(super) fn end_of(&self, topic: &str) -> Offset {
+        Offset(self.topics[&name::<TopicName>(topic)].sent.len() as u64)
+    }
+
     pub(super) fn partition_of(&self, topic: &str) -> PartitionId {
         let view = self.world.metadata.view();
         view.partition_number(&name(topic), 0).expect("the topic exists").id
     }
 
-    fn create_topic(&mut self, topic: &str, config: TopicConfig) -> Option<()> {
+    pub(super) fn create_topic(&mut self, topic: &str, config: TopicConfig) -> Option<()> {
         self.topics.insert(name(topic), TopicModel { config: config.clone(), sent: Vec::new() });
         self.commit(Change::CreateTopic { name: name(topic), config })
     }
@@ -159,7 +175,22 @@ impl AgeingWorld {
         self.publish(&newest, None, PAYLOAD)
     }
 
-    fn publish(&mut self, topic: &str, key: Option<u64>, payload: &'static [u8]) -> Option<()> {
+    pub(super) fn publish(
+        &mut self,
+        topic: &str,
+        key: Option<u64>,
+        payload: &'static [u8],
+    ) -> Option<()> {
+        self.publish_with(topic, key, payload, PublishOptions::default())
+    }
+
+    pub(super) fn publish_with(
+        &mut self,
+        topic: &str,
+        key: Option<u64>,
+        payload: &'static [u8],
+        options: PublishOptions,
+    ) -> Option<()> {
         let envelope = Envelope {
             id: name(&format!("m{}", self.world.next_number())),
             key: key.map(|key| key.to_string()),
@@ -171,26 +202,21 @@ impl AgeingWorld {
             source: Source(1),
             topic: name(topic),
             draft: Draft { envelope, payload: Bytes::from_static(payload) },
-            terms: PublishOptions::default(),
+            terms: options,
         };
         self.send_message(&name(topic), Request::Publish(request))
     }
 
     fn produce(&mut self, producer: KafkaProducer) -> Option<()> {
-        let message = ExtendedMessage {
-            created: Some(self.wall()),
-            payload: Some(Bytes::from_static(PAYLOAD)),
-            ..ExtendedMessage::default()
-        };
-        let batch = ProducerBatch {
-            source: Source(1),
-            messages: vec![message],
-            producer: Some((producer, 0)),
-            is_transactional: false,
-            needs_replicas: true,
-        };
-        let request = LocalRequest::Produce(self.partition_of(KAFKA), batch);
-        self.send_message(&name(KAFKA), Request::Local(Box::new(request)))
+        let mut batch = batch_of(None, self.wall());
+        batch.producer = Some((producer, 0));
+        self.send_batch(KAFKA, batch)
+    }
+
+    /// Sends a batch of one message.
+    pub(super) fn send_batch(&mut self, topic: &str, batch: ProducerBatch) -> Option<()> {
+        let request = LocalRequest::Produce(self.partition_of(topic), batch);
+        self.send_message(&name(topic), Request::Local(Box::new(request)))
     }
 
     fn send_message(&mut self, topic: &TopicName, request: Request) -> Option<()> {
@@ -199,15 +225,39 @@ impl AgeingWorld {
     }
 
     fn consume(&mut self) -> Option<()> {
-        let wait = Duration::from_secs(1);
-        let pull = Request::Pull { subscription: name(READER), count_max: PAGE_MESSAGES, wait };
+        if self.pull_and_acknowledge(READER, Duration::from_secs(1))?.is_empty() {
+            return self.unexpected("a pull returned no message");
+        }
+        Some(())
+    }
+
+    /// Returns the offsets that one pull has delivered.
+    pub(super) fn pull_and_acknowledge(&mut self, id: &str, wait: Duration) -> Option<Vec<Offset>> {
+        let pull = Request::Pull { subscription: name(id), count_max: PAGE_MESSAGES, wait };
         let response = self.request(pull)?;
         let Response::Pulled(all) = &response else { return self.unexpected(response) };
-        if all.is_empty() {
-            return self.unexpected(response);
+        if !all.is_empty() {
+            let tokens = all.iter().map(|one| one.token).collect();
+            let verdict = Settlement::Ack;
+            self.request(Request::Settle { subscription: name(id), tokens, verdict })?;
         }
-        let tokens = all.iter().map(|one| one.token).collect();
-        let verdict = Settlement::Ack;
-        self.request(Request::Settle { subscription: name(READER), tokens, verdict }).map(drop)
+        Some(all.iter().map(|one| one.record.header().offset).collect())
+    }
+}
+
+/// Returns a Kafka batch of one message, without a producer.
+pub(super) fn batch_of(key: Option<u64>, created: WallTime) -> ProducerBatch {
+    let message = ExtendedMessage {
+        key: key.map(|key| Bytes::from(key.to_string())),
+        created: Some(created),
+        payload: Some(Bytes::from_static(PAYLOAD)),
+        ..ExtendedMessage::default()
+    };
+    ProducerBatch {
+        source: Source(1),
+        messages: vec![message],
+        producer: None,
+        is_transactional: false,
+        needs_replicas: true,
     }
 }
