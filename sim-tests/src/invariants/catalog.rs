@@ -671,6 +671,10 @@ const KAFKA: &[Invariant] = &[
     // A share group's position does not pass a record that was released, or held when its session
     // ended. Checked: kafka-4, after each session.
     safety("UnacceptedRecordStays"),
+    // A share consumer can accept a record for a whole lock duration after it has renewed the lock.
+    // Checked: kafka-4, each acceptance after a renewal.
+    // Exempt: A session during which the leader epoch changes, and a single refusal.
+    safety("RenewedLockHolds"),
     // A transaction's offset does not replace one that was committed after it was sent. Checked:
     // kafka-4, about every 2 s.
     safety("LaterOffsetStays"),
@@ -685,7 +689,8 @@ const KAFKA: &[Invariant] = &[
     // Exempt: The same cases as for ClassicGroupFollowsProtocol.
     safety("ConsumerGroupFollowsProtocol"),
     // The same for a transactional id. No two producers get the same epoch, and an added partition
-    // accepts the producer's writes. Checked: coordinator world, each call.
+    // accepts the producer's writes. A transaction ends only after its partitions have confirmed
+    // the outcome. Checked: coordinator world, each call.
     // Exempt: The same cases as for ClassicGroupFollowsProtocol.
     safety("TransactionFollowsProtocol"),
     // Group members that commit their offsets in transactions write one result for each committed

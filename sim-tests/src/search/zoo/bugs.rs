@@ -795,13 +795,13 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // A restore does not abort the transactions that were open at its cut.
     cluster("restore-commits-open-transactions", "–", "NothingAckedIsLost", &[]),
     // The late confirmation of a begin marker counts for the end marker.
-    cluster("stale-marker-confirms-next", "–", "NothingAckedIsLost", &[]),
+    coordinator("stale-marker-confirms-next", "Y1", "TransactionFollowsProtocol", &[]),
     // A known member that changes its subscription does not outdate the targets.
-    cluster("resubscription-keeps-targets", "–", "NothingAckedIsLost", &[]),
+    coordinator("resubscription-keeps-targets", "–", "ConsumerGroupFollowsProtocol", &[]),
     // A renewal does not extend the lease in the share session.
-    cluster("share-renewal-keeps-expiry", "–", "NothingAckedIsLost", &[]),
+    cluster("share-renewal-keeps-expiry", "Q13", "RenewedLockHolds", &["few-nodes", "kafka-4"]),
     // PUBREL does not free the stored packet id.
-    cluster("mqtt-release-keeps-row", "–", "NothingAckedIsLost", &[]),
+    cluster("mqtt-release-keeps-row", "H5", "MqttExactlyOnce", &["few-nodes", "mqtt"]),
     // A row that arrives out of order inside a session window moves its end back.
     cluster("session-window-end-moves-back", "–", "NothingAckedIsLost", &[]),
     // A right row of an interval join expires by the formula for left rows.

@@ -43,6 +43,9 @@ pub(crate) struct KafkaPlan {
     /// Whether transactions follow KIP-890, and another group uses the protocol of KIP-848.
     #[serde(default)]
     pub(crate) is_kafka_4: bool,
+    /// Whether a slow share consumer renews the locks of its records.
+    #[serde(default)]
+    pub(crate) renews_locks: bool,
 }
 
 impl KafkaPlan {
@@ -61,6 +64,7 @@ impl KafkaPlan {
             has_administrator: false,
             shares_topics: false,
             is_kafka_4: false,
+            renews_locks: false,
         }
     }
 
@@ -84,7 +88,10 @@ impl ClusterPlan {
 
     /// Adds the group and transaction protocols of Kafka 4.
     pub(crate) fn with_kafka_4(self) -> Self {
-        self.extend_kafka(|kafka| kafka.is_kafka_4 = true)
+        self.extend_kafka(|kafka| {
+            kafka.is_kafka_4 = true;
+            kafka.renews_locks = true;
+        })
     }
 
     /// Makes other features use the topics of Kafka transactions.

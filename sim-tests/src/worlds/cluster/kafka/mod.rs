@@ -21,6 +21,7 @@ mod read_back;
 mod reading;
 mod restored;
 mod share;
+mod share_renewals;
 mod shared_topics;
 mod transactions;
 
@@ -124,7 +125,7 @@ impl KafkaWorkload {
         findings: Findings,
         observer: ClusterObserver,
     ) -> Self {
-        let events: [(bool, &[&str]); 6] = [
+        let events: [(bool, &[&str]); 7] = [
             (true, &COUNTED),
             (plan.broken_percent > 0, &["broken requests"]),
             (plan.processors > 0, &processors::COUNTED),
@@ -140,6 +141,7 @@ impl KafkaWorkload {
                 ],
             ),
             (plan.shares_topics, &shared_topics::COUNTED),
+            (plan.renews_locks, &["renewed locks"]),
         ];
         let events = events.into_iter().filter(|(is_on, _)| *is_on).flat_map(|(_, events)| events);
         let counts = events.map(|event| (*event, 0)).collect();
@@ -197,6 +199,9 @@ impl KafkaWorkload {
             if self.has_few_ids {
                 self.spawn(client().use_up_ids());
             }
+        }
+        if self.plan.renews_locks {
+            self.spawn(client().run_slow_share_consumer());
         }
     }
 

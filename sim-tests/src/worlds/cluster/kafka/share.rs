@@ -20,8 +20,10 @@ use super::connection::{text, topic_name};
 
 const GROUP: &str = "kafka-sharers";
 const MEMBER: &str = "sharer";
-const ACCEPT: i8 = 1;
+pub(super) const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
+/// The epoch of the request that closes a session.
+pub(super) const FINAL_EPOCH: i32 = -1;
 /// Mean pause between two sessions.
 const PAUSE_MS: u64 = 600;
 
@@ -38,13 +40,13 @@ impl Client {
         }
     }
 
-    /// Fetches once, and closes the session. Returns the first offset that must come again.
-    async fn run_share_session(&mut self, accepted: &mut BTreeSet<i64>) -> Option<i64> {
+    /// Joins a group, and returns the fetch that opens a session.
+    pub(super) async fn join_share_group(&mut self, group: &str) -> Option<ShareFetchRequest> {
         let join = ShareGroupHeartbeatRequest::default()
-            .with_group_id(GroupId(text(GROUP)))
+            .with_group_id(GroupId(text(group)))
             .with_member_id(text(MEMBER))
             .with_subscribed_topic_names(Some(vec![topic_name(INPUT.0)]));
-        let joined = self.attempt(&Target::GroupCoordinator(GROUP.to_owned()), &join).await?;
+        let joined = self.attempt(&Target::GroupCoordinator(group.to_owned()), &join).await?;
         let id = joined.assignment?.topic_partitions.first()?.topic_id;
         let fetch = ShareFetchRequest::default()
             .with_group_id(Some(join.group_id))
@@ -56,6 +58,12 @@ impl Client {
                     .with_topic_id(id)
                     .with_partitions(vec![FetchPartition::default()]),
             ]);
+        Some(fetch)
+    }
+
+    /// Fetches once, and closes the session. Returns the first offset that must come again.
+    async fn run_share_session(&mut self, accepted: &mut BTreeSet<i64>) -> Option<i64> {
+        let fetch = self.join_share_group(GROUP).await?;
         let data = self
             .attempt(&Target::Leader(INPUT), &fetch)
             .await?
@@ -86,14 +94,7 @@ impl Client {
                 }
             }
         }
-        let partition = AcknowledgePartition::default().with_acknowledgement_batches(batches);
-        let close = ShareAcknowledgeRequest::default()
-            .with_group_id(fetch.group_id)
-            .with_member_id(fetch.member_id)
-            .with_share_session_epoch(-1)
-            .with_topics(vec![
-                AcknowledgeTopic::default().with_topic_id(id).with_partitions(vec![partition]),
-            ]);
+        let close = acknowledge_request(&fetch, FINAL_EPOCH, batches);
         self.call(&Target::Leader(INPUT), &close).await;
         unaccepted
     }
@@ -106,4 +107,19 @@ impl Client {
         let response = self.attempt(&Target::Any, &request).await?;
         Some(response.groups[0].topics.first()?.partitions.first()?.start_offset)
     }
+}
+
+/// Builds a request of the session that `fetch` has opened.
+pub(super) fn acknowledge_request(
+    fetch: &ShareFetchRequest,
+    session_epoch: i32,
+    batches: Vec<AcknowledgementBatch>,
+) -> ShareAcknowledgeRequest {
+    let partition = AcknowledgePartition::default().with_acknowledgement_batches(batches);
+    let topic = AcknowledgeTopic::default().with_topic_id(fetch.topics[0].topic_id);
+    ShareAcknowledgeRequest::default()
+        .with_group_id(fetch.group_id.clone())
+        .with_member_id(fetch.member_id.clone())
+        .with_share_session_epoch(session_epoch)
+        .with_topics(vec![topic.with_partitions(vec![partition])])
 }

@@ -33,7 +33,10 @@ pub(super) async fn run(scene: &Scene) {
     repeat_offset_writes(scene).await;
     let histories = scene.recorder.borrow().histories();
     for (id, calls) in &histories.transactions {
-        if let Err(problem) = rules::check_transactions(calls, cluster) {
+        let verdict = rules::check_transactions(calls, cluster).and_then(|()| {
+            rules::check_markers(calls, &scene.recorder.borrow().confirmations, cluster)
+        });
+        if let Err(problem) = verdict {
             cluster.violated("TransactionFollowsProtocol", format!("id '{id}' {problem}"));
         }
     }

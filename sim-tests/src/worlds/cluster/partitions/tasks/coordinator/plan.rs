@@ -24,6 +24,9 @@ pub(crate) struct CoordinatorPlan {
     /// The share of turns in which a client does something other than its next regular step.
     #[serde(default)]
     pub(super) mischief_percent: u64,
+    /// The share of transactions that their producer ends while they still begin.
+    #[serde(default)]
+    pub(super) early_end_percent: u64,
     /// Whether the administrator deletes groups, and creates them again.
     #[serde(default)]
     pub(super) deletes_groups: bool,
@@ -91,6 +94,7 @@ impl CoordinatorPlan {
             session_ms: rng.range(1_000, 2_000),
             rebalance_ms: rng.pick(&[1_000, 1_000, 1_500, 3_500]),
             mischief_percent: rng.pick(&[5, 15, 30]),
+            early_end_percent: 0,
             deletes_groups: rng.percent(15),
             rolling: Vec::new(),
             share_fetches: None,
@@ -109,6 +113,7 @@ impl CoordinatorPlan {
             plan.share_fetches =
                 Some(ShareFetchPlan { consumers, max_deliver: rng.pick(&[2, 3, 5]) });
         }
+        plan.early_end_percent = rng.pick(&[0, 20, 40]);
         plan
     }
 

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sprawl_core::broker::command::{Command, CursorAction, TaskCall};
+use sprawl_core::broker::command::{Command, CommandResponse, CursorAction, TaskCall};
 use sprawl_core::broker::event::{TaskMessage, TaskOutcome};
 use sprawl_core::broker::log::{MarkerKind, TransactionMarker};
-use sprawl_core::broker::request::Request;
+use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Epoch, PartitionId, RequestId, ShardId};
 use sprawl_core::state_machine::Machine as _;
@@ -41,11 +41,22 @@ pub(crate) struct Recorder {
     pub(super) terms: Vec<(usize, Term)>,
     /// Every marker that a transaction coordinator has sent.
     pub(super) markers: Vec<TransactionMarker>,
+    pub(super) confirmations: Vec<Confirmation>,
     /// Every request with which a group coordinator has copied a commit to a cursor.
     pub(super) offset_writes: Vec<Request>,
     views: BTreeMap<usize, Arc<View>>,
     /// The place in `answers` of each open call, by its machine and its id there.
     open: BTreeMap<(usize, RequestId), usize>,
+    /// The partition number and the marker of each unanswered request, with the same kind of key.
+    open_markers: BTreeMap<(usize, RequestId), (u32, TransactionMarker)>,
+}
+
+/// A partition's confirmation of a marker, as it has reached a coordinator's host.
+pub(super) struct Confirmation {
+    pub(super) at: Duration,
+    /// The partition's number. Transactions write to only one topic.
+    pub(super) partition: u32,
+    pub(super) marker: TransactionMarker,
 }
 
 /// The life of one coordinator, from its start on a leader.
@@ -110,6 +121,13 @@ impl Recorder {
                     recorded = self.begin_call(&mut host, *id, *partition, call);
                 }
             }
+        }
+        if let TaskInput::Responded { id, response } = &input
+            && let Some((partition, marker)) = self.open_markers.remove(&(trace.machine, *id))
+            && let Response::Command(response) = response
+            && matches!(**response, CommandResponse::Marked)
+        {
+            self.confirmations.push(Confirmation { at: elapsed(), partition, marker });
         }
         self.handle(&mut host, input);
         if let Some(mut call) = recorded {
@@ -214,8 +232,14 @@ impl Recorder {
                         self.answers[place] = answer;
                     }
                 }
-                TaskEffect::Request { request, .. } => {
+                TaskEffect::Request { id, request } => {
                     self.markers.extend(marker_in(request));
+                    if let Request::Command(sent) = request
+                        && let Command::Marker(marker) = &sent.command
+                    {
+                        let key = (host.trace.machine, *id);
+                        self.open_markers.insert(key, (sent.partition, *marker));
+                    }
                     if is_offset_write(request) {
                         self.offset_writes.push(Request::clone(request));
                     }

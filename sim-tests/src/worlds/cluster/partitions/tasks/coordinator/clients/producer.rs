@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join;
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::log::{ExtendedMessage, MarkerKind, TransactionMarker};
 use sprawl_core::broker::request::{LocalRequest, ProducerBatch, Response};
@@ -68,6 +69,8 @@ impl<'a> ProducerClient<'a> {
             };
             if self.rng.percent(self.scene.plan.mischief_percent) {
                 self.misbehave(producer).await;
+            } else if self.added.is_empty() && self.rng.chance(self.scene.plan.early_end_percent) {
+                self.end_early(producer).await;
             } else if self.added.is_empty() || self.rng.percent(20) {
                 self.add(producer).await;
             } else if self.rng.percent(40)
@@ -132,11 +135,16 @@ impl<'a> ProducerClient<'a> {
         TransactionAction::Init(InitProducer { timeout, current, fresh_id: nonce, nonce })
     }
 
-    async fn add(&mut self, producer: KafkaProducer) {
+    fn draw_partitions(&mut self) -> BTreeSet<Participant> {
         let mut added = BTreeSet::new();
         for it in self.scene.some_partitions(&mut self.rng) {
             added.insert(Participant::Partition { id: it.id, topic: it.topic, number: it.number });
         }
+        added
+    }
+
+    async fn add(&mut self, producer: KafkaProducer) {
+        let mut added = self.draw_partitions();
         added
             .extend(self.scene.group_id(0).map(|(id, created)| Participant::Group { id, created }));
         added.retain(|_| self.rng.percent(70));
@@ -155,6 +163,22 @@ impl<'a> ProducerClient<'a> {
                 self.scene.cluster.violated("TransactionFollowsProtocol", detail);
             }
         }
+    }
+
+    /// Adds partitions, and ends the transaction while their `Begin` may still be on its way.
+    async fn end_early(&mut self, producer: KafkaProducer) {
+        let scene = self.scene;
+        let action = TransactionAction::Add(producer, self.draw_partitions());
+        let add = TransactionRequest { id: self.id.clone(), action };
+        let delay = Duration::from_millis(self.rng.log_range(2, 60));
+        // Either request may arrive first, so it is unknown which transaction ends.
+        self.written = None;
+        let end = async {
+            scene.cluster.sleep(delay).await;
+            self.end(producer).await;
+        };
+        let (reply, ()) = join(scene.call::<TransactionReply>(add.to_request()), end).await;
+        scene.cluster.log(|| format!("{}: {:?} gets {reply:?}", add.id, add.action));
     }
 
     async fn end(&mut self, producer: KafkaProducer) {

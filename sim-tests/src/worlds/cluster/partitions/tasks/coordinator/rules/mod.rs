@@ -6,6 +6,7 @@
 mod classic;
 mod classic_joins;
 mod consumer;
+mod markers;
 mod mixed;
 mod offsets;
 mod records;
@@ -19,12 +20,14 @@ use sprawl_core::tasks::groups::{ClassicError, GroupReply, OffsetsError, Offsets
 
 pub(super) use classic::check_classic;
 pub(super) use consumer::check_consumers;
+pub(super) use markers::check_markers;
 pub(super) use mixed::{check_mixed, owned_in, subscription_owning};
 pub(super) use offsets::{OffsetsModel, committed_offset};
 pub(super) use records::ProducedRecords;
 pub(super) use transactions::{check_transactions, forgets_idle_ids};
 
 use super::calls::{self, Call, GroupCall};
+use super::recorder::Confirmation;
 use super::{Cluster, CoordinatorPlan};
 
 /// The result of a rule. An error says what the coordinator has done wrong.

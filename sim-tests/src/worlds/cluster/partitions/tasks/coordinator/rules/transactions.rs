@@ -236,7 +236,7 @@ fn check_decided(
     ensure(!new.is_active || new.participants == old.participants, "a participant is forgotten")
 }
 
-fn is_open(state: &TransactionSummary) -> bool {
+pub(super) fn is_open(state: &TransactionSummary) -> bool {
     state.is_active && state.outcome.is_none()
 }
 
