@@ -526,6 +526,11 @@ const ARCHIVE: &[Invariant] = &[
     // same messages at the same offsets, and the subscriptions. Checked: final check with an object
     // store.
     safety("RestoreIsAPrefix"),
+    // A partition that replaces a lost one, or is restored to a point in time, has the archived
+    // messages up to that point. It hides those of open and aborted transactions. Its subscription
+    // gets exactly the unacknowledged messages and the new ones. Checked: final check, on new
+    // machines, in one seed of six.
+    safety("RecoveryMatchesArchive"),
     // If local retention would keep archived data for long, a full disk regains space within 400 s,
     // and every partition regains its replicas. Checked: final check with an object store.
     liveness("RoomReturns"),

@@ -84,6 +84,7 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
         plan.limits.has(sprawl_core::small_limits::Limit::TransactionalIds)
     }),
     ("frequent-checkpoints", |plan| plan.checkpoint_entries <= 10),
+    ("recovery", |plan| plan.recovery.is_some()),
     ("no-object-store", |plan| plan.bucket.is_none()),
 ];
 

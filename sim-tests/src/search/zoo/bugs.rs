@@ -780,7 +780,12 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // An append below the lookup start does not lower it.
     cluster("index-start-not-lowered", "–", "NothingAckedIsLost", &[]),
     // The garbage collector ignores that a removed partition is spared.
-    cluster("collector-deletes-spared-objects", "–", "NothingAckedIsLost", &[]),
+    cluster(
+        "collector-deletes-spared-objects",
+        "O6",
+        "RecoveryMatchesArchive",
+        &["lean", "recovery"],
+    ),
     // Opening a checkpoint drops the delayed set.
     ageing("checkpoint-forgets-delays", "P6", "NotBeforeDelay"),
     // A pull continues the run whichever delivery it names.
@@ -793,7 +798,12 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // A seek by time skips an evicted segment that ends exactly at that time.
     ageing("time-seek-skips-segment-end", "–", "NoSkip"),
     // A restore does not abort the transactions that were open at its cut.
-    cluster("restore-commits-open-transactions", "–", "NothingAckedIsLost", &[]),
+    cluster(
+        "restore-commits-open-transactions",
+        "O6",
+        "RecoveryMatchesArchive",
+        &["lean", "recovery"],
+    ),
     // The late confirmation of a begin marker counts for the end marker.
     coordinator("stale-marker-confirms-next", "Y1", "TransactionFollowsProtocol", &[]),
     // A known member that changes its subscription does not outdate the targets.
@@ -811,7 +821,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // Compaction does not wait for open transactions in evicted segments.
     ageing("archive-compacts-open-transactions", "Y6", "CompactionKeepsNewest"),
     // A restored cursor is not cut to the restored end.
-    cluster("restored-cursor-beyond-end", "–", "NothingAckedIsLost", &[]),
+    cluster("restored-cursor-beyond-end", "O6", "RecoveryMatchesArchive", &["lean", "recovery"]),
 ];
 
 const fn node(

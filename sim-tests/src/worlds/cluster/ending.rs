@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::final_checks::LOCAL_RETENTION_MIN;
 use super::messaging::TOPICS;
 use super::plan::ClusterPlan;
+use super::recovery::RecoveryKind;
 use crate::plan::SimRng;
 
 /// RNG stream that selects the scenario.
@@ -45,6 +46,7 @@ impl ClusterPlan {
             }
         }
         self.ending = Some(SimRng::new(self.seed, STREAM).pick(&endings));
+        self.recovery = RecoveryKind::of_seed(self.seed);
         self.defers_faults = true;
         // The other scenarios would have published most of what the subscribers get.
         self.pause_ms = self.pause_ms.min(self.chaos_ms / REQUESTS_MIN);

@@ -36,6 +36,7 @@ pub(crate) mod partitions;
 mod phase_trigger;
 mod plan;
 mod protocol_process;
+mod recovery;
 mod replicas;
 mod schemas;
 mod schemas_plan;

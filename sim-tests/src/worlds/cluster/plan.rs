@@ -15,6 +15,7 @@ use super::lifecycle::LifecyclePlan;
 use super::liveness::LastingFault;
 use super::messaging::TOPICS;
 use super::mqtt_plan::MqttPlan;
+use super::recovery::RecoveryKind;
 use super::schemas_plan::SchemasPlan;
 use super::security_plan::SecurityPlan;
 use super::small_limits::SmallLimits;
@@ -172,6 +173,9 @@ pub(crate) struct ClusterPlan {
     /// The only final scenario, besides those of the features. Without one, all run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ending: Option<Ending>,
+    /// The recovery from the object store that follows the run, on new machines.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) recovery: Option<RecoveryKind>,
     /// Whether a fault that the fault budget rejects waits until the budget allows it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) defers_faults: bool,
@@ -284,6 +288,7 @@ impl ClusterPlan {
             schemas: None,
             connectors: None,
             ending: None,
+            recovery: None,
             defers_faults: false,
             overlap: false,
             backlog: None,

@@ -122,6 +122,7 @@ pub(super) async fn run(world: &mut World) {
         restore::destroy_and_restore(world).await;
     }
     backup_restores::restore_each(world).await;
+    super::recovery::run(world).await;
 }
 
 /// Lets a workload go on in the healed cluster. In a plan with one ending, the time counts that it

@@ -90,7 +90,7 @@ pub(super) struct Machine {
     wall_error: WallClockOffset,
     /// Whether the node has no seed nodes and bootstraps its own cluster.
     bootstraps: bool,
-    /// In the mirror world, the number of the first machine of this one's cluster.
+    /// In a run with several clusters, the number of the first machine of this one's cluster.
     first_peer: Option<usize>,
     inner: Arc<Mutex<Inner>>,
 }
@@ -178,7 +178,7 @@ impl Machine {
     }
 
     /// Makes the machine serve HTTP, and join the machines with the numbers from `first` on.
-    pub(super) fn in_mirror_world(self, first: usize) -> Self {
+    pub(super) fn with_first_peer(self, first: usize) -> Self {
         Self { first_peer: Some(first), ..self }
     }
 

@@ -119,7 +119,7 @@ impl Cluster {
         let (endpoints, began) = (Endpoints::default(), Instant::now());
         for number in first..first + NODES {
             let machine = Machine::new(number, plan, (net, &None, &observer), None, began);
-            let machine = machine.in_mirror_world(first);
+            let machine = machine.with_first_peer(first);
             machine.start();
             endpoints.add(&machine);
         }
