@@ -564,6 +564,10 @@ const MIRRORS: &[Invariant] = &[
     // A mirrored topic acknowledges and stores no publish before its promotion, and none below the
     // reported `end_offset`. Checked: mirror, each publish and read.
     safety("MirrorRefusesPublishes"),
+    // After a planned promotion, a subscription has each acknowledgement that the source committed
+    // before the request, and none that its client did not send. Checked: mirror, at the end, for
+    // the messages that no TTL, retention or compaction removes.
+    safety("SwitchoverKeepsAcks"),
     // A mirror that has reached its source never fails. Within 90 s of healing, it has all
     // partitions of the source, with the same ends. Checked: mirror.
     liveness("MirrorCatchesUp"),

@@ -817,7 +817,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // A right row of an interval join expires by the formula for left rows.
     cluster("right-join-row-expires-by-upper", "–", "NothingAckedIsLost", &[]),
     // A switchover copies acknowledged ranges only if the floor is behind.
-    cluster("switchover-drops-ack-ranges", "–", "NothingAckedIsLost", &[]),
+    mirror("switchover-drops-ack-ranges", "F19", "SwitchoverKeepsAcks"),
     // Compaction does not wait for open transactions in evicted segments.
     ageing("archive-compacts-open-transactions", "Y6", "CompactionKeepsNewest"),
     // A restored cursor is not cut to the restored end.

@@ -28,6 +28,7 @@ pub(crate) enum MirrorEvent {
     Compaction,
     Commit,
     Abort,
+    AckRangeCopied,
 }
 
 /// All events, with their labels in the summary.
@@ -57,4 +58,5 @@ pub(crate) const EVENTS: &[(MirrorEvent, &str)] = &[
     (MirrorEvent::Compaction, "compactions requested"),
     (MirrorEvent::Commit, "transactions committed at the source"),
     (MirrorEvent::Abort, "transactions aborted at the source"),
+    (MirrorEvent::AckRangeCopied, "acknowledged ranges after a switchover"),
 ];

@@ -110,7 +110,7 @@ impl Client {
 
     /// Reads the messages that must last from the topics whose names are those of [`TOPICS`] with a
     /// suffix. It adds nothing to the history of the mirror.
-    async fn read_logs(&mut self, side: Side, suffix: &str) -> Logs {
+    pub(super) async fn read_logs(&mut self, side: Side, suffix: &str) -> Logs {
         let mut logs = Logs::new();
         for (topic, _) in TOPICS {
             let name = topic_name(&format!("{topic}{suffix}"));

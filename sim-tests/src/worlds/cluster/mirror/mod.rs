@@ -5,6 +5,7 @@
 
 mod administrator;
 mod client;
+mod consumer;
 mod events;
 mod failback;
 mod faults;
@@ -24,6 +25,7 @@ use sprawl_core::ids::TopicName;
 use tokio::time::{Instant, sleep, timeout};
 
 use client::Client;
+use consumer::AckHistory;
 pub(crate) use events::{EVENTS, MirrorEvent};
 pub(crate) use plan::MirrorPlan;
 
@@ -96,6 +98,7 @@ struct MirrorWorld {
 #[derive(Default)]
 struct WorldState {
     history: MirrorHistory,
+    acks: AckHistory,
     counts: MirrorCounts,
     clients: u64,
     last_id: u64,
@@ -209,6 +212,10 @@ impl MirrorWorld {
             return self.findings.violated("PromotionFinishes", self.describe_delay());
         }
         self.read_back(&mut admin).await;
+        if timeout(STEP_LIMIT, admin.check_acknowledgements()).await.is_err() {
+            let detail = "the subscription cannot be read at the target".to_owned();
+            return self.findings.violated("SwitchoverKeepsAcks", detail);
+        }
         if timeout(3 * STEP_LIMIT, admin.fail_back_and_check()).await.is_err() {
             let detail = "the logs could not be read around the failback".to_owned();
             self.findings.violated("EveryRequestResolves", detail);
@@ -218,6 +225,10 @@ impl MirrorWorld {
     /// Gives the source a backlog, creates the mirror, and starts the clients.
     async fn set_up(self: &Arc<Self>, admin: &mut Client) {
         admin.create_topics().await;
+        if self.plan.has_consumer {
+            admin.subscribe().await;
+            tokio::spawn(self.client().run_consumer());
+        }
         for side in [Side::Source, Side::Source, Side::Target] {
             tokio::spawn(self.client().run_publisher(side));
         }

@@ -99,6 +99,9 @@ pub(crate) struct MirrorPlan {
     /// Whether transactions write to the source's last topic.
     #[serde(default)]
     pub(super) has_transactions: bool,
+    /// Whether a subscription of the source acknowledges messages. Every seed sets it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_consumer: bool,
     /// The time in the fault phase at which a purge of the last topic overtakes the mirror. It
     /// needs a short retention, and a promotion after healing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -164,6 +167,7 @@ impl MirrorPlan {
                 .percent(30)
                 .then(|| CHAOS_MS + features.log_range(1_000, 10_000)),
             has_transactions: features.percent(50),
+            has_consumer: true,
             overtaken_ms: None,
             diverges: features.percent(50),
             limits: SmallLimits::of_mirror(seed),

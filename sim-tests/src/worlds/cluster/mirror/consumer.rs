@@ -1,0 +1,146 @@
+//! A subscription of the source that acknowledges out of order, and SwitchoverKeepsAcks.
+
+use std::collections::BTreeSet;
+
+use sprawl_core::broker::command::{
+    Acknowledgements, Command, CommandResponse, CursorAction, CursorCommand,
+};
+use sprawl_core::broker::request::Response;
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
+use sprawl_core::ids::{Offset, SubscriptionId};
+
+use super::client::{BACKOFF_MS, Client};
+use super::events::MirrorEvent;
+use crate::invariants::mirrors::{PartitionKey, Position, Side};
+use crate::invariants::wording;
+
+/// Mean pause between two acknowledgements.
+const PAUSE_MS: u64 = 400;
+/// Percentage of the messages of a page that are acknowledged.
+const ACK_PERCENT: u64 = 50;
+/// Percentage of the acknowledgements that also cover all earlier offsets.
+const PREFIX_PERCENT: u64 = 5;
+
+/// The acknowledgements that were sent to the source.
+#[derive(Default)]
+pub(super) struct AckHistory {
+    sent: BTreeSet<Position>,
+    /// Those that the source committed before the first request for a promotion.
+    confirmed: BTreeSet<Position>,
+}
+
+impl Client {
+    pub(super) async fn subscribe(&mut self) {
+        while !self.world.source.observer.newest_view().subscriptions.contains_key(&consumer_id()) {
+            let request = ControlRequest::Subscribe {
+                id: consumer_id(),
+                topics: vec!["orders.*".parse().expect("the pattern is valid")],
+                from: StartFrom::Earliest,
+                delivery: DeliveryPatch::default(),
+            };
+            self.change_source(request).await;
+            self.pause(BACKOFF_MS).await;
+        }
+    }
+
+    /// Acknowledges some messages of the source, until the promotion is requested.
+    pub(super) async fn run_consumer(mut self) {
+        while !self.world.state().history.is_promotion_requested {
+            self.acknowledge_some().await;
+            self.pause(PAUSE_MS).await;
+        }
+    }
+
+    /// Checks SwitchoverKeepsAcks. A forced promotion promises nothing about acknowledgements.
+    pub(super) async fn check_acknowledgements(&mut self) {
+        let world = self.world.clone();
+        let is_forced = world.state().history.report.as_ref().is_none_or(|it| it.is_forced);
+        if !world.plan.has_consumer || is_forced {
+            return;
+        }
+        // The broker itself acknowledges the messages that it removes.
+        let lasting = self.read_logs(Side::Target, "").await;
+        for partition in world.partitions(Side::Target) {
+            let acks = self.read_target_acks(partition).await;
+            world.count(MirrorEvent::AckRangeCopied, acks.ranges.len() as u64);
+            let state = world.state();
+            for at in lasting.keys().filter(|at| at.0 == partition) {
+                let offset = Offset(at.1);
+                let is_acknowledged = offset < acks.floor
+                    || acks.ranges.iter().any(|&(first, end)| (first..end).contains(&offset));
+                let cluster = if is_acknowledged && !state.acks.sent.contains(at) {
+                    "target"
+                } else if !is_acknowledged && state.acks.confirmed.contains(at) {
+                    "source"
+                } else {
+                    continue;
+                };
+                let detail = format!(
+                    "{} is acknowledged only at the {cluster}; the target has: {acks:?}",
+                    wording::topic_position(*at)
+                );
+                return world.findings.violated("SwitchoverKeepsAcks", detail);
+            }
+        }
+    }
+
+    /// Reads on after the highest acknowledged offset of a partition, and leaves gaps.
+    async fn acknowledge_some(&mut self) -> Option<()> {
+        let partition = self.pick_partition(Side::Source)?;
+        let all = (partition, 0)..=(partition, u64::MAX);
+        let from = self.world.state().acks.sent.range(all).next_back().map_or(0, |at| at.1 + 1);
+        let page = self.fetch(Side::Source, partition, from).await?;
+        let mut ranges = Vec::new();
+        let mut positions = Vec::new();
+        for record in &page.records {
+            if self.rng.percent(ACK_PERCENT) {
+                let last = record.header().offset.0;
+                let first = if self.rng.percent(PREFIX_PERCENT) { 0 } else { last };
+                ranges.push((Offset(first), Offset(last + 1)));
+                positions.extend((first..=last).map(|offset| (partition, offset)));
+            }
+        }
+        if ranges.is_empty() {
+            return None;
+        }
+        self.world.state().acks.sent.extend(&positions);
+        self.on_cursor(Side::Source, partition, CursorAction::Acknowledge(ranges)).await?;
+        let mut state = self.world.state();
+        if !state.history.is_promotion_requested {
+            state.acks.confirmed.extend(positions);
+        }
+        Some(())
+    }
+
+    async fn read_target_acks(&mut self, partition: PartitionKey) -> Acknowledgements {
+        loop {
+            let response = self.on_cursor(Side::Target, partition, CursorAction::ReadAcks).await;
+            if let Some(CommandResponse::Acks(acks)) = response {
+                return acks;
+            }
+            self.pause(BACKOFF_MS).await;
+        }
+    }
+
+    async fn on_cursor(
+        &mut self,
+        side: Side,
+        partition: PartitionKey,
+        action: CursorAction,
+    ) -> Option<CommandResponse> {
+        let subscription = consumer_id();
+        let view = self.world.cluster(side).observer.newest_view();
+        let created = view.subscriptions.get(&subscription)?.created;
+        let request = format!("{side:?} {partition:?}: {action:?}");
+        let command = Command::Cursor(CursorCommand { subscription, created, action });
+        let response = self.command(side, partition, command).await;
+        self.log(&format!("{request}: {response:?}"));
+        let Response::Command(response) = response? else { return None };
+        Some(*response)
+    }
+}
+
+fn consumer_id() -> SubscriptionId {
+    "billing".parse().expect("the subscription id is valid")
+}
