@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use sprawl_core::broker::log::{Body, Draft, Record};
+use sprawl_core::broker::log::{Body, Draft, ExtendedMessage, Record};
 use sprawl_core::ids::{Offset, TopicName};
 
 use super::Findings;
@@ -180,10 +180,19 @@ impl PublishHistory {
 /// payload, and does not repeat an id.
 pub(crate) fn add_record(record: &Record, all: &mut OffsetsById, findings: &Findings) {
     let offset = record.header().offset;
-    let Ok(Body::Message(Draft { envelope, payload })) = record.body() else {
-        return findings.violated("NoPhantom", format!("the record at {offset} is not a message"));
+    let (id, payload) = match record.body() {
+        Ok(Body::Message(Draft { envelope, payload })) => {
+            (envelope.id.as_str().to_owned(), payload)
+        }
+        // A writer's message is known by its payload.
+        Ok(Body::Extended(ExtendedMessage { id: None, payload: Some(payload), .. }, _)) => {
+            (String::from_utf8_lossy(&payload).into_owned(), payload)
+        }
+        _ => {
+            let detail = format!("the record at {offset} is not a message");
+            return findings.violated("NoPhantom", detail);
+        }
     };
-    let id = envelope.id.as_str().to_owned();
     if payload != id.as_bytes() {
         findings.violated("NoCorruptByteServed", format!("{id} at {offset} has the wrong payload"));
     }

@@ -169,7 +169,8 @@ impl SeedSpec {
                 })
             }
             WorldKind::Partitions => {
-                TestCase::Partitions(PartitionsPlan::of_seed(seed, nodes.map(usize::from), calm))
+                let plan = PartitionsPlan::of_seed(seed, nodes.map(usize::from), calm);
+                TestCase::Partitions(plan.varied())
             }
             WorldKind::Tasks(world) => {
                 TestCase::Partitions(world.plan(seed, nodes.map(usize::from), calm))

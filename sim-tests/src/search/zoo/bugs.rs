@@ -772,13 +772,13 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // The record of an upload causes another upload.
     ageing("control-records-uploaded", "O8", "RequestsFollowTraffic"),
     // An election on trust ranks logs by length without their epoch.
-    cluster("longest-log-trusted", "–", "NothingAckedIsLost", &[]),
+    partitions("longest-log-trusted", "P4e", "InSyncHoldsCommitted", &["stale-tail"]),
     // A trim also acknowledges the first retained message in the stored cursors.
     ageing("trim-acknowledges-first-kept", "S8", "AtLeastOnce"),
     // Truncation keeps the sequences of removed writer batches.
-    cluster("truncation-keeps-writers", "–", "NothingAckedIsLost", &[]),
+    partitions("truncation-keeps-writers", "A3", "NothingAckedIsLost", &["stale-tail"]),
     // An append below the lookup start does not lower it.
-    cluster("index-start-not-lowered", "–", "NothingAckedIsLost", &[]),
+    storage("index-start-not-lowered", "–", "StoreMatchesModel"),
     // The garbage collector ignores that a removed partition is spared.
     cluster(
         "collector-deletes-spared-objects",
@@ -789,9 +789,9 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // Opening a checkpoint drops the delayed set.
     ageing("checkpoint-forgets-delays", "P6", "NotBeforeDelay"),
     // A pull continues the run whichever delivery it names.
-    cluster("lost-pull-continues-run", "–", "NothingAckedIsLost", &[]),
+    partitions("lost-pull-continues-run", "N11", "GroupKeyOrder", &["group-member"]),
     // A follower joins the ISR without the entries that were acknowledged on receipt.
-    cluster("joiner-lacks-received-entries", "–", "NothingAckedIsLost", &[]),
+    partitions("joiner-lacks-received-entries", "P4e", "NothingAckedIsLost", &["early-answers"]),
     // A purge that removes delayed messages also drops the timer of a delayed message exactly at
     // the new start, which this leader then never delivers.
     ageing("trim-drops-first-delay-timer", "S8", "AtLeastOnce"),
@@ -813,9 +813,9 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // PUBREL does not free the stored packet id.
     cluster("mqtt-release-keeps-row", "H5", "MqttExactlyOnce", &["few-nodes", "mqtt"]),
     // A row that arrives out of order inside a session window moves its end back.
-    cluster("session-window-end-moves-back", "–", "NothingAckedIsLost", &[]),
+    job("session-window-end-moves-back", "–", "JobMatchesBatch"),
     // A right row of an interval join expires by the formula for left rows.
-    cluster("right-join-row-expires-by-upper", "–", "NothingAckedIsLost", &[]),
+    job("right-join-row-expires-by-upper", "–", "JobMatchesBatch"),
     // A switchover copies acknowledged ranges only if the floor is behind.
     mirror("switchover-drops-ack-ranges", "F19", "SwitchoverKeepsAcks"),
     // Compaction does not wait for open transactions in evicted segments.

@@ -11,7 +11,9 @@ use sprawl_core::cluster::event::{ControlInput, ControlRequest};
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::ids::{Offset, RequestId, Source, SubscriptionId, TopicName};
 
+use super::member::Member;
 use super::node::NodeInput;
+use super::writers::{Append, Writers};
 use super::{Event, PartitionsPlan, World};
 use crate::history::MessageAttributes;
 use crate::invariants::{
@@ -33,6 +35,8 @@ const LARGE_PAGE: usize = 500;
 pub(super) struct Clients {
     pub(super) history: PublishHistory,
     pub(super) subscription: SubscriptionHistory,
+    pub(super) writers: Writers,
+    pub(super) member: Member,
     pub(super) pending: BTreeMap<RequestId, Pending>,
     /// The offset after the newest message that a reader has seen, by topic.
     read_below: BTreeMap<TopicName, Offset>,
@@ -49,6 +53,8 @@ pub(super) enum Operation {
     Purge { topic: TopicName, below: Offset },
     Pull,
     Acknowledge(Vec<Receipt>),
+    Append(Append),
+    Member(Box<Request>),
 }
 
 /// A message that the subscriber has received.
@@ -85,6 +91,9 @@ impl World {
             return;
         }
         self.outcome.operations += 1;
+        if self.plan.has_member && self.rng.percent(50) {
+            self.on_member_turn();
+        }
         let operation = match self.rng.range(0, 9) {
             0 | 1 if self.plan.subscribes => Operation::Pull,
             2 | 3 => {
@@ -93,6 +102,10 @@ impl World {
                 let rereads = self.rng.percent(30);
                 let from = if rereads { Offset(self.rng.range(0, newest.0)) } else { newest };
                 Operation::Fetch { topic, from }
+            }
+            4..=6 if self.plan.has_writers => {
+                let topic = self.pick_topic();
+                self.next_append(topic)
             }
             _ => {
                 let number = self.outcome.operations;
@@ -131,9 +144,16 @@ impl World {
         let machines = self.rng.shuffled(0..self.nodes.len());
         let running = machines.into_iter().find(|machine| self.nodes[*machine].process.is_some());
         let Some(machine) = running else { return };
-        if matches!(operation, Operation::Pull) && self.metadata.view().subscriptions.is_empty() {
+        if matches!(operation, Operation::Pull)
+            && !self.metadata.view().subscriptions.contains_key(&subscription())
+        {
             return self.subscribe(machine);
         }
+        self.send_request_to(machine, operation);
+    }
+
+    /// Sends an operation to a node, which must be running.
+    pub(super) fn send_request_to(&mut self, machine: usize, operation: Operation) {
         let id = RequestId(self.next_number());
         let request = self.request_for(&operation);
         self.post(machine, Duration::ZERO, NodeInput::Shard(ShardInput::Requested { id, request }));
@@ -167,6 +187,8 @@ impl World {
             }
             Operation::ReadBack { .. } => self.clients.page = Some(response),
             Operation::Purge { .. } => {}
+            Operation::Append(append) => self.on_appended(append, sent, response),
+            Operation::Member(_) => self.on_member_response(response),
             Operation::Pull => {
                 if let Response::Pulled(deliveries) = response {
                     self.on_pulled(deliveries, sent, &leaders);
@@ -185,26 +207,28 @@ impl World {
             id: subscription(),
             topics: self.plan.topic_names().into_iter().map(Into::into).collect(),
             from: StartFrom::Earliest,
-            delivery: DeliveryPatch {
-                ack_wait: Some(ACK_WAIT),
-                max_deliver: Some(MAX_DELIVER),
-                ..DeliveryPatch::default()
-            },
+            delivery: delivery_settings(),
         };
         self.administer(machine, request);
     }
 
     fn request_for(&mut self, operation: &Operation) -> Request {
         let wait = Duration::from_millis(self.rng.pick(&[0, 0, 200]));
+        let key = self.plan.has_member.then(|| "k".to_owned());
         match operation {
             Operation::Publish { messages, .. } => {
                 self.clients.history.attempted.extend(messages.iter().map(|(id, _)| id.clone()));
-                let attributes = MessageAttributes::default();
+                let attributes = MessageAttributes { key, ..MessageAttributes::default() };
                 let items = messages.iter();
                 let items =
                     items.map(|(id, topic)| build_request(Source(1), id, topic, &attributes));
                 Request::PublishBatch(items.collect(), Routed::default())
             }
+            Operation::Append(append) => {
+                self.clients.history.attempted.insert(append.name());
+                append.request(key)
+            }
+            Operation::Member(request) => Request::clone(request),
             Operation::Fetch { topic, from } => fetch(topic, 0, *from, SMALL_PAGE, wait),
             Operation::ReadBack { topic, from } => fetch(topic, 0, *from, LARGE_PAGE, wait),
             Operation::Purge { topic, below } => {
@@ -313,6 +337,14 @@ impl World {
         let nodes = self.nodes.iter();
         let views = nodes.filter_map(|node| Some((node.id, node.process.as_ref()?.view.clone())));
         sole_leaders_in(&self.metadata.view(), views, |_| self.plan.subscribes)
+    }
+}
+
+pub(super) fn delivery_settings() -> DeliveryPatch {
+    DeliveryPatch {
+        ack_wait: Some(ACK_WAIT),
+        max_deliver: Some(MAX_DELIVER),
+        ..DeliveryPatch::default()
     }
 }
 

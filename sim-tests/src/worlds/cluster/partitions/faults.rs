@@ -164,6 +164,14 @@ impl World {
             FaultKind::Stop { node, down_ms } => self.shut_down(node % count, ms(down_ms))?,
             FaultKind::Pause { node, for_ms } => self.pause(node % count, ms(for_ms))?,
             FaultKind::Isolate { node, for_ms } => self.isolate(node % count, ms(for_ms)),
+            FaultKind::Strand { topic, writes, for_ms } => {
+                let machine = self.address_of(self.partition_of(topic).led_by()?)?.machine;
+                self.isolate(machine, ms(for_ms));
+                for _ in 0..writes {
+                    let append = self.next_append(self.plan.topic(topic));
+                    self.send_request_to(machine, append);
+                }
+            }
             FaultKind::Cut { from, to, for_ms } => {
                 self.cut(vec![(from % count, to % count)], ms(for_ms));
             }

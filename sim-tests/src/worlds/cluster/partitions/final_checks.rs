@@ -29,6 +29,7 @@ impl World {
         }
         self.await_writes()?;
         self.wait_until("CopiesAreMade", COPIES_LIMIT, |world| world.check_replica_counts())?;
+        self.send_postponed_appends();
         self.await_responses()?;
         self.read_back()?;
         self.drain_subscription()?;
@@ -141,7 +142,8 @@ impl World {
         self.wait_until("WritableWithin", WRITABLE_LIMIT, |world| world.check_all_committed())?;
         let mut found = BTreeMap::new();
         let mut trusted = BTreeMap::new();
-        for partition in self.metadata.view().partitions.values() {
+        let view = self.metadata.view();
+        for partition in view.partitions.values().filter(|it| !it.topic.is_internal()) {
             let key = (partition.topic.clone(), partition.number);
             found.insert(key.clone(), self.read_topic(&partition.topic)?);
             trusted.extend(self.observer.trusted_at(partition.id).map(|at| (key, at)));
@@ -153,7 +155,8 @@ impl World {
     }
 
     fn check_all_committed(&self) -> Result<(), String> {
-        for partition in self.metadata.view().partitions.values() {
+        let view = self.metadata.view();
+        for partition in view.partitions.values().filter(|it| !it.topic.is_internal()) {
             let id = partition.id;
             let has_committed_all = |process: &Process| {
                 let is_syncing = process.unsynced.as_ref().is_some_and(|all| all.contains_key(&id));

@@ -11,12 +11,15 @@ mod archive;
 mod clients;
 mod faults;
 mod final_checks;
+mod member;
 mod metadata;
 mod network;
 mod node;
 mod plan;
 mod plan_ranges;
 mod tasks;
+mod variations;
+mod writers;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -218,7 +221,7 @@ impl World {
             Event::RaftHeartbeat => self.on_raft_heartbeat(),
             Event::ClientTurn => self.on_client_turn(),
             Event::Send(operation) => self.send_request(operation),
-            Event::Response(id, response) if self.plan.tasks.is_some() || self.meter.is_some() => {
+            Event::Response(id, response) if !self.clients.pending.contains_key(&id) => {
                 self.route_response(id, response);
             }
             Event::Response(id, response) => self.on_response(id, response),

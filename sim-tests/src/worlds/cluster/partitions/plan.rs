@@ -35,6 +35,12 @@ pub(crate) struct PartitionsPlan {
     /// Whether a subscription consumes the topics.
     #[serde(default)]
     pub(super) subscribes: bool,
+    /// Whether some messages come from writers.
+    #[serde(default)]
+    pub(super) has_writers: bool,
+    /// Whether a group with one member consumes the topics.
+    #[serde(default)]
+    pub(super) has_member: bool,
     pub(super) link_us_max: u64,
     pub(super) disk_us_max: u64,
     /// The share of replication messages that are lost. As many are repeated much later.
@@ -114,6 +120,12 @@ pub(crate) enum FaultKind {
         node: usize,
         for_ms: u64,
     },
+    /// A topic's leader is isolated, and then gets writes that it cannot replicate.
+    Strand {
+        topic: usize,
+        writes: u64,
+        for_ms: u64,
+    },
     /// One direction of a link is cut.
     Cut {
         from: usize,
@@ -163,6 +175,8 @@ pub(crate) const CONDITIONS: &[(&str, Condition)] = &[
     ("no-object-store", |plan| plan.archive.is_none()),
     ("early-answers", |plan| plan.topics.iter().any(|topic| topic.acknowledges_early)),
     ("repair", |plan| plan.faults.iter().any(|it| matches!(it.what, FaultKind::Damage { .. }))),
+    ("stale-tail", |plan| plan.faults.iter().any(|it| matches!(it.what, FaultKind::Strand { .. }))),
+    ("group-member", |plan| plan.has_member),
     ("shrinks-while-damaged", PartitionsPlan::shrinks_while_damaged),
     ("small-limits", |plan| !plan.limits.is_empty()),
     ("stepwise-commits", |plan| plan.limits.has(Limit::TransactionOffsets)),
@@ -191,6 +205,8 @@ impl PartitionsPlan {
             topics: (0..rng.pick(&[1, 1, 2, 3])).map(|_| TopicPlan::sample(&mut rng)).collect(),
             pause_ms: rng.log_range(30, 300),
             subscribes: rng.percent(50),
+            has_writers: false,
+            has_member: false,
             link_us_max: rng.log_range(200, 20_000),
             disk_us_max: rng.log_range(200, 100_000),
             loss_permille: 0,
@@ -226,6 +242,9 @@ impl PartitionsPlan {
             tasks.validate(self)?;
         } else if self.topics.is_empty() {
             return Err("topics must list at least one topic".to_owned());
+        }
+        if self.has_member && !self.can_have_member() {
+            return Err("a plan with has_member takes no archive and no tasks".to_owned());
         }
         self.check_ranges()?;
         self.aimed.iter().try_for_each(AimedFault::validate)
@@ -296,6 +315,7 @@ impl FaultKind {
             Self::Stop { .. } => "shutdown",
             Self::Pause { .. } => "pause",
             Self::Isolate { .. } => "isolation",
+            Self::Strand { .. } => "stranded leader",
             Self::Cut { .. } => "cut link",
             Self::Stall { .. } => "disk stall",
             Self::Damage { .. } => "damage",

@@ -15,6 +15,7 @@ const ARCHIVE_US_MAX: u64 = 1_000_000;
 /// The longest stall. Healing does not end it for the operations that have begun.
 const STALL_MS_MAX: u64 = 10_000;
 const DAMAGED_ENTRIES_MAX: u64 = 1_000;
+const STRANDED_WRITES_MAX: u64 = 1_000;
 const SIZE_MAX: u64 = 1 << 30;
 
 impl PartitionsPlan {
@@ -75,6 +76,10 @@ fn check_fault(fault: &FaultKind, count: usize) -> Result<(), String> {
         FaultKind::Pause { for_ms, .. }
         | FaultKind::Isolate { for_ms, .. }
         | FaultKind::Cut { for_ms, .. } => check_time("for_ms", for_ms),
+        FaultKind::Strand { writes, for_ms, .. } => {
+            check("writes", writes, 0..=STRANDED_WRITES_MAX)?;
+            check_time("for_ms", for_ms)
+        }
         FaultKind::Stall { for_ms, .. } => check("for_ms", for_ms, 0..=STALL_MS_MAX),
         FaultKind::Damage { entries, .. } => check("entries", entries, 1..=DAMAGED_ENTRIES_MAX),
         FaultKind::Replicate { factor, .. } => check_factor("factor", factor),
@@ -113,7 +118,8 @@ mod tests {
     #[test]
     fn generated_plans_are_valid() {
         for seed in 0..500 {
-            assert_eq!(PartitionsPlan::of_seed(seed, None, false).validate(), Ok(()), "{seed}");
+            let plan = PartitionsPlan::of_seed(seed, None, false).varied();
+            assert_eq!(plan.validate(), Ok(()), "{seed}");
         }
     }
 

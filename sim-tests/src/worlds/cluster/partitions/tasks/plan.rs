@@ -184,6 +184,6 @@ fn favour_failovers(plan: &mut PartitionsPlan, rng: &mut SimRng) {
 
 /// Whether a fault is meant for the topics of the partitions world.
 fn needs_topics(fault: &FaultKind) -> bool {
-    use FaultKind::{Damage, Purge, Replicate, Scrub};
-    matches!(fault, Damage { .. } | Scrub | Replicate { .. } | Purge { .. })
+    use FaultKind::{Damage, Purge, Replicate, Scrub, Strand};
+    matches!(fault, Damage { .. } | Scrub | Replicate { .. } | Purge { .. } | Strand { .. })
 }

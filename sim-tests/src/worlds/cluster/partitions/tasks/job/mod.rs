@@ -47,6 +47,9 @@ pub(super) struct JobPlan {
     replaced_at_ms: Option<u64>,
     /// The side that reaches the job through another job.
     copied: Option<Side>,
+    /// The time for which that job is paused after its creation.
+    #[serde(default)]
+    copy_paused_ms: u64,
     ttl: Option<Ttl>,
     /// Whether all rows are deleted at the end.
     deletes_all: bool,

@@ -111,11 +111,13 @@ impl Run {
             let wider = Query { filter: None, trap: None, ..query.clone() };
             let first = if query.is_table { &wider } else { query };
             plan.install(plan.statement(first), 0, cluster).await?;
+            plan.resume_copy(cluster).await;
             self.sleep_until(at_ms).await;
             plan.install(plan.statement(query), 1, cluster).await?;
             return Ok(Vec::new());
         }
         plan.install(plan.statement(query), 0, cluster).await?;
+        plan.resume_copy(cluster).await;
         // In any other table, the input positions alone do not decide the rows.
         let is_direct = plan.tasks == 1 && plan.copied.is_none() && !query.has_join();
         let mut lookups = Vec::new();

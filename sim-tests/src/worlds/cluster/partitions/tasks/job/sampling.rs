@@ -44,6 +44,7 @@ pub(super) fn sample_plan(rng: &mut SimRng) -> JobPlan {
         created_at_ms: rng.pick(&[0, 0, 0, 4_000]),
         replaced_at_ms,
         copied,
+        copy_paused_ms: 0,
         ttl,
         deletes_all: query.left_changes && !has_window && ttl.is_none() && rng.percent(30),
         query,
@@ -53,6 +54,10 @@ pub(super) fn sample_plan(rng: &mut SimRng) -> JobPlan {
     if plan.query.left_changes && has_window {
         // Such a message can be late too, but is reported only as undecodable.
         plan.messages.retain(|message| message.body != Body::Undecodable);
+    }
+    // Otherwise the table is nearly always complete before the join reads its first row.
+    if plan.query.joins_table() && copied == Some(Side::Right) && rng.percent(70) {
+        plan.copy_paused_ms = rng.range(1_000, 6_000);
     }
     plan
 }
@@ -101,7 +106,7 @@ fn sample_source(needs_one_match: bool, rng: &mut SimRng) -> Source {
         4 => return Source::Unnest { is_outer },
         5..9 => None,
         _ => {
-            let lower = rng.pick(&[-12, -3, 0, 0, 2]) * TIME_STEP;
+            let lower = rng.pick(&[-12, -12, -12, -3, 0, 0, 2]) * TIME_STEP;
             Some((lower, lower + rng.pick(&[0, 5, 20]) * TIME_STEP))
         }
     };

@@ -1,5 +1,7 @@
 //! Compiles a plan's statements with the production planner, and creates their jobs.
 
+use std::time::Duration;
+
 use sprawl_core::cluster::metadata::{CatalogChange, Change};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::TopicName;
@@ -71,15 +73,30 @@ impl JobPlan {
         };
         let mut revision = JobRevision::default();
         revision.number = number;
+        let is_paused = topic == job_topic("copy") && self.copy_paused_ms > 0;
         let updates = vec![
             definition.to_update(&topic),
-            JobControl::default().to_update(&topic),
+            JobControl { is_paused, ..JobControl::default() }.to_update(&topic),
             revision.to_update(&topic),
         ];
         let basis = cluster.view().catalog_revision();
         let change = CatalogChange { updates, topics };
         cluster.commit(Change::Catalog { basis, change, asked: None }).await;
         Ok(())
+    }
+
+    /// Waits for the end of the pause of the job `copy`, if it has one, and resumes it.
+    pub(super) async fn resume_copy(&self, cluster: &Cluster) {
+        if self.copied.is_none() || self.copy_paused_ms == 0 {
+            return;
+        }
+        cluster.sleep(Duration::from_millis(self.copy_paused_ms)).await;
+        cluster.log(|| "resumes the job copy".to_owned());
+        let control = JobControl { resumes: 1, ..JobControl::default() };
+        let updates = vec![control.to_update(&job_topic("copy"))];
+        let basis = cluster.view().catalog_revision();
+        let change = CatalogChange { updates, topics: Vec::new() };
+        cluster.commit(Change::Catalog { basis, change, asked: None }).await;
     }
 }
 

@@ -1,0 +1,76 @@
+//! Further clients for some plans, and sequences of faults that independent draws rarely produce.
+
+use super::plan::{Fault, FaultKind, PartitionsPlan, all_of};
+use crate::plan::SimRng;
+
+/// The RNG stream of the variations.
+const STREAM: u64 = 4;
+
+impl PartitionsPlan {
+    /// Adds the variations of the plan's seed. A plan without faults gets only the clients.
+    pub(crate) fn varied(mut self) -> Self {
+        let mut rng = SimRng::new(self.seed, STREAM);
+        self.has_writers = rng.percent(10);
+        if self.can_have_member() && rng.percent(10) {
+            self.has_member = true;
+            self.subscribes = false;
+        }
+        if self.faults.is_empty() {
+            return self;
+        }
+        let sequence = match rng.range(0, 11) {
+            0 => self.stale_tail(&mut rng),
+            1 => self.slow_joiner(&mut rng),
+            _ => return self,
+        };
+        // Most other faults would interrupt the sequence.
+        self.faults.retain(|_| rng.percent(20));
+        self.faults.extend(sequence);
+        self.faults.sort_by_key(|fault| fault.at_ms);
+        self
+    }
+
+    /// Whether the plan suits a group. Its internal topic needs more than the archive's model has.
+    pub(super) fn can_have_member(&self) -> bool {
+        self.archive.is_none() && self.tasks.is_none()
+    }
+
+    /// A deposed leader has the longest log when nodes crash, and may later lead again.
+    fn stale_tail(&mut self, rng: &mut SimRng) -> Vec<Fault> {
+        self.has_writers = true;
+        self.topics[0].acknowledges_early = rng.percent(60);
+        let at_ms = rng.range(1_000, 3_500);
+        let for_ms = rng.range(2_000, 3_500);
+        let strand = FaultKind::Strand { topic: 0, writes: rng.range(10, 50), for_ms };
+        let everyone = all_of(self.nodes);
+        let nodes = if rng.percent(75) { everyone } else { rng.range(1, everyone) };
+        let crash = FaultKind::Crash { nodes, power: rng.percent(50), down_ms: rng.range(20, 400) };
+        let node = rng.range(0, self.nodes as u64 - 1) as usize;
+        vec![
+            Fault { at_ms, what: strand },
+            Fault { at_ms: at_ms + for_ms, what: crash },
+            Fault { at_ms: at_ms + for_ms + 3_000, what: FaultKind::Lead { topic: 0, node } },
+        ]
+    }
+
+    /// A follower outside the ISR syncs all committed entries, but misses those that are
+    /// acknowledged on receipt meanwhile. If it joins the ISR, it is elected.
+    fn slow_joiner(&mut self, rng: &mut SimRng) -> Vec<Fault> {
+        self.topics[0].acknowledges_early = true;
+        let node = rng.range(0, self.nodes as u64 - 1) as usize;
+        let at_ms = rng.range(1_000, 5_000);
+        // The stall outlasts the follower's removal, and the backoff after it.
+        let for_ms = rng.range(2_500, 3_500);
+        let mut faults = vec![Fault { at_ms, what: FaultKind::Stall { node, for_ms } }];
+        let synced_ms = at_ms + for_ms;
+        let at_ms = synced_ms - rng.range(200, 500);
+        for from in (0..self.nodes).filter(|other| *other != node) {
+            faults.push(Fault { at_ms, what: FaultKind::Stall { node: from, for_ms: 800 } });
+            faults.push(Fault { at_ms, what: FaultKind::Cut { from, to: node, for_ms: 1_200 } });
+        }
+        for at_ms in [synced_ms + 200, synced_ms + 500] {
+            faults.push(Fault { at_ms, what: FaultKind::Lead { topic: 0, node } });
+        }
+        faults
+    }
+}
