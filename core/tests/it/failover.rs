@@ -127,6 +127,22 @@ impl Harness {
 }
 
 #[test]
+fn large_failover_waits_for_nodes_that_have_many_log_ends_to_report() {
+    let mut harness = Harness::new(3, 1);
+    for number in 0..16 {
+        let name = format!("large-{number}").parse().expect("valid name");
+        let config = TopicConfig { partitions: 200, ..TopicConfig::default() };
+        harness.commit(&Change::CreateTopic { name, config });
+    }
+    harness.set_all_log_ends();
+    harness.latency = Duration::from_millis(150);
+    harness.fail(&[DiskId(1)]);
+    (0..4).for_each(|_| harness.tick(Duration::from_millis(50)));
+    let has_new_leader = |one: &Partition| one.led_by().is_some_and(|disk| disk != DiskId(1));
+    assert!(harness.view.partitions.values().all(|one| has_new_leader(one)));
+}
+
+#[test]
 fn greatest_log_end_is_elected_and_failed_node_removed_in_one_change() {
     let mut harness = Harness::new(3, 1);
     let [first, second, third] = harness.isr()[..] else { panic!("expected 3 ISR members") };

@@ -20,6 +20,9 @@ const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// The further delay for each node beyond `SMALL_CLUSTER_NODES`.
 const BATCH_DELAY_PER_NODE: Duration = Duration::from_millis(2);
 const SMALL_CLUSTER_NODES: usize = 15;
+/// The shortest interval between two passes over the proposed ISR changes. After a failure there is
+/// one for each partition, so a pass for each batch would take quadratic time.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(1);
 /// The retry interval for reporting a corrupt ISR member until the metadata reflects it.
 const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -33,6 +36,8 @@ pub(super) struct ReplicaRequests {
     /// ISR changes that were proposed but are not in the view yet. A Raft leader change may lose
     /// them.
     proposed: BTreeMap<PartitionId, IsrChange>,
+    /// The earliest time at which `proposed` is compared with the view again.
+    prune_at: Time,
     /// ISR members that have lost acknowledged entries, each with the leader epoch in which the
     /// loss was detected and the time of the next report. A leader may report a loss only once, so
     /// none is dropped. The ISRs of this node's partitions bound their number.
@@ -69,16 +74,27 @@ impl Control {
             return;
         }
         let view = &self.view;
-        replicas.proposed.retain(|_, isr_change| is_pending(isr_change, view));
+        if replicas.prune_at <= now.since_start {
+            replicas.prune_at = now.since_start + PRUNE_INTERVAL;
+            replicas.proposed.retain(|_, isr_change| is_pending(isr_change, view));
+        }
         let mut isr_changes = Vec::new();
         while !Limit::IsrChanges.is_reached(isr_changes.len(), ISR_CHANGES_MAX)
             && let Some((_, isr_change)) = replicas.queued.pop_first()
         {
+            // A busy shard sees views late, and repeats changes that have committed.
+            let partition = view.partitions.get(&isr_change.partition);
+            if partition.is_some_and(|partition| partition.version > isr_change.version) {
+                continue;
+            }
             replicas.proposed.insert(isr_change.partition, isr_change.clone());
             isr_changes.push(isr_change);
         }
         let has_more = !replicas.queued.is_empty();
         replicas.propose_at = has_more.then_some(now.since_start + BATCH_DELAY);
+        if isr_changes.is_empty() {
+            return;
+        }
         let by = (self.registration.disk, self.registration.boot);
         effects.push(ControlEffect::Propose(Change::Adjust { by, adjustments: isr_changes }));
     }

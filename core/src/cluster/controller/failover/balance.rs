@@ -37,7 +37,7 @@ pub const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// leadership transfers in one step of a small cluster.
 pub const MOVES_MAX: usize = 16;
 /// How long a node gets no new leaderships after it reported a slow ISR member while leading, or
-/// failed to respond during two elections within this time.
+/// failed to respond during two elections in a row within this time.
 pub const SLOW_NODE_COOLDOWN: Duration = Duration::from_secs(300);
 /// The same after one missed response, which a short stall of a healthy node can cause.
 const MISSED_RESPONSE_COOLDOWN: Duration = Duration::from_secs(10);
@@ -113,6 +113,11 @@ impl Balancer {
         let cooldown = if is_repeated { SLOW_NODE_COOLDOWN } else { MISSED_RESPONSE_COOLDOWN };
         let until = self.slow.entry(disk).or_insert(now);
         *until = (*until).max(now + cooldown);
+    }
+
+    /// Forgets a node's missed response, because it has responded to a later election.
+    pub(super) fn mark_responsive(&mut self, disk: DiskId) {
+        self.missed.remove(&disk);
     }
 
     /// Plans one rebalancing step, and returns the replica moves or leadership transfers to start

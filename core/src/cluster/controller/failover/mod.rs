@@ -45,7 +45,7 @@ pub use load_balance::{
 /// The initial timeout for log end responses. It doubles after each round with missing responses,
 /// so that distant nodes are included.
 pub const LOG_ENDS_WAIT: Duration = Duration::from_millis(100);
-/// The maximum timeout for log end responses.
+/// The maximum timeout for log end responses. Each full request to one node adds the initial one.
 pub const LOG_ENDS_WAIT_MAX: Duration = Duration::from_millis(400);
 /// The maximum number of partitions in one log end request.
 pub const LOG_ENDS_PARTITIONS_MAX: usize = 1_000;
@@ -98,6 +98,16 @@ struct QueryRound {
     /// log still ends below it when queried again is corrupt. Empty in the first round.
     known_commits: BTreeMap<PartitionId, EntryIndex>,
     uninformed: surplus::Uninformed,
+}
+
+impl QueryRound {
+    /// The nodes that have answered part of a large round. They are still working on the rest.
+    fn busy_nodes(&self) -> BTreeSet<DiskId> {
+        if self.versions.len() < LOG_ENDS_PARTITIONS_MAX {
+            return BTreeSet::new();
+        }
+        self.ends.values().flat_map(|ends| ends.keys().copied()).collect()
+    }
 }
 
 /// A leader's report of a slow ISR member.
@@ -412,14 +422,18 @@ impl Failover {
             return false;
         }
         self.last_round_number += 1;
-        let wait = LOG_ENDS_WAIT * 2_u32.pow(self.timeouts.min(4));
-        let (number, deadline) = (self.last_round_number, now + wait.min(LOG_ENDS_WAIT_MAX));
+        let number = self.last_round_number;
         let version = |id| self.seen.get(id).map(|partition| (*id, partition.version));
         let versions = awaited.iter().filter_map(|(_, id)| version(id)).collect();
         let mut by_node: BTreeMap<DiskId, Vec<PartitionId>> = BTreeMap::new();
         for &(disk, partition) in &awaited {
             by_node.entry(disk).or_default().push(partition);
         }
+        // A node answers its requests in turn, so each full one needs time of its own.
+        let most_partitions = by_node.values().map(Vec::len).max().unwrap_or_default();
+        let full_requests = (most_partitions / LOG_ENDS_PARTITIONS_MAX) as u32;
+        let wait = LOG_ENDS_WAIT * 2_u32.pow(self.timeouts.min(4));
+        let deadline = now + wait.min(LOG_ENDS_WAIT_MAX) + LOG_ENDS_WAIT * full_requests;
         for (to, partitions) in by_node {
             for part in partitions
                 .chunks(Limit::LogEndsQuery.applied_to(partitions.len(), LOG_ENDS_PARTITIONS_MAX))
@@ -518,6 +532,7 @@ impl Failover {
         let mut candidates = Candidates::unpinned(view, &self.stored.pins);
         let mut with_pinned = Candidates::of(view);
         let none = ReplicaEnds::new();
+        let busy = round.busy_nodes();
         let mut retry = BTreeSet::new();
         for id in std::mem::take(&mut self.to_check) {
             let Some(partition) = view.partitions.get(&id) else { continue };
@@ -555,8 +570,11 @@ impl Failover {
                 self.slow_reports.remove(&id);
                 self.balance.mark_slow(by, now);
             }
-            if let Some(to) = preference.leader.filter(|to| !ends.contains_key(to)) {
-                self.balance.mark_unresponsive(to, now);
+            match preference.leader {
+                Some(to) if ends.contains_key(&to) => self.balance.mark_responsive(to),
+                Some(to) if busy.contains(&to) => {}
+                Some(to) => self.balance.mark_unresponsive(to, now),
+                None => {}
             }
             let is_pending = self.slow_reports.contains_key(&id) || change.is_some();
             if is_pending || self.elector(view).is_unhealthy(partition) {
