@@ -32,8 +32,6 @@ pub struct NewBackup {
     pub location: Option<String>,
     /// Whether it shares no object with earlier backups.
     pub is_full: bool,
-    /// Whether it skips archiving the topics of clients.
-    pub skips_archive: bool,
 }
 
 /// Names an existing backup. The cluster is needed only if several others have the name.
@@ -104,8 +102,19 @@ impl Backups {
         caller: &Caller,
         new: NewBackup,
     ) -> Result<Operation, ServiceError> {
+        self.start_backup_with(caller, new, false).await
+    }
+
+    /// Starts a backup that may skip archiving the topics of clients.
+    #[doc(hidden)]
+    pub async fn start_backup_with(
+        &self,
+        caller: &Caller,
+        new: NewBackup,
+        skips_archive: bool,
+    ) -> Result<Operation, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
-        let NewBackup { name, location, is_full, skips_archive } = new;
+        let NewBackup { name, location, is_full } = new;
         let (repository, cluster) =
             (Repository::open(&self.service, location.as_deref())?, self.own_cluster()?);
         if let Some(name) = &name

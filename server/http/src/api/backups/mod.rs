@@ -174,8 +174,8 @@ async fn start_backup(
 ) -> Result<Response, Problem> {
     let BackupRequest { name, location, full, no_archive } = options(&service, request).await?;
     let name = name.map(|name| PathParam(name).parse()).transpose()?;
-    let new = NewBackup { name, location, is_full: full, skips_archive: no_archive };
-    Ok(started(backups.start_backup(&caller, new).await?))
+    let new = NewBackup { name, location, is_full: full };
+    Ok(started(backups.start_backup_with(&caller, new, no_archive).await?))
 }
 
 /// Returns the contents of a backup.
