@@ -58,6 +58,12 @@ def serving(nodes: list[Node]) -> float:
     return sum(metric(node, SERVING) for node in nodes)
 
 
+def leaderships(asked: Node, name: str) -> int:
+    """Reads the metadata. Unlike the metrics, that takes no time from the shards."""
+    members = asked.get("/cluster/status")["nodes"]
+    return sum(member["leads"] for member in members if member["node_id"] == name)
+
+
 def publish(node: Node, messages: list[Message]) -> None:
     """Repeats each message until it is acknowledged."""
     pending: list[Message] = []
@@ -107,12 +113,10 @@ def failover(folder: Path, count: int = 50_000) -> bool:
         publish(survivors[0], messages)
         print(f"a write to every partition takes {time.monotonic() - began:.1f} s", flush=True)
         led = serving([victim])
-        total = max(count, serving(nodes))
         assert led > 0
 
         began = time.monotonic()
         victim.kill()
-        poll("new leaders", lambda: serving(survivors) >= total)
         publish(survivors[0], messages[:: TOPIC_PARTITIONS + 1])
         writable = time.monotonic() - began
         print(f"writable {writable:.1f} s after kill -9", flush=True)
@@ -123,7 +127,8 @@ def failover(folder: Path, count: int = 50_000) -> bool:
         victim.start()
         victim.wait_until_ready()
         print(f"ready {time.monotonic() - began:.1f} s after the restart", flush=True)
-        poll("the leaderships", lambda: serving([victim]) >= 0.95 * led)
+        poll("the leaderships", lambda: leaderships(survivors[0], name) >= 0.95 * led)
+        poll("the new leader", lambda: serving([victim]) >= 0.95 * led)
         back = time.monotonic() - began
         print(f"95 % of {led:,.0f} leaderships back after {back:.1f} s")
     return writable <= WRITABLE_SECONDS_MAX and back <= LEADERSHIPS_SECONDS_MAX
