@@ -22,6 +22,8 @@ from nodes import Node, reserve_port
 FORMAT = 5
 # The format after a ROTATION and a pack, which no release before a9504302 supports.
 NEWEST_FORMAT = 8
+# The format after an election in the upgraded cluster, which balancing may cause at any time.
+NEW_LEADER_FORMAT = 10
 ROTATION_LEVEL = 7
 ROTATION = ("POST", "/auth/tokens/app/rotate", {})
 # The format of release 0f7b3ea, which lacks NEW_FEATURES. Later releases have them, and FORMAT.
@@ -60,7 +62,8 @@ def assert_downgrade_is_rejected(cluster, node, released):
     old.log.unlink()
     old.start()
     try:
-        assert old.process.wait(60) == 1 and f"format {FORMAT}" in old.log_tail(), old.log_tail()
+        refusal = f"format {directory_format(cluster, node)}"
+        assert old.process.wait(60) == 1 and refusal in old.log_tail(), old.log_tail()
     finally:
         old.kill()
     assert content() == before, "the release changed the directory"
@@ -162,12 +165,13 @@ def main():
 
         for request in NEW_FEATURES:
             wait_for(str(request), lambda r=request: status(cluster, NODES[0], *r) == 200)
-        assert all(directory_format(cluster, name) == FORMAT for name in NODES)
+        assert all(directory_format(cluster, name) in (FORMAT, NEW_LEADER_FORMAT) for name in NODES)
         if old_format == FORMAT:
             wait_for("a rotation", lambda: status(cluster, NODES[0], *ROTATION) == 200)
             assert directory_format(cluster, NODES[0]) >= NEWEST_FORMAT - 1
             cluster.call("POST", "/publish/batch", [{"topic": "packed", "payload": "x"}] * 100)
-            wait_for("a pack", lambda: directory_format(cluster, NODES[0]) == NEWEST_FORMAT)
+            with_packs = (NEWEST_FORMAT, NEW_LEADER_FORMAT)
+            wait_for("a pack", lambda: directory_format(cluster, NODES[0]) in with_packs)
         assert {message["id"] for message in cluster.pull("audit")} == set(sent)
         print(f"upgraded three nodes; all {len(sent)} messages were delivered")
 

@@ -11,8 +11,10 @@ use crate::http;
 use crate::http::Connection;
 use crate::process::{Node, SPRAWL, command};
 
-/// The first directory format with segment files. Only data of Kafka clients raises it.
+/// The first directory format with segment files. Only data that needs a later one raises it.
 pub(crate) const SEGMENTS_FORMAT: u32 = 5;
+/// The format of the entry with which a new leader continues a log, from feature level 10 on.
+pub(crate) const NEW_LEADER_FORMAT: u32 = 10;
 
 const DESCRIPTORS: usize = 128;
 const CLIENTS: u64 = 32;
@@ -58,7 +60,7 @@ fn node_with_more_tables_than_descriptors_restarts() {
 }
 
 #[test]
-fn directory_keeps_the_format_of_segment_files_without_kafka_data() {
+fn directory_keeps_the_format_of_segment_files_until_data_needs_a_later_one() {
     let folder = tempfile::tempdir().expect("a directory");
     let data = folder.path().join("data");
     let format = || format_of(&std::fs::read(data.join(IDENTITY_FILE)).expect("an identity file"));
@@ -95,9 +97,10 @@ fn directory_keeps_the_format_of_segment_files_without_kafka_data() {
     assert_eq!(format(), Some(SEGMENTS_FORMAT));
     assert!(node.stop().success());
     assert_eq!(format(), Some(SEGMENTS_FORMAT));
+
+    // The partition gets a new leader, whose first entry is stored before any append.
     let node = Node::start(&data);
-    assert_eq!(
-        (format(), http::get(&node.address, "/topics/t").status),
-        (Some(SEGMENTS_FORMAT), 200)
-    );
+    let appended = http::request(&node.address, "POST", "/topics/t/partitions/0/append", batch);
+    assert_eq!(appended.status, 200);
+    assert_eq!(format(), Some(NEW_LEADER_FORMAT));
 }

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::binary;
 use crate::http::request;
 use crate::process::{Node, eventually, reserve_port, run};
-use crate::restart::SEGMENTS_FORMAT;
+use crate::restart::{NEW_LEADER_FORMAT, SEGMENTS_FORMAT};
 
 /// An unpacked copy of one `format-*` folder.
 pub(super) struct Fixture {
@@ -48,7 +48,10 @@ impl Fixture {
     /// longer holds its entries.
     pub(super) fn assert_migrated(&self, name: &str) {
         let identity = fs::read(self.data(name).join(IDENTITY_FILE)).expect("an identity file");
-        assert_eq!(format_of(&identity), Some(self.format.max(SEGMENTS_FORMAT)), "{name}");
+        let format = format_of(&identity).expect("a valid identity file");
+        // A leader may have been elected after the cluster raised its feature level.
+        let expected = [self.format.max(SEGMENTS_FORMAT), NEW_LEADER_FORMAT];
+        assert!(expected.contains(&format), "{name} has format {format}");
         let database = self.data(name).join("db");
         let families = rocksdb::DB::list_cf(&rocksdb::Options::default(), database);
         let mut families = families.expect("a database");
