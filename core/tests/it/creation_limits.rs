@@ -125,6 +125,15 @@ fn subscription_limit_does_not_affect_existing_subscriptions() {
 }
 
 #[test]
+fn restore_of_an_empty_topic_can_be_repeated_at_the_topic_limit() {
+    let mut node = start(CreationPolicy { topics_max: 1, ..CreationPolicy::default() });
+    assert_eq!(errors(&mut node, [restore("orders", &["s"])]), [None]);
+    assert_eq!(errors(&mut node, [restore("orders", &["s"])]), [None]);
+    let different = restore("orders", &["t"]);
+    assert_eq!(errors(&mut node, [different]), [Some(Refused::TopicExists(topic()))]);
+}
+
+#[test]
 fn without_auto_creation_only_an_explicit_request_creates_a_topic() {
     let mut node = start(CreationPolicy { auto_create_topics: false, ..CreationPolicy::default() });
     let missing = || Some(Refused::AutoCreateDisabled(topic()));

@@ -281,6 +281,30 @@ impl Control {
         (differs || is_new).then(|| Refused::TopicExists(name.clone()))
     }
 
+    /// Whether a topic without checkpoints already exists as its restore would create it. Such a
+    /// topic has no origin by which to recognize a repeated restore.
+    fn is_restored_empty(
+        &self,
+        topic: &RestoredTopic,
+        settings: &[(SettingKey, SettingValue)],
+    ) -> bool {
+        let Some(existing) = self.view.topics.get(&topic.name) else { return false };
+        let started_empty = existing.partitions.iter().all(|range| {
+            let partition = self.view.partitions.get(&range.partition);
+            range.partition > topic.beyond && partition.is_some_and(|it| it.origin.is_none())
+        });
+        let has_subscribers =
+            topic.subscribers.iter().all(|one| self.view.subscriptions.contains_key(&one.id));
+        let has_settings = settings
+            .iter()
+            .all(|(key, value)| self.view.settings.get(key).is_some_and(|it| **it == *value));
+        topic.origins.iter().all(Option::is_none)
+            && existing.config == topic.config
+            && started_empty
+            && has_subscribers
+            && has_settings
+    }
+
     /// Checks a request to restore a topic, and returns its change.
     fn restoration(
         &self,
@@ -288,7 +312,12 @@ impl Control {
         settings: Vec<(SettingKey, SettingValue)>,
         now: Now,
     ) -> Result<Change, Refused> {
-        self.restore_conflict(&topic).map_or_else(|| self.check_restore(&topic), Err)?;
+        if let Some(refused) = self.restore_conflict(&topic)
+            && !self.is_restored_empty(&topic, &settings)
+        {
+            return Err(refused);
+        }
+        self.check_restore(&topic)?;
         let at = self.clock.at(now);
         Ok(match settings.is_empty() {
             true => Change::RestoreTopic { topic, at },
