@@ -67,7 +67,7 @@ groups:
           summary: "{{ $labels.instance }} restarted {{ $value }} times in 30 minutes"
           runbook_url: docs/operating/runbooks.md#sprawlnoderestarting
       - alert: SprawlForwardingRetries
-        expr: rate(sprawl_call_retries_total[5m]) > 0
+        expr: rate(sprawl_call_retries_total[5m]) / rate(sprawl_calls_total[5m]) > 0.05
         for: 10m
         labels: {severity: warning}
         annotations:

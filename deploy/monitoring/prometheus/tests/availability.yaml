@@ -203,6 +203,14 @@ tests:
         values: 0+60x40
       - series: sprawl_call_retries_total{job="sprawl", instance="n2"}
         values: 0 0 9x38
+      - series: sprawl_call_retries_total{job="sprawl", instance="n3"}
+        values: 0+60x40
+      - series: sprawl_calls_total{job="sprawl", instance="n1"}
+        values: 0+600x40
+      - series: sprawl_calls_total{job="sprawl", instance="n2"}
+        values: 0 0 18x38
+      - series: sprawl_calls_total{job="sprawl", instance="n3"}
+        values: 0+6000x40
     alert_rule_test:
       - {eval_time: 9m, alertname: SprawlForwardingRetries, exp_alerts: []}
       - eval_time: 16m
