@@ -42,8 +42,10 @@ struct Archive<'a> {
 #[derive(Default)]
 struct Difference {
     is_newer: bool,
-    /// Whether the archive has lost messages of the backup, or has another topic of that name.
+    /// Whether the archive lacks the backup's oldest messages, or has another topic of that name.
     is_diminished: bool,
+    /// Whether those messages were removed, rather than not archived yet.
+    is_trimmed: bool,
     /// Whether it has another topic of that name, which had no message at the wanted time.
     is_replaced: bool,
     /// The number of partitions whose archive ends before the backup does.
@@ -164,7 +166,7 @@ impl Backups {
         }
         for (summary, difference) in wanted {
             let topic = &summary.name;
-            let Difference { is_diminished, is_replaced, partitions_behind, .. } =
+            let Difference { is_diminished, is_trimmed, is_replaced, partitions_behind, .. } =
                 difference.unwrap_or(Difference::GONE);
             if named.is_empty() && is_own_topic(topic) && view.topics.contains_key(topic) {
                 continue;
@@ -178,13 +180,15 @@ impl Backups {
                 sources.problems.extend((!reaches).then_some(lacks));
                 let is_later = !is_exact && overshoots(summary);
                 sources.problems.extend(is_later.then(|| format!("topic '{topic}' {later}")));
-            } else if until.is_some() && is_diminished {
+            } else if until.is_some() && is_trimmed {
                 sources.problems.push(format!(
                     "the archive has lost messages of topic '{topic}'; for them, run \
                      `sprawlctl restore --backup {name} {topic} --as NAME`"
                 ));
-            } else if archive.is_some_and(|it| it.predates(topic, metadata)) {
-                sources.add_later_topic(topic, name, archive);
+            } else if let Some(archive) = archive
+                && predates(&archive.view, topic, metadata)
+            {
+                sources.add_later_topic(topic, name, &archive.view);
             } else if is_behind {
                 sources.problems.push(format!(
                     "topic '{topic}' has later messages in a backup than in the archive, in \
@@ -198,14 +202,15 @@ impl Backups {
 }
 
 impl RestoreSources {
+    /// Whether `topic` is a wanted topic of a client that no backup supplies.
+    fn relies_on_archive(&self, topic: &TopicName, named: &[TopicName]) -> bool {
+        let is_wanted = named.is_empty() || named.contains(topic);
+        is_wanted && !is_own_topic(topic) && !self.topics.contains_key(topic)
+    }
+
     /// Takes a topic from a backup, or reports it if the archive has an earlier form of it.
-    fn add_later_topic(
-        &mut self,
-        topic: &TopicName,
-        backup: &BackupName,
-        archive: Option<&Archive<'_>>,
-    ) {
-        if archive.is_some_and(|it| it.view.topics.contains_key(topic)) {
+    fn add_later_topic(&mut self, topic: &TopicName, backup: &BackupName, archived: &View) {
+        if archived.topics.contains_key(topic) {
             self.problems.push(format!(
                 "topic '{topic}' has partitions that are only in a backup; for them, run \
                  `sprawlctl restore --backup {backup} {topic} --as NAME`"
@@ -218,18 +223,16 @@ impl RestoreSources {
 
 impl Difference {
     /// That of a topic which the archive lacks.
-    const GONE: Self =
-        Self { is_newer: false, is_diminished: true, is_replaced: true, partitions_behind: 0 };
+    const GONE: Self = Self {
+        is_newer: false,
+        is_diminished: true,
+        is_trimmed: true,
+        is_replaced: true,
+        partitions_behind: 0,
+    };
 }
 
 impl Archive<'_> {
-    /// Whether a backup's topic was created, or got partitions, after the archived metadata.
-    fn predates(&self, topic: &TopicName, metadata: &View) -> bool {
-        let archived = self.view.topics.get(topic).map(|it| &it.partitions);
-        let backed_up = metadata.topics.get(topic).map(|it| &it.partitions);
-        self.view.version < metadata.version && archived != backed_up && !is_own_topic(topic)
-    }
-
     /// Reports the topics whose messages up to `until` may be only in the backup after that time.
     async fn report_unarchived(
         &self,
@@ -247,8 +250,7 @@ impl Archive<'_> {
         let name = &later.name;
         for summary in &later.topics {
             let topic = &summary.name;
-            let is_wanted = named.is_empty() || named.contains(topic);
-            if !is_wanted || is_own_topic(topic) || sources.topics.contains_key(topic) {
+            if !sources.relies_on_archive(topic, named) {
                 continue;
             }
             let difference = self.compare(summary, &metadata, until).await?;
@@ -286,12 +288,28 @@ impl Archive<'_> {
                 point.as_ref().is_some_and(|it| it.messages > 0 && it.end > *end);
             difference.is_diminished |=
                 start < end && point.as_ref().is_none_or(|it| it.start > *start);
+            difference.is_trimmed |= start < end && is_trimmed_past(point.as_ref(), *start);
             if start < end && ends_before(point.as_ref(), *end, until) {
                 difference.partitions_behind += 1;
             }
         }
         Ok(Some(difference))
     }
+}
+
+/// Whether a backup's topic was created, or got partitions, after the archived metadata.
+fn predates(archive: &View, topic: &TopicName, backup: &View) -> bool {
+    let archived = archive.topics.get(topic).map(|it| &it.partitions);
+    let backed_up = backup.topics.get(topic).map(|it| &it.partitions);
+    archive.version < backup.version && archived != backed_up && !is_own_topic(topic)
+}
+
+/// Whether retention or a purge has removed the message at `offset` from a partition's archive.
+fn is_trimmed_past(point: Option<&RestorePoint>, offset: Offset) -> bool {
+    let Some(point) = point else { return false };
+    // Without segments, the start also skips the messages that were not archived.
+    let skipped = if point.newest.is_none() { point.lost } else { 0 };
+    point.start.0.saturating_sub(skipped) > offset.0
 }
 
 /// Whether a partition's archive reaches neither the offset `end` nor a time after `until`.
@@ -306,8 +324,11 @@ fn ends_before(point: Option<&RestorePoint>, end: Offset, until: Option<WallTime
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use sprawl_core::cluster::remote::{Origin, RemotePartition};
-    use sprawl_core::ids::{EntryIndex, Epoch, PartitionId};
+    use sprawl_core::cluster::topic::{KeyRange, Topic, TopicConfig};
+    use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, PartitionId};
 
     use super::*;
 
@@ -316,6 +337,74 @@ mod tests {
         let origin = Origin { home, epoch: Epoch(1), index: EntryIndex(9) };
         let segments = Vec::new();
         RestorePoint { origin, start: end, end, messages: 0, lost: 0, newest: None, segments }
+    }
+
+    fn topic(name: &str) -> TopicName {
+        name.parse().expect("a valid name")
+    }
+
+    fn monday() -> BackupName {
+        BackupName::try_from("monday".to_owned()).expect("a valid name")
+    }
+
+    /// Returns metadata that has one topic.
+    fn view(version: u64, name: &str, partitions: u64) -> View {
+        let range = |slot: u64| KeyRange { slot, partition: PartitionId(slot) };
+        let partitions = (0..partitions).map(range).collect();
+        let only = Topic { name: topic(name), config: TopicConfig::default(), partitions };
+        let mut view = View::default();
+        view.topics.insert(topic(name), Arc::new(only));
+        view.version = ChangeIndex(version);
+        view
+    }
+
+    #[test]
+    fn archive_predates_a_topic_that_was_created_or_grown_later() {
+        let orders = topic("orders");
+        let backup = view(5, "orders", 2);
+        assert!(predates(&view(4, "other", 1), &orders, &backup));
+        assert!(predates(&view(4, "orders", 1), &orders, &backup));
+        assert!(!predates(&view(4, "orders", 2), &orders, &backup));
+        assert!(!predates(&view(6, "other", 1), &orders, &backup), "the topic was deleted");
+        assert!(!predates(&view(4, "other", 1), &topic("_audit"), &view(5, "_audit", 1)));
+    }
+
+    #[test]
+    fn later_topic_comes_from_the_backup() {
+        let mut sources = RestoreSources::default();
+        sources.add_later_topic(&topic("orders"), &monday(), &view(4, "other", 1));
+        assert_eq!(sources.topics.get(&topic("orders")), Some(&monday()));
+        assert!(sources.problems.is_empty());
+    }
+
+    #[test]
+    fn later_partitions_are_reported() {
+        let mut sources = RestoreSources::default();
+        sources.add_later_topic(&topic("orders"), &monday(), &view(4, "orders", 1));
+        assert!(sources.topics.is_empty());
+        assert!(sources.problems[0].contains("restore --backup monday orders --as NAME"));
+    }
+
+    #[test]
+    fn only_wanted_topics_without_a_backup_rely_on_the_archive() {
+        let mut sources = RestoreSources::default();
+        let orders = topic("orders");
+        assert!(sources.relies_on_archive(&orders, &[]));
+        assert!(sources.relies_on_archive(&orders, &[topic("orders")]));
+        assert!(!sources.relies_on_archive(&orders, &[topic("other")]));
+        assert!(!sources.relies_on_archive(&topic("_audit"), &[]));
+        sources.topics.insert(orders.clone(), monday());
+        assert!(!sources.relies_on_archive(&orders, &[]));
+    }
+
+    #[test]
+    fn unarchived_messages_do_not_count_as_trimmed() {
+        assert!(!is_trimmed_past(None, Offset(0)));
+        let unarchived = RestorePoint { lost: 2, ..purged_up_to(Offset(5)) };
+        assert!(!is_trimmed_past(Some(&unarchived), Offset(3)));
+        assert!(is_trimmed_past(Some(&unarchived), Offset(2)));
+        let archived = RestorePoint { end: Offset(9), newest: Some(WallTime(1)), ..unarchived };
+        assert!(is_trimmed_past(Some(&archived), Offset(4)));
     }
 
     #[test]

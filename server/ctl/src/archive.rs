@@ -55,7 +55,7 @@ pub(crate) struct Arguments {
     /// Use only the archive, even if a backup is as new
     #[arg(long)]
     archive: bool,
-    /// Verify the data that would be restored, without changing anything
+    /// Read the archive, or the named backup, and report missing or damaged data; restore nothing
     #[arg(long)]
     check: bool,
     /// Restore this cluster's lost partitions, which no disk holds any more
