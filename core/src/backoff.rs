@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn delay_never_exceeds_max() {
-        let (short, long) = (Duration::from_secs(1), Duration::from_secs(5));
+        let short = Duration::from_secs(1);
+        let long = Duration::from_secs(5);
         assert_eq!(Backoff::new(short, long).after(Duration::MAX), long);
         assert_eq!(Backoff::new(long, short).after(Duration::ZERO), short);
     }

@@ -7,7 +7,8 @@ const POLYNOMIAL: u32 = 0x82f6_3b78;
 /// The factor by which 2ⁿ following bytes multiply a checksum, for each n.
 const SHIFTS: [u32; 32] = {
     // x⁸, for one byte.
-    let (mut shifts, mut bit) = ([1 << 23; 32], 1);
+    let mut shifts = [1 << 23; 32];
+    let mut bit = 1;
     while bit < shifts.len() {
         shifts[bit] = multiply(shifts[bit - 1], shifts[bit - 1]);
         bit += 1;
@@ -43,7 +44,8 @@ const fn multiply(mut one: u32, mut other: u32) -> u32 {
     let mut product = 0;
     while one != 0 {
         product ^= other & (one >> 31).wrapping_neg();
-        (one, other) = (one << 1, (other >> 1) ^ (POLYNOMIAL & (other & 1).wrapping_neg()));
+        one = one << 1;
+        other = (other >> 1) ^ (POLYNOMIAL & (other & 1).wrapping_neg());
     }
     product
 }
@@ -55,7 +57,8 @@ mod tests {
     #[test]
     fn prefix_is_replaced_without_the_rest() {
         let bytes: Vec<u8> = (0..1_u32 << 20).map(|at| (at.wrapping_mul(at) >> 3) as u8).collect();
-        let (old, new) = (crc32c(b"an entry's header"), crc32c(b"Kafka's"));
+        let old = crc32c(b"an entry's header");
+        let new = crc32c(b"Kafka's");
         for length in [0, 1, 2, 7, 16_500, (1 << 20) - 1] {
             let [whole, wanted] = [old, new].map(|it| crc32c_append(it, &bytes[..length]));
             assert_eq!(crc32c_with_prefix(whole, (old, new), length as u32), wanted, "{length}");

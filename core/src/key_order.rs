@@ -112,11 +112,14 @@ impl KeyOrder {
         // Restored metadata may predate a donor.
         let is_absent = matches!(response, Response::Refused(Refused::NoPartition(..)));
         if is_absent && known.fetched == Offset(0) {
-            (known.end_claims, known.barrier_claims) = (claims, claims);
+            known.end_claims = claims;
+            known.barrier_claims = claims;
         } else if let (None, Response::Fetched { end, .. }) = (covers, response) {
-            (known.end, known.end_claims) = (*end, claims);
+            known.end = *end;
+            known.end_claims = claims;
         } else if let Some((covered, list)) = covers.zip(barriers_in(response)) {
-            (known.covered, known.barrier_claims) = (covered, claims);
+            known.covered = covered;
+            known.barrier_claims = claims;
             self.learn(partition, list);
         } else {
             return false;
@@ -252,13 +255,21 @@ impl Question {
 
 /// Returns a fetch beyond the end. It needs proof of leadership (rule R9), so its end is not stale.
 pub(crate) fn end_request(topic: &TopicName, partition: u32) -> Request {
-    let (topic, from) = (topic.clone(), FetchFrom::Offset(Offset(NUMBER_MAX)));
-    Request::Fetch { topic, partition, from, count_max: 1, wait: Duration::ZERO }
+    Request::Fetch {
+        topic: topic.clone(),
+        partition,
+        from: FetchFrom::Offset(Offset(NUMBER_MAX)),
+        count_max: 1,
+        wait: Duration::ZERO,
+    }
 }
 
 pub(crate) fn range_request(topic: &TopicName, partition: u32, command: RangeCommand) -> Request {
-    let (topic, command) = (topic.clone(), Command::Range(command));
-    Request::Command(Box::new(PartitionCommand { topic, partition, command }))
+    Request::Command(Box::new(PartitionCommand {
+        topic: topic.clone(),
+        partition,
+        command: Command::Range(command),
+    }))
 }
 
 pub(crate) fn barriers_in(response: &Response) -> Option<&BarrierList> {
@@ -294,8 +305,15 @@ pub(crate) mod tests {
 
     fn answer(Question { partition, covers, .. }: Question, (end, barriers): Log<'_>) -> Response {
         if covers.is_none() {
-            let (of, start, end) = (PartitionId(1), Offset(0), Offset(end));
-            return Response::Fetched { of, partition, records: vec![], next: end, start, end };
+            let end = Offset(end);
+            return Response::Fetched {
+                of: PartitionId(1),
+                partition,
+                records: vec![],
+                next: end,
+                start: Offset(0),
+                end,
+            };
         }
         let barriers = barriers.iter().map(|&(at, donor, offset, stamp)| {
             (Offset(at), Cession { donor, offset: Offset(offset), stamp })

@@ -146,12 +146,14 @@ impl TopicFilter {
     /// Whether the filter matches every topic that `other` matches.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
-        let (outer, inner) = (self.pattern(), other.pattern());
+        let outer = self.pattern();
+        let inner = other.pattern();
         // A leading wildcard does not match a leading `$`.
         if outer.starts_with('$') != inner.starts_with('$') {
             return false;
         }
-        let (mut outer, mut inner) = (outer.split('/'), inner.split('/'));
+        let mut outer = outer.split('/');
+        let mut inner = inner.split('/');
         loop {
             match (outer.next(), inner.next()) {
                 (Some("#"), _) | (None, None) => return true,

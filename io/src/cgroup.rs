@@ -140,8 +140,10 @@ fn locate<'a>(
     })?;
     mounts.lines().find_map(|line| {
         let (mount, source) = line.split_once(" - ")?;
-        let (mut mount, mut source) = (mount.split(' ').skip(3), source.split(' '));
-        let (mounted_group, mount_point) = (mount.next()?, mount.next()?);
+        let mut mount = mount.split(' ').skip(3);
+        let mut source = source.split(' ');
+        let mounted_group = mount.next()?;
+        let mount_point = mount.next()?;
         let is_match = source.next()? == filesystem
             && (controller.is_empty() || has_controller(source.nth(1)?));
         // A container may have only its own part of the hierarchy mounted.

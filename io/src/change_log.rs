@@ -13,7 +13,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 impl NodeHandle {
     /// Logs summaries of the cluster's changes until the node stops.
     pub async fn log_changes(self) {
-        let (mut changes, mut view) = (ChangeSummarizer::default(), self.view());
+        let mut changes = ChangeSummarizer::default();
+        let mut view = self.view();
         let mut log_at = Instant::now();
         changes.observe(&view);
         loop {
@@ -35,7 +36,9 @@ impl NodeHandle {
 }
 
 fn log(summary: &Summary) {
-    let (count, remaining, names) = (summary.count, summary.remaining, summary.to_string());
+    let count = summary.count;
+    let remaining = summary.remaining;
+    let names = summary.to_string();
     if summary.is_warning() {
         tracing::warn!(count, remaining, names, "{}", summary.message());
     } else {

@@ -118,7 +118,9 @@ impl Discovery {
 
     /// Repeatedly queries the seeds, and the addresses that they return.
     async fn search<S: Sockets>(&self, network: &Peers<S>, seeds: &Seeds) {
-        let (mut hints, mut next, mut unresolved) = (BTreeSet::new(), 0, Vec::new());
+        let mut hints = BTreeSet::new();
+        let mut next = 0;
+        let mut unresolved = Vec::new();
         loop {
             let resolved = seeds.resolve().await;
             if resolved.unresolved != unresolved {
@@ -158,7 +160,8 @@ impl Discovery {
             let call = network.call(to, Lane::Join, request.clone(), REQUEST_TIMEOUT);
             calls.push(async move { (to, call.await) });
         }
-        let (mut hints, mut contacts) = (BTreeSet::new(), BTreeSet::new());
+        let mut hints = BTreeSet::new();
+        let mut contacts = BTreeSet::new();
         let mut foreign = &self.foreign_seeds.subscribe().get() & seeds;
         while let Some((to, result)) = calls.next().await {
             let is_foreign = matches!(

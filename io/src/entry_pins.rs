@@ -90,7 +90,8 @@ mod tests {
     use super::*;
 
     fn message(source: u64, key: Option<&str>) -> [PublishRequest; 1] {
-        let (id, key) = ("m".parse().expect("the id is valid"), key.map(str::to_owned));
+        let id = "m".parse().expect("the id is valid");
+        let key = key.map(str::to_owned);
         let envelope =
             Envelope { id, key, sequence: None, content_type: None, headers: Vec::new() };
         let draft = Draft { envelope, payload: Bytes::new() };
@@ -100,8 +101,9 @@ mod tests {
 
     #[test]
     fn a_new_topic_stays_pinned_until_all_pinned_requests_are_answered() {
-        let (pins, mut view, keyed) =
-            (EntryPins::default(), View::default(), message(1, Some("k")));
+        let pins = EntryPins::default();
+        let mut view = View::default();
+        let keyed = message(1, Some("k"));
         assert!(
             pins.pin(&view, &message(1, None)).is_none(),
             "a message without a key needs no ordering"

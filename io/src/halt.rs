@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn cause_is_recorded_only_if_it_stops_the_node() {
-        let (record, cause) = (HaltRecord::default(), HaltCause::from(JoinError::Retired));
+        let record = HaltRecord::default();
+        let cause = HaltCause::from(JoinError::Retired);
         assert!(!record.halt(&WatchSender::new(Some(ExitReason::Shutdown)), cause.clone()));
         assert_eq!(record.cause(), None);
         let stop = WatchSender::new(None);

@@ -219,7 +219,8 @@ impl NodeHandle {
     /// compaction is done when `ReclaimProgress::completed` reaches that number.
     #[must_use]
     pub fn compact(&self) -> u64 {
-        let (view, shards) = (self.view.clone(), self.shards.clone());
+        let view = self.view.clone();
+        let shards = self.shards.clone();
         KeyCompactor { disk: self.identity.disk, view, shards }.compact(&self.reclaimer)
     }
 
@@ -251,7 +252,8 @@ impl NodeHandle {
     }
 
     async fn is_serving_led_partitions(&self) -> bool {
-        let (view, me) = (self.view(), &self.identity);
+        let view = self.view();
+        let me = &self.identity;
         if !view.has_registered(me.disk, me.boot) {
             return false;
         }

@@ -17,7 +17,8 @@ use crate::scrubber::Scrubber;
 impl NodeHandle {
     /// Returns the node's damaged replicas, and the totals of its repairs.
     pub async fn damage(&self) -> Option<(Vec<ReplicaDamage>, RepairCounters)> {
-        let (mut all, mut totals) = (Vec::new(), RepairCounters::default());
+        let mut all = Vec::new();
+        let mut totals = RepairCounters::default();
         for shard in &self.inspectors.shards {
             let (damage, repairs) = shard.run(|it, _| (it.damage(), it.repairs())).await?;
             all.extend(damage);

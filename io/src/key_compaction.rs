@@ -69,7 +69,8 @@ impl KeyCompactor {
         let shards = u16::try_from(self.shards.len()).expect("the shard count fits in u16");
         let mut step = CompactCommand::Start;
         loop {
-            let (topic, command) = (partition.topic.clone(), Command::Compact(step));
+            let topic = partition.topic.clone();
+            let command = Command::Compact(step);
             let command = PartitionCommand { topic, partition: partition.number, command };
             let request = Request::Command(Box::new(command));
             let response = enqueue(&self.shards, shard_of(partition.id, shards), request).await;

@@ -46,7 +46,8 @@ impl NodeHandle {
     /// The bytes sent to and received from the nodes of other zones since the start.
     #[must_use]
     pub fn cross_zone_bytes(&self) -> (u64, u64) {
-        let (view, all) = (self.view(), self.traffic.bytes_by_peer());
+        let view = self.view();
+        let all = self.traffic.bytes_by_peer();
         let remote =
             all.into_iter().filter(|(peer, _)| view.is_cross_zone(self.identity.disk, *peer));
         remote.fold((0, 0), |sum, (_, (sent, received))| (sum.0 + sent, sum.1 + received))

@@ -50,10 +50,12 @@ impl Gauges {
         let sum = |of: fn(&Gauge) -> &AtomicU64| -> u64 {
             self.shards.iter().map(|gauge| of(gauge).load(Ordering::Relaxed)).sum()
         };
-        let (busy, waiting_bytes) = (sum(|gauge| &gauge.busy_micros), sum(|g| &g.waiting_bytes));
+        let busy = sum(|gauge| &gauge.busy_micros);
+        let waiting_bytes = sum(|g| &g.waiting_bytes);
         let worked = u128::from(busy - self.busy_micros);
         let available = elapsed.as_micros() * self.shards.len().max(1) as u128;
-        (self.read_at, self.busy_micros) = (now, busy);
+        self.read_at = now;
+        self.busy_micros = busy;
         // Work is counted when it finishes, so it may include time from before the last reading.
         let busy_permille = (worked * 1_000 / available).min(1_000) as u16;
         Some(Load { busy_permille, waiting_bytes })
@@ -67,7 +69,8 @@ mod tests {
     #[test]
     fn the_load_is_the_mean_over_shards_since_the_last_reading() {
         let gauges: Vec<Arc<Gauge>> = (0..2).map(|_| Arc::default()).collect();
-        let (start, second) = (Time::default(), Duration::from_secs(1));
+        let start = Time::default();
+        let second = Duration::from_secs(1);
         let mut read = Gauges::new(gauges.clone(), start);
         gauges[0].record(second / 2, 10);
         gauges[1].record(second / 4, 7);

@@ -127,7 +127,8 @@ impl Reclaimer {
     /// if there are later ones; the caller must then repeat its work for those.
     pub(crate) fn release(&self, number: u64) -> Option<u64> {
         let mut pending = self.pending.0.lock().unwrap_or_else(PoisonError::into_inner);
-        (pending.scope, pending.released) = (Some(Reclaim::All), number);
+        pending.scope = Some(Reclaim::All);
+        pending.released = number;
         pending.is_held = pending.full_requests > number;
         self.pending.1.notify_one();
         pending.is_held.then_some(pending.full_requests)

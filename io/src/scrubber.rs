@@ -59,7 +59,9 @@ impl Scrubber {
     /// Starts the regular passes, unless `rate` is `None`. The first one begins at `position`.
     pub fn configure(&self, rate: Option<NonZeroU64>, position: Option<(PartitionId, EntryIndex)>) {
         let mut status = self.lock();
-        (status.rate, status.position, status.is_checking_files) = (rate, rate.and(position), true);
+        status.rate = rate;
+        status.position = rate.and(position);
+        status.is_checking_files = true;
         self.changed.notify_one();
     }
 
@@ -212,7 +214,8 @@ impl<S: Storage> Task<S> {
     }
 
     async fn report(&self, failure: ReadFailure) {
-        let (shard, reported) = (self.inspectors.shard_of(failure.partition), failure.clone());
+        let shard = self.inspectors.shard_of(failure.partition);
+        let reported = failure.clone();
         if shard.run(move |it, _| it.report_damage(reported)).await == Some(true) {
             tracing::warn!(%failure, "the scrubber found an unreadable entry");
         }

@@ -89,7 +89,8 @@ pub(crate) struct ResolvedSeeds {
 impl Seeds {
     /// Resolves all names concurrently.
     pub(crate) async fn resolve(&self) -> ResolvedSeeds {
-        let (all, required) = (self.addresses.clone(), self.addresses.clone());
+        let all = self.addresses.clone();
+        let required = self.addresses.clone();
         let mut resolved = ResolvedSeeds { all, required, unresolved: Vec::new() };
         let is_own_family = |address: &SocketAddr| address.is_ipv4() == self.own.is_ipv4();
         for result in join_all(self.names.iter().map(SeedName::resolve)).await {

@@ -55,7 +55,9 @@ impl AcceptLoop {
         loop {
             match self.accept(&listener).await {
                 Ok((mut socket, peer, slot)) if self.proxies.expects_header(peer.ip(), port) => {
-                    let (this, ctx, spawn) = (self.clone(), ctx.clone(), spawn.clone());
+                    let this = self.clone();
+                    let ctx = ctx.clone();
+                    let spawn = spawn.clone();
                     // A late header must not delay other connections.
                     tokio::spawn(async move {
                         let client = this.proxied_client(&mut socket, peer).await;

@@ -85,7 +85,8 @@ pub(crate) fn with_certificate(
     verified: Option<sprawl_io::tls::CertificateInfo>,
 ) -> ConnectionPermit {
     permit.certificate = verified.and_then(|info| {
-        let (name, expires) = (info.name?, info.validity.until);
+        let name = info.name?;
+        let expires = info.validity.until;
         Some(std::sync::Arc::new(sprawl_server_service::ClientCertificate { name, expires }))
     });
     permit
@@ -100,7 +101,8 @@ async fn open_with_tls<F: FrontEnd>(
     tls: std::sync::Arc<sprawl_server_service::tls::ClientTls>,
 ) {
     use sprawl_server_service::tls::Accepted;
-    let (limits, connection) = (*service.limits(), permit.connection.clone());
+    let limits = *service.limits();
+    let connection = permit.connection.clone();
     let wrap = |socket| {
         WriteTimeout::new(TrackedStream::new(socket, connection.clone()), limits.write_wait_max)
     };

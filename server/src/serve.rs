@@ -127,7 +127,8 @@ pub async fn serve_with_options(
     stop: impl Future<Output = ()>,
 ) {
     let security = features.security.clone();
-    let (limits, origins) = (settings.limits, features.origins.clone());
+    let limits = settings.limits;
+    let origins = features.origins.clone();
     let shutdown = CancellationToken::new();
     let service = Service::new(node, settings, features, shutdown.clone());
     let ports = describe(&listeners.api, &protocols, (&kafka, &mqtt), &security);
@@ -139,8 +140,12 @@ pub async fn serve_with_options(
         Acceptor { service: &service, security: &security, shutdown: &shutdown, proxies };
     if let Some(listener) = listeners.health {
         let router = api::health_router(state.clone(), origins.clone());
-        let (ping_interval, stopping) = (PING_INTERVAL, CancellationToken::new());
-        let ctx = ConnectionContext { router, limits, ping_interval, stopping };
+        let ctx = ConnectionContext {
+            router,
+            limits,
+            ping_interval: PING_INTERVAL,
+            stopping: CancellationToken::new(),
+        };
         let slots = ConnectionSlots::new(HEALTH_CONNECTIONS_MAX);
         tokio::spawn(acceptor.of(ClientProtocol::Http, &slots).run(listener, ctx, spawn_plain));
     }
@@ -258,7 +263,8 @@ struct Acceptor<'a> {
 
 impl Acceptor<'_> {
     fn of(self, protocol: ClientProtocol, slots: &ConnectionSlots) -> AcceptLoop {
-        let (service, proxies) = (self.service.clone(), self.proxies.clone());
+        let service = self.service.clone();
+        let proxies = self.proxies.clone();
         AcceptLoop { service, protocol, slots: slots.clone(), proxies }
     }
 
@@ -344,8 +350,12 @@ impl Acceptor<'_> {
         let spawn = api_connection_server(self.security.tls.clone());
         #[cfg(madsim)]
         let spawn = spawn_plain;
-        let (limits, stopping) = (*self.service.limits(), self.shutdown.clone());
-        let ctx = ConnectionContext { router, limits, ping_interval, stopping };
+        let ctx = ConnectionContext {
+            router,
+            limits: *self.service.limits(),
+            ping_interval,
+            stopping: self.shutdown.clone(),
+        };
         self.of(protocol, slots).run(listener, ctx, spawn).await
     }
 
@@ -357,7 +367,8 @@ impl Acceptor<'_> {
         slots: &ConnectionSlots,
         front_end: F,
     ) -> Infallible {
-        let (service, security) = (self.service.clone(), Arc::new(security));
+        let service = self.service.clone();
+        let security = Arc::new(security);
         let spawn = move |socket, permit, front_end: F| {
             front_ends::open(front_end, socket, permit, service.clone(), &security);
         };

@@ -95,7 +95,8 @@ impl Driver {
             builder = builder.token(token);
         }
         if !options.tokens.is_empty() {
-            let (tokens, calls) = (options.tokens.clone(), AtomicUsize::new(0));
+            let tokens = options.tokens.clone();
+            let calls = AtomicUsize::new(0);
             builder = builder.token_provider(move || {
                 let index = calls.fetch_add(1, Ordering::Relaxed).min(tokens.len() - 1);
                 std::future::ready(Ok(tokens[index].clone()))
@@ -115,7 +116,8 @@ impl Driver {
     }
 
     async fn admin(&self) -> Outcome {
-        let (client, Options { topic, partitions, .. }) = (&self.client, &self.options);
+        let client = &self.client;
+        let Options { topic, partitions, .. } = &self.options;
         let temporary = format!("{topic}.temporary");
         for name in [topic, &temporary] {
             client.create_topic(name, TopicSettings::new().partitions(*partitions)).await?;
@@ -135,8 +137,8 @@ impl Driver {
     }
 
     async fn produce(&self) -> Outcome {
-        let (producer, Options { topic, count, keys, rate, .. }) =
-            (self.producer()?, &self.options);
+        let producer = self.producer()?;
+        let Options { topic, count, keys, rate, .. } = &self.options;
         let (sender, receiver) = mpsc::channel(PENDING_MAX);
         let printer = tokio::spawn(print_outcomes(receiver));
         let began = Instant::now();
@@ -167,7 +169,8 @@ impl Driver {
     }
 
     async fn work(&self) -> Outcome {
-        let (consumer, http) = (self.consumer().await?, plain_http_client()?);
+        let consumer = self.consumer().await?;
+        let http = plain_http_client()?;
         let (sender, end_of_input) = oneshot::channel();
         std::thread::spawn(|| {
             sender.send(std::io::copy(&mut std::io::stdin(), &mut std::io::sink()))
@@ -254,7 +257,8 @@ impl Driver {
     async fn bench(&self) -> Outcome {
         let producer = self.producer()?;
         let payload: Bytes = (b'a'..=b'z').cycle().take(1024).collect();
-        let (began, mut messages) = (Instant::now(), 0_u64);
+        let began = Instant::now();
+        let mut messages = 0_u64;
         while began.elapsed().as_secs_f64() < self.options.seconds {
             producer.send(Message::new(&self.options.topic, payload.clone())).await?;
             messages += 1;

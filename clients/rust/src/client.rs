@@ -96,7 +96,8 @@ impl Client {
             Err(error) if error.status() == Some(404) => {}
             updated => return updated,
         }
-        let (path, body) = (resource_path("topics", name)?, settings.clone().into_json());
+        let path = resource_path("topics", name)?;
+        let body = settings.clone().into_json();
         let put = Request::json(Method::PUT, path, Some(&body)).with_header("if-none-match", "*");
         match self.transport.call(&put).await {
             Err(error) if error.status() == Some(412) => self.update_topic(name, settings).await,

@@ -54,7 +54,8 @@ pub(crate) fn encode_publish(messages: &[&Message]) -> Vec<u8> {
 }
 
 fn encode_message(out: &mut Vec<u8>, message: &Message, with_topic: bool) {
-    let (start, mut flags) = (out.len(), 0);
+    let start = out.len();
+    let mut flags = 0;
     out.put_u16_le(0);
     let texts = [
         (TOPIC, with_topic.then_some(&message.topic)),
@@ -142,7 +143,8 @@ impl Reader {
         let status = self.u16()?;
         if status == 200 {
             let is_duplicate = self.flags(DUPLICATE)? != 0;
-            let (partition, offset) = (self.u32()?, self.u64()?);
+            let partition = self.u32()?;
+            let offset = self.u64()?;
             return Ok(Ok(Receipt { id: self.string()?, partition, offset, is_duplicate }));
         }
         let flags = self.flags(STORED_UNKNOWN | ID | RETRY_AFTER)?;
@@ -190,7 +192,8 @@ impl Reader {
     fn headers(&mut self) -> Result<Vec<Header>, Error> {
         let mut headers = Vec::new();
         for _ in 0..self.u32()? {
-            let (name, length) = (self.string()?, self.u32()?);
+            let name = self.string()?;
+            let length = self.u32()?;
             let value = (length != u32::MAX).then(|| self.take(length as usize)).transpose()?;
             headers.push(Header { name, value });
         }

@@ -116,7 +116,8 @@ impl Keyring {
     ///
     /// [`Error::Invalid`] if the file cannot be read or parsed.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, Error> {
-        let (path, mut text) = (path.as_ref(), Zeroizing::new(Vec::new()));
+        let path = path.as_ref();
+        let mut text = Zeroizing::new(Vec::new());
         let limit = Self::FILE_BYTES_MAX as u64 + 1;
         let invalid = |why: &dyn fmt::Display| {
             Error::Invalid(format!("cannot load the keyring {}: {why}", path.display()))

@@ -189,7 +189,8 @@ impl Message {
 
     /// Rejects a message that cannot be encoded, or that would fail its whole batch.
     pub(crate) fn validate(&self) -> Result<(), Error> {
-        let (headers, bytes) = (self.headers.len(), self.payload_bytes().len());
+        let headers = self.headers.len();
+        let bytes = self.payload_bytes().len();
         let priority = self.priority.unwrap_or_default();
         require(!self.topic.is_empty(), format_args!("the topic is empty"))?;
         require(

@@ -86,7 +86,8 @@ impl Transport {
     /// Sends a request, and retries it for the retry timeout and at least once per node.
     pub(crate) async fn call(&self, request: &Request) -> Result<Bytes, Error> {
         let began = Instant::now();
-        let (mut failures, mut may_be_applied) = (0, false);
+        let mut failures = 0;
+        let mut may_be_applied = false;
         loop {
             let result = self.attempt(request, self.request_timeout).await;
             self.outage.record(result.as_ref().err());

@@ -112,7 +112,8 @@ impl Expansions {
             match messages.map(|messages| page.fill(messages)) {
                 Ok(false) => {}
                 Err(error) if page.records.is_empty() => {
-                    let (index, reason) = (entry.header().index, error.to_string());
+                    let index = entry.header().index;
+                    let reason = error.to_string();
                     return Err(ReadFailure { partition: log.0, index, reason });
                 }
                 Ok(true) | Err(_) => break,

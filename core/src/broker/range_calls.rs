@@ -32,7 +32,8 @@ impl RangeCalls {
         self.last = self.last.next();
         self.senders.insert(self.last, sender.id);
         let is_prepare = matches!(command, RangeCommand::Prepare(_));
-        let (topic, command) = (sender.topic.clone(), Command::Range(command));
+        let topic = sender.topic.clone();
+        let command = Command::Range(command);
         let command = PartitionCommand { topic, partition: to, command };
         if is_prepare {
             self.preparing.push_back((now, self.last, command));

@@ -83,7 +83,8 @@ impl ReadAhead {
         (count_max, bytes_max): (usize, usize),
     ) -> Option<Vec<Record>> {
         let stream = self.streams.iter().find(|one| one.covers(log, from) && from < one.end())?;
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for record in stream.records.range((from.0 - stream.next.0) as usize..).take(count_max) {
             bytes += record.len();
             if bytes > bytes_max && !page.is_empty() {
@@ -103,7 +104,8 @@ impl ReadAhead {
         capacity: usize,
         now: Time,
     ) -> Option<Prefetch> {
-        let (from, next) = (page.first()?.header().offset, page.last()?.header().offset.next());
+        let from = page.first()?.header().offset;
+        let next = page.last()?.header().offset.next();
         let at = self.streams.iter().position(|stream| stream.covers(log, from));
         let Some(mut stream) = at.and_then(|at| self.streams.remove(at)) else {
             self.track(log, next, now);
@@ -112,8 +114,10 @@ impl ReadAhead {
         while let Some(record) = stream.records.pop_front_if(|one| one.header().offset < next) {
             self.bytes -= record.footprint();
         }
-        (stream.next, stream.used_at) = (next, now);
-        let (page_bytes, room) = (footprint(page), capacity.saturating_sub(self.bytes));
+        stream.next = next;
+        stream.used_at = now;
+        let page_bytes = footprint(page);
+        let room = capacity.saturating_sub(self.bytes);
         let bytes_max =
             (PAGES_AHEAD * page_bytes).min(Limit::ReadAheadBytes.get(READ_BYTES_MAX)).min(room);
         let is_due = stream.reserved == 0
@@ -137,8 +141,15 @@ impl ReadAhead {
             self.streams.remove(at);
         }
         self.last_id += 1;
-        let (id, records) = (self.last_id, VecDeque::new());
-        self.streams.push_back(Stream { id, log, next, records, reserved: 0, used_at: now });
+        let id = self.last_id;
+        self.streams.push_back(Stream {
+            id,
+            log,
+            next,
+            records: VecDeque::new(),
+            reserved: 0,
+            used_at: now,
+        });
     }
 
     /// Ends a read-ahead, and buffers the messages that continue the stream and fit its
@@ -191,9 +202,16 @@ mod tests {
 
     fn records(offsets: Range<u64>) -> Vec<Record> {
         let record = |offset| {
-            let (epoch, index, offset) = (Epoch(1), EntryIndex(offset + 1), Offset(offset));
-            let (time, timing) = (WallTime(1), Timing::default());
-            let header = Header { epoch, index, offset, time, is_message: false, timing };
+            let index = EntryIndex(offset + 1);
+            let offset = Offset(offset);
+            let header = Header {
+                epoch: Epoch(1),
+                index,
+                offset,
+                time: WallTime(1),
+                is_message: false,
+                timing: Timing::default(),
+            };
             Record::seal(LOG.0, header, &Body::Note(ControlRecord::NO_OP))
         };
         offsets.map(record).collect()
@@ -222,7 +240,8 @@ mod tests {
 
     #[test]
     fn new_log_version_frees_the_buffers_and_reservations_of_its_partition() {
-        let (mut ahead, current) = (ReadAhead::default(), (LOG.0, LOG.1, 2));
+        let mut ahead = ReadAhead::default();
+        let current = (LOG.0, LOG.1, 2);
         for log in [LOG, current, (PartitionId(2), LOG.1, 0)] {
             let prefetch = start_stream(&mut ahead, log);
             ahead.on_read_done(prefetch.stream, records(4..8));
@@ -237,7 +256,8 @@ mod tests {
 
     #[test]
     fn buffered_records_do_not_share_memory_with_the_read() {
-        let (mut ahead, read) = (ReadAhead::default(), records(4..5));
+        let mut ahead = ReadAhead::default();
+        let read = records(4..5);
         let prefetch = start_stream(&mut ahead, LOG);
         ahead.on_read_done(prefetch.stream, read.clone());
         let page = ahead.page(LOG, Offset(4), (1, usize::MAX)).expect("buffered");
@@ -247,12 +267,14 @@ mod tests {
 
     #[test]
     fn buffers_stay_within_their_capacity() {
-        let (mut ahead, capacity) = (ReadAhead::default(), footprint(&records(0..5)));
+        let mut ahead = ReadAhead::default();
+        let capacity = footprint(&records(0..5));
         let mut start = |from| {
             ahead.on_page(LOG, &records(from..from + 2), capacity, NOW);
             ahead.on_page(LOG, &records(from + 2..from + 4), capacity, NOW)
         };
-        let (first, second) = (start(0).expect("there is room"), start(50));
+        let first = start(0).expect("there is room");
+        let second = start(50);
         assert_eq!((first.bytes_max, second), (capacity, None));
         ahead.on_read_done(first.stream, records(4..12));
         assert_eq!(ahead.bytes(), capacity);

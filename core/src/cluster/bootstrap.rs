@@ -91,14 +91,22 @@ impl Bootstrap {
     /// unresponsive.
     #[must_use]
     pub fn new(me: DiskId, seeds: BTreeSet<SocketAddr>, is_forced: bool) -> Self {
-        let (responses, has_unresolved) = (BTreeMap::new(), false);
-        Self { me, seeds, responses, last_failed_join: None, is_forced, rounds: 0, has_unresolved }
+        Self {
+            me,
+            seeds,
+            responses: BTreeMap::new(),
+            last_failed_join: None,
+            is_forced,
+            rounds: 0,
+            has_unresolved: false,
+        }
     }
 
     /// Replaces the seeds after their names were resolved again.
     pub fn set_seeds(&mut self, seeds: BTreeSet<SocketAddr>, has_unresolved: bool) {
         self.responses.retain(|seed, _| seeds.contains(seed));
-        (self.seeds, self.has_unresolved) = (seeds, has_unresolved);
+        self.seeds = seeds;
+        self.has_unresolved = has_unresolved;
     }
 
     /// Returns the seeds to query.
@@ -282,7 +290,8 @@ mod tests {
             disks.rotate_left(rotate % count);
             let mut harness = Harness::new(&disks, |at| seed_list(style, at, count));
             for (at, seed) in order {
-                let (at, seed) = (at % count, seed % count);
+                let at = at % count;
+                let seed = seed % count;
                 if seed_list(style, at, count).contains(&seed) {
                     harness.query(at, seed);
                     prop_assert!(harness.clusters <= 1);

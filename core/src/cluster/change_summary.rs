@@ -137,7 +137,8 @@ impl ChangeSummarizer {
 
     fn check_leader(&mut self, old: &Partition, new: &Partition, view: &View) {
         let name = || {
-            let (from, to) = (node_name(view, old.leader), node_name(view, new.leader));
+            let from = node_name(view, old.leader);
+            let to = node_name(view, new.leader);
             format!("{} ({from} to {to})", label(new))
         };
         if new.leader != old.leader {

@@ -67,7 +67,8 @@ impl DeadLetterRoute {
         self.actor().check_grants(view.access(), now)?;
         if let Some(owner) = self.owner.as_ref().filter(|_| !view.topics.contains_key(&self.target))
         {
-            let (granted, target) = (owner.permissions(view.access(), now)?, self.target.clone());
+            let granted = owner.permissions(view.access(), now)?;
+            let target = self.target.clone();
             if !granted.allows_topics(Action::Manage, target.as_str()) {
                 return Err(Suspension::Denied(owner.principal().clone(), Action::Manage, target));
             }
@@ -78,7 +79,8 @@ impl DeadLetterRoute {
     /// Describes the route as an actor, which has the name of its topic.
     #[must_use]
     pub fn actor(&self) -> Actor {
-        let (reads, writes) = (vec![self.topic.clone()], vec![self.target.clone()]);
+        let reads = vec![self.topic.clone()];
+        let writes = vec![self.target.clone()];
         Actor::new("dead_letters", self.topic.as_str(), self.owner.clone(), reads, writes)
     }
 }

@@ -125,7 +125,8 @@ impl Dht {
     /// Describes the violated invariant.
     pub fn check(&self) -> Result<(), String> {
         if self.routes.len() > ROUTES_MAX || self.order.len() != self.routes.len() {
-            let (routes, order) = (self.routes.len(), self.order.len());
+            let routes = self.routes.len();
+            let order = self.order.len();
             return Err(format!(
                 "{routes} cached routes and {order} in the eviction queue; the limit is \
                  {ROUTES_MAX}"
@@ -195,7 +196,9 @@ mod tests {
 
     #[test]
     fn route_with_the_higher_epoch_wins() {
-        let (view, mut dht, topic) = (view(), Dht::default(), name("t"));
+        let view = view();
+        let mut dht = Dht::default();
+        let topic = name("t");
         let first = dht.find(&view, &topic, 1).expect("the partition has a route");
         assert_eq!(dht.find(&view, &topic, 1), Some(first.clone()));
         assert_eq!((dht.lookups().misses, dht.lookups().hits), (1, 1));
@@ -227,7 +230,8 @@ mod tests {
 
     #[test]
     fn full_cache_evicts_the_oldest_routes() {
-        let (mut dht, topic) = (Dht::default(), name("t"));
+        let mut dht = Dht::default();
+        let topic = name("t");
         for number in 0..=ROUTES_MAX as u32 {
             let partition = PartitionId(u64::from(number));
             dht.redirected(

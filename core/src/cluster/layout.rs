@@ -152,7 +152,8 @@ impl RangeTable {
                 if first < next {
                     overlaps.push(RangeMove { from, to: share, first, last: next - 1 });
                 }
-                (first, share) = (next, share + 1);
+                first = next;
+                share = share + 1;
             }
             overlaps.push(RangeMove { from, to: share, first, last: *range.end() });
         }

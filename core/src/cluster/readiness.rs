@@ -29,7 +29,8 @@ impl Readiness {
     pub fn of(me: DiskId, view: &View, raft: &RaftStatus) -> Self {
         // An empty disk may replace a lost one, whose replicas can go to any node.
         let is_new = view.nodes.get(&me).is_some_and(|node| node.boot == Boot(1));
-        let (mut copying, mut stranded) = (0, 0);
+        let mut copying = 0;
+        let mut stranded = 0;
         for partition in view.partitions.values().filter(|one| view.is_under_replicated(one)) {
             let is_own = partition.replicas.contains(&me) && !is_complete(partition, me);
             if !has_source(partition, me, view) {

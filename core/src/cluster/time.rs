@@ -338,7 +338,8 @@ mod tests {
                 last = micros;
                 let from_clocks = WallTime(micros / 1_000);
                 let when = clock.when(from_clocks);
-                let (early, late) = (when.0 / 1_000, at.0 / 1_000);
+                let early = when.0 / 1_000;
+                let late = at.0 / 1_000;
                 assert!(early.abs_diff(late) <= 1, "expected {late}, got {early}");
                 assert!(clock.at(now(when.0 + 1, 0)) >= from_clocks);
             }
@@ -366,7 +367,8 @@ mod tests {
             assert!(clocks.suffice(me, &[me, b, c]) && !two.suffice(me, &[me, b, c]));
             assert_eq!(VoterClocks::default().target(now(0, 5), me, &[me, b, c], local), None);
             // At startup a node trusts two of three clocks, or else the earlier of two.
-            let (right, now) = (Some(local), now(0, walls[0]));
+            let right = Some(local);
+            let now = now(0, walls[0]);
             assert_eq!(clocks.beginning(now, me, &[me, b, c]), right);
             assert_eq!(two.beginning(now, me, &[me, b, c]), right);
             let without_readings = VoterClocks::default().beginning(now, me, &[me, b, c]);

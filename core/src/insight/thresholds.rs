@@ -248,7 +248,8 @@ impl Thresholds {
     /// Names the first pair that is not.
     pub fn validate(&self) -> Result<(), ThresholdError> {
         for (up, down) in Signal::ALL.map(Signal::thresholds) {
-            let (high, low) = (self.get(up), self.get(down));
+            let high = self.get(up);
+            let low = self.get(down);
             if low >= high {
                 return Err(ThresholdError::Contradiction(down.name(), low, up.name(), high));
             }
@@ -408,7 +409,8 @@ mod tests {
     #[test]
     fn unforeseen_load_lowers_the_scale_up_threshold() {
         let after_one_round = |values: &[(Threshold, f64)], measured| {
-            let (configured, mut adaptation) = (with(values), Adaptation::default());
+            let configured = with(values);
+            let mut adaptation = Adaptation::default();
             for second in 0..=60 {
                 let time = WallTime(second * 1_000);
                 adaptation.observe(time, Signal::Cpu, (measured, 30.0), &configured);
@@ -425,7 +427,8 @@ mod tests {
     #[test]
     fn repeated_false_alarms_correct_a_threshold() {
         let after = |values: &[(Threshold, f64)], threshold, alarms: u64, minutes: u64| {
-            let (configured, mut adaptation) = (with(values), Adaptation::default());
+            let configured = with(values);
+            let mut adaptation = Adaptation::default();
             for since in (0..alarms).map(|alarm| alarm * 1_200_000) {
                 let time = WallTime(since + minutes * 60_000);
                 adaptation.on_cleared(time, threshold, WallTime(since), &configured);

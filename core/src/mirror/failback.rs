@@ -108,7 +108,8 @@ mod tests {
     use super::*;
 
     fn after_divergence(on_divergence: OnDivergence) -> Vec<FailbackStep> {
-        let (mut machine, mut steps) = (FailbackMachine::resume(on_divergence), Vec::new());
+        let mut machine = FailbackMachine::resume(on_divergence);
+        let mut steps = Vec::new();
         let differs = WorkflowInput::Stepped(StepOutcome::Differs("x".to_owned()));
         let done = std::iter::repeat_n(WorkflowInput::Stepped(StepOutcome::Done), 5);
         for input in [WorkflowInput::Woke, differs].into_iter().chain(done) {

@@ -168,8 +168,11 @@ mod tests {
 
     /// Runs a stage to its end. Each step is done, except for the first attempt of one.
     fn run(stage: PromotionStage, odd: Option<(PromotionStep, StepOutcome)>) -> Vec<PromotionStep> {
-        let (mut now, mut input, mut odd) = (Now::default(), WorkflowInput::Woke, odd);
-        let (mut machine, mut steps) = (PromotionMachine::resume(stage, now), Vec::new());
+        let mut now = Now::default();
+        let mut input = WorkflowInput::Woke;
+        let mut odd = odd;
+        let mut machine = PromotionMachine::resume(stage, now);
+        let mut steps = Vec::new();
         loop {
             let before = steps.len();
             machine.handle(now, input, &mut steps);

@@ -50,7 +50,9 @@ impl<S: Clone> Steps<S> {
 
     /// Continues at once.
     pub(super) fn advance(&mut self, next: Option<S>) {
-        (self.current, self.retry_at, self.backoff) = (next, None, Duration::ZERO);
+        self.current = next;
+        self.retry_at = None;
+        self.backoff = Duration::ZERO;
     }
 
     /// Continues after a backoff.

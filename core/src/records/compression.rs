@@ -108,7 +108,8 @@ fn collect(
     limit: usize,
     mut fill: impl FnMut(&mut [u8]) -> Option<usize>,
 ) -> Result<Vec<u8>, RecordsError> {
-    let (mut output, mut length) = (Vec::<u8>::new(), 0_usize);
+    let mut output = Vec::<u8>::new();
+    let mut length = 0_usize;
     while length <= limit {
         if length == output.len() {
             let doubled = (length * 2).max(GROWTH_BYTES_MIN);
@@ -142,7 +143,8 @@ fn zstd(compressed: &[u8], limit: usize) -> Result<Vec<u8>, RecordsError> {
         context = DCtx::create();
     }
     context.set_parameter(DParameter::WindowLogMax(ZSTD_WINDOW_LOG_MAX)).map_err(|_| CORRUPT)?;
-    let (mut input, mut is_frame_complete) = (InBuffer::around(compressed), false);
+    let mut input = InBuffer::around(compressed);
+    let mut is_frame_complete = false;
     collect(limit, |space| {
         let mut output = OutBuffer::around(space);
         while output.pos() == 0 && !(is_frame_complete && input.pos() == compressed.len()) {
@@ -159,7 +161,8 @@ fn zstd(compressed: &[u8], limit: usize) -> Result<Vec<u8>, RecordsError> {
 fn is_one_frame_with_small_window(compressed: &[u8]) -> bool {
     // The magic number, the frame header descriptor and the window descriptor (RFC 8878).
     let [_, _, _, _, flags, window, ..] = compressed else { return false };
-    let (is_single_segment, window_log) = (flags & 0x20 != 0, 10 + u32::from(window >> 3));
+    let is_single_segment = flags & 0x20 != 0;
+    let window_log = 10 + u32::from(window >> 3);
     (is_single_segment || window_log < ZSTD_WINDOW_LOG_MAX)
         && zstd_safe::find_frame_compressed_size(compressed) == Ok(compressed.len())
 }
@@ -188,7 +191,8 @@ fn append_snappy_block(
     output: &mut Vec<u8>,
     limit: usize,
 ) -> Result<(), RecordsError> {
-    let (start, length) = (output.len(), snap::raw::decompress_len(block).map_err(|_| CORRUPT)?);
+    let start = output.len();
+    let length = snap::raw::decompress_len(block).map_err(|_| CORRUPT)?;
     if length > block.len().saturating_mul(SNAPPY_RATIO_MAX) {
         return Err(CORRUPT);
     }

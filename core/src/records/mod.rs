@@ -96,7 +96,8 @@ impl Records {
         if count > plain.len() / RECORD_BYTES_MIN {
             return Err(MISCOUNTED);
         }
-        let (mut reader, mut summary) = (Reader(&plain), RecordsSummary::default());
+        let mut reader = Reader(&plain);
+        let mut summary = RecordsSummary::default();
         while summary.count < count && !reader.0.is_empty() {
             summary.add(RecordView::read(&mut reader, base_timestamp, summary.count)?)?;
         }
@@ -156,7 +157,8 @@ impl<'a> RecordView<'a> {
         if usize::try_from(rest.varint().ok_or(MALFORMED)?) != Ok(index) {
             return Err(RecordsError::Invalid("its offsets are not consecutive"));
         }
-        let (key, value) = (read_sized(&mut rest)?, read_sized(&mut rest)?);
+        let key = read_sized(&mut rest)?;
+        let value = read_sized(&mut rest)?;
         let headers = usize::try_from(rest.varint().ok_or(MALFORMED)?).map_err(|_| MALFORMED)?;
         Ok(Self { created: u64::try_from(timestamp).ok().map(WallTime), key, value, headers, rest })
     }

@@ -39,7 +39,8 @@ impl InputMessage {
     /// Reads a fetched record. Returns `None` if it is not a message.
     #[must_use]
     pub fn of(topic: &TopicName, partition: u32, record: &Record) -> Option<Self> {
-        let (header, message) = (record.header(), record.message().ok()??);
+        let header = record.header();
+        let message = record.message().ok()??;
         Some(Self {
             topic: topic.clone(),
             partition,
@@ -95,7 +96,8 @@ impl InputMessage {
         env: &Environment<'_>,
     ) -> Option<Result<String, FormatError>> {
         let header = self.message.headers.iter().rfind(|(name, _)| name == header);
-        let (header, bytes) = (header.and_then(|(_, value)| value.as_deref()), bytes?);
+        let header = header.and_then(|(_, value)| value.as_deref());
+        let bytes = bytes?;
         let reader = || plan?.reader_schema(&self.topic);
         (header.is_some() || bytes.starts_with(&[REGISTERED_FORMAT]))
             .then(|| env.to_exact_json(header, reader(), bytes))
@@ -160,7 +162,8 @@ fn headers_value(message: &ExtendedMessage) -> Value {
 /// Returns a member of a JSON object, if it is text.
 #[must_use]
 pub fn member_text(json: &str, name: &str) -> Option<String> {
-    let (columns, mut row) = ([Column::Field(name.to_owned())], [Value::Null]);
+    let columns = [Column::Field(name.to_owned())];
+    let mut row = [Value::Null];
     read_fields(&columns, json, &mut row).ok()?;
     if let [Value::Text(text)] = row { Some(text) } else { None }
 }

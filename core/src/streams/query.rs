@@ -131,8 +131,11 @@ impl QueryRun {
     /// As for [`Self::push`].
     pub fn push_row(&mut self, json: Bytes, env: &Environment<'_>) -> Result<(), StateTooLarge> {
         let message = ExtendedMessage { payload: Some(json), ..ExtendedMessage::default() };
-        let (topic, offset, stored) = (self.topic.clone(), Offset(0), WallTime(0));
-        self.push(&InputMessage { topic, partition: 0, offset, stored, message }, env)
+        let topic = self.topic.clone();
+        self.push(
+            &InputMessage { topic, partition: 0, offset: Offset(0), stored: WallTime(0), message },
+            env,
+        )
     }
 
     /// Whether further messages cannot change the result of a one-off query.
@@ -214,8 +217,8 @@ impl QueryRun {
         };
         let branches = plan.branches().map(branch).collect();
         let order = Order { descending, is_null_largest: plan.is_revised() };
-        let (topic, (rows, bytes, first_cut, first_error)) =
-            (plan.source.topic, Default::default());
+        let topic = plan.source.topic;
+        let (rows, bytes, first_cut, first_error) = Default::default();
         Self { branches, topic, order, limit, rows, bytes, first_cut, first_error }
     }
 

@@ -25,15 +25,20 @@ fn archiving(keep: u64) -> ShardOptions {
         keep: Duration::from_secs(keep),
         ..ArchiveOptions::default()
     };
-    let (archive, adaptive) = (Some(archive), AdaptiveOptions::ALL);
-    ShardOptions { archive, adaptive, ..ShardOptions::default() }
+    let archive = Some(archive);
+    ShardOptions { archive, adaptive: AdaptiveOptions::ALL, ..ShardOptions::default() }
 }
 
 fn publish(node: &mut Node, topic: &TopicName, ids: std::ops::Range<u64>) {
     for id in ids {
-        let (draft, terms) = (draft(&format!("id-{id}")), PublishOptions::default());
+        let draft = draft(&format!("id-{id}"));
         let topic = topic.clone();
-        node.request(Request::Publish(PublishRequest { source: Source(1), topic, draft, terms }));
+        node.request(Request::Publish(PublishRequest {
+            source: Source(1),
+            topic,
+            draft,
+            terms: PublishOptions::default(),
+        }));
         node.sync();
     }
 }
@@ -53,8 +58,15 @@ fn advance(node: &mut Node, seconds: u64) {
 
 /// Fetches ten messages, and returns their offsets.
 fn page(node: &mut Node, from: u64) -> Vec<u64> {
-    let (topic, from, wait) = (topic(), FetchFrom::Offset(Offset(from)), Duration::ZERO);
-    let id = node.request(Request::Fetch { topic, partition: 0, from, count_max: 10, wait });
+    let topic = topic();
+    let from = FetchFrom::Offset(Offset(from));
+    let id = node.request(Request::Fetch {
+        topic,
+        partition: 0,
+        from,
+        count_max: 10,
+        wait: Duration::ZERO,
+    });
     let Some(Response::Fetched { records, .. }) = node.responses.remove(&id) else {
         panic!("the fetch is not answered")
     };

@@ -32,7 +32,8 @@ fn edit(view: &mut View, edit: impl Into<AccessEdit>) {
 }
 
 fn role(name: &str, action: Action, pattern: &str, members: &[&str]) -> AccessRecord {
-    let (topics, groups) = (vec![parse(pattern)], vec![parse(pattern)]);
+    let topics = vec![parse(pattern)];
+    let groups = vec![parse(pattern)];
     AccessRecord::Role(Role {
         name: parse(name),
         description: String::new(),
@@ -76,7 +77,8 @@ fn external(view: &View, principal: &str, groups: &[&str]) -> Permissions {
 
 #[test]
 fn repeated_proposal_does_not_bring_back_a_revoked_token() {
-    let (mut view, token) = (secured(), token(1, "token:ci", &["admin"]));
+    let mut view = secured();
+    let token = token(1, "token:ci", &["admin"]);
     let creation = change(&view, AccessRecord::Token(token.clone()));
     view.apply(view.version.next(), &creation);
     assert!(permissions(&view, &token.identity()).is_some());
@@ -96,7 +98,8 @@ fn policy_is_ignored_below_its_feature_level() {
 
 #[test]
 fn recreated_role_does_not_return_to_its_former_holders() {
-    let (mut view, token) = (secured(), token(1, "token:ci", &["writer"]));
+    let mut view = secured();
+    let token = token(1, "token:ci", &["writer"]);
     edit(&mut view, role("writer", Action::Publish, "a", &["cert:device"]));
     edit(&mut view, AccessRecord::Token(token.clone()));
     let publishes = |view: &View| {
@@ -111,7 +114,8 @@ fn recreated_role_does_not_return_to_its_former_holders() {
 
 #[test]
 fn new_password_ends_sessions_and_open_connections() {
-    let (mut view, session) = (secured(), token(1, "user:ann", &[]));
+    let mut view = secured();
+    let session = token(1, "user:ann", &[]);
     let password = Credential::Password(user("ann", 1).password.version());
     let identities = [session.identity(), ClientIdentity::new(parse("user:ann"), password)];
     let valid = |view: &View| identities.each_ref().map(|one| permissions(view, one).is_some());
@@ -201,7 +205,8 @@ proptest! {
         for at in 0..3 + 9 + 27 {
             topics.extend(["a", "b", "c"].map(|level| format!("{}.{level}", topics[at])));
         }
-        let (wide, narrow): (TopicPattern, TopicPattern) = (parse(&granted), parse(&requested));
+        let wide: TopicPattern = parse(&granted);
+        let narrow: TopicPattern = parse(&requested);
         let mut topics = topics.iter().map(|name| parse::<TopicName>(name));
         let expected = topics.all(|topic| !narrow.matches(&topic) || wide.matches(&topic));
         prop_assert_eq!(parse::<GrantPattern>(&granted).covers_topics(&requested, "x"), expected);
@@ -219,8 +224,10 @@ fn with_token() -> View {
 
 /// Gives that token a new secret, which expires at 5,000.
 fn rotate(view: &mut View, secret: &str, overlap: Range<u64>) -> Result<(), RotationError> {
-    let (policy, new) = (view.access(), (SecretHash::of(secret.as_bytes()), Some(WallTime(5_000))));
-    let (now, end) = (WallTime(overlap.start), WallTime(overlap.end));
+    let policy = view.access();
+    let new = (SecretHash::of(secret.as_bytes()), Some(WallTime(5_000)));
+    let now = WallTime(overlap.start);
+    let end = WallTime(overlap.end);
     let (token, rotations) = policy.rotate(&policy.tokens[&TokenId(1)], new, end, now)?;
     edit(view, AccessRecord::RotatedToken(token, rotations));
     Ok(())
@@ -290,7 +297,8 @@ fn suspension(view: &View, actor: &Actor, now: u64) -> Option<&'static str> {
 
 #[test]
 fn owner_ends_with_its_token_and_a_namesake_inherits_nothing() {
-    let (mut view, first) = (secured(), token(1, "token:red", &[]));
+    let mut view = secured();
+    let first = token(1, "token:red", &[]);
     edit(&mut view, AccessRecord::Token(first.clone()));
     let job = job_of(&view, &first);
     assert_eq!(suspension(&view, &job, 0), Some("permission"));

@@ -70,7 +70,8 @@ fn single_and_batched_publishes_of_a_client_keep_their_order() {
 #[test]
 fn duplicate_of_queued_publish_is_deduplicated() {
     let (mut node, _) = busy_node(1 << 20);
-    let (one, again) = (send(&mut node, "a", 1), send(&mut node, "a", 1));
+    let one = send(&mut node, "a", 1);
+    let again = send(&mut node, "a", 1);
     let other_client = send(&mut node, "a", 2);
     node.sync();
     assert_eq!(published(node.responses.get(&one)), Some((2, false)));
@@ -95,7 +96,8 @@ fn duplicate_of_timed_out_publish_is_stored() {
 #[test]
 fn queued_publishes_are_rejected_when_topic_is_deleted() {
     let (mut node, in_flight) = busy_node(1 << 20);
-    let (next, alone) = (send(&mut node, "a", 1), send(&mut node, "b", 1));
+    let next = send(&mut node, "a", 1);
+    let alone = send(&mut node, "b", 1);
     let batch = node.request(Request::PublishBatch(
         vec![submission("c", 1), submission("d", 1)],
         Routed::default(),
@@ -118,7 +120,8 @@ fn queued_publishes_are_rejected_when_topic_is_deleted() {
 #[test]
 fn full_disk_rejects_queued_publishes_and_confirms_duplicates() {
     let (mut node, in_flight) = busy_node(1 << 20);
-    let (new, duplicate) = (send(&mut node, "a", 1), node.publish("first"));
+    let new = send(&mut node, "a", 1);
+    let duplicate = node.publish("first");
     for shard in 0..crate::harness::SHARDS {
         node.shard(ShardId(shard), ShardInput::DiskSpace(DiskSpace::Full));
     }
@@ -144,7 +147,8 @@ fn oversized_publish_is_accepted_when_queue_is_empty() {
     };
     let one = node.request(large("a"));
     assert!(queued_bytes(&node) > 100_000);
-    let (second, other) = (node.request(large("b")), send(&mut node, "c", 2));
+    let second = node.request(large("b"));
+    let other = send(&mut node, "c", 2);
     for id in [second, other] {
         assert!(matches!(node.responses[&id], Response::Refused(_)), "{:?}", node.responses[&id]);
     }
@@ -173,23 +177,34 @@ fn alternating_subscriptions_both_receive_every_topic() {
     let topics: Vec<TopicName> =
         (0..4).map(|at| format!("t.{at}").parse().expect("valid name")).collect();
     for (topic, at) in topics.iter().cycle().zip(0..80) {
-        let (draft, terms) = (draft(&format!("m-{at}")), PublishOptions::default());
-        let (source, topic) = (Source(1), topic.clone());
-        node.request(Request::Publish(PublishRequest { source, topic, draft, terms }));
+        let draft = draft(&format!("m-{at}"));
+        let topic = topic.clone();
+        node.request(Request::Publish(PublishRequest {
+            source: Source(1),
+            topic,
+            draft,
+            terms: PublishOptions::default(),
+        }));
     }
     node.sync();
     let subscriptions = ["a", "b"].map(|id| id.parse::<SubscriptionId>().expect("valid name"));
     for id in &subscriptions {
-        let (id, topics) = (id.clone(), topics.iter().cloned().map(Into::into).collect());
-        let (from, delivery) = (StartFrom::Earliest, DeliveryPatch::default());
-        node.request_control(ControlRequest::Subscribe { id, topics, from, delivery });
+        let id = id.clone();
+        let topics = topics.iter().cloned().map(Into::into).collect();
+        node.request_control(ControlRequest::Subscribe {
+            id,
+            topics,
+            from: StartFrom::Earliest,
+            delivery: DeliveryPatch::default(),
+        });
         node.sync();
     }
     let mut received = [(); 2].map(|()| BTreeSet::new());
     for _ in 0..8 {
         for (subscription, received) in subscriptions.iter().zip(&mut received) {
-            let (subscription, wait) = (subscription.clone(), Duration::ZERO);
-            let id = node.request(Request::Pull { subscription, count_max: 1, wait });
+            let subscription = subscription.clone();
+            let id =
+                node.request(Request::Pull { subscription, count_max: 1, wait: Duration::ZERO });
             match node.responses.remove(&id) {
                 Some(Response::Pulled(messages)) => {
                     received.extend(messages.into_iter().map(|message| message.topic));

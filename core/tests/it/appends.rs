@@ -65,8 +65,13 @@ fn sized(bytes: usize) -> ExtendedMessage {
 }
 
 pub(crate) fn batch(messages: Vec<ExtendedMessage>) -> AppendBatch {
-    let (writer, expected_offset, leader_epoch) = (None, None, None);
-    AppendBatch { source: Source(1), messages, writer, expected_offset, leader_epoch }
+    AppendBatch {
+        source: Source(1),
+        messages,
+        writer: None,
+        expected_offset: None,
+        leader_epoch: None,
+    }
 }
 
 pub(crate) fn writer(id: &str, epoch: u64, sequence: u64) -> WriterSequence {
@@ -150,14 +155,15 @@ fn append_needs_feature_level_4() {
 
 #[test]
 fn partitions_that_share_the_writes_get_checkpoints() {
-    let (mut node, partitions) = (Node::start(Disk::default()), 48);
+    let mut node = Node::start(Disk::default());
+    let partitions = 48;
     raise(&mut node);
     configure(&mut node, ConfigPatch { partitions: Some(partitions), ..ConfigPatch::default() });
     let megabytes = 80 * node.shards.len() as u32;
     assert!(megabytes / partitions < 15, "no partition is due by itself");
     for number in 0..megabytes {
-        let (partition, command) =
-            (number % partitions, Command::Append(batch(vec![sized(1 << 20)])));
+        let partition = number % partitions;
+        let command = Command::Append(batch(vec![sized(1 << 20)]));
         assert!(number > 60 || node.disk.checkpoints.is_empty());
         node.request(Request::Command(
             PartitionCommand { topic: topic(), partition, command }.into(),
@@ -170,7 +176,8 @@ fn partitions_that_share_the_writes_get_checkpoints() {
 #[test]
 fn invalid_batch_stores_nothing() {
     let mut node = started();
-    let (count_max, bytes_max) = (APPEND_BATCH_MESSAGES_MAX, APPEND_BATCH_BYTES_MAX);
+    let count_max = APPEND_BATCH_MESSAGES_MAX;
+    let bytes_max = APPEND_BATCH_BYTES_MAX;
     let late = ExtendedMessage { created: Some(WallTime(NUMBER_MAX + 1)), ..sized(1) };
     let headers = vec![(String::new(), None)];
     let with_header = batch(vec![ExtendedMessage { headers, ..sized(bytes_max) }]);

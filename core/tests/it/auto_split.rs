@@ -149,7 +149,8 @@ fn sustained_load_splits_until_no_partition_is_hot() {
 #[test]
 fn bytes_alone_make_a_partition_hot() {
     let mut model = Model::new(1, Some(SETTING));
-    (model.even_rate, model.message_bytes) = (15.0, 100_000.0);
+    model.even_rate = 15.0;
+    model.message_bytes = 100_000.0;
     assert_eq!(model.run(3_600), [Resize::Split { partition: 0 }]);
 }
 
@@ -178,7 +179,8 @@ fn rates_from_before_a_split_do_not_cause_another() {
 fn one_hot_key_stops_the_splits_for_as_long_as_it_lasts() {
     for slot in [0, u64::MAX, 0x5555_5555_5555_5555] {
         let mut model = Model::new(2, Some(SETTING));
-        (model.even_rate, model.keys) = (20.0, vec![(slot, 500.0)]);
+        model.even_rate = 20.0;
+        model.keys = vec![(slot, 500.0)];
         assert_eq!(splits(&model.run(2 * 3_600)), FUTILE_SPLITS_MAX as usize, "{slot}");
         assert!(matches!(&model.hot[..], [hot] if hot.has_hot_key), "{:?}", model.hot);
 
@@ -249,9 +251,11 @@ fn partition_without_a_report_is_not_cold() {
 #[test]
 fn pending_move_defers_changes_and_a_rejected_one_is_repeated_slowly() {
     let mut model = Model::new(2, Some(SETTING));
-    (model.keys, model.is_moving) = (vec![(0, 500.0)], true);
+    model.keys = vec![(0, 500.0)];
+    model.is_moving = true;
     assert_eq!(model.run(600), []);
-    (model.is_moving, model.rejects) = (false, true);
+    model.is_moving = false;
+    model.rejects = true;
     assert_eq!(model.run(300).len(), 10);
 }
 
@@ -275,11 +279,13 @@ fn other_topics_are_reported_with_hysteresis_and_never_changed() {
 fn hot_partition_becomes_advice() {
     let mut model = Model::new(2, None);
     model.even_rate = 400.0;
-    let (mut advisor, thresholds) = (Advisor::default(), Thresholds::default());
+    let mut advisor = Advisor::default();
+    let thresholds = Thresholds::default();
     let mut advise = |model: &mut Model| {
         for _ in 0..45 {
             model.run(1);
-            let (time, hot_partitions) = (model.time, model.hot.clone());
+            let time = model.time;
+            let hot_partitions = model.hot.clone();
             let seen = Observation { time, hot_partitions, nodes: 1, ..Observation::default() };
             advisor.observe(&seen, &thresholds);
         }

@@ -37,7 +37,8 @@ fn start() -> Node {
     let mut node = Node::start(Disk::default());
     node.unsynced.push_back(Unsynced::Change(Change::Raise { level: GROUPS_LEVEL }));
     node.sync();
-    let (compaction, retention) = (Some(true), Some(None));
+    let compaction = Some(true);
+    let retention = Some(None);
     configure(&mut node, ConfigPatch { compaction, retention, ..ConfigPatch::default() });
     node
 }
@@ -51,13 +52,12 @@ pub(crate) fn value(key: &str, bytes: Option<usize>) -> Command {
     let key = Some(Bytes::from(key.to_owned())).filter(|key| !key.is_empty());
     let payload = bytes.map(|bytes| vec![7; bytes].into());
     let messages = vec![ExtendedMessage { key, payload, ..ExtendedMessage::default() }];
-    let (writer, expected_offset, leader_epoch) = (None, None, None);
     Command::Append(AppendBatch {
         source: Source(1),
         messages,
-        writer,
-        expected_offset,
-        leader_epoch,
+        writer: None,
+        expected_offset: None,
+        leader_epoch: None,
     })
 }
 
@@ -75,10 +75,15 @@ fn put_all(node: &mut Node, keys: &str, bytes: usize) {
 /// Publishes a message that has an id, and returns its offset and whether it is a duplicate.
 fn publish(node: &mut Node, (id, key): (&str, &str), bytes: usize, delay: Duration) -> (u64, bool) {
     let mut draft = draft(id);
-    (draft.envelope.key, draft.payload) = (Some(key.to_owned()), vec![7; bytes].into());
-    let (source, terms) = (Source(1), PublishOptions { delay, ..PublishOptions::default() });
-    let id =
-        node.request(Request::Publish(PublishRequest { source, topic: topic(), draft, terms }));
+    draft.envelope.key = Some(key.to_owned());
+    draft.payload = vec![7; bytes].into();
+    let terms = PublishOptions { delay, ..PublishOptions::default() };
+    let id = node.request(Request::Publish(PublishRequest {
+        source: Source(1),
+        topic: topic(),
+        draft,
+        terms,
+    }));
     node.sync();
     published(node.responses.get(&id)).expect("the message is stored")
 }
@@ -99,7 +104,8 @@ fn compact(node: &mut Node) {
 }
 
 fn read(node: &mut Node) -> Vec<Record> {
-    let (mut all, mut from) = (Vec::new(), Offset(0));
+    let mut all = Vec::new();
+    let mut from = Offset(0);
     loop {
         match node.fetch(from) {
             Some(Response::Fetched { records, next, end, .. }) => {
@@ -139,8 +145,8 @@ fn consume(node: &mut Node) -> Vec<u64> {
             return all;
         }
         all.extend(pulled);
-        let (subscription, verdict) = (subscription(), Settlement::Ack);
-        node.request(Request::Settle { subscription, tokens, verdict });
+        let subscription = subscription();
+        node.request(Request::Settle { subscription, tokens, verdict: Settlement::Ack });
     }
 }
 
@@ -230,8 +236,14 @@ fn subscriptions_and_seeks_skip_removed_messages() {
     assert_eq!(status(&node).backlogs[0].pending, 0);
     let after_all = WallTime(times[9].0 + 1);
     for (offset, at) in (0..).zip(times.into_iter().chain([after_all])) {
-        let (from, wait) = (FetchFrom::Time(at), Duration::ZERO);
-        let fetch = Request::Fetch { topic: topic(), partition: 0, from, count_max: 1, wait };
+        let from = FetchFrom::Time(at);
+        let fetch = Request::Fetch {
+            topic: topic(),
+            partition: 0,
+            from,
+            count_max: 1,
+            wait: Duration::ZERO,
+        };
         let id = node.request(fetch);
         let Response::Fetched { records, .. } = &node.responses[&id] else { panic!("at {offset}") };
         let expected = left.iter().find(|left| **left >= offset);

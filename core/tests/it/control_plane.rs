@@ -149,10 +149,11 @@ fn pending_proposals_are_resent_to_new_controller_immediately() {
     cluster.advance_millis(100);
     let view = cluster.newest_view();
     let first = view.partitions.values().next().expect("topic has a partition");
-    let (partition, epoch, version) = (first.id, first.epoch, first.version);
+    let partition = first.id;
+    let epoch = first.epoch;
+    let version = first.version;
     cluster.kill(0);
-    let (added, removed) = (vec![], vec![]);
-    let adjustment = IsrChange { partition, epoch, version, added, removed };
+    let adjustment = IsrChange { partition, epoch, version, added: vec![], removed: vec![] };
     cluster.feed(1, ControlInput::Reported { from, report: Report::Adjust(adjustment.clone()) });
     cluster.feed(1, ControlInput::Reported { from, report: wanted("after") });
     cluster.advance_millis(200);
@@ -439,14 +440,15 @@ fn node_of_another_cluster_is_rejected() {
     let mut cluster = ControlCluster::formed(2, 13, 0);
     let mut foreign = View::default();
     foreign.apply(ChangeIndex(1), &Change::Found { cluster: ClusterId(8) });
-    let (origin, newest) = (cluster.now_on(0), WallTime(0));
-    let (info, bootstrap) = (registration(DiskId(5), Boot(3)), None);
+    let origin = cluster.now_on(0);
+    let info = registration(DiskId(5), Boot(3));
+    let bootstrap = None;
     let seed = ControlInit {
         said: info.clone(),
         founds: bootstrap,
         view: Arc::new(foreign),
         origin,
-        newest,
+        newest: WallTime(0),
     };
     let at = cluster.start(info);
     let known = BTreeMap::from([(DiskId(2), Liveness::Live)]);
@@ -461,14 +463,21 @@ fn node_of_another_cluster_is_rejected() {
 fn node_ahead_of_recovered_cluster_halts() {
     let mut cluster = ControlCluster::formed(3, 14, 0);
     // The node's metadata comes from a history that recovery discarded, in which it had registered.
-    let (info, bootstrap) = (registration(DiskId(5), Boot(3)), None);
+    let info = registration(DiskId(5), Boot(3));
+    let bootstrap = None;
     let mut view = View::default();
     view.apply(ChangeIndex(1), &Change::Found { cluster: ClusterId(7) });
     let earlier = Registration { boot: Boot(2), ..info.clone() };
     view.apply(ChangeIndex(99), &Change::Register(earlier));
-    let (origin, newest) = (cluster.now_on(0), WallTime(0));
+    let origin = cluster.now_on(0);
     let at = cluster.start(info.clone());
-    let seed = ControlInit { said: info, founds: bootstrap, view: Arc::new(view), origin, newest };
+    let seed = ControlInit {
+        said: info,
+        founds: bootstrap,
+        view: Arc::new(view),
+        origin,
+        newest: WallTime(0),
+    };
     cluster.nodes[at].control = Control::recover(seed);
     let known = BTreeMap::from([(DiskId(2), Liveness::Live)]);
     cluster.feed(at, ControlInput::Judged(Arc::new(LivenessMap(known))));
@@ -547,7 +556,8 @@ fn controlled_shutdown_marks_node_down_without_timeout() {
     cluster.advance_millis(3_000);
     assert_eq!((cluster.down(), cluster.fail_changes()), (vec![2], 1));
     cluster.kill(1);
-    let (info, applied) = (cluster.nodes[1].registration.clone(), cluster.nodes[1].applied);
+    let info = cluster.nodes[1].registration.clone();
+    let applied = cluster.nodes[1].applied;
     cluster.start_from(Registration { boot: Boot(2), run: 99, ..info }, None, applied);
     cluster.advance_millis(1_000);
     assert_eq!((cluster.down(), cluster.newest_view().nodes[&DiskId(2)].boot), (vec![], Boot(2)));

@@ -90,9 +90,11 @@ impl Fixture {
 
     fn with_group(mut self, mut delivery: DeliveryPatch) -> Self {
         delivery.ack_wait = Some(ACK_WAIT);
-        let (id, topics, from) = (subscription(), vec![topic().into()], StartFrom::Earliest);
+        let id = subscription();
+        let topics = vec![topic().into()];
         let config = GroupConfig::default();
-        let request = ControlRequest::CreateGroup { id, topics, from, delivery, config };
+        let request =
+            ControlRequest::CreateGroup { id, topics, from: StartFrom::Earliest, delivery, config };
         self.node.request_control(request);
         self.node.sync();
         assert_eq!(self.run(assignment(1, A, Handoff::Drain)).owner, Some(A));
@@ -189,7 +191,8 @@ impl Fixture {
         tokens: &[AckToken],
         verdict: Settlement,
     ) -> u32 {
-        let (subscription, tokens) = (consumer(member), tokens.to_vec());
+        let subscription = consumer(member);
+        let tokens = tokens.to_vec();
         match self.call(Request::Settle { subscription, tokens, verdict }) {
             Some(Response::Settled { count, .. }) => count,
             other => panic!("expected a settle response, got {other:?}"),

@@ -31,7 +31,8 @@ pub(crate) fn owner() -> Owner {
 
 /// Returns the change that leaves every principal with these actions on all topics.
 pub(crate) fn grant(view: &View, actions: &[Action]) -> Change {
-    let (topics, groups) = (vec![">".parse().expect("a pattern")], Vec::new());
+    let topics = vec![">".parse().expect("a pattern")];
+    let groups = Vec::new();
     let role = Role {
         name: "team".parse().expect("a name"),
         description: String::new(),
@@ -145,8 +146,13 @@ fn dead_letters_under_a_quota_use_only_their_allowance() {
 fn publish_that_was_admitted_for_an_existing_topic_creates_none() {
     let mut node = subscribed(Default::default());
     let [stored, late] = [topic(), name("deleted")].map(|topic| {
-        let (source, terms) = (Source(2).without_creation(), PublishOptions::default());
-        node.request(Request::Publish(PublishRequest { source, topic, draft: draft("m"), terms }))
+        let source = Source(2).without_creation();
+        node.request(Request::Publish(PublishRequest {
+            source,
+            topic,
+            draft: draft("m"),
+            terms: PublishOptions::default(),
+        }))
     });
     node.sync();
     node.advance(Duration::from_secs(1));

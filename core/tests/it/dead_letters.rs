@@ -18,9 +18,15 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns the id and headers of every message in a topic.
 pub(crate) fn read_topic(node: &mut Node, topic: &str) -> Vec<(String, Vec<(String, String)>)> {
-    let (partition, count_max, wait) = (0, 1_000, Duration::ZERO);
-    let (topic, from) = (topic.parse().expect("valid name"), FetchFrom::Offset(Offset(0)));
-    let id = node.request(Request::Fetch { topic, partition, from, count_max, wait });
+    let topic = topic.parse().expect("valid name");
+    let from = FetchFrom::Offset(Offset(0));
+    let id = node.request(Request::Fetch {
+        topic,
+        partition: 0,
+        from,
+        count_max: 1_000,
+        wait: Duration::ZERO,
+    });
     let Some(Response::Fetched { records, .. }) = node.responses.remove(&id) else {
         return Vec::new();
     };
@@ -34,10 +40,15 @@ pub(crate) fn read_topic(node: &mut Node, topic: &str) -> Vec<(String, Vec<(Stri
 #[test]
 fn dead_letter_has_origin_header_despite_client_headers() {
     let mut node = subscribed(DeliveryPatch::default());
-    let (source, topic, terms, mut draft) =
-        (Source(1), topic(), PublishOptions::default(), draft("m"));
+    let topic = topic();
+    let mut draft = draft("m");
     draft.envelope.headers.push(("Sprawl-Dead-Reason".to_owned(), "none".to_owned()));
-    node.request(Request::Publish(PublishRequest { source, topic, draft, terms }));
+    node.request(Request::Publish(PublishRequest {
+        source: Source(1),
+        topic,
+        draft,
+        terms: PublishOptions::default(),
+    }));
     node.sync();
     let leased = node.pull().into_iter().map(|(.., token)| token).collect();
     assert_eq!(settle(&mut node, leased, Settlement::Nack { delay: None, dead_letter: true }), 1);
@@ -119,8 +130,9 @@ fn dead_letters_of_one_partition_do_not_starve_another() {
     node.sync();
     let mut leased = 0;
     while leased < topics.len() * EACH {
-        let (subscription, wait) = (subscription(), Duration::ZERO);
-        let id = node.request(Request::Pull { subscription, count_max: 1_000, wait });
+        let subscription = subscription();
+        let id =
+            node.request(Request::Pull { subscription, count_max: 1_000, wait: Duration::ZERO });
         match node.responses.remove(&id) {
             Some(Response::Pulled(messages)) if !messages.is_empty() => leased += messages.len(),
             other => panic!("after {leased}: {other:?}"),
@@ -170,8 +182,13 @@ fn dead_letter_topic_size_limit_applies_to_clients_only() {
     node.sync();
     assert_eq!(reject(&mut node), 1);
     assert_eq!(read_topic(&mut node, "_dead.orders").len(), 1);
-    let (source, draft, terms) = (Source(1), draft("large"), PublishOptions::default());
-    let id = node.request(Request::Publish(PublishRequest { source, topic: name, draft, terms }));
+    let draft = draft("large");
+    let id = node.request(Request::Publish(PublishRequest {
+        source: Source(1),
+        topic: name,
+        draft,
+        terms: PublishOptions::default(),
+    }));
     assert!(matches!(node.responses[&id], Response::Refused(Refused::PayloadTooLarge(_, 1))));
 }
 
@@ -190,7 +207,8 @@ fn dead_letter_keeps_original_attributes_and_does_not_expire() {
     node.request(Request::Publish(original));
     node.sync();
     assert_eq!(reject(&mut node), 1);
-    let (topic, from) = ("_dead.orders".parse().expect("valid name"), FetchFrom::Offset(Offset(0)));
+    let topic = "_dead.orders".parse().expect("valid name");
+    let from = FetchFrom::Offset(Offset(0));
     let wait = Duration::ZERO;
     let id = node.request(Request::Fetch { topic, partition: 0, from, count_max: 1, wait });
     let Response::Fetched { records, .. } = &node.responses[&id] else {

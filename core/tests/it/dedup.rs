@@ -15,8 +15,9 @@ use crate::harness::{Disk, Node, draft, published};
 /// Publishes a message, and returns whether it was a duplicate.
 fn publish(node: &mut Node, topic: &str, id: usize, bytes: usize) -> bool {
     let draft = Draft { payload: vec![7; bytes].into(), ..draft(&id.to_string()) };
-    let (topic, terms) = (topic.parse().expect("a topic"), PublishOptions::default());
-    let request = PublishRequest { source: Source(1), topic, draft, terms };
+    let topic = topic.parse().expect("a topic");
+    let request =
+        PublishRequest { source: Source(1), topic, draft, terms: PublishOptions::default() };
     let request = node.request(Request::Publish(request));
     node.sync();
     published(node.responses.get(&request)).expect("the message is stored").1
@@ -25,7 +26,8 @@ fn publish(node: &mut Node, topic: &str, id: usize, bytes: usize) -> bool {
 /// Recovers the longest log, and also returns the bytes that this has read.
 fn recover(disk: &Disk, damages_lists: bool) -> (Replica, usize) {
     let (id, log) = disk.logs.iter().max_by_key(|(_, log)| log.len()).expect("a partition");
-    let (mut recovery, mut bytes) = (Recovery::begin(*id, Some(&disk.checkpoints[id])), 0);
+    let mut recovery = Recovery::begin(*id, Some(&disk.checkpoints[id]));
+    let mut bytes = 0;
     while let Some(index) = recovery.wanted_list().or(recovery.unread())
         && let Some(entry) = log.get(index.0 as usize - 1)
     {
@@ -45,7 +47,8 @@ fn recovery_reads_id_lists_instead_of_messages_unless_they_are_damaged() {
         publish(&mut node, "large", id, 256 << 10);
         node.advance(Duration::from_millis(400));
     }
-    let ((listed, few), (replayed, many)) = (recover(&node.disk, false), recover(&node.disk, true));
+    let (listed, few) = recover(&node.disk, false);
+    let (replayed, many) = recover(&node.disk, true);
     assert!(few < 20 << 20 && many > 70 << 20, "{few} and {many} bytes");
     assert_eq!(listed.state_digest(), replayed.state_digest());
     for id in 0..400 {

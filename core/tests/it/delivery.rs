@@ -237,7 +237,8 @@ fn pattern_subscription_includes_topics_created_later() {
     let pattern = "orders.>".parse().expect("valid pattern");
     node.subscribe_to(pattern, StartFrom::Latest, DeliveryPatch::default());
     node.sync();
-    let (topic, terms) = ("orders.eu.paid".parse().expect("valid name"), PublishOptions::default());
+    let topic = "orders.eu.paid".parse().expect("valid name");
+    let terms = PublishOptions::default();
     let other = "bills".parse().expect("valid name");
     let draft = |id: &str| crate::harness::draft(id);
     node.request(Request::Publish(PublishRequest {
@@ -386,8 +387,14 @@ fn fetch_finds_messages_by_time_and_by_id() {
         node.advance(SECOND);
     }
     let mut fetch = |from| {
-        let (topic, partition, count_max, wait) = (topic(), 0, 100, Duration::ZERO);
-        let id = node.request(Request::Fetch { topic, partition, from, count_max, wait });
+        let topic = topic();
+        let id = node.request(Request::Fetch {
+            topic,
+            partition: 0,
+            from,
+            count_max: 100,
+            wait: Duration::ZERO,
+        });
         match node.responses.remove(&id) {
             Some(Response::Fetched { records, .. }) => {
                 Ok(records.iter().map(|record| record.header().offset.0).collect::<Vec<_>>())
@@ -412,9 +419,15 @@ fn fetch_by_id_of_expired_message_returns_not_found() {
     node.sync();
     node.advance(SECOND);
     let short: MessageId = "short".parse().expect("valid id");
-    let (topic, partition, count_max, wait) = (topic(), 0, 100, Duration::ZERO);
+    let topic = topic();
     let from = FetchFrom::Id(short.clone());
-    let id = node.request(Request::Fetch { topic, partition, from, count_max, wait });
+    let id = node.request(Request::Fetch {
+        topic,
+        partition: 0,
+        from,
+        count_max: 100,
+        wait: Duration::ZERO,
+    });
     let refused = Some(Response::Refused(Refused::NoMessage(short)));
     assert_eq!(format!("{:?}", node.responses.remove(&id)), format!("{refused:?}"));
 }
@@ -424,8 +437,13 @@ fn publish_large(node: &mut Node, numbers: std::ops::Range<u64>) {
     for number in numbers {
         let mut draft = crate::harness::draft(&format!("m-{number}"));
         draft.payload = vec![b'x'; 300_000].into();
-        let (topic, terms) = (topic(), PublishOptions::default());
-        node.request(Request::Publish(PublishRequest { source: Source(1), topic, draft, terms }));
+        let topic = topic();
+        node.request(Request::Publish(PublishRequest {
+            source: Source(1),
+            topic,
+            draft,
+            terms: PublishOptions::default(),
+        }));
     }
     node.sync();
 }
@@ -434,8 +452,8 @@ fn publish_large(node: &mut Node, numbers: std::ops::Range<u64>) {
 fn leased_but_unread_messages_keep_their_order_behind_high_priority() {
     let mut node = subscribed(DeliveryPatch::default());
     publish_large(&mut node, 0..20);
-    let (subscription, wait) = (subscription(), Duration::ZERO);
-    let id = node.request(Request::Pull { subscription, count_max: 20, wait });
+    let subscription = subscription();
+    let id = node.request(Request::Pull { subscription, count_max: 20, wait: Duration::ZERO });
     let Some(Response::Pulled(messages)) = node.responses.remove(&id) else {
         panic!("expected an immediate pull response");
     };
@@ -458,8 +476,9 @@ fn leased_but_unread_messages_keep_their_order() {
     publish_large(&mut node, 0..40);
     let mut order = Vec::new();
     while order.len() < 40 {
-        let (subscription, wait) = (subscription(), Duration::ZERO);
-        let id = node.request(Request::Pull { subscription, count_max: 1_000, wait });
+        let subscription = subscription();
+        let id =
+            node.request(Request::Pull { subscription, count_max: 1_000, wait: Duration::ZERO });
         let Some(Response::Pulled(messages)) = node.responses.remove(&id) else {
             panic!("expected an immediate pull response");
         };
@@ -480,8 +499,12 @@ fn producer_sequence_detects_duplicates_past_dedup_window_and_restart() {
         let mut draft = crate::harness::draft(id);
         let producer = "sensor-7".parse().expect("valid name");
         draft.envelope.sequence = Some(Sequence { producer, number });
-        let (source, terms) = (Source(1), PublishOptions::default());
-        node.request(Request::Publish(PublishRequest { source, topic: topic(), draft, terms }))
+        node.request(Request::Publish(PublishRequest {
+            source: Source(1),
+            topic: topic(),
+            draft,
+            terms: PublishOptions::default(),
+        }))
     };
     let first = numbered(&mut node, "a", 1);
     let in_flight = numbered(&mut node, "b", 1);

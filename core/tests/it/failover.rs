@@ -45,11 +45,19 @@ impl Harness {
 
     /// Creates a cluster with one node per entry of `zones`.
     fn with_zones(zones: &[&str], partitions: u32) -> Self {
-        let (ends, queries, committed) = (BTreeMap::new(), vec![], vec![]);
-        let (view, failover, now) = (View::default(), Failover::default(), Time(0));
-        let (latency, responses) = (Duration::ZERO, vec![]);
-        let mut harness =
-            Self { view, failover, now, log_ends: ends, latency, responses, queries, committed };
+        let ends = BTreeMap::new();
+        let queries = vec![];
+        let committed = vec![];
+        let mut harness = Self {
+            view: View::default(),
+            failover: Failover::default(),
+            now: Time(0),
+            log_ends: ends,
+            latency: Duration::ZERO,
+            responses: vec![],
+            queries,
+            committed,
+        };
         harness.commit(&Change::Found { cluster: ClusterId(7) });
         (1..).zip(zones).for_each(|(disk, zone)| harness.register_in(DiskId(disk), 1, zone));
         harness.commit(&Change::Raise { level: REPLICATION_LEVEL });
@@ -69,8 +77,9 @@ impl Harness {
     }
 
     fn register_in(&mut self, disk: DiskId, boot: u64, zone: &str) {
-        let (level, zone) = (REPLICATION_LEVEL, zone.to_owned());
-        let info = Registration { level, zone, ..registration(disk, Boot(boot)) };
+        let zone = zone.to_owned();
+        let info =
+            Registration { level: REPLICATION_LEVEL, zone, ..registration(disk, Boot(boot)) };
         self.commit(&Change::Register(info));
     }
 
@@ -121,7 +130,9 @@ impl Harness {
     }
 
     fn set_log_end(&mut self, disk: DiskId, epoch: u64, last: u64, commit: u64) {
-        let (epoch, last, commit) = (Epoch(epoch), EntryIndex(last), EntryIndex(commit));
+        let epoch = Epoch(epoch);
+        let last = EntryIndex(last);
+        let commit = EntryIndex(commit);
         self.log_ends.insert(disk, LogEnd { epoch, last, commit, damaged: false });
     }
 }
@@ -190,8 +201,8 @@ fn failure_during_a_query_round_is_handled_in_the_next() {
     (3..=6).for_each(|disk| harness.set_log_end(DiskId(disk), 1, 0, 0));
     harness.latency = LOG_ENDS_WAIT / 2;
     for disk in [1, 2] {
-        let (nodes, at) = (vec![(DiskId(disk), Boot(1))], WallTime(1));
-        harness.commit(&Change::Fail { nodes, at, rulings: vec![] });
+        let nodes = vec![(DiskId(disk), Boot(1))];
+        harness.commit(&Change::Fail { nodes, at: WallTime(1), rulings: vec![] });
         harness.tick(Duration::ZERO);
     }
     for _ in 0..8 {
@@ -276,7 +287,8 @@ fn replica_on_long_failed_node_is_replaced_and_then_dropped() {
     let fourth = *harness.partition().replicas.last().expect("partition has replicas");
     assert_eq!(harness.partition().replicas.len(), 4);
     let Partition { epoch, version, .. } = harness.partition();
-    let (boot, state) = (Boot(1), IsrState::Whole);
+    let boot = Boot(1);
+    let state = IsrState::Whole;
     let added = vec![IsrAddition { disk: fourth, boot, standing: state }];
     let adjustment = IsrChange { partition: PARTITION, epoch, version, added, removed: vec![] };
     harness.commit(&Change::Adjust { by: (leader, boot), adjustments: vec![adjustment] });
@@ -436,15 +448,22 @@ fn topic_created_while_a_node_is_down_continues_on_live_nodes() {
 
 #[test]
 fn existing_topics_are_replicated_once_feature_level_allows() {
-    let (ends, queries, committed) = (BTreeMap::new(), vec![], vec![]);
-    let (view, failover, now) = (View::default(), Failover::default(), Time(0));
-    let (latency, responses) = (Duration::ZERO, vec![]);
-    let mut harness =
-        Harness { view, failover, now, log_ends: ends, latency, responses, queries, committed };
+    let ends = BTreeMap::new();
+    let committed = vec![];
+    let mut harness = Harness {
+        view: View::default(),
+        failover: Failover::default(),
+        now: Time(0),
+        log_ends: ends,
+        latency: Duration::ZERO,
+        responses: vec![],
+        queries: vec![],
+        committed,
+    };
     harness.commit(&Change::Found { cluster: ClusterId(7) });
     (1..=3).for_each(|disk| harness.register(DiskId(disk), 1));
-    let (name, config) = ("t".parse().expect("valid name"), TopicConfig::default());
-    harness.commit(&Change::CreateTopic { name, config });
+    let name = "t".parse().expect("valid name");
+    harness.commit(&Change::CreateTopic { name, config: TopicConfig::default() });
     (0..5).for_each(|_| harness.tick(Duration::from_secs(1)));
     assert_eq!((harness.partition().replicas.len(), harness.committed.len()), (1, 0));
     harness.commit(&Change::Raise { level: REPLICATION_LEVEL });

@@ -45,9 +45,15 @@ fn three_nodes() -> BrokerCluster {
 
 fn subscribe(nodes: &mut BrokerCluster, topics: &[&str]) {
     let topics = topics.iter().map(|topic| name(topic).into()).collect();
-    let (id, from, at) = (subscription(), StartFrom::Earliest, WallTime(1));
+    let id = subscription();
     let delivery = Delivery { ack_wait: Duration::from_secs(5), ..Delivery::default() };
-    nodes.commit(Change::Subscribe { id, topics, from, delivery, at });
+    nodes.commit(Change::Subscribe {
+        id,
+        topics,
+        from: StartFrom::Earliest,
+        delivery,
+        at: WallTime(1),
+    });
 }
 
 fn pull(nodes: &mut BrokerCluster, disk: u128, wait: Duration) -> RequestId {
@@ -116,9 +122,12 @@ fn pipelined_pull_of_a_plain_subscription_is_forwarded_at_the_base_level() {
 #[test]
 fn long_poll_fetch_is_forwarded() {
     let mut nodes = three_nodes();
-    let (from, count_max) = (FetchFrom::Offset(Offset(0)), 10);
-    let (topic, wait) = (name("t2"), Duration::from_secs(20));
-    let id = nodes.send(1, Request::Fetch { topic, partition: 0, from, count_max, wait });
+    let from = FetchFrom::Offset(Offset(0));
+    let topic = name("t2");
+    let id = nodes.send(
+        1,
+        Request::Fetch { topic, partition: 0, from, count_max: 10, wait: Duration::from_secs(20) },
+    );
     nodes.advance(Duration::from_secs(12));
     assert!(!nodes.env.responses.contains_key(&id));
     nodes.publish(3, "t2", "a");
@@ -417,7 +426,8 @@ fn pull_waits_for_messages_on_remote_partitions() {
     let got: Vec<_> = waiting.into_iter().flat_map(|id| pulled(&mut nodes, id)).collect();
     assert_eq!(got.len(), 2);
     nodes.advance(Duration::from_secs(30));
-    let (calls, now) = (nodes.counters(1).calls, nodes.now);
+    let calls = nodes.counters(1).calls;
+    let now = nodes.now;
     nodes.advance(Duration::from_secs(10));
     assert_eq!(nodes.counters(1).calls, calls, "no calls without a waiting pull at {now:?}");
 }
@@ -425,9 +435,15 @@ fn pull_waits_for_messages_on_remote_partitions() {
 #[test]
 fn waiting_pull_includes_a_newly_created_topic() {
     let mut nodes = three_nodes();
-    let (id, from, at) = (subscription(), StartFrom::Earliest, WallTime(1));
+    let id = subscription();
     let topics = vec!["new.*".parse().expect("valid pattern")];
-    nodes.commit(Change::Subscribe { id, topics, from, delivery: Delivery::default(), at });
+    nodes.commit(Change::Subscribe {
+        id,
+        topics,
+        from: StartFrom::Earliest,
+        delivery: Delivery::default(),
+        at: WallTime(1),
+    });
     let id = pull(&mut nodes, 1, Duration::from_secs(20));
     nodes.advance(Duration::from_millis(100));
     nodes.create_topic_on("new.one", DiskId(2));
@@ -461,9 +477,10 @@ fn forwarded_settlement_is_accepted_rejected_or_unknown() {
     nodes.publish(1, "t2", "a");
     let id = pull(&mut nodes, 1, Duration::ZERO);
     let tokens: Vec<_> = pulled(&mut nodes, id).into_iter().map(|one| one.token).collect();
-    let request = |tokens: &[AckToken], verdict| {
-        let (subscription, tokens) = (subscription(), tokens.to_vec());
-        Request::Settle { subscription, tokens, verdict }
+    let request = |tokens: &[AckToken], verdict| Request::Settle {
+        subscription: subscription(),
+        tokens: tokens.to_vec(),
+        verdict,
     };
     let nack = Settlement::Nack { delay: None, dead_letter: false };
     nodes.set_link(2, Link::Down);
@@ -520,7 +537,9 @@ fn frozen_partition_rejects_new_messages_and_confirms_duplicates() {
     nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
     let stored = nodes.publish(3, "t1", "before");
     assert_eq!(published(nodes.env.responses.get(&stored)), Some((0, false)));
-    let (partition, epoch, by) = (PartitionId(1), Epoch(1), (DiskId(1), Boot(1)));
+    let partition = PartitionId(1);
+    let epoch = Epoch(1);
+    let by = (DiskId(1), Boot(1));
     let no_op = |version| {
         let [filled, removed, lost, placed, dropped] = [const { Vec::new() }; 5];
         let leader = None;
@@ -542,8 +561,8 @@ fn frozen_partition_rejects_new_messages_and_confirms_duplicates() {
     let added = vec![IsrAddition { disk: DiskId(2), boot: Boot(1), standing: IsrState::Whole }];
     let adjustment = IsrChange { partition, epoch, version: 2, added, removed: vec![] };
     nodes.commit(Change::Adjust { by, adjustments: vec![adjustment] });
-    let (failed, at) = (vec![(DiskId(2), Boot(1))], WallTime(9));
-    nodes.commit(Change::Fail { nodes: failed.clone(), at, rulings: vec![no_op(3)] });
+    let failed = vec![(DiskId(2), Boot(1))];
+    nodes.commit(Change::Fail { nodes: failed.clone(), at: WallTime(9), rulings: vec![no_op(3)] });
     for via in [1, 3] {
         let refused = nodes.publish(via, "t1", "new");
         assert!(matches!(nodes.env.responses[&refused], Response::Refused(Refused::Frozen)));

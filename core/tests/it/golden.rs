@@ -61,7 +61,8 @@ impl Encodings {
     }
 
     fn nodes(&mut self) {
-        let (disk, boot) = (DiskId(1 << 64), Boot(3));
+        let disk = DiskId(1 << 64);
+        let boot = Boot(3);
         let info = registration();
         self.change("register", Change::Register(info.clone()));
         self.change("replace", Change::Replace { disk: DiskId(2), boot, by: info });
@@ -70,13 +71,15 @@ impl Encodings {
         self.change("decommission-at-once", Change::Decommission { disk, how: Leaving::AtOnce });
         self.change("give-up", Change::Decommission { disk, how: Leaving::GivenUp });
         let nodes = vec![(disk, boot), (DiskId(2), Boot(1))];
-        let (at, rulings) = (WallTime(9), vec![partition_change()]);
-        let fail = Change::Fail { nodes: nodes.clone(), at, rulings: rulings.clone() };
+        let rulings = vec![partition_change()];
+        let fail = Change::Fail { nodes: nodes.clone(), at: WallTime(9), rulings: rulings.clone() };
         self.change("fail", fail);
         self.change("rule", Change::Rule { rulings });
         let added = [IsrState::Whole, IsrState::Tail, IsrState::Lost];
         let added = added.map(|standing| IsrAddition { disk, boot, standing }).to_vec();
-        let (partition, epoch, version) = (PartitionId(300), Epoch(4), 5);
+        let partition = PartitionId(300);
+        let epoch = Epoch(4);
+        let version = 5;
         let removed = vec![DiskId(9)];
         let adjustments = vec![IsrChange { partition, epoch, version, added, removed }];
         self.change("adjust", Change::Adjust { by: (disk, boot), adjustments });
@@ -138,11 +141,15 @@ fn each_change_has_its_bytes() {
     let home = RemotePartition { cluster: ClusterId(7), partition: PartitionId(300) };
     let origins = vec![Some(Origin { home, epoch: Epoch(4), index: EntryIndex(301) }), None];
     let config = TopicConfig { pinned: Some(Tier::Disk), ..TopicConfig::default() };
-    let (id, topics, from, at) = (name("s"), vec![name("t.*")], StartFrom::Earliest, WallTime(9));
+    let id = name("s");
+    let topics = vec![name("t.*")];
+    let from = StartFrom::Earliest;
+    let at = WallTime(9);
     let subscribers =
         vec![RestoredSubscription { id, topics, from, delivery: Delivery::default() }];
-    let (named, beyond) = (name("t"), PartitionId(301));
-    let topic = RestoredTopic { name: named, config, origins, beyond, subscribers };
+    let named = name("t");
+    let topic =
+        RestoredTopic { name: named, config, origins, beyond: PartitionId(301), subscribers };
     forms.change("restore-topic", Change::RestoreTopic { topic, at });
     for (golden, from) in [
         ("subscribe-latest", StartFrom::Latest),
@@ -150,7 +157,8 @@ fn each_change_has_its_bytes() {
         ("subscribe-offset", StartFrom::Offset(Offset(300))),
         ("subscribe-time", StartFrom::Time(WallTime(300))),
     ] {
-        let (id, topics, at) = (name("s"), vec![name("t.*"), name("u.>")], WallTime(9));
+        let id = name("s");
+        let topics = vec![name("t.*"), name("u.>")];
         let filter = Filter {
             key: Some(Condition::Prefix("k".to_owned())),
             headers: vec![
@@ -160,7 +168,7 @@ fn each_change_has_its_bytes() {
         };
         let backoff = vec![Duration::from_millis(30_250)];
         let delivery = Delivery { filter, backoff, ..Delivery::default() };
-        forms.change(golden, Change::Subscribe { id, topics, from, delivery, at });
+        forms.change(golden, Change::Subscribe { id, topics, from, delivery, at: WallTime(9) });
     }
     let patch = ConfigPatch {
         durability: Some(Durability::Replicated),
@@ -170,13 +178,19 @@ fn each_change_has_its_bytes() {
         ..ConfigPatch::default()
     };
     forms.change("configure", Change::ConfigureTopic { name: name("t"), patch, reset: true });
-    let (first, asked) = (PartitionId(3), Some((DiskId(1), Boot(2), RequestId(6))));
-    forms.change("delete-topic", Change::DeleteTopic { name: name("t"), first, asked });
+    let asked = Some((DiskId(1), Boot(2), RequestId(6)));
+    forms.change(
+        "delete-topic",
+        Change::DeleteTopic { name: name("t"), first: PartitionId(3), asked },
+    );
     let unused_since = Some(WallTime(5));
-    let (id, created) = (name("s"), ChangeIndex(4));
-    forms.change("unsubscribe", Change::Unsubscribe { id, created, unused_since, asked: None });
-    let (subscriptions, at) = (vec![name("s")], WallTime(5));
-    forms.change("used", Change::Used { subscriptions, at });
+    let id = name("s");
+    forms.change(
+        "unsubscribe",
+        Change::Unsubscribe { id, created: ChangeIndex(4), unused_since, asked: None },
+    );
+    let subscriptions = vec![name("s")];
+    forms.change("used", Change::Used { subscriptions, at: WallTime(5) });
     forms.change("succeed", Change::Succeed { lost: vec![DiskId(2)] });
     let home = RemotePartition { cluster: ClusterId(1), partition: PartitionId(2) };
     let origin = Origin { home, epoch: Epoch(3), index: EntryIndex(4) };
@@ -212,12 +226,20 @@ fn settings_and_snapshots_have_their_bytes() {
         assert_eq!(View::restore(&snapshot).map(|read| read.fingerprint()), Ok(view.fingerprint()));
         snapshot
     };
-    let (id, topics, from, at) = (name("s"), vec![name("t")], StartFrom::Earliest, WallTime(9));
+    let id = name("s");
+    let topics = vec![name("t")];
+    let at = WallTime(9);
     let base = snapshot_after(&[
         Change::Found { cluster: ClusterId(7) },
         Change::Register(Registration { level: 3, ..registration() }),
         Change::Raise { level: 2 },
-        Change::Subscribe { id, topics, from, delivery: Delivery::default(), at },
+        Change::Subscribe {
+            id,
+            topics,
+            from: StartFrom::Earliest,
+            delivery: Delivery::default(),
+            at,
+        },
     ]);
     forms.add("snapshot-level-2", &base);
     let [create, set] = setting_changes();
@@ -225,14 +247,17 @@ fn settings_and_snapshots_have_their_bytes() {
     forms.add("snapshot-level-3", &upgraded);
     forms.change("create-topic-with-settings", create);
     forms.change("set", set);
-    let (id, created) = (name("s"), ChangeIndex(4));
+    let id = name("s");
     let patch = DeliveryPatch {
         max_deliver: Some(7),
         filter: Some(Filter::default()),
         expires: Some(Duration::from_secs(60)),
         ..DeliveryPatch::default()
     };
-    forms.change("update-subscription", Change::UpdateSubscription { id, created, patch, at });
+    forms.change(
+        "update-subscription",
+        Change::UpdateSubscription { id, created: ChangeIndex(4), patch, at },
+    );
     insta::assert_snapshot!(forms.0);
 }
 
@@ -281,9 +306,11 @@ fn segment() -> Segment {
 
 #[test]
 fn offset_reservation_has_its_bytes() {
-    let (mut forms, partition) = (Encodings::default(), PartitionId(1));
-    forms
-        .change("reserve", Change::ReserveOffsets { partition, epoch: Epoch(2), until: Offset(3) });
+    let mut forms = Encodings::default();
+    forms.change(
+        "reserve",
+        Change::ReserveOffsets { partition: PartitionId(1), epoch: Epoch(2), until: Offset(3) },
+    );
     insta::assert_snapshot!(forms.0);
 }
 
@@ -328,9 +355,15 @@ fn each_entry_has_its_bytes() {
     for (name, note) in notes {
         forms.entry(name, Body::Note(note));
     }
-    let (epoch, index, offset, time) = (Epoch(1), EntryIndex(2), Offset(3), WallTime(4));
     let timing = Timing { due: WallTime(5), expires: Some(WallTime(6)), priority: Priority::MAX };
-    let header = Header { epoch, index, offset, time, is_message: true, timing };
+    let header = Header {
+        epoch: Epoch(1),
+        index: EntryIndex(2),
+        offset: Offset(3),
+        time: WallTime(4),
+        is_message: true,
+        timing,
+    };
     let carried = vec![CarriedMessage::new(&header, draft(b"payload"))];
     let note = ControlRecord::TrimCarrying { below: Offset(7), carried, dropped: vec![Offset(1)] };
     forms.entry("trim-carrying", Body::Note(note));
@@ -340,17 +373,21 @@ fn each_entry_has_its_bytes() {
 #[test]
 fn each_message_between_replicas_has_its_bytes() {
     let mut forms = Encodings::default();
-    let (epoch, commit) = (Epoch(300), EntryIndex(5));
+    let epoch = Epoch(300);
+    let commit = EntryIndex(5);
     let previous = EntryId { epoch: Epoch(299), index: EntryIndex(6) };
     let records = vec![Bytes::from_static(b"record")];
     let given = records.clone();
     let starts = vec![(Epoch(1), EntryIndex(1)), (epoch, EntryIndex(7))];
-    let (durable, last, gap, round) = (EntryIndex(8), EntryIndex(9), true, 400);
+    let durable = EntryIndex(8);
+    let last = EntryIndex(9);
+    let round = 400;
     let lacks = None;
-    let held = ReplicaMessage::AppendAnswer { epoch, round, durable, last, commit, gap, lacks };
+    let held =
+        ReplicaMessage::AppendAnswer { epoch, round, durable, last, commit, gap: true, lacks };
     let answer = |matched| ReplicaMessage::MatchAnswer { epoch, round, matched, lacks };
-    let (image, piece) =
-        (SnapshotMeta { applied: EntryIndex(6), bytes: 9 }, Bytes::from_static(b"piece"));
+    let image = SnapshotMeta { applied: EntryIndex(6), bytes: 9 };
+    let piece = Bytes::from_static(b"piece");
     for (name, message) in [
         ("match", ReplicaMessage::Match { epoch, version: 7, round, starts }),
         ("match-at", answer(MatchOutcome::At(durable))),

@@ -233,7 +233,8 @@ fn nodes_with_another_cluster_id_or_key_are_ignored() {
         key: key.map(Bytes::from_static),
         ..gossip_init(node, 1)
     };
-    let (ours, theirs) = (Some(ClusterId(1)), Some(ClusterId(2)));
+    let ours = Some(ClusterId(1));
+    let theirs = Some(ClusterId(2));
     let network =
         Network::new(vec![with(0, ours, None), with(1, theirs, None), with(2, None, None)]);
     assert_eq!([1, 2].map(|node| network.state(0, node)), [None, Some(MemberState::Healthy)]);

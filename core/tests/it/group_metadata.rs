@@ -43,8 +43,15 @@ fn labelled(team: &str) -> GroupConfig {
 }
 
 fn create(topics: &[&str], config: GroupConfig) -> ControlRequest {
-    let (id, topics, from) = (subscription(), patterns(topics), StartFrom::Latest);
-    ControlRequest::CreateGroup { id, topics, from, delivery: DeliveryPatch::default(), config }
+    let id = subscription();
+    let topics = patterns(topics);
+    ControlRequest::CreateGroup {
+        id,
+        topics,
+        from: StartFrom::Latest,
+        delivery: DeliveryPatch::default(),
+        config,
+    }
 }
 
 fn configure(topics: &[&str], config: GroupConfig) -> ControlRequest {
@@ -58,8 +65,14 @@ fn configure(topics: &[&str], config: GroupConfig) -> ControlRequest {
 }
 
 fn subscribe(topics: &[&str]) -> ControlRequest {
-    let (id, topics, from) = (subscription(), patterns(topics), StartFrom::Latest);
-    ControlRequest::Subscribe { id, topics, from, delivery: DeliveryPatch::default() }
+    let id = subscription();
+    let topics = patterns(topics);
+    ControlRequest::Subscribe {
+        id,
+        topics,
+        from: StartFrom::Latest,
+        delivery: DeliveryPatch::default(),
+    }
 }
 
 fn refused(error: fn(SubscriptionId) -> GroupError) -> Option<Refused> {
@@ -136,7 +149,8 @@ fn deleted_group_leaves_no_trace_on_a_subscription_of_its_name() {
 
 #[test]
 fn cursors_follow_the_topics_of_a_group() {
-    let (mut node, t) = (upgraded(), topic().to_string());
+    let mut node = upgraded();
+    let t = topic().to_string();
     assert_eq!(errors(&mut node, [create(&[&t], labelled("x"))]), [None]);
     node.publish("m");
     node.sync();
@@ -181,7 +195,9 @@ fn restored_group_stays_a_group_and_gets_a_coordinator() {
     let mut source = upgraded();
     assert_eq!(errors(&mut source, [create(&["a"], labelled("x"))]), [None]);
     let settings = source.view.settings.iter().map(|(key, value)| (key.clone(), (**value).clone()));
-    let (id, topics, from) = (subscription(), patterns(&["a"]), StartFrom::Latest);
+    let id = subscription();
+    let topics = patterns(&["a"]);
+    let from = StartFrom::Latest;
     let topic = RestoredTopic {
         name: "a".parse().expect("valid name"),
         config: TopicConfig::default(),

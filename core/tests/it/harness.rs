@@ -60,23 +60,18 @@ pub(crate) struct Disk {
 
 impl Default for Disk {
     fn default() -> Self {
-        let (logs, checkpoints, changes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
-        let (log_starts, objects, remote_checkpoints) =
-            (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let (boot, wall, store_is_down, failed_compactions, cluster) =
-            (0, 1_000_000, false, 0, ClusterId(2));
         Self {
-            boot,
-            wall,
-            logs,
-            checkpoints,
-            changes,
-            log_starts,
-            objects,
-            remote_checkpoints,
-            store_is_down,
-            failed_compactions,
-            cluster,
+            boot: 0,
+            wall: 1_000_000,
+            logs: BTreeMap::new(),
+            checkpoints: BTreeMap::new(),
+            changes: Vec::new(),
+            log_starts: BTreeMap::new(),
+            objects: BTreeMap::new(),
+            remote_checkpoints: BTreeMap::new(),
+            store_is_down: false,
+            failed_compactions: 0,
+            cluster: ClusterId(2),
             holds_level: false,
         }
     }
@@ -478,7 +473,8 @@ impl Node {
         mut delivery: DeliveryPatch,
     ) -> RequestId {
         delivery.ack_wait.get_or_insert(Duration::from_secs(5));
-        let (id, topics) = (subscription(), vec![topics]);
+        let id = subscription();
+        let topics = vec![topics];
         self.request_control(ControlRequest::Subscribe { id, topics, from, delivery })
     }
 
@@ -489,8 +485,8 @@ impl Node {
     }
 
     pub(crate) fn pull(&mut self) -> Vec<(u64, u32, sprawl_core::broker::request::AckToken)> {
-        let (subscription, wait) = (subscription(), Duration::ZERO);
-        let id = self.request(Request::Pull { subscription, count_max: 10, wait });
+        let subscription = subscription();
+        let id = self.request(Request::Pull { subscription, count_max: 10, wait: Duration::ZERO });
         match self.responses.remove(&id) {
             Some(Response::Pulled(messages)) => messages
                 .into_iter()
@@ -505,9 +501,15 @@ impl Node {
 
     /// Fetches from an offset without waiting.
     pub(crate) fn fetch(&mut self, from: Offset) -> Option<Response> {
-        let (topic, partition, count_max, wait) = (topic(), 0, 10_000, Duration::ZERO);
+        let topic = topic();
         let from = FetchFrom::Offset(from);
-        let id = self.request(Request::Fetch { topic, partition, from, count_max, wait });
+        let id = self.request(Request::Fetch {
+            topic,
+            partition: 0,
+            from,
+            count_max: 10_000,
+            wait: Duration::ZERO,
+        });
         self.responses.remove(&id)
     }
 
@@ -528,9 +530,13 @@ impl Node {
 
 /// Returns a message whose payload is its id.
 pub(crate) fn draft(id: &str) -> Draft {
-    let (key, content_type, headers) = (None, None, Vec::new());
-    let envelope =
-        Envelope { id: id.parse().expect("valid id"), key, sequence: None, content_type, headers };
+    let envelope = Envelope {
+        id: id.parse().expect("valid id"),
+        key: None,
+        sequence: None,
+        content_type: None,
+        headers: Vec::new(),
+    };
     Draft { envelope, payload: Bytes::from(id.to_owned()) }
 }
 

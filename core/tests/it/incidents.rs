@@ -96,9 +96,11 @@ impl Load {
             return (mean * (0.5 + self.uniform())) as u64;
         }
         // Poisson arrivals.
-        let (mut count, mut product) = (0, self.uniform());
+        let mut count = 0;
+        let mut product = self.uniform();
         while product > (-mean).exp() {
-            (count, product) = (count + 1, product * self.uniform());
+            count = count + 1;
+            product = product * self.uniform();
         }
         count
     }
@@ -114,10 +116,16 @@ struct Score {
 /// Runs one topic with one consumer. Each day from the third on has one of the `faults`.
 fn run(shape: Shape, seed: u64, faults: &[Fault], score: &mut Score) {
     let mut load = Load::new(shape, seed);
-    let (mut silence, mut stall) = (Silence::default(), Stall::default());
-    let (mut end, mut read, mut buffered, mut raised) = (0_u64, 0, 0, [false; 2]);
+    let mut silence = Silence::default();
+    let mut stall = Stall::default();
+    let mut end = 0_u64;
+    let mut read = 0;
+    let mut buffered = 0;
+    let mut raised = [false; 2];
     let mut begins = 2 * DAY + load.random.next_u64() % DAY;
-    let (mut due, mut is_flagged, mut was_sending) = (None, false, false);
+    let mut due = None;
+    let mut is_flagged = false;
+    let mut was_sending = false;
     for time in (0..DAYS * DAY).step_by(STEP as usize) {
         let fault = (time >= begins).then(|| faults[(begins / DAY + seed) as usize % faults.len()]);
         let offered = load.messages(time);
@@ -159,7 +167,8 @@ fn run(shape: Shape, seed: u64, faults: &[Fault], score: &mut Score) {
         if time >= since + INCIDENT {
             assert!(is_flagged, "{shape:?}, seed {seed}: missed the {fault:?} at {since}");
             begins = (time / DAY + 1) * DAY + 2 * HOUR + load.random.next_u64() % (22 * HOUR);
-            (due, is_flagged) = (None, false);
+            due = None;
+            is_flagged = false;
         }
     }
 }
@@ -168,7 +177,8 @@ fn check(shapes: &[Shape], faults: &[Fault]) {
     for &shape in shapes {
         let mut score = Score::default();
         (0..SEEDS).for_each(|seed| run(shape, seed, faults, &mut score));
-        let (count, slowest) = (score.delays.len() as u64, score.delays.iter().max());
+        let count = score.delays.len() as u64;
+        let slowest = score.delays.iter().max();
         let daily = score.false_alarms as f64 / (SEEDS * DAYS) as f64;
         let text =
             format!("{count} incidents, slowest {slowest:?} s, {daily:.2} false alarms a day");

@@ -49,7 +49,8 @@ fn local(request: LocalRequest) -> Request {
 
 /// Produces one message with the key `k`; in a transaction if `sequence` is set.
 fn produce(node: &mut Node, sequence: Option<u32>, created: u64) -> Result<(u64, bool), Refused> {
-    let (key, payload) = (Some(Bytes::from("k")), Some(Bytes::from(vec![0; 300_000])));
+    let key = Some(Bytes::from("k"));
+    let payload = Some(Bytes::from(vec![0; 300_000]));
     let created = Some(WallTime(created));
     let batch = ProducerBatch {
         source: Source(1),
@@ -68,7 +69,8 @@ fn mark(node: &mut Node, number: u64, kind: MarkerKind) {
 }
 
 fn read(node: &mut Node, isolation: Isolation) -> Vec<u64> {
-    let (mut offsets, mut from) = (Vec::new(), Offset(0));
+    let mut offsets = Vec::new();
+    let mut from = Offset(0);
     loop {
         let read = LogRead { from, created_since: None, isolation, bytes_max: 1 };
         let response = call(node, local(LocalRequest::Read(PARTITION, read)));
@@ -256,7 +258,8 @@ fn late_markers_and_batches_have_no_effect() {
 
 #[test]
 fn an_aborted_message_supersedes_nothing_in_compaction() {
-    let (compaction, retention) = (Some(true), Some(None));
+    let compaction = Some(true);
+    let retention = Some(None);
     let mut node = with_transactions(ConfigPatch { compaction, retention, ..Default::default() });
     call(&mut node, command(topic(), Command::Compact(CompactCommand::Start)));
     assert_eq!(read(&mut node, Isolation::ReadUncommitted), [0, 1, 2]);
@@ -270,8 +273,12 @@ fn an_aborted_message_supersedes_nothing_in_compaction() {
 #[test]
 fn a_watch_ends_when_a_transaction_does() {
     let mut node = with_transactions(ConfigPatch::default());
-    let (positions, wait) = (vec![(PARTITION, Offset(2))], Duration::from_secs(5));
-    let watch = LogWatch { reader: 1, positions, isolation: Isolation::ReadCommitted, wait };
+    let watch = LogWatch {
+        reader: 1,
+        positions: vec![(PARTITION, Offset(2))],
+        isolation: Isolation::ReadCommitted,
+        wait: Duration::from_secs(5),
+    };
     let id = node.request(local(LocalRequest::Watch(watch)));
     produce(&mut node, None, 0).expect("stored");
     assert!(!node.responses.contains_key(&id));
@@ -290,7 +297,8 @@ fn a_read_by_create_time_skips_older_blocks() {
     let mut node = node.crash();
     node.sync();
     for (from, at, first) in [(0, 30, Some(1)), (2, 30, Some(3)), (0, 51, None)] {
-        let (from, created_since) = (Offset(from), Some(WallTime(at)));
+        let from = Offset(from);
+        let created_since = Some(WallTime(at));
         let isolation = Isolation::ReadUncommitted;
         let read = LogRead { from, created_since, isolation, bytes_max: 1 };
         let response = call(&mut node, local(LocalRequest::Read(PARTITION, read)));

@@ -109,7 +109,8 @@ fn rejection_survives_a_restart_before_the_dead_letter_is_stored() {
 
 #[test]
 fn live_lease_keeps_the_subscription() {
-    let (expires, ack_wait) = (Some(60 * SECOND), Some(200 * SECOND));
+    let expires = Some(60 * SECOND);
+    let ack_wait = Some(200 * SECOND);
     let mut node =
         with_messages(DeliveryPatch { expires, ack_wait, ..DeliveryPatch::default() }, 1);
     let leased = tokens(&mut node);

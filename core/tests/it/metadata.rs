@@ -63,9 +63,15 @@ fn stale_deletion_does_not_remove_recreated_topic_or_subscription() {
     let mut view = cluster(1);
     let id: SubscriptionId = "s".parse().expect("valid name");
     let subscribe = || {
-        let (id, topics) = (id.clone(), vec!["t".parse::<TopicPattern>().expect("valid pattern")]);
-        let (from, at) = (StartFrom::Latest, WallTime(1));
-        Change::Subscribe { id, topics, from, delivery: Delivery::default(), at }
+        let id = id.clone();
+        let topics = vec!["t".parse::<TopicPattern>().expect("valid pattern")];
+        Change::Subscribe {
+            id,
+            topics,
+            from: StartFrom::Latest,
+            delivery: Delivery::default(),
+            at: WallTime(1),
+        }
     };
     apply(&mut view, subscribe());
     let topic: TopicName = "t".parse().expect("valid name");
@@ -82,7 +88,8 @@ fn stale_deletion_does_not_remove_recreated_topic_or_subscription() {
 fn unsafe_recovery_skips_epochs_and_ids_that_lost_nodes_may_have_used() {
     let mut view = cluster(3);
     create(&mut view, "t", 2);
-    let (last, before) = (view.last_partition(), view.partitions.clone());
+    let last = view.last_partition();
+    let before = view.partitions.clone();
     apply(&mut view, Change::Succeed { lost: vec![DiskId(3)] });
     assert!(view.retired.contains_key(&DiskId(3)), "retired regardless of its replicas");
     for (id, partition) in &view.partitions {
@@ -249,7 +256,9 @@ fn change() -> impl Strategy<Value = Change> {
         3 => (run(), 1_u16..4, 0_u32..3, 0_u8..3).prop_map(|((disk, boot), name, level, zone)| {
             let mut info = registration(disk, boot);
             info.http = SocketAddr::from(([10, 0, 0, 1], name));
-            (info.name, info.level, info.zone) = (format!("n{name}"), level, format!("{zone}"));
+            info.name = format!("n{name}");
+            info.level = level;
+            info.zone = format!("{zone}");
             Change::Register(info)
         }),
         1 => run().prop_map(|(disk, boot)| Change::Retire { disk, boot }),
@@ -268,7 +277,8 @@ fn change() -> impl Strategy<Value = Change> {
             Change::DeleteTopic { name, first: PartitionId(0), asked: None }
         }),
         1 => (subscription(), patterns).prop_map(|(id, topics)| {
-            let (from, at) = (StartFrom::Latest, WallTime(1));
+            let from = StartFrom::Latest;
+            let at = WallTime(1);
             Change::Subscribe { id, topics, from, delivery: Delivery::default(), at }
         }),
         1 => subscription().prop_map(|id| {
@@ -290,8 +300,10 @@ proptest! {
 
     #[test]
     fn every_change_applies_or_does_nothing(changes in prop::collection::vec(change(), 0..60)) {
-        let (mut view, mut other) = (View::default(), View::default());
-        let (mut watch, mut fingerprint) = (PlacementChecker::default(), Fingerprint::default());
+        let mut view = View::default();
+        let mut other = View::default();
+        let mut watch = PlacementChecker::default();
+        let mut fingerprint = Fingerprint::default();
         apply(&mut view, Change::Found { cluster: ClusterId(1) });
         other.apply(view.version, &Change::Found { cluster: ClusterId(1) });
         for change in changes {

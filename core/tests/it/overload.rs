@@ -36,7 +36,8 @@ impl SlowDisk {
             self.busy = None;
         }
         if self.busy.is_none() && !node.unsynced.is_empty() {
-            let (mut count, mut messages) = (0, 0);
+            let mut count = 0;
+            let mut messages = 0;
             for one in &node.unsynced {
                 if let Unsynced::Store(_, store) = one {
                     messages += store.records.len() as u64;
@@ -90,7 +91,8 @@ impl Workload {
         let mut node = Node::start_with(Disk::default(), options);
         node.publish("first");
         node.sync();
-        let (disk, open) = (SlowDisk { busy: None }, BTreeMap::new());
+        let disk = SlowDisk { busy: None };
+        let open = BTreeMap::new();
         Self { node, disk, clients, pending: open, peak_bytes: 0, topics }
     }
 
@@ -122,8 +124,13 @@ impl Workload {
         client.sent += 1;
         let mut draft = draft(&format!("{at}-{}", client.sent));
         draft.payload = Bytes::from(vec![0; PAYLOAD_BYTES]);
-        let (source, terms) = (Source(at as u64 + 1), PublishOptions::default());
-        let submission = PublishRequest { source, topic: (self.topics)(at), draft, terms };
+        let source = Source(at as u64 + 1);
+        let submission = PublishRequest {
+            source,
+            topic: (self.topics)(at),
+            draft,
+            terms: PublishOptions::default(),
+        };
         let id = self.node.request(Request::Publish(submission));
         self.pending.insert(id, (at, self.node.now.since_start));
     }

@@ -72,7 +72,8 @@ fn fail(view: &mut View, nodes: &[DiskId], rulings: Vec<PartitionChange>) {
 fn change_isr(view: &mut View, added: &[(DiskId, u64, IsrState)], removed: &[DiskId]) {
     let Partition { id, epoch, version, leader, .. } = partition_in(view);
     let addition = |&(disk, boot, standing)| IsrAddition { disk, boot: Boot(boot), standing };
-    let (added, removed) = (added.iter().map(addition).collect(), removed.to_vec());
+    let added = added.iter().map(addition).collect();
+    let removed = removed.to_vec();
     let adjustments = vec![IsrChange { partition: id, epoch, version, added, removed }];
     let by = (leader, view.nodes[&leader].boot);
     apply(view, Change::Adjust { by, adjustments });
@@ -128,9 +129,9 @@ fn stale_partition_changes_are_ignored() {
     apply(&mut view, Change::Rule { rulings: vec![stale] });
     assert_eq!(partition_in(&view), before);
     // A change from an earlier leader epoch is ignored, even with the current version.
-    let (partition, version, removed) = (PARTITION, before.version, vec![]);
+    let version = before.version;
     let added = vec![IsrAddition { disk: second, boot: Boot(1), standing: IsrState::Whole }];
-    let old = IsrChange { partition, epoch: Epoch(0), version, added, removed };
+    let old = IsrChange { partition: PARTITION, epoch: Epoch(0), version, added, removed: vec![] };
     apply(&mut view, Change::Adjust { by: (leader, Boot(1)), adjustments: vec![old.clone()] });
     let foreign = IsrChange { epoch: before.epoch, ..old };
     for by in [(second, Boot(1)), (leader, Boot(2))] {
@@ -170,7 +171,8 @@ fn isr_addition_needs_registered_boot_and_rejection_bumps_version() {
 fn failure_shrinks_isr_and_elects_leader_in_one_change() {
     let mut view = cluster(3, 3);
     let [first, second, third] = isr(&view)[..] else { panic!("expected 3 ISR members") };
-    let (leader, removed) = (Some(second), vec![first]);
+    let leader = Some(second);
+    let removed = vec![first];
     let rulings = vec![PartitionChange { leader, removed, ..empty_change(&view) }];
     fail(&mut view, &[first], rulings);
     let partition = partition_in(&view);
@@ -247,7 +249,8 @@ fn lost_member_stays_in_isr_at_minimum_size() {
     apply(&mut view, Change::Rule { rulings });
     assert_eq!((partition_in(&view).led_by(), partition_in(&view).epoch), (None, Epoch(3)));
     let by = (second, Boot(1));
-    let (epoch, version) = (partition_in(&view).epoch, partition_in(&view).version);
+    let epoch = partition_in(&view).epoch;
+    let version = partition_in(&view).version;
     let no_op = IsrChange { partition: PARTITION, epoch, version, added: vec![], removed: vec![] };
     apply(&mut view, Change::Adjust { by, adjustments: vec![no_op] });
     assert_eq!(partition_in(&view).version, version, "the partition has no leader");
@@ -343,7 +346,8 @@ fn replacing_a_decommissioning_disk_is_one_partition_change() {
     let mut view = cluster(3, 3);
     let disk = isr(&view)[1];
     apply(&mut view, Change::Decommission { disk, how: Leaving::AtOnce });
-    let (before, name) = (partition_in(&view), view.nodes[&disk].name.clone());
+    let before = partition_in(&view);
+    let name = view.nodes[&disk].name.clone();
     let by = Registration { level: REPLICATION_LEVEL, name, ..registration(DiskId(9), Boot(1)) };
     apply(&mut view, Change::Replace { disk, boot: Boot(1), by });
     let after = partition_in(&view);
@@ -375,7 +379,9 @@ fn change() -> impl Strategy<Value = Change> {
         (run(), standing).prop_map(|((disk, boot), standing)| IsrAddition { disk, boot, standing });
     let ruling = (prop::option::of(disk()), disks(), disks(), disks(), disks(), disks());
     let rulings = ruling.prop_map(|(leader, filled, removed, lost, placed, dropped)| {
-        let (partition, epoch, version) = (PARTITION, Epoch(0), 0);
+        let partition = PARTITION;
+        let epoch = Epoch(0);
+        let version = 0;
         vec![PartitionChange {
             partition,
             epoch,
@@ -390,7 +396,9 @@ fn change() -> impl Strategy<Value = Change> {
     });
     let adjustment = (prop::collection::vec(addition, 0..3), disks());
     let adjustments = adjustment.prop_map(|(added, removed)| {
-        let (partition, epoch, version) = (PARTITION, Epoch(0), 0);
+        let partition = PARTITION;
+        let epoch = Epoch(0);
+        let version = 0;
         vec![IsrChange { partition, epoch, version, added, removed }]
     });
     let boots = move || prop::collection::vec(run(), 0..3);

@@ -253,7 +253,8 @@ fn detects_purge_beyond_snapshot() {
     let mut history = History::new();
     history.reject(1, RaftEvent::Purged { upto: 2 }, "SnapshotCoversPurged");
     let mut history = History::new();
-    let (last, voters) = (id(1, 1), voters(&NODES));
+    let last = id(1, 1);
+    let voters = voters(&NODES);
     history.accept(1, RaftEvent::SnapshotStored { last, voters, is_installed: false });
     history.accept(1, RaftEvent::Purged { upto: 1 });
     history.reject(1, RaftEvent::Purged { upto: 2 }, "SnapshotCoversPurged");
@@ -263,9 +264,10 @@ fn detects_purge_beyond_snapshot() {
 #[test]
 fn detects_snapshot_overwriting_a_newer_one() {
     let mut history = History::new();
-    let stored = |index| {
-        let (last, voters) = (id(1, index), voters(&NODES));
-        RaftEvent::SnapshotStored { last, voters, is_installed: false }
+    let stored = |index| RaftEvent::SnapshotStored {
+        last: id(1, index),
+        voters: voters(&NODES),
+        is_installed: false,
     };
     history.accept(1, stored(2));
     history.accept(1, stored(2));

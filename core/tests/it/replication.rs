@@ -60,7 +60,8 @@ impl ReplicaCluster {
 
     /// Declares a node failed, whether or not it is running.
     fn declare_failed(&mut self, at: usize, choice: u16) {
-        let (disk, boot) = (self.nodes[at].disk, self.nodes[at].boot);
+        let disk = self.nodes[at].disk;
+        let boot = self.nodes[at].boot;
         let partition = self.partition();
         let mut update = self.empty_change();
         if partition.led_by() == Some(disk) {
@@ -87,7 +88,8 @@ impl ReplicaCluster {
 
     /// Assigns a replica to the node, removes the node from the ISR, or drops its replica.
     fn reassign(&mut self, at: usize, choice: u16) {
-        let (disk, partition) = (self.nodes[at].disk, self.partition());
+        let disk = self.nodes[at].disk;
+        let partition = self.partition();
         let mut update = self.empty_change();
         if !partition.replicas.contains(&disk) {
             update.placed.push(disk);
@@ -103,7 +105,8 @@ impl ReplicaCluster {
     }
 
     fn step(&mut self, (kind, a, b): Step) {
-        let (one, other) = (usize::from(a), usize::from(b));
+        let one = usize::from(a);
+        let other = usize::from(b);
         let at = one % self.nodes.len();
         let packet = one.checked_rem(self.packets.len());
         match (kind, packet) {
@@ -221,7 +224,8 @@ fn crashed_follower_is_removed_from_isr_and_rejoins() {
     let [leader, second, _] = cluster.partition().replicas[..] else {
         panic!("expected 3 replicas")
     };
-    let (at, follower) = (cluster.position(leader), cluster.position(second));
+    let at = cluster.position(leader);
+    let follower = cluster.position(second);
     cluster.crash(follower, 0);
     assert!(cluster.publish(at).is_some());
     for _ in 0..40 {
@@ -375,7 +379,8 @@ fn response_from_dropped_replica_does_not_apply_to_its_successor() {
     let [leader, second, third] = cluster.partition().replicas[..] else {
         panic!("expected 3 replicas")
     };
-    let (first, at) = (cluster.position(leader), cluster.position(third));
+    let first = cluster.position(leader);
+    let at = cluster.position(third);
     assert!((0..3).all(|_| cluster.publish(first).is_some()));
     cluster.advance(Duration::from_secs(1));
     // The third replica reconciles its log again, and its response is delayed.
@@ -423,7 +428,8 @@ fn leader_with_stalled_disk_gives_up_leadership() {
     let mut cluster = ReplicaCluster::new(3, 3);
     cluster.advance(Duration::from_secs(1));
     let before = cluster.partition();
-    let (leader, committed) = (cluster.position(before.leader), cluster.env.checker.committed());
+    let leader = cluster.position(before.leader);
+    let committed = cluster.env.checker.committed();
     assert!(cluster.publish(leader).is_some());
     let tick = Duration::from_millis(50);
     for _ in 0..100 {
@@ -452,7 +458,8 @@ fn member_that_lost_its_log_is_reported_and_repaired() {
     let [leader, second, _] = cluster.partition().replicas[..] else {
         panic!("expected 3 replicas")
     };
-    let (first, at) = (cluster.position(leader), cluster.position(second));
+    let first = cluster.position(leader);
+    let at = cluster.position(second);
     assert!((0..5).all(|_| cluster.publish(first).is_some()));
     cluster.advance(Duration::from_secs(1));
     cluster.crash(at, 0);

@@ -333,8 +333,8 @@ fn gap_that_compaction_leaves_does_not_carry_a_subscription_past_a_barrier() {
     assert_eq!(held.len(), 1);
     settle(&mut node);
     assert!(consume(&mut node).is_empty(), "the new message overtook the old one");
-    let (subscription, verdict) = (subscription(), Settlement::Ack);
-    node.request(Request::Settle { subscription, tokens: held, verdict });
+    let subscription = subscription();
+    node.request(Request::Settle { subscription, tokens: held, verdict: Settlement::Ack });
     settle(&mut node);
     assert_eq!(consume(&mut node), [0, 0]);
 }
@@ -344,8 +344,15 @@ fn reader_whose_view_lacks_a_donor_is_refused() {
     let mut node = subscribed(ShardOptions::default());
     let guarded = |node: &Node| KeyOrder::guard(&node.view, &topic(), FetchFrom::Offset(Offset(0)));
     let is_served = |node: &mut Node, from: &FetchFrom| {
-        let (topic, from, wait) = (topic(), from.clone(), Duration::ZERO);
-        let id = node.request(Request::Fetch { topic, partition: 0, from, count_max: 9, wait });
+        let topic = topic();
+        let from = from.clone();
+        let id = node.request(Request::Fetch {
+            topic,
+            partition: 0,
+            from,
+            count_max: 9,
+            wait: Duration::ZERO,
+        });
         settle(node);
         matches!(&node.responses[&id], Response::Fetched { records, .. } if !records.is_empty())
     };
@@ -453,9 +460,14 @@ fn move_waits_while_a_subscription_has_too_many_barriers_ahead() {
 }
 
 fn archiving() -> ShardOptions {
-    let (segment_age, long) = (Duration::from_secs(5), Duration::from_secs(1_000));
-    let archive =
-        ArchiveOptions { segment_bytes: 2_000, segment_age, keep: long, linger: long, rate: None };
+    let long = Duration::from_secs(1_000);
+    let archive = ArchiveOptions {
+        segment_bytes: 2_000,
+        segment_age: Duration::from_secs(5),
+        keep: long,
+        linger: long,
+        rate: None,
+    };
     ShardOptions { archive: Some(archive), ..ShardOptions::default() }
 }
 
@@ -473,10 +485,13 @@ fn archived(node: &mut Node) -> Vec<Option<Origin>> {
 fn restored(node: Node, origins: Vec<Option<Origin>>) -> Node {
     let Disk { objects, remote_checkpoints, wall, .. } = node.disk;
     let disk = Disk { objects, remote_checkpoints, wall, cluster: ClusterId(9), ..Disk::default() };
-    let (id, topics, from) = (subscription(), vec![topic().into()], StartFrom::Earliest);
+    let id = subscription();
+    let topics = vec![topic().into()];
+    let from = StartFrom::Earliest;
     let subscribers =
         vec![RestoredSubscription { id, topics, from, delivery: Delivery::default() }];
-    let (config, beyond) = (node.view.topics[&topic()].config.clone(), node.view.last_partition());
+    let config = node.view.topics[&topic()].config.clone();
+    let beyond = node.view.last_partition();
     let settings = node.view.settings_to_restore(&topic());
     let names: BTreeSet<_> = settings.iter().map(|(key, _)| key.name.as_str()).collect();
     assert_eq!(names, ["layout"].into());
@@ -491,12 +506,14 @@ fn restored(node: Node, origins: Vec<Option<Origin>>) -> Node {
 
 #[test]
 fn restore_keeps_ranges_and_barriers() {
-    let (mut node, key) = (subscribed(archiving()), key_in(1));
+    let mut node = subscribed(archiving());
+    let key = key_in(1);
     publish(&mut node, keyed("old", &key));
     resize(&mut node, SPLIT);
     resize(&mut node, SPLIT);
     assert_eq!(publish(&mut node, keyed("new", &key)), (2, 0, false));
-    let (origins, before) = (archived(&mut node), widths(&node.view));
+    let origins = archived(&mut node);
+    let before = widths(&node.view);
     let mut node = restored(node, origins);
     assert_eq!(widths(&node.view), before);
     assert_eq!(publish(&mut node, keyed("newest", &key)), (2, 1, false));
@@ -505,7 +522,8 @@ fn restore_keeps_ranges_and_barriers() {
 
 #[test]
 fn barriers_do_not_deadlock_when_the_donor_lost_its_cession() {
-    let (mut node, key) = (subscribed(archiving()), key_in(3));
+    let mut node = subscribed(archiving());
+    let key = key_in(3);
     publish(&mut node, keyed("kept", &key));
     let donor = archived(&mut node)[0];
     let early_checkpoints = node.disk.remote_checkpoints.clone();

@@ -36,8 +36,12 @@ fn update(patch: DeliveryPatch) -> ControlRequest {
 }
 
 fn subscribe(delivery: DeliveryPatch) -> ControlRequest {
-    let (id, topics) = (subscription(), vec![topic().into()]);
-    ControlRequest::Subscribe { id, topics, from: StartFrom::Earliest, delivery }
+    ControlRequest::Subscribe {
+        id: subscription(),
+        topics: vec![topic().into()],
+        from: StartFrom::Earliest,
+        delivery,
+    }
 }
 
 fn with_key_only() -> DeliveryPatch {
@@ -78,7 +82,8 @@ fn running_deliveries_use_updated_settings_and_keep_their_position() {
     node.publish("filtered");
     node.sync();
     assert_eq!(offsets(&mut node), [0; 0]);
-    let (filter, ack_wait) = (Some(Filter::default()), Some(SECOND));
+    let filter = Some(Filter::default());
+    let ack_wait = Some(SECOND);
     let patch = DeliveryPatch { filter, ack_wait, ..DeliveryPatch::default() };
     assert_eq!(errors(&mut node, [update(patch)]), [None]);
     node.publish("wanted");
@@ -98,9 +103,13 @@ fn update_does_not_apply_to_a_recreated_subscription() {
     let gone = Some(Refused::NoSubscription(subscription()));
     assert_eq!(errors(&mut node, [delete, update(with_key_only())]), [None, gone]);
     errors(&mut node, [subscribe(DeliveryPatch::default())]);
-    let (id, patch, at) = (subscription(), with_key_only(), WallTime(0));
+    let id = subscription();
+    let patch = with_key_only();
     let mut view = node.view.clone();
-    view.apply(view.version.next(), &Change::UpdateSubscription { id, created, patch, at });
+    view.apply(
+        view.version.next(),
+        &Change::UpdateSubscription { id, created, patch, at: WallTime(0) },
+    );
     assert!(view.subscriptions[&subscription()].delivery.filter.is_open());
 }
 

@@ -39,7 +39,8 @@ fn duplicate_of_in_flight_publish_waits_and_returns_original_offset() {
     let mut node = Node::start(Disk::default());
     node.publish("a");
     node.sync();
-    let (first, duplicate) = (node.publish("b"), node.publish("b"));
+    let first = node.publish("b");
+    let duplicate = node.publish("b");
     assert!(!node.responses.contains_key(&first) && !node.responses.contains_key(&duplicate));
     node.sync();
     assert_eq!(published(node.responses.get(&first)), Some((1, false)));
@@ -88,7 +89,8 @@ fn full_disk_rejects_new_messages_and_confirms_duplicates() {
     node.publish("a");
     node.sync();
     (0..SHARDS).for_each(|at| node.shard(ShardId(at), ShardInput::DiskSpace(DiskSpace::Full)));
-    let (known, new) = (node.publish("a"), node.publish("b"));
+    let known = node.publish("a");
+    let new = node.publish("b");
     assert_eq!(published(node.responses.get(&known)), Some((0, true)));
     let refused = node.responses.get(&new);
     assert!(matches!(refused, Some(Response::Refused(Refused::DiskFull))), "{refused:?}");
@@ -185,7 +187,8 @@ fn only_unacknowledged_messages_are_redelivered() {
     let first = node.pull();
     assert_eq!(first.iter().map(|&(o, n, _)| (o, n)).collect::<Vec<_>>(), [(0, 1), (1, 1), (2, 1)]);
     assert_eq!(node.pull(), []);
-    let (tokens, subscription) = (vec![first[0].2, first[2].2], subscription());
+    let tokens = vec![first[0].2, first[2].2];
+    let subscription = subscription();
     let id = node.request(Request::Settle { subscription, tokens, verdict: Settlement::Ack });
     let response = node.responses.get(&id);
     assert!(matches!(response, Some(Response::Settled { count: 2, .. })), "{response:?}");

@@ -23,13 +23,22 @@ fn both_topics() -> Vec<TopicPattern> {
 }
 
 fn subscribe() -> ControlRequest {
-    let (from, delivery) = (StartFrom::Earliest, DeliveryPatch::default());
-    ControlRequest::Subscribe { id: subscription(), topics: both_topics(), from, delivery }
+    ControlRequest::Subscribe {
+        id: subscription(),
+        topics: both_topics(),
+        from: StartFrom::Earliest,
+        delivery: DeliveryPatch::default(),
+    }
 }
 
 fn create_group(topics: Vec<TopicPattern>) -> ControlRequest {
-    let (id, delivery, config) = (subscription(), DeliveryPatch::default(), GroupConfig::default());
-    ControlRequest::CreateGroup { id, topics, from: StartFrom::Earliest, delivery, config }
+    ControlRequest::CreateGroup {
+        id: subscription(),
+        topics,
+        from: StartFrom::Earliest,
+        delivery: DeliveryPatch::default(),
+        config: GroupConfig::default(),
+    }
 }
 
 /// Proposes a request right behind the deletion of a topic. Returns whether the topic is back.
@@ -58,8 +67,13 @@ fn changed_group_does_not_undo_a_deletion() {
     let mut node = start(OWNERS_LEVEL);
     node.request_control(create_group(vec![topic().into()]));
     node.sync();
-    let (id, delivery, config) = (subscription(), DeliveryPatch::default(), GroupConfig::default());
-    let request = ControlRequest::ConfigureGroup { id, topics: both_topics(), delivery, config };
+    let id = subscription();
+    let request = ControlRequest::ConfigureGroup {
+        id,
+        topics: both_topics(),
+        delivery: DeliveryPatch::default(),
+        config: GroupConfig::default(),
+    };
     assert!(!race(&mut node, request));
 }
 

@@ -77,8 +77,8 @@ fn unused_subscription_expires() {
         node.advance(20 * SECOND);
         node.sync();
     }
-    let (subscription, wait) = (subscription(), Duration::ZERO);
-    let id = node.request(Request::Pull { subscription, count_max: 10, wait });
+    let subscription = subscription();
+    let id = node.request(Request::Pull { subscription, count_max: 10, wait: Duration::ZERO });
     let response = node.responses.remove(&id);
     let refused = matches!(response, Some(Response::Refused(Refused::NoSubscription(_))));
     assert!(refused, "{response:?}");

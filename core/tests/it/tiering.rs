@@ -83,7 +83,8 @@ fn archived_messages_are_evicted_from_disk_and_stay_readable() {
     assert_eq!((archive.held.messages, archive.problem), (200, None));
     assert!(disk.messages < 20 && node.disk.objects.len() > 5, "{disk:?}");
     assert!(node.disk.log_starts[&partition] > EntryIndex(150), "disk space is reclaimed");
-    let (objects, log) = (node.disk.objects.len(), node.disk.logs[&partition].len());
+    let objects = node.disk.objects.len();
+    let log = node.disk.logs[&partition].len();
     advance(&mut node, 300);
     let after = (node.disk.objects.len(), node.disk.logs[&partition].len());
     assert_eq!(after, (objects, log), "archive control records do not trigger uploads");
@@ -92,9 +93,15 @@ fn archived_messages_are_evicted_from_disk_and_stay_readable() {
     publish(&mut node, 200..230);
     assert_eq!(read_from(&mut node, Offset(0)), offsets_below(230));
     // Fetch by time. The first messages were published 100 ms apart, starting at about 1,000 s.
-    let (from, partition) = (FetchFrom::Time(WallTime(1_005_000)), 0);
-    let (topic, count_max, wait) = (topic(), 5, Duration::ZERO);
-    let id = node.request(Request::Fetch { topic, partition, from, count_max, wait });
+    let from = FetchFrom::Time(WallTime(1_005_000));
+    let topic = topic();
+    let id = node.request(Request::Fetch {
+        topic,
+        partition: 0,
+        from,
+        count_max: 5,
+        wait: Duration::ZERO,
+    });
     let Some(Response::Fetched { records, .. }) = node.responses.remove(&id) else {
         panic!("no messages")
     };
@@ -178,8 +185,9 @@ fn segment_trimmed_during_upload_is_retired_immediately() {
     let mut node = Node::start_with(Disk::default(), options());
     publish(&mut node, 0..100);
     for below in (1..100).step_by(3) {
-        let (topic, partition, below) = (topic(), 0, Offset(below));
-        node.request(Request::Trim { topic, partition, below });
+        let topic = topic();
+        let below = Offset(below);
+        node.request(Request::Trim { topic, partition: 0, below });
         // The trim is not synced yet when the next segment is uploaded.
         node.advance(Duration::from_secs(1));
         node.advance(Duration::from_secs(1));
@@ -195,8 +203,8 @@ fn entries_trimmed_before_upload_are_not_reported_as_corrupt() {
     node.defer_if =
         Some(|effect| matches!(effect, ShardEffect::Archive { work: ArchiveWork::Put { .. }, .. }));
     publish(&mut node, 0..300);
-    let (topic, partition, below) = (topic(), 0, Offset(250));
-    node.request(Request::Trim { topic, partition, below });
+    let topic = topic();
+    node.request(Request::Trim { topic, partition: 0, below: Offset(250) });
     // Wait until the ids leave the dedup window and the entries are deleted from disk.
     advance(&mut node, 200);
     assert!(!node.deferred.is_empty() && !node.disk.log_starts.is_empty());
@@ -214,8 +222,14 @@ fn read_of_concurrently_evicted_entries_falls_back_to_object_store() {
     node.defer_if =
         Some(|effect| matches!(effect, ShardEffect::Read { .. } | ShardEffect::Seek { .. }));
     let fetch = |node: &mut Node, from| {
-        let (topic, partition, count_max, wait) = (topic(), 0, 5, Duration::ZERO);
-        node.request(Request::Fetch { topic, partition, from, count_max, wait })
+        let topic = topic();
+        node.request(Request::Fetch {
+            topic,
+            partition: 0,
+            from,
+            count_max: 5,
+            wait: Duration::ZERO,
+        })
     };
     let reads = [FetchFrom::Offset(Offset(3)), FetchFrom::Time(WallTime(1_000_250))];
     let reads = reads.map(|from| fetch(&mut node, from));
@@ -242,8 +256,8 @@ fn subscription_starts_after_a_failed_time_seek() {
         panic!("expected a seek")
     };
     node.defer_if = None;
-    let (index, reason) = (EntryIndex(0), "it is away".to_owned());
-    let result = Err(ReadFailure { partition, index, reason });
+    let result =
+        Err(ReadFailure { partition, index: EntryIndex(0), reason: "it is away".to_owned() });
     node.shard(at, ShardInput::Sought { read, result });
     advance(&mut node, 3);
     assert!(node.control_responses.contains_key(&id), "the subscription has started");
@@ -256,8 +270,8 @@ fn trimmed_segments_are_deleted_after_the_linger_time() {
     publish(&mut node, 0..100);
     advance(&mut node, 100);
     let before = node.disk.objects.len();
-    let (topic, partition, below) = (topic(), 0, Offset(90));
-    node.request(Request::Trim { topic, partition, below });
+    let topic = topic();
+    node.request(Request::Trim { topic, partition: 0, below: Offset(90) });
     node.sync();
     advance(&mut node, 50);
     assert_eq!(node.disk.objects.len(), before, "readers may still use the objects");
@@ -274,8 +288,8 @@ fn pinned_topic_stays_in_its_tier() {
     publish(&mut node, 0..100);
     let pin = |node: &mut Node, tier| {
         let patch = ConfigPatch { pinned: Some(tier), ..ConfigPatch::default() };
-        let (name, reset) = (topic(), false);
-        node.request_control(ControlRequest::ConfigureTopic { name, patch, reset });
+        let name = topic();
+        node.request_control(ControlRequest::ConfigureTopic { name, patch, reset: false });
         node.sync();
         advance(node, 100);
         status(node)
@@ -291,8 +305,13 @@ fn partial_segment_uploads_are_staggered() {
     let mut node = Node::start_with(Disk::default(), options());
     for number in 0..90 {
         let topic = format!("quiet-{number}").parse().expect("valid name");
-        let (source, draft, terms) = (Source(1), draft("only"), PublishOptions::default());
-        node.request(Request::Publish(PublishRequest { source, topic, draft, terms }));
+        let draft = draft("only");
+        node.request(Request::Publish(PublishRequest {
+            source: Source(1),
+            topic,
+            draft,
+            terms: PublishOptions::default(),
+        }));
         node.sync();
     }
     let shards = node.shards.len();
@@ -326,9 +345,15 @@ fn small_segments_are_merged() {
 fn publish_values(node: &mut Node, values: &[(&str, &'static str)]) {
     for (key, value) in values {
         let mut draft = draft(&format!("{key}-{}", node.disk.wall));
-        (draft.envelope.key, draft.payload) = (Some((*key).to_owned()), (*value).into());
-        let (source, topic, terms) = (Source(1), topic(), PublishOptions::default());
-        node.request(Request::Publish(PublishRequest { source, topic, draft, terms }));
+        draft.envelope.key = Some((*key).to_owned());
+        draft.payload = (*value).into();
+        let topic = topic();
+        node.request(Request::Publish(PublishRequest {
+            source: Source(1),
+            topic,
+            draft,
+            terms: PublishOptions::default(),
+        }));
         node.sync();
         node.advance(Duration::from_millis(100));
     }
@@ -539,7 +564,8 @@ fn idle_restored_table_is_compacted_after_an_upgrade() {
 
 /// Simulates the loss of all nodes and their disks: only the object store remains.
 pub(crate) fn only_objects(disk: Disk) -> Disk {
-    let (cluster, wall) = (ClusterId(disk.cluster.0 + 1), disk.wall);
+    let cluster = ClusterId(disk.cluster.0 + 1);
+    let wall = disk.wall;
     Disk {
         objects: disk.objects,
         remote_checkpoints: disk.remote_checkpoints,
@@ -562,12 +588,16 @@ pub(crate) fn restore(node: &mut Node, cluster: ClusterId) -> RestorePoint {
         RemotePartition { cluster, partition: PartitionId(partition.expect("valid partition id")) };
     let origin = Origin::named(home, name).expect("valid checkpoint name");
     let remaining = RestorePoint::read(origin, state).expect("checkpoint verifies");
-    let (id, topics, from) = (subscription(), vec![topic().into()], StartFrom::Latest);
+    let id = subscription();
+    let topics = vec![topic().into()];
+    let from = StartFrom::Latest;
     let subscribers =
         vec![RestoredSubscription { id, topics, from, delivery: Delivery::default() }];
-    let (name, config, origins) = (topic(), TopicConfig::default(), vec![Some(origin)]);
+    let name = topic();
+    let origins = vec![Some(origin)];
     let beyond = home.partition;
-    let topic = RestoredTopic { name, config, origins, beyond, subscribers };
+    let topic =
+        RestoredTopic { name, config: TopicConfig::default(), origins, beyond, subscribers };
     node.request_control(ControlRequest::RestoreTopic(topic));
     node.sync();
     advance(node, 2);
@@ -580,8 +610,9 @@ fn archived_topic_is_restored_in_another_cluster() {
     node.subscribe();
     publish(&mut node, 0..100);
     for (_, _, token) in node.pull().into_iter().take(7) {
-        let (subscription, tokens, verdict) = (subscription(), vec![token], Settlement::Ack);
-        node.request(Request::Settle { subscription, tokens, verdict });
+        let subscription = subscription();
+        let tokens = vec![token];
+        node.request(Request::Settle { subscription, tokens, verdict: Settlement::Ack });
     }
     advance(&mut node, 200);
     publish(&mut node, 100..105);
@@ -599,7 +630,8 @@ fn archived_topic_is_restored_in_another_cluster() {
     // The new cluster uploads its own segments, and leaves the inherited objects in place.
     publish(&mut node, 200..300);
     advance(&mut node, 200);
-    let (second, objects) = (node.disk.cluster, node.disk.objects.clone());
+    let second = node.disk.cluster;
+    let objects = node.disk.objects.clone();
     assert_eq!((status(&node).archive.held.messages, status(&node).disk.messages), (201, 0));
     assert_eq!(read_from(&mut node, Offset(0)), offsets_below(201));
     let mut node = Node::start_with(only_objects(node.disk), options());
@@ -609,8 +641,8 @@ fn archived_topic_is_restored_in_another_cluster() {
         offsets_below(201)[50..],
         "read from both clusters' objects"
     );
-    let (topic, partition, below) = (topic(), 0, Offset(201));
-    node.request(Request::Trim { topic, partition, below });
+    let topic = topic();
+    node.request(Request::Trim { topic, partition: 0, below: Offset(201) });
     node.sync();
     advance(&mut node, 300);
     assert!(objects.keys().all(|name| node.disk.objects.contains_key(name)));
@@ -624,9 +656,14 @@ fn existing_subscription_does_not_receive_restored_messages() {
     advance(&mut node, 100);
     let first = node.disk.cluster;
     let mut node = Node::start_with(only_objects(node.disk), options());
-    let (id, topics) = (subscription(), vec![">".parse().expect("valid pattern")]);
-    let (from, delivery) = (StartFrom::Latest, DeliveryPatch::default());
-    node.request_control(ControlRequest::Subscribe { id, topics, from, delivery });
+    let id = subscription();
+    let topics = vec![">".parse().expect("valid pattern")];
+    node.request_control(ControlRequest::Subscribe {
+        id,
+        topics,
+        from: StartFrom::Latest,
+        delivery: DeliveryPatch::default(),
+    });
     node.sync();
     let end = restore(&mut node, first).end;
     assert!(node.pull().is_empty());
@@ -663,8 +700,8 @@ fn restore_skips_offsets_that_were_never_archived() {
     advance(&mut node, 100);
     // The archived messages are trimmed, and the rest are lost with the disk.
     publish(&mut node, 50..55);
-    let (all, below) = (topic(), Offset(50));
-    node.request(Request::Trim { topic: all, partition: 0, below });
+    let all = topic();
+    node.request(Request::Trim { topic: all, partition: 0, below: Offset(50) });
     for _ in 0..3 {
         node.sync();
         node.advance(Duration::from_secs(1));

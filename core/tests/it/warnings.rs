@@ -74,9 +74,11 @@ fn countdown_ends_when_space_is_freed() {
 
 #[test]
 fn retention_counts_down_for_a_stalled_consumer_but_not_for_a_replay() {
-    let (mut stalled, mut replay) = (RetentionRisk::default(), RetentionRisk::default());
+    let mut stalled = RetentionRisk::default();
+    let mut replay = RetentionRisk::default();
     for at in 0..200_u32 {
-        let (now, end) = (SAMPLE_INTERVAL * at, u64::from(at));
+        let now = SAMPLE_INTERVAL * at;
+        let end = u64::from(at);
         let unread = end.min(128);
         let progress = Progress::new(end - unread..end, unread, 0);
         let left = stalled.observe(now, progress, unread as f64 / 128.0);
@@ -106,7 +108,8 @@ fn hot_key_needs_a_skewed_partition_and_a_lasting_majority() {
 
 #[test]
 fn slowness_must_last_and_distance_is_not_slowness() {
-    let (mut disk, mut link) = (SlowDisk::default(), SlowLink::default());
+    let mut disk = SlowDisk::default();
+    let mut link = SlowLink::default();
     for at in 0..60 {
         let is_slow = at == 5 || (20..40).contains(&at);
         let latency = Duration::from_millis(if is_slow { 400 } else { 120 });

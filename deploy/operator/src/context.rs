@@ -149,7 +149,8 @@ impl Scope {
         let status = without_nulls(json!(status));
         let body =
             json!({"apiVersion": K::api_version(&()), "kind": K::kind(&()), "status": status});
-        let (params, patch) = (PatchParams::apply(MANAGER).force(), Patch::Apply(body));
+        let params = PatchParams::apply(MANAGER).force();
+        let patch = Patch::Apply(body);
         self.api::<K>().patch_status(&object.name_any(), &params, &patch).await?;
         Ok(())
     }
@@ -179,7 +180,8 @@ impl Scope {
     }
 
     async fn publish<K: Object>(&self, object: &K, type_: EventType, reason: &str, note: &str) {
-        let (namespace, name) = (&self.namespace, object.name_any());
+        let namespace = &self.namespace;
+        let name = object.name_any();
         tracing::info!(kind = %K::kind(&()), namespace, name, reason, "{note}");
         let note = &note[..note.floor_char_boundary(EVENT_BYTES_MAX)];
         // The recorder folds events with the same action into a series, and keeps only the first

@@ -41,7 +41,8 @@ pub async fn reconcile(scope: Scope, mirror: SprawlMirror) -> Result<Duration> {
 
 /// Applies the spec, and returns the mirror as Sprawl describes it.
 async fn converge(scope: &Scope, mirror: &SprawlMirror) -> Result<Value> {
-    let (name, mut settings) = (mirror.name_any(), settings(&mirror.spec)?);
+    let name = mirror.name_any();
+    let mut settings = settings(&mirror.spec)?;
     let node = sprawl::connect(scope, &mirror.spec.cluster).await?;
     let path = format!("/mirrors/{name}");
     let found = match node.find::<Value>(&path).await? {

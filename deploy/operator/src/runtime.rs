@@ -30,8 +30,8 @@ const CONCURRENCY: u16 = 16;
 
 /// Runs the operator. A signal stops it at once, because every step can be resumed.
 pub async fn run(namespace: Option<String>, listen: SocketAddr) -> anyhow::Result<()> {
-    let (mut terminate, mut interrupt) =
-        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let mut config = Config::infer().await.context("cannot find the Kubernetes API")?;
     config.proxy_url = None;
     // The client would repeat a refused eviction, long after the checks that allowed it.
@@ -112,7 +112,8 @@ async fn drive<K: Object, F>(
         result
     };
     let retry = |object: Arc<K>, error: &Error, _| {
-        let (namespace, name) = (object.namespace(), object.name_any());
+        let namespace = object.namespace();
+        let name = object.name_any();
         tracing::warn!(kind = %K::kind(&()), namespace, name, %error, "reconciliation failed");
         Action::requeue(RETRY_INTERVAL)
     };

@@ -74,7 +74,8 @@ async fn converge(
     status: &mut SprawlUserStatus,
 ) -> Result<String> {
     let account = Account { scope, user, node: sprawl::connect(scope, &user.spec.cluster).await? };
-    let (role, credential) = (account.role().await?, account.credential().await?);
+    let role = account.role().await?;
+    let credential = account.credential().await?;
     scope.set_finalizer(user, true).await?;
     account.apply_role(role, status).await?;
     let kind = match user.spec.r#type {
@@ -171,7 +172,8 @@ impl Account<'_> {
             // By id, so that a stale response cannot revoke a newer token.
             self.node.delete(&format!("/auth/tokens/{}", token.id)).await?;
         }
-        let (name, description) = (self.user.user_name(), description(self.user));
+        let name = self.user.user_name();
+        let description = description(self.user);
         let body = json!({"name": name, "roles": roles(self.user), "description": description});
         let created = self.node.send(Method::POST, "/auth/tokens", Some(&body)).await?;
         self.write_secret(&[("token", created["token"].as_str().unwrap_or_default())]).await?;
@@ -224,7 +226,8 @@ impl Account<'_> {
         match self.scope.get_owned(self.user, &self.user.secret_name()).await? {
             Some(secret) if secret_text(&secret, "password").is_ok() => Ok(secret),
             _ => {
-                let (name, password) = (self.user.user_name(), random_secret()?);
+                let name = self.user.user_name();
+                let password = random_secret()?;
                 self.write_secret(&[("username", &name), ("password", &password)]).await
             }
         }

@@ -49,12 +49,15 @@ impl ArchivedTopic {
         let ids = view.subscribers.get(&topic.name).map_or_else(Vec::new, |ids| ids.to_vec());
         let entry = ids.iter().filter_map(|id| view.subscriptions.get(id));
         let subscribers = entry.map(|entry| {
-            let (id, topics) = (entry.id.clone(), entry.topics.clone());
+            let id = entry.id.clone();
+            let topics = entry.topics.clone();
             RestoredSubscription { id, topics, from: entry.from, delivery: entry.delivery.clone() }
         });
-        let (name, config, last_partition) =
-            (topic.name.clone(), topic.config.clone(), view.last_partition());
-        let (mut settings, subscribers) = (view.settings_to_restore(&name), subscribers.collect());
+        let name = topic.name.clone();
+        let config = topic.config.clone();
+        let last_partition = view.last_partition();
+        let mut settings = view.settings_to_restore(&name);
+        let subscribers = subscribers.collect();
         // Mirrors are not restored, so every topic comes back writable.
         let (write_mode, _) = WriteMode::Writable.to_update(&name);
         settings.retain(|(key, _)| {
@@ -70,7 +73,8 @@ impl ArchivedTopic {
             for (key, _) in &mut self.settings {
                 key.scope = SettingScope::Topic(name.clone());
             }
-            (self.name, self.subscribers) = (name, Vec::new());
+            self.name = name;
+            self.subscribers = Vec::new();
         }
     }
 
@@ -244,7 +248,8 @@ impl ArchiveClient {
         home: RemotePartition,
         segment: Segment,
     ) -> Result<VerifiedSegment, ArchiveReadError> {
-        let (mut reader, mut messages) = (self.reader(home, &[segment]), 0);
+        let mut reader = self.reader(home, &[segment]);
+        let mut messages = 0;
         while let Some(records) = reader.next().await? {
             messages += records.iter().map(Record::count).sum::<u64>();
         }

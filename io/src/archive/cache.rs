@@ -32,7 +32,8 @@ impl SegmentCache {
     /// Creates a cache for `bytes_max` bytes of blocks. The newest block is kept even if it is
     /// larger.
     pub(super) fn new(bytes_max: usize) -> Self {
-        let (indexes, blocks) = (LruCache::unbounded(), LruCache::unbounded());
+        let indexes = LruCache::unbounded();
+        let blocks = LruCache::unbounded();
         Self { inner: Arc::new(Mutex::new(Inner { indexes, blocks, bytes: 0 })), bytes_max }
     }
 

@@ -31,7 +31,8 @@ impl SegmentReader<'_> {
             if let Some((name, location, index, number)) = &mut self.open
                 && *number < index.rows.len()
             {
-                let (at, bytes_max) = ((&*index, *number), READ_AHEAD_BYTES as usize);
+                let at = (&*index, *number);
+                let bytes_max = READ_AHEAD_BYTES as usize;
                 let blocks = self.client.read_blocks(name, location, at, bytes_max).await?;
                 *number += blocks.len();
                 // A point-in-time restore ends a segment before the end of its object.

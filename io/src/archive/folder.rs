@@ -47,7 +47,8 @@ impl Folder {
         name: &str,
         operation: impl FnOnce(PathBuf) -> io::Result<T> + Send + 'static,
     ) -> ObjectFuture<'static, T> {
-        let (root, path) = (self.path.clone(), self.path.join(name));
+        let root = self.path.clone();
+        let path = self.path.join(name);
         Box::pin(async move {
             let done = move || check_root(&root).and_then(|()| operation(path));
             let done = tokio::task::spawn_blocking(done).await;
@@ -108,7 +109,8 @@ impl ObjectStore for Folder {
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> ObjectFuture<'a, Vec<String>> {
-        let (name_prefix, after) = (prefix.to_owned(), after.to_owned());
+        let name_prefix = prefix.to_owned();
+        let after = after.to_owned();
         self.run_blocking(prefix, move |path| {
             let mut found = BTreeSet::new();
             collect_names(&path, &name_prefix, &mut found)?;

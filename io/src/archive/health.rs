@@ -116,7 +116,8 @@ impl ArchiveClient {
         let result =
             result.unwrap_or_else(|_| Err(format!("no response within {PROBE_TIMEOUT:?}")));
         let mut results = self.health.results();
-        (results.probed_at, results.probe_failure) = (Some(Instant::now()), result.err());
+        results.probed_at = Some(Instant::now());
+        results.probe_failure = result.err();
         self.health.is_probing.set(false);
     }
 }

@@ -50,7 +50,8 @@ impl MetadataUploader {
     pub(crate) async fn run(mut self) {
         let mut uploaded: Option<Arc<View>> = None;
         let mut collector = GarbageCollector::default();
-        let (mut interval, mut checks) = (INITIAL_CHECK_INTERVAL, 0);
+        let mut interval = INITIAL_CHECK_INTERVAL;
+        let mut checks = 0;
         loop {
             tokio::select! {
                 biased;
@@ -134,7 +135,8 @@ impl ArchiveClient {
         // Backups made after an unsafe recovery must outrank those of the nodes that were left
         // behind.
         let version = (view.successions() << 48) + view.version.0;
-        let (prefix, snapshot) = (prefix(cluster), view.snapshot());
+        let prefix = prefix(cluster);
+        let snapshot = view.snapshot();
         let name = format!("{prefix}{version:016x}");
         let older = Superseded::From(prefix.clone());
         self.replace(cluster, (&prefix, &name), snapshot.into(), older).await

@@ -218,7 +218,8 @@ impl ArchiveClient {
         keyring: Option<Keyring>,
         view: Arc<RwLock<Arc<View>>>,
     ) -> Self {
-        let (configured, metered) = (objects.clone(), Arc::new(MeteredStore::new(objects)));
+        let configured = objects.clone();
+        let metered = Arc::new(MeteredStore::new(objects));
         let encrypted =
             keyring.map(|keys| Arc::new(EncryptedStore::new(metered.clone(), keys, view.clone())));
         let objects: Arc<dyn ObjectStore> = match &encrypted {
@@ -229,10 +230,7 @@ impl ArchiveClient {
         let workers = Arc::new(Semaphore::new(crate::memory::scaled(WORKERS_MAX).max(1)));
         let restorers = Arc::new(Semaphore::new(WORKERS_MAX));
         let next_upload_at = Arc::new(Mutex::new(Instant::now()));
-        let (cache, store_marker) =
-            (SegmentCache::scaled(Limit::ArchiveCacheBytes.get(CACHE_BYTES)), Arc::default());
-        let (node_markers, read_failures, health) =
-            (Arc::default(), Arc::default(), StoreHealth::new());
+        let cache = SegmentCache::scaled(Limit::ArchiveCacheBytes.get(CACHE_BYTES));
         Self {
             objects,
             encrypted,
@@ -244,10 +242,10 @@ impl ArchiveClient {
             next_upload_at,
             cache,
             view,
-            store_marker,
-            node_markers,
-            read_failures,
-            health,
+            store_marker: Arc::default(),
+            node_markers: Arc::default(),
+            read_failures: Arc::default(),
+            health: StoreHealth::new(),
         }
     }
 
@@ -302,13 +300,15 @@ impl ArchiveClient {
                 Ok(ArchiveDone::Put(Box::new(segment)))
             }
             ArchiveWork::Compact { epoch, segments, terms, bytes_max } => {
-                let (home, generation) = (RemotePartition { cluster, partition }, (epoch, number));
+                let home = RemotePartition { cluster, partition };
+                let generation = (epoch, number);
                 let compacted =
                     self.compact(home, generation, &segments, &[], (terms, &[]), bytes_max);
                 compacted.await.map(ArchiveDone::Compacted)
             }
             ArchiveWork::CompactWithout { epoch, segments, terms, bytes_max, aborted } => {
-                let (home, rules) = (RemotePartition { cluster, partition }, (terms, &aborted[..]));
+                let home = RemotePartition { cluster, partition };
+                let rules = (terms, &aborted[..]);
                 let compacted =
                     self.compact(home, (epoch, number), &segments, &[], rules, bytes_max);
                 compacted.await.map(ArchiveDone::Compacted)
@@ -349,7 +349,8 @@ impl ArchiveClient {
                 let first = Origin { epoch: origin.epoch.line(), index: EntryIndex(0), ..origin };
                 let older = before
                     .map_or(Superseded::From(first.name()), |one| Superseded::Object(one.name()));
-                let (prefix, name) = (Origin::prefix(origin.home), origin.name());
+                let prefix = Origin::prefix(origin.home);
+                let name = origin.name();
                 self.replace(cluster, (&prefix, &name), state, older)
                     .await
                     .map(|()| ArchiveDone::Done)
@@ -424,7 +425,8 @@ impl ArchiveClient {
             let (folder, _) = name.strip_prefix(prefix)?.split_once('/')?;
             Some(folder.to_owned())
         };
-        let (mut folders, mut after) = (BTreeSet::new(), String::new());
+        let mut folders = BTreeSet::new();
+        let mut after = String::new();
         loop {
             let found = self.list_page(prefix, &after).await?;
             folders.extend(found.iter().filter_map(folder));
@@ -441,7 +443,8 @@ impl ArchiveClient {
 
     /// Lists all names under `prefix` in ascending order.
     async fn list_all(&self, prefix: &str) -> Result<Vec<String>, ObjectError> {
-        let (mut all, mut after) = (Vec::new(), String::new());
+        let mut all = Vec::new();
+        let mut after = String::new();
         loop {
             let mut found = self.list_page(prefix, &after).await?;
             let is_last = !Limit::ListedObjects.is_reached(found.len(), LISTED_MAX);
@@ -482,7 +485,8 @@ impl ArchiveClient {
         let failed = |error: ObjectError| format!("failed to upload the object {name}: {error}");
         self.upload(name, object.clone()).await.map_err(failed)?;
         self.check_store(cluster).await?;
-        let (bytes, end) = (object.slice(tail..), object.len() as u64);
+        let bytes = object.slice(tail..);
+        let end = object.len() as u64;
         let read = self.timed(self.objects.get(name, tail as u64..end)).await.map_err(failed)?;
         if read == (bytes, end) {
             Ok(())
@@ -559,7 +563,8 @@ async fn pack<S: Storage>(
     bytes_max: u64,
 ) -> Result<SegmentBuilder, ReadError> {
     let unreadable = |index, reason| ReadFailure { partition, index, reason };
-    let (mut packer, mut next) = (SegmentBuilder::new(partition), first);
+    let mut packer = SegmentBuilder::new(partition);
+    let mut next = first;
     // A segment has at least one entry, and never ends inside an atomic batch (rule A1).
     let mut may_end = false;
     loop {

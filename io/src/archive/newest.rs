@@ -20,7 +20,8 @@ impl ArchiveClient {
         description: &str,
         read: impl Fn(K, &[u8]) -> Result<T, E>,
     ) -> Result<Option<T>, ArchiveReadError> {
-        let (mut listings, mut vanished) = (0, None::<String>);
+        let mut listings = 0;
+        let mut vanished = None::<String>;
         'list: loop {
             listings += 1;
             let names = self.list_all(prefix).await.map_err(|error| {

@@ -27,9 +27,12 @@ impl ArchiveClient {
         from: Offset,
         (count_max, bytes_max): (usize, usize),
     ) -> Result<Vec<Record>, String> {
-        let (name, started) = (location.name(), Instant::now());
+        let name = location.name();
+        let started = Instant::now();
         let index = self.index(&name, location).await?;
-        let (mut found, mut count, mut bytes) = (Vec::new(), 0, 0);
+        let mut found = Vec::new();
+        let mut count = 0;
+        let mut bytes = 0;
         for number in index.block_of(from)..index.rows.len() {
             if !found.is_empty() && started.elapsed() >= READ_TIME_MAX {
                 break;
@@ -89,7 +92,8 @@ impl ArchiveClient {
         name: &Arc<str>,
         location: &SegmentLocation,
     ) -> Result<SegmentIndex, ArchiveReadError> {
-        let (partition, end) = (location.home.partition, location.segment.object_bytes);
+        let partition = location.home.partition;
+        let end = location.segment.object_bytes;
         let mut at = end.saturating_sub(Limit::ArchiveTailBytes.get(TAIL_BYTES));
         let mut tail = self.read_range(name, location, at..end).await?;
         let corrupt =
@@ -113,7 +117,8 @@ impl ArchiveClient {
         location: &SegmentLocation,
         part: std::ops::Range<u64>,
     ) -> Result<Bytes, ArchiveReadError> {
-        let (wanted, until) = (part.end - part.start, part.end);
+        let wanted = part.end - part.start;
+        let until = part.end;
         let describe = |error| format!("failed to read the object {name}: {error}");
         let (bytes, end) = match self.timed(self.objects.get(name, part)).await {
             Ok(read) => read,
@@ -167,16 +172,20 @@ impl ArchiveClient {
         (index, number): (&SegmentIndex, usize),
         bytes_max: usize,
     ) -> Result<Vec<Vec<Record>>, ArchiveReadError> {
-        let (rows, mut raw, mut bytes) = (&index.rows[number..], 0, 0);
+        let rows = &index.rows[number..];
+        let mut raw = 0;
+        let mut bytes = 0;
         let wanted = rows.iter().take_while(|row| {
             let is_first = raw == 0;
             let is_wanted = raw < bytes_max
                 && !Limit::ArchiveReadAheadBytes.is_reached(bytes, READ_AHEAD_BYTES);
-            (raw, bytes) = (raw + row.raw as usize, bytes + u64::from(row.bytes));
+            raw = raw + row.raw as usize;
+            bytes = bytes + u64::from(row.bytes);
             is_first || is_wanted
         });
         let rows = &rows[..wanted.count()];
-        let (begin, last) = (rows[0].at, &rows[rows.len() - 1]);
+        let begin = rows[0].at;
+        let last = &rows[rows.len() - 1];
         let all = self.read_range(name, location, begin..last.at + u64::from(last.bytes)).await?;
         let is_compacted = location.segment.compaction > 0;
         let unpacked = rows.iter().map(|row| {

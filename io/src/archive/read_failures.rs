@@ -56,7 +56,8 @@ mod tests {
 
     #[test]
     fn failure_is_reported_until_a_read_succeeds_or_it_expires() {
-        let (failures, [one, other]) = (ReadFailures::default(), ["a", "b"].map(Arc::from));
+        let failures = ReadFailures::default();
+        let [one, other] = ["a", "b"].map(Arc::from);
         let now = Instant::now();
         let gone = |reason: &str| Err::<(), _>(ArchiveReadError::Damaged(reason.to_owned()));
         failures.record(&one, &gone("missing"), now);

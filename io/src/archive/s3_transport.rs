@@ -55,7 +55,8 @@ impl Connector {
             true => ConnectorError::timeout(error.without_url().into()),
             false => ConnectorError::io(error.without_url().into()),
         })?;
-        let (status, headers) = (received.status(), std::mem::take(received.headers_mut()));
+        let status = received.status();
+        let headers = std::mem::take(received.headers_mut());
         let body = SdkBody::from_body_1_x(Body::from(received));
         let mut response = HttpResponse::new(status.into(), body);
         *response.headers_mut() = headers.try_into().map_err(permanent)?;

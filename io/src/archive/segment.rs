@@ -99,8 +99,18 @@ impl SegmentBuilder {
     pub(super) fn new(partition: PartitionId) -> Self {
         let mut object = MAGIC.to_vec();
         object.extend_from_slice(&partition.0.to_le_bytes());
-        let (block, row, rows, start, ends) = (Vec::new(), None, Vec::new(), None, None);
-        Self { partition, object, block, row, rows, log_bytes: 0, messages: 0, start, end: ends }
+        let ends = None;
+        Self {
+            partition,
+            object,
+            block: Vec::new(),
+            row: None,
+            rows: Vec::new(),
+            log_bytes: 0,
+            messages: 0,
+            start: None,
+            end: ends,
+        }
     }
 
     /// Total size of the added entries.
@@ -111,7 +121,9 @@ impl SegmentBuilder {
     /// Appends an entry. Returns whether that closed and compressed a block, which is slow.
     pub(super) fn add(&mut self, record: &Record) -> bool {
         let header = record.header();
-        let (first, offset, to) = (header.index, header.offset, header.time);
+        let first = header.index;
+        let offset = header.offset;
+        let to = header.time;
         let fresh = IndexRow { at: 0, bytes: 0, raw: 0, checksum: 0, first, offset, to };
         self.row.get_or_insert(fresh).to = to;
         let here = SegmentBound { entry: first, offset, time: to };
@@ -261,7 +273,9 @@ pub(super) fn unpack(
     if bytes != Ok(raw.len()) {
         return Err(corrupt(format!("failed to decompress the block at byte {}", row.at)));
     }
-    let (mut raw, mut records, mut next) = (Bytes::from(raw), Vec::new(), row.first);
+    let mut raw = Bytes::from(raw);
+    let mut records = Vec::new();
+    let mut next = row.first;
     while !raw.is_empty() {
         let bytes = raw.first_chunk::<4>().map(|bytes| u32::from_le_bytes(*bytes) as usize);
         let bytes = bytes.filter(|bytes| *bytes <= raw.len() - 4);
@@ -279,7 +293,8 @@ pub(super) fn unpack(
             return Err(corrupt(format!("found entry {index}, expected {next}")));
         }
         records.push(record);
-        (raw, next) = (raw.slice(4 + bytes..), index.next());
+        raw = raw.slice(4 + bytes..);
+        next = index.next();
     }
     Ok(records)
 }
@@ -310,8 +325,8 @@ mod tests {
             timing: Timing::default(),
         };
         let id = format!("id-{number}").parse().expect("valid ID");
-        let (key, sequence, content_type, headers) = (None, None, None, Vec::new());
-        let envelope = Envelope { id, key, sequence, content_type, headers };
+        let envelope =
+            Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
         let payload = Bytes::from(vec![number as u8; 9_000]);
         Record::seal(PARTITION, header, &Body::Message(Draft { envelope, payload }))
     }

@@ -23,7 +23,8 @@ impl ArchiveClient {
         if let Some(disk) = self.find_unmarked_node(home.cluster, replicas).await? {
             return Ok(ArchiveDone::Unseen(disk));
         }
-        let (mut packer, mut from) = (SegmentBuilder::new(home.partition), bounds.start);
+        let mut packer = SegmentBuilder::new(home.partition);
+        let mut from = bounds.start;
         packer.start = Some(SegmentBound::first(bounds));
         for &index in blocks {
             let messages = match read_block(storage, (home.partition, index), from).await {
@@ -39,7 +40,8 @@ impl ArchiveClient {
             tokio::task::yield_now().await;
         }
         packer.end = Some(SegmentBound::last(bounds));
-        let (generation, mut uploaded) = ((bounds.epoch, number), Vec::new());
+        let generation = (bounds.epoch, number);
+        let mut uploaded = Vec::new();
         let mut result = self.upload_rewritten((home, generation), packer, &mut uploaded).await;
         if let (Ok(()), Some(&segment)) = (&result, uploaded.first()) {
             result = self.check(home, segment).await.map(drop).map_err(String::from);

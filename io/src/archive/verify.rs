@@ -55,7 +55,8 @@ impl ArchiveClient {
         cluster: ClusterId,
         (disk, boot): (DiskId, Boot),
     ) -> Result<(), String> {
-        let (prefix, name) = (prefix(cluster, disk), name(cluster, (disk, boot)));
+        let prefix = prefix(cluster, disk);
+        let name = name(cluster, (disk, boot));
         let content = disk.to_string().into();
         self.replace(cluster, (&prefix, &name), content, Superseded::From(prefix.clone())).await?;
         self.node_markers.insert((disk, boot), true);

@@ -156,7 +156,8 @@ async fn next_boot<F: Files>(
     if let Name::Given(given) = name
         && *given != identity.name
     {
-        let (found, given) = (identity.name, given.clone());
+        let found = identity.name;
+        let given = given.clone();
         return Err(IdentityError::OtherNode { found, given });
     }
     identity.boot = identity.boot.next();
@@ -193,7 +194,8 @@ fn render(
     is_encrypted: bool,
 ) -> String {
     let Identity { disk, boot, name, .. } = identity;
-    let (name, ended) = (name.escape_default(), if ended { "in order" } else { "no" });
+    let name = name.escape_default();
+    let ended = if ended { "in order" } else { "no" };
     let mut body = format!(
         "format = {format}\ndisk = {disk}\nboot = {boot}\nname = {name}\nended = {ended}\n"
     );
@@ -237,7 +239,8 @@ fn parse(content: &[u8]) -> Result<(Identity, u32), IdentityError> {
 
 /// Reverses `escape_default`.
 fn unescape(text: &str) -> Option<String> {
-    let (mut name, mut chars) = (String::new(), text.chars());
+    let mut name = String::new();
+    let mut chars = text.chars();
     while let Some(c) = chars.next() {
         if c != '\\' {
             name.push(c);

@@ -76,11 +76,13 @@ impl PageFile {
         let free = space.free.entry(slot_blocks(length)).or_default();
         let block = free.last().copied().unwrap_or(space.blocks);
         let address = block << LENGTH_BITS | length as u64;
-        let (mut nonce, mut sealed) = ([0; NONCE_LEN], Vec::with_capacity(length));
+        let mut nonce = [0; NONCE_LEN];
+        let mut sealed = Vec::with_capacity(length);
         space.writes += 1;
         nonce[..8].copy_from_slice(&space.writes.to_le_bytes());
         sealed.extend_from_slice(page);
-        let (once, place) = (Nonce::assume_unique_for_key(nonce), Aad::from(address.to_le_bytes()));
+        let once = Nonce::assume_unique_for_key(nonce);
+        let place = Aad::from(address.to_le_bytes());
         self.key.seal_in_place_append_tag(once, place, &mut sealed).expect("a page below 64 GiB");
         sealed.extend_from_slice(&nonce);
         let file = space.file.as_ref().expect("the file was opened");
@@ -94,8 +96,8 @@ impl PageFile {
 
     fn decrypt(&self, address: u64, mut sealed: Vec<u8>) -> Option<Vec<u8>> {
         let (body, nonce) = sealed.split_last_chunk_mut::<NONCE_LEN>()?;
-        let (once, place) =
-            (Nonce::assume_unique_for_key(*nonce), Aad::from(address.to_le_bytes()));
+        let once = Nonce::assume_unique_for_key(*nonce);
+        let place = Aad::from(address.to_le_bytes());
         let length = self.key.open_in_place(once, place, body).ok()?.len();
         sealed.truncate(length);
         Some(sealed)
@@ -136,7 +138,8 @@ impl PageStore for PageFile {
     }
 
     fn free(&self, address: u64) {
-        let ((block, length), mut space) = (split(address), self.lock());
+        let (block, length) = split(address);
+        let mut space = self.lock();
         space.free.entry(slot_blocks(length)).or_default().push(block);
         space.pages -= 1;
         if space.pages == 0 {
@@ -165,7 +168,8 @@ mod tests {
     fn pages_are_encrypted_and_their_space_is_used_again() {
         let folder = tempfile::tempdir().expect("create temp dir");
         let path = folder.path().join("pages");
-        let (store, page) = (PageFile::new(path.clone()).expect("a store"), b"secret".repeat(900));
+        let store = PageFile::new(path.clone()).expect("a store");
+        let page = b"secret".repeat(900);
         let [first, second] = [(); 2].map(|()| store.write(&page).expect("space"));
         assert_eq!(store.read(second).as_deref(), Some(&page[..]));
         let mut stored = fs::read(&path).expect("read");

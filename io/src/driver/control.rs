@@ -98,16 +98,15 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         outputs: Outputs,
     ) -> Self {
         let runner = MachineRunner::new(control, clock, trace);
-        let (pending_joins, responders) = (BTreeMap::new(), Responders::new());
-        let (unregistered_peers, known_boots) = (BTreeMap::new(), KnownBoots::default());
+        let responders = Responders::new();
         Self {
             runner,
             inbox,
             raft,
             network,
-            pending_joins,
-            unregistered_peers,
-            known_boots,
+            pending_joins: BTreeMap::new(),
+            unregistered_peers: BTreeMap::new(),
+            known_boots: KnownBoots::default(),
             stop,
             writer,
             outputs,

@@ -99,8 +99,12 @@ impl SecuritySource {
             return None;
         }
         let keys = self.reported.insert(current).0.secrets();
-        let (tls, nonce_prefix) = (self.policy.tls_mode(), self.nonce_prefix);
-        Some(GossipSecurity { keys, level, tls, nonce_prefix })
+        Some(GossipSecurity {
+            keys,
+            level,
+            tls: self.policy.tls_mode(),
+            nonce_prefix: self.nonce_prefix,
+        })
     }
 }
 
@@ -298,7 +302,8 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
         self.outputs.verdicts.set(Arc::new(verdicts(&members)));
         self.outputs.latencies.set(machine.latencies().into());
         let before = self.outputs.membership.subscribe().get();
-        let (counters, slowness) = (machine.counters().clone(), machine.health());
+        let counters = machine.counters().clone();
+        let slowness = machine.health();
         let events = before.events.clone();
         self.outputs.membership.set(Arc::new(Membership { members, events, counters, slowness }));
     }

@@ -124,7 +124,8 @@ impl InboundLoop {
             let shard = shard_of(partition, self.shard_count());
             parts.entry(shard).or_default().push((partition, message));
         }
-        let (from, permit) = ((from.disk, from.boot), Arc::new(permit));
+        let from = (from.disk, from.boot);
+        let permit = Arc::new(permit);
         for (shard, messages) in parts {
             let part = ReplicaBatch { from, messages, _permit: permit.clone() };
             // A shard stops only when the node does.

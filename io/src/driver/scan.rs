@@ -119,13 +119,20 @@ mod tests {
     fn read_stops_before_a_corrupt_entry() {
         let partition = PartitionId(1);
         let entry = |index: u64| {
-            let (epoch, index, offset) = (Epoch(1), EntryIndex(index), Offset(0));
-            let (time, timing) = (WallTime(1), Timing::default());
-            let header = Header { epoch, index, offset, time, is_message: false, timing };
+            let index = EntryIndex(index);
+            let header = Header {
+                epoch: Epoch(1),
+                index,
+                offset: Offset(0),
+                time: WallTime(1),
+                is_message: false,
+                timing: Timing::default(),
+            };
             let body = Body::Note(ControlRecord::Trim { below: Offset(0) });
             (index, Record::seal(partition, header, &body).bytes().clone())
         };
-        let (first, misplaced) = (entry(1), (EntryIndex(2), entry(3).1));
+        let first = entry(1);
+        let misplaced = (EntryIndex(2), entry(3).1);
         let read = |entries: Vec<(EntryIndex, Bytes)>| {
             valid_prefix(partition, entries)
                 .map(|records| records.len())

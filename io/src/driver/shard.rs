@@ -158,7 +158,7 @@ where
         outbox: Outbox,
     ) -> Self {
         let runner = MachineRunner::new(shard, clock, trace);
-        let (clients, stores) = (Responders::new(), Vec::new());
+        let clients = Responders::new();
         Self {
             runner,
             me,
@@ -171,7 +171,7 @@ where
             clients,
             peer_responders: Responders::new(),
             reads: SharedReads::default(),
-            stores,
+            stores: Vec::new(),
             erased: Vec::new(),
             outgoing: BTreeMap::new(),
         }
@@ -179,7 +179,8 @@ where
 
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
-        let (mut completions, mut requests) = (Vec::new(), Vec::new());
+        let mut completions = Vec::new();
+        let mut requests = Vec::new();
         loop {
             self.runner.update_deadline();
             let mut peers = Vec::new();
@@ -309,8 +310,11 @@ where
                 self.handle(ShardInput::Archived { partition, number, result });
             }
             Completion::Undelivered(subscription, tokens) => {
-                let (verdict, (discarded_reply, _)) = (Settlement::Release, oneshot::channel());
-                self.on_request(Request::Settle { subscription, tokens, verdict }, discarded_reply);
+                let (discarded_reply, _) = oneshot::channel();
+                self.on_request(
+                    Request::Settle { subscription, tokens, verdict: Settlement::Release },
+                    discarded_reply,
+                );
             }
             Completion::Task(id, outcome) => self.handle(ShardInput::TaskDone { id, outcome }),
             Completion::Allowances(allowances, reply) => {
@@ -458,7 +462,8 @@ where
 
     /// Sends a request to another node.
     fn call(&self, call: RequestId, to: (SocketAddr, DiskId), ask: &PeerRequest, wait: Duration) {
-        let (traffic, completions) = (self.links.traffic.clone(), self.outbox.completions.clone());
+        let traffic = self.links.traffic.clone();
+        let completions = self.outbox.completions.clone();
         // Enqueue the request here to preserve order: spawned tasks run in any order.
         let pending = self.links.network.call(to, Lane::Data, wire::encode_request(ask), wait);
         tokio::spawn(async move {
@@ -483,7 +488,8 @@ where
     }
 
     fn read(&self, read: ReadId, range: ReadRange) {
-        let (storage, completions) = (self.storage.clone(), self.outbox.completions.clone());
+        let storage = self.storage.clone();
+        let completions = self.outbox.completions.clone();
         tokio::spawn(async move {
             let turn = ReadTurn::take().await;
             let grant = READS.grant(range.bytes_max);
@@ -498,7 +504,8 @@ where
 
     /// Runs an object store operation in the background.
     fn archive(&self, place: (ClusterId, PartitionId), number: u64, work: ArchiveWork) {
-        let (storage, completions) = (self.storage.clone(), self.outbox.completions.clone());
+        let storage = self.storage.clone();
+        let completions = self.outbox.completions.clone();
         let archive_client = self.archive_client.clone();
         tokio::spawn(async move {
             let result = match archive_client {
@@ -526,8 +533,8 @@ where
         place: SegmentLocation,
         wanted: RemoteRead,
     ) {
-        let (archive_client, completions) =
-            (self.archive_client.clone(), self.outbox.completions.clone());
+        let archive_client = self.archive_client.clone();
+        let completions = self.outbox.completions.clone();
         tokio::spawn(async move {
             let failure = |reason| ReadFailure { partition, index: EntryIndex(0), reason };
             let none = || Err(failure(NO_OBJECT_STORE.to_owned()));
@@ -559,7 +566,8 @@ where
 
     /// Reads entries for a follower.
     fn scan(&self, read: ReadId, partition: PartitionId, from: EntryIndex, bytes_max: usize) {
-        let (storage, completions) = (self.storage.clone(), self.outbox.completions.clone());
+        let storage = self.storage.clone();
+        let completions = self.outbox.completions.clone();
         tokio::spawn(async move {
             let result = scan::whole_batches(&storage, partition, from, bytes_max).await;
             let result = result.map_err(|error| read_failure(partition, error));
@@ -575,7 +583,8 @@ where
         at: WallTime,
         (first, below): (EntryIndex, EntryIndex),
     ) {
-        let (storage, completions) = (self.storage.clone(), self.outbox.completions.clone());
+        let storage = self.storage.clone();
+        let completions = self.outbox.completions.clone();
         tokio::spawn(async move {
             let result = storage.seek(partition, at, first, below).await;
             let result = result.map_err(|error| read_failure(partition, error));

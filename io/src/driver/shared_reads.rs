@@ -56,8 +56,15 @@ mod tests {
     use super::*;
 
     fn range(from: u64, below: u64) -> ReadRange {
-        let (partition, first, below) = (PartitionId(1), EntryIndex(1), EntryIndex(below));
-        ReadRange { partition, from: Offset(from), first, below, count_max: 10, bytes_max: 1_000 }
+        let below = EntryIndex(below);
+        ReadRange {
+            partition: PartitionId(1),
+            from: Offset(from),
+            first: EntryIndex(1),
+            below,
+            count_max: 10,
+            bytes_max: 1_000,
+        }
     }
 
     #[test]

@@ -111,7 +111,8 @@ impl TaskLink {
 
     /// Returns a link that drops its work unless the loop runs.
     pub(crate) fn inspector(&self) -> Inspector<TaskHost> {
-        let (sender, starter) = (self.inspections.clone(), Arc::downgrade(&self.starter));
+        let sender = self.inspections.clone();
+        let starter = Arc::downgrade(&self.starter);
         Inspector(Box::new(move |work| {
             if starter.upgrade().is_some_and(|it| it.lock().is_ok_and(|start| start.is_none())) {
                 drop(sender.send(work));
@@ -198,7 +199,8 @@ impl<C: Clock> TaskLoop<C> {
         if is_input && pressure() == Pressure::Exhausted {
             return self.submit_slowly(id, entry, request);
         }
-        let (pending, responses) = (enqueue(&self.shards, entry, request), self.responses.clone());
+        let pending = enqueue(&self.shards, entry, request);
+        let responses = self.responses.clone();
         tokio::spawn(async move {
             // The loop stops only when the node does.
             let _ = responses.send(TaskInput::Responded { id, response: pending.await });

@@ -84,7 +84,8 @@ impl<D: Disk> EncryptedDisk<D> {
     #[cfg(not(madsim))]
     pub async fn with_source(disk: D, source: Option<KeySource>) -> Result<Self, EncryptionError> {
         let Some(source) = source else { return Ok(Self::plain(disk)) };
-        let (roots, clock) = (source.load().await?, crate::clock::SystemClock::start());
+        let roots = source.load().await?;
+        let clock = crate::clock::SystemClock::start();
         let unlocked = Self::unlock(disk, roots, KeySource::entropy()?, clock).await?;
         if let Some(keyring) = &unlocked.keyring {
             keyring.follow(source);

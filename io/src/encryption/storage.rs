@@ -86,7 +86,9 @@ impl<S: Storage> Storage for EncryptedStorage<S> {
         // Encrypted entries are larger. Read enough of them to reach the limit in plain bytes.
         let bytes_max = range.bytes_max.saturating_add(stored_excess(range));
         let stored = self.storage.read(ReadRange { bytes_max, ..range }).await?;
-        let (keys, mut records, mut bytes) = (keyring.data_keys(), Vec::new(), 0);
+        let keys = keyring.data_keys();
+        let mut records = Vec::new();
+        let mut bytes = 0;
         for record in &stored {
             match decrypt_entry(&keys, range.partition, record) {
                 Ok(record) => {
@@ -185,7 +187,8 @@ fn decrypt_entry(
     record: &Record,
 ) -> Result<Record, ReadError> {
     keys.decrypt_entry(partition, record).map_err(|error| {
-        let (index, reason) = (record.header().index, error.to_string());
+        let index = record.header().index;
+        let reason = error.to_string();
         match error {
             DecryptError::UnknownKey(_) => ReadError::Failed(reason),
             DecryptError::Corrupt => ReadFailure { partition, index, reason }.into(),

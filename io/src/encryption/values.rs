@@ -72,7 +72,8 @@ pub(super) fn has_entry_mark(bytes: &[u8]) -> bool {
 impl Keyring {
     /// Encrypts the body of an entry under the active data key.
     pub(super) fn encrypt_entry(&self, partition: PartitionId, record: &Record) -> Record {
-        let (keys, body) = (self.data_keys(), &record.bytes()[HEADER_BYTES..]);
+        let keys = self.data_keys();
+        let body = &record.bytes()[HEADER_BYTES..];
         let key = &keys.active().secret;
         let ciphertext = key.encrypt(self.random(), &entry_context(partition, record), body);
         record.with_encoded_body(partition, &[&ENTRY_MARK, &key.id().to_bytes(), &ciphertext])
@@ -84,7 +85,8 @@ impl Keyring {
         let keys = self.data_keys();
         let key = &keys.active().secret;
         let ciphertext = key.encrypt(self.random(), &place.context(), value);
-        let (id, marker) = (key.id().to_bytes(), place.backfill_marker(value));
+        let id = key.id().to_bytes();
+        let marker = place.backfill_marker(value);
         let mut bytes = [&VALUE_MAGIC[..], &id, &ciphertext, &marker, &[0; 4]].concat();
         let end = bytes.len() - 4;
         let checksum = crc32c(&bytes[..end]);

@@ -99,8 +99,12 @@ impl Keyring {
         let wrapped = file.and_then(WrappedKey::decode_all);
         let is_current =
             wrapped.is_some_and(|all| all.iter().all(|key| key.root == roots.active_id()));
-        let (roots, keys) = (Arc::new(roots), Arc::new(keys));
-        let state = State { roots, keys, reload_failures: 0, reload_problem: None };
+        let state = State {
+            roots: Arc::new(roots),
+            keys: Arc::new(keys),
+            reload_failures: 0,
+            reload_problem: None,
+        };
         let keyring = Self(Arc::new(Shared {
             io,
             rng: Mutex::new(rng),

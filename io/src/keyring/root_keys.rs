@@ -89,7 +89,8 @@ impl DataKey {
 
 impl WrappedKey {
     fn new(root: &SecretKey, key: &DataKey, nonce: Nonce) -> Self {
-        let (id, created) = (key.id(), key.created);
+        let id = key.id();
+        let created = key.created;
         let ciphertext = root.wrap_key(nonce, &context(id, created), &key.secret);
         Self { id, created, root: root.id(), ciphertext }
     }

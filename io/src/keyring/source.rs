@@ -119,7 +119,8 @@ fn run(command: &str) -> io::Result<Vec<u8>> {
     shell.args(["-c", command]).process_group(0);
     let mut child =
         shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-    let (group, stdout) = (Pid::from_child(&child), child.stdout.take());
+    let group = Pid::from_child(&child);
+    let stdout = child.stdout.take();
     let (sender, finished) = mpsc::sync_channel(1);
     std::thread::Builder::new().name("sprawl-key-command".to_owned()).spawn(move || {
         let text = read_limited(stdout.expect("the output is piped"));
@@ -131,7 +132,8 @@ fn run(command: &str) -> io::Result<Vec<u8>> {
         let _ = kill_process_group(group, Signal::KILL);
         return Err(io::Error::other(format!("it did not finish within {COMMAND_TIMEOUT:?}")));
     };
-    let (text, status) = (text?, status?);
+    let text = text?;
+    let status = status?;
     if !status.success() {
         return Err(io::Error::other(format!("it failed ({status}); run it to see its messages")));
     }

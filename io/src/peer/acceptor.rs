@@ -221,7 +221,8 @@ async fn serve_connection<S: Sockets>(
     let peer_bytes = hub.counters.of_peer(caller.peer.disk);
     let counters = (&*hub.counters, &*peer_bytes);
     let frames = FrameReader::new(stream.reader, &hub.timeouts, counters);
-    let (should_send, settings) = (|_: &_| true, (&hub.timeouts, hub.compress));
+    let should_send = |_: &_| true;
+    let settings = (&hub.timeouts, hub.compress);
     let writer = &mut stream.writer;
     let ended = tokio::select! {
         biased;
@@ -318,7 +319,8 @@ where
                 "lane {lane:?} does not belong to this connection's class"
             ));
         }
-        let (mine, theirs) = (hub.cluster(), caller.peer.cluster);
+        let mine = hub.cluster();
+        let theirs = caller.peer.cluster;
         if mine.is_some() && theirs.is_some() && mine != theirs {
             return CloseReason::OtherCluster;
         }

@@ -71,8 +71,15 @@ mod tests {
     use super::*;
 
     fn peer(disk: u128, boot: u64, run: u64) -> PeerIdentity {
-        let (address, name) = (([127, 0, 0, 1], 1).into(), String::new());
-        PeerIdentity { disk: DiskId(disk), boot: Boot(boot), run, address, name, cluster: None }
+        let address = ([127, 0, 0, 1], 1).into();
+        PeerIdentity {
+            disk: DiskId(disk),
+            boot: Boot(boot),
+            run,
+            address,
+            name: String::new(),
+            cluster: None,
+        }
     }
 
     #[test]

@@ -50,8 +50,14 @@ pub(super) struct Link {
 impl Link {
     pub(super) fn new(address: SocketAddr, class: Class) -> Self {
         let outbox = Outbox::new(class.queue_bytes_max());
-        let (activity, peer_connects) = (AtomicU64::new(0), WatchSender::new(0));
-        Self { address, class, outbox, calls: Calls::default(), activity, peer_connects }
+        Self {
+            address,
+            class,
+            outbox,
+            calls: Calls::default(),
+            activity: AtomicU64::new(0),
+            peer_connects: WatchSender::new(0),
+        }
     }
 
     pub(super) fn enqueue_request(
@@ -182,8 +188,8 @@ async fn reconnect_loop<S: Sockets>(hub: &Arc<Hub<S>>, link: &Arc<Link>) {
             }
             continue;
         }
-        let (mut identity, mut peer_connects) =
-            (hub.me.subscribe(), link.peer_connects.subscribe());
+        let mut identity = hub.me.subscribe();
+        let mut peer_connects = link.peer_connects.subscribe();
         let route = hub.route(link.address, link.class);
         let connected = tokio::select! {
             biased;
@@ -326,8 +332,8 @@ async fn run_connection<S: Sockets>(
         () = link.wait_until_idle(hub.timeouts.idle_max) => CloseReason::Idle,
     };
     if ended.needs_drain() {
-        let ((reader, unread), (delivered, confirmation)) =
-            (frames.into_parts(), oneshot::channel());
+        let (reader, unread) = frames.into_parts();
+        let (delivered, confirmation) = oneshot::channel();
         let connection = (PeerStream { reader, writer }, unread);
         tokio::spawn(drain_connection(hub.clone(), link.clone(), connection, peer.disk, delivered));
         // An error means that the connection has ended, which allows the next one too.
@@ -345,8 +351,10 @@ async fn drain_connection<S: Sockets>(
     peer: DiskId,
     delivered: oneshot::Sender<()>,
 ) {
-    let (outstanding, peer_bytes) = (link.calls.sent(), hub.counters.of_peer(peer));
-    let (settings, counters) = ((&hub.timeouts, false), (&*hub.counters, &*peer_bytes));
+    let outstanding = link.calls.sent();
+    let peer_bytes = hub.counters.of_peer(peer);
+    let settings = (&hub.timeouts, false);
+    let counters = (&*hub.counters, &*peer_bytes);
     let mut frames = FrameReader::new(reader, &hub.timeouts, counters).resume(unread);
     let outbox = Outbox::new(link.class.queue_bytes_max());
     assert!(drain::announce(&outbox), "an empty queue has space for a frame without a body");
@@ -365,7 +373,8 @@ async fn drain_connection<S: Sockets>(
             }
         }
     };
-    let (mut stopped, should_send) = (hub.stop.subscribe(), |_: &QueuedFrame| true);
+    let mut stopped = hub.stop.subscribe();
+    let should_send = |_: &QueuedFrame| true;
     tokio::select! {
         biased;
         _ = stopped.wait_for(|stop| *stop) => {}

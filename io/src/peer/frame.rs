@@ -192,10 +192,12 @@ pub fn take(read: &mut BytesMut) -> Result<Option<Frame>, BadFrame> {
     }
     let mut fields = checked;
     let bytes = fields.get_u32_le() as usize;
-    let (kind, lane) = (fields.get_u8(), fields.get_u8());
+    let kind = fields.get_u8();
+    let lane = fields.get_u8();
     let is_packed = fields.get_u8() == 1;
     fields.advance(1);
-    let (id, body_checksum) = (fields.get_u64_le(), fields.get_u32_le());
+    let id = fields.get_u64_le();
+    let body_checksum = fields.get_u32_le();
     let named = KINDS.get(usize::from(kind)).copied().zip(Lane::of(lane));
     let Some((kind, lane)) = named else { return Err(BadFrame::Unheard { kind, lane }) };
     if bytes > lane.body_bytes_max() {

@@ -101,13 +101,13 @@ impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
         timeouts: &Timeouts,
         (counters, peer): (&'a Counters, &'a PeerBytes),
     ) -> Self {
-        let (read, read_deadline) = (BytesMut::new(), Deadline::default());
+        let read = BytesMut::new();
         Self {
             reader,
             buffer: read,
             silent_at: None,
             silence_max: timeouts.silence_max,
-            read_deadline,
+            read_deadline: Deadline::default(),
             counters,
             peer,
         }
@@ -184,8 +184,8 @@ pub(super) async fn write<W: AsyncWrite + Unpin>(
     let bytes_max = Limit::PeerWriteBytes.get(WRITE_BYTES_MAX);
     let mut buffer = BytesMut::with_capacity(bytes_max);
     let mut batch = Vec::new();
-    let (mut keepalive, mut compressor) =
-        (Deadline::default(), compress.then(FrameCompressor::default));
+    let mut keepalive = Deadline::default();
+    let mut compressor = compress.then(FrameCompressor::default);
     loop {
         keepalive.set(Some(Instant::now() + timeouts.alive_every));
         tokio::select! {

@@ -255,7 +255,8 @@ where
     let mut head = [0; HEAD_BYTES];
     from.read_exact(&mut head).await?;
     let mut fields = &head[..];
-    let (length, checksum) = (fields.get_u32_le() as usize, fields.get_u32_le());
+    let length = fields.get_u32_le() as usize;
+    let checksum = fields.get_u32_le();
     if starts_tls(&head) {
         return Err(HandshakeError::Protocol(
             "the peer dials TLS, but this node has no --peer-tls-cert",
@@ -290,14 +291,20 @@ mod tests {
     }
 
     fn identity() -> PeerIdentity {
-        let (address, name) = (([10, 0, 0, 1], 7946).into(), "one".to_owned());
-        let (disk, cluster) = (DiskId(1), Some(ClusterId(7)));
-        PeerIdentity { disk, boot: Boot(3), run: 9, address, name, cluster }
+        let address = ([10, 0, 0, 1], 7946).into();
+        let name = "one".to_owned();
+        let cluster = Some(ClusterId(7));
+        PeerIdentity { disk: DiskId(1), boot: Boot(3), run: 9, address, name, cluster }
     }
 
     fn hello() -> Hello {
-        let (me, dialed, nonce) = (identity(), ([10, 0, 0, 2], 1).into(), [5; NONCE_BYTES]);
-        Hello { me, class: Class::Raft, dialed, keyed: true, nonce }
+        Hello {
+            me: identity(),
+            class: Class::Raft,
+            dialed: ([10, 0, 0, 2], 1).into(),
+            keyed: true,
+            nonce: [5; NONCE_BYTES],
+        }
     }
 
     fn reply(reply: &Reply) -> Vec<u8> {
@@ -312,7 +319,8 @@ mod tests {
         let (versions, rest) = read_versions(&message).expect("the versions decode");
         assert_eq!(versions, (2, 5));
         assert_eq!(read_hello(rest).expect("the hello decodes"), hello());
-        let (me, nonce) = (identity(), [1; NONCE_BYTES]);
+        let me = identity();
+        let nonce = [1; NONCE_BYTES];
         for payload in [
             Reply::Refused(Refusal::StaleBoot { known: Boot(4) }),
             Reply::Welcome { me, version: 1, nonce },

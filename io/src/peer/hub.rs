@@ -220,7 +220,8 @@ impl<S: Sockets> Hub<S> {
 
     /// Waits until `route` is no longer the one to use.
     pub(super) async fn wait_for_other_route(&self, route: Route, class: Class) {
-        let (mut relays, mut bypasses) = (self.relays.subscribe(), self.bypasses.subscribe());
+        let mut relays = self.relays.subscribe();
+        let mut bypasses = self.bypasses.subscribe();
         while self.route(route.to, class) == route {
             tokio::select! {
                 biased;

@@ -74,7 +74,8 @@ fn apply(security: &PeerSecurity, keys: KeyRing) -> Result<(), String> {
 /// Polls the file. A change counts once two reads in a row agree, because a file that is being
 /// written may end in half a key. After a reload request it counts at once.
 async fn watch(path: PathBuf, security: PeerSecurity, first: KeyRing) {
-    let (mut previous, mut handled) = (Ok(first.clone()), Ok(first));
+    let mut previous = Ok(first.clone());
+    let mut handled = Ok(first);
     let mut requests = Requests::subscribe();
     loop {
         let is_requested = requests.next_within(POLL_INTERVAL).await;

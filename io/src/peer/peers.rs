@@ -97,7 +97,8 @@ impl<S: Sockets> Peers<S> {
     }
 
     pub(crate) fn router(&self) -> RouterLink {
-        let (relays, bypasses) = (self.hub.relays.subscribe(), self.hub.bypasses.subscribe());
+        let relays = self.hub.relays.subscribe();
+        let bypasses = self.hub.bypasses.subscribe();
         RouterLink { relays, bypasses, reports: self.hub.reports.clone() }
     }
 
@@ -143,7 +144,8 @@ impl<S: Sockets> Peers<S> {
         message: &Bytes,
         push: impl Fn(&Link) -> Result<T, PushError>,
     ) -> Result<(T, Arc<Link>), NotDelivered> {
-        let (bytes, bytes_max) = (message.len(), lane.body_bytes_max());
+        let bytes = message.len();
+        let bytes_max = lane.body_bytes_max();
         if bytes > bytes_max {
             return Err(NotDelivered::TooLong { bytes, bytes_max });
         }

@@ -82,7 +82,8 @@ pub(super) async fn round_trip<S: Sockets>(hub: &Hub<S>, route: Route) -> Option
     let link = (Class::Data, route.relay.unwrap_or(unused_link(route.to).1));
     let (Channel { mut stream, .. }, dialed) = connect(hub, route, link).await.ok()?;
     require_relay_version(&dialed).ok()?;
-    let (mut request, peer_bytes) = (BytesMut::new(), hub.counters.of_peer(dialed.peer.disk));
+    let mut request = BytesMut::new();
+    let peer_bytes = hub.counters.of_peer(dialed.peer.disk);
     drain::frame().put_header(None, &mut request);
     let sent_at = Instant::now();
     stream.writer.write_all(&request).await.ok()?;
@@ -108,7 +109,8 @@ pub(super) async fn serve<S: Sockets>(
         return;
     }
     // Both ends send keepalives, and notice silence first. This only frees what they abandon.
-    let (silence_max, bytes) = (hub.timeouts.silence_max * 2, &hub.counters.bytes_relayed);
+    let silence_max = hub.timeouts.silence_max * 2;
+    let bytes = &hub.counters.bytes_relayed;
     let ended = tokio::select! {
         biased;
         ended = copy(&mut near.reader, &mut far.writer, silence_max, bytes) => ended,
@@ -194,7 +196,8 @@ async fn copy(
     silence_max: Duration,
     bytes: &Counter,
 ) -> io::Result<()> {
-    let (mut buffer, mut deadline) = (vec![0; BUFFER_BYTES], Deadline::default());
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut deadline = Deadline::default();
     loop {
         deadline.set(Some(Instant::now() + silence_max));
         let count = tokio::select! {

@@ -36,9 +36,12 @@ pub(crate) struct RouterLink {
 
 /// Chooses routes until the network closes.
 pub(super) async fn run<S: Sockets>(hub: Arc<Hub<S>>, mut reports: mpsc::Receiver<RouteInput>) {
-    let (origin, mut stopped) = (Instant::now(), hub.stop.subscribe());
-    let (mut routes, mut known) = (Routes::new(hub.rng.next_u64() as u16), Arc::default());
-    let (mut running, mut deadline) = (FuturesUnordered::new(), Deadline::default());
+    let origin = Instant::now();
+    let mut stopped = hub.stop.subscribe();
+    let mut routes = Routes::new(hub.rng.next_u64() as u16);
+    let mut known = Arc::default();
+    let mut running = FuturesUnordered::new();
+    let mut deadline = Deadline::default();
     let mut probes = Vec::new();
     loop {
         deadline.set(routes.wakeup().map(|at| origin + Duration::from_micros(at.0)));
@@ -49,7 +52,8 @@ pub(super) async fn run<S: Sockets>(hub: Arc<Hub<S>>, mut reports: mpsc::Receive
             Some(result) = running.next() => result,
             () = &mut deadline => RouteInput::Woke,
         };
-        let (now, newest) = (Time::default() + origin.elapsed(), hub.known_boots());
+        let now = Time::default() + origin.elapsed();
+        let newest = hub.known_boots();
         if !Arc::ptr_eq(&known, &newest) {
             known = newest;
             let me = hub.me.subscribe().get();

@@ -44,7 +44,8 @@ pub fn open(files: TlsFiles) -> Result<Arc<Reloadable<PeerTlsConfig>>, TlsError>
 
 fn build(material: &TlsMaterial) -> Result<PeerTlsConfig, TlsError> {
     let no_ca = || TlsError::Rejected("TLS between nodes needs a CA".to_owned());
-    let (roots, provider) = (material.roots.clone().ok_or_else(no_ca)?, provider());
+    let roots = material.roots.clone().ok_or_else(no_ca)?;
+    let provider = provider();
     let dialers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
     let dialers = dialers.build().map_err(|error| TlsError::Rejected(error.to_string()))?;
     let acceptors = ChainVerifier { roots, algorithms: provider.signature_verification_algorithms };
@@ -151,7 +152,8 @@ impl ChainVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
-        let (leaf, algorithms) = (ParsedCertificate::try_from(leaf)?, self.algorithms.all);
+        let leaf = ParsedCertificate::try_from(leaf)?;
+        let algorithms = self.algorithms.all;
         verify_server_cert_signed_by_trust_anchor(
             &leaf,
             &self.roots,

@@ -121,7 +121,8 @@ impl<N: Network> Joiner<'_, N> {
     /// bootstrapping a cluster.
     async fn query_seeds(&mut self, bootstrap: &mut Bootstrap, resolved: &ResolvedSeeds) {
         let question = Bytes::from(wire::encode(&JoinRequest::Seed(bootstrap.question())));
-        let (network, answer) = (self.network, bootstrap.answer());
+        let network = self.network;
+        let answer = bootstrap.answer();
         let targets: BTreeSet<_> = bootstrap.seeds().chain(resolved.all.iter().copied()).collect();
         let mut calls: FuturesUnordered<_> = targets
             .into_iter()

@@ -66,7 +66,8 @@ impl EventReporter {
     /// Reports that entries were acknowledged to a leader.
     pub(super) fn on_append_acked(&self, leader: &Vote, last: Option<LogId>) {
         if let Some(last) = last {
-            let (term, last) = (leader.leader_id.term, of_log(last));
+            let term = leader.leader_id.term;
+            let last = of_log(last);
             self.emit(|| RaftEvent::AppendAnswered { term, last });
         }
     }

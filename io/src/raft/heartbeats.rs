@@ -81,7 +81,8 @@ mod tests {
 
     #[tokio::test]
     async fn late_response_counts_only_where_it_is_still_true() {
-        let (vote, later_vote) = (Vote::new_committed(4, 2), Vote::new_committed(5, 2));
+        let vote = Vote::new_committed(4, 2);
+        let later_vote = Vote::new_committed(5, 2);
         let entry = Some(LogId::new_term_index(4, 9));
         assert!(reported(AppendEntriesResponse::Success, (vote, entry)).await);
         assert!(!reported(AppendEntriesResponse::Success, (later_vote, None)).await);

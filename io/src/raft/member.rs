@@ -193,8 +193,10 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
         let mut metrics =
             MetricsWatchers { group: raft.server_metrics(), log: raft.data_metrics() };
         let mut rpc_server = RpcServer::new(raft.clone(), self.events.clone(), tie_breaker);
-        let (mut changing, mut resigned): (Option<JoinHandle<()>>, _) = (None, 0);
-        let (mut outcome, mut ticks) = (Ok(()), Ticks::default());
+        let mut changing: Option<JoinHandle<()>> = None;
+        let mut resigned = 0;
+        let mut outcome = Ok(());
+        let mut ticks = Ticks::default();
         loop {
             let status = self.current_status(&metrics, membership);
             let is_changing = changing.as_ref().is_some_and(|change| !change.is_finished());
@@ -334,7 +336,8 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
         let config = type_config::config(self.bootstrap.snapshot_entries)
             .validate()
             .map_err(lifecycle_error)?;
-        let (log, metadata) = (self.log.clone(), self.metadata.clone());
+        let log = self.log.clone();
+        let metadata = self.metadata.clone();
         let network_factory = ClientFactory { network: self.lanes.network.clone(), tie_breaker };
         let raft = Raft::new(membership.node, Arc::new(config), network_factory, log, metadata);
         let raft = raft.await.map_err(lifecycle_error)?;

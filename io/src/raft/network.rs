@@ -99,7 +99,8 @@ impl<N: Network> RaftNetworkFactory<TypeConfig> for ClientFactory<N> {
     type Network = MemberClient<N>;
 
     async fn new_client(&mut self, target: u64, node: &RaftNode) -> MemberClient<N> {
-        let (network, tie_breaker) = (self.network.clone(), self.tie_breaker.clone());
+        let network = self.network.clone();
+        let tie_breaker = self.tie_breaker.clone();
         MemberClient { network, target, peer: node.peer(), tie_breaker, heartbeats: None }
     }
 
@@ -120,7 +121,9 @@ impl<N: Network> MemberClient<N> {
         action: RPCTypes,
     ) -> impl Future<Output = Result<T, RPCError<TypeConfig>>> + Send + use<T, N> {
         let request = Bytes::from(wire::encode(rpc));
-        let (network, peer, target) = (self.network.clone(), self.peer, self.target);
+        let network = self.network.clone();
+        let peer = self.peer;
+        let target = self.target;
         async move {
             let result = network.call(peer, lane, request, wait).await;
             let answer = result.map_err(|error| rpc_error(&error, target, wait, action))?;
@@ -200,7 +203,8 @@ impl<N: Network> RaftNetworkV2<TypeConfig> for MemberClient<N> {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let (own, sent) = (rank(&request), Instant::now());
+        let own = rank(&request);
+        let sent = Instant::now();
         let response = self.request_vote(request.vote, &RaftRequest::PreVote(request)).await?;
         if response.vote_granted && self.tie_breaker.should_yield(own, sent, Instant::now()) {
             return Err(RPCError::Network(NetworkError::from_string(
@@ -241,7 +245,8 @@ impl<N: Network> MemberClient<N> {
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let (meta, data) = (snapshot.meta, snapshot.snapshot);
+        let meta = snapshot.meta;
+        let data = snapshot.snapshot;
         let total = data.len() as u64;
         let mut at = 0;
         loop {

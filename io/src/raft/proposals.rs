@@ -73,8 +73,9 @@ impl Proposals {
         raft: &Raft,
         network: &N,
     ) {
-        let (retry_sender, raft, network) =
-            (self.retry_sender.clone(), raft.clone(), network.clone());
+        let retry_sender = self.retry_sender.clone();
+        let raft = raft.clone();
+        let network = network.clone();
         let command = Command(pending.proposal.change.clone());
         // Local proposals keep their order. If the ISR changes of a failover overtook the failure
         // itself, leaders would add the failed node again, and wait for it.

@@ -44,12 +44,14 @@ impl RpcServer {
         }
         let leader_vote =
             if let RaftRequest::Append(request) = &rpc { Some(request.vote) } else { None };
-        let (raft, events) = (self.raft.clone(), self.events.clone());
+        let raft = self.raft.clone();
+        let events = self.events.clone();
         tokio::spawn(async move {
             let response = match rpc {
                 RaftRequest::Append(request) => {
                     let last = request.entries.last().map(|entry| entry.log_id);
-                    let (leader, last) = (request.vote, last.or(request.prev_log_id));
+                    let leader = request.vote;
+                    let last = last.or(request.prev_log_id);
                     let answer = raft.append_entries(request).await;
                     if matches!(answer, Ok(AppendEntriesResponse::Success)) {
                         events.on_append_acked(&leader, last);
@@ -110,8 +112,9 @@ async fn install(
     vote: Vote,
     snapshot: Snapshot,
 ) -> Result<ChunkResponse, RaftError<TypeConfig>> {
-    let (prev_log_id, entries) = (snapshot.meta.last_log_id, Vec::new());
-    let probe = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: prev_log_id };
+    let prev_log_id = snapshot.meta.last_log_id;
+    let probe =
+        AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: prev_log_id };
     let vote = match raft.append_entries(probe).await? {
         AppendEntriesResponse::Success => vote,
         AppendEntriesResponse::HigherVote(higher) => higher,

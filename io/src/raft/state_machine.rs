@@ -54,9 +54,17 @@ impl MetadataStateMachine {
         decisions: mpsc::UnboundedSender<Decision>,
         (writer, events): (MetadataWriter, EventReporter),
     ) -> Self {
-        let (applied, snapshot) = (Arc::new(Mutex::new(applied)), Arc::new(Mutex::new(snapshot)));
-        let (snapshot_lock, is_closed) = (Arc::default(), WatchSender::new(false));
-        Self { applied, snapshot, snapshot_lock, decisions, writer, events, is_closed }
+        let applied = Arc::new(Mutex::new(applied));
+        let snapshot = Arc::new(Mutex::new(snapshot));
+        Self {
+            applied,
+            snapshot,
+            snapshot_lock: Arc::default(),
+            decisions,
+            writer,
+            events,
+            is_closed: WatchSender::new(false),
+        }
     }
 
     /// Abandons a snapshot that is being built. Its task holds the disk writer open, and would

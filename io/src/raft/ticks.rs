@@ -51,7 +51,8 @@ mod tests {
     use super::*;
 
     fn following(term: u64, leader: u64) -> RaftStatus {
-        let (leader, voters) = (Some(NodeId(leader)), [1, 2, 3].map(NodeId).into());
+        let leader = Some(NodeId(leader));
+        let voters = [1, 2, 3].map(NodeId).into();
         RaftStatus { term, leader, voters, ..RaftStatus::default() }
     }
 

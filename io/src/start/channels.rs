@@ -27,9 +27,11 @@ impl ShardChannels {
         // The unbounded channels are bounded by their senders: messages and completions by the work
         // that the shards have in flight (core's `*_MAX`), views by the changes that the disk can
         // commit while a shard is busy, and replication messages by their lane's inbox size.
-        let (mut views, mut request_senders, mut message_senders) =
-            (Vec::new(), Vec::new(), Vec::new());
-        let (mut inbound, mut inboxes) = (Vec::new(), Vec::new());
+        let mut views = Vec::new();
+        let mut request_senders = Vec::new();
+        let mut message_senders = Vec::new();
+        let mut inbound = Vec::new();
+        let mut inboxes = Vec::new();
         for _ in 0..shards {
             let (view, control) = mpsc::unbounded_channel();
             let (message_sender, received) = mpsc::unbounded_channel();

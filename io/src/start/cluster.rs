@@ -52,24 +52,20 @@ impl Cluster {
     /// The settings of a node that bootstraps its own cluster.
     #[must_use]
     pub fn alone(address: SocketAddr, http: SocketAddr) -> Self {
-        let (seeds, lost_seeds, founds) = (BTreeSet::new(), Vec::new(), false);
-        let (zone, key, packs) = (String::new(), None, false);
-        let (capacity, snapshot_entries, level) =
-            (CAPACITY_NORMAL, SNAPSHOT_ENTRIES, FEATURE_LEVEL);
         Self {
             address,
             http,
-            seeds,
+            seeds: BTreeSet::new(),
             seed_names: Vec::new(),
-            lost_seeds,
-            founds,
-            zone,
+            lost_seeds: Vec::new(),
+            founds: false,
+            zone: String::new(),
             gossips_by_zone: false,
-            capacity,
-            key,
-            packs,
-            snapshot_entries,
-            level,
+            capacity: CAPACITY_NORMAL,
+            key: None,
+            packs: false,
+            snapshot_entries: SNAPSHOT_ENTRIES,
+            level: FEATURE_LEVEL,
         }
     }
 
@@ -81,7 +77,8 @@ impl Cluster {
         view: &View,
         fresh: ClusterId,
     ) -> BootstrapConfig {
-        let (addresses, names) = (self.seeds.clone(), self.seed_names.clone());
+        let addresses = self.seeds.clone();
+        let names = self.seed_names.clone();
         let me = Location {
             disk: registration.disk,
             boot: registration.boot,
@@ -105,8 +102,9 @@ pub(super) fn spawn_discovery<S: Sockets>(
     group: &RaftHandle,
     stop: &WatchSender<Option<ExitReason>>,
 ) -> std::io::Result<Discovery> {
-    let (mut wait_reason, mut stopped, shared) =
-        (group.wait_reason.clone(), stop.subscribe(), discovery.clone());
+    let mut wait_reason = group.wait_reason.clone();
+    let mut stopped = stop.subscribe();
+    let shared = discovery.clone();
     spawn("sprawl-discovery".to_owned(), stop, async move {
         let run = async {
             wait_reason.wait_for(Option::is_none).await;

@@ -93,8 +93,10 @@ pub(super) fn spawn_gossip<C: Clock, T: Trace<Gossip>, S: Sockets>(
 ) -> std::io::Result<(GossipHandle, oneshot::Receiver<()>)> {
     let no_members = Members { own: seed.disk, cluster: seed.cluster, all: Vec::new() };
     let membership = WatchSender::new(Arc::new(Membership::initial(no_members)));
-    let (verdicts, retired) = (WatchSender::new(Arc::default()), WatchSender::new(Arc::default()));
-    let (is_leaving, registered) = (WatchSender::new(false), WatchSender::new(false));
+    let verdicts = WatchSender::new(Arc::default());
+    let retired = WatchSender::new(Arc::default());
+    let is_leaving = WatchSender::new(false);
+    let registered = WatchSender::new(false);
     let latencies = WatchSender::new(Arc::default());
     let (stopped_sender, gossip_stopped) = oneshot::channel();
     let handle = GossipHandle {

@@ -176,22 +176,26 @@ where
     let (gossip, gossip_stopped) =
         membership::spawn_gossip(seed, io, &mut inbound, inputs, &stop, is_known)?;
     let registered = gossip.registered.subscribe();
-    let (bootstrap_id, view) = (Some(known.unwrap_or(cluster)), Arc::new(view));
+    let bootstrap_id = Some(known.unwrap_or(cluster));
+    let view = Arc::new(view);
     let newest = newest_entry_time(&replicas);
     let origin = cluster_origin(origin, newest, &view);
     let seed = ControlInit { said: own_registration, founds: bootstrap_id, view, origin, newest };
     let fence = WatchSender::new(None);
     let links = ClusterLinks::open(&network, &mut inbound, group, gossip, discovery, &fence);
-    let (keys, pages) = (directory.disk.keyring().cloned(), directory.disk.page_store()?);
+    let keys = directory.disk.keyring().cloned();
+    let pages = directory.disk.page_store()?;
     let resources =
         LoopResources { origin, storage, keys, pages, clock, trace, to_writer, gauges, stop };
     let (shutdown_sender, shutdown_requests) = mpsc::channel(1);
     let ended = WatchSender::new(None);
-    let (identity, exit) = (directory.identity.clone(), (shutdown_sender, ended.subscribe()));
+    let identity = directory.identity.clone();
+    let exit = (shutdown_sender, ended.subscribe());
     let handle = resources.spawn_loops(identity, seed, links, replicas, &options, exit)?;
     let LoopResources { to_writer: writer, stop, .. } = resources;
     let membership = handle.membership.clone();
-    let (fenced, close_network) = (network.fenced(), move || network.close());
+    let fenced = network.fenced();
+    let close_network = move || network.close();
     let events = SupervisorEvents {
         membership,
         shutdown_requests,
@@ -360,7 +364,8 @@ impl<S: Sockets> ClusterLinks<Peers<S>> {
         discovery: Discovery,
         fence: &WatchSender<Option<String>>,
     ) -> Self {
-        let (requests, replicas) = (inbound.lane(Lane::Data), inbound.lane(Lane::Replica));
+        let requests = inbound.lane(Lane::Data);
+        let replicas = inbound.lane(Lane::Replica);
         Self {
             network: network.clone(),
             peers: inbound.lane(Lane::Control),
@@ -392,13 +397,15 @@ where
         options: &Options,
         (stop, ended): (mpsc::Sender<()>, WatchReceiver<Option<ExitReason>>),
     ) -> std::io::Result<NodeHandle> {
-        let (node, view) = ((identity.disk, identity.boot), links.discovery.view.clone());
+        let node = (identity.disk, identity.boot);
+        let view = links.discovery.view.clone();
         let client = |archive| ArchiveClient::new(archive, self.keys.clone(), view.clone());
         let archive = options.archive.clone().map(client);
         let running = self.spawn_shards(node, &links, replicas, options, archive.as_ref());
         let RunningShards { senders, updates: shards, inbound, reports, activity, .. } = running;
         let ClusterLinks { network, peers, raft, traffic, gossip, fence, .. } = links;
-        let (me, io) = ((identity.disk, view.clone()), (network.clone(), links.stats_requests));
+        let me = (identity.disk, view.clone());
+        let io = (network.clone(), links.stats_requests);
         let (monitor, port) = MonitorLink::new(activity);
         let stats = StatsCollector::spawn(me, io, senders.clone(), port, &self.stop);
 
@@ -407,14 +414,17 @@ where
             gossip;
         let stopped = self.stop.subscribe();
         let inbox = control::Inbox { reports, requests, peers, verdicts, stopped };
-        let (shared, version) = (view.clone(), WatchSender::new(seed.view.version));
+        let shared = view.clone();
+        let version = WatchSender::new(seed.view.version);
         let view_version = version.subscribe();
         let outputs =
             Outputs { shards, view: shared, version, retired, is_leaving, registered, fence };
-        let (raft_status, wait_reason) = (raft.status.clone(), raft.wait_reason.clone());
+        let raft_status = raft.status.clone();
+        let wait_reason = raft.wait_reason.clone();
         let halts = raft.halts.clone();
         let io = (self.clock.clone(), self.trace.clone(), raft, network);
-        let (creation, writer) = (options.budget.creation, self.to_writer.clone());
+        let creation = options.budget.creation;
+        let writer = self.to_writer.clone();
         let machine = Control::recover(seed).with_policy(creation);
         let driver = ControlLoop::new(machine, inbox, io, self.stop.clone(), writer, outputs);
         spawn("sprawl-control".to_owned(), &self.stop, driver.run())?;
@@ -423,9 +433,16 @@ where
         let data = InboundLoop::new(links.data, inbound, view.clone(), traffic.clone(), stopped);
         spawn_task(&self.stop, data.run());
         if let Some(client) = archive.clone() {
-            let (view, raft_status) = (view.clone(), raft_status.clone());
-            let (control, stopped) = (control.clone(), self.stop.subscribe());
-            let uploader = MetadataUploader { client, node, view, raft_status, control, stopped };
+            let view = view.clone();
+            let raft_status = raft_status.clone();
+            let uploader = MetadataUploader {
+                client,
+                node,
+                view,
+                raft_status,
+                control: control.clone(),
+                stopped: self.stop.subscribe(),
+            };
             spawn("sprawl-catalogue".to_owned(), &self.stop, uploader.run())?;
         }
         Ok(NodeHandle {
@@ -472,7 +489,8 @@ where
         let ShardChannels { control_updates, requests, local_messages, inbound, inboxes } =
             ShardChannels::open(options.shards, &self.stop);
         let transport = LocalTransport::new(local_messages);
-        let (network, traffic) = (links.network.clone(), links.traffic.clone());
+        let network = links.network.clone();
+        let traffic = links.traffic.clone();
         let latencies = links.gossip.latencies.clone();
         let uses_latencies = options.budget.adaptive.near_source_lag.is_some();
         let shard_links =
@@ -483,9 +501,11 @@ where
         };
         let senders = ShardSenders::from(requests);
         let io = (self.clock.clone(), self.trace.clone(), node.0, self.pages.clone());
-        let (answers, extensions) = (task_answers(&inboxes), ExtensionSlot::default());
+        let answers = task_answers(&inboxes);
+        let extensions = ExtensionSlot::default();
         let shards = || inboxes.iter().map(|(_, to)| inspector(to.clone())).collect();
-        let (links, time) = ((senders.clone(), shards()), ClusterClock::new(self.origin));
+        let links = (senders.clone(), shards());
+        let time = ClusterClock::new(self.origin);
         let tasks = TaskLink::new(io, links, time, answers, self.stop.clone(), extensions.clone());
         let dead_letters = inboxes.iter().map(|(_, to)| dead_letter_link(to.clone())).collect();
         let inspectors = Arc::new(Inspectors { shards: shards(), tasks: tasks.inspector() });
@@ -499,13 +519,15 @@ where
                 .push(Box::new(move |reply| drop(samples.send(shard::Completion::Sample(reply)))));
             let me = ShardId(number);
             let replicas = replicas.remove(&me).unwrap_or_default();
-            let (shards, origin) = (options.shards, self.origin);
+            let shards = options.shards;
+            let origin = self.origin;
             let seed = shard_rng_seed(&options.entropy, number);
             let seed = ShardSeed { me, shards, node, options: share, origin, replicas, seed };
             let io =
                 (self.storage.clone(), self.clock.clone(), self.trace.clone(), shard_links.clone());
             let gauge = self.gauges[usize::from(number)].clone();
-            let (reports, tasks) = (report_sender.clone(), tasks.clone());
+            let reports = report_sender.clone();
+            let tasks = tasks.clone();
             let outbox = shard::Outbox { reports, completions, gauge, tasks };
             let mut shard = Shard::recover(seed);
             shard.scale_replay(crate::memory::scaled);

@@ -20,9 +20,15 @@ pub(crate) async fn batches(
         };
         let message =
             ExtendedMessage { payload: Some(vec![0; 200_000].into()), ..Default::default() };
-        let (epoch, offset, time) = (Epoch(1), Offset(index - 1), WallTime(1));
-        let (index, timing) = (EntryIndex(index), Default::default());
-        let header = Header { epoch, index, offset, time, is_message: true, timing };
+        let offset = Offset(index - 1);
+        let header = Header {
+            epoch: Epoch(1),
+            index: EntryIndex(index),
+            offset,
+            time: WallTime(1),
+            is_message: true,
+            timing: Default::default(),
+        };
         Record::seal(PARTITION, header, &Body::Extended(message, position))
     };
     let folder = tempfile::tempdir().expect("create temp dir");

@@ -98,7 +98,8 @@ mod tests {
 
     #[tokio::test]
     async fn expires_at_the_last_time_set() {
-        let (near, far) = (after(20), after(60));
+        let near = after(20);
+        let far = after(60);
         let mut deadline = Deadline::at(near);
         poll_once(&mut deadline).await;
         deadline.set(Some(far));

@@ -108,7 +108,8 @@ mod tests {
 
     #[test]
     fn listeners_wake_in_registration_order_until_unregistered() {
-        let (notify, woken) = (FifoNotify::default(), Arc::default());
+        let notify = FifoNotify::default();
+        let woken = Arc::default();
         let wakers = [3, 1, 2]
             .map(|number| Waker::from(Arc::new(RecordingWaker(number, Arc::clone(&woken)))));
         let mut listeners = [const { Listener(None) }; 3];
@@ -123,7 +124,8 @@ mod tests {
 
     #[test]
     fn change_between_check_and_registration_is_seen() {
-        let (notify, changed) = (FifoNotify::default(), Cell::new(false));
+        let notify = FifoNotify::default();
+        let changed = Cell::new(false);
         let check = || changed.replace(true).then_some(());
         assert!(poll(&notify, &mut Listener::default(), check, Waker::noop().clone()));
     }

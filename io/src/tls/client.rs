@@ -25,7 +25,8 @@ use crate::reload::Reloaded;
 pub fn reloading_client_config<E: Display>(
     load: impl Fn() -> Result<RootCertStore, E> + Send + 'static,
 ) -> Result<ClientConfig, E> {
-    let (roots, algorithms) = (Reloaded::load(load)?, provider().signature_verification_algorithms);
+    let roots = Reloaded::load(load)?;
+    let algorithms = provider().signature_verification_algorithms;
     let mut config = client_config(RootCertStore::empty());
     config.dangerous().set_certificate_verifier(Arc::new(ServerVerifier { roots, algorithms }));
     // A resumed session would outlast a CA that was removed.
@@ -69,7 +70,8 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let leaf = ParsedCertificate::try_from(leaf)?;
-        let (roots, algorithms) = (self.roots.current(), self.algorithms.all);
+        let roots = self.roots.current();
+        let algorithms = self.algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&leaf, &roots, intermediates, now, algorithms)?;
         verify_server_name(&leaf, name).map(|()| ServerCertVerified::assertion())
     }

@@ -135,7 +135,8 @@ pub(super) struct Contents {
 
 impl Contents {
     pub(super) fn read(files: &TlsFiles) -> Result<Self, TlsError> {
-        let (cert, key) = (read(&files.cert)?, read(&files.key)?);
+        let cert = read(&files.cert)?;
+        let key = read(&files.key)?;
         Ok(Self { cert, key, ca: files.ca.as_deref().map(read).transpose()?.unwrap_or_default() })
     }
 

@@ -54,7 +54,8 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         let contents = Contents::read(&files)?;
         let material = TlsMaterial::parse(&files, &contents)?;
         let current = Arc::new(build(&material)?);
-        let (leaf, ca) = (material.leaf.validity, material.ca);
+        let leaf = material.leaf.validity;
+        let ca = material.ca;
         if !leaf.contains(now()) {
             tracing::warn!(listener, "the TLS certificate has expired or is not valid yet");
         }
@@ -113,8 +114,10 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         let State { current, status, loaded, .. } = &mut *state;
         match built {
             Ok((value, material)) => {
-                (*current, *loaded) = (Arc::new(value), version);
-                (status.leaf, status.ca) = (material.leaf.validity, material.ca);
+                *current = Arc::new(value);
+                *loaded = version;
+                status.leaf = material.leaf.validity;
+                status.ca = material.ca;
                 status.problem = None;
                 status.reloads += 1;
                 tracing::info!(listener = status.listener, "reloaded the TLS certificate");

@@ -113,8 +113,8 @@ pub(super) fn is_signed_by_root(
     let (fields, _) = split(der)?;
     let (_, after_body) = split(fields)?;
     let (algorithm_id, _) = split(after_body)?;
-    let (body, signature) =
-        (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
+    let body = certificate.tbs_certificate.as_ref();
+    let signature = &certificate.signature_value.data;
     let algorithms = provider().signature_verification_algorithms.all;
     let mut issuers = roots
         .roots

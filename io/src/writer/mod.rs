@@ -229,7 +229,8 @@ impl<D: Disk> Writer<D> {
     }
 
     async fn write_all(&mut self) -> Result<(), String> {
-        let (mut fresh, mut is_closed) = (Vec::new(), false);
+        let mut fresh = Vec::new();
+        let mut is_closed = false;
         // Whether the previous batch served several writers.
         let mut is_shared = false;
         while !is_closed || !self.queue.is_empty() && !self.is_halted() {

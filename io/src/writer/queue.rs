@@ -212,8 +212,8 @@ mod tests {
 
     /// A job with a checkpoint that trims a log's prefix.
     fn trim_job(log: &CallbackLog, partition: u64, name: &'static str) -> Job {
-        let (applied, from) = (EntryIndex(9), EntryIndex(7));
-        let checkpoint = Some(Checkpoint { applied, from, bytes: Bytes::new() });
+        let from = EntryIndex(7);
+        let checkpoint = Some(Checkpoint { applied: EntryIndex(9), from, bytes: Bytes::new() });
         let store = WriteBatch::of(PartitionId(partition));
         Job::stores(vec![WriteBatch { checkpoint, cut: Some(from), ..store }], callback(log, name))
     }
@@ -234,7 +234,8 @@ mod tests {
 
     #[test]
     fn jobs_are_written_in_order_and_adjacent_ones_merge() {
-        let (mut queue, log) = (Queue::default(), CallbackLog::default());
+        let mut queue = Queue::default();
+        let log = CallbackLog::default();
         queue.push(stores(&log, 1, "one"));
         queue.push(stores(&log, 2, "two"));
         queue.push(Job::erases(vec![PartitionId(1)]));
@@ -268,7 +269,8 @@ mod tests {
 
     #[test]
     fn erases_and_metadata_overtake_blocked_stores() {
-        let (mut queue, log) = (Queue::default(), CallbackLog::default());
+        let mut queue = Queue::default();
+        let log = CallbackLog::default();
         queue.push(stores(&log, 1, "stuck"));
         queue.push(stores(&log, 2, "stuck too"));
         let first = queue.next().expect("a job is queued");
@@ -286,7 +288,8 @@ mod tests {
 
     #[test]
     fn replacing_checkpoint_overtakes_blocked_stores() {
-        let (mut queue, log) = (Queue::default(), CallbackLog::default());
+        let mut queue = Queue::default();
+        let log = CallbackLog::default();
         let state = Checkpoint { applied: EntryIndex(9), from: EntryIndex(9), bytes: Bytes::new() };
         let replaces = WriteBatch {
             cut_after: Some(EntryIndex(0)),
@@ -308,7 +311,8 @@ mod tests {
 
     #[test]
     fn trimming_checkpoint_overtakes_only_other_partitions() {
-        let (mut queue, log) = (Queue::default(), CallbackLog::default());
+        let mut queue = Queue::default();
+        let log = CallbackLog::default();
         queue.push(stores(&log, 1, "stuck"));
         let first = queue.next().expect("a job is queued");
         queue.requeue(first);
@@ -322,7 +326,8 @@ mod tests {
 
     #[test]
     fn trimming_checkpoint_overtakes_blocked_metadata() {
-        let (mut queue, log) = (Queue::default(), CallbackLog::default());
+        let mut queue = Queue::default();
+        let log = CallbackLog::default();
         queue.push(stores(&log, 1, "stuck"));
         queue.push(metadata_job(&log, 1, "a change"));
         for _ in 0..2 {
@@ -339,7 +344,8 @@ mod tests {
 
     #[test]
     fn metadata_writes_stay_ordered_and_erases_overtake_them() {
-        let (mut queue, log) = (Queue::default(), CallbackLog::default());
+        let mut queue = Queue::default();
+        let log = CallbackLog::default();
         queue.push(metadata_job(&log, 1, "first"));
         let first = queue.next().expect("a job is queued");
         queue.requeue(first);

@@ -36,10 +36,14 @@ pub(crate) fn message(partition: PartitionId, number: u64) -> Record {
     let noise = (0..32).map(|word| (number * 31 + word).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let payload: Vec<u8> = noise.flat_map(u64::to_le_bytes).collect();
     let body = Body::Message(Draft { envelope, payload: payload.into() });
-    let (epoch, time) = (Epoch(1), WallTime(1));
-    let (index, offset, is_message) = (EntryIndex(number + 1), Offset(number), true);
+    let index = EntryIndex(number + 1);
+    let offset = Offset(number);
     let timing = Timing::default();
-    Record::seal(partition, Header { epoch, index, offset, time, is_message, timing }, &body)
+    Record::seal(
+        partition,
+        Header { epoch: Epoch(1), index, offset, time: WallTime(1), is_message: true, timing },
+        &body,
+    )
 }
 
 pub(crate) fn open_dir(path: &Path) -> DataDir {
@@ -75,7 +79,8 @@ struct Frame {
 
 fn frames(data: &Path) -> Vec<Frame> {
     let file = fs::read(data.join(LOG_FILE)).expect("read file");
-    let (mut frames, mut start) = (Vec::new(), 0);
+    let mut frames = Vec::new();
+    let mut start = 0;
     while start < file.len() {
         let mut lengths = &file[start + 8..];
         let middle = start + 32 + lengths.get_u64_le() as usize;
@@ -92,9 +97,16 @@ pub(crate) async fn load_identity(dir: &DataDir) -> Result<data_dir::Identity, I
 }
 
 fn full_range(partition: u64) -> ReadRange {
-    let (partition, from, below) = (PartitionId(partition), Offset(0), EntryIndex(COMMITS + 1));
-    let (first, count_max, bytes_max) = (EntryIndex(1), usize::MAX, usize::MAX);
-    ReadRange { partition, from, first, below, count_max, bytes_max }
+    let partition = PartitionId(partition);
+    let below = EntryIndex(COMMITS + 1);
+    ReadRange {
+        partition,
+        from: Offset(0),
+        first: EntryIndex(1),
+        below,
+        count_max: usize::MAX,
+        bytes_max: usize::MAX,
+    }
 }
 
 /// Asserts that all committed messages are readable.
@@ -173,7 +185,8 @@ async fn flipped_bit_in_a_synced_entry_makes_only_that_entry_unreadable() {
         let at = entries.start + entries.len() * position / POSITIONS;
         folder::flip(&copy.path().join(LOG_FILE), at);
         let storage = open_dir(copy.path()).open().await.expect("open database");
-        let (mut failures, mut served) = (0, 0);
+        let mut failures = 0;
+        let mut served = 0;
         for partition in 1..=PARTITIONS {
             served += read_each_message(&storage, partition, COMMITS, &mut failures).await;
         }
@@ -183,7 +196,8 @@ async fn flipped_bit_in_a_synced_entry_makes_only_that_entry_unreadable() {
 
 #[tokio::test]
 async fn truncated_log_file_is_detected() {
-    let (crashed, closed) = (crashed_dir().await, folder::empty());
+    let crashed = crashed_dir().await;
+    let closed = folder::empty();
     populate(closed.path()).await.close().await;
     for image in [crashed, closed] {
         let frames = frames(image.path());
@@ -201,8 +215,9 @@ async fn truncated_log_file_is_detected() {
 /// Recovery does not read the files that the index covers completely.
 #[tokio::test]
 async fn lost_part_of_a_complete_file_never_shortens_a_log() {
-    let (image, packed, log) =
-        (folder::empty(), TestLog::new(1, 1 << 10), TestLog::new(2, 1 << 15));
+    let image = folder::empty();
+    let packed = TestLog::new(1, 1 << 10);
+    let log = TestLog::new(2, 1 << 15);
     let storage = open_with_small_files(image.path()).await;
     commit(&storage, [packed.append(1..=40), log.append([1])]).await;
     erase(&storage, log).await;
@@ -310,12 +325,14 @@ async fn corrupt_sync_marker_is_detected() {
 #[tokio::test]
 async fn flipped_bit_in_a_table_of_the_index_is_an_error_and_never_served() {
     // The rows of this many partitions fill several blocks.
-    let (folder, partitions) = (folder::empty(), 1..=3_000);
+    let folder = folder::empty();
+    let partitions = 1..=3_000;
     let storage = open_dir(folder.path()).open().await.expect("open database");
     commit(&storage, partitions.clone().map(|partition| append(partition, 0))).await;
     storage.close().await;
     drop(storage);
-    let (mut failures, mut served) = (0, 0);
+    let mut failures = 0;
+    let mut served = 0;
     for position in 0..POSITIONS {
         let copy = folder::snapshot(folder.path());
         let table = folder::largest(&copy.path().join(DATABASE), "sst");
@@ -346,7 +363,8 @@ async fn read_each_message(
 ) -> u64 {
     let mut served = 0;
     for number in 0..count {
-        let (from, below) = (Offset(number), EntryIndex(count + 1));
+        let from = Offset(number);
+        let below = EntryIndex(count + 1);
         let range = ReadRange { from, below, count_max: 1, ..full_range(partition) };
         match storage.read(range).await {
             Ok(found) => {
@@ -391,7 +409,8 @@ async fn interrupted_first_start_can_be_repeated() {
 
     let without_segments = folder::snapshot(without_families.path());
     opts.create_missing_column_families(true);
-    let (path, families) = (without_segments.path().join("db"), ["index", "state", "metadata"]);
+    let path = without_segments.path().join("db");
+    let families = ["index", "state", "metadata"];
     drop(rocksdb::DB::open_cf(&opts, path, families).expect("create column families"));
 
     let empty_marker = folder::snapshot(without_segments.path());

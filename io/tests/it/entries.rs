@@ -51,9 +51,15 @@ impl TestLog {
         let id = index.to_string().parse().expect("valid ID");
         let envelope =
             Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
-        let (epoch, time, timing) = (Epoch(1), WallTime(1), Timing::default());
         let (index, offset, is_message) = (EntryIndex(index), Offset(index - 1), true);
-        let header = Header { epoch, index, offset, time, is_message, timing };
+        let header = Header {
+            epoch: Epoch(1),
+            index,
+            offset,
+            time: WallTime(1),
+            is_message,
+            timing: Timing::default(),
+        };
         Record::seal(self.partition, header, &Body::Message(Draft { envelope, payload }))
     }
 
@@ -65,16 +71,25 @@ impl TestLog {
 
     /// A write that deletes the entries below an index.
     pub(crate) fn trim(self, below: u64) -> WriteBatch {
-        let (applied, from) = (EntryIndex(below - 1), EntryIndex(below));
+        let applied = EntryIndex(below - 1);
+        let from = EntryIndex(below);
         let checkpoint = Some(Checkpoint { applied, from, bytes: Bytes::from_static(b"a state") });
         WriteBatch { checkpoint, cut: Some(from), ..WriteBatch::of(self.partition) }
     }
 
     /// A read of the entries from `first` to `last`.
     pub(crate) fn range(self, first: u64, last: u64) -> ReadRange {
-        let (from, first, below) = (Offset(first - 1), EntryIndex(first), EntryIndex(last + 1));
-        let (count_max, bytes_max) = (usize::MAX, usize::MAX);
-        ReadRange { partition: self.partition, from, first, below, count_max, bytes_max }
+        let from = Offset(first - 1);
+        let first = EntryIndex(first);
+        let below = EntryIndex(last + 1);
+        ReadRange {
+            partition: self.partition,
+            from,
+            first,
+            below,
+            count_max: usize::MAX,
+            bytes_max: usize::MAX,
+        }
     }
 
     /// Asserts that a scan finds exactly these entries, and that reads return them.
@@ -83,12 +98,14 @@ impl TestLog {
         storage: &RocksStorage,
         indexes: impl IntoIterator<Item = u64>,
     ) {
-        let (partition, indexes) = (self.partition, Vec::from_iter(indexes));
+        let partition = self.partition;
+        let indexes = Vec::from_iter(indexes);
         let scanned = storage.scan(partition, EntryIndex(0), usize::MAX).await.expect("scan");
         let found: Vec<u64> = scanned.into_iter().map(|(index, _)| index.0).collect();
         assert_eq!(found, indexes, "the entries of partition {partition}");
         for range in indexes.chunk_by(|index, next| index + 1 == *next) {
-            let (first, last) = (range[0], range[range.len() - 1]);
+            let first = range[0];
+            let last = range[range.len() - 1];
             let read = storage.read(self.range(first, last)).await.expect("read");
             let is_same = read.into_iter().eq((first..=last).map(|index| self.entry(index)));
             assert!(is_same, "entries {first} to {last} of partition {partition} differ");

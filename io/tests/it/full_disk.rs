@@ -107,7 +107,8 @@ mod interop {
     #[tokio::test]
     async fn full_disk_rejects_whole_batches_until_space_is_freed() {
         let disk = SmallDisk::mount();
-        let (data, ballast) = (disk.path("data"), disk.path("ballast"));
+        let data = disk.path("data");
+        let ballast = disk.path("ballast");
         fs::write(&ballast, vec![7; BALLAST_BYTES]).expect("write ballast");
         let storage = open(&data).await;
         let first = fill(&storage, 1).await;
@@ -192,7 +193,8 @@ mod interop {
     #[tokio::test]
     async fn cleaner_loses_nothing_when_another_program_takes_the_reserve() {
         let disk = SmallDisk::mount();
-        let (data, ballast) = (disk.path("data"), disk.path("ballast"));
+        let data = disk.path("data");
+        let ballast = disk.path("ballast");
         let storage = open(&data).await;
         let end = fill(&storage, 1).await;
         let before = used_bytes(&storage).await;

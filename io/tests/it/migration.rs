@@ -62,7 +62,8 @@ impl OldDirectory {
 
     /// Writes a range deletion of the entries in `from..below`.
     pub(crate) fn delete(&self, partition: PartitionId, from: u64, below: u64) {
-        let (from, below) = (entry_key(partition, from), entry_key(partition, below));
+        let from = entry_key(partition, from);
+        let below = entry_key(partition, below);
         self.db.delete_range_cf(self.family("log"), from, below).expect("delete range");
     }
 
@@ -124,7 +125,9 @@ async fn unreadable(storage: &RocksStorage, log: TestLog, last: u64) -> Vec<u64>
 
 #[tokio::test]
 async fn tables_wal_deletions_and_gaps_read_back_the_same() {
-    let (data, erased, idle) = (folder::empty(), TestLog::new(3, 256), PartitionId(4));
+    let data = folder::empty();
+    let erased = TestLog::new(3, 256);
+    let idle = PartitionId(4);
     let old = OldDirectory::create(data.path()).await;
     old.append(LONG, 1..=550);
     old.append(TestLog { payload_bytes: 64, ..LONG }, 551..=600);
@@ -204,7 +207,9 @@ async fn corrupt_entries_stay_corrupt_until_they_are_replaced() {
 
 #[tokio::test]
 async fn corrupt_table_block_loses_only_its_own_entries() {
-    let (data, log, next) = (folder::empty(), TestLog::new(1, 256), SHORT);
+    let data = folder::empty();
+    let log = TestLog::new(1, 256);
+    let next = SHORT;
     let old = OldDirectory::create(data.path()).await;
     old.append(log, 1..=500);
     old.append(next, 1..=500);
@@ -263,7 +268,8 @@ mod interop {
     #[tokio::test]
     async fn entries_that_fit_only_compressed_are_rejected_and_nothing_changes() {
         let disk = SmallDisk::mount();
-        let (image, data) = (folder::empty(), disk.path("data"));
+        let image = folder::empty();
+        let data = disk.path("data");
         let old = OldDirectory::create(image.path()).await;
         let payload = Bytes::from(vec![b'x'; 1 << 20]);
         for index in 1..=80 {
@@ -285,7 +291,9 @@ mod interop {
     async fn migration_needs_no_space_for_a_second_copy() {
         let disk = SmallDisk::mount();
         // The entries take 36 MiB of the disk's 64.
-        let (image, data, log) = (folder::empty(), disk.path("data"), TestLog::new(1, 64 << 10));
+        let image = folder::empty();
+        let data = disk.path("data");
+        let log = TestLog::new(1, 64 << 10);
         let old = OldDirectory::create(image.path()).await;
         for table in 0..36 {
             old.append(log, 16 * table + 1..=16 * (table + 1));

@@ -56,8 +56,9 @@ async fn publish(node: &NodeHandle, id: &str) -> (u64, bool) {
 }
 
 async fn publish_to(node: &NodeHandle, topic: &str, draft: Draft) -> (u64, bool) {
-    let (topic, terms) = (topic.parse().expect("valid topic name"), PublishOptions::default());
-    let submission = PublishRequest { source: Source(1), topic, draft, terms };
+    let topic = topic.parse().expect("valid topic name");
+    let submission =
+        PublishRequest { source: Source(1), topic, draft, terms: PublishOptions::default() };
     match node.request(Request::Publish(submission)).await {
         Response::Published { offset, duplicate, .. } => (offset.0, duplicate),
         other => panic!("{other:?}"),
@@ -65,9 +66,16 @@ async fn publish_to(node: &NodeHandle, topic: &str, draft: Draft) -> (u64, bool)
 }
 
 async fn fetch(node: &NodeHandle, topic: &str) -> Response {
-    let (topic, from) = (topic.parse().expect("valid topic name"), FetchFrom::Offset(Offset(0)));
-    let (partition, count_max, wait) = (0, 1_000, Duration::from_secs(30));
-    node.request(Request::Fetch { topic, partition, from, count_max, wait }).await
+    let topic = topic.parse().expect("valid topic name");
+    let from = FetchFrom::Offset(Offset(0));
+    node.request(Request::Fetch {
+        topic,
+        partition: 0,
+        from,
+        count_max: 1_000,
+        wait: Duration::from_secs(30),
+    })
+    .await
 }
 
 async fn ids(node: &NodeHandle) -> Vec<String> {

@@ -52,7 +52,8 @@ async fn start(root: &Path, number: u8, records: &Arc<Records>) -> (NodeHandle, 
 async fn nodes_wait_for_their_seed_name_and_follow_it() {
     let root = tempfile::tempdir().expect("create temp dir");
     let records = Arc::new(Records::default());
-    let (a, b) = (start(root.path(), 1, &records).await, start(root.path(), 2, &records).await);
+    let a = start(root.path(), 1, &records).await;
+    let b = start(root.path(), 2, &records).await;
     assert!(!a.0.settled(Duration::from_millis(500)).await, "the node must not bootstrap alone");
     *records.0.lock().expect("lock is not poisoned") = vec![a.1, b.1];
     assert!(a.0.settled(LIMIT).await && b.0.settled(LIMIT).await);
@@ -62,7 +63,8 @@ async fn nodes_wait_for_their_seed_name_and_follow_it() {
     a.0.shutdown().await;
 
     // The name still resolves to the old addresses when the nodes restart at new ones.
-    let (a, b) = (start(root.path(), 1, &records).await, start(root.path(), 2, &records).await);
+    let a = start(root.path(), 1, &records).await;
+    let b = start(root.path(), 2, &records).await;
     *records.0.lock().expect("lock is not poisoned") = vec![a.1, b.1];
     assert!(a.0.settled(LIMIT).await && b.0.settled(LIMIT).await);
     assert_eq!(b.0.view().cluster, cluster);

@@ -35,7 +35,8 @@ fn cleaned_bytes(storage: &RocksStorage) -> u64 {
 #[tokio::test]
 async fn retention_deletes_whole_files_without_copying() {
     // A file is full after 32 of these entries.
-    let (data, log) = (folder::empty(), TestLog::new(1, 32 << 10));
+    let data = folder::empty();
+    let log = TestLog::new(1, 32 << 10);
     let storage = open_with_small_files(data.path()).await;
     for index in 1..=250 {
         commit(&storage, [log.append([index])]).await;
@@ -73,7 +74,8 @@ async fn slow_partition_among_thousands_does_not_pin_the_disk() {
     // A background pass cleans only the files that the previous one found mostly unused.
     reclaim(&storage, Reclaim::Much).await;
     reclaim(&storage, Reclaim::Much).await;
-    let (left, copied) = (segment_bytes(data.path()), cleaned_bytes(&storage));
+    let left = segment_bytes(data.path());
+    let copied = cleaned_bytes(&storage);
     assert!(left < FILE_BYTES / 2, "{left} bytes are left");
     assert!((1..FILE_BYTES / 16).contains(&copied), "{copied} bytes were copied");
     assert!(!storage.holds_deleted());
@@ -172,7 +174,8 @@ async fn full_reclaim_leaves_no_deleted_payload_in_any_file() {
             commit(&storage, [SLOW, trimmed, truncated].map(|log| log.append(1..=100))).await;
         }
         commit(&storage, [erased.append([round])]).await;
-        let (first, last) = (round + 1, 100 - round);
+        let first = round + 1;
+        let last = 100 - round;
         let canaries = [(trimmed, round), (truncated, last + 1), (erased, round)];
         drop(storage);
         assert!(canaries.iter().all(|(log, index)| is_stored(*log, *index)));
@@ -246,7 +249,8 @@ impl Workload {
 
 #[test]
 fn concurrent_writes_trims_reads_and_cleaning_lose_nothing() {
-    let (data, runtime) = (folder::empty(), tokio::runtime::Runtime::new().expect("a runtime"));
+    let data = folder::empty();
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let storage = runtime.block_on(open_with_small_files(data.path()));
     let workload = Workload { storage, written: AtomicU64::new(0), passes: AtomicU64::new(0) };
     let is_done = AtomicBool::new(false);

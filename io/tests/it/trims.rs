@@ -21,7 +21,9 @@ fn open(path: &Path) -> RocksStorage {
 
 /// Stores the entry at `index`, and trims the log below `cut`.
 async fn store(storage: &RocksStorage, index: u64, cut: u64) {
-    let (applied, from, bytes) = (EntryIndex(index), EntryIndex(cut), Bytes::from_static(b"state"));
+    let applied = EntryIndex(index);
+    let from = EntryIndex(cut);
+    let bytes = Bytes::from_static(b"state");
     let store = WriteBatch {
         records: vec![message(PARTITION, index - 1)],
         checkpoint: Some(Checkpoint { applied, from, bytes }),

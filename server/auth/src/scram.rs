@@ -29,7 +29,8 @@ impl Mechanism {
     #[must_use]
     pub fn verifier_of(self, salted: &[u8], salt: &[u8], iterations: u32) -> Option<ScramVerifier> {
         let stored_key = self.hash(&self.sign(salted, b"Client Key"));
-        let (salt, server_key) = (salt.to_vec(), self.sign(salted, b"Server Key"));
+        let salt = salt.to_vec();
+        let server_key = self.sign(salted, b"Server Key");
         (salted.len() == server_key.len()).then_some(ScramVerifier {
             salt,
             iterations,

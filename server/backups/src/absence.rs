@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn each_absence_and_each_operation_gets_the_whole_wait() {
-        let (mut absence, mut now) = (Absence::default(), Instant::now());
+        let mut absence = Absence::default();
+        let mut now = Instant::now();
         for (number, down) in [(1, 5), (1, 6), (2, 6)] {
             let id = (number, Some(WallTime(down)));
             assert!(!absence.is_too_long(id, now));

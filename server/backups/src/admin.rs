@@ -115,8 +115,8 @@ impl Backups {
     ) -> Result<Operation, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
         let NewBackup { name, location, is_full } = new;
-        let (repository, cluster) =
-            (Repository::open(&self.service, location.as_deref())?, self.own_cluster()?);
+        let repository = Repository::open(&self.service, location.as_deref())?;
+        let cluster = self.own_cluster()?;
         if let Some(name) = &name
             && repository.has(cluster, name).await?
         {
@@ -216,8 +216,9 @@ impl Backups {
     pub(crate) fn default_name(&self, schedule: Option<&BackupName>) -> BackupName {
         let digits: String =
             duration::rfc3339(self.service.now()).matches(char::is_numeric).collect();
-        let (date, time, random) =
-            (&digits[..8], &digits[8..14], self.service.random_number() as u16);
+        let date = &digits[..8];
+        let time = &digits[8..14];
+        let random = self.service.random_number() as u16;
         let prefix = schedule.map(|name| format!("{name}-")).unwrap_or_default();
         format!("{prefix}{date}-{time}-{random:04x}").parse().expect("a valid name")
     }

@@ -28,7 +28,8 @@ impl Work {
         is_full: bool,
         schedule: Option<&BackupName>,
     ) -> Result<(), ServiceError> {
-        let (service, number) = (&self.service, self.operation.number);
+        let service = &self.service;
+        let number = self.operation.number;
         // What the archive has need not be read from the leaders, and no backup copies it twice.
         let time = match service.node().archive() {
             // A restore trusts the archive for the metadata and the cluster's own topics.
@@ -39,7 +40,9 @@ impl Work {
             None => service.control_status().await?.time,
         };
         let previous = if is_full { None } else { self.previous_manifest().await? };
-        let (copier, mut backoff, mut attempt) = (Copier::new(self, previous), BACKOFF.min, 0);
+        let copier = Copier::new(self, previous);
+        let mut backoff = BACKOFF.min;
+        let mut attempt = 0;
         let result = loop {
             match self.attempt(&copier, CutId::new(number, attempt), time).boxed().await {
                 Ok(summary) => break Ok(summary),
@@ -50,7 +53,8 @@ impl Work {
                 Err(Setback::Fatal(error)) => break Err(error),
             }
             sleep(backoff).await;
-            (backoff, attempt) = (BACKOFF.after(backoff), attempt + 1);
+            backoff = BACKOFF.after(backoff);
+            attempt = attempt + 1;
         };
         // A leader that this misses finds out from the catalog.
         cut::clear(service, CutId::new(number + 1, 0)).await.unwrap_or_default();
@@ -80,7 +84,8 @@ impl Work {
         time: WallTime,
     ) -> Result<Summary, Setback> {
         let mut snapshot = cut::take(&self.service, id).boxed().await.map_err(Setback::Retry)?;
-        let (cluster, mut total) = (self.operation.backup.cluster, 0);
+        let cluster = self.operation.backup.cluster;
+        let mut total = 0;
         for (_, image) in &mut snapshot.partitions {
             image.evict_archived();
             let archived = image.segments(cluster).into_iter().map(|(_, one)| one.object_bytes);
@@ -125,7 +130,8 @@ impl Work {
         (contents, manifest): (&Manifest, ObjectRef),
         uploaded_bytes: u64,
     ) -> Summary {
-        let (view, mut topics) = (&snapshot.view, BTreeMap::new());
+        let view = &snapshot.view;
+        let mut topics = BTreeMap::new();
         let all = snapshot.partitions.iter().zip(&contents.partitions);
         for ((partition, image), copy) in all.filter(|((it, _), _)| !it.topic.is_internal()) {
             let name = &partition.topic;

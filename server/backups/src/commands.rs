@@ -18,8 +18,11 @@ pub(crate) async fn send_once(
     partition: &Partition,
     command: Command,
 ) -> Result<CommandResponse, ServiceError> {
-    let (topic, partition) = (partition.topic.clone(), partition.number);
-    let request = Request::Command(Box::new(PartitionCommand { topic, partition, command }));
+    let request = Request::Command(Box::new(PartitionCommand {
+        topic: partition.topic.clone(),
+        partition: partition.number,
+        command,
+    }));
     response::command(service.request(request, Duration::ZERO).await)
 }
 

@@ -88,7 +88,8 @@ impl<'a> Copier<'a> {
     }
 
     pub(crate) async fn write(&self, content: Bytes) -> Result<ObjectRef, ArchiveReadError> {
-        let (operation, id) = (&self.work.operation, self.next.fetch_add(1, Ordering::Relaxed));
+        let operation = &self.work.operation;
+        let id = self.next.fetch_add(1, Ordering::Relaxed);
         let place = (operation.backup.cluster, operation.number, id);
         let object = self.work.repository.write(place, content).await?;
         self.uploaded.fetch_add(object.bytes, Ordering::Relaxed);
@@ -186,7 +187,8 @@ impl<'a> Copier<'a> {
 
     /// Builds the object of a segment from the leader's disk, if that still has all of its entries.
     async fn rebuild(&self, partition: &Partition, segment: &Segment) -> Option<(Segment, Bytes)> {
-        let (mut entries, mut next) = (Vec::<Record>::new(), segment.first);
+        let mut entries = Vec::<Record>::new();
+        let mut next = segment.first;
         while next <= segment.last {
             entries.extend(self.read(partition, (next, segment.last)).await.ok()?);
             next = entries.last()?.header().index.next();
@@ -222,14 +224,16 @@ impl<'a> Copier<'a> {
         partition: &Partition,
         (mut next, last): (EntryIndex, EntryIndex),
     ) -> Result<Chunk, Setback> {
-        let (mut entries, mut bytes) = (Vec::<Record>::new(), 0);
+        let mut entries = Vec::<Record>::new();
+        let mut bytes = 0;
         // A chunk never ends inside an atomic batch (rule A1).
         while next <= last
             && (bytes < Limit::BackupChunkBytes.get(CHUNK_BYTES)
                 || entries.last().is_some_and(Record::is_continued))
         {
             for entry in self.read(partition, (next, last)).await? {
-                (next, bytes) = (entry.header().index.next(), bytes + entry.len());
+                next = entry.header().index.next();
+                bytes = bytes + entry.len();
                 let is_end =
                     bytes >= Limit::BackupChunkBytes.get(CHUNK_BYTES) && !entry.is_continued();
                 entries.push(entry);
@@ -284,7 +288,8 @@ impl Known {
 
     /// Returns the consecutive chunks from the one that has `first`, as far as they end by `last`.
     fn run(&self, id: PartitionId, (first, last): (EntryIndex, EntryIndex)) -> Vec<Chunk> {
-        let (mut run, mut next) = (Vec::new(), first);
+        let mut run = Vec::new();
+        let mut next = first;
         while let Some((_, chunk)) = self.chunks.range((id, EntryIndex(0))..=(id, next)).next_back()
             && (next..=last).contains(&chunk.segment.last)
         {

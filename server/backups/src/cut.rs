@@ -41,7 +41,8 @@ pub(crate) async fn take(service: &Service, id: CutId) -> Result<Snapshot, Strin
     Cut::default().on_view(&service.view()).map_err(|error| error.to_string())?;
     // No partition is paused unless all leaders answer.
     clear(service, id).await?;
-    let (began, lapses) = (Instant::now(), id.hold_time(service.view().partitions.len()));
+    let began = Instant::now();
+    let lapses = id.hold_time(service.view().partitions.len());
     let late = |_| format!("the partitions were not held and released within {lapses:?}");
     let held = timeout(lapses, hold_and_release(service, id, lapses)).await;
     let pause = began.elapsed();

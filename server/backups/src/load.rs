@@ -41,8 +41,11 @@ impl Work {
         let Some(origin) = load.target.origin.filter(|it| it.is_in_backup()) else { return Ok(()) };
         // One reservation covers all steps, so that a wait for memory never counts as a stall.
         let _room = self.budget.reserve(load.copy.loading_bytes()).await;
-        let (mut step, mut state, mut entries) = (LoadStep::Status, None, Vec::new());
-        let (mut latest, mut changed) = (None, Instant::now());
+        let mut step = LoadStep::Status;
+        let mut state = None;
+        let mut entries = Vec::new();
+        let mut latest = None;
+        let mut changed = Instant::now();
         loop {
             let response = send(&self.service, &load.target, Command::Load(origin, step)).await?;
             let CommandResponse::Load(progress) = response else { return Err(bad_reply()) };
@@ -97,12 +100,13 @@ impl Work {
 
     /// Copies the segments into this cluster's archive, and returns the state that refers to them.
     async fn prepare_state(&self, load: &Load<'_>) -> Result<Bytes, ServiceError> {
-        let (mut image, mut sizes) = (self.read_image(load.copy).await?, Vec::new());
+        let mut image = self.read_image(load.copy).await?;
+        let mut sizes = Vec::new();
         let cluster = self.service.view().cluster.ok_or_else(ServiceError::timed_out)?;
         let home = RemotePartition { cluster, partition: load.target.id };
         for copy in &load.copy.segments {
-            let (archive, content) =
-                (self.service.archive()?, self.repository.read(&copy.object).await?);
+            let archive = self.service.archive()?;
+            let content = self.repository.read(&copy.object).await?;
             sizes.push(
                 archive.adopt_segment((copy.home.partition, home), &copy.segment, content).await?,
             );
@@ -131,7 +135,8 @@ impl Work {
                 copy.chunks.iter().find(|it| (it.segment.first..=it.segment.last).contains(&first));
             self.advance(chunk.map_or(0, |chunk| chunk.object.bytes));
         }
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for entry in read.iter() {
             let moved = if copy.id == target.id {
                 entry.clone()

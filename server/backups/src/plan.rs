@@ -62,8 +62,8 @@ impl Backups {
         until: Option<WallTime>,
     ) -> Result<RestoreSources, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
-        let (client, repository) =
-            (self.service.archive()?, Repository::open(&self.service, None)?);
+        let client = self.service.archive()?;
+        let repository = Repository::open(&self.service, None)?;
         let Some(cluster) = self.choose_cluster(&repository, from, topics).await? else {
             return Ok(RestoreSources { has_archive: true, ..RestoreSources::default() });
         };
@@ -117,7 +117,8 @@ impl Backups {
         from: Option<ClusterId>,
         topics: &[TopicName],
     ) -> Result<Option<ClusterId>, ServiceError> {
-        let (own, names) = (self.own_cluster()?, repository.names().await?);
+        let own = self.own_cluster()?;
+        let names = repository.names().await?;
         let with_backups: BTreeSet<ClusterId> = names.into_iter().map(|(id, _)| id).collect();
         let archived =
             self.service.archive()?.clusters().await.map_err(ServiceError::Unavailable)?;
@@ -153,7 +154,9 @@ impl Backups {
         let reaches = until.map_or(!is_newer, |until| until <= backup.cut_time);
         let overshoots = |topic: &TopicSummary| until.is_some() && topic.newest > until;
         let is_exact = reaches && !of_clients().any(|(topic, _)| overshoots(topic));
-        let (name, time, view) = (&backup.name, rfc3339(backup.time), self.service.view());
+        let name = &backup.name;
+        let time = rfc3339(backup.time);
+        let view = self.service.view();
         let is_free = view.restore_obstacle().is_none() || view.is_restored_from(metadata);
         // Unless the operator names a backup, mirrored topics come back writable.
         let is_preferred = is_exact && Mirrors::pause_all(metadata).is_empty();

@@ -103,7 +103,8 @@ impl Repository {
         content: Bytes,
     ) -> Result<ObjectRef, ArchiveReadError> {
         let name = format!("{}{operation:016x}-{id:016x}", data_folder(cluster));
-        let (bytes, hash) = (content.len() as u64, manifest::hash(&content).await);
+        let bytes = content.len() as u64;
+        let hash = manifest::hash(&content).await;
         self.store.put(&name, content).await?;
         Ok(ObjectRef { name, bytes, hash })
     }

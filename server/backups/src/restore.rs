@@ -105,7 +105,9 @@ impl Work {
     }
 
     async fn restore_topics(&self, source: &Source, plan: &RestorePlan) -> Outcome {
-        let (view, mut problems, mut wanted) = (self.service.view(), Vec::new(), Vec::new());
+        let view = self.service.view();
+        let mut problems = Vec::new();
+        let mut wanted = Vec::new();
         for (name, target) in &plan.topics {
             if !source.view.topics.contains_key(name) {
                 problems.push(format!("the backup has no topic '{name}'"));
@@ -229,7 +231,8 @@ impl Work {
         source: &Source,
         copies: &[&PartitionCopy],
     ) -> Result<BTreeSet<TransactionId>, ServiceError> {
-        let (mut open, mut committed) = (BTreeSet::new(), BTreeSet::new());
+        let mut open = BTreeSet::new();
+        let mut committed = BTreeSet::new();
         for copy in copies {
             open.extend(self.read_image(copy).await?.open_transactions());
         }
@@ -285,7 +288,8 @@ impl Source {
         name: &TopicName,
         (view, target): (&View, &TopicName),
     ) -> (Vec<(SubscriptionId, ChangeIndex)>, Vec<SubscriptionId>) {
-        let (mut resumed, mut taken) = (Vec::new(), Vec::new());
+        let mut resumed = Vec::new();
+        let mut taken = Vec::new();
         let created = view.partition_number(target, 0).map(|partition| partition.created);
         let ids = self.view.subscribers.get(name).filter(|_| name == target);
         for id in ids.into_iter().flat_map(|ids| ids.iter()) {

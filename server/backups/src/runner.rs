@@ -95,7 +95,8 @@ impl Backups {
             let (outcome, progress) =
                 match Repository::open(&service, operation.backup.location.as_deref()) {
                     Ok(repository) => {
-                        let (service, operation) = (service.clone(), operation.clone());
+                        let service = service.clone();
+                        let operation = operation.clone();
                         let work = Work {
                             service,
                             operation,
@@ -131,7 +132,8 @@ impl Backups {
             Ok(problems) => (None, problems),
             Err(error) => (Some(error.to_string()), Vec::new()),
         };
-        let (number, backup) = (operation.number, operation.backup.name.as_str());
+        let number = operation.number;
+        let backup = operation.backup.name.as_str();
         match error.as_ref().or(problems.first()) {
             Some(error) => tracing::warn!(number, backup, error, "a backup operation has failed"),
             None => tracing::info!(number, backup, "a backup operation is complete"),
@@ -159,7 +161,9 @@ impl Work {
     /// Starts a phase with about `total` bytes.
     pub(crate) fn enter(&self, phase: Phase, total: u64) {
         let mut progress = self.progress();
-        (progress.phase, progress.done, progress.total) = (phase, 0, total);
+        progress.phase = phase;
+        progress.done = 0;
+        progress.total = total;
     }
 
     pub(crate) fn advance(&self, bytes: u64) {

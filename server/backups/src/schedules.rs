@@ -62,7 +62,8 @@ impl Backups {
             let mut schedule = Schedule::new(name.clone(), every, keep, location.clone());
             match Schedule::find(view, &name) {
                 Some(old) if old.location == location => {
-                    (schedule.tried, schedule.completed) = (old.tried, old.completed);
+                    schedule.tried = old.tried;
+                    schedule.completed = old.completed;
                 }
                 None if Schedule::all(view).count() >= SCHEDULES_MAX => {
                     let detail =
@@ -93,7 +94,8 @@ impl Backups {
 
     /// Returns the schedules whose latest backup has failed, or is overdue.
     pub fn failing_schedules(&self) -> Vec<BackupName> {
-        let (view, now) = (self.service.view(), self.service.now());
+        let view = self.service.view();
+        let now = self.service.now();
         let operations: Vec<Operation> = Operation::all(&view).collect();
         let is_failing = |schedule: &Schedule| {
             let mut own = operations.iter().rev().filter(|it| {

@@ -21,8 +21,9 @@ impl Work {
         plan: &RestorePlan,
         before: &View,
     ) -> Outcome {
-        let (view, is_whole, mut problems) =
-            (self.service.view(), plan.topics.is_empty(), Vec::new());
+        let view = self.service.view();
+        let is_whole = plan.topics.is_empty();
+        let mut problems = Vec::new();
         let of_clients = summary.topics.iter().filter(|it| is_whole && !is_own_topic(&it.name));
         let named = plan.topics.iter().filter_map(|(name, new)| Some((summary.topic(name)?, new)));
         let all: Vec<_> = of_clients.map(|it| (it, &it.name)).chain(named).collect();

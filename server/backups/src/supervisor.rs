@@ -42,8 +42,10 @@ impl Backups {
 
     async fn take_up_duty(&self, absence: &mut Absence) -> Result<(), ServiceError> {
         let Ok(turn) = self.turn.clone().try_lock_owned() else { return Ok(()) };
-        let (view, me) = (self.service.view(), self.service.identity());
-        let (me, now) = ((me.disk, me.boot), self.service.now());
+        let view = self.service.view();
+        let me = self.service.identity();
+        let me = (me.disk, me.boot);
+        let now = self.service.now();
         // An operation of this node has no task if the outcome of its first write was unknown.
         let duty = match Operation::running(&view).filter(|running| running.runner == me) {
             Some(own) if matches!(own.kind, OperationKind::Restore(_)) => Some(Duty::Resume(own)),

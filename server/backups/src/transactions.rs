@@ -47,7 +47,8 @@ pub(crate) async fn end_all(service: &Service, cut: WallTime) -> Result<(), Serv
 }
 
 async fn fence(service: &Service, active: &TransactionSummary) -> Result<(), ServiceError> {
-    let (fresh_id, nonce) = (service.random_number() & NUMBER_MAX, service.random_number());
+    let fresh_id = service.random_number() & NUMBER_MAX;
+    let nonce = service.random_number();
     // A producer that has started since then has ended the transaction, and is left alone.
     let init =
         InitProducer { timeout: active.timeout, current: Some(active.producer), fresh_id, nonce };

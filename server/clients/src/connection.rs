@@ -184,8 +184,10 @@ impl Connection {
     }
 
     pub(crate) fn describe(&self, now: Instant) -> ClientInfo {
-        let (details, Endpoint { peer, client, .. }) = (lock(&self.details), &self.endpoint);
-        let ((since, before), bytes) = (details.samples[0], self.totals());
+        let details = lock(&self.details);
+        let Endpoint { peer, client, .. } = &self.endpoint;
+        let (since, before) = details.samples[0];
+        let bytes = self.totals();
         // The handshake of a new connection is not a high rate.
         let seconds = now.saturating_duration_since(since).as_secs_f64().max(1.0);
         let rate =

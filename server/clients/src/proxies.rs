@@ -104,7 +104,8 @@ impl TrustedProxies {
 pub fn parse_network(text: &str) -> Option<RangeInclusive<IpAddr>> {
     let single = || text.parse::<IpAddr>().ok().map(IpNet::from);
     let network = text.parse::<IpNet>().ok().or_else(single)?;
-    let (first, last) = (network.network(), network.broadcast());
+    let first = network.network();
+    let last = network.broadcast();
     let is_v4 = first.to_canonical().is_ipv4();
     Some(if is_v4 { first.to_canonical()..=last.to_canonical() } else { first..=last })
 }

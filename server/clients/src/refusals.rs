@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn flood_is_summarized_and_hides_no_other_cause() {
-        let (mut log, cause) = (RefusalLog::default(), ("mqtt", Refusal::Authentication));
+        let mut log = RefusalLog::default();
+        let cause = ("mqtt", Refusal::Authentication);
         let address = |number: u32| IpAddr::from(number.to_be_bytes());
         assert_eq!((0..100).filter(|_| log.record(cause, address(7))).count(), 1);
         assert_eq!((0..5_000).filter(|one| log.record(cause, address(*one))).count(), 4);

@@ -97,7 +97,8 @@ impl Registry {
     ) {
         let address = address.to_canonical();
         if lock(&self.refusals).record((protocol, reason), address) {
-            let (reason, detail) = (reason.name(), detail.to_string());
+            let reason = reason.name();
+            let detail = detail.to_string();
             let detail = clip(&detail, DETAIL_BYTES_MAX);
             tracing::info!(%protocol, %address, %reason, detail, "refused a client");
         }
@@ -135,7 +136,8 @@ impl Registry {
 
     /// Runs a request. A listing visits every connection.
     pub fn handle(&self, request: &ClientRequest) -> ClientResponse {
-        let (mut response, now) = (ClientResponse::default(), Instant::now());
+        let mut response = ClientResponse::default();
+        let now = Instant::now();
         match request {
             ClientRequest::List(query) => {
                 let all = self.connections().into_iter().map(|one| one.describe(now));
@@ -184,7 +186,8 @@ impl Registry {
         connection.close();
         self.closed.fetch_add(1, Ordering::Relaxed);
         let client = connection.describe(now);
-        let (protocol, address) = (client.protocol.name(), client.address);
+        let protocol = client.protocol.name();
+        let address = client.address;
         tracing::info!(%id, %protocol, %address, "closed a client's connection on request");
         Some(client)
     }
@@ -204,8 +207,13 @@ mod tests {
 
     fn connect(node: &str, received: u64) -> (Arc<Registry>, Arc<Connection>) {
         let registry = Registry::new(node.to_owned(), format!("{node}-"));
-        let (protocol, peer) = (ClientProtocol::Kafka, ([10, 0, 0, 1], 5).into());
-        let endpoint = Endpoint { protocol, peer, client: peer, proxies: Arc::default() };
+        let peer = ([10, 0, 0, 1], 5).into();
+        let endpoint = Endpoint {
+            protocol: ClientProtocol::Kafka,
+            peer,
+            client: peer,
+            proxies: Arc::default(),
+        };
         let connection = registry.register(endpoint);
         connection.input.bytes.store(received, Ordering::Relaxed);
         (registry, connection)
@@ -226,7 +234,8 @@ mod tests {
 
     #[test]
     fn rate_covers_the_last_two_samples() {
-        let ((_, connection), start) = (connect("a", 9_000), Instant::now());
+        let (_, connection) = connect("a", 9_000);
+        let start = Instant::now();
         connection.sample(start);
         connection.input.bytes.fetch_add(500, Ordering::Relaxed);
         for (intervals, rate) in [(1_u32, 100), (2, 0)] {
@@ -238,7 +247,8 @@ mod tests {
 
     #[tokio::test]
     async fn close_ends_a_blocked_read_and_a_blocked_write() {
-        let ((registry, connection), (near, _far)) = (connect("a", 0), tokio::io::duplex(4));
+        let (registry, connection) = connect("a", 0);
+        let (near, _far) = tokio::io::duplex(4);
         let (mut input, mut output) = tokio::io::split(TrackedStream::new(near, connection));
         let read = tokio::spawn(async move { input.read_u8().await });
         let write = tokio::spawn(async move { output.write_all(b"too long").await });

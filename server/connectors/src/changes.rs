@@ -49,7 +49,8 @@ impl Sweep {
 impl From<SourceBatch> for Changes {
     /// Treats the batch as that of one table with unknown columns and without a snapshot.
     fn from(batch: SourceBatch) -> Self {
-        let (targets, tables) = (vec![0; batch.messages.len()], vec![SourceTable::default()]);
+        let targets = vec![0; batch.messages.len()];
+        let tables = vec![SourceTable::default()];
         Self { sweeps: Vec::new(), batch, targets, tables }
     }
 }

@@ -184,7 +184,9 @@ impl WebhookSink {
         if self.progress.batch != range {
             self.progress = Progress { batch: range, lanes: lanes(batch, &self.config) };
         }
-        let (config, connector_id, is_halted) = (&self.config, self.connector_id, false.into());
+        let config = &self.config;
+        let connector_id = self.connector_id;
+        let is_halted = false.into();
         let delivery = Delivery { config, connector_id, client, key, headers, batch, is_halted };
         let mut runs = Vec::new();
         for lane in &mut self.progress.lanes {
@@ -209,7 +211,8 @@ impl WebhookSink {
 /// Divides a batch by key. A message without a key has a lane of its own, unless requests are sent
 /// one at a time.
 fn lanes(batch: &SinkBatch, config: &WebhookSinkConfig) -> Vec<Lane> {
-    let (mut lanes, mut by_key) = (Vec::new(), BTreeMap::new());
+    let mut lanes = Vec::new();
+    let mut by_key = BTreeMap::new();
     for message in &batch.messages {
         let index = match message.key.as_deref() {
             _ if config.requests_max() == 1 => 0,
@@ -266,7 +269,8 @@ impl Delivery<'_> {
         request: &WebhookRequest,
         lane: &mut Lane,
     ) -> Result<Option<String>, ConnectorError> {
-        let (mut attempts, mut delay) = (0, Duration::ZERO);
+        let mut attempts = 0;
+        let mut delay = Duration::ZERO;
         loop {
             let Err(Failure { kind, reason, retry_after }) =
                 request.post(&self.client, &self.config.url, &self.key).await

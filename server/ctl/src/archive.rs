@@ -197,10 +197,12 @@ async fn restore_topics(
     format: Format,
 ) -> anyhow::Result<bool> {
     let Arguments { lost, ref retention, ref until, ref topics, .. } = *arguments;
-    let (path, cluster) = ("/store/archives/restore", &archive["cluster_id"]);
+    let path = "/store/archives/restore";
+    let cluster = &archive["cluster_id"];
     let titles = ["TOPIC", "MESSAGES", "LOST", "NEWEST", "SUBSCRIPTIONS"];
     let mut rows = vec![titles.map(str::to_owned).to_vec()];
-    let (mut failures, mut notes) = (Vec::new(), Vec::new());
+    let mut failures = Vec::new();
+    let mut notes = Vec::new();
     for topic in select_topics(archive, if lost { "lost" } else { "topics" }, topics) {
         if restored.get(&topic).is_some() {
             continue;
@@ -255,7 +257,9 @@ async fn restore_topics(
 
 /// Describes the messages that a point-in-time restore of a topic lacks, if there are any.
 fn describe_cut(response: &Value) -> Option<String> {
-    let (topic, later, expired) = (&response["topic"], &response["left_out"], &response["expired"]);
+    let topic = &response["topic"];
+    let later = &response["left_out"];
+    let expired = &response["expired"];
     (*later != 0 || *expired != 0).then(|| {
         let topic = plain(topic);
         format!(
@@ -269,8 +273,8 @@ async fn restore_access(
     archive: &Value,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let (path, body) =
-        ("/store/archives/restore-access", json!({"cluster_id": archive["cluster_id"]}));
+    let path = "/store/archives/restore-access";
+    let body = json!({"cluster_id": archive["cluster_id"]});
     let response = client.request(Method::POST, path, Some(&body), SCAN_TIMEOUT).await?;
     // An older node reports no ACLs.
     let counts: Vec<_> = ["roles", "users", "tokens", "quotas", "acls"]
@@ -301,7 +305,8 @@ fn print_archives(archives: &[Value], format: Format) -> anyhow::Result<bool> {
         let topics = archive["topics"].as_array().map_or(0, Vec::len).to_string();
         let own = if archive["is_own"] == true { "this cluster" } else { "" };
         let note = archive["problem"].as_str().unwrap_or(own).to_owned();
-        let (cluster, nodes) = (plain(&archive["cluster_id"]), plain(&archive["nodes"]));
+        let cluster = plain(&archive["cluster_id"]);
+        let nodes = plain(&archive["nodes"]);
         rows.push(vec![cluster, nodes, topics, note]);
     }
     output::table(&rows)?;
@@ -349,11 +354,14 @@ async fn verify(
     topics: &[String],
     format: Format,
 ) -> anyhow::Result<bool> {
-    let (path, cluster) = ("/store/archives/check", &archive["cluster_id"]);
+    let path = "/store/archives/check";
+    let cluster = &archive["cluster_id"];
     let mut rows = vec![["TOPIC", "OBJECTS", "MESSAGES", "BYTES"].map(str::to_owned).to_vec()];
-    let (spinner, mut problems) = (ProgressBar::new_spinner(), Vec::new());
+    let spinner = ProgressBar::new_spinner();
+    let mut problems = Vec::new();
     for topic in select_topics(archive, "topics", topics) {
-        let (mut sums, mut next) = ([0; 3], json!({"cluster_id": cluster, "topic": topic}));
+        let mut sums = [0; 3];
+        let mut next = json!({"cluster_id": cluster, "topic": topic});
         loop {
             let response = client.request(Method::POST, path, Some(&next), SCAN_TIMEOUT).await?;
             let fields = ["objects", "messages", "bytes"].map(|field| response[field].as_u64());
@@ -363,7 +371,8 @@ async fn verify(
             spinner.set_message(format!("{topic}: {} messages verified", sums[1]));
             spinner.tick();
             problems.extend(response["problems"].as_array().into_iter().flatten().map(plain));
-            let (partition, from) = (&response["next"]["partition"], &response["next"]["from"]);
+            let partition = &response["next"]["partition"];
+            let from = &response["next"]["from"];
             if response["next"].is_null() {
                 break;
             }

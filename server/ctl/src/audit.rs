@@ -49,7 +49,8 @@ pub(crate) async fn audit(
     arguments: Arguments,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let (mut events, mut before) = (Vec::<Value>::new(), None);
+    let mut events = Vec::<Value>::new();
+    let mut before = None;
     while events.len() < arguments.limit {
         let page = client.get(&arguments.path(arguments.limit - events.len(), before)).await?;
         events.extend(page["events"].as_array().into_iter().flatten().cloned());

@@ -152,7 +152,8 @@ impl Client {
     ) -> anyhow::Result<Self> {
         // A comma in a password splits a URL in two, so any part may contain a secret.
         let may_hold_secret = nodes.iter().any(|node| node.contains(['@', '?', '#']));
-        let (mut names, mut urls) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut urls = Vec::new();
         for (number, node) in (1..).zip(nodes) {
             let url = node_url(node, credentials.implies_tls());
             names.push(match public_name(&url) {
@@ -320,7 +321,8 @@ impl Client {
         let mut backoff = BACKOFF.min;
         // The number of node failures so far, and the longest `Retry-After` in this round of the
         // nodes.
-        let (mut failed, mut after) = (0_usize, None);
+        let mut failed = 0_usize;
+        let mut after = None;
         loop {
             let index = self.current_node.load(Ordering::Relaxed);
             let node = &self.nodes[index % self.nodes.len()];

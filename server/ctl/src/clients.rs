@@ -76,7 +76,8 @@ pub(crate) async fn clients(
 impl Selection {
     async fn read(&self, client: &Client) -> anyhow::Result<Vec<Value>> {
         let limit = self.limit.or(self.all.then_some(PAGE_MAX)).map(|limit| limit.to_string());
-        let (mut rows, mut after) = (Vec::new(), None::<String>);
+        let mut rows = Vec::new();
+        let mut after = None::<String>;
         loop {
             let query = [
                 ("node", self.node_id.as_deref()),

@@ -94,8 +94,8 @@ async fn rebalance(client: &Client, format: Format) -> anyhow::Result<bool> {
     match format {
         Format::Json => output::line(&response.to_string())?,
         Format::Text => {
-            let (titles, fields) =
-                (["NODE", "PARTITIONS", "LEADS"], ["node_id", "partitions", "leads"]);
+            let titles = ["NODE", "PARTITIONS", "LEADS"];
+            let fields = ["node_id", "partitions", "leads"];
             show::items(&response["nodes"], titles, fields)?;
             output::line(&plain(&response["status"]))?;
         }

@@ -121,7 +121,8 @@ pub(crate) async fn connectors(
         Command::Pause(ConnectorName { name }) => (name, "pause"),
         Command::Resume(ConnectorName { name }) => (name, "resume"),
     };
-    let (node, path) = (client.with_retries(RETRY_TIMEOUT), format!("/connectors/{name}/{action}"));
+    let node = client.with_retries(RETRY_TIMEOUT);
+    let path = format!("/connectors/{name}/{action}");
     let response = node.request(Method::POST, &path, None, Duration::ZERO).await?;
     let text = format!("connector {name} is {}", plain(&response["status"]));
     output::result(&response, &text, format)?;
@@ -153,7 +154,8 @@ async fn edit(client: &Client, changes: Changes, format: Format) -> anyhow::Resu
         ("config", read_config(config, config_file)?),
         ("dead_letter_topic", dead_letter_topic.map(|topic| topic.as_str().into())),
     ]));
-    let (node, path) = (client.with_retries(RETRY_TIMEOUT), format!("/connectors/{name}"));
+    let node = client.with_retries(RETRY_TIMEOUT);
+    let path = format!("/connectors/{name}");
     let response = node.request(Method::PATCH, &path, Some(&body), Duration::ZERO).await?;
     output::result(&response, &format!("changed connector {name}"), format)?;
     Ok(true)

@@ -136,7 +136,8 @@ impl DeadLetterQueue {
         if let Some(target) = &target
             && let Some(found) = node.find(&format!("/topics/{target}")).await?
         {
-            let (topic, partitions) = (target.clone(), count(&found));
+            let topic = target.clone();
+            let partitions = count(&found);
             return Ok(Self { topic, partitions, source: Some(named), all });
         }
         let Some(described) = described else { anyhow::bail!("there is no topic '{named}'") };
@@ -211,7 +212,8 @@ impl DeadLetterQueue {
     /// each partition. Fails if any message is outside the selection, because messages can be
     /// removed only from the start of a log, not individually.
     async fn scan(&self, node: &RetryingClient) -> anyhow::Result<(u64, Vec<Reader>)> {
-        let (mut count, mut readers) = (0, self.readers());
+        let mut count = 0;
+        let mut readers = self.readers();
         for reader in &mut readers {
             while !reader.is_done() {
                 let messages = reader.read(node, u64::MAX, Duration::ZERO).await?;
@@ -239,9 +241,13 @@ impl DeadLetterQueue {
         // A message that fails again is dead-lettered again, so stop at the initial count.
         let (count, _) = self.scan(node).await?;
         let wanted = max.map_or(count, |max| max.min(count));
-        let (path, mut redriven, mut left) = (format!("/topics/{}/redrive", self.topic), 0, count);
-        let (mut missing, mut outdated) = (BTreeSet::new(), 0);
-        let (mut has_unverified, mut not_found) = (false, Value::Null);
+        let path = format!("/topics/{}/redrive", self.topic);
+        let mut redriven = 0;
+        let mut left = count;
+        let mut missing = BTreeSet::new();
+        let mut outdated = 0;
+        let mut has_unverified = false;
+        let mut not_found = Value::Null;
         while chosen.is_some() || (redriven < wanted && left > 0) {
             let oldest = || json!({ "max": (wanted - redriven).min(REDRIVE_MAX) });
             let mut body = chosen.clone().unwrap_or_else(oldest);
@@ -261,7 +267,8 @@ impl DeadLetterQueue {
                 anyhow::anyhow!("redrive failed after {redriven} messages: {why}")
             })?;
             let number = |field: &str| response[field].as_u64().unwrap_or_default();
-            (redriven, left) = (redriven + number("redriven"), number("left"));
+            redriven = redriven + number("redriven");
+            left = number("left");
             outdated += number("outdated");
             has_unverified |= number("unverified") > 0;
             missing.extend(response["missing_topics"].as_array().into_iter().flatten().map(plain));

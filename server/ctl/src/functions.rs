@@ -95,7 +95,8 @@ async fn create(client: &Client, definition: Definition, format: Format) -> anyh
     } else {
         body["wat"] = input_file::to_text(&file, &module)?.into();
     }
-    let (node, path) = (client.with_retries(RETRY_TIMEOUT), format!("/functions/{name}"));
+    let node = client.with_retries(RETRY_TIMEOUT);
+    let path = format!("/functions/{name}");
     let response = node.request(Method::PUT, &path, Some(&body), Duration::ZERO).await?;
     output::result(&response, &format!("created function {name}"), format)?;
     Ok(true)

@@ -25,7 +25,8 @@ impl<R> LineFeeds<R> {
 impl<R: Read> Read for LineFeeds<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
-            let (length, mut kept) = (self.input.read(buffer)?, 0);
+            let length = self.input.read(buffer)?;
+            let mut kept = 0;
             for index in 0..length {
                 let byte = buffer[index];
                 if (std::mem::replace(&mut self.previous, byte), byte) != (b'\r', b'\n') {
@@ -51,7 +52,8 @@ pub(crate) fn open(path: &Path) -> anyhow::Result<Box<dyn Read + Send>> {
 
 /// Reads a whole file.
 pub(crate) fn bytes(path: &Path) -> anyhow::Result<Vec<u8>> {
-    let (name, mut bytes) = (path.display(), Vec::new());
+    let name = path.display();
+    let mut bytes = Vec::new();
     let read = open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
     let length = read.with_context(|| format!("cannot read {name}"))? as u64;
     ensure!(length <= FILE_BYTES_MAX, "{name} is larger than {}", size::render(FILE_BYTES_MAX));

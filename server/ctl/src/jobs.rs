@@ -108,7 +108,8 @@ pub(crate) async fn jobs(
             (job.name, "resume", state_limit.map(|bytes| json!({"state_limit": bytes})))
         }
     };
-    let (node, path) = (client.with_retries(RETRY_TIMEOUT), format!("/jobs/{name}/{action}"));
+    let node = client.with_retries(RETRY_TIMEOUT);
+    let path = format!("/jobs/{name}/{action}");
     let job = node.request(Method::POST, &path, body.as_ref(), Duration::ZERO).await?;
     output::result(&job, &status_line(&job), format)?;
     Ok(true)

@@ -219,7 +219,8 @@ async fn promote(client: &Client, promotion: Promotion, format: Format) -> anyho
             body[field] = true.into();
         }
     }
-    let (node, path) = (client.with_retries(Duration::ZERO), format!("/mirrors/{name}/promote"));
+    let node = client.with_retries(Duration::ZERO);
+    let path = format!("/mirrors/{name}/promote");
     let result = node.request(Method::POST, &path, Some(&body), timeout + PROMOTION_WAIT).await;
     if !dry_run && matches!(result, Err(RequestError::Unreachable { .. })) {
         output::warn(&format!(
@@ -230,7 +231,8 @@ async fn promote(client: &Client, promotion: Promotion, format: Format) -> anyho
     let report = result?;
     if dry_run {
         if allow_differences {
-            let (strict, wait) = (json!({"dry_run": true}), timeout + PROMOTION_WAIT);
+            let strict = json!({"dry_run": true});
+            let wait = timeout + PROMOTION_WAIT;
             let refusal = node.request(Method::POST, &path, Some(&strict), wait).await.err();
             refusal.iter().for_each(|differences| output::warn(&differences.to_string()));
         }
@@ -254,7 +256,8 @@ fn print_missing(report: &Value) -> anyhow::Result<()> {
         for partition in items(&topic["partitions"]) {
             let Some(from) = partition["missing_from"].as_u64() else { continue };
             let known = offset_range(&partition["missing_from"], &partition["missing_until"]);
-            let (name, number) = (plain(&topic["topic"]), plain(&partition["partition"]));
+            let name = plain(&topic["topic"]);
+            let number = plain(&partition["partition"]);
             rows.push(vec![name, number, from.to_string(), known]);
         }
     }
@@ -271,10 +274,12 @@ async fn fail_back(client: &Client, failback: Failback, format: Format) -> anyho
     };
     let mut fields = link.into_fields(source, Vec::new())?;
     fields.insert("diverged".to_owned(), policy.into());
-    let (path, body) = (format!("/mirrors/{name}/failback"), Value::Object(fields));
+    let path = format!("/mirrors/{name}/failback");
+    let body = Value::Object(fields);
     let response =
         client.request(Method::POST, &path, Some(&body), FAILBACK_WAIT, Duration::ZERO).await?;
-    let (is_done, diverged) = (response.status.is_success(), items(&response.body["diverged"]));
+    let is_done = response.status.is_success();
+    let diverged = items(&response.body["diverged"]);
     if !is_done && diverged.is_empty() {
         bail!("{}", response.detail());
     }

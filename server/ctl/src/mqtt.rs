@@ -109,7 +109,8 @@ impl Range {
         (resource, field): (&str, &str),
         filter: Option<&str>,
     ) -> anyhow::Result<Vec<Value>> {
-        let (mut items, mut after) = (Vec::new(), self.after);
+        let mut items = Vec::new();
+        let mut after = self.after;
         while items.len() < self.limit {
             let limit = (self.limit - items.len()).min(PAGE_MAX).to_string();
             let query = [("filter", filter), ("limit", Some(&limit)), ("after", after.as_deref())];

@@ -171,7 +171,8 @@ pub(crate) async fn seek(
     target: Target,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let (path, body) = (format!("/subscriptions/{id}/seek"), target.body(topic));
+    let path = format!("/subscriptions/{id}/seek");
+    let body = target.body(topic);
     print(&node.request(Method::POST, &path, Some(&body), Duration::ZERO).await?, "offsets", format)
 }
 
@@ -212,7 +213,8 @@ fn print(response: &Value, list: &str, format: Format) -> anyhow::Result<bool> {
         output::warn("the list is incomplete; narrow it with --group or --topic");
     }
     for one in partitions.iter().filter(|one| !one["error"].is_null()) {
-        let (topic, partition) = (field(one, "topic"), plain(&one["partition"]));
+        let topic = field(one, "topic");
+        let partition = plain(&one["partition"]);
         output::warn(&format!("{topic}/{partition}: {}", plain(&one["error"])));
         is_complete = false;
     }

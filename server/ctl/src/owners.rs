@@ -45,8 +45,8 @@ pub(crate) async fn owners(
             show::one(client, &format!("/owners{query}"), list, format).await
         }
         Command::Take { kind, name } => {
-            let (node, path) =
-                (client.with_retries(RETRY_TIMEOUT), format!("/{kind}s/{name}/take-ownership"));
+            let node = client.with_retries(RETRY_TIMEOUT);
+            let path = format!("/{kind}s/{name}/take-ownership");
             let response = node.request(Method::POST, &path, None, Duration::ZERO).await?;
             let text = format!("{kind} {name} belongs to {}", plain(&response["owner"]));
             output::result(&response, &text, format)?;

@@ -38,7 +38,6 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn new(topic: &TopicName, partition: u32, next: u64) -> Self {
-        let (decode, zone) = (DecodeOption::default(), String::new());
         Self {
             topic: topic.clone(),
             partition,
@@ -46,8 +45,8 @@ impl Reader {
             start: 0,
             end: None,
             partition_id: None,
-            decode,
-            zone,
+            decode: DecodeOption::default(),
+            zone: String::new(),
         }
     }
 
@@ -82,11 +81,15 @@ impl Reader {
         node: &RetryingClient,
         count: u64,
     ) -> anyhow::Result<VecDeque<Value>> {
-        let (mut reader, mut found) = (self.clone(), VecDeque::new());
-        let (mut upper, mut width) = (self.next, count);
+        let mut reader = self.clone();
+        let mut found = VecDeque::new();
+        let mut upper = self.next;
+        let mut width = count;
         while found.len() < count as usize && upper > reader.start {
-            let (lower, wanted) = (upper.saturating_sub(width), count as usize - found.len());
-            (reader.next, reader.end) = (lower, Some(upper));
+            let lower = upper.saturating_sub(width);
+            let wanted = count as usize - found.len();
+            reader.next = lower;
+            reader.end = Some(upper);
             let mut older = VecDeque::new();
             while !reader.is_done() {
                 let page = reader.read(node, upper - reader.next, Duration::ZERO).await?;
@@ -94,7 +97,9 @@ impl Reader {
                 older.drain(..older.len().saturating_sub(wanted));
             }
             older.append(&mut found);
-            (found, upper, width) = (older, lower, width.saturating_mul(2));
+            found = older;
+            upper = lower;
+            width = width.saturating_mul(2);
         }
         Ok(found)
     }
@@ -112,7 +117,8 @@ impl Reader {
         wait: Duration,
     ) -> anyhow::Result<Vec<Value>> {
         let Self { topic, partition, next, zone, .. } = &*self;
-        let (max, millis) = (max.min(PAGE_MESSAGES_MAX), wait.as_millis());
+        let max = max.min(PAGE_MESSAGES_MAX);
+        let millis = wait.as_millis();
         let id = self.partition_id.map(|id| format!("&partition_id={id}")).unwrap_or_default();
         let query = format!("partition={partition}&offset={next}&max={max}&wait={millis}ms{id}");
         let path = format!("/topics/{topic}/messages?{query}{zone}{}", self.decode.parameter());
@@ -128,7 +134,8 @@ impl Reader {
         );
         // A page that does not advance ends a bounded read.
         self.end = if next > self.next { self.end.or(Some(end)) } else { Some(end.min(next)) };
-        (self.next, self.partition_id) = (next, page["partition_id"].as_u64());
+        self.next = next;
+        self.partition_id = page["partition_id"].as_u64();
         self.start = page["start_offset"].as_u64().unwrap_or_default();
         Ok(messages)
     }

@@ -79,7 +79,8 @@ fn print_damage(report: &Value, format: Format) -> anyhow::Result<bool> {
         let mut add = |state: &str, entries: &Value, detail: &Value| {
             let state =
                 format!("{state}{}", if replica["offline"] == true { ", offline" } else { "" });
-            let (topic, partition) = (plain(&replica["topic"]), plain(&replica["partition"]));
+            let topic = plain(&replica["topic"]);
+            let partition = plain(&replica["partition"]);
             rows.push(vec![topic, partition, state, plain(entries), plain(detail)]);
         };
         let lost = list(&replica["lost"]);

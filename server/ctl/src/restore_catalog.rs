@@ -24,7 +24,8 @@ pub(crate) async fn restore_catalog(
     let path = "/store/archives/restore-catalog";
     let body = json!({"cluster_id": archive["cluster_id"], "until": until});
     let response = client.request(Method::POST, path, Some(&body), RESTORE_TIMEOUT).await?;
-    let (mut lines, mut failures) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut failures = Vec::new();
     match response["schema_problem"].as_str() {
         Some(problem) => failures.push(problem.to_owned()),
         None => lines.push(format!("restored schemas: {}", response["schemas"])),

@@ -100,7 +100,8 @@ pub(crate) async fn schemas(
         Command::Register(candidate) => {
             let path = candidate.subject.path(&["versions"], None);
             let response = send(client, Method::POST, &path, Some(&candidate.body()?)).await?;
-            let (id, subject) = (plain(&response["id"]), &candidate.subject.name);
+            let id = plain(&response["id"]);
+            let subject = &candidate.subject.name;
             output::result(&response, &format!("registered schema {id} under {subject}"), format)?;
             Ok(true)
         }

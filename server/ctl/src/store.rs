@@ -57,7 +57,8 @@ async fn compact(client: &Client) -> anyhow::Result<Value> {
     let client = client.with_retries(RETRY_TIMEOUT);
     let started = client.request(Method::POST, "/store/compact", None, Duration::ZERO).await?;
     let request = started["request"].as_u64().unwrap_or_default();
-    let (mut bar, mut before) = (progress::bar(0), 0);
+    let mut bar = progress::bar(0);
+    let mut before = 0;
     loop {
         let status = client.request(Method::GET, "/store", None, Duration::ZERO).await?;
         let number = |field: &str| status["compaction"][field].as_u64().unwrap_or_default();

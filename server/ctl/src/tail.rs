@@ -92,7 +92,8 @@ async fn follow(
     let format = arguments.format.unwrap_or(output);
     let topic = arguments.topic.name()?;
     let mut idle = open(node, &topic, arguments.from, 0).await?;
-    let (mut partitions, mut checked) = (idle.len(), Instant::now());
+    let mut partitions = idle.len();
+    let mut checked = Instant::now();
     let mut left = arguments.max.unwrap_or(u64::MAX);
     if let Some(count) = arguments.last {
         let messages = newest(node, &idle, count, arguments.decode).await?;
@@ -105,7 +106,8 @@ async fn follow(
     while left > 0 && !arguments.no_follow {
         if checked.elapsed() >= GROWTH_CHECK_INTERVAL {
             let added = open(node, &topic, Start::Earliest, partitions).await?;
-            (partitions, checked) = (partitions + added.len(), Instant::now());
+            partitions = partitions + added.len();
+            checked = Instant::now();
             idle.extend(added);
         }
         let wait = if partitions <= REQUESTS_MAX { WAIT } else { TURN_WAIT };

@@ -286,7 +286,8 @@ async fn move_range(
 }
 
 fn describe_move(range_move: &Value) -> String {
-    let (from, to) = (plain(&range_move["from"]), plain(&range_move["to"]));
+    let from = plain(&range_move["from"]);
+    let to = plain(&range_move["to"]);
     format!("keys {} from partition {from} to {to}", key_range(&range_move["key_range"]))
 }
 

@@ -136,7 +136,8 @@ fn sum_descending(terms: &[Term]) -> Result<Duration, &'static str> {
 /// Splits a text into its first number, the letters after it, and the rest.
 fn split_term(text: &str) -> Option<(f64, &str, &str)> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, rest) = (&text[..end], text[end..].trim_start());
+    let number = &text[..end];
+    let rest = text[end..].trim_start();
     let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_alphabetic()).unwrap_or(rest.len()));
     Some((number.parse().ok()?, unit, rest.trim_start()))
 }

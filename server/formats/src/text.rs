@@ -118,7 +118,8 @@ mod tests {
     #[test]
     fn booleans_ignore_case() {
         let parsed = ["True", "YES", "1", "Off", "0", "", "maybe"].map(boolean);
-        let (yes, no) = (Some(true), Some(false));
+        let yes = Some(true);
+        let no = Some(false);
         assert_eq!(parsed, [yes, yes, yes, no, no, None, None]);
     }
 }

@@ -20,7 +20,8 @@ const COUNT_DEFAULT: usize = 100;
 
 pub(crate) async fn pull(call: &Call, request: pb::PullRequest) -> CallResult<pb::PullResponse> {
     let id = fields::consumer("subscription", &request.subscription)?;
-    let (count_max, wait) = (count_max(request.max), wait(call, request.wait)?);
+    let count_max = count_max(request.max);
+    let wait = wait(call, request.wait)?;
     let prefetch = call.prefetch.unwrap_or(false);
     let deliveries =
         call.service.pull_or_prefetch(&call.caller, &id, count_max, wait, prefetch).await?;

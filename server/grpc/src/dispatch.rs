@@ -149,7 +149,8 @@ async fn begin(
 fn spawn_stream(open: OpenStream, class: Class, observation: Observation) -> ResponseStream {
     let OpenStream { handler, call, requests, reservation } = open;
     let (sender, mut receiver) = mpsc::channel(1);
-    let (deadline, context) = (call.deadline, observation.context.clone());
+    let deadline = call.deadline;
+    let context = observation.context.clone();
     let task = tokio::spawn(async move {
         let work = handler(call, requests, Responses(sender.clone())).with_context(context);
         let result = tokio::select! {

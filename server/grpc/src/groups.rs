@@ -33,8 +33,8 @@ pub(crate) async fn put(
 ) -> CallResult<pb::PutGroupResponse> {
     let action = ("group.update", resource(&request.group));
     let change = async {
-        let (id, settings) =
-            (fields::name("group", &request.group)?, parse_settings(request.settings)?);
+        let id = fields::name("group", &request.group)?;
+        let settings = parse_settings(request.settings)?;
         Ok(call.service.configure_group(&call.caller, &id, settings).await?)
     };
     let info = audited(call, action, change, audit_detail).await?;

@@ -32,7 +32,8 @@ pub(crate) async fn watch(
     responses: Responses,
 ) -> CallResult<()> {
     let request: HealthCheckRequest = decode(&call.until_shutdown(requests.only()).await?.bytes)?;
-    let (mut sent, mut is_last) = (None, false);
+    let mut sent = None;
+    let mut is_last = false;
     loop {
         let current = status(&call, &request.service).await;
         if sent.replace(current) != Some(current) {

@@ -30,7 +30,8 @@ pub(crate) struct Observation {
 impl Observation {
     pub(crate) fn begin(service: &Service, method: &'static str) -> Self {
         service.grpc_statistics().open_calls.fetch_add(1, Relaxed);
-        let (service, began) = (service.clone(), Instant::now());
+        let service = service.clone();
+        let began = Instant::now();
         Self { service, method, began, context: Context::new(), code: Code::Cancelled }
     }
 
@@ -55,7 +56,9 @@ impl Observation {
 
 impl Drop for Observation {
     fn drop(&mut self) {
-        let (method, code, duration) = (self.method, code_name(self.code), self.began.elapsed());
+        let method = self.method;
+        let code = code_name(self.code);
+        let duration = self.began.elapsed();
         let statistics = self.service.grpc_statistics();
         statistics.record(method, code, duration);
         statistics.open_calls.fetch_sub(1, Relaxed);

@@ -217,7 +217,8 @@ fn result(outcome: PublishOutcome) -> pb::PublishResult {
     let id = outcome.id.to_string();
     match outcome.result {
         Ok(StoredAt { partition, offset, duplicate }) => {
-            let (stored, offset) = (pb::Stored::Yes.into(), offset.0);
+            let stored = pb::Stored::Yes.into();
+            let offset = offset.0;
             pb::PublishResult { id, stored, partition, offset, duplicate, error: None }
         }
         Err(error) => pb::PublishResult { id, ..failure(error.into()) },

@@ -54,8 +54,10 @@ pub(crate) async fn reflect(
 
 async fn respond(request: ServerReflectionRequest) -> ServerReflectionResponse {
     look_up(request.clone()).await.unwrap_or_else(|status| {
-        let (error_code, error_message) = (status.code().into(), status.message().to_owned());
-        let error = MessageResponse::ErrorResponse(ErrorResponse { error_code, error_message });
+        let error = MessageResponse::ErrorResponse(ErrorResponse {
+            error_code: status.code().into(),
+            error_message: status.message().to_owned(),
+        });
         ServerReflectionResponse {
             valid_host: request.host.clone(),
             original_request: Some(request),

@@ -23,7 +23,8 @@ pub(crate) async fn create(
         let from = parse_position("start", request.start)?.unwrap_or(StartFrom::Latest);
         let settings = delivery_settings::parse(request.delivery, &Cleared::NONE)?;
         let outcome = service.subscribe(caller, new, from, settings).await?;
-        let (subscription, topics) = (outcome.id.to_string(), fields::texts(outcome.topics));
+        let subscription = outcome.id.to_string();
+        let topics = fields::texts(outcome.topics);
         Ok(pb::CreateSubscriptionResponse { subscription, topics })
     };
     audited(call, action, create, |new| {

@@ -170,7 +170,8 @@ impl HostSampler for MachineSampler {
         self.system.refresh_memory();
         let cpu = self.cpu_usage(seconds);
         let (disk, disk_free_bytes) = self.data_usage();
-        let (disks, (network, interfaces)) = (self.disks(seconds), self.interfaces(seconds));
+        let disks = self.disks(seconds);
+        let (network, interfaces) = self.interfaces(seconds);
         let packets = self.packets(&interfaces, seconds);
         self.samples += 1;
         let system = &self.system;

@@ -184,7 +184,8 @@ impl Problem {
     /// Creates a problem. `detail` should say what failed, on which value, and what to do about it.
     #[must_use]
     pub fn new(kind: Kind, detail: impl Into<String>) -> Self {
-        let (detail, retry_after) = (truncate_detail(detail.into()), kind.retry_after());
+        let detail = truncate_detail(detail.into());
+        let retry_after = kind.retry_after();
         Self { kind, status: kind.describe().0, detail, publish: None, retry_after }
     }
 

@@ -98,7 +98,8 @@ pub(crate) fn cluster_operations(ctx: &RequestContext<'_>, is_wanted: bool) -> i
 }
 
 fn coordinator(ctx: &RequestContext<'_>, key_type: i8, key: StrBytes) -> Coordinator {
-    let (kafka, caller) = (ctx.kafka, ctx.caller);
+    let kafka = ctx.kafka;
+    let caller = ctx.caller;
     let found = match key_type {
         0 => kafka.group_coordinator(caller, &key).map_err(|it| classify(&it, Scope::Group)),
         1 => (kafka.transaction_coordinator(caller, &key))

@@ -118,10 +118,12 @@ pub async fn serve_connection(
     let service = &kafka.service;
     let statistics = service.kafka_statistics();
     count(&statistics.connections, 1);
-    let ((input, output), (outgoing, queued)) =
-        (tokio::io::split(stream), mpsc::channel(Limit::KafkaPipeline.get(PIPELINE_MAX)));
-    let (session, reader) = (Session::open(&kafka, &permit).await, kafka.new_reader());
-    let (input, producers) = (BufReader::new(input), Producers::default());
+    let (input, output) = tokio::io::split(stream);
+    let (outgoing, queued) = mpsc::channel(Limit::KafkaPipeline.get(PIPELINE_MAX));
+    let session = Session::open(&kafka, &permit).await;
+    let reader = kafka.new_reader();
+    let input = BufReader::new(input);
+    let producers = Producers::default();
     let requests = Requests {
         input,
         kafka: &kafka,
@@ -180,7 +182,8 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
             let length = u32::try_from(token.len()).map_err(|_| Closed::Unauthenticated)?;
             return self.respond(vec![[&length.to_be_bytes()[..], &token].concat().into()]).await;
         }
-        let (head, arrived) = (codec::decode_head(&mut body)?, Instant::now());
+        let head = codec::decode_head(&mut body)?;
+        let arrived = Instant::now();
         self.permit.connection.set_name(&head.client_id);
         self.session.set_client_id(&head.client_id);
         let Some(api) = head.supported() else {
@@ -227,8 +230,10 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         head: &RequestHead,
         body: Bytes,
     ) -> Result<Vec<Bytes>, Closed> {
-        let (mut session, mut share) = (self.fetch_session.take(), self.share_session.take());
-        let (service, ctx) = (&self.kafka.service, self.context(head)?);
+        let mut session = self.fetch_session.take();
+        let mut share = self.share_session.take();
+        let service = &self.kafka.service;
+        let ctx = self.context(head)?;
         let reader = Reader { id: self.reader, quota: &self.permit.quota, session: &mut session };
         // These wait for other members, up to the group's rebalance timeout.
         let is_barrier = matches!(key, ApiKey::JoinGroup | ApiKey::SyncGroup);
@@ -243,7 +248,8 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
             () = shutdown => Err(Closed::Ended),
             () = self.permit.connection.closed() => Err(Closed::Ended),
         };
-        (self.fetch_session, self.share_session) = (session, share);
+        self.fetch_session = session;
+        self.share_session = share;
         response
     }
 
@@ -266,7 +272,8 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
 
     /// Builds the context of a request, if the client's credential is still valid.
     fn context<'b>(&'b self, head: &'b RequestHead) -> Result<RequestContext<'b>, Closed> {
-        let (service, connection) = (&self.kafka.service, &self.permit.connection);
+        let service = &self.kafka.service;
+        let connection = &self.permit.connection;
         let Some(caller) = self.session.caller() else {
             connection.refuse(Refusal::NoCredential, &Closed::Unauthenticated);
             return Err(Closed::Unauthenticated);
@@ -275,7 +282,8 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
             .permissions(caller)
             .inspect_err(|error| connection.refuse(Refusal::Authentication, error))?;
         service.claim_connection(caller, self.permit, false)?;
-        let (kafka, version) = (self.kafka, head.version);
+        let kafka = self.kafka;
+        let version = head.version;
         Ok(RequestContext { service, kafka, caller, version, client_id: &head.client_id })
     }
 

@@ -35,7 +35,8 @@ pub(crate) async fn list_offsets(
     ctx: &RequestContext<'_>,
     request: ListOffsetsRequest,
 ) -> ListOffsetsResponse {
-    let (isolation, mut topics) = (isolation(request.isolation_level), Vec::new());
+    let isolation = isolation(request.isolation_level);
+    let mut topics = Vec::new();
     for topic in request.topics {
         let searches = stream::iter(topic.partitions);
         let searches = searches.map(|partition| list(ctx, &topic.name, partition, isolation));
@@ -98,7 +99,8 @@ async fn find(
     request: &ListOffsetsPartition,
     isolation: Isolation,
 ) -> Result<(i64, i64), ResponseError> {
-    let (partition, epoch) = ((topic, request.partition_index), request.current_leader_epoch);
+    let partition = (topic, request.partition_index);
+    let epoch = request.current_leader_epoch;
     let (topic, number) = ctx.current_partition(&ctx.service.view(), partition, epoch)?;
     let classify = |error| error::classify(&error, Scope::Read);
     if request.timestamp >= 0 || request.timestamp == MAX_TIMESTAMP {

@@ -87,7 +87,8 @@ async fn look_up_ids(
     if ids.iter().any(|id| name_of(&ctx.service.view(), *id).is_err()) {
         ctx.service.catch_up_view().await;
     }
-    let (view, mut found) = (ctx.service.view(), Vec::new());
+    let view = ctx.service.view();
+    let mut found = Vec::new();
     for id in ids {
         found.push(match name_of(&view, id) {
             Ok(name) => (id, look_up(ctx, topic_name(name), false).await.1),

@@ -128,7 +128,8 @@ pub(crate) async fn offset_fetch(
             .map(|all| without_repeats(all.into_iter().map(|it| (it.name, it.partition_indexes))));
         return fetch_group(ctx, &request.group_id, named, request.require_stable).await;
     }
-    let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut groups = Vec::new();
+    let mut seen = BTreeSet::new();
     for group in request.groups {
         if !seen.insert(group.group_id.clone()) {
             continue;

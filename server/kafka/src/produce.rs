@@ -118,7 +118,8 @@ pub(crate) async fn submit(
     let view = ctx.service.view();
     let added = add_to_transaction(ctx, (&request, &view), producers).await;
     let deadline = Instant::now() + duration(request.timeout_ms).min(WAIT_MAX);
-    let (acks, throttle) = (request.acks, Duration::ZERO);
+    let acks = request.acks;
+    let throttle = Duration::ZERO;
     let transactional_id = request.transactional_id.as_ref().map(|id| id.as_str());
     let mut submitter = Submitter {
         ctx,
@@ -344,7 +345,8 @@ impl Submitter<'_> {
 impl PendingProduce {
     /// Waits for the outcomes. Returns the response, and whether any batch has failed.
     pub(crate) async fn finish(self, producers: &Producers) -> (ProduceResponse, bool) {
-        let (mut topics, mut has_failed) = (Vec::with_capacity(self.topics.len()), false);
+        let mut topics = Vec::with_capacity(self.topics.len());
+        let mut has_failed = false;
         for (topic, batches) in self.topics {
             let mut partitions = Vec::with_capacity(batches.len());
             for PendingBatch { partition, submitted, sequence, is_hidden } in batches {
@@ -372,7 +374,8 @@ fn check_timestamps(target: &ProduceTarget, records: &NewRecords) -> Result<(), 
     if records.is_empty() {
         return Ok(());
     }
-    let (first, last) = (target.timestamps.start().0, target.timestamps.end().0);
+    let first = target.timestamps.start().0;
+    let last = target.timestamps.end().0;
     let reason = format!("the topic accepts timestamps from {first} to {last}");
     Err(Rejection { records, ..Rejection::new(ResponseError::InvalidTimestamp, &reason) })
 }

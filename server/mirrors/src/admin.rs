@@ -221,7 +221,8 @@ impl Mirrors {
             return Err(ServiceError::invalid("name", rule));
         }
         check_connection(&connection)?;
-        let (token, created, phase) = (self.random_token(), self.service.now(), Phase::Following);
+        let token = self.random_token();
+        let created = self.service.now();
         Ok(Mirror {
             name,
             token,
@@ -231,7 +232,7 @@ impl Mirrors {
             source_cluster: None,
             is_paused: false,
             failure: None,
-            phase,
+            phase: Phase::Following,
             reverses: None,
             owner: self.service.owner_for(caller)?,
         })

@@ -71,7 +71,9 @@ impl Mirrors {
         subscription: Arc<Subscription>,
         partitions: Vec<(TopicName, u32)>,
     ) -> SourceConsumer {
-        let (id, wanted, mut offsets) = (subscription.id.clone(), partitions.len(), Vec::new());
+        let id = subscription.id.clone();
+        let wanted = partitions.len();
+        let mut offsets = Vec::new();
         for (topic, number) in partitions {
             let position =
                 self.on_cursor(&subscription, (&topic, number), CursorAction::Report).await;
@@ -82,7 +84,8 @@ impl Mirrors {
             Some(config) => ConsumerKind::Group(config),
             None => ConsumerKind::Subscription,
         };
-        let (patterns, delivery) = (subscription.topics.clone(), subscription.delivery.clone());
+        let patterns = subscription.topics.clone();
+        let delivery = subscription.delivery.clone();
         SourceConsumer {
             id,
             kind,
@@ -144,7 +147,8 @@ impl Mirrors {
     ) -> Result<(), ServiceError> {
         let local = self.service.view().subscriptions.get(id).cloned();
         let missing = || ServiceError::Unavailable(format!("consumer '{id}' is not copied yet"));
-        let (local, partition) = (local.ok_or_else(missing)?, (topic, *number));
+        let local = local.ok_or_else(missing)?;
+        let partition = (topic, *number);
         if !local.matched.contains(topic) || !self.is_copying(mirror, topic) {
             // The comparison has named it.
             return Ok(());
@@ -217,7 +221,8 @@ impl Mirrors {
         (topic, partition): (&TopicName, u32),
         action: CursorAction,
     ) -> Result<CursorPosition, ServiceError> {
-        let (id, created) = (subscription.id.clone(), subscription.created);
+        let id = subscription.id.clone();
+        let created = subscription.created;
         let command = Command::Cursor(CursorCommand { subscription: id, created, action });
         let response =
             timeout(COMMAND_TIMEOUT, self.command_partition(topic, partition, command)).await;
@@ -249,7 +254,8 @@ fn is_in_use(position: &CursorPosition) -> bool {
 fn update(mirror: &Mirror, view: &View, source: &SourceConsumer) -> Option<ControlRequest> {
     let local =
         view.subscriptions.get(&source.id).filter(|it| reads_only_copies(mirror, view, it))?;
-    let (id, delivery) = (source.id.clone(), patch_of(&source.delivery));
+    let id = source.id.clone();
+    let delivery = patch_of(&source.delivery);
     if let ConsumerKind::Group(config) = &source.kind
         && view.is_group(&id)
     {
@@ -311,7 +317,8 @@ fn creation(mirror: &Mirror, view: &View, source: &SourceConsumer) -> Option<Con
     }
     let topics =
         source.patterns.iter().filter(|pattern| missing(pattern).is_none()).cloned().collect();
-    let (from, delivery) = (StartFrom::Earliest, patch_of(&source.delivery));
+    let from = StartFrom::Earliest;
+    let delivery = patch_of(&source.delivery);
     Some(match &source.kind {
         ConsumerKind::Group(config) => {
             ControlRequest::CreateGroup { id, topics, from, delivery, config: config.clone() }

@@ -53,7 +53,8 @@ type Held = BTreeMap<usize, (Offset, Vec<Prerequisite>)>;
 /// position costs only a round trip.
 pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<Followed>) {
     let mut positions: Vec<Option<Offset>> = vec![None; partitions.len()];
-    let (mut unstored, mut backoff) = (Vec::new(), BACKOFF.min);
+    let mut unstored = Vec::new();
+    let mut backoff = BACKOFF.min;
     let mut held = Held::new();
     let mut charge = MIRRORS.charge(0);
     for round in 0_usize.. {
@@ -170,7 +171,8 @@ async fn store(
     partitions: &[Followed],
     (index, from, page): Fetched,
 ) -> Option<(usize, Option<Offset>)> {
-    let (mirrors, partition) = (&worker.mirrors, &partitions[index]);
+    let mirrors = &worker.mirrors;
+    let partition = &partitions[index];
     // The fetch may have waited at the source since before a revocation.
     let actor = worker.mirror.actor(vec![partition.topic.clone()]);
     if mirrors.service.actor_status(actor.clone(), false).suspension.is_some() {
@@ -187,7 +189,8 @@ async fn store(
             return Some((index, None));
         }
     };
-    let (mut end, mut counts) = (from, records.iter().map(Record::count));
+    let mut end = from;
+    let mut counts = records.iter().map(Record::count);
     for command in commands {
         let entries = if let MirrorCommand::Copy(copy) = &command { copy.entries.len() } else { 0 };
         let count = counts.by_ref().take(entries).sum();

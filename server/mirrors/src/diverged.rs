@@ -46,8 +46,9 @@ impl Mirrors {
         let name = name.await?;
         let mut next = range.from;
         while next < range.until {
-            let (topic, partition, from) =
-                (range.topic.clone(), range.partition, FetchFrom::Offset(next));
+            let topic = range.topic.clone();
+            let partition = range.partition;
+            let from = FetchFrom::Offset(next);
             let fetch = Request::Fetch {
                 topic,
                 partition,
@@ -102,8 +103,12 @@ impl Mirrors {
         let deadline = Instant::now() + WRITE_TIMEOUT;
         loop {
             let result = if let Some(draft) = draft.clone() {
-                let (topic, terms) = (topic.clone(), PublishOptions::default());
-                let publish = PublishRequest { source: Source::TASKS, topic, draft, terms };
+                let publish = PublishRequest {
+                    source: Source::TASKS,
+                    topic: topic.clone(),
+                    draft,
+                    terms: PublishOptions::default(),
+                };
                 response::published(
                     self.service.request(Request::Publish(publish), Duration::ZERO).await,
                 )
@@ -127,7 +132,8 @@ impl Mirrors {
 
 /// Splits messages into batches that fit an append. A larger message is a batch of its own.
 fn batches(messages: Vec<ExtendedMessage>) -> Vec<Vec<ExtendedMessage>> {
-    let (mut batches, mut bytes) = (Vec::<Vec<_>>::new(), 0);
+    let mut batches = Vec::<Vec<_>>::new();
+    let mut bytes = 0;
     for message in messages {
         bytes += message.bytes();
         match batches.last_mut() {

@@ -105,7 +105,9 @@ impl Mirrors {
             Some(_) => {}
             None => check_room(&self.service.view())?,
         }
-        let (id, driver, started) = (self.random_token(), self.process(), self.service.now());
+        let id = self.random_token();
+        let driver = self.process();
+        let started = self.service.now();
         let owner = mirror.owner.clone();
         let own = FailbackRecord { id, driver, started, mirror, owner, policy, failure: None };
         // One change does both, so no topic is read-only without a record that says why.
@@ -127,7 +129,8 @@ impl Mirrors {
             DivergedPolicy::Keep => OnDivergence::Keep,
             DivergedPolicy::Discard => OnDivergence::Discard,
         });
-        let (name, mirrors) = (record.mirror.name.clone(), self.clone());
+        let name = record.mirror.name.clone();
+        let mirrors = self.clone();
         let (listing, continued, replaced, diverged) = Default::default();
         let run = FailbackRun { mirrors, record, listing, continued, replaced, diverged };
         self.drive(&name, machine, run).await;
@@ -203,8 +206,10 @@ impl Mirrors {
         mirror: &mut Mirror,
     ) -> Result<(PromotionRecord, Listing), ServiceError> {
         let link = Link::new(&self.service, mirror.connection.clone(), None);
-        let (action, names) = (SourceAction::Promotion, vec![mirror.name.clone()]);
-        let reply = link.ask(&SourceRequest { action, names, ..Default::default() }).await?;
+        let names = vec![mirror.name.clone()];
+        let reply = link
+            .ask(&SourceRequest { action: SourceAction::Promotion, names, ..Default::default() })
+            .await?;
         let ReplyBody::Promotion(record) = reply.body else {
             return Err(LinkError::malformed().into());
         };
@@ -212,7 +217,8 @@ impl Mirrors {
             let detail = format!("mirror '{}' did not copy from this cluster", mirror.name);
             return Err(ServiceError::Conflict(detail));
         }
-        (mirror.source_cluster, mirror.patterns) = (Some(reply.cluster), record.patterns.clone());
+        mirror.source_cluster = Some(reply.cluster);
+        mirror.patterns = record.patterns.clone();
         mirror.reverses = Some(record.token);
         let names = record.patterns.iter().map(|pattern| pattern.as_str().to_owned()).collect();
         let request = SourceRequest { names, dead_letters: true, ..Default::default() };
@@ -381,7 +387,8 @@ fn is_prefix(link: &TopicLink, ends: &[MirrorEnd]) -> bool {
 fn divergence(link: &TopicLink, ends: &[MirrorEnd], is_same_copy: bool) -> Vec<Diverged> {
     let of_partition = |(partition, local): (u32, &MirrorEnd)| {
         let copied = if is_same_copy { copied_end(link, partition, local) } else { Offset(0) };
-        let (from, until) = (copied.max(local.start), local.end);
+        let from = copied.max(local.start);
+        let until = local.end;
         (from < until).then(|| Diverged {
             topic: link.topic.clone(),
             partition,

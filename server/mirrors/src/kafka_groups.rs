@@ -122,8 +122,11 @@ impl Mirrors {
         let Some((group, partition)) = found else { return Ok(None) };
         let reply = self.call_offsets(id, OffsetsAction::Read(vec![partition.id])).await?;
         let OffsetsReply::Pending(mut pending) = reply else { return Err(bad_reply()) };
-        let (subscription, created, action) = (id.clone(), group.created, CursorAction::ReadOffset);
-        let read = Command::Cursor(CursorCommand { subscription, created, action });
+        let read = Command::Cursor(CursorCommand {
+            subscription: id.clone(),
+            created: group.created,
+            action: CursorAction::ReadOffset,
+        });
         let commit = match pending.pop().and_then(|it| it.unapplied) {
             Some(unapplied) => unapplied,
             None => {

@@ -109,7 +109,8 @@ impl Link {
     ) -> Result<(ReplyBody, u64), LinkError> {
         let busy_until = *self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
         sleep_until(busy_until).await;
-        let (size, limit) = (self.fetch_bytes.load(Ordering::Relaxed), self.connection.rate_limit);
+        let size = self.fetch_bytes.load(Ordering::Relaxed);
+        let limit = self.connection.rate_limit;
         request.action = SourceAction::Fetch;
         request.number = limit.map_or(size, |limit| size.min(limit / 4)).min(bytes_max) as u32;
         let reply = self.post("/mirror-source", &request, FETCH_TIMEOUT).await;
@@ -155,7 +156,8 @@ impl Link {
         limit: Duration,
     ) -> Result<HttpReply, LinkError> {
         let body = Bytes::from(serde_json::to_vec(request).expect("a request is plain data"));
-        let (urls, mut last) = (&self.connection.urls, String::new());
+        let urls = &self.connection.urls;
+        let mut last = String::new();
         for _ in urls {
             let index = self.preferred.load(Ordering::Relaxed);
             let base = urls[index % urls.len()].trim_end_matches('/');

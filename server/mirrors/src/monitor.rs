@@ -31,7 +31,8 @@ pub(crate) struct Synced {
 
 /// Runs until it is dropped. A paused mirror still measures its lag.
 pub(crate) async fn run(worker: Arc<Worker>) {
-    let (started, mut synced) = (Instant::now(), Synced::default());
+    let started = Instant::now();
+    let mut synced = Synced::default();
     while worker.mirror.failure.is_none() {
         let syncs = worker.mirror.is_active()
             && worker.mirrors.service.check_actor_grants(&worker.mirror.actor(Vec::new())).is_ok()
@@ -79,7 +80,8 @@ impl Worker {
 
     /// Records the listed topics whose names are taken or missing here.
     pub(crate) fn note_listing(&self, listing: &Listing) {
-        let (view, mut latest) = (self.mirrors.service.view(), self.counters.latest());
+        let view = self.mirrors.service.view();
+        let mut latest = self.counters.latest();
         latest.conflicts = conflicts(&view, listing);
         let names = listing.topics.iter().map(|topic| &topic.name);
         latest.missing = names.filter(|name| !view.topics.contains_key(*name)).cloned().collect();
@@ -141,7 +143,8 @@ impl Worker {
 
     /// Asks the source how far ahead of this cluster each partition is.
     pub(crate) async fn measure_lag(&self) -> Result<(), LinkError> {
-        let (view, mut partitions) = (self.mirrors.service.view(), Vec::new());
+        let view = self.mirrors.service.view();
+        let mut partitions = Vec::new();
         for link in self.mirror.links(&view) {
             for (number, source) in (0..).zip(&link.source_partitions) {
                 let local = view.partition_number(&link.topic, number);
@@ -160,7 +163,8 @@ impl Worker {
             });
         }
         let reply = self.link.ask(&request).await;
-        let (now, mut latest) = (self.mirrors.service.now(), self.counters.latest());
+        let now = self.mirrors.service.now();
+        let mut latest = self.counters.latest();
         latest.link_error = reply.as_ref().err().map(ToString::to_string);
         let ReplyBody::Lags(lags) = reply?.body else { return Err(LinkError::malformed()) };
         latest.contact = Some(now);
@@ -188,7 +192,8 @@ impl Worker {
     /// After a failure, the next round tries again.
     async fn edit(&self, change: impl Fn(&mut Mirror)) {
         let edited = self.mirrors.service.edit_catalog(|view| {
-            let (mut mirror, mut edit) = (self.mirror.reread(view)?, CatalogChange::default());
+            let mut mirror = self.mirror.reread(view)?;
+            let mut edit = CatalogChange::default();
             if mirror.follows() && mirror.connection == self.mirror.connection {
                 change(&mut mirror);
                 edit.updates.push(mirror.store());

@@ -123,8 +123,13 @@ impl Mirrors {
     pub(crate) fn new_attempt(&self, view: &View) -> Attempt {
         // Ids rise, so that the source can refuse a delayed request of an earlier attempt.
         let id = (view.version.0 << 16) + self.random_token() % (1 << 16);
-        let (driver, due) = (self.process(), self.service.now());
-        Attempt { id, driver, due, allows_differences: false, rollback: None }
+        Attempt {
+            id,
+            driver: self.process(),
+            due: self.service.now(),
+            allows_differences: false,
+            rollback: None,
+        }
     }
 
     /// Compares both clusters and stores a switchover, unless one is in progress.
@@ -150,7 +155,8 @@ impl Mirrors {
         }
         self.service
             .edit_catalog(|view| {
-                let (mut mirror, mut change) = (mirror.reread(view)?, CatalogChange::default());
+                let mut mirror = mirror.reread(view)?;
+                let mut change = CatalogChange::default();
                 if mirror.stage(view) == Some(PromotionStage::RollingBack) {
                     let detail = "an earlier switchover is still rolling back; retry later";
                     return Err(ServiceError::Unavailable(detail.to_owned()));
@@ -208,7 +214,8 @@ impl Mirrors {
         }
         self.service
             .edit_catalog(|view| {
-                let (mut mirror, mut change) = (mirror.reread(view)?, CatalogChange::default());
+                let mut mirror = mirror.reread(view)?;
+                let mut change = CatalogChange::default();
                 if let Phase::Promoting { is_forced } = mirror.phase {
                     mirror.phase = Phase::Promoted { is_forced, at: self.service.now() };
                     change.updates = vec![mirror.store(), mirror.store_attempt(None)];
@@ -288,7 +295,8 @@ pub(crate) fn end_copying(
     attempt: &Attempt,
 ) -> CatalogChange {
     mirror.phase = Phase::Promoting { is_forced };
-    let (mut change, owned) = (storing(&mirror), mirror.owned_links(view));
+    let mut change = storing(&mirror);
+    let owned = mirror.owned_links(view);
     change.updates.extend(owned.iter().map(|link| WriteMode::ReadOnly.to_update(&link.topic)));
     if view.level >= SWITCHOVER_LEVEL {
         change.updates.push(mirror.store_attempt(Some(attempt)));

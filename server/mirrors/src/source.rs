@@ -287,8 +287,10 @@ impl Mirrors {
         let mut page = self
             .read_at(position, form, Limit::MirrorPage.get(PAGE_MESSAGES_MAX), Duration::ZERO)
             .await?;
-        let (partition, start) = (page.partition_id, page.start);
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let partition = page.partition_id;
+        let start = page.start;
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         loop {
             let has_room = |record: &&sprawl_core::broker::log::Record| {
                 let had_room = bytes < bytes_max;
@@ -323,7 +325,9 @@ impl Mirrors {
         count_max: usize,
         wait: Duration,
     ) -> Option<Page> {
-        let (topic, partition, from) = (topic.clone(), *partition, form(*from));
+        let topic = topic.clone();
+        let partition = *partition;
+        let from = form(*from);
         let from = KeyOrder::guard(&self.service.view(), &topic, from);
         let request =
             self.service.request(Request::Fetch { topic, partition, from, count_max, wait }, wait);
@@ -386,7 +390,8 @@ fn plan_seal(
     topic: &TopicName,
     request: &SealRequest,
 ) -> Result<Vec<SettingUpdate>, ServiceError> {
-    let (key, mode) = (sealed_by_key(topic), view.write_mode(topic));
+    let key = sealed_by_key(topic);
+    let mode = view.write_mode(topic);
     // The order of the recorded promotion and this one, if both are of one mirror.
     let order = match (view.settings.get(&key).map(|by| &**by), &request.promotion) {
         (Some(SettingValue::Text(by)), Some(id))

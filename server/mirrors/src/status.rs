@@ -132,9 +132,11 @@ impl Mirrors {
 
     /// Returns this node's counters, and on the coordinating node the status of each mirror.
     pub async fn mirror_metrics(&self) -> Vec<MirrorMetrics> {
-        let (view, mut metrics) = (self.service.view(), Vec::new());
+        let view = self.service.view();
+        let mut metrics = Vec::new();
         for mirror in Mirror::all(&view).filter(Mirror::follows).collect::<Vec<_>>() {
-            let (name, counters) = (mirror.name.clone(), self.state.of(&mirror));
+            let name = mirror.name.clone();
+            let counters = self.state.of(&mirror);
             let info = if self.coordinates_mirrors(&view) {
                 Some(self.mirror_info(mirror).await)
             } else {
@@ -160,7 +162,8 @@ impl Mirrors {
     }
 
     pub(crate) async fn mirror_info(&self, mirror: Mirror) -> MirrorInfo {
-        let (view, latest) = (self.service.view(), self.state.of(&mirror).latest().clone());
+        let view = self.service.view();
+        let latest = self.state.of(&mirror).latest().clone();
         let mut links = mirror.links(&view);
         let promotion = Promotion::of(&mirror, &links);
         links.retain(|link| view.topics.contains_key(&link.topic));
@@ -217,9 +220,12 @@ impl Mirrors {
         let ranges = view.topics.get(&topic).into_iter().flat_map(|local| &local.partitions);
         let ids: Vec<_> = ranges.map(|range| range.partition).collect();
         let own = self.local_ends(ids.clone()).await;
-        let (now, mut ends, mut lag) = (self.service.now(), Vec::new(), Duration::ZERO);
+        let now = self.service.now();
+        let mut ends = Vec::new();
+        let mut lag = Duration::ZERO;
         for (number, id) in (0..).zip(ids) {
-            let (own, report) = (own.get(&id).copied(), latest.lags.get(&(topic.clone(), number)));
+            let own = own.get(&id).copied();
+            let report = latest.lags.get(&(topic.clone(), number));
             // A node that has never heard from the source counts from its own start.
             let unheard = self
                 .service

@@ -171,7 +171,8 @@ impl Mirrors {
 
     /// Returns the partitions of a mirror that this node must copy.
     fn followed_partitions(&self, view: &View, mirror: &Mirror) -> Vec<Followed> {
-        let (me, mut followed) = (self.service.node().identity().disk, Vec::new());
+        let me = self.service.node().identity().disk;
+        let mut followed = Vec::new();
         let links = if mirror.is_active() && mirror.source_cluster.is_some() {
             mirror.links(view)
         } else {

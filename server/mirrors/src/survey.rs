@@ -71,7 +71,8 @@ impl Mirrors {
         topics: &[Arc<Topic>],
         survey: &mut Survey,
     ) -> Result<(), ServiceError> {
-        let (mut acks, mut barriers) = (Vec::new(), Vec::new());
+        let mut acks = Vec::new();
+        let mut barriers = Vec::new();
         for consumer in &survey.consumers {
             for (topic, number, _) in &consumer.offsets {
                 acks.push(self.read_acks(view, consumer.id.clone(), topic.clone(), *number));

@@ -41,7 +41,8 @@ impl Mirrors {
             attempt.id = id;
         }
         let now = Now { wall: self.service.now(), ..Now::default() };
-        let (name, worker) = (mirror.name.clone(), Worker::new(self, mirror));
+        let name = mirror.name.clone();
+        let worker = Worker::new(self, mirror);
         let runner = Switchover { worker, attempt, synced: Synced::default(), sealed: Vec::new() };
         self.drive(&name, PromotionMachine::resume(stage, now), runner).await;
     }
@@ -66,7 +67,8 @@ impl Worker {
             _ => return Err(LinkError::malformed().into()),
         };
         self.note_listing(&listing);
-        let (service, view) = (&self.mirrors.service, self.mirrors.service.view());
+        let service = &self.mirrors.service;
+        let view = self.mirrors.service.view();
         // A topic that waits for a quota would be left behind.
         if let Some(cause) = self.mirrors.state.ownership(service, &view, &self.mirror).suspension {
             return refuse(format!("the mirror is suspended: {cause}"));
@@ -121,7 +123,8 @@ impl Switchover {
     }
 
     async fn seal(&mut self) -> Result<(), ServiceError> {
-        let (view, mirror) = (self.worker.mirrors.service.view(), &self.worker.mirror);
+        let view = self.worker.mirrors.service.view();
+        let mirror = &self.worker.mirror;
         // The rollback unseals the links of a later view, which then include these.
         if mirror.reread(&view)?.phase != mirror.phase {
             return Err(ServiceError::Conflict("the switchover has ended".to_owned()));
@@ -230,11 +233,13 @@ impl Switchover {
 
     /// Stores a stage of the rollback, unless the stage of this run has ended.
     async fn store_rollback(&self, rollback: Option<Rollback>) -> Result<(), ServiceError> {
-        let (service, own) = (&self.worker.mirrors.service, &self.worker.mirror);
+        let service = &self.worker.mirrors.service;
+        let own = &self.worker.mirror;
         let attempt = Attempt { due: service.now(), rollback, ..self.attempt.clone() };
         service
             .edit_catalog(|view| {
-                let (mut mirror, mut change) = (own.reread(view)?, CatalogChange::default());
+                let mut mirror = own.reread(view)?;
+                let mut change = CatalogChange::default();
                 let is_later = mirror.attempt(view).is_some_and(|it| it.id > attempt.id);
                 if mirror.phase == own.phase && (mirror.phase != Phase::Following || !is_later) {
                     mirror.phase = Phase::Following;

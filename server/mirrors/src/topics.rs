@@ -111,7 +111,8 @@ pub(crate) fn plan_topic(
     source: &SourceTopic,
     version: ChangeIndex,
 ) -> CatalogChange {
-    let (name, mut change) = (&source.name, CatalogChange::default());
+    let name = &source.name;
+    let mut change = CatalogChange::default();
     let count = source.partitions.len() as u32;
     let is_wanted = mirror.wants(name);
     let local = view.topics.get(name);
@@ -134,7 +135,8 @@ pub(crate) fn plan_topic(
         change.updates.push(mirror.store_link(&link));
         return change;
     }
-    let (wanted, existing) = (&source.settings, copied_settings(view, name));
+    let wanted = &source.settings;
+    let existing = copied_settings(view, name);
     if local.is_some_and(|local| local.config == source.config)
         && *wanted == existing
         && link.source_partitions == source.partitions
@@ -149,7 +151,8 @@ pub(crate) fn plan_topic(
     let plain = wanted.iter().filter(|(_, value)| !matches!(value, SettingValue::Access(_)));
     change.updates.extend(plain.map(|(setting, value)| (key(setting), Some(value.clone()))));
     change.updates.push(WriteMode::Mirror(mirror.token).to_update(name));
-    let (source_partitions, seen) = (source.partitions.clone(), version);
+    let source_partitions = source.partitions.clone();
+    let seen = version;
     change.updates.push(mirror.store_link(&TopicLink { source_partitions, seen, ..link }));
     change.topics.push((name.clone(), source.config.clone()));
     change

@@ -63,7 +63,8 @@ impl Notes {
 impl Mirrors {
     /// Returns the names of the mirrors whose promotion or failback is overdue or has stopped.
     pub fn stuck_switchovers(&self) -> Vec<String> {
-        let (view, now) = (self.service.view(), self.service.now());
+        let view = self.service.view();
+        let now = self.service.now();
         let is_over = |due: WallTime| now.0 > due.0 + STUCK_MS;
         let promotions = Mirror::all(&view).filter(|one| {
             one.stage(&view).is_some() && one.attempt(&view).is_none_or(|it| is_over(it.due))
@@ -89,7 +90,8 @@ impl Mirrors {
             driver.filter(is_alive).map_or(takes_over, |driver| driver == me)
         };
         let promotions = Mirror::all(view).filter_map(|mirror| {
-            let (stage, attempt) = (mirror.stage(view)?, mirror.attempt(view));
+            let stage = mirror.stage(view)?;
+            let attempt = mirror.attempt(view);
             let is_own = is_own(attempt.as_ref().map(|it| it.driver));
             is_own.then_some(Workflow::Promotion(mirror, stage, attempt))
         });
@@ -114,10 +116,12 @@ impl Mirrors {
         mut machine: M,
         mut runner: impl StepRunner<M::Effect>,
     ) {
-        let (started, mut input) = (Instant::now(), WorkflowInput::Woke);
+        let started = Instant::now();
+        let mut input = WorkflowInput::Woke;
         self.notes.with(name, |note| note.obstacle = None);
         loop {
-            let (since_start, mut steps) = (Time(0) + started.elapsed(), Vec::new());
+            let since_start = Time(0) + started.elapsed();
+            let mut steps = Vec::new();
             machine.handle(Now { since_start, wall: self.service.now() }, input, &mut steps);
             let wait = machine.wakeup().map(|at| at.since(since_start));
             let result = match (steps.pop(), wait) {

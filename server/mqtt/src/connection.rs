@@ -74,13 +74,22 @@ impl<S: Socket> Connection<S> {
         session: MqttSession,
         (client, keep_alive_secs, has_expiry): (String, u16, bool),
     ) -> Self {
-        let (heard_at, silence_max) =
-            (Instant::now(), Duration::from_millis(u64::from(keep_alive_secs) * 1_500));
+        let heard_at = Instant::now();
+        let silence_max = Duration::from_millis(u64::from(keep_alive_secs) * 1_500);
         let timer = || (silence_max, Box::pin(sleep_until(heard_at + silence_max)));
         let has_timer = keep_alive_secs > 0 && !is_planted("mqtt-keep-alive-ignored");
-        let (keep_alive, aliases) = (has_timer.then(timer), BTreeMap::new());
+        let keep_alive = has_timer.then(timer);
         let mqtt = mqtt.clone();
-        Self { mqtt, transport, session, client, has_expiry, aliases, keep_alive, heard_at }
+        Self {
+            mqtt,
+            transport,
+            session,
+            client,
+            has_expiry,
+            aliases: BTreeMap::new(),
+            keep_alive,
+            heard_at,
+        }
     }
 
     /// Serves the client until the connection must end.
@@ -267,8 +276,8 @@ impl<S: Socket> Connection<S> {
         let second = |packet_id| PublishAck2 { packet_id, ..PublishAck2::default() };
         let packet = match event {
             SessionEvent::Deliver(delivery) => {
-                let (packet_id, statistics) =
-                    (delivery.packet_id, self.mqtt.service.mqtt_statistics());
+                let packet_id = delivery.packet_id;
+                let statistics = self.mqtt.service.mqtt_statistics();
                 if self.transport.send(convert::publish(delivery).into()) {
                     count(&statistics.sent_messages, 1);
                 } else {
@@ -291,12 +300,11 @@ impl<S: Socket> Connection<S> {
                     Ok(Qos::ExactlyOnce) => SubscribeAckReason::GrantedQos2,
                     Err(failure) => reasons::for_subscribe(failure),
                 });
-                let (status, properties) = (status.collect(), Vec::new());
                 Packet::SubscribeAck(SubscribeAck {
                     packet_id,
-                    properties,
+                    properties: Vec::new(),
                     reason_string: None,
-                    status,
+                    status: status.collect(),
                 })
             }
             SessionEvent::Unsubscribed(packet_id, existed) => {
@@ -304,12 +312,11 @@ impl<S: Socket> Connection<S> {
                     true => UnsubscribeAckReason::Success,
                     false => UnsubscribeAckReason::NoSubscriptionExisted,
                 });
-                let (status, properties) = (status.collect(), Vec::new());
                 Packet::UnsubscribeAck(UnsubscribeAck {
                     packet_id,
-                    properties,
+                    properties: Vec::new(),
                     reason_string: None,
-                    status,
+                    status: status.collect(),
                 })
             }
         };

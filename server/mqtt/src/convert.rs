@@ -50,8 +50,10 @@ pub(crate) fn will(will: LastWill, client: &str) -> Option<(MqttMessage, u32)> {
         response_topic: will.response_topic,
         ..PublishProperties::default()
     });
-    let (name, qos, retain, payload) =
-        (will.topic.parse().ok()?, will.qos, will.retain, will.message);
+    let name = will.topic.parse().ok()?;
+    let qos = will.qos;
+    let retain = will.retain;
+    let payload = will.message;
     let publish = Publish {
         dup: false,
         retain,
@@ -67,7 +69,8 @@ pub(crate) fn will(will: LastWill, client: &str) -> Option<(MqttMessage, u32)> {
 /// Builds the PUBLISH packet of a delivery.
 pub(crate) fn publish(delivery: Delivery) -> Publish {
     let Delivery { stored, options, packet_id, is_duplicate, expiry_secs } = delivery;
-    let (message, pairs) = (&stored.message, stored.message.user_properties.iter());
+    let message = &stored.message;
+    let pairs = stored.message.user_properties.iter();
     let properties = PublishProperties {
         topic_alias: None,
         correlation_data: message.correlation_data.clone(),

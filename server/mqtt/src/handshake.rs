@@ -40,8 +40,8 @@ pub(crate) async fn accept<S: Socket>(
     mqtt: &Mqtt,
     origins: &AllowedOrigins,
 ) -> Option<Box<Connection<S>>> {
-    let (bytes_max, statistics) =
-        (mqtt.settings().packet_bytes_max, mqtt.service.mqtt_statistics());
+    let bytes_max = mqtt.settings().packet_bytes_max;
+    let statistics = mqtt.service.mqtt_statistics();
     let deadline = Instant::now() + CONNECT_WAIT_MAX;
     let time_left = || deadline.saturating_duration_since(Instant::now());
     let link = Link::open(socket, permit, origins, bytes_max);
@@ -106,7 +106,8 @@ async fn open(
         permit.connection.refuse(Refusal::Protocol, &"the topic of the will is invalid");
     }
     let will = will.map(|will| will.ok_or(ConnectAckReason::TopicNameInvalid)).transpose()?;
-    let (settings, wanted_expiry) = (mqtt.settings(), connect.session_expiry_interval_secs);
+    let settings = mqtt.settings();
+    let wanted_expiry = connect.session_expiry_interval_secs;
     let expiry_secs = session_expiry(settings, wanted_expiry);
     let receive_max = connect.receive_max.unwrap_or(NonZeroU16::MAX).get().into();
     let clean_start = connect.clean_start;

@@ -89,7 +89,8 @@ impl<S: Socket> Transport<S> {
 
     /// Queues a packet. Returns `false` if the client cannot take it.
     pub(crate) fn send(&mut self, packet: Packet) -> bool {
-        let (version, before) = (self.version(), self.output.len());
+        let version = self.version();
+        let before = self.output.len();
         let is_sent = codec::encode(version, packet, self.client_bytes_max, &mut self.output);
         self.traffic.sent += self.output.len() - before;
         self.needs_flush |= is_sent;
@@ -112,7 +113,8 @@ impl<S: Socket> Transport<S> {
     pub(crate) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.needs_flush {
             ready!(self.link.poll_write(context, &mut self.output))?;
-            (self.output, self.needs_flush) = (BytesMut::new(), false);
+            self.output = BytesMut::new();
+            self.needs_flush = false;
         }
         Poll::Ready(Ok(()))
     }

@@ -104,7 +104,8 @@ impl Output {
         if !self.is_exact || nanos % 1_000_000 == 0 {
             return self.literal(nanos.div_euclid(1_000_000));
         }
-        let (sign, nanos) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs());
+        let sign = if nanos < 0 { "-" } else { "" };
+        let nanos = nanos.unsigned_abs();
         let text = format!("{sign}{}.{:06}", nanos / 1_000_000, nanos % 1_000_000);
         self.raw(text.trim_end_matches('0'));
     }
@@ -160,7 +161,8 @@ fn magnitude(bytes: &[u8], negative: bool) -> String {
     let mut multiply_add = |factor: u32, mut carry: u32| {
         for digit in &mut digits {
             carry += *digit * factor;
-            (*digit, carry) = (carry % 10, carry / 10);
+            *digit = carry % 10;
+            carry = carry / 10;
         }
         while carry > 0 {
             digits.push(carry % 10);

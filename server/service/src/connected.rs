@@ -56,7 +56,8 @@ impl Service {
         let absent = || ServiceError::NotFound(format!("connection '{id}' does not exist"));
         let view = self.view();
         let disk = view.nodes.keys().copied().find(|disk| id.starts_with(&id_prefix(*disk)));
-        let (disk, request) = (disk.ok_or_else(absent)?, ClientRequest::Close(id.to_owned()));
+        let disk = disk.ok_or_else(absent)?;
+        let request = ClientRequest::Close(id.to_owned());
         let (mut found, missing) = self.ask_clients(Some(disk), request).await;
         if !missing.is_empty() {
             let detail = format!("the client's node {} did not respond", node_name(&view, disk));
@@ -88,7 +89,8 @@ impl Service {
     }
 
     async fn kafka_hosts(&self, group: &SubscriptionId) -> BTreeMap<String, String> {
-        let (mut hosts, deadline) = (BTreeMap::new(), Instant::now() + HOSTS_WAIT);
+        let mut hosts = BTreeMap::new();
+        let deadline = Instant::now() + HOSTS_WAIT;
         let mut add = |id: &str, host: &str| {
             let member = group.member(MemberId(IdHash::of(id.as_bytes()).slot() & NUMBER_MAX));
             hosts.insert(member.to_string(), host.trim_start_matches('/').to_owned());

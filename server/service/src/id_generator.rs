@@ -37,8 +37,9 @@ mod tests {
 
     #[test]
     fn ids_depend_only_on_the_seed() {
-        let (one, same, other) =
-            (IdGenerator::new([1; 32]), IdGenerator::new([1; 32]), IdGenerator::new([2; 32]));
+        let one = IdGenerator::new([1; 32]);
+        let same = IdGenerator::new([1; 32]);
+        let other = IdGenerator::new([2; 32]);
         let first = one.generate();
         assert_eq!((first.len(), &first), (32, &same.generate()));
         assert_ne!(first, other.generate());

@@ -132,7 +132,8 @@ impl Service {
 
     /// Returns all actors. Checks no permission.
     pub fn actors(&self) -> Vec<ActorStatus> {
-        let (sources, view) = (lock(&self.0.actors.0).clone(), self.view());
+        let sources = lock(&self.0.actors.0).clone();
+        let view = self.view();
         sources.iter().flat_map(|source| source(self, &view)).collect()
     }
 

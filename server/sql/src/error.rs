@@ -30,7 +30,8 @@ const UPGRADE_HINT: &str = "finish the upgrade of the cluster: see docs/operatin
 
 /// Creates an error.
 pub(crate) fn error(at: Location, message: impl AsRef<str>, hint: impl AsRef<str>) -> SqlError {
-    let (message, hint) = (printable(message.as_ref()), printable(hint.as_ref()));
+    let message = printable(message.as_ref());
+    let hint = printable(hint.as_ref());
     SqlError { message, line: at.line.max(1), column: at.column.max(1), hint }
 }
 

@@ -67,7 +67,8 @@ fn unknown_key(path: &Path, key: &str) -> ConfigError {
     let mut known: Vec<&str> = keys().map(|option| option.key_name).collect();
     let closest = environment::closest(key).map(|option| option.key_name);
     known.sort_by_key(|name| Some(*name) != closest);
-    let (file, key) = (path.to_owned(), key.escape_debug().to_string());
+    let file = path.to_owned();
+    let key = key.escape_debug().to_string();
     ConfigError::UnknownKey { file, key, known: known.join(", ") }
 }
 

@@ -377,7 +377,8 @@ fn validate_all(
         kafka::REQUEST_BYTES_MIN,
         kafka::REQUEST_BYTES_MAX,
     )?;
-    let (mqtt_listeners, mqtt_limits) = (raw.mqtt_listeners(&config)?, raw.mqtt_limits()?);
+    let mqtt_listeners = raw.mqtt_listeners(&config)?;
+    let mqtt_limits = raw.mqtt_limits()?;
     let proxies = raw.proxies(&config, &protocols, listeners.as_deref(), &mqtt_listeners)?;
     let rate = |text: &str| rate(text).map_err(|why| why.replace("for no limit", "to turn it off"));
     let dedup_max_bytes = raw.size(OptionId::DedupMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;

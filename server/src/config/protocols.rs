@@ -107,8 +107,8 @@ impl RawOptions {
         let connections = self.count(OptionId::MqttMaxConnections, MQTT_CONNECTIONS_MAX)?;
         let settings = self.mqtt_settings()?;
         let parse = |text: &str| text.parse().map_err(|_| "expected an IP address".to_owned());
-        let (address, port) =
-            (self.parsed(OptionId::MqttAddr, parse)?, self.port(OptionId::MqttPort)?);
+        let address = self.parsed(OptionId::MqttAddr, parse)?;
+        let port = self.port(OptionId::MqttPort)?;
         let dependent = [OptionId::MqttAddr, OptionId::MqttListeners];
         if let (None, Some((source, _))) = (port, dependent.iter().find_map(|key| self.0.get(key)))
         {

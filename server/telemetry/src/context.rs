@@ -57,7 +57,9 @@ impl Extractor for TraceHeaders<'_> {
 
 /// Returns the headers that name `span` as the parent.
 pub fn headers_of(span: &SpanContext) -> Vec<(&'static str, String)> {
-    let (trace, id, flags) = (span.trace_id(), span.span_id(), span.trace_flags());
+    let trace = span.trace_id();
+    let id = span.span_id();
+    let flags = span.trace_flags();
     let mut headers = vec![(TRACEPARENT, format!("00-{trace}-{id}-{flags:02x}"))];
     let state = span.trace_state().header();
     headers.extend((!state.is_empty()).then_some((TRACESTATE, state)));

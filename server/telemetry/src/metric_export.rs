@@ -34,8 +34,10 @@ impl MetricExport {
         resource: Resource,
     ) -> Result<Self, TelemetryError> {
         let status = Arc::new(ExportStatus::new("metrics", collector.endpoint.display_url()));
-        let ((queue, scrapes), (running, ended)) = (sync_channel::<Scrape>(1), sync_channel(0));
-        let (outcomes, started) = (status.clone(), unix_nanos());
+        let (queue, scrapes) = sync_channel::<Scrape>(1);
+        let (running, ended) = sync_channel(0);
+        let outcomes = status.clone();
+        let started = unix_nanos();
         let run = move || {
             for (families, time) in scrapes {
                 match post(&collector, protobuf::encode(&resource, &families, (started, time))) {

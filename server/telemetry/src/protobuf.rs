@@ -23,7 +23,8 @@ pub(super) fn encode(
 ) -> Vec<u8> {
     let attributes = resource.iter().map(|(key, value)| attribute(key.as_str(), &value.as_str()));
     let resource = Resource { attributes: attributes.collect(), ..Default::default() };
-    let (name, version) = (super::NAME.to_owned(), crate::VERSION.to_owned());
+    let name = super::NAME.to_owned();
+    let version = crate::VERSION.to_owned();
     let families = families.iter().filter(|family| !family.is_empty());
     let scope_metrics = vec![otlp::ScopeMetrics {
         scope: Some(InstrumentationScope { name, version, ..Default::default() }),
@@ -52,7 +53,8 @@ fn metric(family: &Family, times: Times) -> otlp::Metric {
         }
         Series::Gauges(all) => Data::Gauge(otlp::Gauge { data_points: numbers(all) }),
     };
-    let (name, description) = (family.name.to_owned(), family.help.to_owned());
+    let name = family.name.to_owned();
+    let description = family.help.to_owned();
     otlp::Metric { name, description, data: Some(data), ..Default::default() }
 }
 

@@ -133,7 +133,8 @@ struct CountingExporter {
 
 impl SpanExporter for CountingExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
-        let (count, counters) = (batch.len(), &self.counters);
+        let count = batch.len();
+        let counters = &self.counters;
         counters.queued.fetch_sub(count, Relaxed);
         let result = self.inner.export(batch).await;
         match &result {

@@ -54,7 +54,8 @@ impl ExportStatus {
         let failures = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
         if self.warnings.allows() {
             self.has_warned.store(true, Ordering::Relaxed);
-            let (signal, endpoint) = (self.signal, self.endpoint.as_str());
+            let signal = self.signal;
+            let endpoint = self.endpoint.as_str();
             tracing::warn!(signal, endpoint, failures, %error, "failed to export telemetry");
         }
     }

@@ -71,7 +71,8 @@ mod multi_node {
         nodes.node(1).wait_until_ready();
         nodes.kill(1);
         nodes.start(1);
-        let (node, expected) = (nodes.node(1), format!("another cluster: {}", nodes.name(0)));
+        let node = nodes.node(1);
+        let expected = format!("another cluster: {}", nodes.name(0));
         let status = eventually("a finding about the seed", || {
             Some(get(&node.address, "/health").json())
                 .filter(|status| status.to_string().contains(&expected))

@@ -104,7 +104,8 @@ fn redrive_restores_an_extended_message() {
     let node = start_with(&folder, &[binary_message()]);
     let at = &node.address;
     reject_and_redrive(at, 1);
-    let (redriven, mut expected) = (read_all(at, "t").remove(1), binary_message());
+    let redriven = read_all(at, "t").remove(1);
+    let mut expected = binary_message();
     let headers = expected["header_list"].as_array_mut().expect("a list");
     headers.push(json!({"name": "Sprawl-Redriven-Subscription", "value": "s"}));
     headers.push(json!({"name": "Sprawl-Redriven-From", "value": "t/0/0"}));

@@ -62,7 +62,8 @@ fn single_node_switches_object_store_only_when_adopted() {
 fn missing_object_is_uploaded_again_before_eviction() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let store = create_store_dir(folder.path());
-    let (data, flags) = (folder.path().join("data"), archive_flags(&store));
+    let data = folder.path().join("data");
+    let flags = archive_flags(&store);
     let node = Node::start_with(&data, &flags);
     let pinned = format!(r#"{{"topic":"{TOPIC}","tier":"disk"}}"#);
     let free = pinned.replace(r#""disk""#, "null");

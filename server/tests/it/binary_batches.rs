@@ -141,7 +141,8 @@ fn message_json(message: &StoredMessage<'_>) -> Value {
         "content_type": message.content_type});
     set_bytes(&mut object, "key", message.key);
     set_bytes(&mut object, "payload", message.payload);
-    let (mut list, mut is_all_text) = (Vec::new(), true);
+    let mut list = Vec::new();
+    let mut is_all_text = true;
     for &(name, value) in &message.headers {
         let mut header = json!({"name": name});
         set_bytes(&mut header, "value", value);
@@ -194,7 +195,8 @@ fn documented_example_gets_the_documented_response() {
 
 #[test]
 fn binary_publish_matches_json() {
-    let (node, other) = (SecureNode::start(), SecureNode::start());
+    let node = SecureNode::start();
+    let other = SecureNode::start();
     let (binary, json) = mixed_batch();
     let reply = publish(&node, BINARY, &binary);
     let expected = other.admin("POST", "/publish/batch", &json.to_string());
@@ -213,7 +215,8 @@ fn binary_fetch_matches_json() {
         let reply = read(&node, &path, BINARY);
         let page = decode_fetch(&reply.body).expect("a fetch response");
         assert_eq!(page.messages.len(), count, "{query}");
-        let (at, messages) = (page.position, page.messages.iter().map(message_json));
+        let at = page.position;
+        let messages = page.messages.iter().map(message_json);
         let messages: Value = messages.collect();
         let shown = json!({"messages": messages, "partition": at.partition,
             "partition_id": at.partition_id, "next_offset": at.next_offset,

@@ -28,7 +28,8 @@ mod multi_node {
 
     #[test]
     fn separate_clusters_do_not_merge() {
-        let (mut ones, mut others) = (Nodes::new(3), Nodes::new(3));
+        let mut ones = Nodes::new(3);
+        let mut others = Nodes::new(3);
         ones.start_all(&[0, 1, 2]);
         others.start_all(&[2, 1, 0]);
         for group in [&ones, &others] {
@@ -36,7 +37,8 @@ mod multi_node {
                 all_healthy(status, 3) && has_voters(status, 3)
             });
         }
-        let (one, other) = (common_cluster_id(&ones), common_cluster_id(&others));
+        let one = common_cluster_id(&ones);
+        let other = common_cluster_id(&others);
         assert_ne!(one, other);
         // A member that restarts with the other cluster's seeds stays in its own cluster.
         ones.kill(1);
@@ -64,7 +66,8 @@ mod multi_node {
         assert_eq!(count(&ones) + count(&others), 7);
         // A node of the second cluster reuses a dead node's address. The first cluster must not
         // treat it as a member.
-        let (port, seeds) = (ones.ports[2].clone(), others.seeds.clone());
+        let port = ones.ports[2].clone();
+        let seeds = others.seeds.clone();
         ones.kill(2);
         let mut reuser = Nodes::new(1);
         reuser.ports[0] = port;

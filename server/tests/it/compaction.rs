@@ -63,7 +63,8 @@ fn compacted_topic_shrinks_on_disk_and_keeps_the_newest_values() {
     assert!(created.status < 300, "{}", created.json());
     let mut newest = Vec::new();
     (0..VERSIONS).for_each(|version| newest = append_version(address, version));
-    let (written, before) = ((VERSIONS * KEYS * VALUE_BYTES) as u64, database_bytes(&data));
+    let written = (VERSIONS * KEYS * VALUE_BYTES) as u64;
+    let before = database_bytes(&data);
     assert!(before > written * 3 / 4, "{before} bytes on disk for {written} written");
 
     // The node compacts the topic, and then reclaims the space, without being asked to.

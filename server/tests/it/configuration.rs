@@ -29,7 +29,8 @@ fn startup_error(arguments: &[&str], variables: &[(&str, &str)]) -> String {
 fn flags_override_variables_which_override_the_file() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let file = folder.path().join("node.toml");
-    let (of_file, of_flag) = (reserve_port(), reserve_port());
+    let of_file = reserve_port();
+    let of_flag = reserve_port();
     fs::write(&file, format!("node_id = 'of-file'\nbind_port = {of_file}\nhttp_port = 0\n"))
         .expect("write the file");
     let start = |name: &str, flags: &[&str], variables: &[(&str, &str)]| {
@@ -62,8 +63,10 @@ fn default_nodes_share_a_working_directory_and_keep_their_names() {
         Node::spawn(starting, folder.path().join(format!("{port}.log")))
     };
     let [first, second, third] = [(); 3].map(|()| reserve_port());
-    let (one, two) = (start(&first), start(&second));
-    let (name, data) = (format!("127.0.0.1:{first}"), format!("data/node-{first}"));
+    let one = start(&first);
+    let two = start(&second);
+    let name = format!("127.0.0.1:{first}");
+    let data = format!("data/node-{first}");
     assert_ne!(one.address, two.address);
     let expected = format!(
         "sprawl {}: node {name} at {name}, HTTP on http://{}, data in {data}\n",
@@ -123,7 +126,8 @@ fn health_port_responds_during_shutdown() {
 
 #[test]
 fn in_memory_node_leaves_no_data() {
-    let (folder, port) = (tempfile::tempdir().expect("create temp dir"), reserve_port());
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let port = reserve_port();
     let start = || {
         let mut command = command(SPRAWL);
         command.args(["-storageType=memory", "-memoryToDiskAge=10s", "--http-port", "0"]);
@@ -269,7 +273,8 @@ fn both_binaries_print_version_and_help() {
 fn binaries_status_and_metrics_name_the_same_build() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
-    let (status, version) = (get(&node.address, "/status").json(), env!("CARGO_PKG_VERSION"));
+    let status = get(&node.address, "/status").json();
+    let version = env!("CARGO_PKG_VERSION");
     assert_eq!(status["version"], version);
     let commit = status["commit"].as_str().filter(|commit| !commit.is_empty()).expect("a commit");
     for (name, program) in [("sprawl", SPRAWL), ("sprawlctl", SPRAWLCTL)] {

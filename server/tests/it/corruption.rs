@@ -47,7 +47,8 @@ fn position_of(log: &[u8], number: usize) -> usize {
 
 /// Returns the byte position of the frame that holds a message.
 fn frame_of(log: &[u8], number: usize) -> usize {
-    let (message, mut start) = (position_of(log, number), 0);
+    let message = position_of(log, number);
+    let mut start = 0;
     loop {
         // The header has 32 bytes. The sizes of the operations and the entries start at byte 8.
         let mut sizes = &log[start + 8..];

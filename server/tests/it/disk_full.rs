@@ -249,9 +249,11 @@ mod interop {
             (0..3).for_each(|at| nodes.start_with(at, &[]));
             nodes
                 .wait_for("three voters", |status| all_healthy(status, 3) && has_voters(status, 3));
-            let (full, other) = (&nodes.node(0).address, &nodes.node(1).address);
+            let full = &nodes.node(0).address;
+            let other = &nodes.node(1).address;
             let publish = |number: usize| {
-                let (id, payload) = (format!("m-{number}"), random_payload(number as u64));
+                let id = format!("m-{number}");
+                let payload = random_payload(number as u64);
                 let body = json!({"topic": "t", "id": id, "payload": payload}).to_string();
                 let is_accepted = || request(other, "POST", "/publish", &body).status == 200;
                 eventually("an accepted publish", || is_accepted().then_some(()));

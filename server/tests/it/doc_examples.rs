@@ -103,7 +103,8 @@ fn section<'a>(document: &'a str, heading: &str) -> &'a str {
 
 /// Removes insignificant white space from JSON.
 fn minify_json(json: &str) -> String {
-    let (mut quoted, mut escaped) = (false, false);
+    let mut quoted = false;
+    let mut escaped = false;
     let kept = json.chars().filter(|&c| {
         let keep = quoted || !c.is_whitespace();
         quoted ^= c == '"' && !escaped;

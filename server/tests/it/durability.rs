@@ -27,7 +27,8 @@ fn publish_until_stopped(node: &Node, enough: u64, end: impl FnOnce()) -> u64 {
     let address = node.address.clone();
     std::thread::scope(|scope| {
         for writer in 0..4 {
-            let (address, acked) = (&address, &acked);
+            let address = &address;
+            let acked = &acked;
             scope.spawn(move || {
                 let Ok(mut connection) = Connection::open(address) else { return };
                 for number in 0.. {
@@ -66,7 +67,8 @@ fn leader_durability_survives_shutdown_and_reports_a_kill() {
     let node = Node::start(&data);
     let created = request(&node.address, "PUT", "/topics/t", r#"{"durability":"leader"}"#);
     assert_eq!((created.status, &created.json()["durability"]), (200, &json!("leader")));
-    let (pid, mut acked) = (node.pid(), 0);
+    let pid = node.pid();
+    let mut acked = 0;
     acked += publish_until_stopped(&node, 2_000, || crate::process::signal(pid, Signal::TERM));
     assert_eq!(node.wait_for_exit().code(), Some(0));
     let node = Node::start(&data);

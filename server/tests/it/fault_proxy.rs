@@ -69,7 +69,8 @@ where
     let handler = Arc::new(handler);
     std::thread::spawn(move || {
         for stream in listener.incoming() {
-            let (stream, handler) = (stream.expect("a connection"), handler.clone());
+            let stream = stream.expect("a connection");
+            let handler = handler.clone();
             // An error means that the client went away.
             std::thread::spawn(move || serve(stream, handler.as_ref()));
         }
@@ -116,7 +117,8 @@ fn receive(stream: &mut TcpStream, read: &mut Vec<u8>) -> io::Result<Option<Prox
         }
     }
     let mut words = exact.split(' ').map(str::to_owned);
-    let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let method = words.next().unwrap_or_default();
+    let path = words.next().unwrap_or_default();
     Ok(Some(ProxyRequest { method, path, body: read.drain(..length).collect() }))
 }
 

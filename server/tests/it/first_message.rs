@@ -69,7 +69,8 @@ fn message_is_redelivered_until_acknowledged() {
         let page = get(at, "/subscriptions/s/messages?wait=10s").json();
         page["messages"].as_array().expect("messages").clone()
     };
-    let (first, second) = (pull(), pull());
+    let first = pull();
+    let second = pull();
     assert_eq!((first.len(), &first[0]["payload"]), (1, &json!("after")), "{first:?}");
     assert_eq!((&first[0]["attempt"], &second[0]["attempt"]), (&json!(1), &json!(2)));
     let tokens = json!({ "tokens": [second[0]["ack_token"]] }).to_string();

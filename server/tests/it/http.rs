@@ -162,7 +162,8 @@ pub(crate) fn expect_ok(reply: &Reply) -> Value {
 #[track_caller]
 pub(crate) fn read_all(address: &str, topic: &str) -> Vec<Value> {
     let mut connection = Connection::open(address).expect("the node listens");
-    let (mut all, mut next) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut next = 0;
     loop {
         let path = format!("/topics/{topic}/messages?offset={next}&max=1000");
         let reply = connection.send("GET", &path, b"").expect("get a response");

@@ -35,8 +35,8 @@ fn write(
         if stop.load(Ordering::SeqCst) {
             break;
         }
-        let (id, payload) =
-            (format!("w{writer}-{number}"), format!("{writer}:{number}:").repeat(9));
+        let id = format!("w{writer}-{number}");
+        let payload = format!("{writer}:{number}:").repeat(9);
         let body = json!({"topic": topic, "id": id, "payload": payload}).to_string();
         let offset = eventually("an acknowledgement", || {
             if connection.is_none() {
@@ -72,13 +72,18 @@ fn acknowledged_messages_are_not_lost_duplicated_or_moved() {
     let data = folder.path().join("data");
     let port = reserve_port();
     let address = format!("127.0.0.1:{port}");
-    let (stop, count, attempts) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let stop = AtomicBool::new(false);
+    let count = AtomicU64::new(0);
+    let attempts = AtomicU64::new(0);
     let acked: Mutex<Acked> = Mutex::default();
     let node = std::thread::scope(|scope| {
         let mut node = start(&data, &port);
         for writer in 0..WRITERS {
-            let (address, stop, count, attempts, acked) =
-                (&address, &stop, &count, &attempts, &acked);
+            let address = &address;
+            let stop = &stop;
+            let count = &count;
+            let attempts = &attempts;
+            let acked = &acked;
             scope.spawn(move || {
                 let expected = write(writer, address, stop, count, attempts);
                 acked.lock().expect("no writer failed").extend(expected);
@@ -97,7 +102,8 @@ fn acknowledged_messages_are_not_lost_duplicated_or_moved() {
         node
     });
     let acked = acked.into_inner().expect("no writer failed");
-    let (count, attempts) = (count.into_inner(), attempts.into_inner());
+    let count = count.into_inner();
+    let attempts = attempts.into_inner();
     assert!(count >= KILLS * ACKED_BETWEEN && acked.len() as u64 == count, "{count} acknowledged");
     assert!(
         attempts > count,

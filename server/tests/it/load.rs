@@ -72,14 +72,16 @@ impl Load {
     /// Starts `clients` publishers, which pause for `pause` after each message and run until
     /// stopped.
     pub(crate) fn start(nodes: &Nodes, clients: usize, pause: Duration) -> Self {
-        let (addresses, stop) = (Addresses::default(), Arc::new(AtomicBool::new(false)));
+        let addresses = Addresses::default();
+        let stop = Arc::new(AtomicBool::new(false));
         let histories: Vec<Arc<Mutex<PublishHistory>>> =
             (0..clients).map(|_| Arc::default()).collect();
         let subscriber = Subscriber::start(&addresses);
         let mut load = Self { addresses, stop, histories, clients: Vec::new(), subscriber };
         load.update_addresses(nodes);
         for (client, history) in load.histories.iter().cloned().enumerate() {
-            let (addresses, stop) = (load.addresses.clone(), load.stop.clone());
+            let addresses = load.addresses.clone();
+            let stop = load.stop.clone();
             let work = move || publish(client, &addresses, &history, (&stop, pause));
             load.clients.push(std::thread::spawn(work));
         }
@@ -169,9 +171,11 @@ impl Drop for Load {
 
 impl Subscriber {
     fn start(addresses: &Addresses) -> Self {
-        let (received, stop) = (Arc::default(), Arc::new(AtomicBool::new(false)));
+        let received = Arc::default();
+        let stop = Arc::new(AtomicBool::new(false));
         let mut subscriber = Self { received, stop, thread: None };
-        let (received, stop) = (subscriber.received.clone(), subscriber.stop.clone());
+        let received = subscriber.received.clone();
+        let stop = subscriber.stop.clone();
         let addresses = addresses.clone();
         let thread = std::thread::spawn(move || {
             for turn in 0.. {
@@ -257,7 +261,8 @@ fn verified_id(message: &Value) -> String {
 fn offsets_by_id(messages: &[Value]) -> BTreeMap<String, u64> {
     let mut offsets = BTreeMap::new();
     for message in messages {
-        let (id, offset) = (verified_id(message), message["offset"].as_u64().expect("an offset"));
+        let id = verified_id(message);
+        let offset = message["offset"].as_u64().expect("an offset");
         let before = offsets.insert(id, offset);
         assert_eq!(before, None, "stored twice: {message}");
     }
@@ -294,7 +299,8 @@ fn publish(
     history: &Mutex<PublishHistory>,
     (stop, pause): (&AtomicBool, Duration),
 ) {
-    let (mut connection, mut turn) = (None, client);
+    let mut connection = None;
+    let mut turn = client;
     let record = |update: &dyn Fn(&mut PublishHistory)| {
         update(&mut history.lock().unwrap_or_else(PoisonError::into_inner));
     };
@@ -318,7 +324,8 @@ fn publish(
                     return;
                 }
                 Err(_) => {
-                    (connection, turn) = (None, turn + 1);
+                    connection = None;
+                    turn = turn + 1;
                     std::thread::park_timeout(BACKOFF);
                 }
             }

@@ -52,7 +52,8 @@ fn publish(address: &str, stored: &[AtomicU64], stop: &AtomicBool) {
 
 /// Returns max/mean over the nodes of the bytes of the topics that they lead now.
 fn skew(nodes: &Nodes, bytes_of: impl Fn(u64) -> u64) -> f64 {
-    let (leaders, mut led) = (owners(nodes.node(0)), BTreeMap::<&String, u64>::new());
+    let leaders = owners(nodes.node(0));
+    let mut led = BTreeMap::<&String, u64>::new();
     for rank in 1..=TOPICS {
         *led.entry(&leaders[&topic(rank)]).or_default() += bytes_of(rank);
     }
@@ -81,7 +82,8 @@ mod multi_node {
         assert!(before > TARGET, "equal counts give a max/mean of only {before:.3}");
 
         let stored: Vec<AtomicU64> = (0..TOPICS).map(|_| AtomicU64::new(0)).collect();
-        let (stop, began) = (AtomicBool::new(false), Instant::now());
+        let stop = AtomicBool::new(false);
+        let began = Instant::now();
         let address = &nodes.node(0).address;
         std::thread::scope(|scope| {
             let _stop = StopOnDrop(&stop);
@@ -90,7 +92,8 @@ mod multi_node {
                 std::thread::park_timeout(2 * PAUSE);
                 let measured =
                     skew(&nodes, |rank| stored[rank as usize - 1].load(Ordering::Relaxed));
-                let (offered, elapsed) = (skew(&nodes, |rank| HOTTEST / rank), began.elapsed());
+                let offered = skew(&nodes, |rank| HOTTEST / rank);
+                let elapsed = began.elapsed();
                 if (1.0..TARGET).contains(&measured) && offered < TARGET {
                     println!("max/mean fell from {before:.3} to {measured:.3} in {elapsed:.0?}");
                     return;

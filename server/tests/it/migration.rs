@@ -107,12 +107,14 @@ fn packed_bytes(data: &Path) -> Option<u64> {
 /// `STEP_BYTES` more. Returns its log, or `None` if it began to serve first.
 fn start_and_kill(data: &Path) -> Option<String> {
     let target = packed_bytes(data).map_or(0, |bytes| bytes + STEP_BYTES);
-    let (output, log) = (data.with_extension("out"), data.with_extension("err"));
+    let output = data.with_extension("out");
+    let log = data.with_extension("err");
     let create = |path: &Path| File::create(path).expect("create a file");
     let mut start = command(SPRAWL);
     start.args(["--http-port", "0", "--data-dir"]).arg(data).args(FLAGS);
     start.stdin(Stdio::null()).stdout(create(&output)).stderr(create(&log));
-    let (mut child, began) = (start.spawn().expect("the program starts"), Instant::now());
+    let mut child = start.spawn().expect("the program starts");
+    let began = Instant::now();
     let is_serving = || fs::metadata(&output).is_ok_and(|file| file.len() > 0);
     let is_due = || is_serving() || packed_bytes(data).is_some_and(|bytes| bytes >= target);
     let mut is_healthy = true;
@@ -142,14 +144,16 @@ fn assert_complete(data: &Path, text: &str) -> String {
     assert!(node.stop().success());
     let families = DB::list_cf(&Options::default(), data.join("db")).expect("a database");
     assert!(families.iter().all(|name| name != "log"), "{families:?}");
-    let (packed, stored) = (packed_bytes(data), (TOPICS.len() * MESSAGES * PAYLOAD_BYTES) as u64);
+    let packed = packed_bytes(data);
+    let stored = (TOPICS.len() * MESSAGES * PAYLOAD_BYTES) as u64;
     assert!(packed.is_some_and(|bytes| bytes < stored + stored / 50), "{packed:?} for {stored}");
     log
 }
 
 #[test]
 fn migration_reports_progress_and_survives_kills() {
-    let (folder, text) = (tempfile::tempdir().expect("create temp dir"), random_payload(1));
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let text = random_payload(1);
     let old = folder.path().join("old");
     create_old_directory(&old, &text);
     let copy = |name: &str| {
@@ -162,7 +166,8 @@ fn migration_reports_progress_and_survives_kills() {
     assert!([BEGAN, PROGRESS, ENDED].iter().all(|line| log.contains(line)), "{log}");
 
     // A busy machine delays the kills, so more than one directory may be needed.
-    let (mut interruptions, mut has_resumed_progress) = (0, false);
+    let mut interruptions = 0;
+    let mut has_resumed_progress = false;
     for number in 0..DIRECTORIES_MAX {
         let data = copy(&format!("killed-{number}"));
         let mut is_resumed = false;

@@ -80,7 +80,9 @@ fn many_small_values_are_rejected_without_being_built() {
     accepted(&node, "POST", "/subscribe", r#"{"id":"s","topics":["t"]}"#);
     let before = resident_bytes(&node);
     let many = |item: &str| item.repeat((4 << 20) / item.len());
-    let (objects, strings, fields) = (many(r#"{"a":1},"#), many(r#""a","#), many(r#""a":"a","#));
+    let objects = many(r#"{"a":1},"#);
+    let strings = many(r#""a","#);
+    let fields = many(r#""a":"a","#);
     for (path, body, status) in [
         ("/publish", format!(r#"{{"topic":"t","payload":1,"headers":{{{fields}"a":""}}}}"#), 422),
         ("/subscribe", format!(r#"{{"topics":["t"],"from":[{objects}1]}}"#), 422),

@@ -138,7 +138,8 @@ mod multi_node {
         };
         let (voters, others): (Vec<usize>, Vec<usize>) =
             (0..5).partition(|at| votes(&nodes.name(*at)));
-        let (survivor, lost) = (voters[0], &voters[1..]);
+        let survivor = voters[0];
+        let lost = &voters[1..];
         let stay: Vec<usize> = [&[survivor], &others[..]].concat();
         assert_eq!((lost.len(), others.len()), (2, 2), "{before}");
         (0..5).for_each(|at| nodes.kill(at));

@@ -46,7 +46,8 @@ fn publish(at: &str, numbers: impl IntoIterator<Item = usize>) {
 #[track_caller]
 fn assert_serves(at: &str, numbers: impl IntoIterator<Item = usize>) {
     let expected = numbers.into_iter().map(|it| json!([it, id(it), it.to_string()]));
-    let (expected, mut found) = (Vec::from_iter(expected), Vec::new());
+    let expected = Vec::from_iter(expected);
+    let mut found = Vec::new();
     let mut next = expected[0][0].clone();
     eventually("all messages", || {
         let page = send(at, "GET", &format!("/topics/t/messages?offset={next}&max=100"), "");

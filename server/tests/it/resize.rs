@@ -56,7 +56,8 @@ fn keys_stay_in_order_and_deduplicated_through_growth_splits_and_merges() {
     send(at, "POST", "/subscribe", r#"{"id":"s","topics":["t"]}"#);
     let publish = |round: usize| {
         let message = |key| {
-            let (id, key) = (format!("{key}-{round}"), format!("k{key}"));
+            let id = format!("{key}-{round}");
+            let key = format!("k{key}");
             json!({"topic": "t", "id": id, "key": key, "payload": round.to_string()})
         };
         send(at, "POST", "/publish/batch", &Value::from_iter((0..KEYS).map(message)).to_string())
@@ -166,7 +167,8 @@ fn compacted_topic_grows_only_with_modulo_routing() {
 #[test]
 fn compaction_after_a_split_is_refused_until_the_topic_is_purged() {
     let (_folder, node) = start();
-    let (at, enable) = (&node.address, r#"{"compaction":true}"#);
+    let at = &node.address;
+    let enable = r#"{"compaction":true}"#;
     send(at, "POST", "/publish", r#"{"topic":"t","key":"k","payload":"old"}"#);
     send(at, "POST", "/topics/t/partitions/0/split", "");
     settled(at, "the split", |topic| topic["partitions"][1]["serving"] == true);

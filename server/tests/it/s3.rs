@@ -28,7 +28,8 @@ impl S3Service {
         let given = |name: &str| Some(std::env::var_os(name)?.into_string().expect("UTF-8"));
         if let Some(endpoint) = given("MINIO_ENDPOINT") {
             let key = |name| given(name).unwrap_or_default();
-            let (access_key, secret_key) = (key("MINIO_ACCESS_KEY"), key("MINIO_SECRET_KEY"));
+            let access_key = key("MINIO_ACCESS_KEY");
+            let secret_key = key("MINIO_SECRET_KEY");
             return Self { endpoint, access_key, secret_key, _moto: None };
         }
         Self::start_moto()
@@ -47,7 +48,8 @@ impl S3Service {
             let reply = connection.send("PUT", &format!("/{BUCKET}"), b"").ok()?;
             (reply.status == 200).then_some(())
         });
-        let (access_key, secret_key) = ("somebody".to_owned(), "secret".to_owned());
+        let access_key = "somebody".to_owned();
+        let secret_key = "secret".to_owned();
         Self { endpoint: format!("http://{address}"), access_key, secret_key, _moto: Some(moto) }
     }
 

@@ -129,7 +129,8 @@ fn read_only_bucket_is_reported_and_uploads_carry_content_md5() {
 #[test]
 fn proxy_variables_are_honoured() {
     let proxy = Mock::start(200, 404, "NoSuchKey");
-    let (plain, secure) = (dead_endpoint("http"), dead_endpoint("https"));
+    let plain = dead_endpoint("http");
+    let secure = dead_endpoint("https");
     let _plain = start(&plain, &[("HTTP_PROXY", &proxy.url)]);
     proxy.request(&format!("PUT {plain}/bucket/"));
     let _secure = start(&secure, &[("https_proxy", &proxy.url)]);
@@ -193,7 +194,8 @@ async fn list(pages: Vec<String>) -> Result<Vec<String>, ObjectError> {
 
 async fn open_bucket(mock: &Mock) -> S3 {
     let keys = Some(S3Keys { access_key: "somebody".to_owned(), secret_key: "secret".to_owned() });
-    let (bucket, region) = ("bucket".to_owned(), "us-east-1".to_owned());
+    let bucket = "bucket".to_owned();
+    let region = "us-east-1".to_owned();
     S3::open(S3Options { bucket, endpoint: Some(mock.url.clone()), region, keys }).await
 }
 

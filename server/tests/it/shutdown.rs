@@ -17,7 +17,8 @@ fn sigterm_under_load_loses_nothing() {
     let address = node.address.clone();
     let status = std::thread::scope(|scope| {
         for writer in 0..4 {
-            let (address, acked) = (&address, &acked);
+            let address = &address;
+            let acked = &acked;
             scope.spawn(move || {
                 let Ok(mut connection) = Connection::open(address) else { return };
                 for number in 0.. {

@@ -69,7 +69,8 @@ fn report_matches_what_the_node_stored() {
 fn rejections_are_counted_retried_and_reported() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
-    let (address, rejected) = (node.address.clone(), Mutex::new(0));
+    let address = node.address.clone();
+    let rejected = Mutex::new(0);
     let problem = |status: u16, kind: &str| {
         let kind = format!("urn:sprawl:problem:{kind}");
         ProxyResponse::json(status, &json!({ "type": kind, "status": status }))
@@ -123,7 +124,8 @@ fn batch_outcomes_are_counted_per_message() {
             return request.forward(&address);
         }
         let one = |line: &[u8]| {
-            let (method, path) = ("POST".to_owned(), "/publish".to_owned());
+            let method = "POST".to_owned();
+            let path = "/publish".to_owned();
             let one = ProxyRequest { method, path, body: line.to_vec() };
             let mut rejected = rejected.lock().expect("the lock is not poisoned");
             if one.publishes(18) && !*rejected {

@@ -91,7 +91,8 @@ fn profile_supplies_its_token_only_to_its_own_nodes() {
     const TOKEN: &str = "s3cret-0123456789abcdef0123456789abcdef";
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start_with(&folder.path().join("data"), &["--admin-token", TOKEN]);
-    let (at, file) = (&node.address, folder.path().join("config/profiles.toml"));
+    let at = &node.address;
+    let file = folder.path().join("config/profiles.toml");
     let works = |arguments: &str, variables: &[(&str, &str)]| {
         let mut program = command(SPRAWLCTL);
         program.env("SPRAWL_PROFILES_FILE", &file).envs(variables.iter().copied());
@@ -134,7 +135,8 @@ fn support_bundle_has_no_secret_and_names_what_is_missing() {
     succeeds(at, r#"groups create g t --metadata a=s3cret --filter {"key":"s3cret"}"#);
     let job = "CREATE STREAM copied AS SELECT 's3cret' AS word FROM t";
     assert!(run(ctl(at).args(["sql", job])).status.success());
-    let (file, down) = (folder.path().join("bundle.json"), reserve_port());
+    let file = folder.path().join("bundle.json");
+    let down = reserve_port();
     let arguments = format!("support-bundle {}", file.display());
     fails(&format!("user:s3cret@127.0.0.1:{down},{at}"), &arguments, "cannot reach");
     let text = fs::read_to_string(&file).expect("the bundle");

@@ -102,7 +102,8 @@ fn concurrent_rotations_lose_no_key() {
 #[test]
 fn published_envelopes_have_the_documented_format_and_every_reader_decrypts_them() {
     let (folder, node) = start();
-    let (at, (keys, _)) = (&node.address, documented_vector(folder.path()));
+    let at = &node.address;
+    let (keys, _) = documented_vector(folder.path());
     succeeds(at, &format!("publish -t t -p one --key k --keyring {keys}"));
     let mut envelope = STANDARD
         .decode(read_all(at, "t")[0]["payload_base64"].as_str().expect("a binary payload"))
@@ -135,7 +136,8 @@ fn published_envelopes_have_the_documented_format_and_every_reader_decrypts_them
 #[test]
 fn rejected_message_fails_alone_and_is_not_acknowledged() {
     let (folder, node) = start();
-    let (at, (keys, envelope)) = (&node.address, documented_vector(folder.path()));
+    let at = &node.address;
+    let (keys, envelope) = documented_vector(folder.path());
     let mut tampered = envelope.clone();
     tampered[20] ^= 1;
     publish(at, "customer-7", &tampered);
@@ -161,7 +163,8 @@ fn rejected_message_fails_alone_and_is_not_acknowledged() {
 #[test]
 fn dead_letters_are_listed_decrypted() {
     let (folder, node) = start();
-    let (at, (keys, envelope)) = (&node.address, documented_vector(folder.path()));
+    let at = &node.address;
+    let (keys, envelope) = documented_vector(folder.path());
     publish(at, "customer-7", &envelope);
     request(at, "POST", "/subscribe", r#"{"id":"s","topics":["t"],"from":"earliest"}"#);
     let pulled = get(at, "/subscriptions/s/messages?wait=30s").json();

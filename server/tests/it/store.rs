@@ -50,7 +50,8 @@ fn store_reports_usage_and_compaction_reclaims_space() {
     assert_eq!((numbers(&after["disk"]), numbers(&after["memory"])), ((all / 2, 1), (all / 2, 1)));
     assert_eq!(after["compaction"]["completed"], 1, "{after}");
     let used_bytes = |report: &Value| report["disk"]["used_bytes"].as_u64().expect("a number");
-    let (before, after) = (used_bytes(&both), used_bytes(&after));
+    let before = used_bytes(&both);
+    let after = used_bytes(&after);
     println!("{before} bytes before, {after} after half of them were deleted");
     assert!(after + (all << 19) / 2 < before, "the space of {MESSAGES} MiB was not reclaimed");
     let report = run(command(SPRAWLCTL).args(["-n", &url, "store"]));

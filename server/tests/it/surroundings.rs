@@ -50,7 +50,8 @@ fn sighup_reloads_files_from_startup_on_and_keeps_what_is_broken() {
 #[test]
 fn node_serves_and_stops_while_nobody_reads_its_output() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let (port, closed) = (reserve_port(), || std::io::pipe().expect("a pipe").1);
+    let port = reserve_port();
+    let closed = || std::io::pipe().expect("a pipe").1;
     let mut node = spawn(
         node_in(folder.path()).args(["--http-port", &port]).stdout(closed()).stderr(closed()),
     );

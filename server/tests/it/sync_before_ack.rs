@@ -58,7 +58,8 @@ fn parse_trace(trace: &str) -> Vec<Syscall> {
             all.push(Syscall { name, arguments, result: number(result), began, ended: at });
         } else if let Some((call, result)) = rest.rsplit_once(" = ") {
             let (name, arguments) = call.split_once('(').unwrap_or((call, ""));
-            let (name, arguments) = (name.to_owned(), arguments.to_owned());
+            let name = name.to_owned();
+            let arguments = arguments.to_owned();
             all.push(Syscall { name, arguments, result: number(result), began: at, ended: at });
         }
     }

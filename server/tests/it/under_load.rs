@@ -41,7 +41,8 @@ impl Drop for Timings {
     fn drop(&mut self) {
         self.1.sort_unstable();
         let at = |index: usize| self.1.get(index).copied().unwrap_or_default();
-        let (p50, max) = (at(self.1.len() / 2), at(self.1.len().saturating_sub(1)));
+        let p50 = at(self.1.len() / 2);
+        let max = at(self.1.len().saturating_sub(1));
         let p99 = at(self.1.len().saturating_sub(1) * 99 / 100);
         println!("{}: {} times, p50 {p50:.2?}, p99 {p99:.2?}, max {max:.2?}", self.0, self.1.len());
     }

@@ -55,7 +55,8 @@ impl Consumers {
         view: &View,
         stats: &StatsByPartition,
     ) -> Vec<(Warning, Position)> {
-        let (mut earlier, mut warnings) = (std::mem::take(&mut self.0), Vec::new());
+        let mut earlier = std::mem::take(&mut self.0);
+        let mut warnings = Vec::new();
         for subscription in view.subscriptions.values() {
             let key = (subscription.id.clone(), subscription.created);
             let mut before = earlier.remove(&key).unwrap_or_default();
@@ -66,7 +67,8 @@ impl Consumers {
                 let stalled = topics.entry(&partition.topic).or_default();
                 if let Some((progress, held)) = position(stats, partition.id, &subscription.id) {
                     stalled.is_working |= cursor.stall.observe(now, progress);
-                    (cursor.waiting, cursor.in_flight) = (progress.waiting(), held);
+                    cursor.waiting = progress.waiting();
+                    cursor.in_flight = held;
                     cursor.next = Offset(stats[&partition.id].end.0.saturating_sub(cursor.waiting));
                 }
                 // An acknowledgement is not due before its lease ends.
@@ -97,7 +99,8 @@ fn position(
 ) -> Option<(Progress, u64)> {
     let stats = stats.get(&partition)?;
     let at = stats.backlogs.binary_search_by(|one| one.subscription.cmp(id)).ok()?;
-    let (backlog, retained) = (&stats.backlogs[at], stats.start.0..stats.end.0);
+    let backlog = &stats.backlogs[at];
+    let retained = stats.start.0..stats.end.0;
     Some((Progress::new(retained, backlog.pending, stats.delayed), backlog.in_flight))
 }
 
@@ -165,7 +168,8 @@ pub(crate) async fn explain(service: &Service, stalled: Vec<(Warning, Position)>
 /// Replaces the cause of a stall if the next message is not readable yet.
 async fn explain_transaction(service: &Service, warning: &mut Warning, position: Position) {
     let Some(topic) = warning.topic.clone() else { return };
-    let ((partition, next), wait) = (position, Duration::ZERO);
+    let (partition, next) = position;
+    let wait = Duration::ZERO;
     let from = FetchFrom::Offset(next);
     let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
     if let Ok(answer) = timeout(READ_WAIT, service.request(request, wait)).await
@@ -180,7 +184,8 @@ async fn explain_transaction(service: &Service, warning: &mut Warning, position:
 
 /// Replaces the cause of a stall where the group's coordinator knows a better one.
 async fn explain_groups(service: &Service, stalled: &mut [Warning]) {
-    let (view, deadline) = (service.view(), Instant::now() + MEMBERS_WAIT);
+    let view = service.view();
+    let deadline = Instant::now() + MEMBERS_WAIT;
     let mut groups: BTreeSet<SubscriptionId> =
         stalled.iter().filter_map(|one| one.subscription.clone()).collect();
     groups.retain(|id| view.is_group(id));
@@ -200,7 +205,8 @@ async fn explain_groups(service: &Service, stalled: &mut [Warning]) {
             Ok(_) | Err(_) => continue,
         };
         for warning in stalled.iter_mut().filter(|one| one.subscription.as_ref() == Some(id)) {
-            (warning.cause, warning.remedy) = (cause.to_owned(), remedy.to_owned());
+            warning.cause = cause.to_owned();
+            warning.remedy = remedy.to_owned();
         }
     }
 }

@@ -48,9 +48,13 @@ struct Watcher {
 }
 
 pub(crate) async fn run(service: &Service, features: &Features, copy: watch::Sender<Arc<Report>>) {
-    let (started, me) = (Instant::now(), service.identity().disk);
-    let (mut checks, mut watcher) = (NodeChecks::default(), Watcher::default());
-    let (mut round, mut copied, mut source) = (started, started, None::<DiskId>);
+    let started = Instant::now();
+    let me = service.identity().disk;
+    let mut checks = NodeChecks::default();
+    let mut watcher = Watcher::default();
+    let mut round = started;
+    let mut copied = started;
+    let mut source = None::<DiskId>;
     service.offer_warnings(Scope::Node, wire::encode(&Report::default()));
     service.offer_warnings(Scope::Cluster, wire::encode(&Report::default()));
     loop {
@@ -75,7 +79,8 @@ pub(crate) async fn run(service: &Service, features: &Features, copy: watch::Sen
         let senior = reports.into_iter().max_by_key(seniority);
         if let Some((disk, report)) = senior {
             log_changes(&earlier, &report);
-            (source, copied) = (Some(disk), round);
+            source = Some(disk);
+            copied = round;
             copy.send_replace(Arc::new(report));
         } else if copied.elapsed() >= COPY_AGE_MAX {
             copy.send_replace(Arc::new(Report { is_partial: true, ..own }));
@@ -94,7 +99,8 @@ impl Watcher {
         earlier: &Report,
     ) -> Option<Self> {
         let view = service.view();
-        let (ids, nodes) = (view.partitions.keys().copied().collect(), view.nodes.len());
+        let ids = view.partitions.keys().copied().collect();
+        let nodes = view.nodes.len();
         let (stats, readers) =
             join(service.partition_stats(ids), positions::collect(features, &view)).await;
         let Ok(mut stats) = stats else { return Some(self) };
@@ -174,7 +180,8 @@ async fn collect(service: &Service, nodes: &[DiskId], scope: Scope) -> Vec<(Disk
 }
 
 fn log_changes(earlier: &Report, report: &Report) {
-    let (raised, cleared) = (report.without(earlier), earlier.without(report));
+    let raised = report.without(earlier);
+    let cleared = earlier.without(report);
     for Warning { kind, summary, cause, remedy, .. } in raised.iter().take(LOGGED_MAX) {
         tracing::warn!(kind = kind.name(), summary, cause, remedy, "raised a warning");
     }

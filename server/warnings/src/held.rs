@@ -41,7 +41,8 @@ mod tests {
 
     #[test]
     fn warning_is_held_until_a_new_leader_has_a_trend() {
-        let (topic, mut held) = ("t".parse::<TopicName>().expect("a name"), Held::default());
+        let topic = "t".parse::<TopicName>().expect("a name");
+        let mut held = Held::default();
         let rounds = [(0, Some(1)), (10, None), (20, Some(2)), (130, Some(2)), (140, Some(2))];
         let found = rounds.map(|(seconds, leader)| {
             let now = Duration::from_secs(seconds);

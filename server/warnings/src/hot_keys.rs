@@ -32,14 +32,16 @@ impl HotKeys {
         skewed.truncate(PARTITIONS_MAX);
         self.0.retain(|id, _| skewed.iter().any(|one| one.partition.id == *id));
         let reads: Vec<_> = skewed.iter().map(|one| read_keys(service, one)).collect();
-        let (read, mut warnings) = (join_all(reads).await, Vec::new());
+        let read = join_all(reads).await;
+        let mut warnings = Vec::new();
         for (Growth { partition, rate, .. }, keys) in skewed.into_iter().zip(read) {
             let samples = self.0.entry(partition.id).or_default();
             if let Some(keys) = keys {
                 samples.observe(keys);
             }
             let Some((share, offset)) = samples.hot_key() else { continue };
-            let (topic, number) = (&partition.topic, partition.number);
+            let topic = &partition.topic;
+            let number = partition.number;
             let summary = format!(
                 "partition {number} of topic {topic} gets {rate:.0} messages/s, far more than the \
                  others"

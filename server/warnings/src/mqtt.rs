@@ -67,7 +67,9 @@ impl SessionLosses {
 }
 
 fn is_leader(service: &Service, number: u32) -> bool {
-    let (view, topic, me) = (service.view(), sessions_topic(), service.identity().disk);
+    let view = service.view();
+    let topic = sessions_topic();
+    let me = service.identity().disk;
     view.partition_number(&topic, number).is_some_and(|one| one.leader == me)
 }
 

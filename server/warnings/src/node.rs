@@ -44,7 +44,8 @@ struct Space {
 
 impl NodeChecks {
     pub(crate) async fn check(&mut self, service: &Service, now: Duration) -> Vec<Warning> {
-        let (name, host) = (service.node_id(), service.host_source());
+        let name = service.node_id();
+        let host = service.host_source();
         let reading = blocking(move || host.map(|host| host.read())).await.flatten();
         let shards = service.shard_statuses().await.ok();
         let mut warnings: Vec<Warning> = Vec::new();
@@ -87,7 +88,9 @@ impl NodeChecks {
     }
 
     fn check_links(&mut self, service: &Service) -> Option<Warning> {
-        let (view, mut slow, mut measured) = (service.view(), Vec::new(), 0);
+        let view = service.view();
+        let mut slow = Vec::new();
+        let mut measured = 0;
         self.links.retain(|disk, _| view.nodes.contains_key(disk));
         for peer in service.node().peer_latencies() {
             let Some(round_trip) = peer.round_trip else { continue };
@@ -121,7 +124,8 @@ impl Space {
         let total = Some(reading.disk_total_bytes).filter(|total| *total > 0)?;
         let on_disk = room(total, total.saturating_sub(reading.disk_available_bytes));
         let in_limit = reading.data_bytes_max.map_or(u64::MAX, |max| room(max, reading.data_bytes));
-        let (headroom, data) = (on_disk.min(in_limit) as f64, reading.data_bytes as f64);
+        let headroom = on_disk.min(in_limit) as f64;
+        let data = reading.data_bytes as f64;
         if let Some((headroom_before, data_before)) = self.previous.replace((headroom, data)) {
             self.lost += (headroom_before - headroom - self.lost) * CHANGE_WEIGHT;
             self.grown += (data - data_before - self.grown) * CHANGE_WEIGHT;
@@ -161,7 +165,8 @@ mod tests {
             (0, None, "files outside", 800),
             (100, Some(5_000), "its data grows", 350),
         ] {
-            let (mut space, mut warning) = (Space::default(), None);
+            let mut space = Space::default();
+            let mut warning = None;
             for round in 0..=10 {
                 let reading = Reading {
                     disk_total_bytes: 10_000,

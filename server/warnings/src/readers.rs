@@ -56,7 +56,8 @@ impl Readers {
         stats: &StatsByPartition,
         readers: &[Reader],
     ) -> Vec<Warning> {
-        let (mut earlier, mut warnings) = (std::mem::take(&mut self.0), Vec::new());
+        let mut earlier = std::mem::take(&mut self.0);
+        let mut warnings = Vec::new();
         for reader in readers {
             let mut one = earlier.remove(&reader.label()).unwrap_or_default();
             one.cursors.retain(|id, _| {
@@ -70,8 +71,8 @@ impl Readers {
                     }
                     (Input::Local(next), Some((stats, partition))) => {
                         let progress = one.observe(now, id, next, (stats.start, stats.end));
-                        let (cursor, config) =
-                            (one.cursors.entry(id).or_default(), &partition.config);
+                        let cursor = one.cursors.entry(id).or_default();
+                        let config = &partition.config;
                         let mean = stats.bytes as f64 / stats.on_disk.max(1) as f64;
                         let bytes = mean * progress.waiting().min(stats.messages) as f64;
                         let by_size =
@@ -119,10 +120,12 @@ impl Followed {
         next: Offset,
         (start, end): (Offset, Offset),
     ) -> Progress {
-        let (cursor, next) = (self.cursors.entry(id).or_default(), next.max(start).min(end));
+        let cursor = self.cursors.entry(id).or_default();
+        let next = next.max(start).min(end);
         cursor.is_behind = next < cursor.end;
         cursor.oldest = cursor.oldest.filter(|_| cursor.is_behind);
-        (cursor.next, cursor.end) = (next, end);
+        cursor.next = next;
+        cursor.end = end;
         let progress = Progress::new(start.0..end.0, end.0 - next.0, 0);
         if cursor.stall.observe(now, progress) {
             self.moved_at = Some(now);
@@ -186,8 +189,10 @@ impl Cursor {
         let Some(of) = view.partitions.get(&id).filter(|it| it.config.retention.is_some()) else {
             return;
         };
-        let (topic, partition) = (of.topic.clone(), of.number);
-        let (from, wait) = (FetchFrom::Offset(self.next), Duration::ZERO);
+        let topic = of.topic.clone();
+        let partition = of.number;
+        let from = FetchFrom::Offset(self.next);
+        let wait = Duration::ZERO;
         let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
         if let Ok(answer) = timeout(READ_WAIT, service.request(request, wait)).await
             && let Ok(page) = response::fetched(answer)
@@ -203,11 +208,14 @@ mod tests {
 
     /// Returns the warnings after 200 s, in which partition 1 is stuck and 2 moves at `pace`.
     fn stalls(condition: Condition, linger: u64, pace: u64) -> Vec<Warning> {
-        let (name, linger) = ("copy".to_owned(), Duration::from_secs(linger));
+        let name = "copy".to_owned();
+        let linger = Duration::from_secs(linger);
         let reader = Reader { kind: "job", name, condition, linger, inputs: BTreeMap::new() };
-        let (mut one, topic) = (Followed::default(), "t".parse::<TopicName>().expect("a name"));
+        let mut one = Followed::default();
+        let topic = "t".parse::<TopicName>().expect("a name");
         for round in 0..=20 {
-            let (now, bounds) = (Duration::from_secs(round * 10), (Offset(0), Offset(100)));
+            let now = Duration::from_secs(round * 10);
+            let bounds = (Offset(0), Offset(100));
             one.observe(now, PartitionId(1), Offset(40), bounds);
             one.observe(now, PartitionId(2), Offset(round * pace), bounds);
         }

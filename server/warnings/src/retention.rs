@@ -53,7 +53,8 @@ impl Retention {
         let keys: Vec<CursorKey> =
             all.iter().filter(|one| one.age_max.is_some()).map(|one| one.key.clone()).collect();
         let reports = service.read_cursors(keys, CursorAction::Report, READ_WAIT).await;
-        let (mut earlier, mut warnings) = (std::mem::take(&mut self.0), Vec::new());
+        let mut earlier = std::mem::take(&mut self.0);
+        let mut warnings = Vec::new();
         for mut one in all {
             let mut expires_in = None;
             if let Some(max) = one.age_max
@@ -112,7 +113,8 @@ impl Candidate {
         let age_max = config.retention.filter(|max| !max.is_zero());
         let age = age_max.map_or(0.0, |max| span.div_duration_f64(max));
         // The disk may still hold messages that retention has deleted.
-        let (by_age, by_size) = (unread * age.min(1.0), unread * size.min(1.0));
+        let by_age = unread * age.min(1.0);
+        let by_size = unread * size.min(1.0);
         if !is_pending && (progress.waiting() == 0 || age.max(by_size) < FOLLOWED_SHARE) {
             return None;
         }
@@ -143,8 +145,8 @@ impl Candidate {
     fn warning(&self, view: &View, left: Duration) -> Warning {
         let CursorKey { subscription, topic, partition } = &self.key;
         let name = consumer_name(view, &subscription.id);
-        let (consumer, shares) =
-            ((name.as_str(), "start or add consumers"), (self.by_age, self.by_size));
+        let consumer = (name.as_str(), "start or add consumers");
+        let shares = (self.by_age, self.by_size);
         let warning = expiring(consumer, (topic, *partition), self.progress, shares, left);
         Warning { subscription: Some(subscription.id.clone()), ..warning }
     }

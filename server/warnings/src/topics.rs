@@ -42,7 +42,8 @@ impl Topics {
         // Silence is good news for a topic of dead letters.
         let dead: BTreeSet<&TopicName> =
             view.topics.values().filter_map(|one| one.config.dead_letter_topic.as_ref()).collect();
-        let (mut warnings, mut skewed) = (Vec::new(), Vec::new());
+        let mut warnings = Vec::new();
+        let mut skewed = Vec::new();
         for topic in view.topics.values().filter(|one| !is_reserved_for_kafka(&one.name)) {
             let Some(first) = topic.partitions.first() else { continue };
             let grown: Vec<Growth> =
@@ -64,7 +65,8 @@ impl Topics {
                 let warning = Warning::new(Kind::TopicSilent, summary, explain(view, topic));
                 warnings.push(Warning { topic: Some(name.clone()), ..warning });
             }
-            let (total, count) = (grown.iter().map(|one| one.rate).sum::<f64>(), grown.len());
+            let total = grown.iter().map(|one| one.rate).sum::<f64>();
+            let count = grown.len();
             skewed.extend(grown.into_iter().filter(|one| is_skewed(one.rate, total, count)));
         }
         (warnings, skewed)

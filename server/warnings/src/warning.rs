@@ -175,7 +175,8 @@ mod tests {
 
     fn filling(node: u64, left: u64) -> Warning {
         let warning = Warning::new(Kind::DiskFilling, String::new(), ("", ""));
-        let (node, time_left) = (Some(node.to_string()), Some(Duration::from_secs(left)));
+        let node = Some(node.to_string());
+        let time_left = Some(Duration::from_secs(left));
         Warning { node, time_left, since: WallTime(left), ..warning }
     }
 

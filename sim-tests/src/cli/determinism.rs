@@ -67,7 +67,8 @@ impl DeterminismArgs {
             all.entry(seed).or_insert(runs).is_ok()
         });
         bar.finish_and_clear();
-        let (mut different, mut golden) = (0, GoldenHashes::read()?);
+        let mut different = 0;
+        let mut golden = GoldenHashes::read()?;
         for (seed, runs) in all {
             for (world, (first, second)) in runs? {
                 if !self.short {
@@ -96,7 +97,8 @@ impl DeterminismArgs {
         bar: &ProgressBar,
     ) -> std::io::Result<Vec<(&'static str, Hashes)>> {
         let with = self.with.as_deref();
-        let (number, before) = (seed.to_string(), (seed + 1).to_string());
+        let number = seed.to_string();
+        let before = (seed + 1).to_string();
         let after = ["--after", &before];
         let worlds = [("node", &after[..]), ("cluster", &[]), ("third", &[])];
         let mut runs = Vec::new();
@@ -191,8 +193,10 @@ fn first_difference(first: &str, second: &str) -> Option<String> {
     let (number, (one, other)) = lines.find(|(_, (one, other))| one != other)?;
     let common = one.chars().zip(other.chars()).take_while(|(one, other)| one == other).count();
     let shown = |line: &str, from| line.chars().skip(from).take(SHOWN_MAX).collect::<String>();
-    let (head, from) = (shown(one, 0), common.saturating_sub(SHOWN_MAX / 2));
-    let (one, other) = (shown(one, from), shown(other, from));
+    let head = shown(one, 0);
+    let from = common.saturating_sub(SHOWN_MAX / 2);
+    let one = shown(one, from);
+    let other = shown(other, from);
     Some(format!("  first difference at line {number}: {}\n  < {one}\n  > {other}", head.trim()))
 }
 
@@ -201,7 +205,8 @@ fn run_twice(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io::Resul
     let start = |program: &Path, more: &[&str]| {
         Command::new(program).args(run).args(more).stdout(Stdio::piped()).spawn()
     };
-    let (first, second) = (start(with.unwrap_or(&own), &[])?, start(&own, more)?);
+    let first = start(with.unwrap_or(&own), &[])?;
+    let second = start(&own, more)?;
     Ok([first.wait_with_output()?, second.wait_with_output()?])
 }
 

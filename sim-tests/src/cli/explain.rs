@@ -33,7 +33,8 @@ impl ExplainArgs {
     }
 
     fn try_run(&self) -> Result<u8, u8> {
-        let (case, plant) = (self.which.case()?, self.which.bug.plant());
+        let case = self.which.case()?;
+        let plant = self.which.bug.plant();
         let file = self.html.as_ref().and_then(Option::as_ref).unwrap_or(&self.output);
         if self.which.is_read_from(file) {
             eprintln!("'{}' is the plan; name another file for the page", file.display());

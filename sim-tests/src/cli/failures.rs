@@ -12,8 +12,10 @@ pub(super) fn report(origin: Option<&str>, bug: &BugArg, case: &TestCase, result
     if result.violations().is_empty() && result.vacuous().is_none() {
         return;
     }
-    let (tool, bug) = (bug.tool(), bug.argument());
-    let (saved, commit) = (save_plan(&case.name(), case), git_commit());
+    let tool = bug.tool();
+    let bug = bug.argument();
+    let saved = save_plan(&case.name(), case);
+    let commit = git_commit();
     match (origin, saved) {
         (Some(origin), Ok(path)) => {
             println!("{tool} replay {origin}{bug}   # at commit {commit}");

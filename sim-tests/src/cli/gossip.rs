@@ -170,7 +170,8 @@ impl GossipSummary {
     }
 
     fn print(&self, elapsed: Duration) {
-        let (hours, seconds) = (self.simulated.as_secs_f64() / 3_600.0, elapsed.as_secs_f64());
+        let hours = self.simulated.as_secs_f64() / 3_600.0;
+        let seconds = elapsed.as_secs_f64();
         println!("gossip: {} runs, {hours:.2} h simulated in {seconds:.1} s", self.runs);
         let speed = self.simulated.as_secs_f64() / seconds;
         let rate = self.steps as f64 / seconds / 1e6;
@@ -192,10 +193,12 @@ impl GossipSummary {
         }
         line("crash detected by one node", &self.stats.detected);
         line("crash detected by all nodes", &self.stats.detected_by_all);
-        let (suspected, false_failures) = (self.stats.false_suspicions, self.stats.false_failures);
+        let suspected = self.stats.false_suspicions;
+        let false_failures = self.stats.false_failures;
         println!("live nodes suspected: {suspected}, declared failed: {false_failures}");
         let runs = self.runs as f64;
-        let (bytes, datagrams) = (self.traffic.0 / runs, self.traffic.1 / runs);
+        let bytes = self.traffic.0 / runs;
+        let datagrams = self.traffic.1 / runs;
         if self.churn_stats.changes() > 0 {
             let GossipStats { false_suspicions: suspected, false_failures: false_verdicts, .. } =
                 self.churn_stats;

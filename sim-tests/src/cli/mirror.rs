@@ -58,8 +58,10 @@ impl MirrorArgs {
             (outcome, events)
         };
         let command = format!("{} mirror{}", self.bug.tool(), self.bug.argument());
-        let (mut runs, mut failures) = (0, 0);
-        let (mut counts, mut violated) = (MirrorCounts::new(), BTreeSet::new());
+        let mut runs = 0;
+        let mut failures = 0;
+        let mut counts = MirrorCounts::new();
+        let mut violated = BTreeSet::new();
         let seeds = self.seed..self.seed.saturating_add(self.seeds);
         run_parallel(seeds, self.jobs, self.budget, run, |seed, (outcome, events)| {
             runs += 1;

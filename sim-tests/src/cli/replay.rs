@@ -107,7 +107,8 @@ impl ReplayArgs {
     }
 
     fn try_run(&self) -> Result<u8, u8> {
-        let (case, plant) = (self.which.case()?, self.which.bug.plant());
+        let case = self.which.case()?;
+        let plant = self.which.bug.plant();
         if self.until.is_some() && self.lines.since > self.until {
             eprintln!("--since must not be later than --until");
             return Err(exit::USAGE);

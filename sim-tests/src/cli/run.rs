@@ -137,18 +137,16 @@ impl RunArgs {
         nodes: Option<NodeRange>,
         bug: BugArg,
     ) -> Self {
-        let (profile, scenario) = (Profile::Swarm, None);
-        let (with, chaos, short) = (Vec::new(), None, false);
         Self {
             sweep,
-            profile,
+            profile: Profile::Swarm,
             world,
-            scenario,
+            scenario: None,
             nodes,
-            chaos,
-            short,
+            chaos: None,
+            short: false,
             features: FeatureArgs::default(),
-            with,
+            with: Vec::new(),
             bug,
             is_measured: true,
         }
@@ -202,7 +200,8 @@ impl RunArgs {
     fn seed_specs(&self, seed: u64) -> Vec<SeedSpec> {
         let kinds = self.world.kinds(self.scenario.unwrap_or_default());
         let nodes = self.nodes.map(|nodes| nodes.for_seed(seed));
-        let (calm, chaos) = (self.profile == Profile::Calm, self.chaos);
+        let calm = self.profile == Profile::Calm;
+        let chaos = self.chaos;
         // With `--world both`, `--nodes` applies only to the cluster.
         let nodes =
             |kind| nodes.filter(|_| kind != WorldKind::Node || self.world == WorldSelection::Node);

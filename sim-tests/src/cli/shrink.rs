@@ -50,7 +50,8 @@ impl ShrinkArgs {
     }
 
     fn try_run(&self) -> Result<u8, u8> {
-        let (case, plant) = (self.which.case()?, self.which.bug.plant());
+        let case = self.which.case()?;
+        let plant = self.which.bug.plant();
         let result = case.run(RunOptions::quiet(), plant);
         let Some(invariant) = self.target_invariant(&result) else {
             let violated: Vec<_> = result.violations().keys().copied().collect();

@@ -62,8 +62,9 @@ impl SoakArgs {
             };
             pools.iter().map(run).collect::<Vec<_>>()
         };
-        let (mut summary, mut seeded, mut mutated) =
-            (Summary::new(), PlanCounts::default(), PlanCounts::default());
+        let mut summary = Summary::new();
+        let mut seeded = PlanCounts::default();
+        let mut mutated = PlanCounts::default();
         Sweep::endless(from, self.lasts).run(run_seed, |_, results| {
             for ((_, pool), (spec, case, result)) in pools.iter().zip(results) {
                 let name = spec.map(|spec| spec.to_string());

@@ -101,7 +101,9 @@ pub(super) fn run_parallel<T: Send>(
     done: impl FnMut(u64, T) -> bool + Send,
 ) {
     let jobs = jobs.or(std::thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
-    let (seeds, next, started) = (seeds.into(), AtomicU64::new(0), Instant::now());
+    let seeds = seeds.into();
+    let next = AtomicU64::new(0);
+    let started = Instant::now();
     let done = Mutex::new((done, true));
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {

@@ -112,7 +112,8 @@ fn invariants_page() -> io::Result<String> {
 /// Returns the doc comment of a value's enum variant in `source`, joined into one line.
 fn variant_doc(source: &str, value: impl Debug) -> io::Result<String> {
     let word = |text: &str| text.trim().split([' ', ',']).next().map(str::to_owned);
-    let (variant, mut lines) = (word(&format!("{value:?}")), Vec::new());
+    let variant = word(&format!("{value:?}"));
+    let mut lines = Vec::new();
     for line in source.lines() {
         match line.trim().strip_prefix("/// ") {
             Some(text) => lines.push(text),

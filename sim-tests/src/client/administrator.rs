@@ -31,7 +31,8 @@ const SCRATCH: &str = "scratch";
 pub(crate) async fn configure(ctx: ClientContext, topic: u32, topic_plan: TopicPlan) {
     let mut http = HttpClient::default();
     let retention = topic_plan.retention_ms.map(|ms| format!("{ms}ms"));
-    let (bytes, compacts) = (topic_plan.retention_bytes, topic_plan.compacts);
+    let bytes = topic_plan.retention_bytes;
+    let compacts = topic_plan.compacts;
     let body = json!({ "retention": retention, "retention_bytes": bytes, "compaction": compacts });
     let body = Bytes::from(body.to_string());
     let path = format!("/topics/{}", topic_name(topic));
@@ -47,7 +48,8 @@ pub(crate) async fn configure(ctx: ClientContext, topic: u32, topic_plan: TopicP
 /// Performs random admin operations until the fault phase ends.
 pub(crate) async fn run_admin(ctx: ClientContext, plan: AdminPlan, topics: u32, mut rng: SimRng) {
     let mut http = HttpClient::default();
-    let (mut gone, mut redrives) = (Vec::new(), plan.redrives);
+    let mut gone = Vec::new();
+    let mut redrives = plan.redrives;
     for round in 0u64.. {
         let pause = rng.range(1, 2 * plan.pause_ms);
         tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -126,7 +128,8 @@ fn expect_redriven(ctx: &ClientContext, topic: u32, letter: &Value) {
     };
     let payload = letter["payload"].as_str().unwrap_or_default().as_bytes().to_vec();
     let origin = letter["headers"]["Sprawl-Dead-Topic"].as_str().and_then(topic_number);
-    let (topic, attempts) = (origin.unwrap_or(topic), vec![AttemptOutcome::Unknown]);
+    let topic = origin.unwrap_or(topic);
+    let attempts = vec![AttemptOutcome::Unknown];
     let sent_ms = ctx.now_ms();
     let message = PublishedMessage {
         topic,

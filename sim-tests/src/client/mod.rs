@@ -66,8 +66,16 @@ impl ClientContext {
         let started_at = tokio::time::Instant::now();
         let phase = Arc::new(Mutex::new(RunPhase::Chaos));
         let history = Arc::new(Mutex::new(history));
-        let (down_ms, acknowledged) = (Arc::default(), Arc::default());
-        Self { history, findings, trace, starts, down_ms, started_at, phase, acknowledged }
+        Self {
+            history,
+            findings,
+            trace,
+            starts,
+            down_ms: Arc::default(),
+            started_at,
+            phase,
+            acknowledged: Arc::default(),
+        }
     }
 
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
@@ -118,7 +126,8 @@ impl ClientContext {
 
     /// Records the time and the node's start count as a request is sent.
     fn begin_request(&self) -> RequestWindow {
-        let (now_ms, starts) = (self.now_ms(), self.starts());
+        let now_ms = self.now_ms();
+        let starts = self.starts();
         let overlapped = false;
         RequestWindow { from_ms: now_ms, to_ms: now_ms, starts, starts_after: starts, overlapped }
     }

@@ -33,7 +33,8 @@ pub(crate) async fn read(ctx: ClientContext, topics: u32, mut rng: SimRng) {
 }
 
 async fn by_offset(ctx: &ClientContext, http: &mut HttpClient, topic: u32, rng: &mut SimRng) {
-    let (from, max) = (rng.log_range(1, 2_000) - 1, rng.log_range(1, 100));
+    let from = rng.log_range(1, 2_000) - 1;
+    let max = rng.log_range(1, 100);
     let wait = rng.pick(&["0", "300ms", "2s"]);
     let query = format!("offset={from}&max={max}&wait={wait}");
     let (response, window) = fetch(ctx, http, topic, &query, REQUEST_TIMEOUT).await;
@@ -67,7 +68,8 @@ async fn by_time(ctx: &ClientContext, http: &mut HttpClient, topic: u32, rng: &m
     let Some(body) = response.ok() else { return };
     let page = observe_page(ctx, (topic, None), body, window);
     let mut history = ctx.history();
-    let (start, found) = (Offset(page.start), Offset(page.from));
+    let start = Offset(page.start);
+    let found = Offset(page.from);
     history.time_lookups.push(TimeLookup { topic, time_ms, start, found, at_ms: window.to_ms });
     history.count(history::FOUND_BY_TIME, u64::from(!page.messages.is_empty()));
 }
@@ -134,7 +136,8 @@ pub(super) fn observe_page(
     let number = |field: &str| body[field].as_u64().unwrap_or(0);
     let next = number("next_offset");
     let first = messages.first().map_or(next, |seen| seen.offset.0);
-    let (start, end) = (number("start_offset"), number("end_offset"));
+    let start = number("start_offset");
+    let end = number("end_offset");
     let page = FetchPage { topic, from: from.unwrap_or(first), messages, next, start, end };
     check_page(&mut ctx.history(), &page, window, &ctx.findings);
     page

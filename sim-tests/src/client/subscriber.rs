@@ -44,7 +44,8 @@ pub(crate) async fn subscribe(
     rng: SimRng,
 ) {
     tokio::time::sleep(Duration::from_millis(plan.at_ms)).await;
-    let (name, idle) = (format!("s{number}"), Duration::from_millis(plan.idle_ms));
+    let name = format!("s{number}");
+    let idle = Duration::from_millis(plan.idle_ms);
     let subscribed = SubscriptionRecord {
         topics: plan.topics.clone(),
         latest: plan.latest,
@@ -150,9 +151,12 @@ impl SubscriberClient {
                 return;
             }
         }
-        let (mut processed, mut nacked, mut rejected) = (Vec::new(), Vec::new(), Vec::new());
+        let mut processed = Vec::new();
+        let mut nacked = Vec::new();
+        let mut rejected = Vec::new();
         for one in deliveries {
-            let (nacks, rejects) = (self.plan.nacks_percent, self.plan.rejects_percent);
+            let nacks = self.plan.nacks_percent;
+            let rejects = self.plan.rejects_percent;
             if one.poison {
                 // Nack a poison message, or let its lease expire.
                 if !chaos || self.rng.percent(50) {

@@ -22,7 +22,8 @@ pub(crate) async fn probe(ctx: &ClientContext, topic: u32, limit: Duration) -> b
     let mut http = HttpClient::default();
     let id = format!("probe-{topic}");
     let body = json!({ "topic": topic_name(topic), "id": id, "payload": "probe" });
-    let (payload, attempts) = (b"probe".to_vec(), vec![AttemptOutcome::Unknown]);
+    let payload = b"probe".to_vec();
+    let attempts = vec![AttemptOutcome::Unknown];
     let sent_ms = ctx.now_ms();
     let message =
         PublishedMessage { topic, payload, sent_ms, attempts, ..PublishedMessage::default() };
@@ -69,10 +70,12 @@ pub(crate) async fn read_back(ctx: &ClientContext, topic: u32) -> ReadBack {
         };
         let page = observe_page(ctx, (topic, Some(from)), body, window);
         back.messages.extend(page.messages);
-        (back.start, back.at_ms) = (Offset(page.start), window.to_ms);
+        back.start = Offset(page.start);
+        back.at_ms = window.to_ms;
         if page.next >= page.end || page.next <= from {
             if page.next != page.end {
-                let (next, end) = (page.next, page.end);
+                let next = page.next;
+                let end = page.end;
                 let detail =
                     format!("reading topic {topic} stopped at offset {next}, but its end is {end}");
                 ctx.findings.violated("EveryRequestResolves", detail);
@@ -120,7 +123,8 @@ pub(crate) async fn read_dead_letters(
             check_dead_letter(ctx, message);
             dead_letters.push(message.clone());
         }
-        let (next, end) = (body["next_offset"].as_u64(), body["end_offset"].as_u64());
+        let next = body["next_offset"].as_u64();
+        let end = body["end_offset"].as_u64();
         let next = next.unwrap_or(from);
         if next <= from || Some(next) >= end {
             return (next.max(from), dead_letters);

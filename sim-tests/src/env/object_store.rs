@@ -87,8 +87,14 @@ impl SimObjectStore {
         findings: Findings,
     ) -> Self {
         findings.lock().tiers = Some(TierChecker::default());
-        let (plan, inner) = (Arc::new(plan), Arc::new(Mutex::new(StoreState::new(rng))));
-        Self { plan, started_at, findings, wrong_store_since: None, must_encrypt: false, inner }
+        Self {
+            plan: Arc::new(plan),
+            started_at,
+            findings,
+            wrong_store_since: None,
+            must_encrypt: false,
+            inner: Arc::new(Mutex::new(StoreState::new(rng))),
+        }
     }
 
     /// Returns the archive configuration for a starting node.

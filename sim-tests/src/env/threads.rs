@@ -155,10 +155,13 @@ mod tests {
     /// Returns the orders in which two threads take two steps each.
     fn orders(is_exclusive: bool) -> BTreeSet<String> {
         let order = |seed| {
-            let (mut threads, mut rng) = (Threads::new(), SimRng::new(seed, 0));
-            let (steps, shared) = (Arc::new(Mutex::new(String::new())), Arc::new(Mutex::new(())));
+            let mut threads = Threads::new();
+            let mut rng = SimRng::new(seed, 0);
+            let steps = Arc::new(Mutex::new(String::new()));
+            let shared = Arc::new(Mutex::new(()));
             for name in ['a', 'b'] {
-                let (steps, shared) = (steps.clone(), shared.clone());
+                let steps = steps.clone();
+                let shared = shared.clone();
                 threads.spawn((), move || {
                     let _guard = is_exclusive.then(|| {
                         await_lock(&|| shared.try_lock().is_ok());

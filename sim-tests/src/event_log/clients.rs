@@ -121,7 +121,8 @@ impl ClientHistory {
     fn names(&self, detail: &str) -> BTreeSet<String> {
         let clients: BTreeSet<_> =
             self.events.iter().map(|(_, text)| self.ids.client(text)).collect();
-        let (mut names, mut previous) = (BTreeSet::new(), "");
+        let mut names = BTreeSet::new();
+        let mut previous = "";
         for word in words(detail) {
             let is_id = word.starts_with(char::is_alphabetic) && word.contains(char::is_numeric);
             if NUMBERED.contains(&previous) && word.parse::<u64>().is_ok() {

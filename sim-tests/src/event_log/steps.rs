@@ -13,7 +13,8 @@ use super::{EventLog, LineKind, PendingRequests, Subject, Verbosity};
 impl EventLog {
     pub(crate) fn print_shard_input(&mut self, machine: usize, shard: ShardId, input: &ShardInput) {
         let Some(requests) = self.requests(machine) else { return };
-        let (subject, source) = (requests.on_shard_input(shard, input), shard_name(machine, shard));
+        let subject = requests.on_shard_input(shard, input);
+        let source = shard_name(machine, shard);
         if let ShardInput::Viewed(view) = input {
             return self.print_view(&source, "<-", view);
         }
@@ -41,7 +42,8 @@ impl EventLog {
 
     pub(crate) fn print_task_input(&mut self, machine: usize, input: &TaskInput) {
         let Some(requests) = self.requests(machine) else { return };
-        let (subject, source) = (requests.on_task_input(input), format!("tasks {machine}"));
+        let subject = requests.on_task_input(input);
+        let source = format!("tasks {machine}");
         if let TaskInput::Received { message: TaskMessage::View(view), .. } = input {
             return self.print_view(&source, "<-", view);
         }

@@ -72,7 +72,8 @@ fn replace(mut text: &str, marker: &str, decoder: Decoder) -> String {
 
 /// Parses the `Debug` text of `Bytes` at the start of `text`, and returns the rest too.
 fn parse_bytes(text: &str) -> Option<(Vec<u8>, &str)> {
-    let (mut rest, mut bytes) = (text.strip_prefix("b\"")?, Vec::new());
+    let mut rest = text.strip_prefix("b\"")?;
+    let mut bytes = Vec::new();
     loop {
         let (byte, length) = match rest.as_bytes() {
             [b'"', ..] => return Some((bytes, &rest[1..])),

@@ -145,7 +145,8 @@ fn record_effect(
             timeline.record(at, EventCategory::Disk, Some(*partition), text);
         }
         ShardEffect::Recall { partition, segment, wanted, .. } => {
-            let (first, last) = (segment.first, segment.last);
+            let first = segment.first;
+            let last = segment.last;
             let text = || format!("remote read of {wanted:?} from entries {first} to {last}");
             timeline.record(at, EventCategory::Disk, Some(*partition), text);
         }
@@ -166,7 +167,8 @@ fn record_effect(
 fn describe_archive_result(number: u64, result: &Result<ArchiveDone, String>) -> String {
     match result {
         Ok(ArchiveDone::Put(segment)) => {
-            let (first, last) = (segment.first, segment.last);
+            let first = segment.first;
+            let last = segment.last;
             format!("entries {first} to {last} are in the object store")
         }
         Ok(ArchiveDone::Compacted(segments)) => {
@@ -202,7 +204,8 @@ fn describe_message(message: &ReplicaMessage) -> String {
             )
         }
         ReplicaMessage::Append { epoch, previous, records, commit, .. } => {
-            let (first, count) = (previous.index.0 + 1, records.len() as u64);
+            let first = previous.index.0 + 1;
+            let count = records.len() as u64;
             match count {
                 0 => format!("append in epoch {epoch}: committed up to {commit}"),
                 _ => format!(
@@ -269,7 +272,8 @@ pub(crate) fn view_changes(before: &View, after: &View) -> Vec<ViewChange> {
         let members = members.map(|one| format!("{} {:?}", name(one.disk), one.standing));
         let members = members.collect::<Vec<_>>().join(", ");
         let frozen = if new.frozen { ", frozen" } else { "" };
-        let (topic, version) = (&new.topic, new.version);
+        let topic = &new.topic;
+        let version = new.version;
         let text = format!("'{topic}', {leader}; ISR: {members}{frozen}, version {version}");
         changes.push((lane, EventCategory::Partition, Some(new.id), text));
     }

@@ -157,7 +157,8 @@ impl Timeline {
     ) {
         self.with_data(|data, at_us| {
             let lane = data.lane(lane);
-            let (partition, text) = (partition.map(|id| id.0), truncate(text()));
+            let partition = partition.map(|id| id.0);
+            let text = truncate(text());
             data.moments.push(TimelineEvent { at_us, lane, kind, partition, text });
         });
     }
@@ -198,8 +199,10 @@ impl Timeline {
         text: impl FnOnce() -> String,
     ) {
         self.with_data(|data, sent_us| {
-            let (from, to) = (data.lane(from), data.lane(to));
-            let (partition, text) = (partition.map(|id| id.0), truncate(text()));
+            let from = data.lane(from);
+            let to = data.lane(to);
+            let partition = partition.map(|id| id.0);
+            let text = truncate(text());
             let number = data.flights.len();
             let flight =
                 TimelineMessage { from, sent_us, to, came_us: None, kind, partition, text };

@@ -138,7 +138,8 @@ impl Paths {
         let logs = self.logs.iter_mut().filter(|((own, _), _)| *own == lane);
         let unsynced = logs.map(|((_, id), log)| (*id, std::mem::take(&mut log.unsynced)));
         for (partition, entries) in Vec::from_iter(unsynced).into_iter().filter(|_| loses_power) {
-            let (at, entries) = (Place { lane, flight: None }, entries.into_keys().collect());
+            let at = Place { lane, flight: None };
+            let entries = entries.into_keys().collect();
             self.add_for_entries(at, partition, entries, StepKind::Loss, "has not synced");
         }
     }
@@ -155,8 +156,10 @@ impl Paths {
         }
         for record in batch.records.iter().flat_map(|it| it.expand(partition)).flatten() {
             let Some(name) = name_of(&record) else { continue };
-            let (index, offset) = (record.header().index, record.header().offset);
-            let (epoch, place) = (record.header().epoch, (cluster, partition, offset));
+            let index = record.header().index;
+            let offset = record.header().offset;
+            let epoch = record.header().epoch;
+            let place = (cluster, partition, offset);
             let text = format!("writes it as entry {index}, offset {offset}, in epoch {epoch}");
             let path = self.add(&name, at, StepKind::Disk, text);
             path.places.insert((partition.0, index.0, offset.0));
@@ -234,7 +237,8 @@ impl Paths {
 
     fn add(&mut self, name: &str, at: Place, kind: StepKind, text: String) -> &mut Path {
         let path = self.by_name.entry(name.to_owned()).or_default();
-        let (at_us, lane) = (elapsed().as_micros() as u64, at.lane.number());
+        let at_us = elapsed().as_micros() as u64;
+        let lane = at.lane.number();
         path.steps.push(PathStep { at_us, lane, kind, text, flight: at.flight });
         path
     }
@@ -276,9 +280,15 @@ mod tests {
     const PARTITION: PartitionId = PartitionId(1);
 
     fn write(paths: &mut Paths, machine: usize, id: &str, cut_after: Option<EntryIndex>) {
-        let (epoch, index, offset) = (Default::default(), EntryIndex(5), Offset(3));
         let (time, timing) = Default::default();
-        let header = Header { epoch, index, offset, time, is_message: true, timing };
+        let header = Header {
+            epoch: Default::default(),
+            index: EntryIndex(5),
+            offset: Offset(3),
+            time,
+            is_message: true,
+            timing,
+        };
         let id = id.parse().expect("the id is valid");
         let envelope =
             Envelope { id, key: None, sequence: None, content_type: None, headers: vec![] };

@@ -70,7 +70,9 @@ fn check_message(
     if done || history.dead_letters.has(name, seen.topic, &seen.id) {
         return;
     }
-    let (id, offset, count) = (&seen.id, seen.offset, received.map_or(0, |held| held.count));
+    let id = &seen.id;
+    let offset = seen.offset;
+    let count = received.map_or(0, |held| held.count);
     if received.is_none() && message.sent_ms > answered_ms {
         let detail = format!(
             "{name} was created at {answered_ms} ms, but never received the later message {id}"

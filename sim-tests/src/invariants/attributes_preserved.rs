@@ -20,7 +20,8 @@ pub(crate) fn check_attributes(
     skew_ms: u64,
     findings: &Findings,
 ) {
-    let (timing, terms) = (header.timing, published.terms);
+    let timing = header.timing;
+    let terms = published.terms;
     let (end, span) = timing.expires.zip(terms.ttl).unwrap_or((timing.due, terms.delay));
     let ahead_ms = (header.time.0 + span.as_millis() as u64).saturating_sub(end.0);
     let is_log_ahead = ahead_ms > LOG_AHEAD_MS_MAX && ahead_ms <= skew_ms;
@@ -81,8 +82,12 @@ mod tests {
         draft.envelope.key = Some("k".to_owned());
         draft.envelope.content_type = Some("text/plain".to_owned());
         draft.envelope.headers.push(("kind".to_owned(), "b".to_owned()));
-        let (delay, ttl) = (Duration::from_millis(20), Some(Duration::from_millis(50)));
-        let terms = PublishOptions { delay, ttl, priority: Priority::MAX, expected: None };
+        let terms = PublishOptions {
+            delay: Duration::from_millis(20),
+            ttl: Some(Duration::from_millis(50)),
+            priority: Priority::MAX,
+            expected: None,
+        };
         PublishRequest {
             source: Source(1),
             topic: "t".parse().expect("the topic name is valid"),

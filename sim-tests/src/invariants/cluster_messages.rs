@@ -233,7 +233,8 @@ mod tests {
     fn sent(stored: &str) -> PublishHistory {
         let sent_at = Duration::from_secs(2);
         let stored = letters(stored).into_iter().map(|(id, at)| (id, ((topic(), 0, at), sent_at)));
-        let (tried, refused) = (letters("abcde").into_keys().collect(), ["e".to_owned()].into());
+        let tried = letters("abcde").into_keys().collect();
+        let refused = ["e".to_owned()].into();
         PublishHistory {
             attempted: tried,
             rejected: refused,
@@ -312,7 +313,8 @@ mod tests {
 
     #[test]
     fn topic_may_be_missing_only_if_all_its_disks_are_lost() {
-        let (mut sent, none) = (sent("a"), BTreeMap::new());
+        let mut sent = sent("a");
+        let none = BTreeMap::new();
         sent.on_read((&topic(), 0), letters("a"), &Findings::default());
         let violations =
             |gone| violations_of(|all| sent.compare(&none, (&BTreeMap::new(), &gone), all));
@@ -338,7 +340,8 @@ mod tests {
     #[test]
     fn record_must_be_intact_unique_and_contiguous() {
         let second = |offset, id, payload| {
-            let (record, mut all) = (sealed(1, 2, offset, draft(id, None, payload)), letters("a"));
+            let record = sealed(1, 2, offset, draft(id, None, payload));
+            let mut all = letters("a");
             violations_of(|findings| {
                 add_record(&record, &mut all, findings);
                 check_dense(&topic(), &all, 0, findings);

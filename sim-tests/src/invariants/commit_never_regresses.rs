@@ -34,7 +34,8 @@ mod tests {
 
     #[test]
     fn commit_index_may_decrease_only_across_a_restart() {
-        let (findings, mut commits) = (Findings::default(), CommitNeverRegresses::default());
+        let findings = Findings::default();
+        let mut commits = CommitNeverRegresses::default();
         for commit in [1, 4, 4] {
             commits.on_step(PartitionId(1), EntryIndex(commit), &findings);
         }

@@ -37,8 +37,10 @@ mod tests {
         };
         history.published.insert("a".to_owned(), message);
         let findings = Findings::default();
-        let (id, payload, offset) = (id.to_owned(), payload.to_vec(), Offset(0));
-        let seen = ObservedMessage { id, topic, offset, payload, ..ObservedMessage::default() };
+        let id = id.to_owned();
+        let payload = payload.to_vec();
+        let seen =
+            ObservedMessage { id, topic, offset: Offset(0), payload, ..ObservedMessage::default() };
         check_seen(&history, &seen, &findings);
         findings.violations().into_keys().collect()
     }

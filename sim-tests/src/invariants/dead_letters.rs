@@ -33,7 +33,8 @@ mod tests {
         history.published.insert("a".to_owned(), message);
         let findings = Findings::default();
         for &(place, subscription, id, payload) in letters {
-            let (id, payload) = (id.to_owned(), payload.to_vec());
+            let id = id.to_owned();
+            let payload = payload.to_vec();
             let subscription = subscription.to_owned();
             let letter = DeadLetter {
                 letter_offset: place,

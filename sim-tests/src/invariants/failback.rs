@@ -37,7 +37,8 @@ impl FailbackHistory {
             }
         }
         for at in self.after.keys().chain(self.primary.keys()) {
-            let (copy, original) = (self.after.get(at), self.primary.get(at));
+            let copy = self.after.get(at);
+            let original = self.primary.get(at);
             if copy != original {
                 let [copy, original] = [copy, original].map(|one| one.map(|(id, _)| id));
                 let detail = format!(

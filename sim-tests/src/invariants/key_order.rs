@@ -178,7 +178,8 @@ mod tests {
 
     #[test]
     fn pulls_overlap_while_both_are_in_flight() {
-        let (mut pulls, now) = (InFlightPulls::default(), Duration::from_secs);
+        let mut pulls = InFlightPulls::default();
+        let now = Duration::from_secs;
         let pull = |shard, id| (ShardId(shard), RequestId(id));
         pulls.on_start(pull(0, 1), "s", now(1));
         pulls.on_start(pull(1, 1), "t", now(1));

@@ -56,7 +56,8 @@ impl LogChecker {
         let position = (partition, header.epoch, header.index);
         let before = self.written.insert(position, record.checksum());
         if before.is_some_and(|before| before != record.checksum()) {
-            let (epoch, index) = (header.epoch, header.index);
+            let epoch = header.epoch;
+            let index = header.index;
             let detail = format!(
                 "partition {partition}: two different entries at epoch {epoch}, index {index}"
             );
@@ -92,16 +93,19 @@ impl LogChecker {
         let Ok(Body::Message(draft)) = record.body() else {
             return;
         };
-        let (id, offset) = (draft.envelope.id.to_string(), record.header().offset);
+        let id = draft.envelope.id.to_string();
+        let offset = record.header().offset;
         let held = self.durable.entry(partition).or_default();
         if held.ids.get(&id).is_some_and(|first| held.destroyed.contains(first)) {
             held.ids.remove(&id);
             self.replaced.insert(id.clone());
         }
-        let (next, before) = (held.messages.len() as u64, held.ids.get(&id).copied());
+        let next = held.messages.len() as u64;
+        let before = held.ids.get(&id).copied();
         held.ids.entry(id.clone()).or_insert(offset);
         let number = draft.envelope.sequence.as_ref().and_then(|sequence| {
-            let (producer, number) = (sequence.producer.to_string(), sequence.number);
+            let producer = sequence.producer.to_string();
+            let number = sequence.number;
             let number = ProducerSequence { producer, number };
             let before = *held.numbers.entry(number.clone()).or_insert(offset);
             (before != offset).then_some((number, before))
@@ -192,7 +196,8 @@ mod tests {
     #[test]
     fn id_may_be_stored_again_only_while_its_copy_is_destroyed() {
         let mut log = LogChecker::default();
-        let (first, second) = (record(1, 1, 0, "a"), record(1, 2, 1, "a"));
+        let first = record(1, 1, 0, "a");
+        let second = record(1, 2, 1, "a");
         log.on_durable(P, &first);
         log.set_destroyed(P, &first, true);
         log.on_durable(P, &second);

@@ -16,9 +16,12 @@ pub(crate) fn check_count(
     let received = subscribed.received.entry(key).or_insert(first);
     received.count += 1;
     let starts = asked.starts_after - received.starts;
-    let (count, most) = (received.count, subscribed.max_deliver + starts);
+    let count = received.count;
+    let most = subscribed.max_deliver + starts;
     if count > most {
-        let (id, offset, max) = (&seen.id, seen.offset, subscribed.max_deliver);
+        let id = &seen.id;
+        let offset = seen.offset;
+        let max = subscribed.max_deliver;
         let detail = format!(
             "{id} at {offset} was delivered {count} times; the limit is {max} plus {starts} for \
              restarts"
@@ -33,8 +36,8 @@ mod tests {
 
     fn violations(max_deliver: u64, starts: &[u64]) -> Vec<&'static str> {
         let mut subscribed = SubscriptionRecord { max_deliver, ..SubscriptionRecord::default() };
-        let (findings, seen) =
-            (Findings::default(), ObservedMessage { id: "a".into(), ..ObservedMessage::default() });
+        let findings = Findings::default();
+        let seen = ObservedMessage { id: "a".into(), ..ObservedMessage::default() };
         for &starts in starts {
             let asked = RequestWindow { starts, starts_after: starts, ..RequestWindow::default() };
             check_count(&mut subscribed, &seen, asked, &findings);

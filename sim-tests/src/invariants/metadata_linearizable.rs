@@ -59,8 +59,8 @@ mod tests {
 
     #[test]
     fn acknowledged_state_is_required_until_the_next_request() {
-        let (mut changes, name) =
-            (MetadataLinearizable::default(), "t".parse().expect("the topic name is valid"));
+        let mut changes = MetadataLinearizable::default();
+        let name = "t".parse().expect("the topic name is valid");
         changes.on_committed(&name, true);
         assert_eq!(violations(&changes), [&["MetadataLinearizable"][..], &HOLDS]);
         changes.on_requested(&name);

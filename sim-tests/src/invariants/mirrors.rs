@@ -213,8 +213,10 @@ impl MirrorHistory {
         is_source_read: bool,
         findings: &Findings,
     ) {
-        let (header, message) = (record.header(), message_of(record));
-        let (at, id) = ((partition, header.offset.0), id_of(&message));
+        let header = record.header();
+        let message = message_of(record);
+        let at = (partition, header.offset.0);
+        let id = id_of(&message);
         let Some(attempt) = self.attempts.get(&id).filter(|sent| sent.message == message) else {
             let detail = format!(
                 "no client sent the target's message at {}: {message:?}",
@@ -361,7 +363,8 @@ mod tests {
             Record::seal(P, header, &Body::Message(draft(&letter.to_string(), None, "payload")))
         };
         let records = log.chars().zip(0..).filter(|(letter, _)| *letter != '.').map(record);
-        let (records, end) = (records.collect(), log.len() as u64);
+        let records = records.collect();
+        let end = log.len() as u64;
         Page { partition: PARTITION, from: 0, next: end, end, records, received_at: WallTime(9) }
     }
 

@@ -16,7 +16,9 @@ pub(crate) fn check_not_expired(
     if let Some(over) = message.and_then(|message| message.expires_by())
         && asked.from_ms > over + history.tolerance_ms
     {
-        let (id, offset, at) = (&seen.id, seen.offset, asked.from_ms);
+        let id = &seen.id;
+        let offset = seen.offset;
+        let at = asked.from_ms;
         let detail = format!(
             "{id} at {offset} expired by {over} ms, but was served to a request sent at {at} ms"
         );
@@ -35,8 +37,8 @@ mod tests {
             PublishedMessage { known_ms, attributes: terms, ..PublishedMessage::default() };
         let mut history = History { tolerance_ms: 50, ..History::default() };
         history.published.insert("a".to_owned(), message);
-        let (findings, seen) =
-            (Findings::default(), ObservedMessage { id: "a".into(), ..ObservedMessage::default() });
+        let findings = Findings::default();
+        let seen = ObservedMessage { id: "a".into(), ..ObservedMessage::default() };
         check_not_expired(
             &history,
             &seen,

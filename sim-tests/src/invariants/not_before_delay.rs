@@ -16,7 +16,9 @@ pub(crate) fn check_due(
     };
     let due = message.sent_ms + message.attributes.delay_ms;
     if message.attributes.delay_ms > 0 && asked.to_ms + history.tolerance_ms < due {
-        let (id, offset, at) = (&seen.id, seen.offset, asked.to_ms);
+        let id = &seen.id;
+        let offset = seen.offset;
+        let at = asked.to_ms;
         let detail = format!("{id} at {offset} is due at {due} ms, but was delivered at {at} ms");
         findings.violated("NotBeforeDelay", detail);
     }
@@ -33,8 +35,8 @@ mod tests {
             PublishedMessage { sent_ms: 1_000, attributes: terms, ..PublishedMessage::default() };
         let mut history = History { tolerance_ms: 50, ..History::default() };
         history.published.insert("a".to_owned(), message);
-        let (findings, seen) =
-            (Findings::default(), ObservedMessage { id: "a".into(), ..ObservedMessage::default() });
+        let findings = Findings::default();
+        let seen = ObservedMessage { id: "a".into(), ..ObservedMessage::default() };
         check_due(&history, &seen, RequestWindow { to_ms, ..RequestWindow::default() }, &findings);
         findings.violations().into_keys().collect()
     }

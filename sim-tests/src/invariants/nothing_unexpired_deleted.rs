@@ -39,7 +39,9 @@ pub(crate) fn check_removals(history: &History, findings: &Findings) {
             continue;
         };
         if !may_be_removed(history, message, offset.0, first.at_ms) {
-            let (topic, sent, at) = (message.topic, message.sent_ms, first.at_ms);
+            let topic = message.topic;
+            let sent = message.sent_ms;
+            let at = first.at_ms;
             let detail = format!(
                 "{id} at {topic}/{offset}, sent at {sent} ms, was already removed at {at} ms, \
                  when the topic started at offset {}",

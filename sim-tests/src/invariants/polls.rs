@@ -139,7 +139,8 @@ mod tests {
     }
 
     fn violations(page: &FetchPage, ttl_ms: Option<u64>) -> Vec<&'static str> {
-        let (mut history, findings) = (history(ttl_ms), Findings::default());
+        let mut history = history(ttl_ms);
+        let findings = Findings::default();
         let asked = RequestWindow { to_ms: 3_000, ..RequestWindow::default() };
         check_page(&mut history, page, asked, &findings);
         check_skipped(&history, &findings);
@@ -182,8 +183,10 @@ mod tests {
     #[test]
     fn seek_by_time_skips_no_newer_message() {
         let violations = |time_ms, start, found, ttl_ms| {
-            let (mut history, findings) = (history(ttl_ms), Findings::default());
-            let (start, found) = (Offset(start), Offset(found));
+            let mut history = history(ttl_ms);
+            let findings = Findings::default();
+            let start = Offset(start);
+            let found = Offset(found);
             history.time_lookups.push(TimeLookup { topic: 0, time_ms, start, found, at_ms: 3_000 });
             check_seeks(&history, |_| false, &findings);
             findings.violations().into_keys().collect::<Vec<_>>()
@@ -198,7 +201,8 @@ mod tests {
     #[test]
     fn stored_message_is_found_by_id() {
         let look = |start, ttl_ms, retention_ms, damaged| {
-            let (mut history, findings) = (history(ttl_ms), Findings::default());
+            let mut history = history(ttl_ms);
+            let findings = Findings::default();
             history.topic_plans = vec![TopicPlan { retention_ms, ..TopicPlan::default() }];
             history.observe_start(0, Offset(start), 9_000);
             history.failed_id_lookups.push(("a".to_owned(), 3_000));

@@ -34,7 +34,8 @@ impl fmt::Display for Published {
 
 /// Returns the keys of the table after `log`, and the messages that the topic must have.
 pub(crate) fn replay(log: &[LogEntry]) -> (BTreeSet<u64>, BTreeSet<Published>) {
-    let (mut keys, mut messages) = (BTreeSet::<u64>::new(), BTreeSet::new());
+    let mut keys = BTreeSet::<u64>::new();
+    let mut messages = BTreeSet::new();
     for entry in log {
         match *entry {
             LogEntry::Row { key, statement } => {

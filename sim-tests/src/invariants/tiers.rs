@@ -255,7 +255,8 @@ mod tests {
             offset: Offset(offset),
             time: WallTime(0),
         });
-        let (applied, version) = (EntryIndex(applied), segments.len() as u64);
+        let applied = EntryIndex(applied);
+        let version = segments.len() as u64;
         let manifest =
             Manifest { partition: P, applied, epoch: Epoch(2), version, start: Offset(0), seam };
         tiers.on_step(manifest, segments.iter().map(|one| (*one, None)));
@@ -264,7 +265,9 @@ mod tests {
     /// Returns the violations of `then`, after the first segment is stored and referenced at entry
     /// 30.
     fn violations(then: impl FnOnce(&mut TierChecker, Segment)) -> Vec<&'static str> {
-        let (mut tiers, mut view, first) = (TierChecker::default(), View::default(), segment(2, 0));
+        let mut tiers = TierChecker::default();
+        let mut view = View::default();
+        let first = segment(2, 0);
         view.cluster = Some(CLUSTER);
         tiers.on_view(&Arc::new(view));
         tiers.on_object(&first.name(CLUSTER, P), ObjectState::Stored);

@@ -55,9 +55,9 @@ pub(crate) const CLASSES: [FaultClass<FaultKind>; 13] = [
     },
     FaultClass {
         count_max: 8,
-        sample: |rng| {
-            let (repeat, down_ms) = (rng.percent(50), rng.log_range(50, 2_000));
-            FaultKind::PowerAnswered { repeat, down_ms }
+        sample: |rng| FaultKind::PowerAnswered {
+            repeat: rng.percent(50),
+            down_ms: rng.log_range(50, 2_000),
         },
     },
     FaultClass {

@@ -78,11 +78,13 @@ fn bulk(plan: &mut NodePlan, rng: &mut SimRng) {
     if !rng.percent(20) {
         return;
     }
-    let (publisher, subscriber) = (&mut plan.publishers[0], &mut plan.subscribers[0]);
+    let publisher = &mut plan.publishers[0];
+    let subscriber = &mut plan.subscribers[0];
     publisher.payload_bytes_min = 512 << 10;
     publisher.payload_bytes_max = 1 << 20;
     publisher.pause_ms = rng.range(800, 1_500);
-    (publisher.batch_max, publisher.twice_percent) = (1, 0);
+    publisher.batch_max = 1;
+    publisher.twice_percent = 0;
     publisher.patience_ms = rng.range(2_000, 12_000);
     subscriber.topics = vec![publisher.topic];
     subscriber.latest = false;
@@ -91,7 +93,8 @@ fn bulk(plan: &mut NodePlan, rng: &mut SimRng) {
     subscriber.forgets_percent = 100;
     subscriber.work_ms = 1;
     subscriber.max = 200;
-    (subscriber.filter, subscriber.pattern) = (None, None);
+    subscriber.filter = None;
+    subscriber.pattern = None;
 }
 
 /// Adds a greedy client that overloads a slow disk and overflows the admission queue. The other
@@ -107,10 +110,13 @@ fn greedy(plan: &mut NodePlan, rng: &mut SimRng) {
     plan.disk.sync_us_min = rng.log_range(5_000, 40_000);
     plan.disk.sync_us_max = rng.log_range(plan.disk.sync_us_min, 60_000);
     let mut publisher = plan.publishers[0].clone();
-    (publisher.at_ms, publisher.mix) = (0, FeatureMix::default());
-    (publisher.batch_max, publisher.twice_percent, publisher.breaks_percent) = (1, 0, 0);
-    (publisher.payload_bytes_min, publisher.payload_bytes_max) =
-        (queue_bytes / 16, queue_bytes / 10);
+    publisher.at_ms = 0;
+    publisher.mix = FeatureMix::default();
+    publisher.batch_max = 1;
+    publisher.twice_percent = 0;
+    publisher.breaks_percent = 0;
+    publisher.payload_bytes_min = queue_bytes / 16;
+    publisher.payload_bytes_max = queue_bytes / 10;
     plan.greedy = Some(GreedyPlan {
         publisher,
         connections: rng.range(32, 64),
@@ -119,8 +125,11 @@ fn greedy(plan: &mut NodePlan, rng: &mut SimRng) {
     });
     for one in &mut plan.publishers {
         one.light = true;
-        (one.batch_max, one.twice_percent, one.breaks_percent) = (1, 0, 0);
-        (one.payload_bytes_min, one.payload_bytes_max) = (16, 256);
+        one.batch_max = 1;
+        one.twice_percent = 0;
+        one.breaks_percent = 0;
+        one.payload_bytes_min = 16;
+        one.payload_bytes_max = 256;
         one.patience_ms = 16_000;
     }
 }

@@ -25,7 +25,8 @@ impl SimRng {
 
     /// Samples log-uniformly from `low..=high`.
     pub(crate) fn log_range(&mut self, low: u64, high: u64) -> u64 {
-        let (log_low, log_high) = ((low.max(1) as f64).ln(), (high as f64).ln());
+        let log_low = (low.max(1) as f64).ln();
+        let log_high = (high as f64).ln();
         let fraction = self.range(0, 1 << 32) as f64 / (1u64 << 32) as f64;
         ((log_low + (log_high - log_low) * fraction).exp() as u64).clamp(low, high)
     }

@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn plan_is_kept_only_for_new_coverage() {
-        let (mut pool, one) = (PlanPool::default(), case(1, WorldKind::Cluster));
+        let mut pool = PlanPool::default();
+        let one = case(1, WorldKind::Cluster);
         assert!(pool.add_if_new(&one, &coverage_with(1)));
         assert!(!pool.add_if_new(&one, &coverage_with(1)), "the coverage is not new");
         assert!(

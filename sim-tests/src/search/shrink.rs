@@ -174,7 +174,8 @@ impl<O: Oracle> Shrinker<'_, O> {
             let without = |at: usize| {
                 let removed = at..all.len().min(at + size);
                 (all.len() - removed.len() >= min).then_some(())?;
-                let (mut left, mut positions) = (self.plan.pointer(pointer)?.clone(), 0..);
+                let mut left = self.plan.pointer(pointer)?.clone();
+                let mut positions = 0..;
                 let mut is_kept = || positions.next().is_some_and(|at| !removed.contains(&at));
                 match &mut left {
                     Value::Object(map) => map.retain(|_, _| is_kept()),
@@ -311,7 +312,8 @@ mod tests {
 
         /// Only the fields that `with_features` adds are optional.
         fn complete(&self, tried: &Value) -> Option<Value> {
-            let (mut known, mut found) = (BTreeSet::new(), BTreeSet::new());
+            let mut known = BTreeSet::new();
+            let mut found = BTreeSet::new();
             collect_fields(&plan(), "", &mut known);
             collect_fields(tried, "", &mut found);
             let is_empty = |list: &str| tried[list].as_array().is_some_and(Vec::is_empty);

@@ -157,14 +157,16 @@ fn compress() -> anyhow::Result<()> {
     println!("\n| level | compressed size, ratio | MB/s | CPU, ratio |\n|---|---|---|---|");
     let mut reference = None;
     for level in [1, 3, 6, 9] {
-        let (started, mut bytes) = (Instant::now(), 0);
+        let started = Instant::now();
+        let mut bytes = 0;
         for block in text.chunks(BLOCK_BYTES) {
             let mut packed = vec![0; zstd_safe::compress_bound(block.len())];
             let size = zstd_safe::compress(&mut packed[..], block, level);
             bytes += size.map_err(zstd_safe::get_error_name).map_err(anyhow::Error::msg)?;
         }
         let took = started.elapsed().as_secs_f64();
-        let (share, rate) = (bytes as f64 / text.len() as f64, text.len() as f64 / took / 1e6);
+        let share = bytes as f64 / text.len() as f64;
+        let rate = text.len() as f64 / took / 1e6;
         let ratio = took / *reference.get_or_insert(took);
         println!("| {level} | {share:.3} | {rate:.0} | {ratio:.1} |");
     }

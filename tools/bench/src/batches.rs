@@ -71,7 +71,8 @@ pub(crate) async fn read(address: &str, duration: Duration) -> anyhow::Result<f6
         let address = address.to_owned();
         readers.push(tokio::spawn(async move {
             let mut connection = Connection::open(&address).await?;
-            let (mut offset, mut count) = (0u64, 0u64);
+            let mut offset = 0u64;
+            let mut count = 0u64;
             while started.elapsed() < duration {
                 let request = get(&format!("/topics/topic-0/messages?offset={offset}&max=1000"));
                 let response = connection.exchange(&request).await?;

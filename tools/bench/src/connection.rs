@@ -96,8 +96,13 @@ impl Connection {
     /// Wraps a connected socket.
     pub(crate) fn from_stream(stream: TcpStream) -> anyhow::Result<Self> {
         stream.set_nodelay(true)?;
-        let (stream, response) = (Box::new(stream), Vec::with_capacity(RESPONSE_BYTES));
-        Ok(Self { stream, authorization: None, response, status: 0, body: 0 })
+        Ok(Self {
+            stream: Box::new(stream),
+            authorization: None,
+            response: Vec::with_capacity(RESPONSE_BYTES),
+            status: 0,
+            body: 0,
+        })
     }
 
     /// Connects with TLS to a node whose certificate is for `localhost`.

@@ -55,7 +55,8 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
         };
         let requests = ["put", "get", "list", "remove"].map(|kind| &usage["requests"][kind]);
         let [put, get, list, remove] = requests;
-        let (sent, read) = (share("bytes_sent"), share("bytes_read"));
+        let sent = share("bytes_sent");
+        let read = share("bytes_read");
         let rate = MESSAGES as f64 / took;
         let used = rate * PAYLOAD_BYTES as f64 * sent / link;
         println!(
@@ -80,7 +81,8 @@ async fn link_bandwidth(folder: &Path, text: &str) -> anyhow::Result<f64> {
             )
         }
     };
-    let (content, started) = (Bytes::from(text.to_owned()), Instant::now());
+    let content = Bytes::from(text.to_owned());
+    let started = Instant::now();
     for _ in 0..PLAIN_PUTS {
         store.put("plain", content.clone()).await?;
     }
@@ -93,7 +95,8 @@ async fn link_bandwidth(folder: &Path, text: &str) -> anyhow::Result<f64> {
 async fn publish(address: &str, topics: usize, text: &Arc<str>) -> anyhow::Result<()> {
     let mut writers = Vec::new();
     for first in 0..CONNECTIONS {
-        let (address, text) = (address.to_owned(), text.clone());
+        let address = address.to_owned();
+        let text = text.clone();
         writers.push(tokio::spawn(async move {
             let mut connection = Connection::open(&address).await?;
             for batch in (first..MESSAGES / BATCH).step_by(CONNECTIONS) {

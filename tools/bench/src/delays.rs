@@ -82,7 +82,8 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
         publish(&node.address, &run).await?;
         let until = Instant::now() + DELAY_MAX + GRACE;
         let subscribers = (0..SUBSCRIBERS).map(|_| {
-            let (address, run) = (node.address.clone(), run.clone());
+            let address = node.address.clone();
+            let run = run.clone();
             tokio::spawn(async move { run.receive(&address, until).await })
         });
         let subscribers: Vec<_> = subscribers.collect();
@@ -119,7 +120,8 @@ async fn publish(address: &str, run: &Run) -> anyhow::Result<()> {
     connection.exchange(&post("/subscribe", subscription.to_string().as_bytes())).await?;
     for batch in 0..MESSAGES / BATCH {
         let line = |number: usize| {
-            let (topic, millis) = (number % TOPICS, delay(number).as_millis());
+            let topic = number % TOPICS;
+            let millis = delay(number).as_millis();
             format!(
                 "{{\"topic\":\"delayed.{topic}\",\"id\":\"{number}\",\"delay\":\"{millis}ms\",\
                  \"payload\":\"{number}\"}}\n"
@@ -184,10 +186,12 @@ fn down_between(outages: &[(Instant, Instant)], from: Instant, to: Instant) -> D
 }
 
 fn report(run: &Run, outages: &[(Instant, Instant)]) -> anyhow::Result<()> {
-    let (sent, received) = (lock(&run.sent), lock(&run.received));
+    let sent = lock(&run.sent);
+    let received = lock(&run.received);
     let mut late = Histogram::<u64>::new(DIGITS)?;
     let mut late_with_downtime = Histogram::<u64>::new(DIGITS)?;
-    let (mut early, mut redelivered) = (0, 0);
+    let mut early = 0;
+    let mut redelivered = 0;
     for (&number, receipt) in received.iter() {
         let Receipt { at, deliver_at, times } = *receipt;
         let sent = *sent.get(number).context("received a message that was never sent")?;

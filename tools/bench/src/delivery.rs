@@ -26,7 +26,8 @@ pub(crate) struct Subscribers {
 impl Subscribers {
     /// Subscribes to new messages on every topic.
     pub(crate) async fn start<S: System>(system: &S) -> anyhow::Result<Self> {
-        let (due, is_over) = (Arc::<Schedule>::default(), Arc::<AtomicBool>::default());
+        let due = Arc::<Schedule>::default();
+        let is_over = Arc::<AtomicBool>::default();
         let mut tasks = Vec::new();
         for topic in 0..TOPICS {
             let reader = system.reader(topic, StartPosition::Latest).await?;

@@ -75,7 +75,8 @@ async fn fill(address: &str) -> anyhow::Result<()> {
     let payloads = PayloadPool::new(Payload::Random, PAYLOAD_BYTES, PUBLISH_BATCH, 0);
     for first in (0..MESSAGES).step_by(PUBLISH_BATCH) {
         let message = |number: usize| {
-            let (id, key) = (number.to_string(), (number % KEYS).to_string());
+            let id = number.to_string();
+            let key = (number % KEYS).to_string();
             json!({"topic": "backlog", "id": id, "key": key, "payload": payloads.get(number)})
         };
         let batch: Value = (first..first + PUBLISH_BATCH).map(message).collect();
@@ -105,7 +106,8 @@ async fn compare(nodes: &[Node], consumers: usize, pull: usize) -> anyhow::Resul
 
 /// Pulls and acknowledges the whole backlog, and returns messages per second.
 async fn consume_backlog(consumers: Vec<Consumer>, pull: usize) -> anyhow::Result<f64> {
-    let (started, received) = (Instant::now(), Arc::new(AtomicUsize::new(0)));
+    let started = Instant::now();
+    let received = Arc::new(AtomicUsize::new(0));
     let run = |mut consumer: Consumer| {
         let received = received.clone();
         tokio::spawn(async move {
@@ -133,7 +135,8 @@ async fn consume_backlog(consumers: Vec<Consumer>, pull: usize) -> anyhow::Resul
 async fn rebalances(nodes: &[Node]) -> anyhow::Result<()> {
     let mut times = Vec::new();
     for round in 0..REBALANCE_ROUNDS {
-        let (name, node) = (format!("rebalance-{round}"), |at: usize| &nodes[at % nodes.len()]);
+        let name = format!("rebalance-{round}");
+        let node = |at: usize| &nodes[at % nodes.len()];
         let mut leaving = Consumer::subscribe(node(round), "group", &name).await?;
         let mut staying = Consumer::subscribe(node(round + 1), "group", &name).await?;
         leaving.pull(1).await?;
@@ -146,7 +149,8 @@ async fn rebalances(nodes: &[Node]) -> anyhow::Result<()> {
         times.push(started.elapsed());
     }
     times.sort_unstable();
-    let (median, max) = (times[REBALANCE_ROUNDS / 2], times[REBALANCE_ROUNDS - 1]);
+    let median = times[REBALANCE_ROUNDS / 2];
+    let max = times[REBALANCE_ROUNDS - 1];
     println!(
         "\nrebalance after a leave, {REBALANCE_ROUNDS} times: p50 {median:.0?}, max {max:.0?}"
     );

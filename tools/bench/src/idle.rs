@@ -36,7 +36,8 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
             format!("{mean:.1} (max {:.1})", values().fold(0.0, f64::max))
         };
         let cpu = summarize(|usage| usage.cpu * 100.0);
-        let (wakeups, sent) = (summarize(|usage| usage.wakeups), summarize(|usage| usage.sent));
+        let wakeups = summarize(|usage| usage.wakeups);
+        let sent = summarize(|usage| usage.sent);
         let datagrams = summarize(|usage| usage.datagrams);
         println!("| {count} | {cpu} | {wakeups} | {sent} | {datagrams} |");
     }
@@ -54,7 +55,8 @@ async fn measure(folder: &Path, count: usize) -> anyhow::Result<Vec<ResourceUsag
     tokio::time::sleep(RUN_TIME).await;
     let mut per_node = Vec::new();
     for (node, (before, since)) in nodes.iter().zip(before) {
-        let (now, seconds) = (read_usage(node).await?, since.elapsed().as_secs_f64());
+        let now = read_usage(node).await?;
+        let seconds = since.elapsed().as_secs_f64();
         per_node.push(ResourceUsage {
             cpu: (now.cpu - before.cpu) / seconds,
             wakeups: (now.wakeups - before.wakeups) / seconds,

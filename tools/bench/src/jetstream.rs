@@ -53,8 +53,8 @@ impl JetStream {
         stream.set_nodelay(true)?;
         let stream = BufReader::with_capacity(BUFFER_BYTES, stream);
         let inbox = format!("_INBOX.{name}");
-        let (line, reply, payload) = (Vec::new(), String::new(), Vec::new());
-        let mut client = Self { stream, inbox, line, reply, payload };
+        let mut client =
+            Self { stream, inbox, line: Vec::new(), reply: String::new(), payload: Vec::new() };
         let hello = json!({ "verbose": false, "pedantic": false, "headers": true, "lang": "hand" });
         client.send(&format!("CONNECT {hello}\r\nSUB {}.* 1\r\n", client.inbox)).await?;
         Ok(client)
@@ -113,7 +113,8 @@ impl JetStream {
 
     async fn send_api_request(&mut self, subject: &str, body: &Value) -> anyhow::Result<()> {
         let body = body.to_string();
-        let (inbox, len) = (&self.inbox, body.len());
+        let inbox = &self.inbox;
+        let len = body.len();
         self.send(&format!("PUB $JS.API.{subject} {inbox}.0 {len}\r\n{body}\r\n")).await
     }
 
@@ -166,7 +167,8 @@ impl JetStream {
             "replay_policy": "instant",
         } });
         self.call_api(&format!("CONSUMER.DURABLE.CREATE.{stream}.{name}"), &config).await?;
-        let (stream, name) = (stream.to_owned(), name.to_owned());
+        let stream = stream.to_owned();
+        let name = name.to_owned();
         Ok(DurableConsumer { client: self, stream, name, outstanding: 0, acks: String::new() })
     }
 }
@@ -219,7 +221,8 @@ impl DurableConsumer {
 
     /// Requests the number of messages that are undelivered or unacknowledged.
     pub(crate) async fn unacknowledged(&mut self) -> anyhow::Result<u64> {
-        let (subject, body) = (format!("CONSUMER.INFO.{}.{}", self.stream, self.name), json!({}));
+        let subject = format!("CONSUMER.INFO.{}.{}", self.stream, self.name);
+        let body = json!({});
         let info = self.client.call_api(&subject, &body).await?;
         let count = |name: &str| info[name].as_u64().context("consumer info lacks a count");
         Ok(count("num_pending")? + count("num_ack_pending")?)

@@ -52,7 +52,9 @@ async fn compare(node: &Node, duration: Duration) -> anyhow::Result<()> {
     println!("| Case | HTTP JSON, msg/s | Kafka, msg/s | Ratio | HTTP CPU, µs | Kafka CPU, µs |");
     println!("|---|---|---|---|---|---|");
     for (name, case) in [("produce", Case::Produce), ("fetch", Case::Fetch)] {
-        let (mut http, mut kafka, half) = (Totals::default(), Totals::default(), duration / 2);
+        let mut http = Totals::default();
+        let mut kafka = Totals::default();
+        let half = duration / 2;
         // This order cancels a steady drift in the machine's speed.
         for protocol in [Protocol::Http, Protocol::Kafka, Protocol::Kafka, Protocol::Http] {
             let totals = match protocol {
@@ -117,7 +119,8 @@ async fn fetch(address: &str, duration: Duration) -> anyhow::Result<f64> {
     let started = Instant::now();
     let mut readers = Vec::new();
     for _ in 0..READ_CONNECTIONS {
-        let (mut connection, topic) = (KafkaConnection::open(address).await?, kafka_topic(0));
+        let mut connection = KafkaConnection::open(address).await?;
+        let topic = kafka_topic(0);
         readers.push(tokio::spawn(async move {
             connection.read_in_a_loop(&topic, started + duration).await
         }));

@@ -68,7 +68,8 @@ impl KafkaConnection {
             .with_partition_max_bytes(FETCH_BYTES);
         let topic = FetchTopic::default().with_topic(name(topic)).with_partitions(vec![partition]);
         let request = FetchRequest::default().with_max_bytes(FETCH_BYTES).with_topics(vec![topic]);
-        let (request, started) = (encode(&request, FETCH_VERSION)?, Instant::now());
+        let request = encode(&request, FETCH_VERSION)?;
+        let started = Instant::now();
         loop {
             let response: FetchResponse = self.send(&request, FETCH_VERSION).await?;
             let found = response.responses.first().and_then(|topic| topic.partitions.first());
@@ -86,7 +87,8 @@ impl KafkaConnection {
         topic: &str,
         until: Instant,
     ) -> anyhow::Result<i64> {
-        let (mut offset, mut count) = (0, 0);
+        let mut offset = 0;
+        let mut count = 0;
         while Instant::now() < until {
             let (next, end) = self.fetch(topic, offset).await?;
             count += next - offset;
@@ -152,7 +154,8 @@ impl KafkaWriter {
         load: Load,
         number: usize,
     ) -> anyhow::Result<Self> {
-        let (count, seed) = (distinct_requests(load), (load.first + number) as u64);
+        let count = distinct_requests(load);
+        let seed = (load.first + number) as u64;
         let pool = PayloadPool::new(load.payload, load.bytes, count * load.batch, seed);
         let mut requests = Vec::new();
         for request in 0..count {
@@ -169,7 +172,8 @@ impl Writer for KafkaWriter {
     }
 
     async fn exchange(&mut self) -> anyhow::Result<()> {
-        let (request, started) = (&self.requests[self.current], Instant::now());
+        let request = &self.requests[self.current];
+        let started = Instant::now();
         loop {
             self.connection.write(request).await?;
             if succeeded(self.connection.produced().await?, started).await? {
@@ -233,8 +237,10 @@ fn encode<R: Request>(request: &R, version: i16) -> anyhow::Result<Vec<u8>> {
 fn next_offset(mut batches: &[u8]) -> Option<i64> {
     let mut next = None;
     while batches.len() >= BATCH_HEADER_BYTES {
-        let (mut prefix, mut delta) = (batches, &batches[LAST_OFFSET_DELTA_AT..]);
-        let (base, length) = (prefix.get_i64(), prefix.get_u32() as usize);
+        let mut prefix = batches;
+        let mut delta = &batches[LAST_OFFSET_DELTA_AT..];
+        let base = prefix.get_i64();
+        let length = prefix.get_u32() as usize;
         let Some(rest) = batches.get(BATCH_PREFIX_BYTES + length..) else { break };
         next = Some(base + i64::from(delta.get_i32()) + 1);
         batches = rest;

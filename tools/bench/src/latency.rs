@@ -48,7 +48,8 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
             let stored = percentiles(&result.stored.latencies);
             let delivered = result.delivered.as_ref().map_or("| – | – | – | –".into(), percentiles);
             let subscribed = if is_subscribed { "yes" } else { "no" };
-            let (behind, retries) = (result.behind, take_retries());
+            let behind = result.behind;
+            let retries = take_retries();
             println!(
                 "| {batch} | {peak:.0} | {rate:.0} | {subscribed} {stored} {delivered} \
                  | {behind:.3} | {retries} |"
@@ -111,11 +112,14 @@ pub(crate) async fn open_loop<S: System>(
     let clients = load.connect(system).await?;
     let started = Instant::now();
     let due = pace(started, interval, request_count);
-    let (next, behind) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let next = Arc::new(AtomicU64::new(0));
+    let behind = Arc::new(AtomicU64::new(0));
     let mut writers = Vec::new();
     for (writer, mut client) in clients.into_iter().enumerate() {
-        let (next, due) = (next.clone(), due.clone());
-        let (behind, subscribers) = (behind.clone(), subscribers.clone());
+        let next = next.clone();
+        let due = due.clone();
+        let behind = behind.clone();
+        let subscribers = subscribers.clone();
         writers.push(tokio::spawn(async move {
             let mut latencies = Histogram::<u64>::new(DIGITS)?;
             for number in 0.. {

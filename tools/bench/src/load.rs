@@ -83,9 +83,17 @@ impl LoadResult {
 impl Load {
     /// A load of random 1 KiB messages in JSON requests, over the default number of topics.
     pub(crate) fn of(connections: usize, batch: usize) -> Self {
-        let (topics, form) = (Topics::ByConnection(TOPICS), Encoding::Json);
-        let (bytes, payload) = (PAYLOAD_BYTES, Payload::Random);
-        Self { connections, batch, bytes, payload, topics, form, has_ids: true, first: 0 }
+        let topics = Topics::ByConnection(TOPICS);
+        Self {
+            connections,
+            batch,
+            bytes: PAYLOAD_BYTES,
+            payload: Payload::Random,
+            topics,
+            form: Encoding::Json,
+            has_ids: true,
+            first: 0,
+        }
     }
 
     /// Like `of`, without message IDs, so that the client takes as little CPU as possible.

@@ -65,8 +65,9 @@ impl Server {
     /// Starts a server with `extra` in its configuration, and waits until it listens.
     async fn start(program: &Path, folder: &Path, extra: &str) -> anyhow::Result<Self> {
         std::fs::create_dir_all(folder)?;
-        let (port, store, config) =
-            (reserve_port()?, folder.join("store"), folder.join("nats.conf"));
+        let port = reserve_port()?;
+        let store = folder.join("store");
+        let config = folder.join("nats.conf");
         let text =
             format!("host: 127.0.0.1\nport: {port}\njetstream {{\n  store_dir: {store:?}\n}}\n");
         std::fs::write(&config, text + extra)?;

@@ -56,7 +56,8 @@ impl Nodes {
 
     /// Creates the default number of topics with the given configuration.
     pub(crate) async fn create_topics(&self, config: &Value) -> anyhow::Result<()> {
-        let (mut connection, config) = (self.connect(0).await?, config.to_string());
+        let mut connection = self.connect(0).await?;
+        let config = config.to_string();
         for topic in 0..TOPICS {
             connection.exchange(&put(&format!("/topics/topic-{topic}"), config.as_bytes())).await?;
         }
@@ -87,10 +88,12 @@ impl System for Nodes {
             StartPosition::Earliest => "earliest",
             StartPosition::Latest => "latest",
         };
-        let (id, name) = (format!("reader-{topic}"), format!("topic-{topic}"));
+        let id = format!("reader-{topic}");
+        let name = format!("topic-{topic}");
         let body = json!({"id": id, "topics": [name], "from": from}).to_string();
         connection.exchange(&post("/subscribe", body.as_bytes())).await?;
-        let (path, wait) = (format!("/subscriptions/{id}"), RECEIVE_WAIT.as_secs());
+        let path = format!("/subscriptions/{id}");
+        let wait = RECEIVE_WAIT.as_secs();
         let pull = get(&format!("{path}/messages?max={PULL_MESSAGES}&wait={wait}s"));
         Ok(NodeReader { connection, pull, path, tokens: String::new() })
     }

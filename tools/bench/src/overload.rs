@@ -64,7 +64,8 @@ async fn fill(address: &str) -> anyhow::Result<u64> {
 }
 
 async fn overload(node: &Arc<Node>, peak: f64) -> anyhow::Result<()> {
-    let (address, stop) = (node.address.clone(), Arc::new(AtomicBool::new(false)));
+    let address = node.address.clone();
+    let stop = Arc::new(AtomicBool::new(false));
     let share = peak / (POLITE_CLIENTS + 1) as f64;
     let mut never_reads = TcpStream::connect(&address).await?;
     let stream = "GET /subscriptions/idle/stream HTTP/1.1\r\nhost: node\r\n\r\n";
@@ -86,7 +87,8 @@ async fn overload(node: &Arc<Node>, peak: f64) -> anyhow::Result<()> {
         start(format!("polite {number}"), 16, BATCH, Some(share));
     }
     start("light".to_owned(), 1, 1, Some(20.0));
-    let (started, mut peak_resident) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut peak_resident = 0;
     while started.elapsed() < RUN_TIME {
         peak_resident = peak_resident.max(node.resident()?);
         tokio::time::sleep(Duration::from_millis(100)).await;

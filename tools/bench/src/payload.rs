@@ -65,7 +65,9 @@ fn order_event(rng: &mut ChaCha8Rng, bytes: usize) -> String {
         "postal_code": format!("{:05}", below(rng, 100_000)),
         "coupon": null,
     });
-    let (hour, minute, second) = (below(rng, 24), below(rng, 60), below(rng, 60));
+    let hour = below(rng, 24);
+    let minute = below(rng, 60);
+    let second = below(rng, 60);
     let mut event = json!({
         "event_id": hex_id(rng),
         "trace_id": hex_id(rng),

@@ -33,7 +33,8 @@ pub(crate) fn rate(folder: &Path, batch: usize, duration: Duration) -> anyhow::R
         let name = Name::Default("benchmark".to_owned());
         let budget = ShardOptions::default();
         let at = SocketAddr::from(([127, 0, 0, 1], 0));
-        let (sockets, cluster) = (TcpSockets::bind(at).await?, Cluster::alone(at, at));
+        let sockets = TcpSockets::bind(at).await?;
+        let cluster = Cluster::alone(at, at);
         let options = Options { name, shards, cluster, budget, archive: None, entropy: [1; 32] };
         let node = start(dir, SystemClock::start(), Untraced, sockets, options).await?;
         let published = Arc::new(AtomicU64::new(0));
@@ -41,7 +42,9 @@ pub(crate) fn rate(folder: &Path, batch: usize, duration: Duration) -> anyhow::R
         let started = Instant::now();
         let mut writers = Vec::new();
         for writer in 0..batch {
-            let (node, published, text) = (node.clone(), published.clone(), text.clone());
+            let node = node.clone();
+            let published = published.clone();
+            let text = text.clone();
             writers.push(tokio::spawn(async move {
                 for number in 0u64.. {
                     if started.elapsed() >= duration {

@@ -58,7 +58,8 @@ impl RequestCycle {
 
 impl RequestGenerator {
     pub(crate) fn of(load: Load, writer: usize) -> Self {
-        let (count, seed) = (distinct_requests(load) * load.batch, (load.first + writer) as u64);
+        let count = distinct_requests(load) * load.batch;
+        let seed = (load.first + writer) as u64;
         let payloads = PayloadPool::new(load.payload, load.bytes, count, seed);
         Self { load, writer, number: 0, payloads, body: Vec::new() }
     }
@@ -100,7 +101,8 @@ impl RequestGenerator {
     fn write_json(&self, body: &mut Vec<u8>, position: usize) -> io::Result<()> {
         write!(body, "{{\"topic\":\"topic-{}\",", self.topic(position))?;
         if self.load.has_ids {
-            let (writer, number) = (self.load.first + self.writer, self.number);
+            let writer = self.load.first + self.writer;
+            let number = self.number;
             write!(body, "\"id\":\"{writer}-{number}-{position}\",")?;
         }
         match self.load.payload {
@@ -110,7 +112,8 @@ impl RequestGenerator {
     }
 
     fn write_binary(&self, body: &mut Vec<u8>, position: usize) {
-        let (writer, number) = (self.load.first + self.writer, self.number);
+        let writer = self.load.first + self.writer;
+        let number = self.number;
         let is_new_topic = position == 0 || self.topic(position) != self.topic(position - 1);
         let topic = is_new_topic.then(|| format!("topic-{}", self.topic(position)));
         let id = self.load.has_ids.then(|| format!("{writer}-{number}-{position}"));
@@ -125,8 +128,10 @@ impl RequestGenerator {
 
     /// Writes a `PUB`. A message ID and a space replace the start of the payload.
     fn write_nats(&self, body: &mut Vec<u8>, position: usize) -> io::Result<()> {
-        let (writer, number) = (self.load.first + self.writer, self.number);
-        let (topic, payload) = (self.topic(position), self.payload(position));
+        let writer = self.load.first + self.writer;
+        let number = self.number;
+        let topic = self.topic(position);
+        let payload = self.payload(position);
         write!(body, "PUB topic-{topic} _INBOX.writer-{writer}.0 {}\r\n", payload.len())?;
         let start = body.len();
         if self.load.has_ids {

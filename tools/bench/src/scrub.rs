@@ -64,7 +64,8 @@ async fn measure(folder: &Path, is_scrubbing: bool) -> anyhow::Result<Round> {
         let status = connection.send(&post("/store/scrub", b"")).await?.status;
         ensure!(status == 202, "POST /store/scrub failed with status {status}");
     }
-    let (before, started) = (scrubbed_mebibytes(&node).await?, Instant::now());
+    let before = scrubbed_mebibytes(&node).await?;
+    let started = Instant::now();
     let published = load.publish_to(&nodes, ROUND_TIME).await?;
     let scrubbed = (scrubbed_mebibytes(&node).await? - before) / started.elapsed().as_secs_f64();
     ensure!((scrubbed > 0.0) == is_scrubbing, "the scrubber verified {scrubbed} MiB/s");

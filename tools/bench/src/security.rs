@@ -54,8 +54,11 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     rates.iter_mut().for_each(|rates| rates.sort_by(f64::total_cmp));
     println!("| setup | median, msg/s | range | ratio |\n|---|---|---|---|");
     for (setup, own) in Setup::ALL.into_iter().zip(&rates) {
-        let (title, median, plain) = (setup.title(), own[ROUNDS / 2], rates[0][ROUNDS / 2]);
-        let (lowest, highest) = (own[0], own[ROUNDS - 1]);
+        let title = setup.title();
+        let median = own[ROUNDS / 2];
+        let plain = rates[0][ROUNDS / 2];
+        let lowest = own[0];
+        let highest = own[ROUNDS - 1];
         println!("| {title} | {median:.0} | {lowest:.0}–{highest:.0} | {:.2} |", median / plain);
     }
     Ok(())

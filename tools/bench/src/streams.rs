@@ -45,7 +45,8 @@ impl Streams {
     }
 
     async fn create_stream(&self, topic: usize) -> anyhow::Result<()> {
-        let (started, name) = (Instant::now(), stream(topic));
+        let started = Instant::now();
+        let name = stream(topic);
         loop {
             let mut client = JetStream::open(self.address(topic), &name).await?;
             // A new cluster briefly reports that it has no leader, or does not respond.

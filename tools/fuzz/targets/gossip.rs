@@ -43,7 +43,8 @@ fuzz_target!(|data: &[u8]| {
     let _ = read_contacts(data);
     let wrapped: Bytes = [&[GOSSIP_VERSION, 0, FORMAT], data].concat().into();
     let from = SocketAddr::from(([127, 0, 0, 1], 7_947));
-    let (id, exchange) = (RequestId(0), ExchangeId(0));
+    let id = RequestId(0);
+    let exchange = ExchangeId(0);
     let mut machine = machine();
     let mut effects = Vec::new();
     let inputs = [

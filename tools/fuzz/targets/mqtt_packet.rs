@@ -36,7 +36,8 @@ fuzz_target!(|input: &[u8]| {
 
 /// Decodes the reads of one connection, up to the first error.
 fn decode<'a>(reads: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Incoming>, Option<PacketError>) {
-    let (mut decoder, mut buffer) = (Decoder::new(PACKET_BYTES_MAX), BytesMut::new());
+    let mut decoder = Decoder::new(PACKET_BYTES_MAX);
+    let mut buffer = BytesMut::new();
     let mut packets = Vec::new();
     for read in reads {
         buffer.extend_from_slice(read);

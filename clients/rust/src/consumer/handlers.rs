@@ -80,8 +80,10 @@ impl Consumer {
     {
         let worker = self.worker.clone();
         let job = Job { worker: worker.clone(), ticket: ticket.clone(), action: Action::Release };
-        let (topic, partition) = (message.topic.clone(), message.partition);
-        let (offset, attempt) = (message.offset, message.attempt);
+        let topic = message.topic.clone();
+        let partition = message.partition;
+        let offset = message.offset;
+        let attempt = message.attempt;
         let delivery = Delivery::new(worker.clone(), (message, ticket), Taker::Handler);
         let started = std::panic::catch_unwind(AssertUnwindSafe(|| handler(delivery)));
         tasks.spawn(CURRENT.scope(worker, async move {

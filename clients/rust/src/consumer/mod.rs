@@ -48,7 +48,8 @@ impl Consumer {
         let runtime = transport::runtime()?;
         let state = State::new(subscription.join().await?, &settings);
         let worker = Arc::new(Worker::new(subscription, settings, state));
-        let ((result, ended), running) = (watch::channel(None), worker.clone());
+        let (result, ended) = watch::channel(None);
+        let running = worker.clone();
         runtime.spawn(async move { result.send_replace(Some(running.run().await)) });
         Ok(Self { worker, ended })
     }
@@ -67,7 +68,8 @@ impl Consumer {
     /// Restarts the delivery of the subscription or the whole group at a position. Waits for the
     /// open pull and releases the buffer first, so that the next message is from that position.
     pub async fn seek(&self, to: impl Into<Seek>) -> Result<(), Error> {
-        let (to, worker) = (to.into(), &self.worker);
+        let to = to.into();
+        let worker = &self.worker;
         let _hold = Waiter::new(worker, |state| &mut state.seeks);
         let idle = worker.wait_for(|state| (!state.is_pulling).then_some(state.phase));
         if self.while_running(idle).await? != Phase::Open {

@@ -201,7 +201,8 @@ impl State {
         }
         self.window.on_response(messages.len(), now);
         self.is_urgent = messages.len() == 1;
-        let (pull, is_member) = (self.received, self.session.timeout.is_some());
+        let pull = self.received;
+        let is_member = self.session.timeout.is_some();
         // No other member could take the messages of this member's partitions.
         self.prefetched_at = (is_prefetch && !is_member).then_some(now);
         for (message, token) in messages {
@@ -214,7 +215,9 @@ impl State {
                 key,
             });
             self.received += 1;
-            let (number, session, offset) = (self.received, self.session.clone(), message.offset);
+            let number = self.received;
+            let session = self.session.clone();
+            let offset = message.offset;
             let key = message.key.clone().map(|key| (message.topic.clone(), key));
             let ticket = Arc::new(Ticket {
                 number,
@@ -283,7 +286,8 @@ impl State {
 
     /// Records the success of a handler, and returns its settlement.
     pub(super) fn on_success(&mut self) -> Action {
-        (self.failures, self.paused_until) = (0, None);
+        self.failures = 0;
+        self.paused_until = None;
         Action::Ack
     }
 

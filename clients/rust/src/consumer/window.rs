@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn window_follows_the_pace_of_the_application() {
-        let (mut window, now) = (Window::new(6), Instant::now());
+        let mut window = Window::new(6);
+        let now = Instant::now();
         assert_eq!(window.resize(now), 1);
         for (count, millis, expected) in [
             (1, 0, 2),

@@ -201,7 +201,8 @@ impl Worker {
                 state.is_lost = false;
             });
         }
-        let (count, wait) = (pull.count, self.settings.poll_wait);
+        let count = pull.count;
+        let wait = self.settings.poll_wait;
         let path = format!("{}/messages?max={count}&wait={}", session.path, duration_text(wait));
         let mut request = Request::binary(Method::GET, path, None);
         if pull.is_prefetch {

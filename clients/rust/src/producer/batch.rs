@@ -120,7 +120,8 @@ impl Batch {
 
     /// Returns the first pending messages that fit a request of `bytes_max`, and at least one.
     pub(super) fn next_request(&self, bytes_max: usize) -> Vec<&Message> {
-        let (mut messages, mut bytes) = (Vec::new(), PREAMBLE_BYTES);
+        let mut messages = Vec::new();
+        let mut bytes = PREAMBLE_BYTES;
         for entry in self.entries.iter().filter(|entry| entry.is_pending()) {
             bytes += entry.size;
             if bytes > bytes_max && !messages.is_empty() {

@@ -93,7 +93,8 @@ impl LaneHandle {
     /// fails if the lane's runtime shuts down first.
     pub(super) fn flush(&self) -> impl Future<Output = Result<(), Error>> + use<> {
         self.end_linger();
-        let (mut finished, target) = (self.finished.clone(), self.queued);
+        let mut finished = self.finished.clone();
+        let target = self.queued;
         async move {
             let reached = finished.wait_for(|count| *count >= target).await;
             reached.map(drop).or(Err(Error::Closed))
@@ -139,7 +140,8 @@ impl Lane {
             Some(entry) => entry,
             None => self.queue.recv().await?,
         };
-        let (linger_end, mut bytes) = (first.queued + self.settings.linger, first.size);
+        let linger_end = first.queued + self.settings.linger;
+        let mut bytes = first.size;
         let mut entries = vec![first];
         while entries.len() < self.settings.batch_messages && bytes < self.settings.batch_bytes {
             let next = match self.queue.try_recv() {
@@ -182,7 +184,8 @@ impl Lane {
     /// Makes one request with the first pending messages.
     async fn send(&mut self, batch: &mut Batch, time_left: Duration) {
         let messages = batch.next_request(self.bytes_max);
-        let (count, body) = (messages.len(), codec::encode_publish(&messages));
+        let count = messages.len();
+        let body = codec::encode_publish(&messages);
         let size: usize = messages.iter().map(|message| message.size()).sum();
         let request = Request::binary(Method::POST, "/publish/batch", Some(body.into()));
         let timeout = time_left.min(self.transport.request_timeout);

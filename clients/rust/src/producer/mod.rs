@@ -61,7 +61,8 @@ struct Lanes {
 
 impl Producer {
     fn start(transport: &Arc<Transport>, settings: Settings) -> Result<Self, Error> {
-        let (runtime, settings) = (transport::runtime()?, Arc::new(settings));
+        let runtime = transport::runtime()?;
+        let settings = Arc::new(settings);
         let failure = Failures::default();
         let spawn = |_| LaneHandle::spawn(&runtime, transport, &settings, &failure);
         let handles = (0..settings.max_in_flight).map(spawn).collect();
@@ -173,7 +174,9 @@ impl Lanes {
             || self.sticky_bytes + size > settings.batch_bytes
         {
             let idlest = (0..self.handles.len()).min_by_key(|&index| self.handles[index].backlog());
-            (self.sticky, self.sticky_messages, self.sticky_bytes) = (idlest.unwrap_or(0), 0, 0);
+            self.sticky = idlest.unwrap_or(0);
+            self.sticky_messages = 0;
+            self.sticky_bytes = 0;
         }
         self.sticky_messages += 1;
         self.sticky_bytes += size;

@@ -23,7 +23,8 @@ pub(super) async fn node_with(
     pulls: Vec<Vec<u8>>,
     mut special: impl FnMut(&Request) -> Option<Reply> + Send + 'static,
 ) -> Mock {
-    let (mut pulls, mut joins) = (pulls.into_iter(), 0);
+    let mut pulls = pulls.into_iter();
+    let mut joins = 0;
     Mock::start(move |request, _| {
         special(request).unwrap_or_else(|| match request.line.as_str() {
             "POST /subscribe" => {
@@ -134,7 +135,8 @@ async fn every_field_is_decoded_and_every_truncation_is_an_error() {
 
     let mut broken: Vec<_> = (0..body.len()).map(|length| body[..length].to_vec()).collect();
     broken.push([&body[..], &[0]].concat());
-    let (count, client) = (broken.len(), node(broken).await.client());
+    let count = broken.len();
+    let client = node(broken).await.client();
     for _ in 0..count {
         let result = soon(start(client.subscription("s")).await.receive()).await;
         assert!(matches!(result, Err(Error::Protocol(_))), "{result:?}");

@@ -33,7 +33,8 @@ fn rotated_keyring_encrypts_with_the_new_key_and_decrypts_old_messages() {
 
 #[test]
 fn every_alteration_and_truncation_is_rejected() {
-    let (keyring, envelope) = (documented_keyring(), documented_envelope());
+    let keyring = documented_keyring();
+    let envelope = documented_envelope();
     for index in 0..envelope.len() {
         assert!(keyring.decrypt(&envelope[..index], MESSAGE_KEY).is_err(), "length {index}");
         for mask in 1..=u8::MAX {

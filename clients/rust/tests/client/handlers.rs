@@ -16,7 +16,8 @@ use super::wire::{Pulled, pull};
 type Calls = mpsc::UnboundedReceiver<(u64, oneshot::Sender<()>)>;
 
 fn run(consumer: Consumer) -> (Arc<Consumer>, Calls) {
-    let (consumer, (started, calls)) = (Arc::new(consumer), mpsc::unbounded_channel());
+    let consumer = Arc::new(consumer);
+    let (started, calls) = mpsc::unbounded_channel();
     let running = consumer.clone();
     tokio::spawn(async move {
         let run = running.run(|message| {

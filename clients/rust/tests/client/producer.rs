@@ -27,11 +27,13 @@ async fn send_all(
     builder: ProducerBuilder,
     messages: impl IntoIterator<Item = Message>,
 ) -> Vec<Result<Receipt, PublishError>> {
-    let (producer, mut pending) = (builder.build().expect("valid settings"), Vec::new());
+    let producer = builder.build().expect("valid settings");
+    let mut pending = Vec::new();
     for message in messages {
         pending.push(producer.send(message).await.expect("queued"));
     }
-    let (flushed, mut outcomes) = (soon(producer.flush()).await, Vec::new());
+    let flushed = soon(producer.flush()).await;
+    let mut outcomes = Vec::new();
     for receipt in pending {
         outcomes.push(receipt.await);
     }

@@ -38,7 +38,8 @@ pub(super) struct Pulled {
 /// Decodes a publish request whose messages have no content type, delay, TTL or priority.
 pub(super) fn published(request: &Request) -> Vec<Published> {
     let mut input = request.body.strip_prefix(&[1, 1]).expect("a publish request");
-    let (mut messages, mut topic) = (Vec::new(), String::new());
+    let mut messages = Vec::new();
+    let mut topic = String::new();
     for _ in 0..input.get_u32_le() {
         let flags = input.get_u16_le();
         assert_eq!(flags & !0x17, 0);
@@ -58,7 +59,8 @@ pub(super) fn published(request: &Request) -> Vec<Published> {
 
 /// Answers a publish request. A stored message's offset is its position in the request.
 pub(super) fn results(request: &Request, verdict: impl Fn(&Published) -> Verdict) -> Reply {
-    let (messages, mut out) = (published(request), vec![1, 2]);
+    let messages = published(request);
+    let mut out = vec![1, 2];
     out.put_u32_le(messages.len() as u32);
     for (offset, message) in (0..).zip(&messages) {
         let (status, flags) = match verdict(message) {

@@ -46,7 +46,8 @@ impl LoadAnnouncer {
         if self.level == self.announced || self.wakeup().is_some_and(|at| at > now.since_start) {
             return None;
         }
-        (self.announced, self.last) = (self.level, Some(now.since_start));
+        self.announced = self.level;
+        self.last = Some(now.since_start);
         self.count += 1;
         let payload = format!(
             "{{\"event\":\"load\",\"level\":\"{}\",\"waiting_bytes\":{},\"waiting_clients\":{},\

@@ -20,8 +20,8 @@ pub struct FairQueue<K> {
 
 impl<K> Default for FairQueue<K> {
     fn default() -> Self {
-        let (tags, waiting, gone) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
-        Self { tags, waiting, departed: gone, now: 0 }
+        let gone = BTreeSet::new();
+        Self { tags: BTreeMap::new(), waiting: BTreeSet::new(), departed: gone, now: 0 }
     }
 }
 
@@ -65,7 +65,9 @@ impl<K: Copy + Ord> FairQueue<K> {
         }
         if self.waiting.is_empty() {
             // No key is waiting, so the old tags no longer matter.
-            (self.tags, self.departed, self.now) = (BTreeMap::new(), BTreeSet::new(), 0);
+            self.tags = BTreeMap::new();
+            self.departed = BTreeSet::new();
+            self.now = 0;
         }
     }
 

@@ -76,7 +76,8 @@ impl Admission {
         now: Now,
     ) -> Result<(), (QueuedPublishes, Refused)> {
         self.window.mark_saturated();
-        let (clients, rate) = (self.queue.clients().max(1), self.window.rate());
+        let clients = self.queue.clients().max(1);
+        let rate = self.window.rate();
         let drain_time = |bytes: usize, client_count: usize| {
             let rate = rate.unwrap_or(RATE_MIN);
             Duration::from_millis((bytes * client_count) as u64 * 1_000 / rate)
@@ -136,7 +137,8 @@ impl Admission {
     }
 
     pub(crate) fn status(&self) -> AdmissionStatus {
-        let (waiting, capacity) = (self.queue.bytes(), self.queue.capacity());
+        let waiting = self.queue.bytes();
+        let capacity = self.queue.capacity();
         let level = match waiting * 8 / capacity.max(1) {
             0 if waiting == 0 => LoadLevel::Calm,
             eighths if eighths < HIGH_EIGHTHS => LoadLevel::Elevated,

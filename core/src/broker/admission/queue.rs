@@ -141,9 +141,15 @@ pub(super) struct AdmissionQueue {
 impl AdmissionQueue {
     /// Creates a queue that holds up to `capacity` bytes.
     pub(super) fn new(capacity: usize) -> Self {
-        let (clients, schedule) = (BTreeMap::new(), FairQueue::default());
-        let (partitions, deadlines) = (BTreeMap::new(), BTreeSet::new());
-        Self { capacity, bytes: 0, clients, schedule, partitions, deadlines, next: 0 }
+        Self {
+            capacity,
+            bytes: 0,
+            clients: BTreeMap::new(),
+            schedule: FairQueue::default(),
+            partitions: BTreeMap::new(),
+            deadlines: BTreeSet::new(),
+            next: 0,
+        }
     }
 
     /// Queues publishes, or returns them with the limit that they exceed. An empty queue accepts
@@ -159,7 +165,8 @@ impl AdmissionQueue {
         {
             return Err((waiting, full));
         }
-        let (from, partition) = (waiting.messages.source(), waiting.partition);
+        let from = waiting.messages.source();
+        let partition = waiting.partition;
         let client = self.clients.entry(from).or_default();
         client.bytes += bytes;
         client.schedule.join(partition);

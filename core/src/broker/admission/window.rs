@@ -162,7 +162,8 @@ mod tests {
     /// Runs a window against a saturated disk with `delay` per commit and `rate` bytes per second.
     fn converge(delay: Duration, rate: usize) -> AdmissionWindow {
         let mut window = AdmissionWindow::new(MIN, 64 << 20);
-        let (mut now, mut submitted) = (Time(1), 0);
+        let mut now = Time(1);
+        let mut submitted = 0;
         for _ in 0..400 {
             let batch = window.limit();
             submitted += batch as u64;

@@ -105,7 +105,8 @@ impl AppendBatch {
 /// Whether a batch is one message that fits an entry, and that fits a batch without its payload.
 pub(crate) fn is_one_large_payload(messages: &[ExtendedMessage], headroom: usize) -> bool {
     let [message] = messages else { return false };
-    let (bytes, payload) = (message.bytes(), message.payload.as_ref().map_or(0, |it| it.len()));
+    let bytes = message.bytes();
+    let payload = message.payload.as_ref().map_or(0, |it| it.len());
     bytes <= PAYLOAD_BYTES_MAX + headroom && bytes - payload <= APPEND_BATCH_BYTES_MAX + headroom
 }
 

@@ -76,13 +76,15 @@ impl MirrorCommand {
         let mut records = records.iter().peekable();
         while from < next && !Limit::MirrorCommands.is_reached(commands.len(), COMMANDS_MAX) {
             let mut limit = next.min(Offset(from.0 + APPEND_BATCH_MESSAGES_MAX as u64));
-            let (mut entries, mut bytes) = (Vec::new(), 0);
+            let mut entries = Vec::new();
+            let mut bytes = 0;
             while let Some(record) = records.next_if(|one| {
                 one.header().offset < limit
                     && (bytes == 0 || bytes + one.len() <= APPEND_BATCH_BYTES_MAX)
             }) {
                 // A pack is never divided.
-                (bytes, limit) = (bytes + record.len(), limit.max(record.end()));
+                bytes = bytes + record.len();
+                limit = limit.max(record.end());
                 entries.push(record.bytes().clone());
             }
             let until = records.peek().map_or(limit, |unsent| limit.min(unsent.header().offset));

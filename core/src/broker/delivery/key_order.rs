@@ -141,7 +141,8 @@ impl KeyOrder {
     /// Records that the current pull sends a message.
     pub(super) fn on_sent(&mut self, offset: Offset) {
         if let Some(message) = self.known.get_mut(&offset) {
-            (message.run, message.is_revoked) = (self.reading.map(|pull| pull.run), false);
+            message.run = self.reading.map(|pull| pull.run);
+            message.is_revoked = false;
         }
     }
 

@@ -205,7 +205,8 @@ impl Deliveries {
     /// Drops all state on loss of leadership. `refresh` then reports no subscription as available.
     pub(crate) fn stop(&mut self) {
         let available = std::mem::take(&mut self.available);
-        let (touched, started) = (available.keys().cloned().collect(), self.started);
+        let touched = available.keys().cloned().collect();
+        let started = self.started;
         *self = Self { touched, available, started, ..Self::default() };
     }
 
@@ -384,7 +385,8 @@ impl Deliveries {
             for acked in
                 ranges.chunks(Limit::ProgressItems.applied_to(ranges.len(), RECORD_ITEMS_MAX))
             {
-                let (subscription, acked) = (subscription.clone(), acked.to_vec());
+                let subscription = subscription.clone();
+                let acked = acked.to_vec();
                 records.push(ControlRecord::Progress { subscription, acked });
             }
         }

@@ -99,7 +99,8 @@ impl Deliveries {
             ranges.iter().flat_map(|range| range.offsets()).collect();
         let subscriber = self.subscribers.get_mut(id).filter(|one| reservation.is_held_by(one));
         let Some(subscriber) = subscriber else { return outcome };
-        let (limit, mut resumed) = (subscriber.limit(), Vec::new());
+        let limit = subscriber.limit();
+        let mut resumed = Vec::new();
         // A cursor beyond a barrier counts as having passed it (rule V7), so a gap ends there.
         unread.retain(|offset| *offset >= limit || !superseded.contains(offset));
         let mut unwanted: Vec<Offset> = superseded.range(..limit).copied().collect();

@@ -19,7 +19,8 @@ impl Deliveries {
         end: Offset,
         now: InputTime,
     ) -> (bool, Option<Attempt>) {
-        let (id, offset) = (&consumer.subscription, token.offset);
+        let id = &consumer.subscription;
+        let offset = token.offset;
         let Some(subscriber) = self.subscribers.get_mut(id).filter(|_| offset < end) else {
             return (false, None);
         };
@@ -106,7 +107,8 @@ impl Deliveries {
             return true;
         }
         let is_accepted = subscriber.accepts_member_ack(token).unwrap_or_else(|| {
-            let (delayed, priorities) = (self.delays.offsets(), &self.priorities);
+            let delayed = self.delays.offsets();
+            let priorities = &self.priorities;
             // An ack next to an acknowledged range does not fragment the cursor further.
             let fits = subscriber.cursor().touches(offset)
                 || !subscriber.is_fragmented(LogIndex { end, delayed, priorities });

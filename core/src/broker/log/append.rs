@@ -158,7 +158,8 @@ impl Replica {
         topic_ttl: Option<Duration>,
         now: WallTime,
     ) -> Vec<Record> {
-        let (count, mut buffer) = (messages.len(), BytesMut::new());
+        let count = messages.len();
+        let mut buffer = BytesMut::new();
         let mut records = Vec::with_capacity(count);
         for (message, id) in messages {
             let ttl = message.ttl(writer.as_ref()).or(topic_ttl);
@@ -237,8 +238,10 @@ impl Replica {
             payload = compress_block(payload);
             summary.bytes = payload.len() as u32;
         }
-        let (id, note) = (self.id, ControlRecord::Compaction(Box::new(block)));
-        let (kind, body) = (DeltaKind::Control(note.clone()), Body::Note(note));
+        let id = self.id;
+        let note = ControlRecord::Compaction(Box::new(block));
+        let kind = DeltaKind::Control(note.clone());
+        let body = Body::Note(note);
         let seal = |header| Record::seal(id, header, &body).with_payload(id, &payload);
         self.append_sealed(&body, kind, now, seal)
     }
@@ -272,9 +275,16 @@ impl Replica {
         let Role::Leading { epoch, .. } = self.role else {
             panic!("only the leader may append to partition {}", self.id);
         };
-        let ((index, offset, least), is_message) = (self.next, timing.is_some());
-        let (time, timing) = (least.max(now), timing.unwrap_or_default());
-        Header { epoch, index, offset, time, is_message, timing }
+        let (index, offset, least) = self.next;
+        let is_message = timing.is_some();
+        Header {
+            epoch,
+            index,
+            offset,
+            time: least.max(now),
+            is_message,
+            timing: timing.unwrap_or_default(),
+        }
     }
 
     /// Makes an entry the last of the log.

@@ -148,7 +148,8 @@ impl Replica {
             return malformed("entry does not match the snapshot");
         }
         backfill.window.apply(&delta);
-        (backfill.next, backfill.previous) = (header.index.next(), Some(position));
+        backfill.next = header.index.next();
+        backfill.previous = Some(position);
         Ok(())
     }
 
@@ -164,8 +165,10 @@ impl Replica {
         let (until, _) = backfill.until;
         let is_gone = self.state.first_local() > Some(until) && self.state.dedup.is_complete();
         if is_gone && !backfill.is_obsolete {
-            (backfill.next, backfill.is_obsolete) = (until.next(), true);
-            (self.state.needs_backfill, self.checkpointed.due) = (false, true);
+            backfill.next = until.next();
+            backfill.is_obsolete = true;
+            self.state.needs_backfill = false;
+            self.checkpointed.due = true;
         }
     }
 

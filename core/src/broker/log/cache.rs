@@ -85,7 +85,8 @@ impl EntryCache {
     pub(crate) fn entries(&self, from: EntryIndex, bytes_max: usize) -> Option<Vec<Record>> {
         let first = self.records.front()?.header().index;
         let skipped = from.0.checked_sub(first.0)? as usize;
-        let (mut bytes, mut is_required) = (0, true);
+        let mut bytes = 0;
+        let mut is_required = true;
         let wanted = self.records.range(skipped.min(self.records.len())..).take_while(|record| {
             bytes += record.len();
             std::mem::replace(&mut is_required, record.is_continued()) || bytes <= bytes_max
@@ -132,7 +133,8 @@ impl EntryCache {
             Some(_) | None => return CacheRead::Miss,
         }
         let start = self.records.partition_point(|record| record.end() <= from);
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         let mut found = Vec::new();
         for record in self.records.range(start..) {
             if record.header().index > commit || count >= count_max {

@@ -41,8 +41,17 @@ impl CarriedMessage {
     pub fn new(header: &Header, draft: Draft) -> Self {
         let Header { epoch, index, offset, time, timing, .. } = *header;
         let Timing { due, expires, priority } = timing;
-        let (envelope, payload) = (draft.envelope, Bytes::copy_from_slice(&draft.payload));
-        Self { epoch, index, offset, time, due, expires, priority, envelope, payload }
+        Self {
+            epoch,
+            index,
+            offset,
+            time,
+            due,
+            expires,
+            priority,
+            envelope: draft.envelope,
+            payload: Bytes::copy_from_slice(&draft.payload),
+        }
     }
 
     /// The size that the message counts towards [`CARRIED_BYTES_MAX`].
@@ -137,7 +146,8 @@ impl Carried {
 
     /// The offsets in `from..below` that are not carried.
     pub(crate) fn gaps(&self, from: Offset, below: Offset) -> RangeSet {
-        let (mut gaps, mut next) = (RangeSet::default(), from);
+        let mut gaps = RangeSet::default();
+        let mut next = from;
         for (&offset, _) in self.messages.range(from..below.max(from)) {
             gaps.insert(next, offset);
             next = offset.next();
@@ -154,7 +164,8 @@ impl Carried {
         count_max: usize,
         bytes_max: usize,
     ) -> Vec<Record> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         let messages = (from.0..).map_while(|offset| self.messages.get(&Offset(offset)));
         for message in messages.take(count_max) {
             let record = message.record(partition);

@@ -155,7 +155,8 @@ impl StoredState {
     /// Checks the invariants whose violation would make other code panic.
     fn check(&self) -> Result<(), String> {
         let begins = [self.window_first, self.blocks.first(), self.epochs.first()];
-        let (next, seam) = (self.applied.next(), self.archive.local_start());
+        let next = self.applied.next();
+        let seam = self.archive.local_start();
         if seam.is_some_and(|seam| seam.first > next || seam.offset > self.end) {
             return Err(format!("local log start {seam:?} is beyond the next entry {next}"));
         }
@@ -205,7 +206,8 @@ impl State {
         let window =
             parts.into_iter().filter(|(id, _)| [SAVED_IDS_PART, ID_LISTS_PART].contains(id));
         state.parts.extend(window);
-        (state.dedup, state.has_new_parts) = (DedupWindow::after(state.time), true);
+        state.dedup = DedupWindow::after(state.time);
+        state.has_new_parts = true;
         Ok((state, stored.window_first))
     }
 
@@ -500,7 +502,8 @@ mod tests {
             }),
             open_error(|state| {
                 for number in [2, 1] {
-                    let (index, time) = (EntryIndex(number), WallTime(20_000 * number));
+                    let index = EntryIndex(number);
+                    let time = WallTime(20_000 * number);
                     state.time_index.add(index, Offset(0), time, 1 << 20);
                 }
             }),
@@ -512,7 +515,7 @@ mod tests {
 
     #[test]
     fn checkpoint_bytes_are_stable() {
-        let (epoch, time) = (Epoch(2), WallTime(1_000));
+        let time = WallTime(1_000);
         let mut state = State::default();
         let subscription = "s".parse().expect("a name");
         let cursor =
@@ -521,10 +524,11 @@ mod tests {
         let timing = Timing { due: WallTime(5_000), expires: None, priority: Priority::MAX };
         let message = DeltaKind::Message(Some(IdHash::of(b"id")), timing, Some(sequence));
         for kind in [DeltaKind::Control(cursor), message] {
-            let (index, offset) = (state.applied.next(), state.end);
+            let index = state.applied.next();
+            let offset = state.end;
             state.apply(&StateDelta {
                 index,
-                epoch,
+                epoch: Epoch(2),
                 offset,
                 time,
                 checksum: 6,

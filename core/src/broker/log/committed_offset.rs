@@ -77,8 +77,12 @@ impl LatestCommit {
     /// Copies the commit for a restored partition that ends at `end`, with the lowest stamp.
     pub(super) fn inherit(&self, end: Offset) -> Self {
         let is_beyond = self.commit.as_ref().is_some_and(|commit| commit.offset > end);
-        let (stamp, commit) = (CommitStamp::default(), self.commit.clone());
-        Self { stamp, commit, is_superseded: self.is_superseded || is_beyond }
+        let commit = self.commit.clone();
+        Self {
+            stamp: CommitStamp::default(),
+            commit,
+            is_superseded: self.is_superseded || is_beyond,
+        }
     }
 }
 

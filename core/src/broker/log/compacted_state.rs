@@ -54,7 +54,8 @@ impl State {
                 self.survivors.insert(from, SurvivorBlock { index: self.applied, summary });
                 self.time_index.clear_bytes_below(summary.end.first);
                 if is_last {
-                    let (below, since) = (summary.end.offset, self.time);
+                    let below = summary.end.offset;
+                    let since = self.time;
                     let horizon = horizon.map(|cutoff| TombstoneHorizon { below, cutoff, since });
                     self.survivors.end_round(horizon);
                 }
@@ -112,7 +113,8 @@ impl State {
         });
         let blocks: Vec<&SurvivorBlock> = blocks.collect();
         // The last segment also covers the control records after the last survivor.
-        let (prefix, end) = (self.survivors.end()?, blocks.last()?.summary.end);
+        let prefix = self.survivors.end()?;
+        let end = blocks.last()?.summary.end;
         let end = if end.offset == prefix.offset { prefix } else { end };
         let previous = self.archive.segments().next_back().map(|previous| previous.to);
         let segment = Segment {

@@ -131,7 +131,8 @@ impl Compaction {
         mut keeps: impl FnMut(&Record) -> Result<bool, BadEntry>,
     ) -> Result<Vec<Record>, BadEntry> {
         let messages = if self.options.by_key { entry.expand(of)? } else { vec![entry.clone()] };
-        let (count, mut kept) = (messages.len(), Vec::new());
+        let count = messages.len();
+        let mut kept = Vec::new();
         for message in messages {
             kept.extend(keeps(&message)?.then_some(message));
         }
@@ -209,7 +210,8 @@ pub(super) mod tests {
             is_message: true,
             timing,
         };
-        let (id, key) = (format!("m{offset}"), Some(key).filter(|key| !key.is_empty()));
+        let id = format!("m{offset}");
+        let key = Some(key).filter(|key| !key.is_empty());
         let envelope = Envelope {
             id: id.parse().expect("an id"),
             key: key.map(str::to_owned),
@@ -223,8 +225,13 @@ pub(super) mod tests {
 
     /// The offsets that survive compaction.
     fn surviving_offsets(records: &[Record], forgets: Option<u64>) -> Vec<u64> {
-        let (end, now) = (Offset(records.len() as u64), WallTime(1_000));
-        let options = CompactionOptions { by_key: true, end, now, forgets: forgets.map(WallTime) };
+        let end = Offset(records.len() as u64);
+        let options = CompactionOptions {
+            by_key: true,
+            end,
+            now: WallTime(1_000),
+            forgets: forgets.map(WallTime),
+        };
         let mut compaction = Compaction::new(options);
         records.iter().for_each(|record| compaction.see(record).expect("a valid entry"));
         let keeps = |record: &&Record| compaction.keeps(record).expect("a valid entry");

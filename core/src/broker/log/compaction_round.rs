@@ -53,7 +53,8 @@ impl OpenBlock {
         pack_survivor(&mut self.payload, message);
         self.messages += 1;
         self.has_delayed |= message.header().timing.due > now;
-        (self.end, self.removed_tail) = (Some(after(message.header())), None);
+        self.end = Some(after(message.header()));
+        self.removed_tail = None;
     }
 }
 
@@ -134,7 +135,8 @@ impl CompactionRound {
     pub(crate) fn next_page(&mut self, start: Offset) -> Option<(Offset, (usize, usize))> {
         self.next = self.next.max(start);
         if !self.is_rewriting && self.next >= self.end.offset {
-            (self.is_rewriting, self.next) = (true, start);
+            self.is_rewriting = true;
+            self.next = start;
         }
         let left = self.end.offset.0.checked_sub(self.next.0).filter(|left| *left > 0)?;
         let count = left.min(Limit::CompactionPage.applied_to(left, PAGE_MAX.0 as u64));
@@ -152,7 +154,8 @@ impl CompactionRound {
         page: &[Record],
         state: &State,
     ) -> Result<Vec<NewBlock>, BadEntry> {
-        let (range, mut blocks) = (self.next..self.end.offset, Vec::new());
+        let range = self.next..self.end.offset;
+        let mut blocks = Vec::new();
         let old = state.survivor_block_at(self.next).map(|block| block.summary);
         for message in page.iter().filter(|message| range.contains(&message.header().offset)) {
             self.next = message.header().offset.next();
@@ -238,8 +241,12 @@ impl CompactionRound {
         let next = OpenBlock { from: end.offset, ..OpenBlock::default() };
         let OpenBlock { from, payload, messages, has_delayed, .. } =
             std::mem::replace(&mut self.open, next);
-        let (bytes, delayed_after) = (payload.len() as u32, has_delayed.then_some(self.now));
-        let summary = BlockSummary { end, messages, bytes, delayed_after };
+        let summary = BlockSummary {
+            end,
+            messages,
+            bytes: payload.len() as u32,
+            delayed_after: has_delayed.then_some(self.now),
+        };
         let is_last = end == self.end;
         let horizon = (is_last && self.moves_horizon).then_some(self.now);
         (CompactionRecord::Block { from, summary, is_last, horizon }, payload)
@@ -258,13 +265,26 @@ mod tests {
     const PARTITION: PartitionId = PartitionId(1);
 
     fn header(offset: u64, is_message: bool) -> Header {
-        let (epoch, index, time) = (Epoch(1), EntryIndex(offset + 1), WallTime(offset));
-        Header { epoch, index, offset: Offset(offset), time, is_message, timing: Timing::default() }
+        let index = EntryIndex(offset + 1);
+        let time = WallTime(offset);
+        Header {
+            epoch: Epoch(1),
+            index,
+            offset: Offset(offset),
+            time,
+            is_message,
+            timing: Timing::default(),
+        }
     }
 
     fn message((offset, key): (u64, &str)) -> Record {
-        let (id, key) = ("id".parse().expect("an id"), Some(key.to_owned()));
-        let envelope = Envelope { id, key, sequence: None, content_type: None, headers: vec![] };
+        let envelope = Envelope {
+            id: "id".parse().expect("an id"),
+            key: Some(key.to_owned()),
+            sequence: None,
+            content_type: None,
+            headers: vec![],
+        };
         let body = Body::Message(Draft { envelope, payload: "value".into() });
         Record::seal(PARTITION, header(offset, true), &body)
     }
@@ -274,13 +294,15 @@ mod tests {
         let keys =
             (1..).zip(packs).flat_map(|(index, keys)| keys.bytes().map(move |it| (index, it)));
         let seal = |(offset, (index, key))| {
-            let (key, payload) = (Some(vec![key].into()), Some(vec![0; BLOCK_BYTES].into()));
+            let key = Some(vec![key].into());
+            let payload = Some(vec![0; BLOCK_BYTES].into());
             let message = ExtendedMessage { key, payload, ..ExtendedMessage::default() };
             let header = Header { index: EntryIndex(index), ..header(offset, true) };
             Record::seal(PARTITION, header, &Body::Extended(message, BatchPosition::Last(None)))
         };
         let log: Vec<Record> = (0..).zip(keys).map(seal).collect();
-        let (state, end) = (State::default(), after(log[log.len() - 1].header()));
+        let state = State::default();
+        let end = after(log[log.len() - 1].header());
         let mut round = CompactionRound::new(&state, end, WallTime(9), Duration::ZERO);
         round.input_max.0 = keys_max;
         let mut ends = Vec::new();
@@ -303,7 +325,8 @@ mod tests {
     #[test]
     fn round_ends_early_at_the_key_limit() {
         let log: Vec<Record> = (0..).zip(["a", "a", "b", "c", "a", "d"]).map(message).collect();
-        let (state, end) = (State::default(), after(log[5].header()));
+        let state = State::default();
+        let end = after(log[5].header());
         let mut round = CompactionRound::new(&state, end, WallTime(9), Duration::ZERO);
         round.input_max.0 = 3;
         let mut blocks = Vec::new();

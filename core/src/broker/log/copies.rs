@@ -49,8 +49,10 @@ impl Replica {
         packing: Packing,
         now: WallTime,
     ) -> Vec<Record> {
-        let (mut messages, mut buffer) = (messages.into_iter().peekable(), BytesMut::new());
-        let (mut records, mut next) = (Vec::new(), from);
+        let mut messages = messages.into_iter().peekable();
+        let mut buffer = BytesMut::new();
+        let mut records = Vec::new();
+        let mut next = from;
         while next < until {
             let Some((first, body)) = messages.next_if(|(header, _)| header.offset == next) else {
                 let end = messages.peek().map_or(until, |(header, _)| header.offset);
@@ -98,7 +100,8 @@ impl Replica {
     /// Appends one entry with up to `gap` expired messages. With an entry each, an aborted pack
     /// would take far more of the topic's size limit than it does at the source.
     fn append_filler(&mut self, gap: u64, packing: Packing, buffer: &mut BytesMut) -> Record {
-        let (timing, time) = (Timing::of_removed(), WallTime(0));
+        let timing = Timing::of_removed();
+        let time = WallTime(0);
         if gap > 1 && packing.is_on() {
             let pack = Pack::of_lost(gap.min(PACK_MESSAGES_MAX) as u32);
             return self.append_copied_pack(pack, (timing, time));

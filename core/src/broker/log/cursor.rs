@@ -266,7 +266,8 @@ mod tests {
                 cursor.record_attempt(&attempt);
             }
             for &offset in &acks {
-                let (touches, runs) = (cursor.touches(Offset(offset)), cursor.range_count());
+                let touches = cursor.touches(Offset(offset));
+                let runs = cursor.range_count();
                 cursor.acknowledge(Offset(offset));
                 prop_assert!(cursor.range_count() <= runs + usize::from(!touches));
                 set.insert(offset);

@@ -68,7 +68,8 @@ impl StateDelta {
         let body = record.body()?;
         let kind = match &body {
             Body::Message(draft) => {
-                let (id, sequence) = (draft.envelope.id.hash(), draft.envelope.sequence.clone());
+                let id = draft.envelope.id.hash();
+                let sequence = draft.envelope.sequence.clone();
                 DeltaKind::Message(Some(id), record.header().timing, sequence)
             }
             Body::Extended(message, _) => DeltaKind::Message(

@@ -35,7 +35,8 @@ impl From<Draft> for ExtendedMessage {
     fn from(draft: Draft) -> Self {
         let Envelope { id, key, sequence: _, content_type, headers } = draft.envelope;
         let headers = headers.into_iter().map(|(name, value)| (name, Some(value.into()))).collect();
-        let (key, payload) = (key.map(Bytes::from), Some(draft.payload));
+        let key = key.map(Bytes::from);
+        let payload = Some(draft.payload);
         Self { id: Some(id), key, content_type, headers, created: None, payload }
     }
 }

@@ -495,7 +495,8 @@ impl Record {
 /// Truncates entries before the first atomic batch that has a gap or lacks its end (rule A1).
 pub fn drop_partial_batch(records: &mut Vec<Record>) {
     let is_broken = |pair: &[Record]| {
-        let (one, next) = (pair[0].header, pair[1].header);
+        let one = pair[0].header;
+        let next = pair[1].header;
         pair[0].is_continued() && (one.epoch, one.index.next()) != (next.epoch, next.index)
     };
     if let Some(at) = records.windows(2).position(is_broken) {
@@ -562,7 +563,8 @@ mod tests {
 
     #[test]
     fn moved_entry_is_valid_only_in_its_new_partition() {
-        let (there, other) = (PartitionId(8), PartitionId(9));
+        let there = PartitionId(8);
+        let other = PartitionId(9);
         let moved = sealed().moved_to(there);
         assert_eq!(Record::open(there, moved.bytes().clone()), Ok(moved.clone()));
         assert_eq!((moved.header(), moved.body()), (sealed().header(), sealed().body()));

@@ -36,7 +36,8 @@ impl Replica {
     /// Returns [`BadEntry`], and changes nothing, if the entry does not follow the last one.
     pub(crate) fn append_replicated(&mut self, record: &Record) -> Result<(), BadEntry> {
         let (index, offset, time) = self.next;
-        let (header, delta) = (record.header(), StateDelta::read(record)?);
+        let header = record.header();
+        let delta = StateDelta::read(record)?;
         if header.index != index
             || !delta.follows(offset)
             || header.time < time
@@ -95,8 +96,8 @@ impl Replica {
 
     /// Rebuilds the ids, sequence numbers and cursors of the uncommitted entries from the log.
     pub(super) fn rebuild_uncommitted(&mut self) {
-        (self.uncommitted_ids, self.uncommitted_sequences) =
-            (IdQueue::default(), Producers::default());
+        self.uncommitted_ids = IdQueue::default();
+        self.uncommitted_sequences = Producers::default();
         if !is_planted("truncation-keeps-writers") {
             self.uncommitted_writers.clear();
         }

@@ -46,15 +46,17 @@ impl Gap {
         let places = (self.entries() - self.blocks.len() as u64).max(1);
         let each = (self.offsets.end.0 - self.offsets.start.0).div_ceil(places);
         let offset = Offset(self.offsets.start.0 + position * each).min(self.offsets.end);
-        let (time, timing) = (self.time, Timing::default());
-        let header = Header { epoch, index, offset, time, is_message: false, timing };
+        let time = self.time;
+        let header =
+            Header { epoch, index, offset, time, is_message: false, timing: Timing::default() };
         let control = || Record::seal(of, header, &Body::Note(ControlRecord::NO_OP));
         match self.blocks.iter().find(|block| block.index == index) {
             // Readers expect the last message of a block.
             Some(block) => {
                 let end = block.summary.end;
                 let index = EntryIndex(end.first.0.saturating_sub(1));
-                let (offset, time) = (Offset(end.offset.0.saturating_sub(1)), end.time);
+                let offset = Offset(end.offset.0.saturating_sub(1));
+                let time = end.time;
                 let mut payload = Vec::new();
                 pack_survivor(&mut payload, &expired(of, Header { index, offset, time, ..header }));
                 control().with_payload(of, &payload)

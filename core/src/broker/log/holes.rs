@@ -77,7 +77,8 @@ impl Holes {
 
     /// Asks for a read of the whole log. It is done when `verified` reaches the returned number.
     pub(crate) fn request_verification(&mut self) -> u64 {
-        (self.requested, self.has_news) = (self.requested + 1, true);
+        self.requested = self.requested + 1;
+        self.has_news = true;
         self.requested
     }
 }
@@ -94,7 +95,8 @@ impl Replica {
     pub(crate) fn hole_in_dedup_window(&self) -> Option<ReadFailure> {
         let window = &self.state.dedup;
         let from = if window.is_complete() { window.first()? } else { EntryIndex(0) };
-        let (index, reason) = (self.holes.next_from(from)?, self.holes.reason.clone());
+        let index = self.holes.next_from(from)?;
+        let reason = self.holes.reason.clone();
         Some(ReadFailure { partition: self.id, index, reason })
     }
 

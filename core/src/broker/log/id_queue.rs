@@ -81,8 +81,13 @@ struct Bucket([u32; BUCKET_SLOTS]);
 
 impl<T, const KEPT: usize> Default for IdQueue<T, KEPT> {
     fn default() -> Self {
-        let (entries, spilled) = (VecDeque::new(), BTreeMap::new());
-        Self { entries, first: 0, table: Table::default(), old_table: None, spilled }
+        Self {
+            entries: VecDeque::new(),
+            first: 0,
+            table: Table::default(),
+            old_table: None,
+            spilled: BTreeMap::new(),
+        }
     }
 }
 
@@ -245,7 +250,8 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
         let id = self.entries[at].id;
         let slot = (number as u32 & NUMBER_MASK) | tag(id) << NUMBER_BITS;
         // The slot of a popped entry is free too.
-        let (first, len) = (self.first as u32, self.entries.len().min(NUMBERED_MAX) as u32);
+        let first = self.first as u32;
+        let len = self.entries.len().min(NUMBERED_MAX) as u32;
         let is_free = |slot: u32| (slot == EMPTY) | (slot.wrapping_sub(first) & NUMBER_MASK >= len);
         let [one, other] =
             self.table.buckets(id).map(|bucket| (bucket, self.table.0[bucket].select(is_free)));
@@ -413,7 +419,8 @@ mod tests {
 
         #[test]
         fn behaves_as_a_queue_and_a_map(steps in operations(), is_random in any::<bool>()) {
-            let (mut queue, mut model) = (IdQueue::<u64, 16>::default(), Model::default());
+            let mut queue = IdQueue::<u64, 16>::default();
+            let mut model = Model::default();
             for (value, step) in (0..).zip(steps) {
                 match step {
                     Operation::Push(from, count) => for number in from..from + count {

@@ -76,7 +76,8 @@ impl PartitionImage {
     /// Returns the archived segments and their locations, for a partition of `cluster`.
     #[must_use]
     pub fn segments(&self, cluster: ClusterId) -> Vec<(RemotePartition, Segment)> {
-        let (archive, own) = (&self.state.archive, RemotePartition { cluster, partition: self.id });
+        let archive = &self.state.archive;
+        let own = RemotePartition { cluster, partition: self.id };
         archive.segments().map(|one| (archive.home(one).unwrap_or(own), *one)).collect()
     }
 
@@ -134,7 +135,8 @@ impl PartitionImage {
         committed: &BTreeSet<TransactionId>,
         resumed: impl Fn(&SubscriptionId) -> Option<ChangeIndex>,
     ) {
-        let (end, state) = (self.state.end, &mut self.state);
+        let end = self.state.end;
+        let state = &mut self.state;
         state.transactions.settle(end, |id, number| committed.contains(&(id.clone(), number)));
         state.ranges.restore(end);
         let cursors = std::mem::take(&mut state.cursors).into_iter();

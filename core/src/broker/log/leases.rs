@@ -96,13 +96,17 @@ mod tests {
 
     #[test]
     fn checkpoint_keeps_leases_until_they_are_settled() {
-        let (until, stream) = (WallTime(9), NonZeroU64::new(7));
+        let until = WallTime(9);
         check_round_trip(LeaseState::Held(until), SETTINGS_LEVEL);
-        check_round_trip(LeaseState::Prefetched { until, stream, is_suspect: true }, OWNERS_LEVEL);
+        check_round_trip(
+            LeaseState::Prefetched { until, stream: NonZeroU64::new(7), is_suspect: true },
+            OWNERS_LEVEL,
+        );
     }
 
     fn check_round_trip(state: LeaseState, level: u32) {
-        let (id, partition): (SubscriptionId, _) = ("s".parse().expect("a name"), PartitionId(1));
+        let id: SubscriptionId = "s".parse().expect("a name");
+        let partition = PartitionId(1);
         let mut cursor = Cursor::at(ChangeIndex(1), Offset(0));
         for offset in [Offset(0), Offset(1)] {
             cursor.change_lease(&LeaseChange { offset, attempt: 1, state });

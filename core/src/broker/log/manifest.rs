@@ -27,7 +27,8 @@ impl Replica {
     #[must_use]
     pub fn manifest(&self) -> Manifest {
         let State { applied, epoch, start, ref archive, .. } = self.state;
-        let (version, seam) = (archive.version(), archive.local_start());
+        let version = archive.version();
+        let seam = archive.local_start();
         Manifest { partition: self.id(), applied, epoch, version, start, seam }
     }
 

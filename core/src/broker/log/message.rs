@@ -161,9 +161,16 @@ impl Records {
                 let (name, value) = record.next_header().expect("the headers were validated");
                 (name.to_owned(), share(value))
             });
-            let (headers, created) = (headers.collect(), record.created);
-            let (key, payload) = (share(record.key), share(record.value));
-            ExtendedMessage { id: None, key, content_type: None, headers, created, payload }
+            let headers = headers.collect();
+            let created = record.created;
+            ExtendedMessage {
+                id: None,
+                key: share(record.key),
+                content_type: None,
+                headers,
+                created,
+                payload: share(record.value),
+            }
         })
     }
 }

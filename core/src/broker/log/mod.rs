@@ -234,12 +234,12 @@ impl Replica {
         let bytes_since = deltas.iter().map(|delta| delta.bytes as usize).sum();
         let checkpointed =
             CheckpointTracker { at: state.applied, bytes_since, ..CheckpointTracker::default() };
-        let (role, cache, deltas) = (Role::Idle, EntryCache::default(), deltas.into());
+        let deltas = deltas.into();
         let mut replica = Self {
             id,
-            role,
+            role: Role::Idle,
             state,
-            cache,
+            cache: EntryCache::default(),
             damaged,
             suspended: None,
             holes: holes::Holes::default(),
@@ -445,7 +445,8 @@ impl Replica {
             return None;
         }
         let checkpoint = self.state.checkpoint(self.id);
-        let (at, state_bytes) = (self.commit(), checkpoint.bytes.len());
+        let at = self.commit();
+        let state_bytes = checkpoint.bytes.len();
         self.checkpointed = CheckpointTracker { at, state_bytes, ..CheckpointTracker::default() };
         Some(checkpoint)
     }
@@ -526,7 +527,8 @@ impl Replica {
         if !self.is_pinned_by_dedup() || !self.state.has_new_parts || self.is_filling() {
             return;
         }
-        let (first, dedup) = (self.first(), &mut self.state.dedup);
+        let first = self.first();
+        let dedup = &mut self.state.dedup;
         let worthwhile = PINNED_BYTES_MIN.max(PINNED_BYTES_PER_ID * dedup.len() as u64);
         if needs_space || dedup.pinned_bytes(first) >= Limit::CheckpointBytes.get(worthwhile) {
             dedup.save_below(first);

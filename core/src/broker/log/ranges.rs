@@ -154,7 +154,8 @@ impl RangeState {
         match record {
             RangeRecord::Ceded(transfer) => {
                 self.clock = self.clock.saturating_add(1);
-                let (donor, stamp) = (transfer.pending.range.from, self.clock);
+                let donor = transfer.pending.range.from;
+                let stamp = self.clock;
                 self.ceded = Some((transfer.clone(), Cession { donor, offset: end, stamp }));
             }
             RangeRecord::Inherited(inheritance) => self.inherit_producers(&inheritance.producers),
@@ -234,7 +235,8 @@ impl RangeState {
         if !is_ordered || !self.barriers.back().is_none_or(is_past) {
             return Err(format!("barriers are out of order, or beyond offset {end}"));
         }
-        let (barriers, producers) = (self.barriers.len(), self.producers.len());
+        let barriers = self.barriers.len();
+        let producers = self.producers.len();
         if barriers > BARRIERS_MAX || producers > PRODUCERS_MAX {
             return Err(format!("{barriers} barriers or {producers} producers exceed their limit"));
         }

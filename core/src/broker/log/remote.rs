@@ -279,7 +279,8 @@ impl RemoteLog {
             return None;
         }
         let among = self.evicted_below(below);
-        let (ones, others) = (self.segments.range(..among), self.segments.range(..among).skip(1));
+        let ones = self.segments.range(..among);
+        let others = self.segments.range(..among).skip(1);
         let are_own =
             |pair: &(&Segment, &Segment)| self.home(pair.0).or(self.home(pair.1)).is_none();
         let bytes = |(segment, other): &(&Segment, &Segment)| segment.log_bytes + other.log_bytes;
@@ -305,8 +306,8 @@ impl RemoteLog {
     /// superseded messages. A partly retained segment counts proportionally.
     pub(crate) fn retained_bytes(&self, start: Offset) -> u64 {
         let part = |segment: &Segment| {
-            let (all, left) =
-                (segment.end.0 - segment.start.0, segment.end.0 - segment.start.max(start).0);
+            let all = segment.end.0 - segment.start.0;
+            let left = segment.end.0 - segment.start.max(start).0;
             let bytes = u128::from(segment.log_bytes) * u128::from(left) / u128::from(all.max(1));
             if all == 0 { segment.log_bytes } else { bytes as u64 }
         };
@@ -384,7 +385,8 @@ impl RemoteLog {
 
     /// The oldest segments still on disk that end at or before `until`, up to `EVICTION_MAX`.
     pub(crate) fn evictable(&self, until: WallTime) -> Vec<Segment> {
-        let (mut bytes, (count_max, bytes_max)) = (0, EVICTION_MAX);
+        let mut bytes = 0;
+        let (count_max, bytes_max) = EVICTION_MAX;
         let ended = self.local_segments().take(count_max).take_while(|segment| {
             let has_room = bytes == 0 || bytes + segment.log_bytes <= bytes_max;
             bytes += segment.log_bytes;
@@ -443,7 +445,8 @@ impl RemoteLog {
     pub(crate) fn inherit(&mut self, home: RemotePartition, local_start: LocalLogStart) {
         self.last = EntryIndex(local_start.first.0 - 1);
         self.inherited.push((self.last, home));
-        (self.waiting_bytes, self.local_start) = (0, Some(local_start));
+        self.waiting_bytes = 0;
+        self.local_start = Some(local_start);
         self.retired.clear();
         self.version += 1;
     }
@@ -468,7 +471,8 @@ impl RemoteLog {
 
     /// Statistics of the archived messages that are retained from `start` on.
     pub(crate) fn usage(&self, start: Offset) -> TierUsage {
-        let (first, last) = (self.segments.front(), self.segments.back());
+        let first = self.segments.front();
+        let last = self.segments.back();
         let retained = |one: &Segment| one.messages.min(one.end.0 - one.start.max(start).0);
         TierUsage {
             messages: self.segments.iter().map(retained).sum(),

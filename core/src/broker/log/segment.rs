@@ -51,7 +51,8 @@ impl Segment {
             return None;
         }
         if end < self.end {
-            let (kept, all) = (end.0 - self.start.0, self.end.0 - self.start.0);
+            let kept = end.0 - self.start.0;
+            let all = self.end.0 - self.start.0;
             let bytes = u128::from(self.log_bytes) * u128::from(kept) / u128::from(all);
             (self.end, self.messages, self.log_bytes) =
                 (end, self.messages.min(kept), bytes as u64);

@@ -255,7 +255,9 @@ impl State {
                 self.archive.trim(self.start, self.time, self.time_index.bytes());
             }
             ControlRecord::Released { .. } if is_planted("releases-what-is-old") => {
-                let (first, offset, time) = (self.applied.next(), self.end, self.time);
+                let first = self.applied.next();
+                let offset = self.end;
+                let time = self.time;
                 self.archive.advance_local_start(LocalLogStart { first, offset, time });
             }
             ControlRecord::Released { below } => self.archive.evict_below(*below),
@@ -319,7 +321,8 @@ impl State {
         carried: &[CarriedMessage],
         dropped: &[Offset],
     ) {
-        let (start, below) = (self.start, below.min(self.end));
+        let start = self.start;
+        let below = below.min(self.end);
         // A purge that was appended after the leader read a message has removed it for good.
         let carried = carried.iter().filter(|message| (start..below).contains(&message.offset()));
         carried.for_each(|message| self.carried.insert(message.clone()));
@@ -473,7 +476,8 @@ mod tests {
 
     #[test]
     fn compacted_segments_below_the_log_start_are_dropped() {
-        let (epoch, time) = (Epoch(1), WallTime(1));
+        let epoch = Epoch(1);
+        let time = WallTime(1);
         let segment = |from: u64, until: u64, compaction| Segment {
             epoch,
             first: EntryIndex(from + 1),
@@ -487,8 +491,8 @@ mod tests {
             messages: until - from,
             compaction,
         };
-        let (start, end) = (Offset(15), Offset(30));
-        let mut state = State { epoch, start, end, ..State::default() };
+        let start = Offset(15);
+        let mut state = State { epoch, start, end: Offset(30), ..State::default() };
         state.apply_control(&ControlRecord::Archived { segment: segment(0, 30, 0).into() });
         state.apply_control(&ControlRecord::Compacted {
             segments: vec![segment(0, 10, 5), segment(10, 30, 5)],

@@ -47,7 +47,8 @@ pub fn read_survivors(
         payload = plain.map_err(|error| malformed(&error.to_string()))?;
     }
     let mut rest = &payload[..];
-    let (mut messages, mut bytes) = (Vec::new(), 0);
+    let mut messages = Vec::new();
+    let mut bytes = 0;
     while let Some((length, entries)) = rest.split_first_chunk::<LENGTH_BYTES>() {
         let length = u32::from_le_bytes(*length) as usize;
         let entry;

@@ -470,7 +470,8 @@ mod tests {
 
     #[test]
     fn retained_size_stays_stable_over_time() {
-        let (mut blocks, kept) = (TimeIndex::default(), 10_000);
+        let mut blocks = TimeIndex::default();
+        let kept = 10_000;
         for number in 0..300_000 {
             let now = WallTime(10_000 * number);
             blocks.add(EntryIndex(number + 1), Offset(number), now, 1_000);

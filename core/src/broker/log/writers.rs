@@ -42,7 +42,8 @@ impl WriterState {
     /// Checks a batch of this writer. Returns the offset of its last message if it is a duplicate,
     /// and `None` if it is the next one.
     pub(super) fn admit(&self, batch: &WriterBatch) -> Result<Option<Offset>, AppendError> {
-        let (epoch, sequence) = (batch.writer.epoch, batch.writer.sequence);
+        let epoch = batch.writer.epoch;
+        let sequence = batch.writer.sequence;
         if epoch < self.epoch {
             return Err(AppendError::WriterFenced { epoch, current: self.epoch });
         }
@@ -72,7 +73,8 @@ impl WriterState {
         if self.batches.len() >= WRITER_BATCHES_MAX {
             self.batches.pop_front();
         }
-        let (sequence, count) = (batch.writer.sequence, batch.count);
+        let sequence = batch.writer.sequence;
+        let count = batch.count;
         self.batches.push_back(RecentBatch { sequence, count, last });
     }
 
@@ -170,7 +172,8 @@ impl Writers {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        let (clients, all) = (self.order.len(), self.states.len());
+        let clients = self.order.len();
+        let all = self.states.len();
         if clients > WRITERS_MAX.min(all) {
             return Err(format!(
                 "{clients} of {all} writers are clients; the limit is {WRITERS_MAX}"

@@ -182,7 +182,8 @@ mod tests {
 
     #[test]
     fn eviction_time_is_the_first_time_at_which_the_retention_has_passed() {
-        let (keep, to) = (Duration::from_millis(100), WallTime(1_000));
+        let keep = Duration::from_millis(100);
+        let to = WallTime(1_000);
         for (read_at, old_read_at, expected) in [
             (None, None, 1_025),
             (Some(960), None, 1_060),
@@ -190,7 +191,8 @@ mod tests {
             (Some(1_090), Some(1_090), 1_140),
             (Some(1_190), Some(1_190), 1_200),
         ] {
-            let (read_at, old_read_at) = (read_at.map(WallTime), old_read_at.map(WallTime));
+            let read_at = read_at.map(WallTime);
+            let old_read_at = old_read_at.map(WallTime);
             let history = AccessHistory { since: WallTime(0), read_at, old_read_at };
             let is_due = |now: &WallTime| plus(to, history.retention(keep, *now)) <= *now;
             assert_eq!(history.eviction_time(keep, to), WallTime(expected));

@@ -105,7 +105,8 @@ impl Partition {
         }
         // The messages of a pack expire together.
         let may_pack = messages.iter().all(|one| one.ttl(writer.as_ref()).is_none());
-        let (mut messages, ttl) = (messages.into_iter().zip(ids).collect(), self.view.config.ttl);
+        let mut messages = messages.into_iter().zip(ids).collect();
+        let ttl = self.view.config.ttl;
         let packing = || Packing::of(&ctx.resources.view, &self.view);
         let records = match pack.or_else(|| may_pack.then(packing)?.take(&mut messages)) {
             Some(pack) => vec![self.replica.append_pack(pack, writer, ttl, ctx.cluster_time)],

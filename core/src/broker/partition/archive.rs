@@ -98,7 +98,8 @@ impl ArchiveBackoff {
     fn record(&mut self, result: Result<(), String>, now: Time, backoff_max: Duration) {
         let longer = Backoff::new(POLL_INTERVAL, backoff_max).after(self.delay);
         self.delay = if result.is_ok() { Duration::ZERO } else { longer };
-        (self.not_before, self.problem) = (now + self.delay, result.err());
+        self.not_before = now + self.delay;
+        self.problem = result.err();
     }
 }
 
@@ -279,7 +280,8 @@ impl Partition {
     /// Starts the next archive operation that is due.
     pub(super) fn archive(&mut self, ctx: &mut Context<'_>) {
         let now = ctx.now.since_start;
-        let (options, cluster) = (ctx.resources.options.archive, ctx.resources.view.cluster);
+        let options = ctx.resources.options.archive;
+        let cluster = ctx.resources.view.cluster;
         let Some(cluster) = cluster else { return };
         if self.archiving.check_at.is_none_or(|at| at > now) {
             return;
@@ -319,7 +321,8 @@ impl Partition {
     ) -> Option<(Operation, ArchiveWork)> {
         let until = minus(ctx.cluster_time, self.local_retention(options, ctx));
         let is_allowed = self.archiving.releases.not_before <= ctx.now.since_start;
-        let (state, epoch) = (&self.replica.state, self.replica.epoch());
+        let state = &self.replica.state;
+        let epoch = self.replica.epoch();
         let segments = state.archive.evictable(until.max(self.damaged_until().unwrap_or_default()));
         let survivors = state.next_survivor_segment(epoch, options.segment_bytes);
         let survivors = survivors.filter(|_| state.archive.can_add_segment());
@@ -343,7 +346,8 @@ impl Partition {
         (in_flight, work): (Operation, ArchiveWork),
         ctx: &mut Context<'_>,
     ) {
-        let (partition, number) = (self.view.id, ctx.next_archive_id());
+        let partition = self.view.id;
+        let number = ctx.next_archive_id();
         self.archiving.in_flight = Some((number, in_flight));
         self.archiving.check_at = None;
         ctx.effects.push(ShardEffect::Archive { partition, number, cluster, work });
@@ -363,12 +367,14 @@ impl Partition {
     ) -> Option<(Operation, ArchiveWork)> {
         let has_survivors = self.replica.state.survivors.has_blocks();
         let is_segment_due = !has_survivors && self.is_segment_due(options, ctx);
-        let (archive, epoch) = (&self.replica.state.archive, self.replica.epoch());
+        let archive = &self.replica.state.archive;
+        let epoch = self.replica.epoch();
         if self.needs_state_upload(ctx) {
             let home = RemotePartition { cluster, partition: self.view.id };
             let origin = Origin { home, epoch, index: self.replica.commit() };
             let state = self.replica.state.checkpoint(self.view.id).bytes;
-            let (store, end) = (ctx.resources.view.store, self.archived_end());
+            let store = ctx.resources.view.store;
+            let end = self.archived_end();
             let uploaded = UploadedState { version: archive.version(), origin, store, end };
             let before = self.archiving.uploaded_state.filter(|before| before.store == store);
             let before = before.map(|before| before.origin);
@@ -383,7 +389,8 @@ impl Partition {
                 let named = if all { archive.referenced() } else { Vec::new() };
                 return Some((Operation::Sweep, ArchiveWork::Sweep { epoch, named }));
             }
-            let (first, below) = (self.replica.next_archived(), self.replica.commit().next());
+            let first = self.replica.next_archived();
+            let below = self.replica.commit().next();
             let older = archive.segments().next_back().filter(|_| is_planted("older-epoch-named"));
             let epoch = older.map_or(epoch, |segment| segment.epoch);
             let put = ArchiveWork::Put { epoch, first, below, bytes_max: options.segment_bytes };
@@ -555,7 +562,8 @@ impl Partition {
     /// Implements the bug `sweeps-before-start`: deletes unreferenced objects before the last entry
     /// of the previous leader epoch is committed.
     pub(super) fn sweep_early(&mut self, ctx: &mut Context<'_>) {
-        let (epoch, named) = (self.replica.epoch(), self.replica.state.archive.referenced());
+        let epoch = self.replica.epoch();
+        let named = self.replica.state.archive.referenced();
         if let Some(cluster) = ctx.resources.view.cluster.filter(|_| self.replica.leading())
             && self.archiving.in_flight.is_none()
             && ctx.resources.options.archive.is_some()
@@ -582,15 +590,21 @@ impl Partition {
             && has_objects
             && !ctx.resources.view.spares(partition)
         {
-            let (number, work) = (ctx.next_archive_id(), ArchiveWork::Abandon);
-            ctx.effects.push(ShardEffect::Archive { partition, number, cluster, work });
+            let number = ctx.next_archive_id();
+            ctx.effects.push(ShardEffect::Archive {
+                partition,
+                number,
+                cluster,
+                work: ArchiveWork::Abandon,
+            });
         }
     }
 
     pub(super) fn archive_status(&self) -> ArchiveStatus {
         let ArchiveState { others, releases, compactions, .. } = &self.archiving;
         let problem = [others, releases, compactions].iter().find_map(|one| one.problem.clone());
-        let (state, superseded) = (&self.replica.state, self.replica.state.removed_locally());
+        let state = &self.replica.state;
+        let superseded = self.replica.state.removed_locally();
         if !self.replica.serving() {
             return ArchiveStatus { problem, superseded, ..ArchiveStatus::default() };
         }

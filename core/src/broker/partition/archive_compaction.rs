@@ -43,7 +43,8 @@ impl ArchiveWork {
 impl Partition {
     /// The compaction inputs, if they changed since the last check that found nothing to compact.
     pub(super) fn changed_compaction_inputs(&self, ctx: &Context<'_>) -> Option<CompactionInputs> {
-        let (state, by_key) = (&self.replica.state, self.view.config.compaction);
+        let state = &self.replica.state;
+        let by_key = self.view.config.compaction;
         // Compaction waits for the transactions in the evicted segments (rule Y6).
         let seam = state.archive.local_start().filter(|it| {
             it.offset <= state.stable_end() || is_planted("archive-compacts-open-transactions")
@@ -126,7 +127,8 @@ impl Partition {
         ctx: &Context<'_>,
     ) -> Option<ArchiveWork> {
         let (_, below, by_key) = self.changed_compaction_inputs(ctx)?;
-        let (archive, now) = (&self.replica.state.archive, ctx.cluster_time);
+        let archive = &self.replica.state.archive;
+        let now = ctx.cluster_time;
         let segments = if by_key {
             let bytes_max = self.lasting_bytes(below, ctx);
             // A maximum lag must not make a large table be rewritten for every new segment.
@@ -137,7 +139,8 @@ impl Partition {
             archive.mergeable(self.replica.state.start, below, options.segment_bytes)
         };
         let segments = segments.or_else(|| archive.smallest_pair(below, options.segment_bytes))?;
-        let (view, topic) = (&ctx.resources.view, &self.view.topic);
+        let view = &ctx.resources.view;
+        let topic = &self.view.topic;
         let kept = view.tombstone_retention(topic, options.keep)
             + view.compaction_lag(topic).unwrap_or_default();
         let forgets = archive.begins_with(segments.first()?).then(|| minus(now, kept));
@@ -174,7 +177,8 @@ impl Partition {
         terms: CompactionOptions,
         bytes_max: u64,
     ) -> ArchiveWork {
-        let (epoch, first) = (self.replica.epoch(), segments.first().map(|first| first.start));
+        let epoch = self.replica.epoch();
+        let first = segments.first().map(|first| first.start);
         let aborted = self.replica.state.transactions.aborted();
         let aborted = aborted.overlapping(first.unwrap_or_default(), terms.end);
         let archive = &self.replica.state.archive;

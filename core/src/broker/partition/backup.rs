@@ -25,7 +25,8 @@ impl Partition {
             // An earlier failure says nothing about the store now.
             self.archiving.others = Default::default();
         }
-        let (index, end) = (self.replica.last(), self.replica.log_end());
+        let index = self.replica.last();
+        let end = self.replica.log_end();
         let target = match command {
             BackupCommand::Start => BackupTarget { index, end },
             // A restart of the only replica may have lost entries that were not committed.
@@ -35,7 +36,8 @@ impl Partition {
         };
         if !self.is_backed_up(target, ctx) {
             let other = self.archiving.backup.unwrap_or_default();
-            let (index, end) = (target.index.max(other.index), target.end.max(other.end));
+            let index = target.index.max(other.index);
+            let end = target.end.max(other.end);
             self.archiving.backup = Some(BackupTarget { index, end });
         }
         self.plan_archiving(ctx);
@@ -85,7 +87,8 @@ impl Partition {
             Some(_) if self.replica.state.survivors.has_blocks() => status.problem,
             Some(_) => self.archiving.others.problem.clone(),
         };
-        let (messages, bytes) = (status.held.messages, status.held.bytes);
+        let messages = status.held.messages;
+        let bytes = status.held.bytes;
         let is_complete = self.is_backed_up(target, ctx);
         BackupProgress { target, is_complete, messages, bytes, problem }
     }

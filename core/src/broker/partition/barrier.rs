@@ -133,7 +133,8 @@ impl Partition {
     /// Whether a barrier has a donor with this number or a higher one. A barrier that restored
     /// metadata predates does not count, because no view will show its move.
     pub(super) fn has_donor_from(&self, first: u32, ctx: &Context<'_>) -> bool {
-        let (view, topic) = (&ctx.resources.view, &self.view.topic);
+        let view = &ctx.resources.view;
+        let topic = &self.view.topic;
         let mut donors = self.replica.state.ranges.barriers_from(0).map(|one| one.cession.donor);
         donors.any(|donor| donor >= first && view.partition_number(topic, donor).is_some())
             && view.has_moved_ranges(topic)
@@ -198,12 +199,14 @@ impl Partition {
     fn has_consumed(&mut self, id: &SubscriptionId, target: Offset, budget: &mut usize) -> bool {
         let Some(cursor) = self.replica.state.cursors.get(id) else { return false };
         let from = self.barriers.skipped.get(id).copied().unwrap_or_default();
-        let (mut next, before) = (cursor.first_unacked(from), *budget);
+        let mut next = cursor.first_unacked(from);
+        let before = *budget;
         while next < target
             && *budget > 0
             && self.deliveries.delayed_from(next).next() == Some(next)
         {
-            (next, *budget) = (cursor.first_unacked(next.next()), *budget - 1);
+            next = cursor.first_unacked(next.next());
+            *budget = *budget - 1;
         }
         if *budget < before {
             self.barriers.skipped.insert(id.clone(), next);
@@ -231,13 +234,15 @@ impl Partition {
             let new = || Poll { at: not_before, ..Poll::default() };
             let poll = self.barriers.polls.entry(number).or_insert_with(new);
             poll.waiting.insert(id.clone());
-            (poll.at, poll.backoff) = (poll.at.min(not_before), Duration::ZERO);
+            poll.at = poll.at.min(not_before);
+            poll.backoff = Duration::ZERO;
         }
     }
 
     /// Asks the donor of one barrier about the next of the subscriptions that wait there.
     fn poll_donor(&mut self, number: u64, ctx: &mut Context<'_>) {
-        let (now, state) = (ctx.now.since_start, &self.replica.state);
+        let now = ctx.now.since_start;
+        let state = &self.replica.state;
         let Some(poll) = self.barriers.polls.get_mut(&number) else { return };
         // Retention may have removed the barrier, and restored metadata may predate its donor.
         let barrier = state.ranges.barriers_from(number).next().copied().filter(|barrier| {
@@ -251,7 +256,8 @@ impl Partition {
         let page: Vec<SubscriptionId> = page.cloned().collect();
         poll.resume_after = page.get(count_max - 1).cloned();
         poll.at = now + POLL_BACKOFF_MIN;
-        let (mut asked, mut beyond) = (Vec::new(), Vec::new());
+        let mut asked = Vec::new();
+        let mut beyond = Vec::new();
         for id in page {
             let floor = state.cursors.get(&id).map(|cursor| cursor.floor());
             let is_held =

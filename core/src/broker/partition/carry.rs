@@ -61,8 +61,13 @@ impl Partition {
         if is_planted("delayed-not-carried") {
             delayed.clear();
         }
-        let (messages, superseded) = (Vec::new(), Vec::new());
-        let trim = PendingTrim { below, unread: delayed, messages, bytes: 0, superseded };
+        let trim = PendingTrim {
+            below,
+            unread: delayed,
+            messages: Vec::new(),
+            bytes: 0,
+            superseded: Vec::new(),
+        };
         self.carrying.trim = Some(trim);
         if is_blocked { self.finish_carrying(ctx) } else { self.continue_carrying(ctx) }
     }

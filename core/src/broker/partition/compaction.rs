@@ -155,10 +155,12 @@ impl Partition {
     /// The time at which the next round is due. The wait grows with the ratio of survivors to `new`
     /// bytes, which limits how often a large table is rewritten (rule K5).
     fn round_due_at(&mut self, new: u64, delay_max: Duration, now: Time) -> Option<Time> {
-        let (state, compaction) = (&self.replica.state, &mut self.compaction);
+        let state = &self.replica.state;
+        let compaction = &mut self.compaction;
         let old = state.survivors.bytes();
         if state.start == state.end || old >= SURVIVOR_BYTES_MAX {
-            (compaction.requested, compaction.waiting_since) = (None, None);
+            compaction.requested = None;
+            compaction.waiting_since = None;
             return None;
         }
         if compaction.requested.is_some() {
@@ -211,7 +213,8 @@ impl Partition {
     }
 
     fn begin_round_if_due(&mut self, ctx: &mut Context<'_>) {
-        let (state, now) = (&self.replica.state, ctx.now.since_start);
+        let state = &self.replica.state;
+        let now = ctx.now.since_start;
         let lag = ctx.resources.view.compaction_lag(&self.view.topic);
         let aged = lag.map(|lag| state.uncompacted_until(minus(ctx.cluster_time, lag)));
         if aged == Some(None) {
@@ -244,7 +247,9 @@ impl Partition {
         let begin = ControlRecord::Compaction(Box::new(CompactionRecord::Begin));
         self.write_control_records(vec![begin], ctx);
         let replica = &self.replica;
-        let (first, offset, time) = (replica.last(), replica.log_end(), replica.time());
+        let first = replica.last();
+        let offset = replica.log_end();
+        let time = replica.time();
         let end = aged_end.unwrap_or(LocalLogStart { first, offset, time });
         self.compaction.phase = Phase::Begun(end, now + READER_GRACE);
         self.compaction.waiting_since = None;
@@ -254,7 +259,8 @@ impl Partition {
     /// Starts the round that ends at `end`, once its `Begin` is committed, the time `at` has come
     /// and the shard has room for it.
     fn start_round(&mut self, end: LocalLogStart, at: Time, ctx: &mut Context<'_>) {
-        let (state, now) = (&self.replica.state, ctx.now.since_start);
+        let state = &self.replica.state;
+        let now = ctx.now.since_start;
         // The commit of a marker brings the round back here (rule Y6).
         if state.applied < end.first || state.stable_end() < end.offset {
             return;
@@ -276,8 +282,12 @@ impl Partition {
         };
         // A wrong clock may have left a later time in the log (rule T6).
         let round = CompactionRound::new(state, end, end.time.min(ctx.cluster_time), retention);
-        let (reading, uncommitted, _permit) = (None, VecDeque::new(), permits.clone());
-        let running = RunningRound { round, reading, uncommitted, _permit };
+        let running = RunningRound {
+            round,
+            reading: None,
+            uncommitted: VecDeque::new(),
+            _permit: permits.clone(),
+        };
         self.compaction.phase = Phase::Running(Box::new(running));
         self.read_page(ctx);
     }
@@ -320,7 +330,8 @@ impl Partition {
         page: Option<&[Record]>,
         ctx: &mut Context<'_>,
     ) {
-        let (is_awaited, time) = (self.take_compaction_read(from), self.control_time(ctx));
+        let is_awaited = self.take_compaction_read(from);
+        let time = self.control_time(ctx);
         let (Phase::Running(running), true) = (&mut self.compaction.phase, is_awaited) else {
             return;
         };

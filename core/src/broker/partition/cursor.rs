@@ -220,7 +220,8 @@ impl Partition {
         if ctx.may_record() && self.deliveries.has_unwritten_acks(&command.subscription) {
             self.write_acks(ctx);
         }
-        let (index, deadline) = (fence.max(self.replica.last()), ctx.now.since_start + CURSOR_WAIT);
+        let index = fence.max(self.replica.last());
+        let deadline = ctx.now.since_start + CURSOR_WAIT;
         let requests = &mut self.cursor_requests;
         requests.awaited = requests.awaited.max(index);
         requests.decided.push_back(DecidedCommand { index, deadline, reply, command, outcome });
@@ -232,7 +233,8 @@ impl Partition {
         command: &CursorCommand,
         ctx: &Context<'_>,
     ) -> Result<(), Refused> {
-        let (view, id) = (&ctx.resources.view, &command.subscription);
+        let view = &ctx.resources.view;
+        let id = &command.subscription;
         if !self.replica.serving() {
             return Err(self.not_serving());
         }
@@ -311,7 +313,8 @@ impl Partition {
         offset: Offset,
         ctx: &mut Context<'_>,
     ) -> Result<bool, Refused> {
-        let (state, end) = (&self.replica.state, self.replica.log_end());
+        let state = &self.replica.state;
+        let end = self.replica.log_end();
         if offset > end {
             return Err(Refused::Group(GroupError::OffsetBeyondEnd { offset, end }));
         }

@@ -93,7 +93,8 @@ impl Partition {
 
     /// Forgets the cut, without waking the commits that waited for it.
     pub(super) fn drop_cut(&mut self) {
-        (self.cut, self.replica.commit_limit) = (None, None);
+        self.cut = None;
+        self.replica.commit_limit = None;
         self.replica.pin_for_backup(None);
     }
 
@@ -137,7 +138,8 @@ impl Partition {
             let progress = self.deliveries.flush_now();
             self.write_control_records(progress, ctx);
         }
-        let (epoch, index) = (self.replica.epoch(), self.replica.last());
+        let epoch = self.replica.epoch();
+        let index = self.replica.last();
         let point = CutPoint { partition: self.view.id, epoch, index };
         let wakeup = ctx.now.since_start + lapses;
         self.cut = Some(Box::new(HeldCut { id, point, wakeup, state: None }));
@@ -151,7 +153,8 @@ impl Partition {
         else {
             return ctx.refuse(reply, broken());
         };
-        (held.wakeup, self.replica.commit_limit) = (ctx.now.since_start + CHECK_INTERVAL, None);
+        held.wakeup = ctx.now.since_start + CHECK_INTERVAL;
+        self.replica.commit_limit = None;
         // A deposed leader's hold has stopped no commit.
         self.respond_fenced(reply, to_response(CutResponse::Done), ctx);
         self.on_replication_timer(ctx);
@@ -181,7 +184,8 @@ impl Partition {
         wanted: RangeInclusive<EntryIndex>,
         ctx: &mut Context<'_>,
     ) {
-        let (partition, from) = (self.view.id, *wanted.start());
+        let partition = self.view.id;
+        let from = *wanted.start();
         if *wanted.end() > self.replica.commit() {
             return ctx.refuse(reply, Refused::NotReady);
         }

@@ -85,7 +85,8 @@ impl Partition {
                 ctx.resources.dead_letters.defer(self.view.id);
                 return;
             }
-            let (gate, view) = (&mut ctx.resources.dead_letter_gate, &ctx.resources.view);
+            let gate = &mut ctx.resources.dead_letter_gate;
+            let view = &ctx.resources.view;
             if !gate.admit((self.view.id, &self.view.topic), view, ctx.now.wall) {
                 return self.deliveries.defer_dead_letter(dead_letter);
             }
@@ -144,7 +145,8 @@ impl Partition {
 
     /// Returns the source under which a dead letter is sent, unless its route is now paused.
     fn confirm_route(&self, original: &Record, ctx: &mut Context<'_>) -> Option<Source> {
-        let (gate, view) = (&mut ctx.resources.dead_letter_gate, &ctx.resources.view);
+        let gate = &mut ctx.resources.dead_letter_gate;
+        let view = &ctx.resources.view;
         // While a view is being applied, this partition may still have the previous target.
         let current = view.topics.get(&self.view.topic).map(|one| &one.config.dead_letter_topic);
         if current.is_some_and(|target| *target != self.view.config.dead_letter_topic) {
@@ -170,7 +172,8 @@ impl Partition {
     ) -> Option<(Draft, Option<ExtendedMessage>)> {
         match body {
             Body::Message(Draft { mut envelope, payload }) => {
-                let (original, sequence) = (Some(&envelope.id), envelope.sequence.take());
+                let original = Some(&envelope.id);
+                let sequence = envelope.sequence.take();
                 let origin = self.origin_headers(dead_letter, header, original, sequence, error);
                 add_origin(&mut envelope.headers, origin);
                 envelope.id = self.dead_letter_id(dead_letter, header, original);
@@ -236,7 +239,9 @@ impl Partition {
     ) -> MessageId {
         let original = original.map_or("", MessageId::as_str);
         let DeadLetter { subscription, created, offset, .. } = dead_letter;
-        let (created, partition, time) = (created.0, self.view.id, header.time.0);
+        let created = created.0;
+        let partition = self.view.id;
+        let time = header.time.0;
         let mut origin = format!("{subscription} {created} {partition} {offset} {time} {original}");
         if dead_letter.restarts > 0 {
             // A message that fails again after a rewind is a new dead letter.

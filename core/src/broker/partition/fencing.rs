@@ -76,7 +76,8 @@ impl Partition {
                 ),
             );
         } else {
-            let (index, since) = (self.replica.last().next(), ctx.now.since_start);
+            let index = self.replica.last().next();
+            let since = ctx.now.since_start;
             self.fenced.0.push_back(FencedResponse { index, since, reply, response });
         }
     }

@@ -103,7 +103,8 @@ impl Partition {
     /// (rule S3).
     pub(super) fn advance_handover(&mut self, ctx: &mut Context<'_>) {
         let Some(handover) = &mut self.handover else { return };
-        let (now, commit) = (ctx.now.since_start, self.replica.commit());
+        let now = ctx.now.since_start;
+        let commit = self.replica.commit();
         let is_over = handover.until.is_some_and(|until| until <= now);
         let times_out = handover.until.is_some();
         while let Some((.., request)) = handover.held.pop_front_if(|(index, deadline, _)| {

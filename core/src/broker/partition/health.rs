@@ -52,7 +52,8 @@ impl Partition {
         if !self.replica.leading() {
             return;
         }
-        let (id, state) = (self.view.id, &self.replica.state);
+        let id = self.view.id;
+        let state = &self.replica.state;
         let lasts = |since: Option<Time>, limit| since.is_some_and(|it| now.since(it) >= limit);
         if lasts(self.waits.commit.map(|(_, since)| since), STUCK_AFTER) && !self.view.frozen {
             all.push(Concern::new(ConcernKind::CommitStalled, id, ""));

@@ -32,14 +32,12 @@ impl Partition {
             return ctx.refuse(reply, self.not_serving());
         }
         let LogRead { from, created_since, isolation, bytes_max } = read;
-        let (count_max, bytes_max) = (
-            Limit::LogReadMessages.get(if keeps_packs {
-                PACKED_MESSAGES_MAX
-            } else {
-                READ_MESSAGES_MAX
-            }),
-            bytes_max.clamp(1, Limit::DeliveryBytes.get(DELIVERY_BYTES_MAX)),
-        );
+        let count_max = Limit::LogReadMessages.get(if keeps_packs {
+            PACKED_MESSAGES_MAX
+        } else {
+            READ_MESSAGES_MAX
+        });
+        let bytes_max = bytes_max.clamp(1, Limit::DeliveryBytes.get(DELIVERY_BYTES_MAX));
         let until = ctx.now.since_start;
         let fetch = |from| Fetch {
             reply,
@@ -55,7 +53,8 @@ impl Partition {
             donors: None,
         };
         let Some(at) = created_since else { return self.fetch_now(fetch(from), ctx) };
-        let (state, index) = (&self.replica.state, self.replica.state.create_times.as_ref());
+        let state = &self.replica.state;
+        let index = self.replica.state.create_times.as_ref();
         match index.filter(|index| !index.is_before_origin(from.max(state.start), at)) {
             Some(index) => {
                 let from = index.first_candidate(from, at).unwrap_or(state.end);

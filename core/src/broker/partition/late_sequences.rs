@@ -38,7 +38,8 @@ impl LateSequences {
         if self.0.iter().any(|one| one.pending == pending) {
             return;
         }
-        let (first, last) = (pending.range.first, pending.range.last);
+        let first = pending.range.first;
+        let last = pending.range.last;
         self.0.retain(|one| one.pending.range.last < first || last < one.pending.range.first);
         if self.0.len() >= TRACKED_MAX {
             self.0.remove(0);

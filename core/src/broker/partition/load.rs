@@ -90,7 +90,8 @@ impl Partition {
             }
             (LoadStep::Status | LoadStep::State { .. } | LoadStep::Entries(_), _) => {}
         }
-        let (partition, index) = (self.view.id, self.replica.lacks().unwrap_or_default());
+        let partition = self.view.id;
+        let index = self.replica.lacks().unwrap_or_default();
         result.map_err(|reason| Refused::Damaged(ReadFailure { partition, index, reason }))
     }
 }

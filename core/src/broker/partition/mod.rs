@@ -213,7 +213,8 @@ impl Partition {
                 state.carried.first_since(at).unwrap_or(state.start)
             }
             StartFrom::Time(at) => {
-                let (id, end) = (subscription.id.clone(), self.replica.state.end);
+                let id = subscription.id.clone();
+                let end = self.replica.state.end;
                 let purpose = ReadPurpose::CursorSeek(id.clone(), subscription.created, end, at);
                 match self.seek(at, purpose, ctx) {
                     Ok(()) => {}
@@ -387,7 +388,8 @@ impl Partition {
     }
 
     fn report_cursor_created(&self, subscription: &Subscription, ctx: &mut Context<'_>) {
-        let (created, partition) = (subscription.created, self.view.id);
+        let created = subscription.created;
+        let partition = self.view.id;
         let subscription = subscription.id.clone();
         let report = Report::CursorFixed { subscription, created, partition };
         ctx.effects.push(ShardEffect::Report(report));
@@ -415,7 +417,8 @@ impl Partition {
         {
             return Ok(false);
         }
-        let (end, now) = (self.replica.state.end, ctx.input_time());
+        let end = self.replica.state.end;
+        let now = ctx.input_time();
         let (accepted, attempt) = self.deliveries.settle(consumer, token, settlement, end, now);
         let id = &consumer.subscription;
         if let Some(attempt) = attempt {
@@ -425,7 +428,8 @@ impl Partition {
             if matches!(settlement, Settlement::Nack { dead_letter: true, .. })
                 && ctx.resources.view.level >= SETTINGS_LEVEL
             {
-                let (offset, state) = (attempt.offset, LeaseState::Rejected);
+                let offset = attempt.offset;
+                let state = LeaseState::Rejected;
                 let changes = vec![LeaseChange { offset, attempt: attempt.number, state }];
                 records.push(ControlRecord::Leases { subscription: id.clone(), changes });
             }

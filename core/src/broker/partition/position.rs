@@ -105,7 +105,8 @@ impl Partition {
         command: &CursorCommand,
         ctx: &mut Context<'_>,
     ) {
-        let (state, id) = (&self.replica.state, &command.subscription);
+        let state = &self.replica.state;
+        let id = &command.subscription;
         let Some(committed) = state.cursors.get(id).filter(|it| it.created() == command.created)
         else {
             return ctx.respond(reply, Response::Unknown);
@@ -146,7 +147,8 @@ impl Partition {
         command: &CursorCommand,
         ctx: &Context<'_>,
     ) -> Option<(CursorPosition, Offset)> {
-        let (state, id) = (&self.replica.state, &command.subscription);
+        let state = &self.replica.state;
+        let id = &command.subscription;
         let committed = state.cursors.get(id).filter(|it| it.created() == command.created)?;
         let unwritten = self.deliveries.settled_cursor(id).filter(|_| !ctx.may_record());
         let cursor = unwritten.unwrap_or(committed);

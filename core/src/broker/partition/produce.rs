@@ -123,7 +123,8 @@ impl Partition {
 
     /// A full disk still takes the end of a transaction, which would otherwise block readers.
     fn check_marker(&self, marker: &TransactionMarker, ctx: &Context<'_>) -> Result<(), Refused> {
-        let (records, is_begin) = (&self.producer_records, marker.kind == MarkerKind::Begin);
+        let records = &self.producer_records;
+        let is_begin = marker.kind == MarkerKind::Begin;
         let open = self.replica.state.transactions.open() + records.markers.len();
         if !self.replica.serving() {
             Err(self.not_serving())
@@ -154,7 +155,8 @@ impl Partition {
         is_transactional: bool,
     ) -> Option<Refused> {
         let latest = self.latest_transaction(&writer.id);
-        let (epoch, current) = (writer.epoch, u64::from(latest.epoch));
+        let epoch = writer.epoch;
+        let current = u64::from(latest.epoch);
         let error = if is_planted("write-outside-transaction") {
             return None;
         } else if epoch < current {
@@ -173,7 +175,8 @@ impl Partition {
 
     /// Converts a producer and its wrapping sequence number to a writer.
     fn writer_of(&self, producer: KafkaProducer, sequence: u32) -> WriterSequence {
-        let (id, epoch) = (producer.writer_id(), producer.epoch.into());
+        let id = producer.writer_id();
+        let epoch = producer.epoch.into();
         let sequence = unwrap_sequence(sequence, self.replica.next_sequence(&id, epoch));
         WriterSequence { id, epoch, sequence }
     }

@@ -98,7 +98,8 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) {
         let packing = Packing::of(&ctx.resources.view, &self.view);
-        let (run, replies) = (Run::default(), Vec::with_capacity(messages.len()));
+        let run = Run::default();
+        let replies = Vec::with_capacity(messages.len());
         let mut accepted =
             Accepted { packing, run, records: Vec::new(), replies, payload_bytes: 0 };
         let filter = self.slot_filter(&ctx.resources.view);
@@ -145,8 +146,13 @@ impl Partition {
         if let Some(filter) = filter {
             self.check_slot(filter, slot(&draft.envelope), &ctx.resources.view)?;
             if let Some(Original { partition, offset }) = self.find_moved(id, &draft.envelope)? {
-                let (batch, deadline) = (None, Time(0));
-                let original = PendingPublish { reply, offset, batch, deadline, duplicate: true };
+                let original = PendingPublish {
+                    reply,
+                    offset,
+                    batch: None,
+                    deadline: Time(0),
+                    duplicate: true,
+                };
                 original.complete(partition.into(), ctx);
                 return Ok(());
             }
@@ -182,7 +188,8 @@ impl Partition {
                     ctx.resources.queue_counters.redriven += 1;
                 }
                 *payload_bytes += draft.payload.len();
-                let (ttl, now) = (self.view.config.ttl, ctx.cluster_time);
+                let ttl = self.view.config.ttl;
+                let now = ctx.cluster_time;
                 self.transfers.late_sequences.record(&draft.envelope, ctx.now.since_start);
                 if let Some((sequence, origin)) = draft.envelope.sequence.as_ref().zip(origin) {
                     let latest = self.replica.latest_number(&sequence.producer);
@@ -217,8 +224,10 @@ impl Partition {
     ) {
         let (Some(first), Some(last)) = (records.first(), records.last()) else { return };
         self.fail_truncated_publishes(first.header().index, ctx);
-        let (Header { index, epoch, .. }, end) = (*last.header(), last.end().0);
-        let (offset, batch) = (Offset(end - 1), Some(end - first.header().offset.0));
+        let Header { index, epoch, .. } = *last.header();
+        let end = last.end().0;
+        let offset = Offset(end - 1);
+        let batch = Some(end - first.header().offset.0);
         let deadline = ctx.now.since_start + PUBLISH_WAIT;
         let pending = PendingPublish { reply, offset, batch, deadline, duplicate: false };
         self.publishes.originals.push_back((EntryId { epoch, index }, pending));
@@ -246,7 +255,8 @@ impl Partition {
         count: u64,
         ctx: &mut Context<'_>,
     ) {
-        let (batch, deadline) = (Some(count), ctx.now.since_start + PUBLISH_WAIT);
+        let batch = Some(count);
+        let deadline = ctx.now.since_start + PUBLISH_WAIT;
         self.await_end(PendingPublish { reply, offset, batch, deadline, duplicate: false }, ctx);
     }
 
@@ -408,7 +418,8 @@ impl Partition {
     /// continues at `next`. Until this epoch commits an entry, another leader may still commit
     /// them, so their outcome is unknown.
     fn fail_truncated_publishes(&mut self, next: EntryIndex, ctx: &mut Context<'_>) {
-        let (originals, serving) = (&mut self.publishes.originals, self.replica.serving());
+        let originals = &mut self.publishes.originals;
+        let serving = self.replica.serving();
         while let Some((_, first)) = originals.pop_back_if(|(entry, _)| entry.index >= next) {
             if serving {
                 ctx.refuse(first.reply, Refused::NotReady);
@@ -477,7 +488,8 @@ impl PendingPublishes {
             ctx.counters().unknown += 1;
             ctx.respond(publish.reply, Response::Unknown);
         }
-        (self.duplicates_len, self.duplicates_check_at) = (0, None);
+        self.duplicates_len = 0;
+        self.duplicates_check_at = None;
     }
 
     /// The next time at which a pending publish or duplicate may time out.

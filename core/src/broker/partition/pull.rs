@@ -107,7 +107,8 @@ impl Partition {
 
     /// Responds with the messages read, or starts another round if none of them is deliverable.
     pub(super) fn finish_pull(&mut self, pull: PendingPull, ctx: &mut Context<'_>) {
-        let (reply, subscription) = (pull.reply, pull.subscription.clone());
+        let reply = pull.reply;
+        let subscription = pull.subscription.clone();
         let next = pull.round.next();
         if self.try_deliver(pull, ctx) {
             return;
@@ -129,7 +130,8 @@ impl Partition {
         let aborted = records.extract_if(.., |one| transactions.is_aborted(one.header().offset));
         superseded.extend(aborted.map(|one| one.header().offset));
         superseded.extend(self.take_redriven(&mut records, &subscription, ctx));
-        let (now, ttl_time) = (ctx.input_time(), ctx.ttl_time());
+        let now = ctx.input_time();
+        let ttl_time = ctx.ttl_time();
         self.record_access(&records, ctx);
         let read = (records, superseded);
         let reserved = (&subscription, pull.reservation);
@@ -153,7 +155,8 @@ impl Partition {
         let delivered = outcome.messages.len() as u64;
         ctx.meter(|meter| meter.on_delivered(self.view.id, &subscription, delivered));
         self.write_delivery_state(ctx);
-        let (topic, partition) = (&self.view.topic, self.view.number);
+        let topic = &self.view.topic;
+        let partition = self.view.number;
         let with_token = |(record, attempt): (Record, u32)| {
             let offset = record.header().offset;
             let token = AckToken { partition: self.view.id, offset, attempt };

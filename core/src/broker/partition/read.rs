@@ -37,17 +37,15 @@ impl Partition {
             // A message with an id belongs to no transaction, so an open one need not hide it.
             let isolation =
                 only.as_ref().map_or(Isolation::ReadCommitted, |_| Isolation::ReadUncommitted);
-            let (bytes_max, accepts_follower) =
-                (Limit::DeliveryBytes.get(DELIVERY_BYTES_MAX), false);
             Fetch {
                 reply,
                 from,
                 count_max,
-                bytes_max,
+                bytes_max: Limit::DeliveryBytes.get(DELIVERY_BYTES_MAX),
                 isolation,
                 only,
                 until,
-                accepts_follower,
+                accepts_follower: false,
                 packs: KeptPacks::None,
                 filters: None,
                 donors: None,
@@ -177,7 +175,8 @@ impl Partition {
             self.respond_to_fetch(fetch, records, ctx);
             return true;
         };
-        let (next, now) = (last.end(), ctx.ttl_time());
+        let next = last.end();
+        let now = ctx.ttl_time();
         let before = count(&records);
         // An expired retained message still replaces the older one, so MQTT checks expiry itself.
         records.retain(|record| fetch.filters.is_some() || !record.header().timing.is_over(now));
@@ -223,14 +222,21 @@ impl Partition {
     }
 
     fn page(&self, fetch: &Fetch, records: Vec<Record>) -> Response {
-        let (start, readable) = (self.replica.state.start, self.replica.state.end);
+        let start = self.replica.state.start;
+        let readable = self.replica.state.end;
         // A corrupt log continues beyond the readable part. Report a later end, so that the client
         // fetches again and gets the error.
         let end = if self.replica.damaged.is_some() { readable.next() } else { readable };
         // A publish may be acknowledged before it is committed, so its offset is valid already.
         let next = if fetch.from <= self.replica.log_end() { fetch.from } else { readable };
-        let (of, partition) = (self.view.id, self.view.number);
-        Response::Fetched { of, partition, records, next, start, end }
+        Response::Fetched {
+            of: self.view.id,
+            partition: self.view.number,
+            records,
+            next,
+            start,
+            end,
+        }
     }
 
     /// Resumes the waiting fetches for which messages have been committed.
@@ -277,7 +283,8 @@ impl Partition {
         purpose: ReadPurpose,
         ctx: &mut Context<'_>,
     ) -> Result<(), ReadPurpose> {
-        let (id, below) = (self.view.id, self.replica.commit().next());
+        let id = self.view.id;
+        let below = self.replica.commit().next();
         let page = PageRequest { from, count_max, bytes_max, packs: purpose.kept_packs() };
         let segment = self.replica.state.archive.evicted_segment_at(from);
         let read = ctx.register_read_from(segment, id, purpose)?;
@@ -319,7 +326,8 @@ impl Partition {
         let segment = self.replica.state.archive.evicted_segment_since(at);
         let read = ctx.register_read_from(segment, partition, purpose)?;
         let remote_read = self.remote_read(read, segment, RemoteRead::Since(at), ctx);
-        let (first, below) = (self.replica.first(), self.replica.commit().next());
+        let first = self.replica.first();
+        let below = self.replica.commit().next();
         let seek = || ShardEffect::Seek { read, partition, at, first, below };
         ctx.effects.push(remote_read.unwrap_or_else(seek));
         Ok(())
@@ -535,7 +543,8 @@ impl Partition {
         let found = records.first().map_or(self.replica.state.end, |first| first.header().offset);
         match wanted {
             Some(wanted) if found > wanted && !may_begin_later => {
-                let (partition, index) = (self.view.id, self.replica.first());
+                let partition = self.view.id;
+                let index = self.replica.first();
                 let reason = format!("the message at offset {wanted} is missing");
                 Err(ReadFailure { partition, index, reason })
             }

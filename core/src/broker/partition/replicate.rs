@@ -31,8 +31,11 @@ impl Partition {
     ) {
         let was_leader = self.replication.leads();
         let resources = &mut *ctx.resources;
-        let (now, view, replica) = (ctx.now.since_start, &*resources.view, &mut self.replica);
-        let (actions, transfer_slots) = (&mut resources.actions, &mut resources.transfer_slots);
+        let now = ctx.now.since_start;
+        let view = &*resources.view;
+        let replica = &mut self.replica;
+        let actions = &mut resources.actions;
+        let transfer_slots = &mut resources.transfer_slots;
         let mut repl_ctx =
             ReplicationContext { now, view, replica, duties: actions, images: transfer_slots };
         work(&mut self.replication, &mut repl_ctx);
@@ -89,7 +92,8 @@ impl Partition {
         }
         // Backfilled entries precede the snapshot. They go only to the disk, so they are not
         // charged.
-        let (commit, records) = (self.replica.commit(), store.records.iter());
+        let commit = self.replica.commit();
+        let records = store.records.iter();
         for record in records.filter(|record| record.header().index > commit) {
             let entry = (record.header().index, record.len());
             ctx.account(self.view.id, record);
@@ -147,8 +151,11 @@ impl Partition {
             && ctx.resources.view.is_forsaken(&self.view)
             && self.view.member(me).is_some_and(|member| member.holds_committed());
         if delays_election || is_led_here && (is_corrupt || is_backfilling) {
-            let (partition, epoch) = (self.view.id, self.view.epoch);
-            let report = ReplicaReport::Damaged { partition, epoch, member: me };
+            let report = ReplicaReport::Damaged {
+                partition: self.view.id,
+                epoch: self.view.epoch,
+                member: me,
+            };
             ctx.effects.push(ShardEffect::Report(Report::Complaint(report)));
         }
         if is_planted("sweeps-before-start") {

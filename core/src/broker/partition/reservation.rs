@@ -31,7 +31,8 @@ impl Partition {
             self.reserve_again_at = None;
         } else if self.reserve_again_at.is_none_or(|at| at <= now) {
             self.reserve_again_at = Some(now + RETRY_INTERVAL);
-            let (partition, epoch) = (self.view.id, self.replica.epoch());
+            let partition = self.view.id;
+            let epoch = self.replica.epoch();
             let until = Offset(self.replica.log_end().0 + RESERVED);
             ctx.effects.push(ShardEffect::Report(Report::OffsetsWanted {
                 partition,

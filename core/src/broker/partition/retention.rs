@@ -85,7 +85,8 @@ impl Retention {
 impl Partition {
     /// Schedules the next retention check. Cheap enough to call after every input.
     pub(super) fn plan_retention(&mut self, ctx: &Context<'_>) {
-        let (state, config) = (&self.replica.state, &self.view.config);
+        let state = &self.replica.state;
+        let config = &self.view.config;
         self.retention.check_at = None;
         if !self.replica.serving() {
             return;
@@ -244,7 +245,8 @@ impl Partition {
 
     /// Trims the log as far as the topic's limits, its delayed messages and its retries allow.
     fn start_trim(&mut self, ctx: &mut Context<'_>) {
-        let (state, config) = (&self.replica.state, &self.view.config);
+        let state = &self.replica.state;
+        let config = &self.view.config;
         let time = match is_planted("retention-by-the-wall-clock") {
             true => ctx.now.wall,
             false => ctx.cluster_time,
@@ -383,7 +385,8 @@ impl Partition {
     /// Initializes retention from the trims of earlier leader epochs.
     pub(super) fn begin_retention(&mut self) {
         let start = self.replica.state.start;
-        (self.retention.trimming, self.retention.counted) = (start, start);
+        self.retention.trimming = start;
+        self.retention.counted = start;
     }
 
     /// Applies a committed trim. `dropped` lists the previously carried messages that the trim also
@@ -429,7 +432,8 @@ impl Partition {
         }
         let rest = if is_planted("purged-by-blocks") { below.0 % 8 } else { 0 };
         let State { start, end, .. } = self.replica.state;
-        let (is_beyond_end, below) = (below > end, Offset(below.0 - rest).min(end));
+        let is_beyond_end = below > end;
+        let below = Offset(below.0 - rest).min(end);
         if below <= self.replica.state.first_deliverable() {
             return match is_beyond_end {
                 true => self.respond_fenced(reply, Response::Trimmed { start }, ctx),
@@ -443,7 +447,8 @@ impl Partition {
 
     /// Responds to the trim requests whose entry is committed.
     pub(super) fn complete_trims(&mut self, ctx: &mut Context<'_>) {
-        let (commit, start) = (self.replica.commit(), self.replica.state.start);
+        let commit = self.replica.commit();
+        let start = self.replica.state.start;
         let waiting = &mut self.retention.waiting;
         while let Some((_, reply, _)) = waiting.pop_front_if(|(at, ..)| *at <= commit) {
             ctx.respond(reply, Response::Trimmed { start });

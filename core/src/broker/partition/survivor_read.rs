@@ -37,7 +37,8 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) {
         let block = self.survivor_block(wanted).filter(|block| block.index == index);
-        let (partition, start) = (self.view.id, self.replica.state.start);
+        let partition = self.view.id;
+        let start = self.replica.state.start;
         let failure = |reason: String| ReadFailure { partition, index, reason };
         let unpack = |from: Offset, limits| {
             let entries = result?;

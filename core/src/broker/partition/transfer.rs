@@ -90,7 +90,8 @@ impl Transfers {
 
     /// Drops the leader's state. The donors repeat the commands whose outcome is unknown.
     pub(super) fn abandon(&mut self, ctx: &mut Context<'_>) {
-        (self.donation, self.late_sequences) = (None, LateSequences::default());
+        self.donation = None;
+        self.late_sequences = LateSequences::default();
         self.origin_sequences = OriginSequences::default();
         self.committing.drain(..).for_each(|(_, reply)| ctx.respond(reply, Response::Unknown));
     }
@@ -151,7 +152,8 @@ impl Partition {
             return Ok(Some(original));
         }
         let Some(sequence) = &envelope.sequence else { return Ok(None) };
-        let (number, latest) = (sequence.number, state.ranges.producer(&sequence.producer));
+        let number = sequence.number;
+        let latest = state.ranges.producer(&sequence.producer);
         match latest {
             // A retry of a message that is still uncommitted here is a duplicate of that one.
             Some(_) if self.replica.remembers(id) => Ok(None),
@@ -194,7 +196,8 @@ impl Partition {
                 }
                 Step::Sending(commands) => commands.front().cloned(),
             };
-            let (calls, to) = (&mut ctx.resources.range_calls, transfer.pending.range.to);
+            let calls = &mut ctx.resources.range_calls;
+            let to = transfer.pending.range.to;
             donation.call = command.map(|command| calls.push(&self.view, to, command, now));
         }
         self.transfers.donation = Some(donation);
@@ -226,7 +229,8 @@ impl Partition {
             return self.on_barrier_response(call, result, ctx);
         };
         donation.call = None;
-        let (now, is_done) = (ctx.now.since_start, result == Some(&RangeResponse::Done));
+        let now = ctx.now.since_start;
+        let is_done = result == Some(&RangeResponse::Done);
         match &mut donation.step {
             Step::Preparing if is_done && ctx.may_write() && !self.view.frozen => {
                 if ctx.resources.view.is_transferring(&donation.transfer) {
@@ -369,7 +373,8 @@ impl Partition {
 
     /// Builds the commands that follow a committed `Ceded`.
     fn commands_after(&self, transfer: &Transfer, cession: Cession) -> VecDeque<RangeCommand> {
-        let (state, range) = (&self.replica.state, transfer.pending.range);
+        let state = &self.replica.state;
+        let range = transfer.pending.range;
         let number = self.view.number as u16;
         let ids = state.dedup.newest_in(range.first..=range.last, number);
         let mut ids: Vec<MovedId> = ids.take(MOVED_IDS_MAX).collect();

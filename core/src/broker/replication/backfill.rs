@@ -49,16 +49,15 @@ pub(crate) struct BackfillFetcher {
 
 impl Default for BackfillFetcher {
     fn default() -> Self {
-        let (requested, at, timed_out, failures, slot) = (None, Time(0), false, 0, None);
         Self {
-            requested,
-            at,
+            requested: None,
+            at: Time(0),
             timeout: RESPONSE_TIMEOUT.min,
-            timed_out,
+            timed_out: false,
             slot_backoff: SLOT_BACKOFF.min,
-            failures,
+            failures: 0,
             preferred: None,
-            slot,
+            slot: None,
         }
     }
 }
@@ -72,13 +71,17 @@ impl BackfillFetcher {
         } else {
             (self.timeout / 2).max(RESPONSE_TIMEOUT.min)
         };
-        (self.requested, self.at, self.timeout, self.timed_out) = (None, now, timeout, false);
+        self.requested = None;
+        self.at = now;
+        self.timeout = timeout;
+        self.timed_out = false;
     }
 
     /// Handles an unusable response. Tries the next source at once, or backs off if all have
     /// failed.
     fn on_failure(&mut self, source_count: usize, now: Time) {
-        (self.requested, self.slot) = (None, None);
+        self.requested = None;
+        self.slot = None;
         self.failures += 1;
         let has_untried_source = !self.failures.is_multiple_of(source_count.max(1));
         self.at = if has_untried_source { now } else { now + self.timeout };
@@ -89,7 +92,9 @@ impl BackfillFetcher {
 
     /// Handles a timeout. Releases the slot so that other partitions can use it before the retry.
     fn on_timeout(&mut self, now: Time) {
-        (self.requested, self.slot, self.timed_out) = (None, None, true);
+        self.requested = None;
+        self.slot = None;
+        self.timed_out = true;
         self.failures += 1;
         self.timeout = RESPONSE_TIMEOUT.after(self.timeout);
         self.at = now + SLOT_BACKOFF.min;
@@ -147,17 +152,20 @@ impl Replication {
         }
         self.fetcher.slot = None;
         let sources = self.backfill_sources(ctx);
-        let (slot, attempt) = (ctx.images.acquire_backfill(ctx.now), self.fetcher.failures);
+        let slot = ctx.images.acquire_backfill(ctx.now);
+        let attempt = self.fetcher.failures;
         let (Some(&to), Some(slot)) = (sources.get(attempt % sources.len().max(1)), slot) else {
             return self.fetcher.back_off(self.id, ctx.now);
         };
         let at = ctx.now + self.fetcher.timeout;
-        (self.fetcher.requested, self.fetcher.at, self.fetcher.slot_backoff) =
-            (Some(from), at, SLOT_BACKOFF.min);
+        self.fetcher.requested = Some(from);
+        self.fetcher.at = at;
+        self.fetcher.slot_backoff = SLOT_BACKOFF.min;
         self.fetcher.slot = Some(slot);
         self.fetcher.preferred = self.preferred_source(ctx).filter(|disk| *disk == to);
         let bytes_max = self.thresholds.older_bytes;
-        let (partition, message) = (self.id, ReplicaMessage::Lacks { from, bytes_max });
+        let partition = self.id;
+        let message = ReplicaMessage::Lacks { from, bytes_max };
         ctx.duties.push(Action::Send { partition, to, message });
     }
 
@@ -174,7 +182,8 @@ impl Replication {
         (from, bytes_max): (EntryIndex, u32),
         ctx: &mut ReplicationContext<'_>,
     ) {
-        let (partition, replica) = (self.id, &*ctx.replica);
+        let partition = self.id;
+        let replica = &*ctx.replica;
         let ends_before = replica.damaged().is_none() && from > replica.persisted();
         let known = ctx.view.partitions.get(&partition);
         if !known.is_some_and(|known| known.replicas.contains(&to)) {
@@ -229,7 +238,8 @@ impl Replication {
         records: Vec<Bytes>,
         ctx: &mut ReplicationContext<'_>,
     ) {
-        let (partition, message) = (self.id, ReplicaMessage::Older { from, records });
+        let partition = self.id;
+        let message = ReplicaMessage::Older { from, records };
         ctx.duties.push(Action::Send { partition, to, message });
     }
 

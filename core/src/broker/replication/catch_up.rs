@@ -22,7 +22,8 @@ impl Replication {
     /// Requests the next chunk if the leader has delegated, and the previous chunk is durable.
     pub(super) fn poll_catch_up(&mut self, ctx: &mut ReplicationContext<'_>) {
         let ReplicationRole::Follower(follower) = &mut self.role else { return };
-        let (catch_up, last) = (&mut follower.catch_up, ctx.replica.last());
+        let catch_up = &mut follower.catch_up;
+        let last = ctx.replica.last();
         catch_up.is_delegated &= last < follower.commit;
         let from = last.next();
         let is_busy = catch_up.requested == Some(from) || ctx.replica.persisted() < last;
@@ -54,7 +55,8 @@ impl Replication {
     ) {
         let ReplicationRole::Follower(follower) = &mut self.role else { return };
         follower.catch_up.requested = None;
-        let (starts, commit) = (follower.catch_up.leader_starts.clone(), follower.commit);
+        let starts = follower.catch_up.leader_starts.clone();
+        let commit = follower.commit;
         let fresh = self.accept_records(records, |record| {
             let header = record.header();
             match is_committed(header, &starts, commit) && header.index == ctx.replica.last().next()
@@ -74,7 +76,8 @@ impl Replication {
     fn end_catch_up(&mut self, ctx: &mut ReplicationContext<'_>) {
         let ReplicationRole::Follower(follower) = &mut self.role else { return };
         follower.catch_up.is_delegated = false;
-        let (to, message) = (follower.leader, append_response(follower, true, ctx.replica));
+        let to = follower.leader;
+        let message = append_response(follower, true, ctx.replica);
         ctx.duties.push(Action::Send { partition: self.id, to, message });
     }
 }
@@ -90,9 +93,16 @@ mod tests {
     fn only_committed_entries_of_the_leaders_log_are_accepted() {
         let starts = [(Epoch(2), EntryIndex(3)), (Epoch(4), EntryIndex(8))];
         let accepts = |epoch, index| {
-            let (epoch, index, offset) = (Epoch(epoch), EntryIndex(index), Offset(0));
-            let (time, timing) = (WallTime(1), Timing::default());
-            let header = Header { epoch, index, offset, time, is_message: true, timing };
+            let epoch = Epoch(epoch);
+            let index = EntryIndex(index);
+            let header = Header {
+                epoch,
+                index,
+                offset: Offset(0),
+                time: WallTime(1),
+                is_message: true,
+                timing: Timing::default(),
+            };
             is_committed(&header, &starts, EntryIndex(9))
         };
         assert!(accepts(2, 3) && accepts(2, 7) && accepts(4, 8) && accepts(4, 9));

@@ -75,13 +75,22 @@ pub(super) fn match_response(
 
 /// Builds an `AppendAnswer` that reports the follower's progress.
 pub(super) fn append_response(follower: &Follower, gap: bool, replica: &Replica) -> ReplicaMessage {
-    let (mut durable, last) = (replica.persisted(), replica.last());
+    let mut durable = replica.persisted();
+    let last = replica.last();
     if is_planted("replica-answered-early") {
         durable = last;
     }
-    let (Follower { epoch, round, commit, .. }, lacks) = (follower, replica.lacks());
-    let (epoch, round, commit) = (*epoch, *round, *commit);
-    ReplicaMessage::AppendAnswer { epoch, round, durable, last, commit, gap, lacks }
+    let Follower { epoch, round, commit, .. } = follower;
+    let lacks = replica.lacks();
+    ReplicaMessage::AppendAnswer {
+        epoch: *epoch,
+        round: *round,
+        durable,
+        last,
+        commit: *commit,
+        gap,
+        lacks,
+    }
 }
 
 /// Whether these can be the epoch starts of the log of a leader in `epoch`.
@@ -127,7 +136,8 @@ impl Replication {
         if self.leads() {
             self.step_down(epoch, ctx);
         }
-        let (partition, is_overruled) = (self.id, self.is_overruled(ctx));
+        let partition = self.id;
+        let is_overruled = self.is_overruled(ctx);
         let mut send = |matched| {
             let message = match_response((epoch, round), matched, ctx.replica);
             ctx.duties.push(Action::Send { partition, to: leader, message });
@@ -152,7 +162,8 @@ impl Replication {
             }
             None => {}
         }
-        let (replica, commit) = (&*ctx.replica, ctx.replica.commit());
+        let replica = &*ctx.replica;
+        let commit = ctx.replica.commit();
         let divergence = match replica.damaged() {
             Some(_) => Divergence::Unknown,
             None if is_planted("earlier-reign-counts") => Divergence::After(replica.last()),
@@ -246,7 +257,8 @@ impl Replication {
     ) {
         let partition = self.id;
         let commit = ctx.replica.commit();
-        let (is_in_isr, is_overruled) = (self.is_in_isr(ctx), self.is_overruled(ctx));
+        let is_in_isr = self.is_in_isr(ctx);
+        let is_overruled = self.is_overruled(ctx);
         let mut send = |message| ctx.duties.push(Action::Send { partition, to: from, message });
         let follower = match self.follower_in(from, (epoch, round)) {
             Some(Some(follower)) => follower,
@@ -266,7 +278,8 @@ impl Replication {
                 self.ignored += u64::from(is_rejected);
                 return;
             };
-            (follower.round, follower.stage) = (round, FollowerStage::Installing(receiver));
+            follower.round = round;
+            follower.stage = FollowerStage::Installing(receiver);
         }
         match &mut follower.stage {
             FollowerStage::Installing(receiver) => {
@@ -320,9 +333,11 @@ impl Replication {
         *ctx.replica = Replica::from_snapshot(self.id, state, begins);
         self.repair = super::repair::Repair::default();
         // Pending writes no longer make the replaced entries durable.
-        let (last, filled) = (ctx.replica.persisted(), ctx.replica.last_backfilled());
+        let last = ctx.replica.persisted();
+        let filled = ctx.replica.last_backfilled();
         for pending in &mut self.pending_writes {
-            (pending.last, pending.backfilled) = (last, filled);
+            pending.last = last;
+            pending.backfilled = filled;
         }
         let batch = WriteBatch {
             accepted: Some(self.accepted),
@@ -343,7 +358,8 @@ impl Replication {
         records: Vec<Bytes>,
         ctx: &mut ReplicationContext<'_>,
     ) {
-        let (partition, last) = (self.id, ctx.replica.last());
+        let partition = self.id;
+        let last = ctx.replica.last();
         let mut send = |message| ctx.duties.push(Action::Send { partition, to: from, message });
         let follower = match self.follower_in(from, (epoch, round)) {
             // If the round is newer, the `Match` or `Install` that started it was lost.
@@ -407,7 +423,8 @@ impl Replication {
         if !is_planted("batch-cut-by-replication") {
             drop_partial_batch(&mut records);
         }
-        let (mut fresh, mut is_valid) = (Vec::new(), records.len() == count);
+        let mut fresh = Vec::new();
+        let mut is_valid = records.len() == count;
         for record in records {
             match take(&record) {
                 Ok(true) => fresh.push(record),

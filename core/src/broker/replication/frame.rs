@@ -44,7 +44,8 @@ pub fn bytes_about(message: &ReplicaMessage) -> usize {
 /// Encodes messages as one frame.
 #[must_use]
 pub fn encode(messages: Vec<(PartitionId, ReplicaMessage)>) -> Bytes {
-    let (mut headers, mut bodies) = (Vec::with_capacity(messages.len()), Vec::new());
+    let mut headers = Vec::with_capacity(messages.len());
+    let mut bodies = Vec::new();
     for (partition, mut message) in messages {
         let mut lengths = Vec::new();
         if let ReplicaMessage::Append { records, .. } | ReplicaMessage::Older { records, .. } =

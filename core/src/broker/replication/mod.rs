@@ -181,7 +181,8 @@ impl Replication {
     /// The end of the log, as reported to the controller for leader election.
     #[must_use]
     pub fn log_end(&self, replica: &Replica) -> LogEnd {
-        let (last, commit) = (replica.persisted(), replica.commit());
+        let last = replica.persisted();
+        let commit = replica.commit();
         let epoch = replica.epoch_at(last).unwrap_or_default();
         if replica.is_filling() && !is_planted("tail-may-lead") {
             // The log has a gap, so its last entry would overstate what it holds.
@@ -270,8 +271,8 @@ impl Replication {
         if let Some(floor) = ctx.view.offset_floor(partition)
             && !is_planted("unclean-leader-reuses-offsets")
         {
-            let (lost, packing) =
-                ((ctx.replica.log_end(), floor), Packing::of_copies(ctx.view, partition));
+            let lost = (ctx.replica.log_end(), floor);
+            let packing = Packing::of_copies(ctx.view, partition);
             records.extend(ctx.replica.append_copies(Vec::new(), lost, packing, time));
         }
         let accepted = Some(self.accepted);
@@ -317,13 +318,15 @@ impl Replication {
         records: Vec<Record>,
         ctx: &mut ReplicationContext<'_>,
     ) -> u64 {
-        let (number, last) = (self.next_write, ctx.replica.last());
+        let number = self.next_write;
+        let last = ctx.replica.last();
         let backfilled = ctx.replica.last_backfilled();
         self.next_write += 1;
         self.pending_writes.push_back(PendingWrite { number, last, backfilled });
         let due = ctx.replica.write(records, self.thresholds.checkpoint_entries);
         let checkpoint = batch.checkpoint.or(due.checkpoint);
-        let (records, cut) = (due.records, batch.cut.or(due.cut));
+        let records = due.records;
+        let cut = batch.cut.or(due.cut);
         let partition = ctx.view.partitions.get(&self.id);
         let acks_before_sync =
             partition.is_some_and(|one| one.config.durability != Durability::Fsync);
@@ -343,12 +346,15 @@ impl Replication {
         }
         self.on_patch_stored(number, ctx);
         self.poll_backfill(ctx);
-        let (partition, durable) = (self.id, ctx.replica.persisted());
+        let partition = self.id;
+        let durable = ctx.replica.persisted();
         match &mut self.role {
             ReplicationRole::None => {}
             ReplicationRole::Leader(leader) => leader.poll(ctx),
             ReplicationRole::Follower(follower) => {
-                let (to, epoch, round) = (follower.leader, follower.epoch, follower.round);
+                let to = follower.leader;
+                let epoch = follower.epoch;
+                let round = follower.round;
                 let message = match follower.stage {
                     FollowerStage::Truncating(cut) if cut <= number => {
                         follower.stage = FollowerStage::Reconciled;
@@ -465,7 +471,8 @@ impl Replication {
         epoch: Epoch,
         ctx: &mut ReplicationContext<'_>,
     ) -> bool {
-        let (partition, accepted) = (self.id, self.accepted);
+        let partition = self.id;
+        let accepted = self.accepted;
         if epoch < accepted {
             let message = ReplicaMessage::Stale { epoch, accepted };
             ctx.duties.push(Action::Send { partition, to, message });
@@ -529,7 +536,8 @@ impl Replication {
             ReplicationRole::Follower(follower) => follower.epoch,
         };
         if epoch != self.accepted || replica.last_epoch() > self.accepted {
-            let (accepted, last) = (self.accepted, replica.last_epoch());
+            let accepted = self.accepted;
+            let last = replica.last_epoch();
             return Err(format!(
                 "(1) role epoch {epoch} must equal accepted epoch {accepted}, and log epoch \
                  {last} must not exceed it"
@@ -549,7 +557,8 @@ impl Replication {
             leader.check(replica.last())?;
         }
         if replica.commit() > replica.persisted() {
-            let (commit, persisted) = (replica.commit(), replica.persisted());
+            let commit = replica.commit();
+            let persisted = replica.persisted();
             return Err(format!(
                 "(4) applied index {commit} exceeds the last durable index {persisted}"
             ));

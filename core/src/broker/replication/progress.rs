@@ -188,17 +188,24 @@ impl Progress {
     /// Enters a stage and starts a new round immediately. Responses to earlier rounds are ignored.
     pub(super) fn enter(&mut self, stage: ProgressStage, now: Time) {
         self.previous_backfill = self.backfill.take().or(self.previous_backfill);
-        (self.stage, self.round, self.snapshot) = (stage, None, None);
-        (self.arrived, self.caught_up_at, self.delegated) = (EntryIndex(0), None, None);
+        self.stage = stage;
+        self.round = None;
+        self.snapshot = None;
+        self.arrived = EntryIndex(0);
+        self.caught_up_at = None;
+        self.delegated = None;
         self.clear_in_flight();
-        (self.retry_at, self.retry_backoff) = (now, RETRY_BACKOFF.min);
+        self.retry_at = now;
+        self.retry_backoff = RETRY_BACKOFF.min;
     }
 
     /// Enters a stage and discards all progress that the follower has reported.
     pub(super) fn reset(&mut self, stage: ProgressStage, now: Time) {
-        (self.durable, self.durable_in_boot) = (EntryIndex(0), EntryIndex(0));
+        self.durable = EntryIndex(0);
+        self.durable_in_boot = EntryIndex(0);
         self.enter(stage, now);
-        (self.previous_backfill, self.is_outdated) = (None, false);
+        self.previous_backfill = None;
+        self.is_outdated = false;
     }
 
     /// Returns the current round, allocating it from the counter `next` if there is none.
@@ -223,7 +230,8 @@ impl Progress {
 
     /// Handles snapshot progress: the next chunk is due now, and the backoff is reset.
     pub(super) fn on_chunk_acked(&mut self, now: Time) {
-        (self.retry_at, self.retry_backoff) = (now, RETRY_BACKOFF.min);
+        self.retry_at = now;
+        self.retry_backoff = RETRY_BACKOFF.min;
     }
 
     /// The first entry that the leader must keep for this follower, while it makes progress.
@@ -266,15 +274,18 @@ impl Progress {
         let known = self.previous_backfill.take().filter(|(first, _)| lacks == Some(*first));
         self.backfill = known.or(lacks.map(|first| (first, now)));
         self.is_outdated &= lacks.is_some();
-        (self.stage, self.snapshot) = (ProgressStage::Streaming, None);
+        self.stage = ProgressStage::Streaming;
+        self.snapshot = None;
         self.clear_in_flight();
-        (self.catch_up_target, self.sampled_end) = (commit, (commit, now));
+        self.catch_up_target = commit;
+        self.sampled_end = (commit, now);
         if at < commit {
             self.progressed_at = now;
         }
         self.next = at.next();
         (self.durable, self.durable_in_boot) = (self.durable.min(at), self.durable_in_boot.min(at));
-        (self.commit_sent, self.commit_acked) = (EntryIndex(0), EntryIndex(0));
+        self.commit_sent = EntryIndex(0);
+        self.commit_acked = EntryIndex(0);
         self.on_durable(at, now);
     }
 
@@ -300,7 +311,8 @@ impl Progress {
 
     /// Records that the commit index was sent, with or without entries.
     pub(super) fn on_commit_sent(&mut self, commit: EntryIndex) {
-        (self.commit_sent, self.commit_notify_at) = (commit, None);
+        self.commit_sent = commit;
+        self.commit_notify_at = None;
     }
 
     /// The time to send the commit index without entries, if one is pending.
@@ -348,7 +360,8 @@ impl Progress {
         self.next = self.next.max(index.next());
         while let Some((_, bytes)) = self.in_flight.pop_front_if(|(last, _)| *last <= index) {
             self.in_flight_bytes -= bytes;
-            (self.retry_at, self.retry_backoff) = (now + RETRY_BACKOFF.min, RETRY_BACKOFF.min);
+            self.retry_at = now + RETRY_BACKOFF.min;
+            self.retry_backoff = RETRY_BACKOFF.min;
         }
     }
 
@@ -403,7 +416,8 @@ impl Progress {
 
     /// Lets the follower fetch the entries up to `target` from another follower.
     pub(super) fn start_delegation(&mut self, target: EntryIndex, now: Time) {
-        (self.delegated, self.reading) = (Some((target, now)), None);
+        self.delegated = Some((target, now));
+        self.reading = None;
         self.delegation_lag = (target.0.saturating_sub(self.durable.0), now);
         self.retry_backoff = RETRY_BACKOFF.min;
         self.schedule_retry(now);
@@ -428,7 +442,8 @@ impl Progress {
     }
 
     pub(super) fn fail_delegation(&mut self, now: Time) {
-        (self.delegated, self.delegate_at) = (None, now + DELEGATION_BACKOFF);
+        self.delegated = None;
+        self.delegate_at = now + DELEGATION_BACKOFF;
     }
 
     /// Whether flow control allows sending more entries.

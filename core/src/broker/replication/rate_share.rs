@@ -33,7 +33,8 @@ impl RateShare {
     ) -> NonZeroU64 {
         if now >= self.next_count {
             let busy: BTreeSet<_> = incomplete.map(|id| shard_of(id, self.shards)).collect();
-            (self.busy, self.next_count) = (busy.len() as u64, now + COUNT_INTERVAL);
+            self.busy = busy.len() as u64;
+            self.next_count = now + COUNT_INTERVAL;
         }
         let share = least.get().saturating_mul(self.shards.into()) / self.busy.max(1);
         NonZeroU64::new(share).unwrap_or(least)
@@ -46,7 +47,8 @@ mod tests {
 
     #[test]
     fn busy_shards_get_the_rate_of_idle_ones() {
-        let (mut share, least) = (RateShare::new(4), NonZeroU64::MIN.saturating_add(99));
+        let mut share = RateShare::new(4);
+        let least = NonZeroU64::MIN.saturating_add(99);
         let mut rate = |count, now| share.rate(least, (1..=count).map(PartitionId), now).get();
         assert_eq!(rate(1, Time(0)), 400);
         assert_eq!(rate(100, Time(0) + COUNT_INTERVAL), 100);

@@ -36,7 +36,9 @@ impl State {
         match newest {
             Some(_) if is_planted("restored-beyond-archive") => {}
             Some(Segment { last, end, to, .. }) => {
-                (self.applied, self.end, self.time) = (last, end, to);
+                self.applied = last;
+                self.end = end;
+                self.time = to;
                 self.epochs.truncate_after(last);
                 self.epoch = self.epochs.at(last).unwrap_or(self.epoch);
                 self.time_index.truncate_after(last, to);
@@ -48,7 +50,9 @@ impl State {
         }
         // Blocks of survivors were on the lost disks.
         self.survivors = Survivors::default();
-        let (first, end, time) = (self.applied.next(), self.end, self.time);
+        let first = self.applied.next();
+        let end = self.end;
+        let time = self.time;
         self.archive.inherit(home, LocalLogStart { first, offset: end, time });
         let cursors = std::mem::take(&mut self.cursors).into_iter();
         let cursors = cursors.filter_map(|(id, cursor)| {
@@ -65,7 +69,8 @@ impl State {
         self.recently_due.retain(|(_, offset)| *offset < end);
         self.priorities.split_off(&end);
         // The checkpoint does not contain the dedup window, so it starts empty.
-        (self.dedup, self.needs_backfill) = (DedupWindow::after(self.time), false);
+        self.dedup = DedupWindow::after(self.time);
+        self.needs_backfill = false;
     }
 
     /// Drops the messages from offset `end` on, which are newer than `until` (rule O13). Call
@@ -158,7 +163,8 @@ impl RestorePoint {
 
     /// Leaves out the messages from offset `end` on, which are newer than `until`.
     pub fn cut(&mut self, end: Offset, until: WallTime) {
-        let (start, end) = (self.start, end.max(self.start).min(self.end));
+        let start = self.start;
+        let end = end.max(self.start).min(self.end);
         if end < self.end {
             // The messages that were not archived are later still.
             self.lost = 0;
@@ -199,7 +205,8 @@ impl Replication {
         state.inherit(home, |id, created| {
             resumed_subscription((view, partition), home, (id, created))
         });
-        let (begins, stored) = (state.first_required(), state.checkpoint(self.id));
+        let begins = state.first_required();
+        let stored = state.checkpoint(self.id);
         self.replace_log(state, begins, stored.bytes, ctx);
         Ok(())
     }
@@ -245,10 +252,17 @@ mod tests {
 
     #[test]
     fn restore_without_segments_keeps_carried_messages() {
-        let (due, carried) = (WallTime(9), Offset(1));
+        let due = WallTime(9);
+        let carried = Offset(1);
         let timing = Timing { due, ..Timing::default() };
-        let (epoch, index, time) = (Epoch(1), EntryIndex(2), WallTime(1));
-        let header = Header { epoch, index, offset: carried, time, is_message: true, timing };
+        let header = Header {
+            epoch: Epoch(1),
+            index: EntryIndex(2),
+            offset: carried,
+            time: WallTime(1),
+            is_message: true,
+            timing,
+        };
         let id = "id".parse().expect("an id");
         let envelope =
             Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };

@@ -178,8 +178,8 @@ mod tests {
     fn snapshot_is_reassembled_despite_lost_and_duplicate_chunks() {
         let slots = TransferSlots::default();
         let bytes: Bytes = (0..3 * APPEND_BYTES_MAX).map(|at| at as u8).collect();
-        let (applied, from) = (EntryIndex(9), EntryIndex(4));
-        let whole = Checkpoint { applied, from, bytes: bytes.clone() };
+        let whole =
+            Checkpoint { applied: EntryIndex(9), from: EntryIndex(4), bytes: bytes.clone() };
         let slot = slots.acquire_send().expect("a slot is free");
         let mut sender = SnapshotSender::begin(whole, slot, Time(0));
         let mut receiver = SnapshotReceiver::begin(sender.meta(), &slots).expect("a slot is free");

@@ -58,7 +58,8 @@ impl SourcePolicy {
     /// The follower from which `me` should backfill, if one is clearly better than the leader.
     pub(super) fn preferred(&self, me: DiskId, of: &Partition, view: &View) -> Option<DiskId> {
         let best = self.best_follower(me, of, view)?;
-        let (follower, leader) = (self.cost(me, best, view), self.cost(me, of.leader, view));
+        let follower = self.cost(me, best, view);
+        let leader = self.cost(me, of.leader, view);
         let class = |cost: Cost| (cost.is_congested, cost.is_other_zone);
         let is_faster = leader.round_trip < Duration::MAX
             && follower.round_trip <= leader.round_trip / 2

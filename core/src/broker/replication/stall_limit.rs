@@ -36,7 +36,8 @@ impl Peak {
     }
 
     fn observe(&mut self, wait: Duration, now: Time) {
-        let (wait, current) = (wait.min(LIMIT_MAX / FACTOR), self.at(now));
+        let wait = wait.min(LIMIT_MAX / FACTOR);
+        let current = self.at(now);
         if wait >= current / 2 {
             *self = Self { wait: wait.max(current), until: now + MEMORY };
         }
@@ -79,7 +80,8 @@ mod tests {
 
     #[test]
     fn limit_rises_only_if_several_nodes_are_slow() {
-        let (mut limit, now) = (StallLimit::default(), Time(1));
+        let mut limit = StallLimit::default();
+        let now = Time(1);
         limit.on_progress(DiskId(1), 10 * WAIT, now);
         limit.on_progress(DiskId(1), WAIT, now);
         assert_eq!(limit.at(now), SLOW_AFTER);
@@ -90,7 +92,8 @@ mod tests {
 
     #[test]
     fn own_delay_raises_the_limit_up_to_its_maximum() {
-        let (mut limit, now) = (StallLimit::default(), Time(1));
+        let mut limit = StallLimit::default();
+        let now = Time(1);
         limit.on_delay(Duration::from_secs(3_600), now);
         assert_eq!(limit.at(now), LIMIT_MAX);
     }

@@ -185,7 +185,8 @@ impl Forwarder {
         now: Time,
     ) -> Option<RecordedCall> {
         let to = self.pending.get(&id)?.to.as_ref()?.disk;
-        let (mut has_new_route, mut opened_breaker) = (false, false);
+        let mut has_new_route = false;
+        let mut opened_breaker = false;
         let result = match result {
             Ok(PeerResponse { routes, response }) => {
                 self.breakers.on_response(to);
@@ -229,7 +230,8 @@ impl Forwarder {
                 Some(AttemptOutcome::Done(ForwardResult { purpose, response }))
             }
             ForwardPurpose::Await(subscription, node) => {
-                let (subscription, node) = (subscription.clone(), *node);
+                let subscription = subscription.clone();
+                let node = *node;
                 let Ok(Response::Available(is_available)) = result else {
                     // The watch is retried after a backoff for as long as a pull needs it.
                     self.schedule_retry(id, false, now);

@@ -69,8 +69,14 @@ pub(crate) struct RetryState {
 impl RetryState {
     /// The state of a request that entered the cluster at this node.
     pub(crate) fn new(deadline: Time) -> Self {
-        let (hops, backoff) = (Hops::NONE, Duration::ZERO);
-        Self { deadline, hops, backoff, is_from_peer: false, in_doubt: false, attempts: 0 }
+        Self {
+            deadline,
+            hops: Hops::NONE,
+            backoff: Duration::ZERO,
+            is_from_peer: false,
+            in_doubt: false,
+            attempts: 0,
+        }
     }
 
     /// The state of a request that another node forwarded here.

@@ -38,7 +38,8 @@ impl Shard {
         while let Some((id, message)) =
             self.resources.dead_letters.start_next(|| self.request_ids.allocate())
         {
-            let (reply, request) = (ReplyTo::DeadLetter(id), message.request);
+            let reply = ReplyTo::DeadLetter(id);
+            let request = message.request;
             match message.extended {
                 None => self.publish(reply, request, ctx),
                 Some(message) => self.append_dead_letter(reply, request, message, ctx),

@@ -67,7 +67,8 @@ impl Shard {
 
     /// Shortens the largest windows if all together exceed the budget.
     pub(super) fn bound_dedup_windows(&mut self, ctx: &mut InputContext<'_>) {
-        let (now, ids_max) = (ctx.now.since_start, self.dedup_budget.bytes_max / ID_BYTES);
+        let now = ctx.now.since_start;
+        let ids_max = self.dedup_budget.bytes_max / ID_BYTES;
         if self.partitions.window_ids <= ids_max || now < self.dedup_budget.check_at {
             return;
         }

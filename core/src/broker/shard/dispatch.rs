@@ -52,7 +52,8 @@ impl Shard {
                 self.serve_remote_watch(reply, subscription, lasts, waited, ctx);
             }
             Request::Command(request) if self.view.level < request.command.level() => {
-                let (needed, current) = (request.command.level(), self.view.level);
+                let needed = request.command.level();
+                let current = self.view.level;
                 self.reject(reply, Refused::FeatureLevel { needed, current }, ctx);
             }
             Request::Local(request) => self.serve_local(reply, *request, ctx),

@@ -24,8 +24,13 @@ impl Shard {
         let Some(known) = self.view.partitions.get(&id) else {
             return self.reject(reply, Refused::NotReady, ctx);
         };
-        let (topic, partition, from) = (known.topic.clone(), known.number, FetchFrom::Offset(from));
-        let request = Request::Fetch { topic, partition, from, count_max, wait };
+        let request = Request::Fetch {
+            topic: known.topic.clone(),
+            partition: known.number,
+            from: FetchFrom::Offset(from),
+            count_max,
+            wait,
+        };
         let follower = ForwardTarget { disk: replica, epochs: Vec::new() };
         self.forward_to_leader(reply, request, follower, ctx);
     }

@@ -386,7 +386,8 @@ impl Machine for Shard {
             return;
         }
         self.partitions.clear_touched();
-        let (due, at) = (self.partitions.wakeup(), now.since_start);
+        let due = self.partitions.wakeup();
+        let at = now.since_start;
         if let Some(due) = due.filter(|due| (Time(1)..at).contains(due)) {
             let delay = at.since(due.max(self.last_input));
             self.resources.transfer_slots.stall_limit.on_delay(delay, at);

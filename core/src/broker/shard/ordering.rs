@@ -116,7 +116,8 @@ impl Shard {
     /// for `ROUTE_WAIT`. Retries of the rest end `TOPIC_WAIT + ROUTE_WAIT` after the oldest
     /// arrived, as for a message that waited for its topic.
     fn send_group(&mut self, id: RequestId, ctx: &mut InputContext<'_>) {
-        let (mut replies, mut messages) = (Vec::new(), Vec::new());
+        let mut replies = Vec::new();
+        let mut messages = Vec::new();
         let mut oldest = ctx.now.since_start;
         for QueuedMessage { reply, submission: message, arrived } in self.sequencer.take(id) {
             if arrived + ROUTE_WAIT <= ctx.now.since_start {

@@ -243,7 +243,8 @@ impl InboundRequests {
             None => Ordering::Greater,
         };
         if recency.is_gt() {
-            let (topic, number) = (partition.topic.clone(), partition.number);
+            let topic = partition.topic.clone();
+            let number = partition.number;
             let hint = RouteHint { topic, number, route: route.clone() };
             request.route_hints.insert(route.partition, hint);
         }

@@ -29,7 +29,8 @@ impl Shard {
         let PublishRoute::Direct(location) = self.publish_route(id, &message.topic, reply) else {
             let now = ctx.now.since_start;
             let retry = self.retry_state(reply, ROUTE_WAIT, now).unwrap_or(RetryState::new(now));
-            let (purpose, request) = (ForwardPurpose::Whole(reply), Request::Publish(message));
+            let purpose = ForwardPurpose::Whole(reply);
+            let request = Request::Publish(message);
             return self.serve_with_retries(purpose, request, retry, ctx);
         };
         match location {

@@ -202,7 +202,8 @@ impl Shard {
 
     /// Responds with messages from the first partition of this shard that has any.
     pub(super) fn poll_local(&mut self, reply: ReplyTo, poll: &Poll, ctx: &mut InputContext<'_>) {
-        let (subscription, count_max) = (&poll.subscription, poll.count_max);
+        let subscription = &poll.subscription;
+        let count_max = poll.count_max;
         let consumer = ConsumerId::of(subscription);
         if let Err(refused) = self.check_consumer(&consumer) {
             return self.reject(reply, refused, ctx);

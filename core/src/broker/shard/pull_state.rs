@@ -51,7 +51,8 @@ impl Poll {
 
     /// Builds the request that polls another shard or node.
     pub(super) fn into_request(self) -> Request {
-        let (Self { subscription, count_max, received, prefetch }, wait) = (self, Duration::ZERO);
+        let Self { subscription, count_max, received, prefetch } = self;
+        let wait = Duration::ZERO;
         match prefetch {
             Some(options) => Request::Prefetch { subscription, count_max, wait, received, options },
             None => Request::pull_after(subscription, count_max, wait, received),
@@ -172,7 +173,8 @@ impl ActivePull {
     /// Skips the nodes that are down, each of which would hold up the other sources for a
     /// connection timeout. They are still watched.
     fn skip_failed_nodes(&mut self, view: &View) {
-        let (count, last_ready) = (self.sources.len(), self.last_ready);
+        let count = self.sources.len();
+        let last_ready = self.last_ready;
         self.sources.retain(|source| {
             let is_down = matches!(source, PullSource::Node(node) if !view.is_up(*node));
             !is_down || Some(*source) == last_ready || is_planted("pull-awaits-failed-nodes")
@@ -277,7 +279,8 @@ impl Pulls {
         pull.skip_failed_nodes(view);
         pull.limit_fill(view, now);
         if let Some(source) = pull.sources.pop_front() {
-            (pull.is_polling, pull.last_source) = (true, Some(source));
+            pull.is_polling = true;
+            pull.last_source = Some(source);
             let subscription = pull.subscription.clone();
             let count_max = pull.count_max - pull.collected.len();
             let received = pull.received.clone();

@@ -68,7 +68,8 @@ impl Shard {
         retry: RetryState,
         ctx: &mut InputContext<'_>,
     ) {
-        let (now, allocate_id) = (ctx.now.since_start, || self.request_ids.allocate());
+        let now = ctx.now.since_start;
+        let allocate_id = || self.request_ids.allocate();
         match self.forwarder.start(purpose, request.clone(), retry, now, allocate_id) {
             Ok(id) => self.serve(ReplyTo::Forwarded(id), request, ctx),
             Err(rejected) => self.on_forward_done(*rejected, ctx),

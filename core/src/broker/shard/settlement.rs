@@ -67,7 +67,8 @@ impl Shard {
             return self.reject(reply, error, ctx);
         }
         if matches!(reply, ReplyTo::Client(_)) {
-            let (needed, current) = (OWNERS_LEVEL, self.view.level);
+            let needed = OWNERS_LEVEL;
+            let current = self.view.level;
             if matches!(settlement, Settlement::Probe(_) | Settlement::Disconnect(_))
                 && current < needed
             {
@@ -140,7 +141,8 @@ impl Shard {
         ctx: &mut InputContext<'_>,
     ) -> RoutedTokens {
         let is_forwarded = retry.is_none_or(|retry| retry.is_from_peer);
-        let (consumer, mut routed) = (ConsumerId::of(subscription), RoutedTokens::default());
+        let consumer = ConsumerId::of(subscription);
+        let mut routed = RoutedTokens::default();
         for token in tokens {
             let location = self.locate(token.partition, reply);
             match location {

@@ -100,7 +100,8 @@ impl Shard {
             let error = Refused::Overloaded("16384 calls to tasks are in progress; retry later");
             return self.reject(reply, error, ctx);
         }
-        let (id, own) = (self.request_ids.allocate(), self.view.partitions.get(&partition));
+        let id = self.request_ids.allocate();
+        let own = self.view.partitions.get(&partition);
         let disk = own.map_or(self.resources.disk, |own| self.resources.space_for(&own.topic));
         self.tasks.calls.insert(id, PendingCall { reply, partition, epoch });
         ctx.effects.push(ShardEffect::Task(TaskMessage::Call { id, partition, call, disk }));

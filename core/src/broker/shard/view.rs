@@ -148,7 +148,8 @@ impl Shard {
 
     /// Opens, updates or removes the local replica of a partition to match its metadata.
     fn apply_partition(&mut self, metadata: &Arc<metadata::Partition>, ctx: &mut InputContext<'_>) {
-        let (id, node) = (metadata.id, self.node);
+        let id = metadata.id;
+        let node = self.node;
         if shard_of(id, self.shard_count) != self.id {
             return;
         }

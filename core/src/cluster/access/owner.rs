@@ -104,7 +104,8 @@ impl Owner {
                 (user.created == *created).then(|| with(credential))
             }
             Account::External { groups, roles } => {
-                let (groups, roles) = (groups.clone(), roles.clone());
+                let groups = groups.clone();
+                let roles = roles.clone();
                 Some(ClientIdentity { groups, roles, ..with(Credential::External) })
             }
         }

@@ -84,8 +84,8 @@ impl GrantPattern {
     /// or a filter. A variable matches one level, so a value with `/`, `+` or `#` matches none.
     pub(super) fn covers_mqtt(&self, requested: &str, principal: &Principal, client: &str) -> bool {
         let Some(filter) = self.mqtt_filter() else { return false };
-        let (mut levels, has_certificate) =
-            (requested.split('/'), principal.kind() == PrincipalKind::Certificate);
+        let mut levels = requested.split('/');
+        let has_certificate = principal.kind() == PrincipalKind::Certificate;
         // A client id of `$SYS` must not reach those topics.
         if requested.starts_with('$') != filter.starts_with('$') {
             return false;

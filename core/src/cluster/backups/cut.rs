@@ -101,7 +101,8 @@ impl Cut {
         if let Some(topic) = view.topics.keys().find(|name| !view.range_moves(name).is_empty()) {
             return Err(CutError::Moving(topic.clone()));
         }
-        let (mut held, mut missing) = (Vec::new(), Vec::new());
+        let mut held = Vec::new();
+        let mut missing = Vec::new();
         for partition in view.partitions.values() {
             match self.held.get(&partition.id) {
                 Some(point) => held.push((partition.clone(), *point)),
@@ -125,8 +126,11 @@ mod tests {
     use crate::cluster::topic::TopicConfig;
 
     fn create(view: &mut View, name: &str) {
-        let (name, config) = (name.parse().expect("a name"), TopicConfig::default());
-        view.apply(view.version.next(), &Change::CreateTopic { name, config });
+        let name = name.parse().expect("a name");
+        view.apply(
+            view.version.next(),
+            &Change::CreateTopic { name, config: TopicConfig::default() },
+        );
     }
 
     fn hold(cut: &mut Cut, view: &View) -> Vec<String> {
@@ -139,7 +143,8 @@ mod tests {
 
     #[test]
     fn partition_that_appears_during_the_holds_is_held_before_any_release() {
-        let (mut view, mut cut) = (single_node_view(), Cut::default());
+        let mut view = single_node_view();
+        let mut cut = Cut::default();
         create(&mut view, "old");
         assert_eq!(hold(&mut cut, &view), ["old"]);
         create(&mut view, "new");

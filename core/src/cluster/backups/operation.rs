@@ -186,13 +186,18 @@ impl Operation {
     /// Returns the record with an outcome. Long texts are cut, so that it fits into a setting.
     #[must_use]
     pub fn ended(&self, finished: WallTime, error: Option<String>, problems: Vec<String>) -> Self {
-        let (problem_count, mut bytes) = (problems.len() as u64, 0);
+        let problem_count = problems.len() as u64;
+        let mut bytes = 0;
         let problems = problems.into_iter().map(shorten).take_while(|problem| {
             bytes += problem.len() + size_of::<u32>();
             bytes <= PROBLEMS_BYTES_MAX
         });
-        let (error, problems) = (error.map(shorten), problems.collect());
-        let outcome = Some(OperationOutcome { finished, error, problems, problem_count });
+        let outcome = Some(OperationOutcome {
+            finished,
+            error: error.map(shorten),
+            problems: problems.collect(),
+            problem_count,
+        });
         Self { outcome, ..self.clone() }
     }
 

@@ -359,7 +359,8 @@ impl Control {
         since: Time,
         effects: &mut Vec<ControlEffect>,
     ) -> Option<Refused> {
-        let (needed, current) = (change.level(), self.view.level);
+        let needed = change.level();
+        let current = self.view.level;
         if needed > current {
             return Some(Refused::FeatureLevel { needed, current });
         }

@@ -68,7 +68,8 @@ impl Control {
             .retain(|id, at| view.subscriptions.get(id).is_some_and(|held| *at > held.used));
         let used_here = self.last_used.keys().filter_map(|id| view.subscriptions.get(id));
         let idle = view.expired_by(at).filter(|held| !self.last_used.contains_key(&held.id));
-        let (mut used, mut expired) = (Vec::new(), Vec::new());
+        let mut used = Vec::new();
+        let mut expired = Vec::new();
         for subscription in used_here.chain(idle) {
             let Some(lifetime) = subscription.delivery.lifetime() else { continue };
             let id = &subscription.id;

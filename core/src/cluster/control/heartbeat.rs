@@ -61,7 +61,8 @@ impl Control {
         let reachability = self.controller.reachability();
         reachability.on_round(voters.len());
         let mark = if reachability.is_unreachable() { UNREACHABLE_BIT } else { 0 };
-        let (sent, applied) = (now.since_start.0 | mark, self.view.version);
+        let sent = now.since_start.0 | mark;
+        let applied = self.view.version;
         let is_full = self.space == DiskSpace::Full;
         for to in voters {
             let heartbeat = Heartbeat { sent, wall: now.wall, applied, is_full };
@@ -87,9 +88,10 @@ impl Control {
             None if self.view.retired.contains_key(&from.0) => RegistrationStatus::Retired,
             None => RegistrationStatus::Unknown,
         };
-        let (time, is_controller) =
-            (self.known_time(now), self.controller.is_active(&self.view, now));
-        let (sent, reached) = (heartbeat.sent, self.clocks.reached(now.since_start));
+        let time = self.known_time(now);
+        let is_controller = self.controller.is_active(&self.view, now);
+        let sent = heartbeat.sent;
+        let reached = self.clocks.reached(now.since_start);
         let response =
             HeartbeatResponse { sent, wall: now.wall, time, reached, known, acts: is_controller };
         let message = ControlMessage::HeartbeatAnswer(response);

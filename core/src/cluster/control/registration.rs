@@ -99,7 +99,8 @@ impl Control {
             return;
         };
         let time = self.known_time(now);
-        let (view, registration) = (self.view.clone(), self.registration.clone());
+        let view = self.view.clone();
+        let registration = self.registration.clone();
         let at = (&*view, now, time);
         let outcome =
             self.controller.join(&registration, Some(cluster), JoinRequester::Me, at, effects);
@@ -113,7 +114,8 @@ impl Control {
     fn knows_time(&mut self, now: Now) -> bool {
         let since = *self.joining.time_wait_since.get_or_insert(now.since_start);
         let has_waited = now.since_start.since(since) >= CLOCKS_WAIT;
-        let (me, voters) = (self.registration.disk, self.voters());
+        let me = self.registration.disk;
+        let voters = self.voters();
         let is_known = !self.controller.status().voters.is_empty();
         self.clocks.told(now.since_start).is_some()
             || is_known && self.clocks.suffice(me, &voters)
@@ -138,11 +140,12 @@ impl Control {
         let first = me.0 as usize % others.len().max(1);
         let other = others.get((first + attempt) % others.len().max(1)).copied();
         if let Some(to) = leader.or(other) {
-            let (registration, cluster, via) = (self.registration.clone(), self.view.cluster, None);
+            let registration = self.registration.clone();
+            let cluster = self.view.cluster;
             effects.push(ControlEffect::Send {
                 to,
                 run: None,
-                message: ControlMessage::Join { said: registration, cluster, via },
+                message: ControlMessage::Join { said: registration, cluster, via: None },
             });
             self.joining.attempt_at = now.since_start + JOIN_INTERVAL;
         }
@@ -157,7 +160,8 @@ impl Control {
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) {
-        let (time, view) = (self.known_time(now), self.view.clone());
+        let time = self.known_time(now);
+        let view = self.view.clone();
         let requester = JoinRequester::Other(from.0, from.1);
         if let Some(outcome) = outcome_if_registered(&view, &registration, time) {
             return self.respond_to_join(

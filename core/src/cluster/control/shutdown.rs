@@ -45,13 +45,15 @@ impl Control {
         effects: &mut Vec<ControlEffect>,
     ) {
         let since = now.since_start;
-        let (me, view) = (self.registration.disk, &self.view);
+        let me = self.registration.disk;
+        let view = &self.view;
         let led = view.held_by(me).filter(|held| held.leader == me);
         // A partition without another replica writes a checkpoint when it is drained.
         let stateful = led
             .filter(|held| held.replicas.len() == 1 || view.subscribers.contains_key(&held.topic));
         let draining = Some(stateful.map(|held| held.id).collect());
-        let (deadline, retry_at) = (since + DRAIN_TIMEOUT, since);
+        let deadline = since + DRAIN_TIMEOUT;
+        let retry_at = since;
         let shutdown = ControlledShutdown { request: Some(id), deadline, retry_at, draining };
         // A second request replaces the first, which gets an unknown outcome.
         let former = self.shutdown.replace(shutdown).and_then(|former| former.request);
@@ -91,7 +93,8 @@ impl Control {
             || !is_registered(&self.view, &self.registration)
         {
             shutdown.draining = None;
-            (shutdown.deadline, shutdown.retry_at) = (now + HANDOVER_TIMEOUT, now);
+            shutdown.deadline = now + HANDOVER_TIMEOUT;
+            shutdown.retry_at = now;
             return false;
         }
         if shutdown.retry_at <= now {
@@ -145,7 +148,8 @@ impl Control {
     /// Returns whether every leadership that can move to another node has moved, so that this node
     /// may exit.
     fn is_handed_over(&self) -> bool {
-        let (me, view) = (self.registration.disk, &self.view);
+        let me = self.registration.disk;
+        let view = &self.view;
         if !is_registered(view, &self.registration) || view.nodes.len() == 1 {
             return true;
         }

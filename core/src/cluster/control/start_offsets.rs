@@ -36,7 +36,8 @@ impl CommittedStarts {
         }
         let Some((newest, partitions)) = self.0.get_mut(id) else { return };
         if *newest < created {
-            (*newest, *partitions) = (created, BTreeSet::new());
+            *newest = created;
+            *partitions = BTreeSet::new();
         }
         if *newest == created {
             partitions.insert(at);
@@ -101,7 +102,9 @@ impl Control {
     /// Asks remote partition leaders whether they have committed the start offset, for each pending
     /// subscribe request whose next query is due.
     pub(super) fn query_starts(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
-        let (view, committed, me) = (&self.view, &self.committed_starts, self.registration.disk);
+        let view = &self.view;
+        let committed = &self.committed_starts;
+        let me = self.registration.disk;
         for waiting in self.pending_subscribes.values_mut() {
             let Some(found) = view.subscriptions.get(&waiting.subscription) else { continue };
             if waiting.query_at > now.since_start {
@@ -119,8 +122,11 @@ impl Control {
                 partitions.truncate(
                     Limit::StartQuery.applied_to(partitions.len(), START_QUERY_PARTITIONS_MAX),
                 );
-                let (subscription, created) = (found.id.clone(), found.created);
-                let request = SubscriptionPartitions { subscription, created, partitions };
+                let request = SubscriptionPartitions {
+                    subscription: found.id.clone(),
+                    created: found.created,
+                    partitions,
+                };
                 let message = ControlMessage::AskBegun(request);
                 effects.push(ControlEffect::Send { to, run: None, message });
             }

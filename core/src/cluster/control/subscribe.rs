@@ -39,8 +39,14 @@ impl PendingSubscribe {
     ) -> Self {
         topics.sort();
         topics.dedup();
-        let (deadline, query_at) = (received_at + SUBSCRIBE_WAIT, received_at);
-        Self { subscription, topics, delivery, group, deadline, query_at }
+        Self {
+            subscription,
+            topics,
+            delivery,
+            group,
+            deadline: received_at + SUBSCRIBE_WAIT,
+            query_at: received_at,
+        }
     }
 
     /// Returns the error if an existing subscription of the same id conflicts with this request.
@@ -94,7 +100,8 @@ impl Control {
             if let Err(error) = checked.and_then(|()| self.check_subscribe(&requested)) {
                 return Some(error);
             }
-            let (needed, current) = (requested.delivery.level(), self.view.level);
+            let needed = requested.delivery.level();
+            let current = self.view.level;
             if needed > current {
                 return Some(Refused::FeatureLevel { needed, current });
             }
@@ -110,7 +117,8 @@ impl Control {
             };
             let delivery = requested.delivery.over(&default);
             let at = self.clock.at(now);
-            let (id, topics) = (requested.subscription.clone(), requested.topics.clone());
+            let id = requested.subscription.clone();
+            let topics = requested.topics.clone();
             self.create_dead_letter_topics(&topics, creatable.as_deref(), effects);
             let change = match requested.group.clone() {
                 Some(config) => Change::CreateGroup { id, topics, from, delivery, config, at },
@@ -128,7 +136,8 @@ impl Control {
     /// Completes each subscribe request whose start offset is determined in every partition (rule
     /// S1).
     pub(super) fn complete_subscribes(&mut self, effects: &mut Vec<ControlEffect>) {
-        let (view, fixed) = (&self.view, &self.committed_starts);
+        let view = &self.view;
+        let fixed = &self.committed_starts;
         let is_ready = |pending: &PendingSubscribe| {
             let Some(found) = view.subscriptions.get(&pending.subscription) else {
                 return false;

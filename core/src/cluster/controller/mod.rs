@@ -370,7 +370,8 @@ impl Controller {
                 Leaving::AtOnce => self.isr_peers_are_fresh(view, disk, now),
                 Leaving::GivenUp => true,
             });
-            let (boot, votes) = (node.boot, self.status.voters.contains(&node.id));
+            let boot = node.boot;
+            let votes = self.status.voters.contains(&node.id);
             if may_retire
                 && !votes
                 && self.mark_pending(Decision::Retire(disk, boot), now)

@@ -67,17 +67,17 @@ impl Sessions {
         for (disk, node) in &view.nodes {
             let known = self.sessions.get(disk);
             if known.is_none_or(|session| session.boot < node.boot) {
-                let (boot, heard, since) = (node.boot, clock(now), None);
-                let (applied, wall, shutting_down) = (ChangeIndex::default(), None, false);
+                let boot = node.boot;
+                let heard = clock(now);
                 let is_full = false;
                 let session = Session {
                     boot,
                     last_heartbeat: heard,
-                    since,
+                    since: None,
                     unreachable_since: None,
-                    applied,
-                    wall,
-                    shutting_down,
+                    applied: ChangeIndex::default(),
+                    wall: None,
+                    shutting_down: false,
                     is_full,
                 };
                 self.sessions.insert(*disk, session);
@@ -121,8 +121,9 @@ impl Sessions {
         let unreachable_since = (heartbeat.sent & UNREACHABLE_BIT != 0)
             .then(|| session.unreachable_since.filter(|_| is_unbroken).unwrap_or(at));
         let wall = Some((heartbeat.wall, now.since_start));
-        let (applied, is_full, shutting_down) =
-            (heartbeat.applied, heartbeat.is_full, session.shutting_down);
+        let applied = heartbeat.applied;
+        let is_full = heartbeat.is_full;
+        let shutting_down = session.shutting_down;
         *session = Session {
             boot,
             last_heartbeat: at,
@@ -203,19 +204,19 @@ mod tests {
 
     #[test]
     fn extended_session_is_live_but_not_fresh() {
-        let (disk, boot) = (DiskId(1), Boot(1));
+        let disk = DiskId(1);
         let at = |ms: u64| Now { since_start: Time(ms * 1_000), wall: WallTime(0) };
-        let (heard, applied) = (Time(0), ChangeIndex::default());
-        let (since, wall, shutting_down, is_full) = (Some(heard), None, false, false);
+        let heard = Time(0);
+        let since = Some(heard);
         let session = Session {
-            boot,
+            boot: Boot(1),
             last_heartbeat: heard,
             since,
             unreachable_since: None,
-            applied,
-            wall,
-            shutting_down,
-            is_full,
+            applied: ChangeIndex::default(),
+            wall: None,
+            shutting_down: false,
+            is_full: false,
         };
         let mut sessions = Sessions { sessions: [(disk, session)].into() };
         assert!(sessions.is_fresh(disk, at(500)) && !sessions.is_fresh(disk, at(600)));

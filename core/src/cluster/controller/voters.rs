@@ -168,14 +168,13 @@ mod tests {
     fn peer(id: u64, zone: &str, votes: bool) -> Peer {
         let zone = zone.to_owned();
         let (id, is_leader) = (NodeId(id), id == 0);
-        let (is_live, is_fresh, is_lost, is_gone) = (true, true, false, false);
         Peer {
             id,
             zone,
-            is_live,
-            is_fresh,
-            is_lost,
-            is_gone,
+            is_live: true,
+            is_fresh: true,
+            is_lost: false,
+            is_gone: false,
             is_caught_up: true,
             is_voter: votes,
             is_leader,
@@ -243,7 +242,8 @@ mod tests {
     #[test]
     fn unresponsive_voter_is_replaced_before_a_leaving_one() {
         let mut peers: Vec<Peer> = (0..4).map(|id| peer(id, "", id < 3)).collect();
-        (peers[0].is_gone, peers[2].is_live) = (true, false);
+        peers[0].is_gone = true;
+        peers[2].is_live = false;
         assert_eq!(next(&peers), Some(vec![0, 1, 3]));
     }
 

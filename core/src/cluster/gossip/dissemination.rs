@@ -223,7 +223,8 @@ impl Gossip {
         effects: &mut Vec<GossipEffect>,
     ) {
         let mut datagrams: Vec<Bytes> = Vec::new();
-        let (mut updates, mut free_bytes) = (Vec::new(), self.updates_bytes_max());
+        let mut updates = Vec::new();
+        let mut free_bytes = self.updates_bytes_max();
         for &disk in about {
             let Some(member) = self.table.get(disk) else { continue };
             let update = MemberUpdate::of(member, self.suspicions.accusers(disk));

@@ -173,10 +173,12 @@ mod tests {
 
     #[test]
     fn only_messages_with_the_same_key_are_accepted() {
-        let (mut plain, mut ours, mut theirs) =
-            (Envelope::new(None), Envelope::new(Some(b"ours")), Envelope::new(Some(b"theirs")));
+        let mut plain = Envelope::new(None);
+        let mut ours = Envelope::new(Some(b"ours"));
+        let mut theirs = Envelope::new(Some(b"theirs"));
         let read = |envelope: &Envelope, bytes: &[u8]| envelope.decode::<u64>(bytes, 1_400);
-        let (from_plain, from_ours) = (plain.encode(&7_u64), ours.encode(&7_u64));
+        let from_plain = plain.encode(&7_u64);
+        let from_ours = ours.encode(&7_u64);
         assert_eq!(read(&plain, &from_plain), Ok(7));
         assert_eq!(read(&ours, &from_ours), Ok(7));
         assert_eq!(read(&ours, &theirs.encode(&7_u64)), Err(DropReason::Forged));

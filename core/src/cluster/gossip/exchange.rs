@@ -341,7 +341,8 @@ impl Gossip {
         if header.view == self.table.view_hash() {
             return;
         }
-        let (now, after) = (self.now.since_start, self.thresholds.repair_after);
+        let now = self.now.since_start;
+        let after = self.thresholds.repair_after;
         match self.exchanges.differs_since {
             Some(since) if now.since(since) > after * MISMATCH_EXPIRY_FACTOR => {
                 self.exchanges.differs_since = Some(now);

@@ -138,12 +138,13 @@ impl Member {
         incarnation: Incarnation,
         now: Now,
     ) -> Self {
-        let (state, since, wall) = (MemberState::Healthy, now.since_start, now.wall);
+        let since = now.since_start;
+        let wall = now.wall;
         Self {
             disk,
             about: Arc::new(about),
             described: incarnation.boot,
-            now: Transition { state, incarnation, since, wall },
+            now: Transition { state: MemberState::Healthy, incarnation, since, wall },
             history: Arc::default(),
             response: None,
             load: Load::default(),

@@ -410,7 +410,8 @@ impl Gossip {
     /// node as unhealthy, or has a counter that this boot never announced.
     fn on_update_about_self(&mut self, update: &MemberUpdate, effects: &mut Vec<GossipEffect>) {
         let own = self.table.own();
-        let (disk, incarnation) = (own.disk, own.incarnation());
+        let disk = own.disk;
+        let incarnation = own.incarnation();
         let leaves = !own.state().is_live();
         let ours = update.incarnation.boot == incarnation.boot;
         let good = update.reported == ReportedState::Healthy && update.incarnation == incarnation;
@@ -436,7 +437,8 @@ impl Gossip {
             return;
         }
         let own = self.table.own();
-        let (disk, incarnation) = (own.disk, own.incarnation());
+        let disk = own.disk;
+        let incarnation = own.incarnation();
         self.table.set(disk, MemberState::Left, incarnation, self.now);
         self.departs_at = Some(self.now.since_start + LEAVE_LINGER);
         self.on_member_changed(MemberEventKind::Left, disk, Urgency::Eager, effects);

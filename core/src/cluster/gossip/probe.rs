@@ -74,9 +74,16 @@ impl Prober {
     /// Creates a prober whose first probe is at `next_at` and whose sequence numbers follow
     /// `number`.
     pub(super) fn new(next_at: Time, number: u64) -> Self {
-        let (order, relays) = (Vec::new(), VecDeque::new());
-        let (number, round_trips) = (number + REFUTE_PING, RoundTrips::default());
-        Self { order, at: 0, next_at, current: None, number, health: 0, relays, round_trips }
+        Self {
+            order: Vec::new(),
+            at: 0,
+            next_at,
+            current: None,
+            number: number + REFUTE_PING,
+            health: 0,
+            relays: VecDeque::new(),
+            round_trips: RoundTrips::default(),
+        }
     }
 
     /// Returns the time of the next timer. No probe is scheduled without peers.
@@ -196,7 +203,8 @@ impl Gossip {
 
     fn start_probe(&mut self, effects: &mut Vec<GossipEffect>) {
         let Some(target) = self.next_target() else { return };
-        let (now, slowdown) = (self.now.since_start, 1 + self.probing.health);
+        let now = self.now.since_start;
+        let slowdown = 1 + self.probing.health;
         let number = self.probing.next_number();
         let round_trip = self.probing.round_trips.to(target).max(self.remote_round_trip(target));
         let indirect_at = now + (self.thresholds.direct_timeout * slowdown).max(round_trip * 3 / 2);
@@ -230,7 +238,8 @@ impl Gossip {
     fn probe_indirectly(&mut self, effects: &mut Vec<GossipEffect>) {
         let Some(probe) = &mut self.probing.current else { return };
         probe.indirect_at = None;
-        let (number, target) = (probe.number, probe.target);
+        let number = probe.number;
+        let target = probe.target;
         let Some(address) = self.table.get(target).map(|member| member.about.address) else {
             return;
         };
@@ -291,7 +300,8 @@ impl Gossip {
         header: &Header,
         effects: &mut Vec<GossipEffect>,
     ) -> bool {
-        let (now, timeout) = (self.now.since_start, self.thresholds.direct_timeout);
+        let now = self.now.since_start;
+        let timeout = self.thresholds.direct_timeout;
         self.probing.round_trips.on_ack(number, header.from, now, timeout);
         if self.probing.current.as_ref().is_some_and(|probe| probe.number == number) {
             let probe = self.probing.current.take().expect("a probe is in progress");

@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn late_ack_lengthens_the_timeout_until_a_prompt_one() {
-        let (member, timeout) = (DiskId(1), Duration::from_millis(50));
+        let member = DiskId(1);
+        let timeout = Duration::from_millis(50);
         let mut trips = RoundTrips::default();
         let mut measure = |number, from, millis: u64| {
             trips.on_probe(number, member, Time(0));

@@ -192,8 +192,8 @@ impl Gossip {
     /// Notifies a suspect of the suspicion. The header of its ack carries the refutation.
     fn ping_suspect(&mut self, disk: DiskId, effects: &mut Vec<GossipEffect>) {
         let member = self.table.get(disk).expect("a suspect is a member");
-        let (to, update) =
-            (member.about.address, MemberUpdate::of(member, self.suspicions.accusers(disk)));
+        let to = member.about.address;
+        let update = MemberUpdate::of(member, self.suspicions.accusers(disk));
         self.send_message(
             to,
             DatagramKind::Ping { number: REFUTE_PING, to: disk },

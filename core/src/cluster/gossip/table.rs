@@ -152,7 +152,8 @@ impl MemberTable {
             member.described = update.incarnation.boot;
             member.about = about.clone().into();
         }
-        let (state, known) = (update.reported.state(), (member.incarnation(), member.state()));
+        let state = update.reported.state();
+        let known = (member.incarnation(), member.state());
         let newer = (update.incarnation, state) > known;
         let overridden =
             is_planted("old-failed-overrides") && state == MemberState::Failed && known.1.is_live();

@@ -44,7 +44,8 @@ impl Gossip {
         if !self.is_remote(disk) {
             return Duration::ZERO;
         }
-        let (trips, zone) = (&self.probing.round_trips, self.zone_of(disk));
+        let trips = &self.probing.round_trips;
+        let zone = self.zone_of(disk);
         let neighbours = self.table.peers().iter().filter(|peer| self.zone_of(**peer) == zone);
         let slowest = || neighbours.filter_map(|peer| trips.typical(*peer)).max();
         trips.typical(disk).or_else(slowest).unwrap_or(UNMEASURED_ROUND_TRIP)
@@ -91,8 +92,11 @@ impl Gossip {
         if !self.has_remote_peers() {
             return self.sample_peers(count);
         }
-        let (mut chosen, mut local, mut spare) = (Vec::new(), Vec::new(), Vec::new());
-        let (peers, mut zones) = (self.sample_peers(usize::MAX), BTreeSet::new());
+        let mut chosen = Vec::new();
+        let mut local = Vec::new();
+        let mut spare = Vec::new();
+        let peers = self.sample_peers(usize::MAX);
+        let mut zones = BTreeSet::new();
         for disk in peers {
             if !self.is_remote(disk) {
                 local.push(disk);

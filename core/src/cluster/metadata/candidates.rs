@@ -75,7 +75,9 @@ impl Candidates {
     pub fn which(view: &View, predicate: impl Fn(&Node) -> bool) -> Self {
         let nodes = view.nodes.iter().filter(|(_, node)| predicate(node));
         let candidate = |(disk, node): (&DiskId, &Arc<Node>)| {
-            let (disk, zone, weight) = (*disk, node.zone.clone(), node.capacity);
+            let disk = *disk;
+            let zone = node.zone.clone();
+            let weight = node.capacity;
             Candidate { disk, zone, weight, held: view.partitions_held(disk) as u64 }
         };
         Self::new(nodes.map(candidate).collect())

@@ -50,7 +50,8 @@ impl View {
         scope: &SettingScope,
         prefix: &str,
     ) -> impl Iterator<Item = (&'a SettingName, &'a Arc<SettingValue>)> + use<'a> {
-        let (scope, prefix) = (scope.clone(), prefix.to_owned());
+        let scope = scope.clone();
+        let prefix = prefix.to_owned();
         let first = SettingKey { scope: scope.clone(), name: first_name(&prefix) };
         let settings = self.settings.range(first..);
         settings
@@ -65,7 +66,8 @@ impl View {
         &'a self,
         prefix: &str,
     ) -> impl Iterator<Item = &'a TopicName> + use<'a> {
-        let (first, prefix) = (first_name::<TopicName>(prefix), prefix.to_owned());
+        let first = first_name::<TopicName>(prefix);
+        let prefix = prefix.to_owned();
         let names = self.topics.range(first..).map(|(name, _)| name);
         names.take_while(move |name| name.as_str().starts_with(&prefix))
     }

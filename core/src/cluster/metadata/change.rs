@@ -487,8 +487,15 @@ impl Change {
                 Self::SubscribeCreating { id, topics, from, delivery, group: None, at, creatable }
             }
             Self::CreateGroup { id, topics, from, delivery, config, at } => {
-                let (delivery, group) = (Box::new(delivery), Some(config));
-                Self::SubscribeCreating { id, topics, from, delivery, group, at, creatable }
+                Self::SubscribeCreating {
+                    id,
+                    topics,
+                    from,
+                    delivery: Box::new(delivery),
+                    group: Some(config),
+                    at,
+                    creatable,
+                }
             }
             Self::ConfigureGroup { id, created, topics, delivery, config, at } => {
                 let delivery = Box::new(delivery);

@@ -55,14 +55,16 @@ impl View {
                 .to_owned());
         }
         if self.nodes.len() > NODES_MAX || self.retired.len() > RETIRED_MAX {
-            let (nodes, retired) = (self.nodes.len(), self.retired.len());
+            let nodes = self.nodes.len();
+            let retired = self.retired.len();
             return Err(format!(
                 "(5) {nodes} nodes and {retired} retired disk ids exceed the limits"
             ));
         }
         match self.nodes.values().find(|node| node.level < self.level) {
             Some(node) => {
-                let (name, level) = (&node.name, self.level);
+                let name = &node.name;
+                let level = self.level;
                 Err(format!("(6) node {name} does not support feature level {level}"))
             }
             None => Ok(()),
@@ -71,7 +73,8 @@ impl View {
 
     fn check_subscriptions(&self) -> Result<(), String> {
         let mut subscribers: OrdMap<&TopicName, Vec<&SubscriptionId>> = OrdMap::new();
-        let (mut plain, mut patterned) = (OrdSet::new(), OrdSet::new());
+        let mut plain = OrdSet::new();
+        let mut patterned = OrdSet::new();
         let mut expiry = ExpiryIndex::default();
         for (id, subscription) in &self.subscriptions {
             expiry.insert(subscription);

@@ -219,8 +219,11 @@ mod tests {
         let mut view = single_node_view();
         view.apply(view.version.next(), &Change::Raise { level: FEATURE_LEVEL });
         for (index, name) in (first..).zip(topics) {
-            let (name, config) = (name.parse().expect("a name"), TopicConfig::default());
-            view.apply(ChangeIndex(index), &Change::CreateTopic { name, config });
+            let name = name.parse().expect("a name");
+            view.apply(
+                ChangeIndex(index),
+                &Change::CreateTopic { name, config: TopicConfig::default() },
+            );
         }
         view
     }
@@ -232,7 +235,8 @@ mod tests {
 
     #[test]
     fn restored_cluster_keeps_ids_and_continues_above_the_backup() {
-        let (source, mut view) = (cluster(500, &["orders", "payments"]), cluster(10, &["_audit"]));
+        let source = cluster(500, &["orders", "payments"]);
+        let mut view = cluster(10, &["_audit"]);
         restore(&mut view, &source);
         assert!(view.is_restored_from(&source));
         let identity = |it: &View| {
@@ -247,7 +251,8 @@ mod tests {
 
     #[test]
     fn cluster_with_a_topic_of_a_client_is_left_alone() {
-        let (source, mut view) = (cluster(500, &["orders"]), cluster(10, &["mine"]));
+        let source = cluster(500, &["orders"]);
+        let mut view = cluster(10, &["mine"]);
         restore(&mut view, &source);
         assert!(!view.is_restored_from(&source));
         assert_eq!(view.restore_obstacle().as_deref(), Some("the topic 'mine'"));

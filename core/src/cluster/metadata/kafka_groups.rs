@@ -44,8 +44,11 @@ impl View {
         patterns.dedup();
         if patterns.len() <= GROUP_TOPICS_MAX {
             // Any other start would skip messages in the partitions that get no commit.
-            let (topics, from) = (patterns, StartFrom::Earliest);
-            self.replace_subscription(&old, Subscription { topics, from, ..(*old).clone() });
+            let topics = patterns;
+            self.replace_subscription(
+                &old,
+                Subscription { topics, from: StartFrom::Earliest, ..(*old).clone() },
+            );
         }
     }
 }

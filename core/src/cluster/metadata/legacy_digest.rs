@@ -262,7 +262,8 @@ mod tests {
                 };
                 Change::CreateTopic { name: name.parse().expect("valid topic name"), config }
             });
-        let (offset, time) = (StartFrom::Offset(Offset(5)), StartFrom::Time(WallTime(6)));
+        let offset = StartFrom::Offset(Offset(5));
+        let time = StartFrom::Time(WallTime(6));
         let starts = [StartFrom::Latest, StartFrom::Earliest, offset, time];
         let subscriptions =
             starts.into_iter().enumerate().map(|(number, from)| Change::Subscribe {
@@ -282,12 +283,18 @@ mod tests {
         let first = Node::clone(&view.nodes[&DiskId(1)]);
         for (disk, leaving) in (2..).zip([Leaving::Empty, Leaving::AtOnce, Leaving::GivenUp]) {
             let http = "[2001:db8::1]:9070".parse().expect("valid address");
-            let (leaving, down) = (Some(leaving), Some(WallTime(8)));
+            let leaving = Some(leaving);
+            let down = Some(WallTime(8));
             let node = Node { http, leaving, down, is_full: true, ..first.clone() };
             view.nodes.insert(DiskId(disk << 70), Arc::new(node));
         }
-        let (name, zone, boot, at) = ("gone".into(), "z".into(), Boot(9), ChangeIndex(10));
-        view.retired.insert(DiskId(11), Arc::new(Retired { id: NodeId(12), name, zone, boot, at }));
+        let name = "gone".into();
+        let zone = "z".into();
+        let boot = Boot(9);
+        view.retired.insert(
+            DiskId(11),
+            Arc::new(Retired { id: NodeId(12), name, zone, boot, at: ChangeIndex(10) }),
+        );
         let partition = Arc::make_mut(&mut view.partitions[&PartitionId(1)]);
         let standings = [IsrState::Tail, IsrState::Lost, IsrState::Unsure];
         partition
@@ -295,7 +302,8 @@ mod tests {
             .extend(standings.map(|standing| IsrMember { disk: DiskId(13), standing }));
         let home = RemotePartition { cluster: ClusterId(14), partition: PartitionId(15) };
         partition.origin = Some(Origin { home, epoch: Epoch(16), index: EntryIndex(17) });
-        (partition.frozen, partition.trusted) = (true, 18);
+        partition.frozen = true;
+        partition.trusted = 18;
         view.store = Some(StoreMark { disk: DiskId(19), boot: Boot(20), version: ChangeIndex(21) });
         view.skipped_ids = Arc::new(vec![(PartitionId(22), PartitionId(23))]);
         view.replacements = Arc::new(vec![(PartitionId(24), PartitionId(25))]);

@@ -231,9 +231,9 @@ mod tests {
     }
 
     fn create(topic: &str, value: SettingValue) -> Change {
-        let (name, config) = (topic.parse().expect("valid topic name"), TopicConfig::default());
+        let name = topic.parse().expect("valid topic name");
         let settings = vec![("option".parse().expect("valid setting name"), value)];
-        Change::CreateTopicWithSettings { name, config, settings }
+        Change::CreateTopicWithSettings { name, config: TopicConfig::default(), settings }
     }
 
     #[test]
@@ -249,7 +249,8 @@ mod tests {
     fn change_is_applied_atomically() {
         let mut view = upgraded();
         let missing = SettingScope::Topic("missing".parse().expect("a name"));
-        let (good, bad) = (flag(SettingScope::Cluster, "a"), flag(missing, "b"));
+        let good = flag(SettingScope::Cluster, "a");
+        let bad = flag(missing, "b");
         apply(&mut view, Change::Set { updates: vec![good.clone(), bad] });
         apply(
             &mut view,

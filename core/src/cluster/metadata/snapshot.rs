@@ -140,15 +140,14 @@ impl View {
     pub fn snapshot(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let View { version, cluster, level, store, last_partition, .. } = *self;
-        let (skipped_ids, replacements) = (self.skipped_ids.to_vec(), self.replacements.to_vec());
         let head = Chunk::Head {
             version,
             cluster,
             level,
             store,
             last_partition,
-            skipped_ids,
-            replacements,
+            skipped_ids: self.skipped_ids.to_vec(),
+            replacements: self.replacements.to_vec(),
         };
         push(&mut bytes, &head);
         let nodes = self.nodes.iter().map(|(disk, node)| (*disk, Node::clone(node)));
@@ -290,7 +289,8 @@ impl ViewBuilder {
                 skipped_ids,
                 replacements,
             } => {
-                let (skipped_ids, replacements) = (Arc::new(skipped_ids), Arc::new(replacements));
+                let skipped_ids = Arc::new(skipped_ids);
+                let replacements = Arc::new(replacements);
                 let view = View { version, cluster, level, last_partition, ..View::default() };
                 self.view = View { store, skipped_ids, replacements, ..view };
             }

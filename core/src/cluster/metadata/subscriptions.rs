@@ -82,7 +82,9 @@ impl View {
         let mut topics = topics.to_vec();
         topics.sort();
         topics.dedup();
-        let (id, created, delivery) = (id.clone(), self.version, delivery.clone());
+        let id = id.clone();
+        let created = self.version;
+        let delivery = delivery.clone();
         let matched = OrdSet::new();
         self.insert_subscription(Subscription {
             id,

@@ -52,7 +52,8 @@ impl View {
         number: u32,
         config: &Arc<TopicConfig>,
     ) -> PartitionId {
-        let (wanted, min_in_sync) = (self.replicas_wanted(config), self.min_in_sync_wanted(config));
+        let wanted = self.replicas_wanted(config);
+        let min_in_sync = self.min_in_sync_wanted(config);
         let key = crate::cluster::topic::key(topic, number).slot();
         let mut replicas = Candidates::of(self).choose(key, wanted);
         let missing = wanted.saturating_sub(replicas.len());
@@ -95,7 +96,8 @@ impl View {
     pub(super) fn set_origin(&mut self, id: PartitionId, origin: Origin) {
         let mut next = Partition::clone(&self.partitions[&id]);
         (next.origin, next.epoch) = (Some(origin), origin.epoch.next());
-        (next.in_sync, next.min_in_sync) = (vec![IsrMember::whole(next.leader)], 1);
+        next.in_sync = vec![IsrMember::whole(next.leader)];
+        next.min_in_sync = 1;
         next.frozen = !self.is_up(next.leader);
         self.partitions.insert(id, Arc::new(next));
     }

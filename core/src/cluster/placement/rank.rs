@@ -100,7 +100,8 @@ mod tests {
             let zone = String::new();
             Candidate { disk: DiskId(disk), zone, weight, held: 0 }
         };
-        let (light, heavy) = (node(1, 100), node(2, 200));
+        let light = node(1, 100);
+        let heavy = node(2, 200);
         let wins = (0..30_000).filter(|&key| {
             rank(mix(key), &heavy).compare(&rank(mix(key), &light)) == Ordering::Less
         });

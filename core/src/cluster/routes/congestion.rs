@@ -163,11 +163,12 @@ impl Comparison {
 
     /// Candidates take turns, because the nearest ones often share the congested path.
     fn start_trial(&mut self, candidates: &[SocketAddr], now: Time) {
-        let (first, count) =
-            (self.cursor % candidates.len(), candidates.len().min(ROUND_RELAYS_MAX));
+        let first = self.cursor % candidates.len();
+        let count = candidates.len().min(ROUND_RELAYS_MAX);
         self.cursor = first + count;
         self.relays = candidates.iter().copied().cycle().skip(first).take(count).collect();
-        (self.phase, self.probe_at) = (Phase::Trial { wins: 0 }, Some(now));
+        self.phase = Phase::Trial { wins: 0 };
+        self.probe_at = Some(now);
     }
 
     fn finish_round(&mut self, now: Time) {
@@ -187,13 +188,15 @@ impl Comparison {
             (_, None) => return self.give_up(now),
         };
         let interval = if self.relay().is_some() { REVIEW_INTERVAL } else { TRIAL_INTERVAL };
-        (self.round, self.probe_at) = (None, Some(now + interval));
+        self.round = None;
+        self.probe_at = Some(now + interval);
     }
 
     fn give_up(&mut self, now: Time) {
         self.pause = RETRY_BACKOFF.after(self.pause);
         self.phase = Phase::Paused { until: now + self.pause };
-        (self.round, self.probe_at) = (None, None);
+        self.round = None;
+        self.probe_at = None;
     }
 }
 

@@ -95,7 +95,8 @@ fn slightly_congested_relay_bypasses_a_much_slower_link() {
 
 #[test]
 fn brief_changes_move_no_traffic() {
-    let (mut direct, mut bypassing) = (Node::new(), Node::bypassing());
+    let mut direct = Node::new();
+    let mut bypassing = Node::bypassing();
     for _ in 0..100 {
         assert!(!direct.run(2, 200, 4) && !direct.run(1, 2, 4));
         assert!(bypassing.run(10, 2, 4) && bypassing.run(5, 200, 4));

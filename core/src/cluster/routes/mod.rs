@@ -125,7 +125,9 @@ impl Detour {
 
     /// Abandons the current round, and schedules the first of `phase`.
     fn enter(&mut self, phase: Phase, at: Time) {
-        (self.phase, self.probe_at, self.pending) = (phase, Some(at), 0);
+        self.phase = phase;
+        self.probe_at = Some(at);
+        self.pending = 0;
     }
 
     fn use_relay(&mut self, relay: SocketAddr, successes: u32, now: Time) {
@@ -294,7 +296,9 @@ impl Routes {
         };
         self.last_round += 1;
         let round = self.last_round;
-        (detour.probe_at, detour.round, detour.pending) = (None, round, relays.len());
+        detour.probe_at = None;
+        detour.round = round;
+        detour.pending = relays.len();
         let probe = |relay| Probe { route: Route { to, relay }, is_timed: false, round };
         probes.extend(relays.into_iter().map(probe));
     }

@@ -88,7 +88,8 @@ impl Evidence {
 
     pub(super) fn findings(&self, seen: &Observation, limits: &Thresholds) -> Vec<Finding> {
         let up = Signal::ALL.into_iter().filter_map(|signal| self.scale_up(signal, seen, limits));
-        let (mut topics, mut advised) = (Vec::new(), BTreeSet::new());
+        let mut topics = Vec::new();
+        let mut advised = BTreeSet::new();
         for load in &seen.topics {
             let Some(finding) = self.partitions(load, seen, limits) else { continue };
             advised.extend(finding.is_past.then_some(&load.topic));
@@ -119,7 +120,8 @@ impl Evidence {
 
     fn scale_up(&self, signal: Signal, seen: &Observation, limits: &Thresholds) -> Option<Finding> {
         let (window, demand) = self.load(signal, seen)?;
-        let (nodes, limit) = (f64::from(seen.nodes), limits.get(signal.thresholds().0));
+        let nodes = f64::from(seen.nodes);
+        let limit = limits.get(signal.thresholds().0);
         let measured = window.mean() / nodes;
         let is_trusted = demand.confidence >= limits.get(Threshold::MinConfidence);
         let level = if is_trusted { measured.max(demand.near_peak) } else { measured };
@@ -146,8 +148,11 @@ impl Evidence {
         if !can_remove_node(seen) {
             return None;
         }
-        let (nodes, band) = (f64::from(seen.nodes), hysteresis(limits));
-        let (mut is_past, mut confidence, mut parts) = (true, 1.0_f64, Vec::new());
+        let nodes = f64::from(seen.nodes);
+        let band = hysteresis(limits);
+        let mut is_past = true;
+        let mut confidence = 1.0_f64;
+        let mut parts = Vec::new();
         for signal in Signal::ALL {
             let (window, demand) = self.load(signal, seen)?;
             let (up, down) = signal.thresholds();
@@ -181,7 +186,8 @@ impl Evidence {
             |own: f64| (rate - own).max(0.0) / f64::from(partitions.saturating_sub(1).max(1));
         let is_hot = *partitions > 1 && busiest > HOT_RATIO * mean_without(busiest);
         let limit = limits.get(Threshold::RateUp) * if is_hot { HOT_SHARE } else { 1.0 };
-        let (level, clear_below) = (window.mean(), limit * (1.0 - hysteresis(limits)));
+        let level = window.mean();
+        let clear_below = limit * (1.0 - hysteresis(limits));
         if window.span_millis() < LOAD_SPAN_MILLIS_MIN || level <= clear_below {
             return None;
         }
@@ -267,7 +273,8 @@ fn disk(node: &str, used: &Window, seen: &Observation, limits: &Thresholds) -> O
 }
 
 fn advice(action: Action, text: (String, String), confidence: f64, seen: &Observation) -> Advice {
-    let ((summary, reason), since) = (text, seen.time);
+    let (summary, reason) = text;
+    let since = seen.time;
     Advice { action, summary, reason, confidence, nodes: None, monthly_cost_change: None, since }
 }
 

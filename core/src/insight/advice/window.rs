@@ -55,7 +55,8 @@ impl Window {
 
     /// Returns `None` if the values are constant.
     pub(super) fn trend(&self) -> Option<Trend> {
-        let (mean_time, mean) = (self.average(|time, _| time), self.mean());
+        let mean_time = self.average(|time, _| time);
+        let mean = self.mean();
         let time_variance = self.average(|time, _| (time - mean_time) * (time - mean_time));
         let variance = self.average(|_, value| (value - mean) * (value - mean));
         let covariance = self.average(|time, value| (time - mean_time) * (value - mean));

@@ -72,9 +72,11 @@ impl Envelope {
             self.blocks.pop_front();
         }
         self.blocks.push_back(std::mem::take(&mut self.current));
-        let (mut first, mut second) = (Extremes::default(), Extremes::default());
+        let mut first = Extremes::default();
+        let mut second = Extremes::default();
         for block in &self.blocks {
-            let (low, high) = (first.low.max(block.low), first.high.min(block.high));
+            let low = first.low.max(block.low);
+            let high = first.high.min(block.high);
             second = second.union(Extremes { low, high });
             first = first.union(*block);
         }

@@ -98,7 +98,8 @@ impl AnomalyDetector {
         if kind != AnomalyKind::Volatility {
             self.outage.on_alarm();
         }
-        (self.samples_since_novelty, self.samples_since_alarm) = (0, 0);
+        self.samples_since_novelty = 0;
+        self.samples_since_alarm = 0;
         let Novelty { value, expected, score, .. } = novelty;
         Some(Anomaly { time, value, expected, score, kind })
     }

@@ -51,7 +51,8 @@ impl Anomaly {
     ///
     /// `format` writes a value with its unit.
     pub fn explain(&self, subject: &str, format: &dyn Fn(f64) -> String) -> String {
-        let (value, expected) = (format(self.value), format(self.expected));
+        let value = format(self.value);
+        let expected = format(self.expected);
         let ratio = self.value / self.expected;
         let comparison = if self.expected > 0.0 && (2.0..1000.0).contains(&ratio) {
             format!("{ratio:.1} times")

@@ -54,7 +54,8 @@ impl Conformal {
         // Forecasts that overlap in time err together, so their errors understate the spread.
         let independent = (self.errors.len() as f64 / self.delay).max(1.0);
         let stretch = (1.0 + 1.0 / independent) * (1.0 - self.level.min(0.0) / MISS_RATE);
-        let (below, above) = (-self.errors.quantile(tail), self.errors.quantile(1.0 - tail));
+        let below = -self.errors.quantile(tail);
+        let above = self.errors.quantile(1.0 - tail);
         (below.max(0.0) * stretch, above.max(0.0) * stretch)
     }
 

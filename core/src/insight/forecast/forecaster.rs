@@ -100,7 +100,8 @@ impl Forecaster {
         if !is_usable(value) {
             return;
         }
-        let (now, step) = (i128::from(time.0), i128::from(self.step_ms));
+        let now = i128::from(time.0);
+        let step = i128::from(self.step_ms);
         let mut slot = Slot { index: 0, middle: now, time, count: 1.0, mean: value };
         let mut elapsed = 1;
         if let Some(newest) = &mut self.newest {
@@ -181,7 +182,8 @@ impl Forecaster {
         let forecasts = grid(ahead.min(period + 1))
             .chain(grid(ahead))
             .filter_map(|n| self.forecast(Duration::from_millis(n.saturating_mul(self.step_ms))));
-        let (mut highest, mut upper) = (last, last.upper);
+        let mut highest = last;
+        let mut upper = last.upper;
         for forecast in forecasts {
             upper = upper.max(forecast.upper);
             if (forecast.value, highest.time) > (highest.value, forecast.time) {
@@ -232,7 +234,8 @@ impl Forecaster {
         let is_surprise = error.zip(spread).is_some_and(|(e, spread)| e > BURST_SPREADS * spread);
         // A burst ends when the series falls back, or when the new level has become usual.
         self.is_bursting = (self.is_bursting || is_surprise) && {
-            let (low, high) = (self.models.quantile(0.1), self.models.quantile(0.8));
+            let low = self.models.quantile(0.1);
+            let high = self.models.quantile(0.8);
             value > high + (high - low) / 2.0
         };
         for horizon in &mut self.horizons[1..] {

@@ -291,7 +291,8 @@ impl Season {
 
     fn predict(&self, window: &Window, ahead: u64) -> [f64; MODELS_PER_SEASON] {
         self.profiles(window, ahead).map_or([f64::NAN; MODELS_PER_SEASON], |(exact, smooth)| {
-            let (fast, slow) = (smooth + self.fast.value, smooth + self.slow.value);
+            let fast = smooth + self.fast.value;
+            let slow = smooth + self.slow.value;
             let grown = self.grown_profile(window, ahead).unwrap_or(f64::NAN);
             [exact, smooth, exact + self.shift, fast, slow, grown]
         })

@@ -125,7 +125,8 @@ fn ranks(values: &[Option<f64>]) -> Vec<Option<f64>> {
 /// The residuals from the least-squares line, with 0 in gaps. `None` if only rounding is left.
 fn detrend(values: &[Option<f64>]) -> Option<Vec<f64>> {
     let points = || values.iter().enumerate().filter_map(|(x, y)| Some((x as f64, (*y)?)));
-    let (mean_x, mean_y) = (mean(points().map(|p| p.0))?, mean(points().map(|p| p.1))?);
+    let mean_x = mean(points().map(|p| p.0))?;
+    let mean_y = mean(points().map(|p| p.1))?;
     let covariance = mean(points().map(|(x, y)| (x - mean_x) * (y - mean_y)))?;
     let slope = covariance / mean(points().map(|(x, _)| (x - mean_x).powi(2)))?;
     let residual = |x: usize, y: f64| y - mean_y - slope * (x as f64 - mean_x);
@@ -168,7 +169,8 @@ fn best_lag(correlation: &[f64], threshold: f64) -> Option<Period> {
 /// Follows the peak at `lag` through its multiples. If they drift clearly away from the whole
 /// multiples, the drift gives the fraction.
 fn fractional(correlation: &[f64], lag: usize) -> f64 {
-    let (mut peak, mut cycles) = (lag, 1);
+    let mut peak = lag;
+    let mut cycles = 1;
     while cycles < MULTIPLES_MAX && peak.max(cycles * lag) + lag + 1 < correlation.len() {
         let next = peak + lag;
         let higher = |a: usize, b: usize| if correlation[b] > correlation[a] { b } else { a };

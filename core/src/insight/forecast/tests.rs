@@ -167,7 +167,8 @@ fn intervals_cover_nine_in_ten() {
 #[test]
 fn far_horizons_are_wide_and_uncertain() {
     let forecaster = trained(120, |second| 100.0 + 5.0 * noise(second));
-    let (near, far) = (ahead(&forecaster, 5), ahead(&forecaster, 3600));
+    let near = ahead(&forecaster, 5);
+    let far = ahead(&forecaster, 3600);
     assert!(near.confidence > 0.85 && far.confidence < 0.01, "{near:?} {far:?}");
     assert!(far.upper - far.lower > 5.0 * (near.upper - near.lower));
 }

@@ -45,7 +45,8 @@ impl PartitionScaler {
     ) -> ScalingPlan {
         let previous = self.sampled.replace(time).unwrap_or(time);
         let step = Duration::from_millis(time.0.saturating_sub(previous.0)).min(STEP_MAX);
-        let (mut known, mut plan) = (std::mem::take(&mut self.topics), ScalingPlan::default());
+        let mut known = std::mem::take(&mut self.topics);
+        let mut plan = ScalingPlan::default();
         for traffic in topics {
             let mut state = known.remove(&traffic.topic).unwrap_or_default();
             state.observe(traffic, step, default_limit, &mut plan);

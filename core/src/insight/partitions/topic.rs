@@ -97,7 +97,8 @@ impl TopicState {
 
     /// Updates the partitions. Returns whether a key range has changed.
     fn record(&mut self, traffic: &TopicTraffic, step: Duration, limit: PublishRate) -> bool {
-        let (mut known, mut has_changed) = (std::mem::take(&mut self.partitions), false);
+        let mut known = std::mem::take(&mut self.partitions);
+        let mut has_changed = false;
         let is_first = known.is_empty();
         let merge_after = traffic.auto_split.map_or(Duration::MAX, |setting| setting.merge_after);
         for (number, sample) in &traffic.partitions {
@@ -110,11 +111,17 @@ impl TopicState {
                 has_changed = true;
                 let range = sample.range.clone();
                 let parent = self.splitting.iter().find(|split| split.contains(range.as_ref()));
-                let (parent, settling) = (parent.cloned(), SETTLE_TIME);
-                state = PartitionState { range, parent, settling, ..PartitionState::default() };
+                let parent = parent.cloned();
+                state = PartitionState {
+                    range,
+                    parent,
+                    settling: SETTLE_TIME,
+                    ..PartitionState::default()
+                };
             }
             if state.cold_for >= merge_after {
-                (state.parent, state.futile_splits) = (None, 0);
+                state.parent = None;
+                state.futile_splits = 0;
             }
             self.partitions.insert(*number, state);
         }
@@ -132,7 +139,8 @@ impl TopicState {
         }
         for (number, futile_splits) in verdicts {
             if let Some(half) = self.partitions.get_mut(&number) {
-                (half.parent, half.futile_splits) = (None, futile_splits);
+                half.parent = None;
+                half.futile_splits = futile_splits;
             }
         }
     }
@@ -166,7 +174,8 @@ impl TopicState {
         let is_cold = |one: &PartitionState| one.cold_for >= setting.merge_after;
         let cold_runs = ranged.split(|(_, _, one)| !is_cold(one));
         let merges = cold_runs.flat_map(|run| run.chunks_exact(2)).map(|pair| {
-            let (left, right) = (pair[0].0, pair[1].0);
+            let left = pair[0].0;
+            let right = pair[1].0;
             Resize::Merge { partition: left.max(right), into: Some(left.min(right)) }
         });
         merges.take(surplus.min(ROUND_RESIZES_MAX)).collect()

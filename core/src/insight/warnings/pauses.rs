@@ -115,7 +115,8 @@ impl Pauses {
     /// Returns whether the current pause began before a time of day that earlier ones have kept.
     pub(super) fn is_early(&self) -> bool {
         let Some(current) = self.current else { return false };
-        let (day, tolerance) = (DAY.as_secs(), START_TOLERANCE.as_secs());
+        let day = DAY.as_secs();
+        let tolerance = START_TOLERANCE.as_secs();
         // Times of day, counted from one tolerance before the start of the current pause.
         let shift = day + tolerance - current.start.as_secs() % day;
         let starts = self.long.iter().map(|pause| (pause.start.as_secs() + shift) % day);

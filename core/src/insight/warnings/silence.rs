@@ -54,7 +54,9 @@ impl Silence {
         let ended = self.pauses.observe(now, true);
         if self.first_active.is_none() || ended.is_some_and(|length| length >= LONG) {
             // A stray message in the night promises no others.
-            (self.steady_since, self.pause_count, self.is_expected) = (now, 0, is_on_time);
+            self.steady_since = now;
+            self.pause_count = 0;
+            self.is_expected = is_on_time;
         } else if ended.is_some() {
             (self.steady_since, self.pause_count) = (now, self.pause_count.saturating_add(1));
         }

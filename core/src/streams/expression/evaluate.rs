@@ -81,7 +81,8 @@ impl<'a> Evaluation<'a, '_> {
     fn typed(&mut self, operation: Operation, operands: &'a [Expr]) -> Outcome<'a> {
         let value = match (operation, operands) {
             (Operation::Operator(Operator::Arithmetic(operator)), [left, right]) => {
-                let (left, right) = (self.term(left)?, self.term(right)?);
+                let left = self.term(left)?;
+                let right = self.term(right)?;
                 self.charge(text_bytes(&left) + text_bytes(&right))?;
                 typed::arithmetic(operator, &left, &right)
                     .map_err(|reason| format!("{}: {reason}", operator.symbol()))?
@@ -115,7 +116,8 @@ impl<'a> Evaluation<'a, '_> {
                 }
             }
             _ => {
-                let (arguments, regexes) = (self.arguments(operands)?, &self.env.regexes);
+                let arguments = self.arguments(operands)?;
+                let regexes = &self.env.regexes;
                 typed::call(operation, &arguments, regexes, &mut |work| self.charge(work))
                     .map_err(|reason| format!("{}: {reason}", operation.name()))?
             }
@@ -140,7 +142,8 @@ impl<'a> Evaluation<'a, '_> {
         operator: Operator,
         is_typed: bool,
     ) -> Result<Operand<'a>, String> {
-        let (value, is_literal) = (self.value(expr)?, matches!(expr, Expr::Literal(_)));
+        let value = self.value(expr)?;
+        let is_literal = matches!(expr, Expr::Literal(_));
         Ok(Operand { value, is_literal, is_typed, tests_equality: operator.tests_equality() })
     }
 
@@ -159,7 +162,8 @@ impl<'a> Evaluation<'a, '_> {
                 self.order(&left, right)?.map(|order| holds(comparison, order))
             }
             (Operator::Is, [left, right]) => {
-                let (left, value) = (self.operand(left, operator, is_typed)?, self.value(right)?);
+                let left = self.operand(left, operator, is_typed)?;
+                let value = self.value(right)?;
                 Some(self.compare(&left, right, &value)?.is_eq())
             }
             (Operator::In, [value, list @ ..]) => {
@@ -171,7 +175,8 @@ impl<'a> Evaluation<'a, '_> {
                 self.is_between(&value, low, high)?
             }
             (Operator::Arithmetic(arithmetic), [left, right]) => {
-                let (left, right) = (self.value(left)?, self.value(right)?);
+                let left = self.value(left)?;
+                let right = self.value(right)?;
                 return numbers::arithmetic(arithmetic, &left, &right).map(Cow::Owned);
             }
             (Operator::Case, [branches @ .., otherwise]) => {
@@ -224,7 +229,8 @@ impl<'a> Evaluation<'a, '_> {
         right: &Expr,
         value: &Value,
     ) -> Result<Ordering, String> {
-        let (first, second) = (&*left.value, value);
+        let first = &*left.value;
+        let second = value;
         self.charge(1 + text_bytes(first).min(text_bytes(second)))?;
         if !left.is_typed {
             return Ok(first.total_cmp(second));
@@ -236,8 +242,8 @@ impl<'a> Evaluation<'a, '_> {
             |is_literal: bool, own, other| is_literal.then(|| typed::literal_for(own, other))?;
         let new_first = convert(left.is_literal, first, second);
         let new_second = convert(matches!(right, Expr::Literal(_)), second, first);
-        let (first, second) =
-            (new_first.as_ref().unwrap_or(first), new_second.as_ref().unwrap_or(second));
+        let first = new_first.as_ref().unwrap_or(first);
+        let second = new_second.as_ref().unwrap_or(second);
         let order = typed::compare(first, second, left.tests_equality)?;
         if !left.is_literal && !matches!(right, Expr::Literal(_)) {
             typed::check_unambiguous((first, second), order, left.tests_equality)?;

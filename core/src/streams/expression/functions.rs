@@ -42,7 +42,8 @@ pub(super) fn call(
         }
         (Function::JsonArrayLength, [array]) => json::array_length(array),
         (Function::Like | Function::ILike, [value, pattern, escape @ ..]) => {
-            let (value, pattern) = (text::expect(value)?, text::expect(pattern)?);
+            let value = text::expect(value)?;
+            let pattern = text::expect(pattern)?;
             let escape = escape.first().map(|escape| text::expect(escape)).transpose()?;
             like::matches(value, pattern, escape, function == Function::ILike, charge)
                 .map(Value::Bool)

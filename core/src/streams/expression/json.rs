@@ -128,7 +128,8 @@ impl<'de> Visitor<'de> for Step<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Self::Value, A::Error> {
-        let (mut found, mut index) = (None, 0);
+        let mut found = None;
+        let mut index = 0;
         while let Some(element) = elements.next_element::<&RawValue>()? {
             if self == Step::Index(index) {
                 found = Some(element);

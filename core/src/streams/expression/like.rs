@@ -16,7 +16,8 @@ pub(super) fn matches(
 ) -> Result<bool, String> {
     let escape = escape.map(str::parse::<char>).transpose();
     let escape = escape.map_err(|_| "ESCAPE must be one character".to_owned())?;
-    let (mut text, mut pattern) = (text.chars(), pattern.chars());
+    let mut text = text.chars();
+    let mut pattern = pattern.chars();
     let mut last_wildcard: Option<(Chars<'_>, Chars<'_>)> = None;
     let mut steps = 0;
     let is_match = loop {
@@ -42,7 +43,8 @@ pub(super) fn matches(
             if after.next().is_none() {
                 break false;
             }
-            (text, pattern) = (after.clone(), rest.clone());
+            text = after.clone();
+            pattern = rest.clone();
         }
     };
     charge(steps).map(|()| is_match)

@@ -27,7 +27,8 @@ pub(super) fn arithmetic(
         return Ok(Value::Null);
     }
     let operand = |value| real(value).map_err(|reason| format!("{}: {reason}", operator.symbol()));
-    let (x, y) = (operand(left)?, operand(right)?);
+    let x = operand(left)?;
+    let y = operand(right)?;
     Ok(Value::float(match operator {
         Arithmetic::Add => x + y,
         Arithmetic::Subtract => x - y,
@@ -108,7 +109,8 @@ fn round(value: &Value, digits: i64) -> Result<Value, String> {
         let rounded = (i128::from(number) + i128::from(number.signum()) * unit / 2) / unit * unit;
         return Ok(i64::try_from(rounded).map_or(Value::Float(rounded as f64), Value::Int));
     }
-    let (number, scale) = (real(value)?, 10_f64.powf(f64::from(places)));
+    let number = real(value)?;
+    let scale = 10_f64.powf(f64::from(places));
     if digits < 0 {
         return Ok(Value::float((number / scale).round() * scale));
     }

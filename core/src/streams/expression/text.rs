@@ -47,7 +47,8 @@ pub(super) fn call(
         },
         (Function::PadStart | Function::PadEnd, [width, fill @ ..]) => {
             let width = integer(width)?.max(0);
-            let (kept, padding) = (slice(text, 0, width), pad(width - length(), optional(fill)?)?);
+            let kept = slice(text, 0, width);
+            let padding = pad(width - length(), optional(fill)?)?;
             if function == Function::PadStart { padding + &kept } else { kept + &padding }
         }
         (Function::Replace, [old, new]) => match expect(old)? {

@@ -47,7 +47,8 @@ impl Contribution {
             Layout::Slices(hop) => (hop.windows_per_row(), 1),
             Layout::Unbounded | Layout::Sessions { .. } => (1, 1),
         };
-        let (mut arguments, mut group_bytes) = (Vec::new(), key.len() + GROUP_OVERHEAD_BYTES);
+        let mut arguments = Vec::new();
+        let mut group_bytes = key.len() + GROUP_OVERHEAD_BYTES;
         for aggregate in &aggregation.aggregates {
             let mut argument = aggregate.argument.evaluate(row, env)?;
             if form.is_revised && matches!(argument, Value::Json(_)) {

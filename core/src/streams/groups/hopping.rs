@@ -38,7 +38,8 @@ impl Hop {
 
     /// Merges a key's window that ends at `end`, and removes the slices that no later one holds.
     pub(super) fn close(self, key: &[u8], end: i64, state: &mut State<'_>) -> Option<Group> {
-        let (prefix, start) = (Section::Slice.key(&[key]), end - self.size);
+        let prefix = Section::Slice.key(&[key]);
+        let start = end - self.size;
         let slices: Vec<Group> = (state.scan(&prefix, slice_key(key, start)))
             .take_while(|(row, _)| read_time(&row[prefix.len()..]).is_some_and(|at| at < end))
             .filter_map(|(_, stored)| wire::decode(&stored).ok())
@@ -63,7 +64,8 @@ impl Hop {
 
     /// The period around a time in which no window starts or ends.
     fn slice(self, time: i64) -> (i64, i64) {
-        let (last_start, first_end) = (time - time.rem_euclid(self.slide), self.first_end(time));
+        let last_start = time - time.rem_euclid(self.slide);
+        let first_end = self.first_end(time);
         (last_start.max(first_end - self.slide), first_end.min(last_start + self.slide))
     }
 }
@@ -78,7 +80,9 @@ impl Groups {
         row: &Contribution,
         state: &mut State<'_>,
     ) {
-        let (form, slice, mut is_new) = (self.form, hop.slice(row.time), false);
+        let form = self.form;
+        let slice = hop.slice(row.time);
+        let mut is_new = false;
         let create = || {
             is_new = true;
             Group::new(form, aggregation, &row.keys, slice)

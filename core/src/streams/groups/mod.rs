@@ -111,7 +111,8 @@ impl Groups {
 
     /// Creates the only group of an aggregation without keys and window, unless it exists.
     pub(super) fn ensure_global(&mut self, aggregation: &Aggregation, state: &State<'_>) {
-        let (key, form) = (self.state_key(&[], UNBOUNDED.1), self.form);
+        let key = self.state_key(&[], UNBOUNDED.1);
+        let form = self.form;
         if aggregation.keys.is_empty() && aggregation.window.is_none() && state.get(&key).is_none()
         {
             self.open(key, state, || Group::new(form, aggregation, &[], UNBOUNDED));
@@ -168,7 +169,8 @@ impl Groups {
         (row, sign): (&Contribution, Sign),
         state: &mut State<'_>,
     ) {
-        let (key, form) = (self.state_key(&row.key, window.1), self.form);
+        let key = self.state_key(&row.key, window.1);
+        let form = self.form;
         let group = self.open(key, state, || Group::new(form, aggregation, &row.keys, window));
         group.update(form, aggregation, (row, sign), state);
     }

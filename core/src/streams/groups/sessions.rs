@@ -18,7 +18,8 @@ impl Groups {
         row: &Contribution,
         state: &mut State<'_>,
     ) {
-        let (form, end) = (self.form, row.time + gap);
+        let form = self.form;
+        let end = row.time + gap;
         let create = || Group::new(form, aggregation, &row.keys, (row.time, end));
         let (previous, next) = starts_around(&row.key, row.time, state);
         let next = next.filter(|start| *start < end);
@@ -57,7 +58,8 @@ fn starts_around(key: &[u8], time: i64, state: &State<'_>) -> (Option<i64>, Opti
     let prefix = Section::Slice.key(&[key]);
     let first_from =
         |from| read_time(&state.seek(&prefix, &slice_key(key, from))?.0[prefix.len()..]);
-    let (mut previous, mut high) = (None, time);
+    let mut previous = None;
+    let mut high = time;
     loop {
         let next = first_from(previous.map_or(i64::MIN, |start: i64| start + 1));
         let Some(low) = next.filter(|start| *start <= time) else { return (previous, next) };

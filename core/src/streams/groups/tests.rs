@@ -37,11 +37,14 @@ fn aggregate(window: Window, arrivals: &[Arrival]) -> (Vec<(i64, i64, i64)>, Vec
         Plan { source, join, filter, aggregation: Some(aggregation.clone()), select, key, grace };
     plan.add(Modifier::Revised);
     let mut groups = Groups::new(Form::of(&plan, Mode::Stream));
-    let (mut rows, mut changes) = (MemoryRows::default(), Changes::default());
-    let (mut accepted, mut closed) = (Vec::new(), Vec::new());
+    let mut rows = MemoryRows::default();
+    let mut changes = Changes::default();
+    let mut accepted = Vec::new();
+    let mut closed = Vec::new();
     for (index, &(key, delay, ends_step)) in arrivals.iter().enumerate() {
         let now = 2 * index as i64 - 40;
-        let (time, watermark) = (now - delay, now - GRACE);
+        let time = now - delay;
+        let watermark = now - GRACE;
         let mut state = State::new(&rows, &mut changes, &env);
         if !is_late(window, time, watermark) || groups.has_open_window(time, watermark) {
             let row = Contribution::of(groups.form, &aggregation, &[Value::Int(key)], time, &env);

@@ -88,7 +88,8 @@ impl Pipeline {
 
     /// Returns the result that a message would have if no condition dropped it.
     pub(crate) fn preview(&self, input: &InputMessage, env: &Environment<'_>) -> Option<ResultRow> {
-        let (mut plan, rows) = ((*self.plan).clone(), MemoryRows::default());
+        let mut plan = (*self.plan).clone();
+        let rows = MemoryRows::default();
         plan.filter = None;
         plan.join.iter_mut().for_each(|join| join.is_left = true);
         let mut scratch = Self::new(Arc::new(plan), Mode::Stream, Share::ALL, &rows);
@@ -175,7 +176,8 @@ impl SessionScan {
                 return *self.earliest.insert(earliest);
             };
             let start = key.last_chunk::<8>().and_then(|time| read_time(time));
-            (from, earliest) = (successor(&key), earliest.min(start.unwrap_or(earliest)));
+            from = successor(&key);
+            earliest = earliest.min(start.unwrap_or(earliest));
         }
         self.pass = Some((from, earliest));
         self.earliest.unwrap_or(NO_TIME)

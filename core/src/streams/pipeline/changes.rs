@@ -98,7 +98,8 @@ impl Step<'_> {
     pub(super) fn refresh_one(&mut self) -> bool {
         let Some(join) = &self.plan.join else { return false };
         let Some(entry) = self.state.first(Section::Refresh) else { return false };
-        let (prefix, from) = (Section::Left.key(&[&entry[1..]]), self.state.take(&entry));
+        let prefix = Section::Left.key(&[&entry[1..]]);
+        let from = self.state.take(&entry);
         let Some((key, row)) = self.state.seek(&prefix, &from.unwrap_or_default()) else {
             return true;
         };
@@ -256,7 +257,8 @@ impl Step<'_> {
                 Evaluated::Candidate(Candidate { rank, row, .. }) => (rank, row),
                 Evaluated::Contribution(_) => continue,
             };
-            let (values, json) = (row.key.unwrap_or_default(), row.json.unwrap_or_default());
+            let values = row.key.unwrap_or_default();
+            let json = row.json.unwrap_or_default();
             let age = (!version.arrival).to_be_bytes();
             // Two pairs can have equal results, and leave one at a time.
             let hash = IdHash::of(&[&json[..], pair].concat()).0.to_be_bytes();
@@ -276,7 +278,8 @@ impl Step<'_> {
         }
         for (table_key, values) in affected {
             let best = self.state.seek(&Section::Candidate.key(&[&table_key]), &[]);
-            let (json, timestamp) = (best.map(|(_, json)| json), self.timestamp);
+            let json = best.map(|(_, json)| json);
+            let timestamp = self.timestamp;
             self.publish(ResultRow { key: Some(values), json, timestamp, ..ResultRow::default() });
         }
     }

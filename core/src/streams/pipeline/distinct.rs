@@ -34,8 +34,8 @@ impl Step<'_> {
         let key = short_key(&sort_key(&on.collect::<Result<Vec<_>, _>>()?));
         let mut rank = Vec::new();
         for (part, is_descending) in &distinct.order {
-            let (value, start) =
-                (part.evaluate(values, self.env)?.canonical()?.sortable()?, rank.len());
+            let value = part.evaluate(values, self.env)?.canonical()?.sortable()?;
+            let start = rank.len();
             // NULL is the largest value in ORDER BY, but the smallest in a key.
             rank.push(u8::from(value == Value::Null));
             value.write_key(&mut rank);

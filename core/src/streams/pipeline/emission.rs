@@ -85,7 +85,8 @@ impl Step<'_> {
     /// Returns the result of a group. A table loses the row of a group that has none any more. A
     /// live query cannot delete, so it shows the aggregates of no rows.
     fn evaluate_group(&mut self, group: &Group) -> Option<Evaluated> {
-        let (values, window_end) = (group.row(), group.window_end());
+        let values = group.row();
+        let window_end = group.window_end();
         let mut deletes = self.mode.is_table() && window_end.is_none();
         let passes = match self.plan.aggregation.as_ref().and_then(|one| one.having.as_ref()) {
             _ if deletes && group.is_gone() => Ok(false),

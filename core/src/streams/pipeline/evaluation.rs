@@ -53,8 +53,10 @@ impl Step<'_> {
         }
         let index = |wanted| self.plan.source.columns.iter().position(|column| *column == wanted);
         let indexes = [Column::Element, Column::Ordinal].map(index);
-        let (mut values, fuel_before) = (row.values.clone(), self.env.fuel());
-        let (mut evaluated, mut bytes) = (Vec::new(), 0);
+        let mut values = row.values.clone();
+        let fuel_before = self.env.fuel();
+        let mut evaluated = Vec::new();
+        let mut bytes = 0;
         for (ordinal, element) in (1..).zip(elements) {
             self.env.spend(element.bytes() as u64 + 100);
             for (index, value) in indexes.into_iter().zip([element, Value::Int(ordinal)]) {
@@ -82,7 +84,8 @@ impl Step<'_> {
         values: &[Value],
         left: &SourceRow,
     ) -> Result<Option<Evaluated>, String> {
-        let (plan, env) = (self.plan, self.env);
+        let plan = self.plan;
+        let env = self.env;
         let origin = || (left.message_key.clone(), left.partition);
         if !plan.filter.as_ref().map_or(Ok(true), |test| test.is_true(values, env))? {
             let deletion = self.rows_replace_results().then(|| self.deletion(values, origin()));
@@ -178,7 +181,8 @@ impl Step<'_> {
         if evaluated.len() <= 1 || !self.is_revised || self.mode == Mode::Batch {
             return Ok(());
         }
-        let (plan, form) = (self.plan, self.groups.form);
+        let plan = self.plan;
+        let form = self.groups.form;
         let is_ranked = plan.distinct().is_some() || plan.follows_changes();
         let (per_key, per_effect) = match &plan.aggregation {
             Some(all) => (

@@ -26,7 +26,8 @@ impl Step<'_> {
     /// Restarts the time to live of a key, if the plan has one.
     pub(super) fn touch(&mut self, describe: impl FnOnce() -> (Vec<u8>, Subject)) {
         let Some(ttl) = self.root.state_ttl() else { return };
-        let ((key, subject), deadline) = (describe(), self.now.saturating_add(ttl));
+        let (key, subject) = describe();
+        let deadline = self.now.saturating_add(ttl);
         let deadline_key = Section::Deadline.key(&[&key]);
         if self.state.get(&deadline_key).is_none() {
             self.state.write(Section::Expiry.key(&[&time_key(deadline), &key]), &subject);
@@ -43,8 +44,10 @@ impl Step<'_> {
             return true;
         }
         let Some((_, timer)) = self.state.due(Section::Expiry, self.now) else { return false };
-        let (key, subject) = (&timer[1 + size_of::<i64>()..], self.state.take(&timer));
-        let (deadline_key, subject) = (Section::Deadline.key(&[key]), subject.unwrap_or_default());
+        let key = &timer[1 + size_of::<i64>()..];
+        let subject = self.state.take(&timer);
+        let deadline_key = Section::Deadline.key(&[key]);
+        let subject = subject.unwrap_or_default();
         if let Some(deadline) = self.state.read::<i64>(&deadline_key).filter(|at| *at > self.now) {
             self.state.put(Section::Expiry.key(&[&time_key(deadline), key]), subject);
             return true;

@@ -13,7 +13,8 @@ impl Pipeline {
 
     /// Replaces the JSON of each result by its encoding. A result without one becomes an error row.
     pub(crate) fn encode_results(&mut self, schema: u32, env: &Environment<'_>) {
-        let (counters, limit) = (&mut self.progress.counters, self.result_bytes_max);
+        let counters = &mut self.progress.counters;
+        let limit = self.result_bytes_max;
         for row in std::mem::take(&mut self.output.results) {
             let error = match row.json.as_ref().map(|json| env.encode(schema, json)).transpose() {
                 Ok(json) if json.as_ref().is_none_or(|encoded| encoded.len() <= limit) => {

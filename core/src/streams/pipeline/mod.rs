@@ -219,7 +219,8 @@ impl Pipeline {
     /// The number of changed rows and results since they were last taken, and their approximate
     /// size.
     pub(crate) fn pending_size(&self) -> (usize, usize) {
-        let (state, groups) = (self.changes.size(), self.groups.change_size());
+        let state = self.changes.size();
+        let groups = self.groups.change_size();
         (state.0 + groups.0 + self.output.len(), state.1 + groups.1 + self.output.bytes)
     }
 

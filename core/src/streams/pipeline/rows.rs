@@ -39,9 +39,11 @@ impl Step<'_> {
         }
         let created = input.message.created.unwrap_or(input.stored);
         self.timestamp = i64::try_from(created.0).ok();
-        let (mut is_counted, mut is_rejected) = (false, false);
+        let mut is_counted = false;
+        let mut is_rejected = false;
         for (branch, plan) in (0..).zip(root.branches()) {
-            (self.branch, self.plan) = (branch, plan);
+            self.branch = branch;
+            self.plan = plan;
             let right = plan.join.as_ref().map(|join| (Side::Right, &join.source));
             let sources = std::iter::once((Side::Left, &plan.source)).chain(right);
             for (side, source) in sources.filter(|(_, source)| source.topic == input.topic) {

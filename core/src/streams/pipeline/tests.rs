@@ -100,7 +100,8 @@ fn plan(left_join: Option<bool>, [is_filtered, is_grouped, has_having]: [bool; 3
         right_key: vec![Expr::Column(0)],
         condition: None,
     });
-    let (key, value) = (vec![Expr::Column(0)], if join.is_some() { 3 } else { 1 });
+    let key = vec![Expr::Column(0)];
+    let value = if join.is_some() { 3 } else { 1 };
     let call = |function| Aggregate { function, argument: Expr::Column(value) };
     let aggregation = is_grouped.then(|| Aggregation {
         keys: key.clone(),
@@ -110,12 +111,13 @@ fn plan(left_join: Option<bool>, [is_filtered, is_grouped, has_having]: [bool; 3
     });
     let columns = if is_grouped { vec![0, 3, 4, 5, 6, 7, 8] } else { vec![0, value] };
     let named = |index: u32| Selected::Named(format!("c{index}"), Expr::Column(index));
-    let (select, filter) =
-        (columns.into_iter().map(named).collect(), is_filtered.then(|| above(value, 0)));
+    let select = columns.into_iter().map(named).collect();
+    let filter = is_filtered.then(|| above(value, 0));
     let mut plan = Plan { source: source(true), join, filter, aggregation, select, key, grace: 0 };
     plan.add(Modifier::Revised);
     if !is_grouped {
-        let (on, order) = (plan.key.clone(), vec![(Expr::Column(value), true)]);
+        let on = plan.key.clone();
+        let order = vec![(Expr::Column(value), true)];
         plan.add(Modifier::Distinct(Distinct { on, order }));
     }
     plan
@@ -150,7 +152,8 @@ proptest! {
         let env = Environment::new(&view, &NoExtensions);
         let mut following = plan(left_join, shape);
         following.add(Modifier::Changes);
-        let (mut task, mut current) = (Task::new(following), BTreeMap::new());
+        let mut task = Task::new(following);
+        let mut current = BTreeMap::new();
         for (is_left, key, row, next) in history {
             task.push(&message(is_left, key, row), &env);
             current.insert((is_left, key), row);

@@ -28,7 +28,9 @@ pub(crate) fn parse_array(text: &str, has_numbers: bool) -> Result<Vec<Value>, V
     const INVALID: ValueError = ValueError::Undefined("expected an array of one dimension");
     let inside = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).ok_or(INVALID)?;
     let mut characters = inside.chars().chain((!inside.is_empty()).then_some(','));
-    let (mut elements, mut element, mut quotes) = (Vec::new(), String::new(), 0_usize);
+    let mut elements = Vec::new();
+    let mut element = String::new();
+    let mut quotes = 0_usize;
     while let Some(character) = characters.next() {
         match character {
             '"' => quotes += 1,

@@ -118,7 +118,8 @@ impl Decimal {
     }
 
     pub(crate) fn times(&self, other: &Self) -> Self {
-        let (left, right) = (self.scale(), other.scale());
+        let left = self.scale();
+        let right = other.scale();
         Self::new(self.units(left) * other.units(right), left + right)
     }
 
@@ -128,7 +129,8 @@ impl Decimal {
     }
 
     pub(crate) fn divided(&self, divisor: &Self) -> Result<Self, ValueError> {
-        let ((left, left_group), (right, right_group)) = (self.leading(), divisor.leading());
+        let (left, left_group) = self.leading();
+        let (right, right_group) = divisor.leading();
         let weight = left - right - i64::from(left_group <= right_group);
         let scale = (SIGNIFICANT_DIGITS - 4 * weight).max(self.scale()).max(divisor.scale());
         self.quotient(divisor, scale.min(DECIMAL_DIGITS_MAX))

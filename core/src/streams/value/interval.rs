@@ -71,7 +71,8 @@ impl Interval {
         let mut total = Self::default();
         loop {
             let rest = text.trim_start_matches(|c: char| c.is_ascii_digit() || "+-.:".contains(c));
-            let (number, rest) = (&text[..text.len() - rest.len()], rest.trim_start());
+            let number = &text[..text.len() - rest.len()];
+            let rest = rest.trim_start();
             let after = rest.trim_start_matches(|c: char| c.is_ascii_alphabetic());
             let term = match &rest[..rest.len() - after.len()] {
                 "" => Self { micros: parse_clock(number)?, ..Self::default() },
@@ -80,7 +81,8 @@ impl Interval {
                     Self::term(number, *unit)?
                 }
             };
-            (total, text) = (total.plus(term).ok()?, after.trim_start());
+            total = total.plus(term).ok()?;
+            text = after.trim_start();
             if text.is_empty() {
                 return Some(total);
             }
@@ -132,7 +134,8 @@ impl Interval {
 
 impl fmt::Display for Interval {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mut terms, mut plus) = (Vec::new(), "");
+        let mut terms = Vec::new();
+        let mut plus = "";
         let counts = [(self.months / 12, "year"), (self.months % 12, "mon"), (self.days, "day")];
         for (count, unit) in counts.into_iter().filter(|(count, _)| *count != 0) {
             let sign = if count < 0 { "" } else { plus };

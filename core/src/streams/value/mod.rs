@@ -247,7 +247,8 @@ mod tests {
         let sorted = [&[Null, Bool(false), Bool(true)][..], &numbers, &large, &texts].concat();
         for pair in sorted.windows(2) {
             assert_eq!(pair[0].total_cmp(&pair[1]), Ordering::Less, "{pair:?}");
-            let (low, high) = (sort_key(&pair[..1]), sort_key(&pair[1..]));
+            let low = sort_key(&pair[..1]);
+            let high = sort_key(&pair[1..]);
             assert!(low < high && !high.starts_with(&low), "{pair:?}");
         }
         assert_eq!(sort_key(&[Int(0), Int(3)]), sort_key(&[Float(-0.0), Float(3.0)]));

@@ -87,7 +87,8 @@ impl Timestamp {
         let Ok(micros) = self.finite() else { return Ok(self) };
         let mut micros = i128::from(micros);
         if interval.months != 0 {
-            let (start, months) = (self.civil()?, Span::new().try_months(interval.months));
+            let start = self.civil()?;
+            let months = Span::new().try_months(interval.months);
             let moved = months.and_then(|months| start.checked_add(months));
             micros = moved.map_err(|_| OUT_OF_RANGE)?.duration_since(EPOCH).as_micros();
         }

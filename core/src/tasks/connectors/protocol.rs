@@ -164,8 +164,11 @@ impl ConnectorRequest {
     #[must_use]
     pub fn to_request(&self, topic: &TopicName) -> Request {
         let call = TaskCall { request: wire::encode(self).into(), is_idempotent: true };
-        let (topic, command) = (topic.clone(), Command::Task(call));
-        Request::Command(Box::new(PartitionCommand { topic, partition: 0, command }))
+        Request::Command(Box::new(PartitionCommand {
+            topic: topic.clone(),
+            partition: 0,
+            command: Command::Task(call),
+        }))
     }
 }
 

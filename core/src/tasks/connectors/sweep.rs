@@ -185,7 +185,8 @@ impl TopicSweep {
     }
 
     fn take_keys(&mut self) -> Vec<Vec<u8>> {
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         while keys.len() < COMMIT_MESSAGES_MAX
             && bytes < Limit::TombstoneBytes.get(COMMIT_KEYS_BYTES_MAX)
         {

@@ -190,7 +190,8 @@ impl ConnectorTask {
     ) -> Result<bool, Refused> {
         let keyed = messages.iter().filter(|one| one.message.key.is_some());
         let topics: BTreeSet<&TopicName> = keyed.map(|one| &one.topic).collect();
-        let (mut is_settled, mut written) = (true, 0_usize);
+        let mut is_settled = true;
+        let mut written = 0_usize;
         for topic in topics {
             let routes =
                 self.routes.entry(topic.clone()).or_insert_with(|| Routes::of_topic(topic));

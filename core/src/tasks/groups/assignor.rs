@@ -21,12 +21,14 @@ pub fn assign<P: Copy + Ord>(partitions: &BTreeSet<P>, current: &[&[P]]) -> Vec<
         .collect();
 
     // The members that hold the most get the larger quota. The sort is stable: the earlier wins.
-    let (quota, larger) = (partitions.len() / current.len(), partitions.len() % current.len());
+    let quota = partitions.len() / current.len();
+    let larger = partitions.len() % current.len();
     let mut ranked: Vec<usize> = (0..current.len()).collect();
     ranked.sort_by_key(|&member| Reverse(assigned[member].len()));
     let mut short = Vec::new();
     for (rank, member) in ranked.into_iter().enumerate() {
-        let (quota, owned) = (quota + usize::from(rank < larger), &mut assigned[member]);
+        let quota = quota + usize::from(rank < larger);
+        let owned = &mut assigned[member];
         if owned.len() > quota {
             free.extend(take_surplus(owned, quota));
         } else if owned.len() < quota {
@@ -46,7 +48,8 @@ pub fn assign<P: Copy + Ord>(partitions: &BTreeSet<P>, current: &[&[P]]) -> Vec<
 
 /// Shortens `owned` to `quota` evenly spaced partitions, and returns the others.
 fn take_surplus<P>(owned: &mut Vec<P>, quota: usize) -> Vec<P> {
-    let (count, mut position) = (owned.len(), 0);
+    let count = owned.len();
+    let mut position = 0;
     let is_surplus = |_: &mut P| {
         position += 1;
         position * quota / count == (position - 1) * quota / count

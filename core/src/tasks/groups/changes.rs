@@ -32,7 +32,8 @@ impl Affected {
                 DiffItem::Add(..) => {}
             }
         }
-        let (mut grown, mut recovered) = (BTreeSet::new(), BTreeSet::new());
+        let mut grown = BTreeSet::new();
+        let mut recovered = BTreeSet::new();
         for item in old.partitions.diff(&new.partitions) {
             match item {
                 DiffItem::Add(_, partition) => {

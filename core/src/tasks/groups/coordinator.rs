@@ -87,9 +87,10 @@ impl Task for Coordinator {
 
 impl LoadedGroups {
     fn read(ctx: &TaskContext<'_>) -> Self {
-        let (classic, consumer) = (ClassicGroups::load(ctx), ConsumerGroups::load(ctx));
-        let (mut by_id, mut view) =
-            (BTreeMap::new(), classic.view_needed().max(consumer.view_needed()));
+        let classic = ClassicGroups::load(ctx);
+        let consumer = ConsumerGroups::load(ctx);
+        let mut by_id = BTreeMap::new();
+        let mut view = classic.view_needed().max(consumer.view_needed());
         for row in ctx.scan(&[]).filter_map(|(key, value)| Row::decode(key, value)) {
             match row {
                 Row::Group(id, row) => {

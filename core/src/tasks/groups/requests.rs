@@ -268,6 +268,11 @@ fn describe_member(
     let assigned = row.partitions.iter().filter_map(|partition| view.partitions.get(partition));
     let mut partitions: Vec<_> = assigned.map(|one| (one.topic.clone(), one.number)).collect();
     partitions.sort_unstable();
-    let (instance, session_timeout) = (row.instance.clone(), row.session_timeout);
-    MemberDescription { id, instance, session_timeout, idle, partitions }
+    MemberDescription {
+        id,
+        instance: row.instance.clone(),
+        session_timeout: row.session_timeout,
+        idle,
+        partitions,
+    }
 }

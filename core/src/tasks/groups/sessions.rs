@@ -105,7 +105,9 @@ impl Sessions {
     }
 
     pub(super) fn check(&self, members: usize) -> Result<(), String> {
-        let (live, timers, ended) = (self.live.len(), self.timers.len(), self.ended.len());
+        let live = self.live.len();
+        let timers = self.timers.len();
+        let ended = self.ended.len();
         if live != members || timers != members || ended > ENDED_MAX {
             return Err(format!(
                 "{members} members have {live} sessions, {timers} timers and {ended} ended sessions"

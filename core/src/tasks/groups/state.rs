@@ -54,7 +54,8 @@ impl Groups {
             }
         }
         let outdated: BTreeSet<SubscriptionId> = by_id.keys().cloned().collect();
-        let (view, unconfirmed) = (ctx.view.clone(), outdated.clone());
+        let view = ctx.view.clone();
+        let unconfirmed = outdated.clone();
         let offsets = Offsets::load(ctx);
         Self {
             by_id,

@@ -60,7 +60,8 @@ impl Transfers {
         let candidates = previous.map(|member| BTreeSet::from([member]));
         let new = || Transfer { candidates, ..Transfer::default() };
         let transfer = self.pending.entry(key.clone()).or_insert_with(new);
-        (transfer.is_audit, transfer.backoff) = (false, Duration::ZERO);
+        transfer.is_audit = false;
+        transfer.backoff = Duration::ZERO;
         self.enqueue(key, URGENT);
     }
 
@@ -107,17 +108,24 @@ impl Transfers {
             let transfer = self.pending.get_mut(&key).expect("queued transfers are pending");
             transfer.due = None;
             let group = &groups[&key.0];
-            let (generation, owner) = (group.generation, group.owners.get(&key.1).copied());
+            let generation = group.generation;
+            let owner = group.owners.get(&key.1).copied();
             let handoff = transfer.handoff(owner, group, sessions);
             let action = CursorAction::Assign { generation, owner, handoff };
             // A request to a partition that cannot commit would occupy its slot until it times out.
             let partition = ctx.view.partitions.get(&key.1);
             let partition = partition.filter(|one| one.led_by().is_some() && !one.frozen);
             let request = partition.map(|partition| {
-                let (subscription, created) = (group.id.clone(), group.created);
-                let command = Command::Cursor(CursorCommand { subscription, created, action });
-                let (topic, partition) = (partition.topic.clone(), partition.number);
-                Request::Command(Box::new(PartitionCommand { topic, partition, command }))
+                let command = Command::Cursor(CursorCommand {
+                    subscription: group.id.clone(),
+                    created: group.created,
+                    action,
+                });
+                Request::Command(Box::new(PartitionCommand {
+                    topic: partition.topic.clone(),
+                    partition: partition.number,
+                    command,
+                }))
             });
             let Some(id) = request.and_then(|request| ctx.request(request)) else {
                 self.back_off(key, now);
@@ -180,7 +188,8 @@ impl Transfers {
 
     pub(super) fn check(&self) -> Result<(), String> {
         let sent = self.pending.values().filter(|transfer| transfer.attempt.is_some()).count();
-        let (pending, queued) = (self.pending.len(), self.queue.len());
+        let pending = self.pending.len();
+        let queued = self.queue.len();
         if pending != queued + sent || self.in_flight.len() > REQUESTS_MAX {
             return Err(format!("of {pending} transfers, {queued} are queued and {sent} sent"));
         }

@@ -53,7 +53,8 @@ pub(super) struct Job {
 
 impl Job {
     pub(super) fn load(own: &TopicPartition, ctx: &mut TaskContext<'_>) -> Option<Self> {
-        let (view, topic) = (ctx.view, &own.topic);
+        let view = ctx.view;
+        let topic = &own.topic;
         let newest = (JobDefinition::of(view, topic)?, JobRevision::of(view, topic));
         let (definition, revision) = match rows::read::<(_, JobRevision)>(rows::INSTALLED, ctx) {
             Some(installed) if installed.1 != newest.1 => installed,
@@ -88,7 +89,8 @@ impl Job {
     }
 
     pub(super) fn on_view(&mut self, ctx: &mut TaskContext<'_>) {
-        let (view, topic) = (ctx.view, &self.own.topic);
+        let view = ctx.view;
+        let topic = &self.own.topic;
         self.control = JobControl::of(view, topic).unwrap_or(self.control);
         let revision = JobRevision::of(view, topic);
         if revision.number > self.revision.number {

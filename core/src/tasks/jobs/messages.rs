@@ -100,7 +100,8 @@ fn result_message(row: ResultRow) -> (ExtendedMessage, u32) {
     // A payload in a registered format starts with a zero byte.
     let content_type =
         row.json.as_ref().filter(|it| !it.starts_with(&[0])).map(|_| JSON.to_owned());
-    let (key, created) = (row.message_key(), created(&row));
+    let key = row.message_key();
+    let created = created(&row);
     let message =
         ExtendedMessage { key, content_type, created, payload: row.json, ..Default::default() };
     (message, row.input_partition)

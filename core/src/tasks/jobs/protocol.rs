@@ -139,8 +139,11 @@ impl JobRequest {
     #[must_use]
     pub fn to_request(&self, topic: &TopicName, task: u32) -> Request {
         let call = TaskCall { request: wire::encode(self).into(), is_idempotent: true };
-        let (topic, command) = (topic.clone(), Command::Task(call));
-        Request::Command(Box::new(PartitionCommand { topic, partition: task, command }))
+        Request::Command(Box::new(PartitionCommand {
+            topic: topic.clone(),
+            partition: task,
+            command: Command::Task(call),
+        }))
     }
 }
 

@@ -94,7 +94,8 @@ impl Job {
         {
             Some(old.clone())
         } else {
-            let (inputs, watermark) = (self.inputs.progress(ctx), self.pipeline.watermark());
+            let inputs = self.inputs.progress(ctx);
+            let watermark = self.pipeline.watermark();
             (has_state && !new.is_table).then_some(Replay { inputs, watermark })
         };
         let starts_again = has_state || replay.is_some();
@@ -185,7 +186,8 @@ impl Job {
             self.await_tasks(1..self.tasks, |_| true, ctx)?;
             self.replacement.is_drained = true;
         }
-        let (topic, now) = (self.definition.output.clone(), ctx.now.since_start);
+        let topic = self.definition.output.clone();
+        let now = ctx.now.since_start;
         let Replacement { exchange, unlisted, .. } = &mut self.replacement;
         let Some(ranges) = unlisted else {
             let count = ctx.view.topics.get(&topic).map_or(0, |it| it.partitions.len() as u32);
@@ -197,7 +199,8 @@ impl Job {
         };
         ranges.retain(|(_, next, end)| next < end);
         let Some((partition, offset, _)) = ranges.last_mut() else { return Some(false) };
-        let (from, wait) = (FetchFrom::Offset(*offset), std::time::Duration::ZERO);
+        let from = FetchFrom::Offset(*offset);
+        let wait = std::time::Duration::ZERO;
         let read = Request::Fetch {
             topic,
             partition: *partition,

@@ -140,7 +140,8 @@ impl Job {
         };
         let mut is_quiet = !is_busy && !self.control.is_paused && self.failure(ctx).is_none();
         for upstream in &self.upstreams {
-            let (topic, passed) = (&upstream.topic, upstream.report(at));
+            let topic = &upstream.topic;
+            let passed = upstream.report(at);
             report.behind = report.behind.into_iter().chain(passed.behind).min();
             is_quiet &= passed.behind.is_none();
             if !self.pipeline.keeps_row_order()

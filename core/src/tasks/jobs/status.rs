@@ -38,7 +38,9 @@ impl Job {
         ctx: &TaskContext<'_>,
     ) -> JobReply {
         let all = ctx.scan_paged(&Section::Table.key(&[]), &Section::Table.key(&[from]));
-        let (mut rows, mut bytes, mut next) = (Vec::new(), 0, None);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        let mut next = None;
         for (seen, (key, value)) in all.take_while(|(key, _)| &key[1..] < before).enumerate() {
             if rows.len() >= count_max
                 || seen >= PAGE_ROWS_MAX
@@ -51,7 +53,8 @@ impl Job {
             bytes += key.len() + json.len();
             rows.push((key[1..].to_vec(), json));
         }
-        let (inputs, stale) = (self.inputs.progress(ctx), self.staleness(ctx));
+        let inputs = self.inputs.progress(ctx);
+        let stale = self.staleness(ctx);
         if ctx.view.level >= CHAINS_LEVEL && (stale.is_some() || rows.is_empty() && next.is_some())
         {
             return JobReply::Page { rows, next, inputs, stale };

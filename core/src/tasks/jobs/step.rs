@@ -138,7 +138,8 @@ impl Job {
             }
             work.taken.insert(name, 0);
         }
-        let (timeout, now) = (self.definition.idle_timeout, ctx.now.wall.0 as i64);
+        let timeout = self.definition.idle_timeout;
+        let now = ctx.now.wall.0 as i64;
         self.inputs.mark_idle(timeout, &mut self.pipeline, ctx);
         self.pipeline.set_clock(now);
         self.pipeline.set_ceiling(self.ceiling());
@@ -176,7 +177,9 @@ impl Job {
     ) -> bool {
         let Some(input) = ctx.input(&name) else { return false };
         if input.lost > 0 && !has_accepted(Cause::Loss, ctx) {
-            let (topic, number, lost) = (&name.topic, name.number, input.lost);
+            let topic = &name.topic;
+            let number = name.number;
+            let lost = input.lost;
             let message = format!(
                 "{lost} messages of {topic}/{number} were removed before the job read them; \
                  resume the job to continue without them"
@@ -185,9 +188,10 @@ impl Job {
             return false;
         }
         let before = work.taken.get(&name).copied().unwrap_or(0);
-        let (mut taken, mut is_waiting) = (before, false);
-        let (end, results) =
-            (self.inputs.end_of(&name, self.replacement.replay()), self.pipeline.results().len());
+        let mut taken = before;
+        let mut is_waiting = false;
+        let end = self.inputs.end_of(&name, self.replacement.replay());
+        let results = self.pipeline.results().len();
         let is_stream = self.definition.plan.joined_table() != Some(&name.topic);
         for record in input.page.range(before..).take(Limit::JobRunMessages.get(RUN_MESSAGES_MAX)) {
             is_waiting = is_stream && self.awaits_table(record.header().time);

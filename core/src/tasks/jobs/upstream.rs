@@ -167,8 +167,12 @@ impl Upstream {
             && self.exchange.wakeup(now).is_none()
             && (is_held || is_asked || may_close())
         {
-            let (fetched_until, report) = (need.fetched_until, JobReport::default());
-            let survey = Survey { started: now, watermark, fetched_until, report };
+            let survey = Survey {
+                started: now,
+                watermark,
+                fetched_until: need.fetched_until,
+                report: JobReport::default(),
+            };
             self.running = Some((survey, Phase::Reports));
         }
         let is_optional = self.is_applied && !is_held && !is_asked;
@@ -184,7 +188,8 @@ impl Upstream {
                 survey.report.behind.unwrap_or(survey.fetched_until),
             ),
         };
-        (self.ceiling, self.complete_until) = (ceiling.max(before.0), complete_until);
+        self.ceiling = ceiling.max(before.0);
+        self.complete_until = complete_until;
         let has_progressed = self.ceiling > before.0
             || need.complete_until.is_some_and(|needed| needed <= complete_until);
         self.stalled_since.take_if(|_| has_progressed);

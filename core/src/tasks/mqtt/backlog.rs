@@ -123,7 +123,8 @@ impl Session {
             let latest = starts.entry(start.partition).or_insert(start);
             latest.offset = latest.offset.max(offset);
         }
-        let (progress, starts) = (self.progress(ctx), starts.into_values().collect());
+        let progress = self.progress(ctx);
+        let starts = starts.into_values().collect();
         Opened { connected, progress, starts, has_queued: self.queue.len > 0 }
     }
 
@@ -190,7 +191,8 @@ impl Session {
             };
             for _ in 0..pages_max {
                 let (offsets, next) = self.marked(partition, &readers, from..end, ctx);
-                (count, from) = (count + offsets.len() as u32, next);
+                count = count + offsets.len() as u32;
+                from = next;
                 if from >= end {
                     break;
                 }

@@ -256,9 +256,11 @@ impl SessionCoordinator {
         self.retained.on_consumed(ctx.now.since_start);
         let Some((partition, _)) = ctx.input_position(input) else { return };
         let Some(message) = MqttMessage::from_record(record) else { return };
-        let (topic, offset) = (input.topic.clone(), record.header().offset);
+        let topic = input.topic.clone();
+        let offset = record.header().offset;
         let position = LogPosition { topic, number: input.number, partition, offset };
-        let (stored_at, expires_at) = (record.header().time, message.expires_at(record));
+        let stored_at = record.header().time;
+        let expires_at = message.expires_at(record);
         let due = Some(record.header().timing.due).filter(|due| *due > WallTime(0));
         let delay = due.filter(|_| ctx.is_table_large()).map(|due| (due, &position));
         if self.holds_retained && message.retain {

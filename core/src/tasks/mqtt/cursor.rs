@@ -49,12 +49,11 @@ impl SessionCursor {
             let message =
                 LogPosition { offset: one.offset, ..cursors.get(&one.partition)?.clone() };
             let Unacknowledged { packet_id, is_sent: is_duplicate, is_received, .. } = *one;
-            let (position, options) = (0, one.options.clone());
             Some(QueuedDelivery {
-                position,
+                position: 0,
                 packet_id,
                 message,
-                options,
+                options: one.options.clone(),
                 is_duplicate,
                 is_received,
             })
@@ -96,11 +95,18 @@ impl SessionCursor {
     /// Puts the next message of a partition into the window, and returns its packet id. The message
     /// must not be sent before [`Self::is_saved`] holds.
     pub fn admit(&mut self, message: &LogPosition, options: DeliveryOptions) -> u16 {
-        let (partition, offset) = (message.partition, message.offset);
+        let partition = message.partition;
+        let offset = message.offset;
         self.advance(&LogPosition { offset: offset.next(), ..message.clone() });
         let packet_id = self.next_packet_id();
-        let (is_sent, is_received) = (false, false);
-        let new = Unacknowledged { packet_id, partition, offset, options, is_sent, is_received };
+        let new = Unacknowledged {
+            packet_id,
+            partition,
+            offset,
+            options,
+            is_sent: false,
+            is_received: false,
+        };
         self.window.push_back(new);
         self.required += 1;
         packet_id
@@ -155,7 +161,8 @@ impl SessionCursor {
         if !self.needs_save(false) {
             return None;
         }
-        (self.saving, self.is_changed) = (self.required, false);
+        self.saving = self.required;
+        self.is_changed = false;
         let mut window = self.window.clone();
         window.retain(|_| !is_planted("mqtt-window-not-saved"));
         window.iter_mut().for_each(|one| one.is_sent |= !is_last);

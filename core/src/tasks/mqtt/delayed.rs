@@ -42,7 +42,8 @@ impl Deferred {
     /// Combines the deliveries of one message, unless there are none.
     pub(super) fn of(rows: Vec<(SessionId, QueueRow)>) -> Option<Self> {
         let (_, first) = rows.first()?;
-        let (message, expires_at) = (first.message.clone(), first.expires_at);
+        let message = first.message.clone();
+        let expires_at = first.expires_at;
         let sessions = rows.into_iter().map(|(id, row)| (id, row.options)).collect();
         Some(Self { message, expires_at, sessions })
     }

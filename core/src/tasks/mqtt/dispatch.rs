@@ -85,7 +85,8 @@ impl Sessions {
 
     /// Queues a delayed message for the sessions that had no room for it, or defers it again.
     pub(super) fn retry(&mut self, deferred: Deferred, ctx: &mut TaskContext<'_>) {
-        let (mut refused, mut lost) = (Vec::new(), 0);
+        let mut refused = Vec::new();
+        let mut lost = 0;
         for (id, row) in deferred.into_rows() {
             let is_retained = ctx.view.partitions.contains_key(&row.message.partition)
                 && Some(row.message.offset) >= ctx.input_start(row.message.partition);

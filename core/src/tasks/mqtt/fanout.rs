@@ -56,7 +56,8 @@ impl Fanout {
         matching: &[SubscriptionOptions],
     ) -> Option<QueueRow> {
         let options = DeliveryOptions::combine(&self.message, client, matching)?;
-        let (message, expires_at) = (self.position.clone(), self.expires_at);
+        let message = self.position.clone();
+        let expires_at = self.expires_at;
         let is_queued = options.qos > Qos::AtMostOnce;
         is_queued.then_some(QueueRow { message, options, expires_at, is_received: false })
     }

@@ -99,7 +99,8 @@ impl Interest {
 
 /// Returns the narrowest filter that covers both. A wildcard cannot replace a first level with `$`.
 fn merge(one: &TopicFilter, other: &TopicFilter) -> Option<TopicFilter> {
-    let (mut left, mut right) = (one.as_str().split('/'), other.as_str().split('/'));
+    let mut left = one.as_str().split('/');
+    let mut right = other.as_str().split('/');
     let mut levels = Vec::new();
     while levels.last() != Some(&"#") {
         levels.push(match (left.next(), right.next()) {

@@ -45,7 +45,8 @@ pub(super) struct Sweep {
 pub(super) fn mark(filters: &[FilterId], message: &LogPosition, ctx: &mut TaskContext<'_>) {
     let is_coarse = filters.len() > STEP_WRITES_MAX
         || ctx.paged(MARKS).bytes > Limit::MqttMarkBytes.get(BYTES_MAX);
-    let (block, bit) = (message.offset.0 / BLOCK_OFFSETS, message.offset.0 % BLOCK_OFFSETS);
+    let block = message.offset.0 / BLOCK_OFFSETS;
+    let bit = message.offset.0 % BLOCK_OFFSETS;
     for filter in if is_coarse && !filters.is_empty() { &[FilterId::ANY] } else { filters } {
         let key = key_of(*filter, message.partition, block);
         let mut bitmap = ctx.read(&key).map(|row| bitmap_of(&row)).unwrap_or_default();
@@ -173,7 +174,8 @@ fn key_of(filter: FilterId, partition: PartitionId, block: u64) -> Vec<u8> {
 
 fn parse_key(key: &[u8]) -> Option<(FilterId, PartitionId, u64)> {
     let (filter, rest) = key.strip_prefix(MARKS)?.split_first_chunk()?;
-    let (partition, block) = (rest.first_chunk()?, rest.last_chunk()?);
+    let partition = rest.first_chunk()?;
+    let block = rest.last_chunk()?;
     let filter = FilterId(u128::from_be_bytes(*filter));
     Some((filter, PartitionId(u64::from_be_bytes(*partition)), u64::from_be_bytes(*block)))
 }

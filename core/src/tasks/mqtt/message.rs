@@ -123,7 +123,8 @@ impl MqttMessage {
     /// Converts the message for a publish.
     #[must_use]
     pub fn to_draft(&self, id: MessageId) -> Draft {
-        let (key, content_type) = (Some(self.topic.to_string()), self.content_type.clone());
+        let key = Some(self.topic.to_string());
+        let content_type = self.content_type.clone();
         let envelope = Envelope { id, key, sequence: None, content_type, headers: self.headers() };
         Draft { envelope, payload: self.payload.clone() }
     }

@@ -83,7 +83,8 @@ impl Queue {
         resend_below: u64,
         ctx: &mut TaskContext<'_>,
     ) -> Updated {
-        let (mut updated, mut expired) = (Updated::default(), Vec::new());
+        let mut updated = Updated::default();
+        let mut expired = Vec::new();
         if self.len == 0 {
             return updated;
         }

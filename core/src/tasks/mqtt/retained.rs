@@ -83,9 +83,11 @@ impl Retained {
         ctx: &TaskContext<'_>,
     ) -> RetainedRoom {
         let limit = *self.limit.insert(limit.min(LARGE_RETAINED_BYTES_MAX));
-        let (pool, mut used) = (FairShare::within(limit), ctx.paged(rows::RETAINED).bytes);
+        let pool = FairShare::within(limit);
+        let mut used = ctx.paged(rows::RETAINED).bytes;
         let fits = |RetainedWrite { topic, name, bytes }: &RetainedWrite| {
-            let (key, bytes) = (key_of(name, topic), *bytes as usize);
+            let key = key_of(name, topic);
+            let bytes = *bytes as usize;
             let growth = match rows::read::<RetainedMessage>(&key, ctx) {
                 Some(old) => bytes.saturating_sub(wire::length(&old.message)),
                 None => row_bytes(&key, &[]) + POSITION_BYTES + bytes,
@@ -115,8 +117,8 @@ impl Retained {
         let value = wire::encode(new);
         // Only growth needs room, so a topic keeps its values while others use the reserve.
         let old = ctx.read(&key).map_or(0, |old| row_bytes(&key, &old));
-        let (used, growth) =
-            (ctx.paged(rows::RETAINED).bytes, row_bytes(&key, &value).saturating_sub(old));
+        let used = ctx.paged(rows::RETAINED).bytes;
+        let growth = row_bytes(&key, &value).saturating_sub(old);
         let fits = pool(ctx).admits(used, growth, || held_by_topic(&key, ctx));
         if value.len() > RETAINED_MESSAGE_BYTES_MAX || !fits {
             return rows::count(|all| &mut all.retained_dropped, 1, ctx);
@@ -185,7 +187,8 @@ impl Retained {
 
     /// Runs one step of a sweep, and starts one if a message may have expired.
     fn sweep(&mut self, ctx: &mut TaskContext<'_>) {
-        let (now, wall) = (ctx.now.since_start, ctx.now.wall);
+        let now = ctx.now.since_start;
+        let wall = ctx.now.wall;
         self.sweep_at = now + SWEEP_INTERVAL;
         let start = || self.first_expiry.take_if(|at| *at <= wall).map(|_| Vec::new());
         let Some(from) = self.sweep_from.take().or_else(start) else { return };

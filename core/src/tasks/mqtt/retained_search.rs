@@ -25,7 +25,10 @@ pub(super) fn read_page(read: &ReadRetained, ctx: &TaskContext<'_>) -> RetainedP
     let after = |topic: &MqttTopic| [RETAINED, topic.as_str().as_bytes(), &[1]].concat();
     let mut from = read.after.as_ref().map(after).unwrap_or_default();
     let count_max = read.count_max.clamp(1, PAGE_ITEMS_MAX) as usize;
-    let (mut messages, mut bytes, mut scanned, mut last) = (Vec::new(), 0, 0, bytes::Bytes::new());
+    let mut messages = Vec::new();
+    let mut bytes = 0;
+    let mut scanned = 0;
+    let mut last = bytes::Bytes::new();
     while let Some((key, value)) = ctx.scan_paged(&prefix, &from).next() {
         let name = key.slice(RETAINED.len()..key.len() - KEY_SUFFIX_BYTES);
         let is_full = messages.len() >= count_max
@@ -44,14 +47,16 @@ pub(super) fn read_page(read: &ReadRetained, ctx: &TaskContext<'_>) -> RetainedP
             bytes += value.len();
             messages.push(found);
         }
-        (scanned, last) = (scanned + 1, name);
+        scanned = scanned + 1;
+        last = name;
     }
     RetainedPage { messages, next: None }
 }
 
 /// Returns a text below which no name after `name` matches the filter.
 fn next_candidate(filter: &TopicFilter, name: &[u8]) -> Vec<u8> {
-    let (mut wanted, mut start) = (filter.pattern().split('/'), 0);
+    let mut wanted = filter.pattern().split('/');
+    let mut start = 0;
     for level in name.split(|byte| *byte == b'/') {
         // No UTF-8 text has the byte 0xff, so it follows all names with the same earlier levels.
         let with = |next: &[u8]| [&name[..start], next].concat();

@@ -82,7 +82,8 @@ pub(super) struct Session {
 impl Session {
     /// Creates a session that has no connection yet.
     pub(super) fn create(connect: &Connect, id: SessionId, ctx: &TaskContext<'_>) -> Self {
-        let (owner, is_persistent) = (connect.owner.clone(), connect.expiry_secs > 0);
+        let owner = connect.owner.clone();
+        let is_persistent = connect.expiry_secs > 0;
         let row = SessionRow { id, owner, is_persistent, ..SessionRow::default() };
         Self::load(connect.client.clone(), row, &mut SubscriptionIndex::default(), ctx)
     }
@@ -176,7 +177,8 @@ impl Session {
 
     /// Ends the connection, and starts the will's delay and the expiry interval.
     pub(super) fn detach(&mut self, ctx: &mut TaskContext<'_>) {
-        (self.row.connection, self.row.since) = (None, ctx.now.wall);
+        self.row.connection = None;
+        self.row.since = ctx.now.wall;
         if self.row.will_delay_secs == Some(0) {
             self.publish_will(ctx);
         }
@@ -188,9 +190,11 @@ impl Session {
     /// it stays in the session (rule Z11).
     pub(super) fn publish_will(&mut self, ctx: &mut TaskContext<'_>) {
         let Some(will) = rows::read::<Will>(&self.will_key(), ctx) else { return };
-        let (owner, writes) = (rows::read(&self.will_owner_key(), ctx), vec![will.topic.clone()]);
+        let owner = rows::read(&self.will_owner_key(), ctx);
+        let writes = vec![will.topic.clone()];
         let actor = Actor::new("will", &self.client, owner, Vec::new(), writes);
-        let (policy, now) = (ctx.view.access(), ctx.now.wall);
+        let policy = ctx.view.access();
+        let now = ctx.now.wall;
         let has_mqtt_grant = || {
             let granted = actor.owner.as_ref().and_then(|it| it.permissions(policy, now).ok());
             let name = will.message.topic.as_str();
@@ -214,7 +218,9 @@ impl Session {
     pub(super) fn discard_will(&mut self, ctx: &mut TaskContext<'_>) {
         rows::delete(&self.will_key(), ctx);
         rows::delete(&self.will_owner_key(), ctx);
-        (self.row.will_delay_secs, self.will_at, self.will_pause) = (None, None, None);
+        self.row.will_delay_secs = None;
+        self.will_at = None;
+        self.will_pause = None;
     }
 
     /// Frees a packet id of the client.
@@ -344,7 +350,7 @@ impl Session {
             self.row.connection.is_none().then(|| ctx.now.since_start + left)
         };
         let expiry = Some(self.row.expiry_secs).filter(|secs| *secs != EXPIRY_NEVER);
-        (self.will_at, self.expires_at) =
-            (self.row.will_delay_secs.and_then(after), expiry.and_then(after));
+        self.will_at = self.row.will_delay_secs.and_then(after);
+        self.expires_at = expiry.and_then(after);
     }
 }

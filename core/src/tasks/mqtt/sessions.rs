@@ -79,7 +79,8 @@ impl Sessions {
                 session.skip_backlog(ctx);
             }
             if is_planted("mqtt-timers-not-restored") {
-                (session.will_at, session.expires_at) = (None, None);
+                session.will_at = None;
+                session.expires_at = None;
             }
             self.shares.count(&mut session, ctx);
             self.insert(Box::new(session));
@@ -307,8 +308,10 @@ impl Sessions {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        let (sessions, clients) = (self.by_id.len(), self.by_client.len());
-        let (connections, timers) = (self.by_connection.len(), self.timers.len());
+        let sessions = self.by_id.len();
+        let clients = self.by_client.len();
+        let connections = self.by_connection.len();
+        let timers = self.timers.len();
         if sessions == clients && connections + timers <= sessions {
             return Ok(());
         }

@@ -27,8 +27,8 @@ impl Shares {
         wanted: usize,
         ctx: &TaskContext<'_>,
     ) -> bool {
-        let ((used, limit), (_, end)) =
-            (rows::usage(limit, ctx), rows::usage(RESERVE_TABLE_BYTES_MAX, ctx));
+        let (used, limit) = rows::usage(limit, ctx);
+        let (_, end) = rows::usage(RESERVE_TABLE_BYTES_MAX, ctx);
         let share = FairShare::between(limit, end);
         // The reserve only makes up for the largest holder. Otherwise absent devices with a
         // principal each would take the space of the connected ones (rule H9).
@@ -52,7 +52,8 @@ impl Shares {
         let counted = std::mem::replace(&mut session.counted_bytes, bytes);
         let known = self.by_owner.remove_entry(&session.row.owner);
         let (owner, before) = known.unwrap_or_else(|| (session.row.owner.clone(), 0));
-        let (entry, total) = ((before, owner), before + bytes - counted);
+        let entry = (before, owner);
+        let total = before + bytes - counted;
         let (_, owner) = self.by_size.take(&entry).unwrap_or_else(|| entry.clone());
         if total > 0 {
             self.by_owner.insert(entry.1, total);

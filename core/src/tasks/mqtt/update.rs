@@ -88,8 +88,10 @@ impl Session {
         }
         // Whether each changed filter is subscribed to in the end.
         let mut changed: BTreeMap<&TopicFilter, bool> = BTreeMap::new();
-        let (mut taken, mut freed) = (BTreeSet::new(), BTreeSet::new());
-        let (mut published, mut grows) = (0, false);
+        let mut taken = BTreeSet::new();
+        let mut freed = BTreeSet::new();
+        let mut published = 0;
+        let mut grows = false;
         let is_stored = |packet_id: u16| ctx.read(&self.unreleased_key(packet_id)).is_some();
         for operation in operations {
             match operation {

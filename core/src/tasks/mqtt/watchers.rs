@@ -106,7 +106,8 @@ impl Watchers {
         let deadline = ctx.now.since_start + IDLE_MAX;
         let next = Watcher { cursor: has_all.then_some(cursor), deadline, ..Watcher::default() };
         let Watcher { open, wake, call, .. } = std::mem::replace(watcher, next);
-        let (open, wake) = (open.into_iter().collect(), wake.into_iter().collect());
+        let open = open.into_iter().collect();
+        let wake = wake.into_iter().collect();
         if let Some(call) = call {
             answer(call, &SessionReply::Notices(Notices { cursor, is_complete, open, wake }), ctx);
         }

@@ -90,7 +90,8 @@ impl TaskContext<'_> {
         prefix: &[u8],
         from: &[u8],
     ) -> impl Iterator<Item = (Bytes, Bytes)> + use<'_> {
-        let (journal, mut from) = (&self.state.journal, Section::Task.key(from.max(prefix)));
+        let journal = &self.state.journal;
+        let mut from = Section::Task.key(from.max(prefix));
         let prefix = Section::Task.key(prefix);
         std::iter::from_fn(move || {
             let (key, value) = journal.seek(&prefix, from.clone())?;
@@ -111,7 +112,8 @@ impl TaskContext<'_> {
         prefix: &[u8],
         from: &[u8],
     ) -> impl Iterator<Item = (&[u8], &Bytes)> + use<'_> {
-        let (prefix, from) = (Section::Task.key(prefix), Section::Task.key(from));
+        let prefix = Section::Task.key(prefix);
+        let from = Section::Task.key(from);
         let rows = self.state.journal.staged.scan_from(prefix, from);
         rows.map(|(key, value)| (&key[1..], value))
     }
@@ -122,7 +124,8 @@ impl TaskContext<'_> {
     ///
     /// [`LimitExceeded`] if the row, the step or the table would be too large.
     pub fn put(&mut self, key: &[u8], value: impl Into<Bytes>) -> Result<(), LimitExceeded> {
-        let (key, value) = (Section::Task.key(key), value.into());
+        let key = Section::Task.key(key);
+        let value = value.into();
         self.state.journal.check_put(&key, &value)?;
         self.state.journal.write(key, Some(value));
         Ok(())

@@ -25,7 +25,8 @@ pub(super) struct Fold {
 
 impl Fold {
     pub(super) fn new(layout: TableLayout, store: Option<Arc<dyn PageStore>>) -> Self {
-        let (pages, totals) = (RefCell::new(Pages::new(store)), Totals::new(layout));
+        let pages = RefCell::new(Pages::new(store));
+        let totals = Totals::new(layout);
         Self { resident: Table::default(), pages, totals, end: Offset(0), sealed_at: Offset(0) }
     }
 
@@ -53,7 +54,8 @@ impl Fold {
     pub(super) fn clear(&mut self) {
         self.pages.get_mut().clear();
         (self.resident, self.totals) = (Table::default(), Totals::new(self.totals.layout));
-        (self.end, self.sealed_at) = (Offset(0), Offset(0));
+        self.end = Offset(0);
+        self.sealed_at = Offset(0);
     }
 
     pub(super) fn is_damaged(&self) -> bool {

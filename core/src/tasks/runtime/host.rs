@@ -293,7 +293,8 @@ impl TaskHost {
         work: impl FnOnce(&mut Runner, &mut RunContext<'_>),
     ) {
         let Some(runner) = self.runners.get_mut(&partition) else { return };
-        let (requests, answers) = (Vec::new(), Vec::new());
+        let requests = Vec::new();
+        let answers = Vec::new();
         let extensions = self.extensions.as_deref();
         let now = Now { wall: self.clock.map_or(now.wall, |clock| clock.at(now)), ..now };
         let mut ctx = RunContext { now, view: &self.view, extensions, requests, answers };

@@ -265,7 +265,8 @@ impl Inputs {
                     false => FETCH_WAIT,
                 };
                 let filters = self.filters.as_ref().filter(|_| !input.is_refetching);
-                (input.filtered_by, input.is_refetching) = (filters.map(|it| it.0), false);
+                input.filtered_by = filters.map(|it| it.0);
+                input.is_refetching = false;
                 let from = match filters {
                     Some((_, filters)) => FetchFrom::Matching(input.next, filters.clone()),
                     None => FetchFrom::Offset(input.next),
@@ -288,7 +289,8 @@ impl Inputs {
         let inputs = self.all.len();
         let Some(input) = self.all.get_mut(name) else { return };
         let Response::Fetched { of, records, next, start, end, .. } = response else {
-            (input.quiet, input.fetched_at) = (None, None);
+            input.quiet = None;
+            input.fetched_at = None;
             return input.retry.on_failure(now);
         };
         let version = self.filters.as_ref().map(|(version, _)| *version);
@@ -317,7 +319,10 @@ impl Inputs {
         let is_quiet = records.is_empty() && next >= end;
         input.quiet = is_quiet.then(|| (input.quiet.map_or(now, |(first, _)| first), now));
         input.share.on_page(records.len(), records.iter().map(Record::len).sum(), inputs);
-        (input.next, input.start, input.end, input.held) = (next, start, end, records.into());
+        input.next = next;
+        input.start = start;
+        input.end = end;
+        input.held = records.into();
         input.fetched_at = Some(now);
         input.retry.on_success();
         if input.filtered_by.is_some() && input.is_empty() && input.skip_store_at <= now {

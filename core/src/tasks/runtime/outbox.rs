@@ -78,7 +78,8 @@ impl Outbox {
         journal: &mut Journal,
     ) -> Result<(), LimitExceeded> {
         let (writer, chunk) = self.next_position(to, journal);
-        let (key, value) = (message_key(to, &[chunk, writer.count]), wire::encode(message));
+        let key = message_key(to, &[chunk, writer.count]);
+        let value = wire::encode(message);
         journal.check_put(&key, &value)?;
         journal.write(key, Some(value.into()));
         self.advance(to, (writer, chunk), 1, journal);

@@ -19,7 +19,8 @@ impl PageKey {
     /// Returns the shortest prefix of `upper` that is above `lower`, which must be below `upper`.
     pub(super) fn between(lower: &[u8], upper: &[u8]) -> Self {
         let common = lower.iter().zip(upper).take_while(|(left, right)| left == right).count();
-        let (key, mut inline) = (&upper[..=common], [0; INLINE_BYTES]);
+        let key = &upper[..=common];
+        let mut inline = [0; INLINE_BYTES];
         let Some(start) = inline.get_mut(..key.len()) else { return Self::Boxed(key.into()) };
         start.copy_from_slice(key);
         Self::Inline(key.len() as u8, inline)
@@ -61,7 +62,8 @@ mod tests {
     fn key_separates_its_neighbours_at_any_length() {
         assert_eq!(PageKey::between(b"apple", b"apricot").as_slice(), b"apr");
         for length in 0..2 * INLINE_BYTES {
-            let (lower, upper) = (vec![0; length], vec![0; length + 3]);
+            let lower = vec![0; length];
+            let upper = vec![0; length + 3];
             assert_eq!(PageKey::between(&lower, &upper).as_slice(), vec![0; length + 1]);
         }
     }

@@ -29,7 +29,8 @@ pub(super) struct KeyFilter(Box<[u64]>);
 
 impl PageRows {
     pub(super) fn decode(bytes: Vec<u8>) -> Self {
-        let (mut starts, mut start) = (Vec::with_capacity(bytes.len() / 64), 0);
+        let mut starts = Vec::with_capacity(bytes.len() / 64);
+        let mut start = 0;
         for write in writes(&bytes) {
             starts.push(start);
             start += encoded_len(write);
@@ -62,7 +63,9 @@ impl PageRows {
         let found = self.search(write.0);
         let at = found.unwrap_or_else(|at| at);
         let after = at + usize::from(found.is_ok());
-        let (start, end, total) = (self.start_of(at), self.start_of(after), self.bytes.len());
+        let start = self.start_of(at);
+        let end = self.start_of(after);
+        let total = self.bytes.len();
         let length = write.1.map_or(0, |_| encoded_len(write));
         if length != end - start {
             let new_total = total + length - (end - start);
@@ -132,7 +135,8 @@ impl KeyFilter {
 
 /// Appends a write to a list, and leaves it no spare capacity.
 pub(super) fn append(write: Write<'_>, list: &mut Vec<u8>) {
-    let (start, length) = (list.len(), encoded_len(write));
+    let start = list.len();
+    let length = encoded_len(write);
     list.reserve_exact(length);
     list.resize(start + length, 0);
     encode(write, &mut list[start..]);

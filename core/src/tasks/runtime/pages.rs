@@ -103,7 +103,8 @@ impl Pages {
     pub(super) fn seek(&mut self, from: &[u8]) -> Option<Row> {
         let mut page = self.page_of(from).or_else(|| self.page_after(from))?;
         loop {
-            let (first, id) = (page.0.to_vec(), *page.1);
+            let first = page.0.to_vec();
+            let id = *page.1;
             if let Some((key, value)) = self.open(id).seek(from) {
                 return Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             }
@@ -118,7 +119,8 @@ impl Pages {
         let known = self.page_of(key).map(|(_, id)| *id);
         let id = known.unwrap_or_else(|| self.add(PageKey::LOWEST, PageRows::default()));
         let buffers_max = self.store.as_ref().map_or(0, |it| it.allowance(BUFFER_BYTES_MAX.1));
-        let (page, length) = (&mut self.pages[id], encoded_len((key, value)));
+        let page = &mut self.pages[id];
+        let length = encoded_len((key, value));
         let is_buffered = page.address.is_some()
             && page.buffer.len() + length <= BUFFER_BYTES_MAX.0
             && self.buffered_bytes + length <= buffers_max;
@@ -145,7 +147,8 @@ impl Pages {
 
     /// Returns all rows. It leaves the cache as it is.
     pub(super) fn to_vec(&self) -> Vec<Row> {
-        let (mut all, copy) = (Vec::new(), Bytes::copy_from_slice);
+        let mut all = Vec::new();
+        let copy = Bytes::copy_from_slice;
         for page in self.index.values().map(|id| &self.pages[*id]) {
             let stored = page.rows.is_none().then(|| self.read(page)).flatten();
             let rows = page.rows.as_deref().or(stored.as_ref()).map_or(&[][..], PageRows::encoded);
@@ -242,7 +245,8 @@ impl Pages {
             let rows = page.rows.as_ref().expect("a cached page");
             if page.address.is_none() {
                 let Some(address) = store.write(rows.encoded()) else { break };
-                (page.address, page.filter) = (Some(address), KeyFilter::of(rows));
+                page.address = Some(address);
+                page.filter = KeyFilter::of(rows);
             }
             self.cached_bytes -= rows.encoded().len();
             page.rows = None;
@@ -312,10 +316,12 @@ mod tests {
             writes in prop::collection::vec((0..60_u8, prop::option::of(0..3_usize)), 0..300),
         ) {
             let store = Arc::new(MemoryPages::default());
-            let (mut pages, mut model) = (Pages::new(Some(store.clone())), BTreeMap::new());
+            let mut pages = Pages::new(Some(store.clone()));
+            let mut model = BTreeMap::new();
             let values = [0, 5_000, 2 * LARGE].map(|length| Bytes::from(vec![7; length]));
             for (key, value) in writes {
-                let (from, key) = (Bytes::from(vec![59 - key]), Bytes::from(vec![key]));
+                let from = Bytes::from(vec![59 - key]);
+                let key = Bytes::from(vec![key]);
                 let value = value.map(|at| values[at].clone());
                 let old = match value.clone() {
                     Some(value) => model.insert(key.clone(), value),

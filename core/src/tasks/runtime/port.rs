@@ -74,9 +74,15 @@ impl TopicPartition {
         writer: WriterSequence,
         leader_epoch: Option<Epoch>,
     ) -> Request {
-        let (source, writer) = (Source::TASKS, Some(writer));
-        let batch = AppendBatch { source, messages, writer, expected_offset: None, leader_epoch };
-        let (topic, command) = (self.topic.clone(), Command::Append(batch));
+        let batch = AppendBatch {
+            source: Source::TASKS,
+            messages,
+            writer: Some(writer),
+            expected_offset: None,
+            leader_epoch,
+        };
+        let topic = self.topic.clone();
+        let command = Command::Append(batch);
         Request::Command(Box::new(PartitionCommand { topic, partition: self.number, command }))
     }
 }

@@ -62,7 +62,8 @@ impl Runner {
         task: Box<dyn Task>,
         loader: Loader,
     ) -> Self {
-        let (log, loader) = (loader.log.clone(), Some(loader));
+        let log = loader.log.clone();
+        let loader = Some(loader);
         Self {
             partition,
             log,
@@ -208,7 +209,8 @@ impl Runner {
 
     /// Returns what is stuck, dropped or close to a limit.
     pub(super) fn concerns(&mut self, now: Now, view: &Arc<View>) -> Vec<Concern> {
-        let (id, at) = (self.partition, now.since_start);
+        let id = self.partition;
+        let at = now.since_start;
         let down = |detail| Concern::new(ConcernKind::TaskDown, id, detail);
         let Some(state) = &mut self.state else {
             let is_stuck = self.loader.as_ref().is_some_and(|loader| loader.retry.is_stuck(at));

@@ -85,7 +85,8 @@ impl Task for TransactionCoordinator {
     }
 
     fn check(&self) -> Result<(), InvariantViolation> {
-        let (ids, timers) = (self.by_id.len(), self.timers.len());
+        let ids = self.by_id.len();
+        let timers = self.timers.len();
         if ids != timers || !(ids..=id_pool().capacity()).contains(&self.stored.count) {
             let detail =
                 format!("{ids} of {} transactional ids have {timers} timers", self.stored.count);

@@ -106,7 +106,8 @@ impl StoredIds {
         wanted: &SubscriptionId,
         ctx: &TaskContext<'_>,
     ) -> VecDeque<(WallTime, SubscriptionId)> {
-        let (own, mut best) = (self.beside(wanted), BTreeSet::new());
+        let own = self.beside(wanted);
+        let mut best = BTreeSet::new();
         for (id, row) in scan(None, ctx).filter(|(id, _)| id != wanted) {
             let held = self.beside(&id);
             let since = evictable_since(&row).filter(|_| held >= own);

@@ -121,7 +121,8 @@ impl PendingMarker {
             Participant::Partition { id, topic, number } => {
                 let found = view.partition_number(topic, *number).filter(|_| view.has_known(*id));
                 found.filter(|partition| partition.led_by().is_some() && !partition.frozen)?;
-                let (topic, command) = (topic.clone(), Command::Marker(self.marker));
+                let topic = topic.clone();
+                let command = Command::Marker(self.marker);
                 let command = PartitionCommand { topic, partition: *number, command };
                 Some(Request::Command(Box::new(command)))
             }

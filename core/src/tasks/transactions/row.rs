@@ -118,7 +118,9 @@ impl TransactionRow {
 
     /// Returns the row with the next epoch, which aborts an open transaction.
     pub(super) fn raised(&self, init: &InitProducer, now: WallTime) -> Self {
-        let (previous, nonce, timeout) = (init.current, Some(init.nonce), init.timeout);
+        let previous = init.current;
+        let nonce = Some(init.nonce);
+        let timeout = init.timeout;
         if self.state == TransactionState::Open {
             Self { previous, nonce, timeout, ..self.fenced(now) }
         } else if self.producer.epoch >= EPOCH_MAX {
@@ -152,8 +154,12 @@ impl TransactionRow {
 
     /// Returns the row of a transaction whose participants all know its outcome.
     pub(super) fn ended(&self, outcome: Outcome, now: WallTime) -> Self {
-        let (state, participants) = (TransactionState::Ended(outcome), BTreeSet::new());
-        Self { state, since: now, participants, ..*self }
+        Self {
+            state: TransactionState::Ended(outcome),
+            since: now,
+            participants: BTreeSet::new(),
+            ..*self
+        }
     }
 
     /// Whether the end of a transaction, by request or by timeout, has replaced this epoch.
@@ -163,7 +169,8 @@ impl TransactionRow {
 
     /// Returns the row that decides the transaction, which may be empty, with the next epoch.
     pub(super) fn decided_with_epoch(&self, outcome: Outcome, now: WallTime) -> Self {
-        let (producer, previous) = (self.next_epoch(), Some(self.producer));
+        let producer = self.next_epoch();
+        let previous = Some(self.producer);
         Self { producer, previous, nonce: None, ..self.decided(outcome, now) }
     }
 

@@ -235,7 +235,8 @@ impl RaftModel {
 
     fn recover(&mut self, node: NodeId, found: &Recovered) -> Result<(), InvariantViolation> {
         let server = self.servers.entry(node).or_default();
-        let (before, vote) = (server.vote, found.vote);
+        let before = server.vote;
+        let vote = found.vote;
         if before.is_some_and(|(term, _)| vote.is_none_or(|(found, _)| found < term)) {
             let detail = format!("{node} had stored the vote {before:?}, but recovered {vote:?}");
             return violated("VoteDurable", detail);
@@ -389,7 +390,8 @@ impl RaftModel {
         if server.snapshot.index >= server.purged {
             return Ok(());
         }
-        let (purged, snapshot) = (server.purged, server.snapshot);
+        let purged = server.purged;
+        let snapshot = server.snapshot;
         let detail =
             format!("{node} purged its log up to {purged}, but its snapshot ends at {snapshot:?}");
         violated("SnapshotCoversPurged", detail)

@@ -34,8 +34,10 @@ impl Server {
     /// Replaces the node's state with the state recovered from disk. Returns an entry that had been
     /// synced but was not recovered, if any.
     pub(super) fn recover(&mut self, found: &Recovered) -> Option<LogId> {
-        let (vote, snapshot_voters) = (found.vote, found.voters.clone());
-        let (purged, snapshot) = (found.purged, found.snapshot);
+        let vote = found.vote;
+        let snapshot_voters = found.voters.clone();
+        let purged = found.purged;
+        let snapshot = found.snapshot;
         let after = Self { vote, purged, snapshot, snapshot_voters, ..Self::default() };
         let before = std::mem::replace(self, after);
         found.log.iter().for_each(|entry| self.append(entry));

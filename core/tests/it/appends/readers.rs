@@ -15,7 +15,8 @@ use crate::harness::Node;
 use crate::tiering::advance;
 
 fn dead_letters(node: &mut Node) -> Vec<ExtendedMessage> {
-    let (topic, from) = ("_dead.orders".parse().expect("valid name"), FetchFrom::Offset(Offset(0)));
+    let topic = "_dead.orders".parse().expect("valid name");
+    let from = FetchFrom::Offset(Offset(0));
     let wait = Duration::ZERO;
     let id = node.request(Request::Fetch { topic, partition: 0, from, count_max: 9, wait });
     messages(node.responses.remove(&id))

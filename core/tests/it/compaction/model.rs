@@ -79,7 +79,8 @@ impl History {
     /// Checks that messages are unchanged and in order, that only superseded messages and old
     /// tombstones are missing, and that no deleted value is back.
     fn check(&self, node: &mut Node) {
-        let (found, now) = (read(node), node.disk.wall);
+        let found = read(node);
+        let now = node.disk.wall;
         let left: Vec<usize> = found.iter().map(|one| one.header().offset.0 as usize).collect();
         assert!(left.is_sorted_by(|a, b| a < b), "{left:?}");
         assert!(found.iter().zip(&left).all(|(record, at)| *record == self.0[*at].0));
@@ -136,7 +137,8 @@ proptest! {
         steps in prop::collection::vec(step(), 1..70),
         adds_store: bool,
     ) {
-        let (mut node, mut history) = (start(), History::default());
+        let mut node = start();
+        let mut history = History::default();
         for step in steps {
             node = run(node, step, &mut history);
             history.check(&mut node);
@@ -144,7 +146,8 @@ proptest! {
         if adds_store {
             // The store keeps entries on disk, so that only the survivors move.
             let before = offsets(&mut node);
-            let (mut options, compaction) = (tiering::options(), Some(false));
+            let mut options = tiering::options();
+            let compaction = Some(false);
             options.archive.iter_mut().for_each(|archive| archive.keep = DAY);
             super::configure(&mut node, super::ConfigPatch { compaction, ..Default::default() });
             node = node.crash_with(options);

@@ -18,8 +18,16 @@ fn subscribe(
     from: StartFrom,
 ) -> Option<ControlResponse> {
     let id: SubscriptionId = name.parse().expect("valid name");
-    let (topics, delivery) = (vec![topic().into()], DeliveryPatch::default());
-    cluster.request(at, ControlRequest::Subscribe { id: id.clone(), topics, from, delivery });
+    let topics = vec![topic().into()];
+    cluster.request(
+        at,
+        ControlRequest::Subscribe {
+            id: id.clone(),
+            topics,
+            from,
+            delivery: DeliveryPatch::default(),
+        },
+    );
     cluster.advance_millis(100);
     let view = cluster.newest_view();
     let created = view.subscriptions[&id].created;

@@ -81,7 +81,8 @@ fn commit_is_answered_after_its_record_and_ends_leases_below_it() {
 fn unchanged_commit_writes_nothing_and_keeps_the_tokens() {
     let mut it = plain("---");
     it.run(commit(1));
-    let (leased, entries) = (it.pull(None), it.log_entries());
+    let leased = it.pull(None);
+    let entries = it.log_entries();
     assert_eq!(it.run(commit(1)).committed, Offset(1));
     assert_eq!(it.log_entries(), entries);
     assert_eq!(it.settle(None, &leased, ACK), 2);
@@ -114,7 +115,8 @@ fn rewind_forgets_acks_attempts_and_tokens() {
     assert_eq!(leased[0].attempt, 1, "epoch 0 leaves tokens unchanged");
     assert_eq!(it.settle(None, &[leased[0], leased[1], leased[3]], ACK), 3);
     // The attempt is appended, but not committed before the rewind.
-    let (subscription, tokens) = (subscription(), vec![leased[2]]);
+    let subscription = subscription();
+    let tokens = vec![leased[2]];
     it.node.request(Request::Settle { subscription, tokens, verdict: nack_for(60 * SECOND) });
     assert_eq!(it.run(commit(1)).lag, 3);
     for _ in 0..2 {

@@ -23,7 +23,8 @@ fn group_id_and_member_id_are_not_interchangeable() {
         let pull = Request::pull_after(subscription.clone(), 1, Duration::ZERO, Vec::new());
         [pull, Request::Settle { subscription, tokens: Vec::new(), verdict: ACK }]
     };
-    let (mut group, mut plain) = (Fixture::group("a"), Fixture::plain("a", usize::MAX));
+    let mut group = Fixture::group("a");
+    let mut plain = Fixture::plain("a", usize::MAX);
     for request in requests(consumer(None)) {
         let error = Refused::Group(GroupError::IsAGroup(subscription()));
         assert_eq!(position_of(group.call(request)), Err(error));

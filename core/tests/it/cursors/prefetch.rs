@@ -23,13 +23,13 @@ impl Fixture {
     }
 
     fn prefetch(&mut self, member: Option<MemberId>) -> Vec<AckToken> {
-        let (subscription, options) = (consumer(member), PrefetchOptions::of_stream(STREAM));
-        let (count_max, wait, received) = (100, Duration::ZERO, Vec::new());
+        let subscription = consumer(member);
+        let options = PrefetchOptions::of_stream(STREAM);
         let id = self.node.request(Request::Prefetch {
             subscription,
-            count_max,
-            wait,
-            received,
+            count_max: 100,
+            wait: Duration::ZERO,
+            received: Vec::new(),
             options,
         });
         self.pulled(id)
@@ -55,7 +55,8 @@ fn only_the_message_that_crashes_its_worker_is_dead_lettered() {
     for (keys, member) in
         ["-----", "aaaaa", "ababc"].into_iter().flat_map(|keys| [(keys, None), (keys, Some(A))])
     {
-        let (mut it, mut done) = (Fixture::strict(keys, member), Vec::new());
+        let mut it = Fixture::strict(keys, member);
+        let mut done = Vec::new();
         for _ in 0..3 {
             done.extend(it.work(member, 2));
             it.advance(ACK_WAIT + SECOND);
@@ -68,7 +69,8 @@ fn only_the_message_that_crashes_its_worker_is_dead_lettered() {
 #[test]
 fn suspects_outlast_the_sessions_of_crashing_members() {
     for handoff in [Handoff::Expire, Handoff::Replace] {
-        let (mut it, mut done) = (Fixture::strict("aaaab", Some(A)), Vec::new());
+        let mut it = Fixture::strict("aaaab", Some(A));
+        let mut done = Vec::new();
         for (generation, member, next) in [(2, A, B), (3, B, A), (4, A, B)] {
             done.extend(it.work(Some(member), 2));
             it.run(assignment(generation, next, handoff));

@@ -308,8 +308,13 @@ fn replicas_on_a_full_disk_move_to_another_node() {
     harness.settle(20);
     for partition in harness.view.partitions.values().cloned().collect::<Vec<_>>() {
         let Partition { id, epoch, version, leader, .. } = *partition;
-        let (added, removed) = (Vec::new(), vec![DiskId(1)]);
-        let adjustment = IsrChange { partition: id, epoch, version, added, removed };
+        let adjustment = IsrChange {
+            partition: id,
+            epoch,
+            version,
+            added: Vec::new(),
+            removed: vec![DiskId(1)],
+        };
         let by = (leader, harness.view.nodes[&leader].boot);
         harness.commit(&Change::Adjust { by, adjustments: vec![adjustment] });
     }
@@ -348,7 +353,8 @@ fn only_a_lasting_imbalance_moves_a_leader() {
         };
         harness.commit(&Change::Rule { rulings: vec![change] });
     };
-    let (home, changes) = (harness.partition().leader, harness.committed.len());
+    let home = harness.partition().leader;
+    let changes = harness.committed.len();
     let other = harness.isr().into_iter().find(|disk| *disk != home);
     // Two imbalances of ten seconds each do not add up.
     for leader in [other, Some(home), other] {

@@ -13,7 +13,8 @@ fn lines(changes: &mut ChangeSummarizer, view: &View) -> Vec<(&'static str, usiz
 
 #[test]
 fn failover_and_recovery_of_many_partitions_take_three_lines() {
-    let (mut harness, mut changes) = (Harness::new(3, 60), ChangeSummarizer::default());
+    let mut harness = Harness::new(3, 60);
+    let mut changes = ChangeSummarizer::default();
     assert_eq!(lines(&mut changes, &harness.view), []);
     let led = harness.view.partitions.values().filter(|one| one.leader == DiskId(1)).count();
     harness.set_all_log_ends();
@@ -35,7 +36,8 @@ fn failover_and_recovery_of_many_partitions_take_three_lines() {
 
 #[test]
 fn deletion_is_reported_although_the_name_exists_again() {
-    let (mut harness, mut changes) = (Harness::new(3, 4), ChangeSummarizer::default());
+    let mut harness = Harness::new(3, 4);
+    let mut changes = ChangeSummarizer::default();
     assert_eq!(lines(&mut changes, &harness.view), []);
     let name = harness.partition().topic;
     harness.commit(&Change::DeleteTopic { name: name.clone(), first: PARTITION, asked: None });

@@ -38,7 +38,8 @@ impl Cluster {
         harness.view = View::default();
         harness.commit(&Change::Found { cluster: ClusterId(7) });
         for (disk, (zone, weight)) in (1..).zip(nodes) {
-            let (zone, capacity) = ((*zone).to_owned(), weight * CAPACITY_NORMAL);
+            let zone = (*zone).to_owned();
+            let capacity = weight * CAPACITY_NORMAL;
             let node = Registration { zone, capacity, ..registration(DiskId(disk), Boot(1)) };
             harness.commit(&Change::Register(node));
         }
@@ -78,7 +79,8 @@ impl Cluster {
     }
 
     fn tick(&mut self) {
-        let (before, started) = (self.harness.view.clone(), self.moves());
+        let before = self.harness.view.clone();
+        let started = self.moves();
         self.harness.tick(TICK);
         self.elapsed += TICK;
         assert!(self.moves().leaders - started.leaders <= LOAD_LEADER_MOVES_MAX as u64);
@@ -212,7 +214,8 @@ fn capacities_and_zones_hold() {
     cluster.run_steady(400, &rates);
     cluster.assert_balanced(&rates);
     assert!(cluster.moves().replicas > 0);
-    let (view, candidates) = (&cluster.harness.view, Candidates::of(&cluster.harness.view));
+    let view = &cluster.harness.view;
+    let candidates = Candidates::of(&cluster.harness.view);
     assert!(view.partitions.values().all(|one| candidates.neglected(&one.replicas).is_none()));
 }
 
@@ -281,7 +284,8 @@ fn extreme_and_unknown_entries_are_harmless() {
 #[test]
 fn pause_in_reports_and_new_controller_undo_nothing() {
     let (mut cluster, rates) = Cluster::balanced();
-    let (moves, counts) = (cluster.moves(), cluster.harness.loads());
+    let moves = cluster.moves();
+    let counts = cluster.harness.loads();
     assert!(counts.iter().any(|(_, led)| *led < 25), "counts are uneven: {counts:?}");
     cluster.assert_still(|cluster| {
         cluster.run(600, || None);

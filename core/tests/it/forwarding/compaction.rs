@@ -38,9 +38,16 @@ fn start_compaction(nodes: &mut BrokerCluster, via: DiskId) {
 }
 
 fn offsets(nodes: &mut BrokerCluster, via: DiskId) -> Vec<u64> {
-    let (mut all, mut from, wait) = (Vec::new(), FetchFrom::Offset(Offset(0)), Duration::ZERO);
+    let mut all = Vec::new();
+    let mut from = FetchFrom::Offset(Offset(0));
     loop {
-        let fetch = Request::Fetch { topic: name(TOPIC), partition: 0, from, count_max: 9, wait };
+        let fetch = Request::Fetch {
+            topic: name(TOPIC),
+            partition: 0,
+            from,
+            count_max: 9,
+            wait: Duration::ZERO,
+        };
         let id = nodes.send(via.0, fetch);
         let Response::Fetched { records, next, end, .. } = &nodes.env.responses[&id] else {
             panic!("expected a page, got {:?}", nodes.env.responses[&id])
@@ -104,7 +111,8 @@ fn new_leader_serves_the_table_wherever_a_round_was_interrupted() {
 #[test]
 fn new_replica_backfills_the_survivors_and_can_lead() {
     let (mut nodes, replicas) = cluster();
-    let (leader, late) = (replicas[0], replicas[2]);
+    let leader = replicas[0];
+    let late = replicas[2];
     rule(&mut nodes, |change| (change.removed, change.dropped) = (vec![late], vec![late]));
     put_all(&mut nodes, leader, "aabbccddee");
     start_compaction(&mut nodes, leader);

@@ -30,9 +30,16 @@ fn group(keys: &str) -> (BrokerCluster, [u128; 3]) {
     let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: GROUPS_LEVEL });
     nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
-    let (id, topics, from) = (subscription(), vec![name("t").into()], StartFrom::Earliest);
-    let (delivery, config, at) = (Delivery::default(), GroupConfig::default(), WallTime(1));
-    nodes.commit(Change::CreateGroup { id, topics, from, delivery, config, at });
+    let id = subscription();
+    let topics = vec![name("t").into()];
+    nodes.commit(Change::CreateGroup {
+        id,
+        topics,
+        from: StartFrom::Earliest,
+        delivery: Delivery::default(),
+        config: GroupConfig::default(),
+        at: WallTime(1),
+    });
     assert_eq!(ChangeIndex(nodes.log.len() as u64), GROUP_CREATED);
     let replicas: Vec<u128> =
         nodes.first_partition("t").replicas.iter().map(|disk| disk.0).collect();
@@ -67,7 +74,8 @@ fn pull(
 
 /// Settles tokens of `A`, and returns the number that were accepted.
 fn settle(nodes: &mut BrokerCluster, disk: u128, tokens: &[AckToken], verdict: Settlement) -> u32 {
-    let (subscription, tokens) = (subscription().member(A), tokens.to_vec());
+    let subscription = subscription().member(A);
+    let tokens = tokens.to_vec();
     let id = nodes.send(disk, Request::Settle { subscription, tokens, verdict });
     match nodes.env.responses.remove(&id) {
         Some(Response::Settled { count, .. }) => count,
@@ -87,8 +95,9 @@ fn member_pipelines_pulls_and_waits_through_another_node() {
     let first = pull(&mut nodes, (other, A), 1, &[]);
     let second = pull(&mut nodes, (other, A), 1, &first);
     assert_eq!(offsets(&second), [1]);
-    let (subscription, wait) = (subscription().member(B), Duration::from_secs(30));
-    let waiting = nodes.send(other, Request::Pull { subscription, count_max: 9, wait });
+    let subscription = subscription().member(B);
+    let waiting = nodes
+        .send(other, Request::Pull { subscription, count_max: 9, wait: Duration::from_secs(30) });
     send(&mut nodes, other, assignment(2, B, Handoff::Drain));
     assert_eq!(settle(&mut nodes, other, &[first[0], second[0]], Settlement::Ack), 2);
     nodes.advance(MOMENT);
@@ -100,8 +109,8 @@ fn accepted_ack_is_not_reported_as_expired_by_its_retry() {
     let (mut nodes, [leader, _, other]) = group("ab");
     let tokens = pull(&mut nodes, (other, A), 1, &[]);
     nodes.set_link(leader, Link::ResponseLost);
-    let (subscription, verdict) = (subscription().member(A), Settlement::Ack);
-    let ack = nodes.send(other, Request::Settle { subscription, tokens, verdict });
+    let subscription = subscription().member(A);
+    let ack = nodes.send(other, Request::Settle { subscription, tokens, verdict: Settlement::Ack });
     nodes.set_link(leader, Link::Good);
     send(&mut nodes, leader, assignment(2, B, Handoff::Drain));
     nodes.advance(Duration::from_secs(9));

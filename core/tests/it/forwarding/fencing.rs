@@ -23,11 +23,17 @@ fn replicated() -> (BrokerCluster, u128) {
 
 /// Returns a fetch, a conditional publish and a purge, all at offset 5.
 fn beyond_the_end() -> [Request; 3] {
-    let (offset, wait) = (Offset(5), Duration::from_secs(30));
+    let offset = Offset(5);
     let from = FetchFrom::Offset(offset);
     let terms = PublishOptions { expected: Some(offset), ..PublishOptions::default() };
     [
-        Request::Fetch { topic: name("t"), partition: 0, from, count_max: 1, wait },
+        Request::Fetch {
+            topic: name("t"),
+            partition: 0,
+            from,
+            count_max: 1,
+            wait: Duration::from_secs(30),
+        },
         Request::Publish(PublishRequest { terms, ..message("t", "a") }),
         Request::Trim { topic: name("t"), partition: 0, below: offset },
     ]

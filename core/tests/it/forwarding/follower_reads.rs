@@ -35,7 +35,8 @@ impl Cluster {
         nodes.commit(Change::Raise { level: KAFKA_LEVEL });
         nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
         let partition = nodes.first_partition("t");
-        let (leader, replicas) = (partition.leader.0, partition.replicas);
+        let leader = partition.leader.0;
+        let replicas = partition.replicas;
         let follower = replicas.iter().find(|disk| disk.0 != leader).expect("a follower").0;
         let other = (1..=4).find(|disk| !replicas.contains(&DiskId(*disk))).expect("a spare node");
         nodes.publish(leader, "t", "first");
@@ -50,7 +51,8 @@ impl Cluster {
 
     /// Sends a fetch for the follower to the node `via`.
     fn fetch(&mut self, via: u128, from: u64, wait: Duration) -> RequestId {
-        let (partition, replica) = (self.nodes.first_partition("t").id, DiskId(self.follower));
+        let partition = self.nodes.first_partition("t").id;
+        let replica = DiskId(self.follower);
         let fetch = ReplicaFetch { partition, replica, from: Offset(from), count_max: 9, wait };
         self.send(via, LocalRequest::ReplicaFetch(fetch))
     }
@@ -98,9 +100,13 @@ impl Cluster {
 fn follower_serves_an_entry_only_once_it_is_committed() {
     let mut cluster = Cluster::new();
     let poll = cluster.fetch(cluster.follower, 1, LONG_POLL);
-    let (id, isolation) = (cluster.nodes.first_partition("t").id, Isolation::ReadUncommitted);
-    let watch =
-        LogWatch { reader: 1, positions: vec![(id, Offset(1))], isolation, wait: LONG_POLL };
+    let id = cluster.nodes.first_partition("t").id;
+    let watch = LogWatch {
+        reader: 1,
+        positions: vec![(id, Offset(1))],
+        isolation: Isolation::ReadUncommitted,
+        wait: LONG_POLL,
+    };
     let watch = cluster.send(cluster.follower, LocalRequest::ReplicaWatch(watch));
     cluster.nodes.env.partitioned = true;
     cluster.nodes.publish(cluster.leader, "t", "second");

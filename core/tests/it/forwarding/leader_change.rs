@@ -29,12 +29,13 @@ fn pending_publishes_are_resolved_by_the_next_leader() {
         if replicated {
             nodes.replicate_once();
         }
-        let (partition, epoch, version, leader) = (before.id, Epoch(1), 1, Some(next));
+        let partition = before.id;
+        let leader = Some(next);
         let [filled, removed, lost, placed, dropped] = [const { Vec::new() }; 5];
         let change = PartitionChange {
             partition,
-            epoch,
-            version,
+            epoch: Epoch(1),
+            version: 1,
             leader,
             filled,
             removed,
@@ -71,12 +72,14 @@ fn request_to_failed_leader_is_resent_to_new_leader_immediately() {
     let pending = nodes.publish(via.0, "t", "a");
     nodes.advance(Duration::from_secs(1));
     assert!(!nodes.env.responses.contains_key(&pending));
-    let (partition, epoch, version, leader) = (before.id, Epoch(1), 1, Some(next));
-    let (removed, [filled, lost, placed, dropped]) = (vec![first], [const { Vec::new() }; 4]);
+    let partition = before.id;
+    let leader = Some(next);
+    let removed = vec![first];
+    let [filled, lost, placed, dropped] = [const { Vec::new() }; 4];
     let change = PartitionChange {
         partition,
-        epoch,
-        version,
+        epoch: Epoch(1),
+        version: 1,
         leader,
         filled,
         removed,
@@ -84,8 +87,8 @@ fn request_to_failed_leader_is_resent_to_new_leader_immediately() {
         placed,
         dropped,
     };
-    let (failed, at) = (vec![(first, Boot(1))], WallTime(9));
-    nodes.commit(Change::Fail { nodes: failed, at, rulings: vec![change] });
+    let failed = vec![(first, Boot(1))];
+    nodes.commit(Change::Fail { nodes: failed, at: WallTime(9), rulings: vec![change] });
     nodes.advance(Duration::from_millis(1));
     assert_eq!(published(nodes.env.responses.get(&pending)), Some((0, false)));
 }
@@ -106,12 +109,13 @@ fn new_leader_rejects_settlements_until_it_is_ready() {
     assert_eq!(settle(&mut nodes, first.0, tokens.clone(), Settlement::Ack), (1, 0));
     nodes.advance(Duration::from_secs(1));
     nodes.env.partitioned = true;
-    let (partition, epoch, version, leader) = (before.id, Epoch(1), 1, Some(next));
+    let partition = before.id;
+    let leader = Some(next);
     let [filled, removed, lost, placed, dropped] = [const { Vec::new() }; 5];
     let change = PartitionChange {
         partition,
-        epoch,
-        version,
+        epoch: Epoch(1),
+        version: 1,
         leader,
         filled,
         removed,
@@ -120,8 +124,8 @@ fn new_leader_rejects_settlements_until_it_is_ready() {
         dropped,
     };
     nodes.commit(Change::Rule { rulings: vec![change] });
-    let (subscription, verdict) = (subscription(), Settlement::Ack);
-    let request = Request::Settle { subscription, tokens, verdict };
+    let request =
+        Request::Settle { subscription: subscription(), tokens, verdict: Settlement::Ack };
     let here = nodes.send(next.0, request.clone());
     assert!(matches!(nodes.env.responses[&here], Response::Refused(Refused::NotReady)));
     let there = nodes.send(via.0, request);

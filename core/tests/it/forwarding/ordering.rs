@@ -139,12 +139,14 @@ fn failover_keeps_order_even_if_entry_node_becomes_leader() {
         for at in 0..20 {
             nodes.send(via, Request::Publish(numbered("t", at)));
         }
-        let (partition, epoch, version, leader) = (before.id, Epoch(1), 1, Some(next));
-        let (removed, [filled, lost, placed, dropped]) = (vec![first], [const { Vec::new() }; 4]);
+        let partition = before.id;
+        let leader = Some(next);
+        let removed = vec![first];
+        let [filled, lost, placed, dropped] = [const { Vec::new() }; 4];
         let change = PartitionChange {
             partition,
-            epoch,
-            version,
+            epoch: Epoch(1),
+            version: 1,
             leader,
             filled,
             removed,
@@ -152,7 +154,8 @@ fn failover_keeps_order_even_if_entry_node_becomes_leader() {
             placed,
             dropped,
         };
-        let (failed, at) = (vec![(first, Boot(1))], WallTime(9));
+        let failed = vec![(first, Boot(1))];
+        let at = WallTime(9);
         nodes.commit(Change::Fail { nodes: failed, at, rulings: vec![change] });
         for at in 20..40 {
             nodes.send(via, Request::Publish(numbered("t", at)));
@@ -193,15 +196,18 @@ fn forwarding_keeps_every_attribute() {
     let last = PublishRequest { terms, ..numbered("t", 2) };
     nodes.send(via, Request::PublishBatch(items.to_vec(), Routed::default()));
     nodes.send(via, Request::Publish(last.clone()));
-    let (from, wait) = (FetchFrom::Offset(Offset(0)), Duration::ZERO);
-    let id = nodes
-        .send(via, Request::Fetch { topic: name("t"), partition: 0, from, count_max: 9, wait });
+    let from = FetchFrom::Offset(Offset(0));
+    let id = nodes.send(
+        via,
+        Request::Fetch { topic: name("t"), partition: 0, from, count_max: 9, wait: Duration::ZERO },
+    );
     let Response::Fetched { records, .. } = &nodes.env.responses[&id] else {
         panic!("expected fetched records")
     };
     assert_eq!(records.len(), 3);
     for (record, item) in records.iter().zip(items.into_iter().chain([last])) {
-        let (time, timing) = (record.header().time.0, record.header().timing);
+        let time = record.header().time.0;
+        let timing = record.header().timing;
         let after = |at: WallTime| Duration::from_millis(at.0 - time);
         assert_eq!((timing.expires.map(after), after(timing.due)), (terms.ttl, terms.delay));
         assert_eq!((timing.priority, record.body()), (priority, Ok(Body::Message(item.draft))));

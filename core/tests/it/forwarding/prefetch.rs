@@ -10,10 +10,18 @@ const STREAM: StreamId = StreamId::MAX;
 const PAST_ACK_WAIT: Duration = Duration::from_secs(6);
 
 fn prefetch(nodes: &mut BrokerCluster, disk: u128) -> Vec<AckToken> {
-    let (subscription, options) = (subscription(), PrefetchOptions::of_stream(STREAM));
-    let (count_max, wait, received) = (100, Duration::ZERO, Vec::new());
-    let id =
-        nodes.send(disk, Request::Prefetch { subscription, count_max, wait, received, options });
+    let subscription = subscription();
+    let options = PrefetchOptions::of_stream(STREAM);
+    let id = nodes.send(
+        disk,
+        Request::Prefetch {
+            subscription,
+            count_max: 100,
+            wait: Duration::ZERO,
+            received: Vec::new(),
+            options,
+        },
+    );
     pulled(nodes, id).into_iter().map(|one| one.token).collect()
 }
 
@@ -46,7 +54,8 @@ fn next_leader_knows_which_leases_are_prefetched() {
     subscribe(&mut nodes, &["t"]);
     nodes.advance(Duration::from_secs(1));
     let replicas = nodes.first_partition("t").replicas;
-    let (first, next) = (replicas[0].0, replicas[1].0);
+    let first = replicas[0].0;
+    let next = replicas[1].0;
     nodes.publish(first, "t", "a");
     let leased = prefetch(&mut nodes, first);
     nodes.query_log_end(first, "t");

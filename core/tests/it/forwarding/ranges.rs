@@ -396,13 +396,20 @@ fn group_member_waits_for_the_member_that_owns_the_donor() {
     publish(&mut nodes, "new", 3);
     let members = [MemberId(1), MemberId(2)];
     for (partition, member) in (0..).zip(members) {
-        let (generation, owner, handoff) = (Generation(1), Some(member), Handoff::Drain);
-        change_cursor(&mut nodes, partition, CursorAction::Assign { generation, owner, handoff });
+        let owner = Some(member);
+        change_cursor(
+            &mut nodes,
+            partition,
+            CursorAction::Assign { generation: Generation(1), owner, handoff: Handoff::Drain },
+        );
     }
     let received = [1, 0, 1].map(|at| {
         nodes.advance(A_WHILE);
-        let (member, wait) = (subscription().member(members[at]), Duration::ZERO);
-        let id = nodes.send(1, Request::Pull { subscription: member.clone(), count_max: 9, wait });
+        let member = subscription().member(members[at]);
+        let id = nodes.send(
+            1,
+            Request::Pull { subscription: member.clone(), count_max: 9, wait: Duration::ZERO },
+        );
         let messages = pulled(&mut nodes, id);
         let tokens = messages.iter().map(|one| one.token).collect();
         nodes.send(1, Request::Settle { subscription: member, tokens, verdict: Settlement::Ack });

@@ -44,7 +44,8 @@ fn records() -> [AccessRecord; 4] {
         topics: Some(6),
         stored_bytes: Some(7),
     };
-    let (principal, topics) = (name("*"), vec![name(">")]);
+    let principal = name("*");
+    let topics = vec![name(">")];
     let quota = Quota { name: name("q"), principal, topics, is_shared: true, limits };
     [
         AccessRecord::Role(role),

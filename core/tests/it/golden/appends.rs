@@ -23,7 +23,8 @@ fn extended_entries_and_appends_have_their_bytes() {
     forms.entry("null", Body::Extended(ExtendedMessage::default(), BatchPosition::Last(None)));
     forms.entry("empty-continued", Body::Extended(empty, BatchPosition::Continued));
     forms.entry("full-last", Body::Extended(full.clone(), last(3)));
-    let (expected_offset, leader_epoch) = (Some(Offset(3)), Some(Epoch(4)));
+    let expected_offset = Some(Offset(3));
+    let leader_epoch = Some(Epoch(4));
     let writer = Some(writer("w", 2, 300));
     let request = AppendBatch { writer, expected_offset, leader_epoch, ..batch(vec![full]) };
     forms.add("append", &wire::encode(&Command::Append(request)));

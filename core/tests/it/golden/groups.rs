@@ -47,14 +47,32 @@ fn inheritance() -> Inheritance {
 #[test]
 fn changes_and_control_records_have_their_bytes() {
     let mut forms = Encodings::default();
-    let (topics, at) = (|| vec![name("t")], WallTime(6));
+    let topics = || vec![name("t")];
+    let at = WallTime(6);
     let config =
         || GroupConfig { session_timeout: TIMEOUT, metadata: [(name("k"), name("v"))].into() };
-    let (id, from, delivery) = (name("g"), StartFrom::Earliest, Delivery::default());
-    let create = Change::CreateGroup { id, topics: topics(), from, delivery, config: config(), at };
+    let id = name("g");
+    let delivery = Delivery::default();
+    let create = Change::CreateGroup {
+        id,
+        topics: topics(),
+        from: StartFrom::Earliest,
+        delivery,
+        config: config(),
+        at,
+    };
     forms.change("create-group", create);
-    let (id, created, delivery, config) = (name("g"), CREATED, DeliveryPatch::default(), config());
-    let configure = Change::ConfigureGroup { id, created, topics: topics(), delivery, config, at };
+    let id = name("g");
+    let created = CREATED;
+    let config = config();
+    let configure = Change::ConfigureGroup {
+        id,
+        created,
+        topics: topics(),
+        delivery: DeliveryPatch::default(),
+        config,
+        at,
+    };
     forms.change("configure-group", configure);
     for resize in [
         Resize::Grow { partitions: 4 },
@@ -83,7 +101,8 @@ fn changes_and_control_records_have_their_bytes() {
 #[test]
 fn cursor_and_range_commands_have_their_bytes() {
     let mut forms = Encodings::default();
-    let (generation, owner) = (GENERATION, Some(MEMBER));
+    let generation = GENERATION;
+    let owner = Some(MEMBER);
     let commit =
         CursorAction::Commit { offset: Offset(1), generation: Some(generation), member: owner };
     let targets = [CursorTarget::Earliest, CursorTarget::Latest, CursorTarget::Offset(Offset(1))];
@@ -121,7 +140,8 @@ fn cursor_and_range_commands_have_their_bytes() {
 #[test]
 fn coordinator_requests_and_replies_have_their_bytes() {
     let mut forms = Encodings::default();
-    let (instance, session_timeout) = (Some(name("i")), Some(TIMEOUT));
+    let instance = Some(name("i"));
+    let session_timeout = Some(TIMEOUT);
     let actions = [
         GroupAction::Join { member: MEMBER, instance, session_timeout },
         GroupAction::Heartbeat(MEMBER),

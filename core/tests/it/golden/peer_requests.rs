@@ -60,7 +60,8 @@ fn requests_have_their_bytes() {
             Request::AwaitTurn { subscription: name("s"), lasts: DURATION, waited: DURATION },
         ),
     ] {
-        let (believed, request) = (vec![(PartitionId(1), Epoch(2))], Arc::new(request));
+        let believed = vec![(PartitionId(1), Epoch(2))];
+        let request = Arc::new(request);
         let bytes = wire::encode_request(&PeerRequest {
             hops: Hops::NONE,
             lasts: DURATION,
@@ -103,17 +104,22 @@ fn errors() -> Vec<Response> {
 
 #[test]
 fn responses_have_their_bytes() {
-    let (of, partition) = (PartitionId(1), 2);
+    let of = PartitionId(1);
+    let partition = 2;
     let record = Record::seal(of, header(true), &Body::Message(draft(b"body")));
     let published = Response::Published { partition, offset: Offset(4), duplicate: true };
-    let (records, next, start, end) = (vec![record.clone()], Offset(5), Offset(1), Offset(6));
+    let records = vec![record.clone()];
+    let start = Offset(1);
     let delivered = Delivered { topic: name("t"), partition, record, token: token() };
     let mut forms = Encodings::default();
     for (label, response) in [
         ("published", published.clone()),
         ("batch", Response::Batch(vec![published, Response::Unknown])),
         ("batch-errors", Response::Batch(errors())),
-        ("fetched", Response::Fetched { of, partition, records, next, start, end }),
+        (
+            "fetched",
+            Response::Fetched { of, partition, records, next: Offset(5), start, end: Offset(6) },
+        ),
         ("trimmed", Response::Trimmed { start }),
         ("pulled", Response::Pulled(vec![delivered])),
         ("settled", Response::Settled { count: 3, expired: vec![token()] }),

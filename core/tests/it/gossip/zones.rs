@@ -47,7 +47,8 @@ impl Regions {
     fn advance(&mut self, millis: u64) {
         for _ in 0..millis {
             self.network.now += 1_000;
-            let (now, mut sent) = (self.network.now, Vec::new());
+            let now = self.network.now;
+            let mut sent = Vec::new();
             for packet in self.in_flight.remove(&now).unwrap_or_default() {
                 let receiver = receiver_of(&packet);
                 sent.extend(self.network.deliver(packet).into_iter().map(|it| (receiver, it)));
@@ -105,9 +106,11 @@ fn distant_members_are_never_suspected() {
 #[test]
 fn most_traffic_stays_in_the_zone_and_every_member_is_probed() {
     let mut regions = Regions::zone_aware();
-    (regions.local_packets, regions.remote_packets) = (0, 0);
+    regions.local_packets = 0;
+    regions.remote_packets = 0;
     regions.advance(20_000);
-    let (local, remote) = (regions.local_packets, regions.remote_packets);
+    let local = regions.local_packets;
+    let remote = regions.remote_packets;
     assert!(2 * local > 3 * remote, "{local} local and {remote} remote packets");
     for node in 0..NODES {
         let latencies = regions.network.machine(node).latencies();

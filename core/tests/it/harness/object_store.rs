@@ -17,7 +17,8 @@ impl Disk {
         (first, below): (EntryIndex, EntryIndex),
         bytes_max: u64,
     ) -> Segment {
-        let (mut log_bytes, mut is_continued) = (0, false);
+        let mut log_bytes = 0;
+        let mut is_continued = false;
         let entries = self.entries(partition, below);
         let records = entries.skip_while(|record| record.header().index < first);
         let records: Vec<Record> = records
@@ -28,7 +29,8 @@ impl Disk {
                 is_wanted
             })
             .collect();
-        let (begin, last) = (records[0].header(), records[records.len() - 1].header());
+        let begin = records[0].header();
+        let last = records[records.len() - 1].header();
         assert_eq!(begin.index, first, "the entries to upload are on disk");
         let end = if last.is_message { last.offset.next() } else { last.offset };
         let segment = Segment {
@@ -70,9 +72,16 @@ impl Disk {
         let remaining: Vec<Record> = records.iter().flat_map(survivors).collect();
         let Segment { last, end, to, .. } = segments[segments.len() - 1];
         let log_bytes = remaining.iter().map(|record| record.len() as u64).sum();
-        let (messages, compaction) = (remaining.len() as u64, number);
-        let segment =
-            Segment { epoch, last, end, to, log_bytes, messages, compaction, ..segments[0] };
+        let segment = Segment {
+            epoch,
+            last,
+            end,
+            to,
+            log_bytes,
+            messages: remaining.len() as u64,
+            compaction: number,
+            ..segments[0]
+        };
         self.objects.insert(segment.name(cluster, partition), remaining);
         ArchiveDone::Compacted(vec![segment])
     }
@@ -141,7 +150,8 @@ impl Disk {
     /// Deletes every object of a partition.
     fn abandon(&mut self, cluster: ClusterId, partition: PartitionId) -> ArchiveDone {
         let home = RemotePartition { cluster, partition };
-        let (log, states) = (Segment::prefix(cluster, partition), Origin::prefix(home));
+        let log = Segment::prefix(cluster, partition);
+        let states = Origin::prefix(home);
         self.objects.retain(|name, _| !name.starts_with(&log));
         self.remote_checkpoints.retain(|name, _| !name.starts_with(&states));
         ArchiveDone::Done

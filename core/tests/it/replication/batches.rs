@@ -32,8 +32,8 @@ impl ReplicaCluster {
                 ExtendedMessage { payload: Some(vec![7; bytes].into()), ..Default::default() };
             let id = format!("w{count}").parse().expect("valid name");
             let writer = WriterSequence { id, epoch: ctx.replica.last().0, sequence: 0 };
-            let (messages, writer) =
-                (vec![(message, None); count as usize], WriterBatch { writer, count });
+            let messages = vec![(message, None); count as usize];
+            let writer = WriterBatch { writer, count };
             let records = ctx.replica.append_batch(messages, Some(writer), None, WallTime(0));
             replication.appended(records, ctx);
         });

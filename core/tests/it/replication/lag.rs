@@ -12,7 +12,8 @@ fn distant_follower_rejoins_isr_under_continuous_load() {
     let mut cluster = ReplicaCluster::new(2, 2);
     cluster.heal(Duration::from_secs(1));
     let leader = cluster.partition().leader;
-    let (at, follower) = (cluster.position(leader), 2 - cluster.position(leader) - 1);
+    let at = cluster.position(leader);
+    let follower = 2 - cluster.position(leader) - 1;
     cluster.crash(follower, 0);
     cluster.declare_failed(follower, 0);
     cluster.advance(Duration::from_secs(1));
@@ -20,7 +21,8 @@ fn distant_follower_rejoins_isr_under_continuous_load() {
     cluster.restart(follower);
     for _ in 0..if is_long_tier() { 4_000 } else { 1_500 } {
         // The leader syncs the next message before the follower acknowledges this one.
-        let (packets, reads) = (cluster.packets.len(), cluster.env.reads.len());
+        let packets = cluster.packets.len();
+        let reads = cluster.env.reads.len();
         assert!(cluster.publish(at).is_some());
         cluster.sync(at, usize::MAX);
         (0..reads).for_each(|_| cluster.read(0));

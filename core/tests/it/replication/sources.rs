@@ -59,7 +59,8 @@ impl Setup {
     /// got from the leader and from the follower. `tamper` sees the follower's messages to it, and
     /// returns whether to deliver them.
     fn copy(mut self, tamper: impl Fn(&mut ReplicaMessage) -> bool) -> (usize, usize) {
-        let (cluster, new) = (&mut self.cluster, self.new);
+        let cluster = &mut self.cluster;
+        let new = self.new;
         let rulings = vec![PartitionChange { placed: vec![new], ..cluster.empty_change() }];
         cluster.commit(&Change::Rule { rulings });
         (0..3).for_each(|at| cluster.update_view(at));

@@ -26,7 +26,8 @@ proptest! {
         let mut all = next.concat();
         all.sort_unstable();
         prop_assert_eq!(all, Vec::from_iter(partitions.iter().copied()));
-        let (quota, larger) = (partitions.len() / members, partitions.len() % members);
+        let quota = partitions.len() / members;
+        let larger = partitions.len() % members;
         prop_assert!(next.iter().all(|owned| (quota..=quota + 1).contains(&owned.len())));
 
         // A member can keep its quota, and `larger` members can keep one more.

@@ -45,14 +45,16 @@ impl Fixture {
 
     /// Makes `first` the only member, in the stable generation 1.
     fn with_member(nodes: u128, first: ClassicJoin) -> Self {
-        let (mut fixture, member) = (Self::new(nodes), first.member.clone());
+        let mut fixture = Self::new(nodes);
+        let member = first.member.clone();
         assert_eq!(joined(fixture.join(first)).generation, 1);
         assert_eq!(fixture.sync(&member, 1, &[member.as_str()]), assigned(&member));
         fixture
     }
 
     fn create(&mut self) {
-        let (id, topics) = (self.group.clone(), vec![name("t")]);
+        let id = self.group.clone();
+        let topics = vec![name("t")];
         self.cluster.commit(Change::ExtendGroup { id, topics, at: WallTime(1) });
     }
 
@@ -85,7 +87,8 @@ impl Fixture {
     /// Syncs. Each of `members` is assigned its own id, and the partition at its position.
     fn sync(&mut self, member: &str, generation: i32, members: &[&str]) -> ClassicReply {
         let assignments = members.iter().zip(0..).map(|(id, number)| {
-            let (data, partitions) = (id.to_string().into(), vec![(name("t"), vec![number])]);
+            let data = id.to_string().into();
+            let partitions = vec![(name("t"), vec![number])];
             (id.to_string(), MemberAssignment { data, partitions })
         });
         self.classic(ClassicAction::Sync(claim(member, generation), assignments.collect()))
@@ -242,7 +245,8 @@ fn group_has_one_kind_of_member_at_a_time() {
 #[test]
 fn recreated_group_starts_without_members() {
     let mut fixture = Fixture::with_member(1, request("a", JoinKind::New));
-    let (id, disk) = (fixture.group.clone(), fixture.coordinator());
+    let id = fixture.group.clone();
+    let disk = fixture.coordinator();
     let created = fixture.cluster.view(disk).subscriptions[&id].created;
     fixture.cluster.commit(Change::Unsubscribe { id, created, unused_since: None, asked: None });
     fixture.create();
@@ -272,7 +276,9 @@ fn team_that_fills_a_coordinator_leaves_a_reserve() {
             response => GroupReply::decode(&reply_of(response)).is_ok(),
         }
     };
-    let (mut red, mut blue, large) = (names("red"), names("blue"), 1_000_000);
+    let mut red = names("red");
+    let mut blue = names("blue");
+    let large = 1_000_000;
     let small = red.next();
     assert!(admits(small.clone(), join(JoinKind::New, 1)));
     assert_eq!((0..70).take_while(|_| admits(red.next(), join(JoinKind::New, large))).count(), 55);

@@ -46,17 +46,29 @@ impl Fixture {
     }
 
     fn creation(&self, pattern: &str) -> Change {
-        let (id, topics) = (self.group.clone(), vec![pattern.parse().expect("valid pattern")]);
-        let (from, delivery) = (StartFrom::Earliest, Delivery::default());
-        let (config, at) = (GroupConfig::default(), WallTime(1));
-        Change::CreateGroup { id, topics, from, delivery, config, at }
+        let id = self.group.clone();
+        let topics = vec![pattern.parse().expect("valid pattern")];
+        Change::CreateGroup {
+            id,
+            topics,
+            from: StartFrom::Earliest,
+            delivery: Delivery::default(),
+            config: GroupConfig::default(),
+            at: WallTime(1),
+        }
     }
 
     fn configuration(&self, topics: &[&str]) -> Change {
         let GroupRequest { group: id, created, .. } = self.group_request(GroupAction::Describe);
         let topics = topics.iter().map(|topic| name(topic).into()).collect();
-        let (delivery, config) = (DeliveryPatch::default(), GroupConfig::default());
-        Change::ConfigureGroup { id, created, topics, delivery, config, at: WallTime(1) }
+        Change::ConfigureGroup {
+            id,
+            created,
+            topics,
+            delivery: DeliveryPatch::default(),
+            config: GroupConfig::default(),
+            at: WallTime(1),
+        }
     }
 
     fn deletion(&self) -> Change {
@@ -164,8 +176,10 @@ fn leave(member: u64) -> GroupAction {
 }
 
 fn validate(generation: u64, member: u64) -> GroupAction {
-    let (generation, member) = (Some(Generation(generation)), Some(MemberId(member)));
-    GroupAction::Validate { generation, member }
+    GroupAction::Validate {
+        generation: Some(Generation(generation)),
+        member: Some(MemberId(member)),
+    }
 }
 
 fn decode(response: Response) -> GroupReply {
@@ -291,7 +305,8 @@ fn draining() -> (Fixture, Request) {
     fixture.join(1);
     fixture.settled();
     (0..10).for_each(|id| _ = fixture.cluster.publish(1, "t", &id.to_string()));
-    let (subscription, mut tokens) = (fixture.group.member(MemberId(1)), Vec::new());
+    let subscription = fixture.group.member(MemberId(1));
+    let mut tokens = Vec::new();
     while tokens.len() < 10 {
         let pull =
             Request::Pull { subscription: subscription.clone(), count_max: 10, wait: SECOND };
@@ -475,7 +490,8 @@ fn new_coordinator_waits_for_the_view_of_its_predecessor() {
     fixture.cluster.env.task_messages.push_back(message);
     assert_eq!(fixture.describe().generation, Generation(2));
 
-    let (disks, elected) = (fixture.cluster.disks(), fixture.cluster.log.len() - 1);
+    let disks = fixture.cluster.disks();
+    let elected = fixture.cluster.log.len() - 1;
     disks.iter().for_each(|&disk| fixture.cluster.apply_up_to(disk, elected));
     fixture.cluster.advance(SECOND);
     assert!(is_not_ready(&fixture.send(fixture.coordinator(), heartbeat(1))));
@@ -488,8 +504,9 @@ fn new_coordinator_waits_for_the_view_of_its_predecessor() {
 #[test]
 fn generation_overtakes_that_of_a_restored_cursor() {
     let mut fixture = Fixture::new(3, 2);
-    let (generation, owner, handoff) = (Generation(50), Some(MemberId(9)), Handoff::Release);
-    fixture.cursor(("t", 1), CursorAction::Assign { generation, owner, handoff });
+    let generation = Generation(50);
+    let owner = Some(MemberId(9));
+    fixture.cursor(("t", 1), CursorAction::Assign { generation, owner, handoff: Handoff::Release });
     fixture.join(1);
     assert_eq!(fixture.settled(), [(1, 2)]);
     assert_eq!(fixture.describe().generation, Generation(51));
@@ -500,7 +517,9 @@ fn audit_restores_an_owner_that_a_partition_has_lost() {
     let mut fixture = Fixture::new(1, 1);
     fixture.ask(join(1, None, Some(SECOND * 100)));
     fixture.settled();
-    let (generation, owner, handoff) = (Generation(1), None, Handoff::Release);
+    let generation = Generation(1);
+    let owner = None;
+    let handoff = Handoff::Release;
     assert_eq!(fixture.cursor(("t", 0), CursorAction::Assign { generation, owner, handoff }), None);
     fixture.cluster.advance(SECOND * 60);
     fixture.ask(heartbeat(1));

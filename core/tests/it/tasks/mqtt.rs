@@ -83,13 +83,14 @@ impl Fixture {
     fn connect(&mut self, will: Option<Will>) -> Connected {
         let reply = self.try_connect(|connect| connect.will = will);
         let SessionReply::Connected(connected) = reply else { panic!("{reply:?}") };
-        (self.epoch, self.sequence) = (connected.epoch, 0);
+        self.epoch = connected.epoch;
+        self.sequence = 0;
         connected
     }
 
     fn disconnect(&mut self, is_normal: bool, expiry_secs: Option<u32>) {
-        let (client, epoch) = (CLIENT.to_owned(), self.epoch);
-        let request = Disconnect { client, epoch, is_normal, expiry_secs };
+        let request =
+            Disconnect { client: CLIENT.to_owned(), epoch: self.epoch, is_normal, expiry_secs };
         assert_eq!(self.ask(SessionRequest::Disconnect(request)), SessionReply::Done);
     }
 
@@ -115,12 +116,14 @@ impl Fixture {
 
     fn subscribe(&mut self, filter: &str, qos: Qos) {
         let options = SubscriptionOptions { qos, ..SubscriptionOptions::default() };
-        let (filter, from) = (filter.parse().expect("a filter"), vec![self.end()]);
+        let filter = filter.parse().expect("a filter");
+        let from = vec![self.end()];
         self.update(vec![Operation::Subscribe(MqttSubscription { filter, options, from })]);
     }
 
     fn watch(&mut self, after: Option<&Notices>, gone: Vec<u64>) -> Notices {
-        let (partition, cursor) = (SessionRequest::partition_of(CLIENT), after.map(|it| it.cursor));
+        let partition = SessionRequest::partition_of(CLIENT);
+        let cursor = after.map(|it| it.cursor);
         let watch = Watch { partition, node: NODE, cursor, topics: vec![name("t")], gone };
         let reply = self.ask(SessionRequest::Watch(watch));
         let SessionReply::Notices(notices) = reply else { panic!("{reply:?}") };
@@ -164,7 +167,8 @@ fn publish(packet_id: u16, topic: &str) -> Operation {
 fn takeover_fences_and_wakes_the_old_connection() {
     let mut fixture = Fixture::new();
     assert!(!fixture.connect(None).session_present);
-    let (first, old) = (fixture.watch(None, vec![]), fixture.next_update(vec![publish(1, "a")]));
+    let first = fixture.watch(None, vec![]);
+    let old = fixture.next_update(vec![publish(1, "a")]);
     let stranger = fixture.try_connect(|connect| connect.owner = "user:b".to_owned());
     assert_eq!(stranger, SessionReply::Refused(SessionError::NotOwner));
     assert!(fixture.connect(None).session_present);
@@ -280,7 +284,8 @@ fn connection_breaks_once_its_node_has_been_down_for_some_seconds() {
     let disk = (1..=3).map(DiskId).find(|disk| *disk != leader.leader).expect("another node");
     fixture
         .try_connect(|connect| (connect.connection.node.disk, connect.will) = (disk, will("w", 0)));
-    let (nodes, at) = (vec![(disk, Boot(1))], fixture.cluster.now.wall);
+    let nodes = vec![(disk, Boot(1))];
+    let at = fixture.cluster.now.wall;
     fixture.cluster.commit(Change::Fail { nodes, at, rulings: Vec::new() });
     for (seconds, is_open) in [(6, true), (3, false)] {
         let request = SessionRequest::DescribeSession(CLIENT.to_owned()).to_request();
@@ -354,9 +359,10 @@ fn retained_messages_are_current_and_paged_by_name() {
         fixture.publish(&MqttMessage { retain: true, payload: payload.into(), ..message(topic) });
     }
     for _ in 0..2 {
-        let (filter, ends) = ("a/#".parse().ok(), vec![fixture.end()]);
-        let (mut read, mut found) =
-            (ReadRetained { filter, after: None, ends, count_max: 1 }, vec![]);
+        let filter = "a/#".parse().ok();
+        let ends = vec![fixture.end()];
+        let mut read = ReadRetained { filter, after: None, ends, count_max: 1 };
+        let mut found = vec![];
         while let SessionReply::Retained(page) =
             fixture.ask(SessionRequest::ReadRetained(read.clone()))
         {
@@ -428,15 +434,16 @@ proptest! {
 
 #[test]
 fn principal_that_fills_the_sessions_leaves_a_reserve() {
-    let (mut fixture, partition) =
-        (Fixture::with_small_tables(), SessionRequest::partition_of(CLIENT));
+    let mut fixture = Fixture::with_small_tables();
+    let partition = SessionRequest::partition_of(CLIENT);
     let names = (0..).map(|number| format!("c{number}"));
     let clients: Vec<_> =
         names.filter(|one| SessionRequest::partition_of(one) == partition).take(200).collect();
     let is_refused = |fixture: &mut Fixture, client: &String| {
         let message = MqttMessage { payload: vec![0; 250_000].into(), ..message("gone") };
         let reply = fixture.try_connect(|connect| {
-            (connect.client, connect.owner) = (client.clone(), "user:b".to_owned());
+            connect.client = client.clone();
+            connect.owner = "user:b".to_owned();
             connect.will = Some(Will { topic: name("t"), message, delay_secs: 0 });
         });
         reply == SessionReply::Refused(SessionError::Full)
@@ -457,13 +464,15 @@ fn principal_that_fills_the_sessions_leaves_a_reserve() {
 fn topic_that_fills_the_retained_messages_leaves_a_reserve() {
     let mut fixture = Fixture::with_small_tables();
     fixture.cluster.create_topic("u", 1);
-    let (partition, topics) = (RETAINED_PARTITION, vec![name("t"), name("u")]);
+    let partition = RETAINED_PARTITION;
+    let topics = vec![name("t"), name("u")];
     let watch = Watch { partition, node: NODE, cursor: None, topics, gone: Vec::new() };
     fixture.ask(SessionRequest::Watch(watch));
     // Returns the numbers of retained and of dropped messages.
     let mut retain = |topic: &str, numbers: std::ops::Range<usize>, bytes: usize| {
         for number in numbers {
-            let (payload, bare) = (vec![0; bytes].into(), message(&format!("{topic}/{number}")));
+            let payload = vec![0; bytes].into();
+            let bare = message(&format!("{topic}/{number}"));
             let mut request = brokers::message(topic, &format!("m{number}-{bytes}"));
             let id = request.draft.envelope.id.clone();
             request.draft = MqttMessage { payload, retain: true, ..bare }.to_draft(id);

@@ -255,13 +255,13 @@ fn load_is_repeated_if_the_checksum_differs() {
     let append = |payload| {
         let messages =
             vec![ExtendedMessage { key: Some("tx".into()), payload, ..Default::default() }];
-        let (source, writer, expected_offset, leader_epoch) = (Source(u64::MAX), None, None, None);
+        let source = Source(u64::MAX);
         command(Command::Append(AppendBatch {
             source,
             messages,
-            writer,
-            expected_offset,
-            leader_epoch,
+            writer: None,
+            expected_offset: None,
+            leader_epoch: None,
         }))
     };
     let follower = leader(&cluster) % 3 + 1;

@@ -56,7 +56,8 @@ impl Fixture {
     }
 
     fn ask(&mut self, action: TransactionAction) -> TransactionReply {
-        let (node, request) = (self.coordinator(), self.request(action));
+        let node = self.coordinator();
+        let request = self.request(action);
         TransactionReply::decode(&reply_of(self.cluster.request(node, request))).expect("a reply")
     }
 
@@ -198,7 +199,8 @@ fn end_epoch(epoch: u16, outcome: Outcome) -> TransactionAction {
 
 #[test]
 fn end_of_an_epoch_can_be_repeated_but_does_not_reach_the_next_transaction() {
-    let (mut fixture, invalid) = (Fixture::new(), Refused(TransactionError::InvalidState));
+    let mut fixture = Fixture::new();
+    let invalid = Refused(TransactionError::InvalidState);
     assert_eq!(fixture.ask(end_epoch(0, Outcome::Commit)), invalid);
     assert_eq!(fixture.add(0, 0), Done);
     assert_eq!(fixture.ask(end_epoch(0, Outcome::Commit)), Producer(producer(1)));
@@ -214,7 +216,8 @@ fn end_of_an_epoch_can_be_repeated_but_does_not_reach_the_next_transaction() {
 
 #[test]
 fn last_epoch_commits_under_its_own_id_and_then_gets_a_new_one() {
-    let (mut fixture, last) = (Fixture::new(), i16::MAX as u16 - 1);
+    let mut fixture = Fixture::new();
+    let last = i16::MAX as u16 - 1;
     for epoch in 1..=last {
         assert_eq!(fixture.init(u64::from(epoch) + 1, None), Producer(producer(epoch)));
     }

@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn cost_ceiling_caps_the_size() {
-        let (node_monthly_cost, max_monthly_cost) = (Some(0.1), Some(0.6));
+        let node_monthly_cost = Some(0.1);
+        let max_monthly_cost = Some(0.6);
         let limits = Autoscaling { node_monthly_cost, max_monthly_cost, ..limits() };
         assert_eq!(outcome(&limits, &advice(4, 8), 900), (6, "Scaled"));
         assert_eq!(outcome(&limits, &advice(6, 8), 900), (6, "CostCeiling"));

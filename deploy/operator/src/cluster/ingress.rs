@@ -28,7 +28,8 @@ pub async fn apply(scope: &Scope, cluster: &SprawlCluster) -> Result<()> {
 }
 
 fn ingress(cluster: &SprawlCluster) -> Option<Value> {
-    let (settings, name) = (cluster.spec.ingress.as_ref()?, cluster.name_any());
+    let settings = cluster.spec.ingress.as_ref()?;
+    let name = cluster.name_any();
     let mut metadata = objects::metadata(cluster, &name);
     metadata["annotations"] = json!(settings.annotations);
     let backend = json!({"service": {"name": name, "port": {"name": "http"}}});

@@ -58,7 +58,8 @@ pub async fn reconcile(scope: Scope, cluster: SprawlCluster) -> Result<Duration>
 async fn converge(scope: &Scope, cluster: &SprawlCluster, status: &mut Status) -> Result<Duration> {
     let spec = &cluster.spec;
     let mut workload = Workload::read(scope, cluster).await?;
-    let (replicas, in_use) = (workload.replicas(), workload.volumes.replicas_in_use());
+    let replicas = workload.replicas();
+    let in_use = workload.volumes.replicas_in_use();
     let target = match &spec.autoscaling {
         Some(limits) => {
             let size = status.target_replicas.or(replicas).unwrap_or(spec.replicas.max(in_use));
@@ -141,7 +142,8 @@ async fn autoscale(
     let scaled_at = parse_time(status.last_scale_time.get_or_insert_with(|| rfc3339(now())));
     let size = observed.replicas;
     let decision = autoscaler::decide(limits, size, &advice, scaled_at.unwrap_or_default(), now());
-    let (reason, message) = (decision.reason, &decision.message);
+    let reason = decision.reason;
+    let message = &decision.message;
     status.conditions.set("Autoscaling", decision.follows_advice(), reason, message);
     if decision.target == size {
         return None;

@@ -29,7 +29,8 @@ struct Settings {
 }
 
 pub fn template(cluster: &SprawlCluster) -> Value {
-    let (spec, name) = (&cluster.spec, cluster.name_any());
+    let spec = &cluster.spec;
+    let name = cluster.name_any();
     let settings = Settings::of(cluster);
     let mut labels = json!(spec.pod_labels.clone().unwrap_or_default());
     for (key, value) in names::labels(&name).as_object().into_iter().flatten() {
@@ -291,8 +292,8 @@ impl Settings {
         }
         let pod_host = format!("$(POD_NAME).{}", headless_host(cluster));
         for listener in listeners {
-            let (name, address) =
-                (&listener.name, listener.advertised_address.as_ref().unwrap_or(&pod_host));
+            let name = &listener.name;
+            let address = listener.advertised_address.as_ref().unwrap_or(&pod_host);
             let mut parts = vec![format!("{name}://:{}?advertise={address}", listener.port)];
             parts.extend(listener.tls.iter().map(|tls| format!("tls={tls}")));
             parts.extend(listener.auth.iter().map(|auth| format!("auth={}", auth.join("+"))));

@@ -111,7 +111,8 @@ mod tests {
     fn each_pod_gets_a_service_for_an_outside_listener() {
         let all = services(&exposed(), 3);
         assert_eq!(all.len(), 3);
-        let (metadata, spec) = (&all[2]["metadata"], &all[2]["spec"]);
+        let metadata = &all[2]["metadata"];
+        let spec = &all[2]["spec"];
         assert_eq!(metadata["name"], "demo-2-outside");
         assert_eq!(metadata["annotations"]["host"], "demo-2.example/2");
         assert_eq!(spec["selector"][POD_LABEL], "demo-2");

@@ -47,7 +47,8 @@ impl<'a> Workload<'a> {
 
     /// Creates or updates all objects. This restarts no pod.
     pub async fn apply(&mut self, replicas: u32) -> Result<()> {
-        let (scope, cluster) = (self.scope, self.cluster);
+        let scope = self.scope;
+        let cluster = self.cluster;
         self.check_secrets().await?;
         scope.apply::<Service>(cluster, objects::headless_service(cluster)).await?;
         scope.apply::<Service>(cluster, objects::client_service(cluster)).await?;
@@ -158,7 +159,8 @@ impl<'a> Workload<'a> {
 
     /// Applies the claims and configuration files of `replicas` nodes, and then the StatefulSet.
     async fn apply_nodes(&mut self, replicas: u32) -> Result<()> {
-        let (scope, cluster) = (self.scope, self.cluster);
+        let scope = self.scope;
+        let cluster = self.cluster;
         for ordinal in self.replicas().unwrap_or_default()..replicas {
             self.volumes.ensure(ordinal).await?;
         }
@@ -189,7 +191,8 @@ impl<'a> Workload<'a> {
     /// Checks the user's Secrets, so that no node is restarted without them, and generates the
     /// cluster key if necessary.
     async fn check_secrets(&self) -> Result<()> {
-        let (scope, cluster) = (self.scope, self.cluster);
+        let scope = self.scope;
+        let cluster = self.cluster;
         for keys in pod::required_secrets(cluster).chunk_by(|one, next| one.0 == next.0) {
             let secret = scope.secret(keys[0].0).await?;
             keys.iter().try_for_each(|(_, key)| secret_text(&secret, key).map(drop))?;
@@ -234,7 +237,8 @@ async fn read_view(
     pod: &Pod,
 ) -> std::result::Result<ClusterView, String> {
     let view = node?.get::<ClusterView>("/cluster/status").await;
-    let (view, name) = (view.map_err(|error| error.to_string())?, pod.name_any());
+    let view = view.map_err(|error| error.to_string())?;
+    let name = pod.name_any();
     if view.node_id == name {
         Ok(view)
     } else {

@@ -73,7 +73,8 @@ fn rule(rule: &str, message: &str) -> Value {
 
 /// Returns a rule that rejects setting, changing or removing a field of an existing object.
 fn immutable(field: &str) -> Value {
-    let (new, old) = (format!("self.{field}"), format!("oldSelf.{field}"));
+    let new = format!("self.{field}");
+    let old = format!("oldSelf.{field}");
     let same = format!("has({new}) == has({old}) && (!has({new}) || {new} == {old})");
     rule(&same, &format!("{field} is immutable"))
 }

@@ -190,7 +190,8 @@ async fn request<'a, T>(
     transfer: Duration,
     send: impl Fn() -> ObjectFuture<'a, T>,
 ) -> Result<T, ArchiveReadError> {
-    let (deadline, mut backoff) = (Instant::now() + RETRY_TIME, BACKOFF.min);
+    let deadline = Instant::now() + RETRY_TIME;
+    let mut backoff = BACKOFF.min;
     loop {
         let error = match with_timeout(REQUEST_TIMEOUT + transfer, send()).await {
             Ok(result) => return Ok(result),

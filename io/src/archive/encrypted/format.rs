@@ -50,7 +50,8 @@ pub(super) struct ObjectHeader {
 
 impl ObjectHeader {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let (cluster, size) = (self.cluster.0.to_le_bytes(), self.content_bytes.to_le_bytes());
+        let cluster = self.cluster.0.to_le_bytes();
+        let size = self.content_bytes.to_le_bytes();
         let mut bytes = [&MAGIC[..], &cluster, &self.key.to_bytes(), &self.salt, &size].concat();
         let checksum = crc32c(&bytes);
         bytes.extend_from_slice(&checksum.to_le_bytes());

@@ -99,7 +99,8 @@ impl ArchiveKeys {
     }
 
     pub(super) fn status(&self) -> ArchiveKeysStatus {
-        let (root, state) = (self.keyring.root_keys().active_id(), self.state());
+        let root = self.keyring.root_keys().active_id();
+        let state = self.state();
         let is_checked = state.checked.as_ref().is_some_and(|(roots, _)| roots.contains(&root));
         ArchiveKeysStatus {
             data_key: state.active().map(DataKey::id),
@@ -149,7 +150,8 @@ impl ArchiveKeys {
         if let Some(key) = self.cached(id) {
             return Ok(key);
         }
-        let (name, roots) = (name(cluster, id), self.keyring.root_keys());
+        let name = name(cluster, id);
+        let roots = self.keyring.root_keys();
         let wrapped = self.download(&name).await?;
         let key = unwrap_any(&name, &wrapped, &roots)?;
         let key = key.ok_or_else(|| format!("the key object {name} {KEY_LOST}"))?;
@@ -263,7 +265,8 @@ impl ArchiveKeys {
         others: OtherRoots,
     ) -> Result<BTreeSet<KeyId>, String> {
         let roots_of = |all: &[WrappedKey]| all.iter().map(|one| one.root).collect::<BTreeSet<_>>();
-        let (before, ids) = (roots_of(&stored), roots.ids());
+        let before = roots_of(&stored);
+        let ids = roots.ids();
         let mut wrapped = roots.wrap_each(key, || self.keyring.random());
         if others == OtherRoots::Keep {
             wrapped.extend(stored.into_iter().filter(|one| !ids.contains(&one.root)));
@@ -283,7 +286,8 @@ impl ArchiveKeys {
         &self,
         cluster: ClusterId,
     ) -> Result<BTreeMap<String, Vec<WrappedKey>>, String> {
-        let (prefix, mut names) = (prefix(cluster), Vec::<String>::new());
+        let prefix = prefix(cluster);
+        let mut names = Vec::<String>::new();
         // Nodes that rotate at the same time may exceed the limit slightly.
         while names.len() < 2 * DATA_KEYS_MAX {
             let after = names.last().cloned().unwrap_or_default();
@@ -334,7 +338,8 @@ fn unwrap_any(
 ) -> Result<Option<DataKey>, String> {
     let Some(first) = wrapped.first() else { return Ok(None) };
     wrapped.iter().find_map(|one| roots.unwrap_key(one)).map(Some).ok_or_else(|| {
-        let (needed, given) = (first.root, roots.describe());
+        let needed = first.root;
+        let given = roots.describe();
         format!("{WRONG_ROOT_KEY}: the key object {name} needs root key {needed}, not {given}")
     })
 }

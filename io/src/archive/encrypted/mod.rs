@@ -105,9 +105,11 @@ impl EncryptedStore {
 
     async fn upload(&self, name: &str, content: Bytes) -> Result<(), ObjectError> {
         let (cluster, key) = self.upload_key().await.map_err(ObjectError::Failed)?;
-        let (salt, content_bytes) = (self.keys.keyring.random(), content.len() as u64);
+        let salt = self.keys.keyring.random();
+        let content_bytes = content.len() as u64;
         let header = ObjectHeader { cluster, key: key.id(), salt, content_bytes };
-        let (cipher, mut object) = (ObjectCipher::new(&key.secret, &header, name), header.encode());
+        let cipher = ObjectCipher::new(&key.secret, &header, name);
+        let mut object = header.encode();
         object.reserve_exact((encrypted_size(content_bytes) - HEADER_BYTES) as usize);
         for (number, chunk) in (0..).zip(content.chunks(CHUNK_BYTES as usize)) {
             object.extend_from_slice(&cipher.encrypt(number, chunk));
@@ -174,7 +176,8 @@ impl EncryptedStore {
         }
         // A read of the first chunk includes the header. Otherwise a segment with a corrupt header
         // would pass verification on a node that has cached it, and be evicted.
-        let (chunks, is_first) = (header.stored_range(&part), part.start < CHUNK_BYTES);
+        let chunks = header.stored_range(&part);
+        let is_first = part.start < CHUNK_BYTES;
         let (start, prefix) = if is_first { (0, header.encode()) } else { (chunks.start, vec![]) };
         let (stored, stored_size) = self.read_stored(name, start..chunks.end).await?;
         if stored_size != encrypted_size(size) || !stored.starts_with(&prefix) {
@@ -271,7 +274,8 @@ mod tests {
         let roots = RootKeys::new(&[[1; 32]]).expect("one key");
         let keyring = Keyring::open(None, roots, rand::random(), io).await.expect("a keyring");
         let mut view = View::default();
-        (view.cluster, view.level) = (Some(HOME.cluster), SECURITY_LEVEL);
+        view.cluster = Some(HOME.cluster);
+        view.level = SECURITY_LEVEL;
         let objects = Arc::new(Folder::open(bucket).expect("open folder"));
         let archive = Archive { objects, options: ArchiveOptions::default() };
         let view = Arc::new(RwLock::new(Arc::new(view)));

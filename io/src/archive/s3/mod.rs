@@ -137,7 +137,8 @@ where
         return ObjectError::Failed(reason);
     }
     if let Some(service_error) = error.as_service_error() {
-        let (code, message) = (service_error.code(), service_error.message());
+        let code = service_error.code();
+        let message = service_error.message();
         if code == Some("NoSuchKey") {
             return ObjectError::Absent;
         }
@@ -236,7 +237,9 @@ impl ObjectStore for S3 {
         let list = list.max_keys(LISTED_MAX as i32);
         let list = if after.is_empty() { list } else { list.start_after(self.prefix.key(after)) };
         Box::pin(async move {
-            let (mut names, mut token, mut used) = (Vec::new(), None, BTreeSet::new());
+            let mut names = Vec::new();
+            let mut token = None;
+            let mut used = BTreeSet::new();
             loop {
                 // A service may return a short page even if more names follow.
                 let part = list.clone().set_continuation_token(token).send();

@@ -47,7 +47,8 @@ impl IndexCopy {
     pub(super) fn open(database: &Path, table: &RocksTable) -> Self {
         let path = copy_path(database);
         let current = File::options().read(true).append(true).open(&path).ok().and_then(|file| {
-            let (length, mut end) = (file.metadata().ok()?.len(), [0; MARKER_BYTES]);
+            let length = file.metadata().ok()?.len();
+            let mut end = [0; MARKER_BYTES];
             file.read_exact_at(&mut end, length.checked_sub(MARKER_BYTES as u64)?).ok()?;
             (decode_marker(&end)? == table.sequence()).then_some((file, length as usize))
         });
@@ -96,7 +97,9 @@ impl IndexCopy {
     }
 
     fn dump(&mut self, table: &RocksTable, next: &Path) -> io::Result<()> {
-        let (mut file, mut part, mut part_bytes) = (File::create(next)?, Changes::new(), 0);
+        let mut file = File::create(next)?;
+        let mut part = Changes::new();
+        let mut part_bytes = 0;
         let mut bytes = 0;
         for entry in table.all() {
             let (key, value) = entry.map_err(io::Error::other)?;
@@ -110,14 +113,16 @@ impl IndexCopy {
         bytes += write_record(&mut file, &part, table.sequence())?;
         file.sync_all()?;
         fs::rename(next, &self.path)?;
-        (self.file, self.dumped) = (Some(file), bytes);
+        self.file = Some(file);
+        self.dumped = bytes;
         self.path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
     }
 }
 
 fn write_record(file: &mut File, changes: &Changes, sequence: u64) -> io::Result<usize> {
     let body = encode(changes);
-    let (length, checksum) = ((body.len() as u64).to_le_bytes(), crc32c(&body).to_le_bytes());
+    let length = (body.len() as u64).to_le_bytes();
+    let checksum = crc32c(&body).to_le_bytes();
     let parts = [&length[..], &checksum, &body, &encode_marker(sequence)];
     parts.iter().map(|part| file.write_all(part).map(|()| part.len())).sum()
 }
@@ -133,8 +138,8 @@ pub(super) struct CopiedIndex {
 impl CopiedIndex {
     /// Reads a copy up to its first damaged record.
     pub(super) fn read(database: &Path) -> io::Result<Self> {
-        let (mut file, mut index) =
-            (BufReader::new(File::open(copy_path(database))?), Self::default());
+        let mut file = BufReader::new(File::open(copy_path(database))?);
+        let mut index = Self::default();
         while let Some((changes, sequence)) = read_record(&mut file) {
             for (key, value) in changes {
                 match value {
@@ -149,7 +154,9 @@ impl CopiedIndex {
 }
 
 fn read_record(file: &mut impl Read) -> Option<(Changes, u64)> {
-    let (mut header, mut body, mut end) = ([0; HEADER_BYTES], Vec::new(), [0; MARKER_BYTES]);
+    let mut header = [0; HEADER_BYTES];
+    let mut body = Vec::new();
+    let mut end = [0; MARKER_BYTES];
     file.read_exact(&mut header).ok()?;
     let mut header = &header[..];
     file.by_ref().take(header.get_u64_le()).read_to_end(&mut body).ok()?;

@@ -58,7 +58,8 @@ pub(super) fn migrate(db: &Database, store: &SegmentStore) -> Result<(), OpenErr
     })?;
     drop(log);
     db.drop_cf(LEGACY_LOG).map_err(|error| OpenError::Failed(one_line(error)))?;
-    let (bytes, elapsed_ms) = (store.stats().file_bytes, started.elapsed().as_millis() as u64);
+    let bytes = store.stats().file_bytes;
+    let elapsed_ms = started.elapsed().as_millis() as u64;
     tracing::info!(bytes, elapsed_ms, "migrated entries to segment files");
     Ok(())
 }
@@ -105,7 +106,8 @@ impl<'a> OldLog<'a> {
     /// The size of the entries, up to the first corrupt block. Their keys stand in for the lengths
     /// and the index of the new format.
     fn count_entry_bytes(&self) -> u64 {
-        let (mut iterator, mut bytes) = (self.db.raw_iterator_cf(&self.family), 0);
+        let mut iterator = self.db.raw_iterator_cf(&self.family);
+        let mut bytes = 0;
         iterator.seek_to_first();
         while let Some((key, value)) = iterator.item() {
             bytes += (key.len() + value.len()) as u64;
@@ -160,7 +162,8 @@ impl LegacyLog for OldLog<'_> {
         options.fill_cache(false);
         let mut iterator = self.db.raw_iterator_cf_opt(&self.family, options);
         iterator.seek(entry_key(partition, from));
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         while let Some((key, value)) = iterator.item() {
             bytes += value.len();
             if bytes > bytes_max && !found.is_empty() {

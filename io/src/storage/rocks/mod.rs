@@ -157,7 +157,8 @@ impl Shared {
 impl OpenDb {
     fn start(store: SegmentStore, table: Arc<RocksTable>) -> std::io::Result<Self> {
         let store = Arc::new(store);
-        let (synced, flushed) = (store.clone(), store.clone());
+        let synced = store.clone();
+        let flushed = store.clone();
         let marker_syncer = Worker::spawn("sprawl-marker", MARKER_DELAY, move || {
             sync_marker(&synced);
         })?;
@@ -174,7 +175,8 @@ impl OpenDb {
 
     /// Runs a pass of the cleaner, until it is done or `is_closing`.
     fn reclaim(&self, scope: Reclaim, progress: &Progress, is_closing: &AtomicBool) {
-        let (started, mut reported) = (Instant::now(), None);
+        let started = Instant::now();
+        let mut reported = None;
         let mut observer = |CleanerProgress { done, of, copied_bytes }| {
             if reported.replace(done) != Some(done) {
                 progress(done, of);

@@ -39,8 +39,10 @@ impl CheckedDatabase {
     pub(super) fn unchecked(path: &Path, options: &RocksOptions) -> Result<Self, OpenError> {
         let disk = space::of_disk(path.parent().unwrap_or(path)).map_err(open_error)?;
         let capacity = options.disk_max_bytes.map_or(disk.capacity, |max| max.min(disk.capacity));
-        let (sizes, free) = (Sizes::of(capacity), disk.capacity - disk.used);
-        let (ballast, options) = (Arc::new(Ballast::new(path)), options.clone());
+        let sizes = Sizes::of(capacity);
+        let free = disk.capacity - disk.used;
+        let ballast = Arc::new(Ballast::new(path));
+        let options = options.clone();
         Ok(Self { path: path.to_owned(), options, sizes, ballast, free, is_new: false })
     }
 
@@ -67,7 +69,8 @@ impl CheckedDatabase {
 
     /// Opens or creates the table of the index.
     pub(super) fn open_table(&self) -> Result<Arc<RocksTable>, OpenError> {
-        let (path, marker_path) = (&self.path, marker_path(&self.path));
+        let path = &self.path;
+        let marker_path = marker_path(&self.path);
         if self.is_new {
             fs::create_dir_all(path).map_err(open_error)?;
             SyncMarker::create(&marker_path).map_err(open_error)?;
@@ -85,7 +88,8 @@ impl CheckedDatabase {
 
     /// Opens or creates the database and the segment files, and migrates an earlier format.
     pub(super) fn open_store(&self) -> Result<(SegmentStore, Arc<RocksTable>), OpenError> {
-        let (path, table) = (&self.path, self.open_table()?);
+        let path = &self.path;
+        let table = self.open_table()?;
         let mut directory = SegmentDirectory::of_database(path);
         directory.ballast = Some(self.ballast.clone());
         directory.ensure_exists().map_err(open_error)?;

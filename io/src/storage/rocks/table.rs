@@ -131,7 +131,8 @@ impl Table for RocksTable {
     }
 
     fn range(&self, keys: RangeInclusive<Key>) -> Entries<'_> {
-        let ((name, first), (_, mut end)) = (encode_key(*keys.start()), encode_key(*keys.end()));
+        let (name, first) = encode_key(*keys.start());
+        let (_, mut end) = encode_key(*keys.end());
         end.push(0);
         let mut options = ReadOptions::default();
         options.set_iterate_upper_bound(end);
@@ -165,7 +166,8 @@ impl Table for RocksTable {
             }
         }
         // The copy goes first, so that it is never behind. Each change takes a sequence number.
-        let (mut copy, sequence) = (self.lock_copy(), self.sequence() + changes.len() as u64);
+        let mut copy = self.lock_copy();
+        let sequence = self.sequence() + changes.len() as u64;
         copy.iter_mut().for_each(|copy| copy.append(changes, sequence));
         self.db.write(batch).map_err(commit_error)?;
         // Never report a failed sync as `NoSpace`: the state on disk is unknown.
@@ -246,7 +248,8 @@ mod tests {
 
     #[test]
     fn keys_round_trip() {
-        let (partition, file) = (PartitionId(300), FileId(1 << 63));
+        let partition = PartitionId(300);
+        let file = FileId(1 << 63);
         let keys = [
             Key::Checkpoint(partition),
             Key::Epoch(partition),

@@ -159,7 +159,9 @@ impl SegmentStore {
         &self,
         files: &[FileId],
     ) -> Result<(Vec<(PartitionId, u64)>, usize), CommitError> {
-        let (mut rows, mut bytes, mut count) = (Vec::new(), 0, 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        let mut count = 0;
         for &id in files {
             bytes += self.index().usage().get(id).map_or(0, |usage| usage.live_bytes);
             if count > 0
@@ -208,10 +210,12 @@ impl SegmentStore {
         if rows.is_empty() {
             return Ok(ControlFlow::Continue(()));
         }
-        let (mut packer, mut moves) = (Packer::create(self)?, Vec::<Move>::new());
+        let mut packer = Packer::create(self)?;
+        let mut moves = Vec::<Move>::new();
         for (partition, end) in rows {
             let Some((row, records)) = self.read_row(partition, end)? else { continue };
-            let (first, file) = (row.indexes.start, packer.id());
+            let first = row.indexes.start;
+            let file = packer.id();
             let continues = |last: &mut Move| {
                 last.partition == partition && last.copy.continues_with(first, file)
             };
@@ -230,7 +234,8 @@ impl SegmentStore {
                 return Ok(ControlFlow::Break(()));
             }
         }
-        let (id, bytes) = (packer.id(), packer.finish()?);
+        let id = packer.id();
+        let bytes = packer.finish()?;
         self.index_mut().begin_install(id, bytes);
         let replace =
             |one: &Move| self.index_mut().replace(one.partition, &one.originals, &one.copy);

@@ -14,7 +14,8 @@ const PAGE_BYTES: u64 = 4 << 10;
 
 /// Reads an extent page by page, with zeros for the pages that fail.
 pub(super) fn read_pages(file: &dyn File, extent: &Extent) -> Bytes {
-    let (mut content, mut start) = (Vec::new(), extent.position);
+    let mut content = Vec::new();
+    let mut start = extent.position;
     while start < extent.end_position() {
         let end = (start + 1).next_multiple_of(PAGE_BYTES).min(extent.end_position());
         content.extend(file.read_at(start, (end - start) as usize).unwrap_or_default());
@@ -31,7 +32,8 @@ pub(super) fn intact_entries(of: PartitionId, first: u64, content: &Bytes) -> BT
         let length = rest.try_get_u32_le().ok()? as usize;
         (length <= rest.len()).then(|| Record::open(of, rest.split_to(length)).ok())?
     };
-    let (mut found, mut position) = (BTreeMap::new(), 0);
+    let mut found = BTreeMap::new();
+    let mut position = 0;
     // The entry after the intact start of the extent, and its position.
     let mut next = (first, 0);
     while position < content.len() {
@@ -64,9 +66,11 @@ mod tests {
     use super::*;
 
     fn stored(index: u64) -> Vec<u8> {
-        let (epoch, index, offset, time) = (Epoch(1), EntryIndex(index), Offset(0), WallTime(1));
+        let index = EntryIndex(index);
+        let offset = Offset(0);
         let timing = Timing::default();
-        let header = Header { epoch, index, offset, time, is_message: false, timing };
+        let header =
+            Header { epoch: Epoch(1), index, offset, time: WallTime(1), is_message: false, timing };
         let body = Body::Note(ControlRecord::Trim { below: offset });
         let record = Record::seal(PartitionId(1), header, &body);
         [&(record.len() as u32).to_le_bytes()[..], record.bytes()].concat()

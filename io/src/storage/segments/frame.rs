@@ -85,7 +85,8 @@ impl Frame {
     }
 
     fn add_store(&mut self, store: &WriteBatch) {
-        let (partition, operations) = (store.partition, &mut self.operations);
+        let partition = store.partition;
+        let operations = &mut self.operations;
         operations.extend(store.accepted.map(|epoch| Operation::Accept(partition, epoch.0)));
         let truncate = |last: u64| Operation::Truncate(partition, last.saturating_add(1));
         operations.extend(store.cut_after.map(|last| truncate(last.0)));
@@ -169,8 +170,10 @@ impl StoredFrame {
     ) -> io::Result<Option<Self>> {
         let head = read(position, Limit::FrameHeadBytes.get(HEAD_READ_BYTES))?;
         let Some(mut header) = head.get(..HEADER_BYTES) else { return Ok(None) };
-        let (sequence, operation_bytes) = (header.get_u64_le(), header.get_u64_le());
-        let (entry_bytes, digest) = (header.get_u64_le(), header.get_u32_le());
+        let sequence = header.get_u64_le();
+        let operation_bytes = header.get_u64_le();
+        let entry_bytes = header.get_u64_le();
+        let digest = header.get_u32_le();
         let start = position + HEADER_BYTES as u64;
         let end = start.saturating_add(operation_bytes).saturating_add(entry_bytes);
         if end > length {
@@ -189,7 +192,8 @@ impl StoredFrame {
 
     /// Whether the file holds exactly the entries that the frame was written with.
     pub(super) fn is_intact(&self, file: &dyn File) -> io::Result<bool> {
-        let (start, mut digest) = (self.end - self.frame.entry_bytes, 0);
+        let start = self.end - self.frame.entry_bytes;
+        let mut digest = 0;
         for operation in &self.frame.operations {
             let Operation::Append(partition, extent) = operation else { continue };
             let content = file.read_at(start + extent.position, extent.bytes as usize)?;

@@ -59,7 +59,8 @@ impl Index {
                 partitions.insert(partition, PartitionIndex::default());
             }
         }
-        let (usage, table) = (UsageMap::load(&*table)?, BufferedTable::new(table));
+        let usage = UsageMap::load(&*table)?;
+        let table = BufferedTable::new(table);
         Ok(Self { table, partitions, usage, position, flushed: position, installing: None })
     }
 
@@ -238,8 +239,8 @@ impl Index {
         if !row.is_lost() {
             self.table.delete(Key::RowInFile(row.file, partition, row.indexes.end));
             let usage = self.usage.update(row.file);
-            (usage.live_bytes, usage.has_deleted) =
-                (usage.live_bytes.saturating_sub(row.bytes()), true);
+            usage.live_bytes = usage.live_bytes.saturating_sub(row.bytes());
+            usage.has_deleted = true;
         }
     }
 
@@ -309,7 +310,8 @@ impl Index {
                 put_row(&mut self.table, *partition, &row);
             }
         }
-        let (position, installing) = (self.position, self.installing);
+        let position = self.position;
+        let installing = self.installing;
         let unused = self.usage.save(&mut self.table, |id| is_complete(id, position, installing));
         if std::mem::replace(&mut self.flushed, position) != position {
             self.table.put(Key::Position, encode(&position));

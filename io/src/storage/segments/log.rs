@@ -76,7 +76,8 @@ impl LogWriter {
         frame: &Frame,
         batch: &Batch,
     ) -> Result<(Position, u64), CommitError> {
-        let (start, sequence) = (self.position.byte, self.position.sequence + 1);
+        let start = self.position.byte;
+        let sequence = self.position.sequence + 1;
         let head = frame.head(sequence);
         let end = start + head.len() as u64 + frame.entry_bytes;
         let active = match &mut self.active {
@@ -117,7 +118,8 @@ impl LogWriter {
             if !is_planted("file-sealed-without-sync") {
                 self.syncer.sync_file(active.file(), self.position.sequence)?;
             }
-            (self.position, self.allocated) = (self.position.in_next_file(), 0);
+            self.position = self.position.in_next_file();
+            self.allocated = 0;
         }
         Ok(self.position)
     }

@@ -136,10 +136,12 @@ impl Migration<'_> {
             Err(TableError::Corrupt(_)) => Ok(false),
             Err(TableError::Failed(reason)) => Err(CommitError::Failed(reason)),
         };
-        let (mut low, mut high) = (corrupt, corrupt + 1);
+        let mut low = corrupt;
+        let mut high = corrupt + 1;
         while high <= NUMBER_MAX && !is_readable(high)? {
             let step = if high - corrupt < PROBES_MAX { 1 } else { high - corrupt };
-            (low, high) = (high, high.saturating_add(step).min(NUMBER_MAX + 1));
+            low = high;
+            high = high.saturating_add(step).min(NUMBER_MAX + 1);
         }
         while high - low > 1 {
             let middle = low + (high - low) / 2;
@@ -155,7 +157,8 @@ impl Migration<'_> {
             release();
         }
         if let Some(packer) = self.packer.take() {
-            let (id, bytes) = (packer.id(), packer.finish()?);
+            let id = packer.id();
+            let bytes = packer.finish()?;
             self.store.index_mut().begin_install(id, bytes);
         }
         {

@@ -37,7 +37,9 @@ impl SegmentStore {
         let ReadRange { partition, from, below, count_max, bytes_max, .. } = range;
         let demand = Demand { entries: count_max, bytes: bytes_max };
         let mut reader = EntryReader::new(self, partition, start..below.0, demand).prefetch()?;
-        let (mut found, mut bytes, mut skipped) = (Vec::new(), 0, Skipped::default());
+        let mut found = Vec::new();
+        let mut bytes = 0;
+        let mut skipped = Skipped::default();
         let mut count = 0;
         while count < count_max {
             let entry = match reader.next_record() {
@@ -110,7 +112,8 @@ impl SegmentStore {
     ) -> Result<Vec<(EntryIndex, Bytes)>, ReadError> {
         let demand = Demand { entries: usize::MAX, bytes: bytes_max };
         let mut reader = EntryReader::new(self, partition, from.0..u64::MAX, demand).prefetch()?;
-        let (mut found, mut bytes) = (Vec::<(EntryIndex, Bytes)>::new(), 0);
+        let mut found = Vec::<(EntryIndex, Bytes)>::new();
+        let mut bytes = 0;
         loop {
             let is_new_lookup = reader.needs_lookup();
             match reader.next_raw().and_then(|entry| Ok(entry.transpose()?)) {
@@ -160,7 +163,9 @@ impl SegmentStore {
         from: ChangeIndex,
         bytes_max: usize,
     ) -> Result<Vec<(ChangeIndex, Bytes)>, ReadError> {
-        let (index, mut found, mut bytes) = (self.index(), Vec::new(), 0);
+        let index = self.index();
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for entry in index.table().range(Key::Change(from.0)..=Key::Change(u64::MAX)) {
             let (Key::Change(number), value) = entry.map_err(failed)? else { continue };
             bytes += value.len();
@@ -215,7 +220,9 @@ fn find_start(
 ) -> Result<Option<u64>, TableError> {
     let first = index.rows(partition, bounds.start).next().transpose()?;
     let Some(first) = first.and_then(|row| row.slice(bounds.clone())) else { return Ok(None) };
-    let (mut start, mut low, mut high) = (first.indexes.start, first.indexes.start, bounds.end);
+    let mut start = first.indexes.start;
+    let mut low = first.indexes.start;
+    let mut high = bounds.end;
     let mut row_end = None;
     while low < high {
         let middle = low + (high - low) / 2;

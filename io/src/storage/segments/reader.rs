@@ -66,8 +66,16 @@ impl<'a> EntryReader<'a> {
         indexes: Range<u64>,
         demand: Demand,
     ) -> Self {
-        let (remaining, planned, loaded) = (indexes.clone(), VecDeque::new(), VecDeque::new());
-        Self { store, partition, remaining, expected: indexes, demand, planned, loaded }
+        let remaining = indexes.clone();
+        Self {
+            store,
+            partition,
+            remaining,
+            expected: indexes,
+            demand,
+            planned: VecDeque::new(),
+            loaded: VecDeque::new(),
+        }
     }
 
     /// Whether the next entry has yet to be looked up, in an index that may have changed.
@@ -94,7 +102,8 @@ impl<'a> EntryReader<'a> {
         if self.expected.is_empty() {
             return Ok(None);
         }
-        let (expected, entry) = (self.expected.start, self.next_raw()?);
+        let expected = self.expected.start;
+        let entry = self.next_raw()?;
         let found = match &entry {
             Some(Ok((index, _)) | Err(ReadFailure { index, .. })) => index.0,
             None => self.expected.end,
@@ -119,8 +128,11 @@ impl<'a> EntryReader<'a> {
     }
 
     fn failure(&self, index: u64, reason: impl ToString) -> ReadFailure {
-        let (index, reason) = (EntryIndex(index), reason.to_string());
-        ReadFailure { partition: self.partition, index, reason }
+        ReadFailure {
+            partition: self.partition,
+            index: EntryIndex(index),
+            reason: reason.to_string(),
+        }
     }
 
     /// Looks up the next extents. Their files are opened while the index is locked, so they stay
@@ -128,7 +140,9 @@ impl<'a> EntryReader<'a> {
     fn plan(&mut self) -> Result<(), ReadError> {
         let store = self.store;
         let index = store.index();
-        let (mut left, mut files, mut last_file) = (self.demand, 0, None);
+        let mut left = self.demand;
+        let mut files = 0;
+        let mut last_file = None;
         for row in index.rows(self.partition, self.remaining.start) {
             let row = match row {
                 Ok(row) => row,
@@ -195,7 +209,8 @@ impl<'a> EntryReader<'a> {
                 return;
             }
         };
-        let (mut count, mut end) = (0, start);
+        let mut count = 0;
+        let mut end = start;
         for planned in &self.planned {
             let Ok((other, extent)) = &planned.place else { break };
             let is_close = Arc::ptr_eq(other, &file)
@@ -204,7 +219,8 @@ impl<'a> EntryReader<'a> {
             if count > 0 && !is_close {
                 break;
             }
-            (count, end) = (count + 1, extent.end_position());
+            count = count + 1;
+            end = extent.end_position();
         }
         let span = file.read_at(start, (end - start) as usize);
         for _ in 0..count {

@@ -140,7 +140,8 @@ impl<'a> Replay<'a> {
                 return Err(missing(self.position.file));
             }
             let file = self.files.open(&id.to_string()).map_err(open_error)?;
-            let (length, is_last) = (file.length().map_err(open_error)?, logs.peek().is_none());
+            let length = file.length().map_err(open_error)?;
+            let is_last = logs.peek().is_none();
             while let Some(frame) = self.next_frame(&*file, length, is_last)? {
                 apply(frame, self.position).map_err(index_error)?;
             }
@@ -187,7 +188,8 @@ impl<'a> Replay<'a> {
 
     /// Fails if the log ends before the sync marker (rule X3).
     fn check_marker(&self) -> Result<(), OpenError> {
-        let (found, noted) = (self.position.sequence, self.synced);
+        let found = self.position.sequence;
+        let noted = self.synced;
         if found < noted && !is_planted("sync-marker-ignored") {
             return Err(OpenError::Truncated { found, noted });
         }

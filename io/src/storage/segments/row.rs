@@ -38,8 +38,14 @@ impl Extent {
     pub(super) fn of(record: &Record, position: u64) -> Self {
         let header = record.header();
         let bytes = (LENGTH_BYTES + record.len()) as u32;
-        let (first, offset, time) = (header.index.0, header.offset.0, header.time.0);
-        Self { first, count: 1, position, bytes, offset, time }
+        Self {
+            first: header.index.0,
+            count: 1,
+            position,
+            bytes,
+            offset: header.offset.0,
+            time: header.time.0,
+        }
     }
 
     /// Adds `next` if it directly follows this extent, and both fit into one.
@@ -201,7 +207,8 @@ mod tests {
     fn row() -> Row {
         let mut row = Row::starting(100, FileId(7));
         for number in 0..3 {
-            let (first, position) = (100 + 10 * number, 5_000 * number);
+            let first = 100 + 10 * number;
+            let position = 5_000 * number;
             row.push(Extent { first, count: 10, position, bytes: 900, offset: first, time: 9 });
         }
         row

@@ -113,7 +113,8 @@ fn next_frame(
     at: Position,
     synced: Option<u64>,
 ) -> io::Result<Option<(Frame, Position)>> {
-    let (length, synced) = (file.length()?, at.sequence + 1..=synced.unwrap_or(0));
+    let length = file.length()?;
+    let synced = at.sequence + 1..=synced.unwrap_or(0);
     let read = |byte| {
         let stored = StoredFrame::read(file, byte, length).ok()??;
         let is_valid = synced.contains(&stored.sequence)
@@ -164,7 +165,8 @@ impl SegmentStore {
         for (id, _) in named {
             // A deleted file stays readable while it is open, but not after the next start.
             lock(&self.open_files).pop(&id);
-            let (index, key) = (self.index(), |n| Key::RowInFile(id, PartitionId(n), n));
+            let index = self.index();
+            let key = |n| Key::RowInFile(id, PartitionId(n), n);
             let keys = index.table().range(key(0)..=key(u64::MAX)).map_while(Result::ok);
             found.extend(keys.filter_map(|(key, _)| {
                 let Key::RowInFile(_, partition, end) = key else { return None };

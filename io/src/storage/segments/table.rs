@@ -144,7 +144,8 @@ fn overlay(
     changes: &Changes,
     keys: RangeInclusive<Key>,
 ) -> impl Iterator<Item = Result<(Key, Bytes), TableError>> {
-    let (mut base, mut changes) = (base.peekable(), changes.range(keys).peekable());
+    let mut base = base.peekable();
+    let mut changes = changes.range(keys).peekable();
     std::iter::from_fn(move || {
         loop {
             let Some(&(&changed, value)) = changes.peek() else { return base.next() };

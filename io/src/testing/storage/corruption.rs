@@ -13,7 +13,8 @@ pub(super) async fn corrupt_message_is_never_served<B: Harness>(harness: &mut B)
     for corrupt in [1, 2, 30, 59, 60] {
         let disk = harness.fresh().await;
         let storage = open(&disk).await;
-        let (log, other) = (ModelLog::mixed(1, 60, 1_000), ModelLog::mixed(2, 60, 1_000));
+        let log = ModelLog::mixed(1, 60, 1_000);
+        let other = ModelLog::mixed(2, 60, 1_000);
         commit(&storage, &log.batch()).await;
         commit(&storage, &other.batch()).await;
         ok("usage", storage.usage().await);
@@ -23,7 +24,8 @@ pub(super) async fn corrupt_message_is_never_served<B: Harness>(harness: &mut B)
         let storage = open(&disk).await;
         for from in 0..60 {
             // Without control records, offset and index differ by one.
-            let (range, at) = (log.from(from), corrupt - 1);
+            let range = log.from(from);
+            let at = corrupt - 1;
             let result = storage.read(range).await;
             if from == at {
                 assert_unreadable_at(&log, index, result);

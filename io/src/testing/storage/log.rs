@@ -43,8 +43,8 @@ impl ModelLog {
     pub(super) fn message(&mut self, payload: impl Into<Bytes>) {
         let id = format!("{}-{}", self.partition, self.offset);
         let id = id.parse().expect("valid message ID");
-        let (key, content_type, headers) = (None, None, Vec::new());
-        let envelope = Envelope { id, key, sequence: None, content_type, headers };
+        let envelope =
+            Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
         self.push(&Body::Message(Draft { envelope, payload: payload.into() }));
         self.offset = self.offset.next();
     }
@@ -54,12 +54,13 @@ impl ModelLog {
     }
 
     fn push(&mut self, body: &Body) {
-        let (index, offset) = (self.index, self.offset);
+        let index = self.index;
+        let offset = self.offset;
         // Each timestamp is shared by two entries.
-        let (epoch, time) = (Epoch(1), WallTime(index.0 / 2));
+        let time = WallTime(index.0 / 2);
         let is_message = matches!(body, Body::Message(_));
         let timing = Timing::default();
-        let header = Header { epoch, index, offset, time, is_message, timing };
+        let header = Header { epoch: Epoch(1), index, offset, time, is_message, timing };
         self.records.push(Record::seal(self.partition, header, body));
         self.index = index.next();
     }
@@ -95,8 +96,10 @@ impl ModelLog {
 
     /// An unlimited read from offset `from` to the end of the log.
     pub(super) fn from(&self, from: u64) -> ReadRange {
-        let (partition, below) = (self.partition, self.end());
-        let (count_max, bytes_max) = (usize::MAX, usize::MAX);
+        let partition = self.partition;
+        let below = self.end();
+        let count_max = usize::MAX;
+        let bytes_max = usize::MAX;
         let first = EntryIndex(1);
         ReadRange { partition, from: Offset(from), first, below, count_max, bytes_max }
     }

@@ -198,7 +198,8 @@ async fn committed_batch_survives_restart<B: Harness>(harness: &mut B) {
 /// Checks that a commit cancelled midway is atomic, and that earlier batches survive.
 async fn cancelled_commit_is_atomic<B: Harness>(harness: &mut B) {
     let disk = harness.fresh().await;
-    let (log, other) = (ModelLog::mixed(1, 40, 7), ModelLog::mixed(2, 40, 7));
+    let log = ModelLog::mixed(1, 40, 7);
+    let other = ModelLog::mixed(2, 40, 7);
     let first = Batch { stores: vec![log.part(0, 20)], ..Batch::default() };
     let second = Batch { stores: vec![log.part(20, 40), other.store()], ..Batch::default() };
     let storage = open(&disk).await;
@@ -434,7 +435,8 @@ async fn closed_disk_reopens<B: Harness>(harness: &mut B) {
 async fn trim_deletes_only_the_prefix<B: Harness>(harness: &mut B) {
     let disk = harness.fresh().await;
     let storage = open(&disk).await;
-    let (log, other) = (ModelLog::mixed(7, 40, 3), ModelLog::mixed(6, 5, 9));
+    let log = ModelLog::mixed(7, 40, 3);
+    let other = ModelLog::mixed(6, 5, 9);
     commit(&storage, &log.batch()).await;
     commit(&storage, &other.batch()).await;
     let cut = EntryIndex(20);
@@ -454,7 +456,8 @@ async fn trim_deletes_only_the_prefix<B: Harness>(harness: &mut B) {
 async fn truncate_and_append_in_one_batch<B: Harness>(harness: &mut B) {
     let disk = harness.fresh().await;
     let storage = open(&disk).await;
-    let (mut log, other) = (ModelLog::mixed(7, 40, 3), ModelLog::mixed(8, 5, 9));
+    let mut log = ModelLog::mixed(7, 40, 3);
+    let other = ModelLog::mixed(8, 5, 9);
     commit(&storage, &other.batch()).await;
     commit(&storage, &log.batch()).await;
     log.truncate_after(EntryIndex(20));
@@ -474,13 +477,15 @@ async fn truncate_and_append_in_one_batch<B: Harness>(harness: &mut B) {
 
 async fn snapshot_install_replaces_the_log<B: Harness>(harness: &mut B) {
     let mut disk = harness.fresh().await;
-    let (old, other) = (ModelLog::mixed(7, 40, 3), ModelLog::mixed(8, 5, 9));
+    let old = ModelLog::mixed(7, 40, 3);
+    let other = ModelLog::mixed(8, 5, 9);
     let mut new = ModelLog::starting(7, EntryIndex(50), Offset(30));
     (0..6).for_each(|_| new.message("retained"));
     let stores = vec![old.store(), other.store()];
     commit(&open(&disk).await, &Batch { stores, ..Batch::default() }).await;
     let snapshot = checkpoint_write(old.partition, 52, "snapshot");
-    let (cut_after, cut) = (Some(EntryIndex(0)), Some(EntryIndex(50)));
+    let cut_after = Some(EntryIndex(0));
+    let cut = Some(EntryIndex(50));
     let snapshot = WriteBatch { accepted: Some(Epoch(4)), cut_after, cut, ..snapshot };
     // The snapshot is written alone, and the entries follow in later batches.
     for (stores, holds_entries) in [(vec![snapshot], 0), (vec![new.part(0, 2)], 2), (vec![], 2)] {
@@ -517,7 +522,8 @@ async fn latest_accepted_epoch_wins<B: Harness>(harness: &mut B) {
 async fn erased_partition_leaves_no_data<B: Harness>(harness: &mut B) {
     let disk = harness.fresh().await;
     let storage = open(&disk).await;
-    let (log, other) = (ModelLog::mixed(7, 40, 3), ModelLog::mixed(8, 5, 9));
+    let log = ModelLog::mixed(7, 40, 3);
+    let other = ModelLog::mixed(8, 5, 9);
     commit(&storage, &other.batch()).await;
     let state =
         WriteBatch { accepted: Some(Epoch(2)), ..checkpoint_write(log.partition, 40, "all") };

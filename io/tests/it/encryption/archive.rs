@@ -35,7 +35,8 @@ impl Bucket {
         let dir = folder::empty();
         let keyring = unlock(dir.path(), keys).await.expect("unlock").keyring().cloned();
         let mut view = View::default();
-        (view.cluster, view.level) = (Some(CLUSTER), level);
+        view.cluster = Some(CLUSTER);
+        view.level = level;
         let view = Arc::new(RwLock::new(Arc::new(view)));
         EncryptedStore::new(Arc::new(self.plain()), keyring.expect("a keyring"), view)
     }
@@ -60,7 +61,8 @@ async fn encrypted_folder_passes_object_store_conformance() {
 async fn ranges_are_exact_at_chunk_bounds_and_after_overwrites() {
     const CHUNK: usize = 64 << 10;
     let bucket = Bucket(folder::empty());
-    let (writer, reader) = (bucket.node(&[1]).await, bucket.node(&[1]).await);
+    let writer = bucket.node(&[1]).await;
+    let reader = bucket.node(&[1]).await;
     let points = [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 2 * CHUNK, 2 * CHUNK + 9];
     for size in points {
         for is_plain in [true, false, false] {
@@ -82,7 +84,8 @@ async fn ranges_are_exact_at_chunk_bounds_and_after_overwrites() {
 #[tokio::test]
 async fn altered_truncated_and_renamed_objects_read_as_empty() {
     let bucket = Bucket(folder::empty());
-    let (node, plain) = (bucket.node(&[1]).await, bucket.plain());
+    let node = bucket.node(&[1]).await;
+    let plain = bucket.plain();
     node.put("a", CONTENT).await.expect("put succeeds");
     let (stored, _) = plain.get("a", 0..1 << 20).await.expect("get succeeds");
     assert!(is_encrypted_object(&stored));

@@ -58,9 +58,15 @@ impl Harness for EncryptedHarness {
 }
 
 fn message(index: u64) -> Record {
-    let (epoch, offset, time) = (Epoch(1), Offset(index - 1), WallTime(1));
-    let (index, timing) = (EntryIndex(index), Default::default());
-    let header = Header { epoch, index, offset, time, is_message: true, timing };
+    let offset = Offset(index - 1);
+    let header = Header {
+        epoch: Epoch(1),
+        index: EntryIndex(index),
+        offset,
+        time: WallTime(1),
+        is_message: true,
+        timing: Default::default(),
+    };
     let message = ExtendedMessage { payload: Some("payload".into()), ..Default::default() };
     Record::seal(PARTITION, header, &Body::Extended(message, BatchPosition::Last(None)))
 }
@@ -77,9 +83,14 @@ async fn append(disk: &impl Disk, record: Record) {
 
 /// Reads the messages from offset `from` to entry `last`.
 async fn read(disk: &impl Disk, from: u64, last: u64) -> Result<Vec<Record>, ReadError> {
-    let (from, first, below) = (Offset(from), EntryIndex(1), EntryIndex(last + 1));
-    let range =
-        ReadRange { partition: PARTITION, from, first, below, count_max: 9, bytes_max: 9_999 };
+    let range = ReadRange {
+        partition: PARTITION,
+        from: Offset(from),
+        first: EntryIndex(1),
+        below: EntryIndex(last + 1),
+        count_max: 9,
+        bytes_max: 9_999,
+    };
     let storage = disk.open().await.expect("open");
     let read = storage.read(range).await;
     storage.close().await;
@@ -156,7 +167,8 @@ async fn altered_entry_is_corrupt_but_a_missing_key_is_a_disk_failure() {
 async fn every_flipped_bit_in_a_value_or_the_keys_file_is_corruption() {
     let dir = folder::empty();
     let keyring = unlock(dir.path(), &[1]).await.expect("unlock").keyring().cloned();
-    let (keyring, place) = (keyring.expect("a keyring"), ValueKey::Checkpoint(PARTITION));
+    let keyring = keyring.expect("a keyring");
+    let place = ValueKey::Checkpoint(PARTITION);
     let flipped = |bytes: &[u8], at: usize| {
         let mut bytes = bytes.to_vec();
         bytes[at] ^= 1 << (at % 8);
@@ -189,8 +201,8 @@ async fn corrupt_checkpoint_keeps_its_backfill_marker() {
         let state = [&b"state"[..], &[marker; 8], b"csum"].concat();
         let mut stored = keyring.encrypt_value(ValueKey::Checkpoint(PARTITION), &state).to_vec();
         stored[42] ^= 1;
-        let (applied, from, bytes) = (EntryIndex(1), EntryIndex(2), stored.into());
-        let checkpoint = Some(Checkpoint { applied, from, bytes });
+        let checkpoint =
+            Some(Checkpoint { applied: EntryIndex(1), from: EntryIndex(2), bytes: stored.into() });
         commit(&open_dir(dir.path()), WriteBatch { checkpoint, ..WriteBatch::of(PARTITION) }).await;
         let disk = unlock(dir.path(), &[1]).await.expect("unlock");
         let storage = disk.open().await.expect("open");

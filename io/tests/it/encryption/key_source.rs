@@ -16,7 +16,8 @@ async fn key_file_is_read_in_common_spellings_and_never_quoted() {
         std::fs::write(&path, text).expect("write the file");
         KeySource::File(path.clone()).load().await.map(|keys| keys.ids())
     };
-    let (hex, url_safe) = ("fb".repeat(32), BASE64.replace('+', "-").replace('/', "_"));
+    let hex = "fb".repeat(32);
+    let url_safe = BASE64.replace('+', "-").replace('/', "_");
     for key in [BASE64, BASE64.trim_end_matches('='), &url_safe, &hex, &hex.to_uppercase()] {
         let second = "01".repeat(32);
         let text = format!("\u{feff}# keys\r\n\r\n  {key}\t# new\r\n{second}\r{key}");

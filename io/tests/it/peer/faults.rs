@@ -57,7 +57,8 @@ async fn cut_connection_is_reestablished() {
 #[tokio::test]
 async fn inbound_connection_ends_the_reconnect_backoff() {
     let long_backoff = |options: &mut Options| {
-        (options.pace.retry_delay_min, options.pace.retry_delay_max) = (2 * TIMEOUT, 2 * TIMEOUT);
+        options.pace.retry_delay_min = 2 * TIMEOUT;
+        options.pace.retry_delay_max = 2 * TIMEOUT;
     };
     let (one, mut inbound) = node(1, long_backoff).await;
     echo(&mut inbound, Lane::Control);

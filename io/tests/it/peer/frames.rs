@@ -32,7 +32,8 @@ fn frame() -> impl Strategy<Value = Frame> {
 }
 
 fn encode(frames: &[Frame]) -> Vec<u8> {
-    let (mut bytes, mut packer) = (BytesMut::new(), FrameCompressor::default());
+    let mut bytes = BytesMut::new();
+    let mut packer = FrameCompressor::default();
     for frame in frames {
         let packed = packer.pack(frame);
         frame.put_header(packed.as_ref(), &mut bytes);
@@ -43,7 +44,8 @@ fn encode(frames: &[Frame]) -> Vec<u8> {
 
 /// Decodes frames from bytes that arrive in chunks.
 fn read(pieces: &[&[u8]]) -> Result<Vec<Frame>, BadFrame> {
-    let (mut read, mut frames) = (BytesMut::new(), Vec::new());
+    let mut read = BytesMut::new();
+    let mut frames = Vec::new();
     for piece in pieces {
         read.extend_from_slice(piece);
         while let Some(frame) = take(&mut read)? {

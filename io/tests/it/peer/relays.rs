@@ -83,12 +83,16 @@ impl Triangle {
             let sockets = TcpSockets::bind(any_port()).await.expect("bind");
             all.push(sockets.with_security(security.clone()));
         }
-        let (is_broken, target) = (Arc::new(AtomicBool::new(true)), all[TARGET].local());
-        let (mut nodes, mut inbound, mut known) = (Vec::new(), None, KnownBoots::default());
+        let is_broken = Arc::new(AtomicBool::new(true));
+        let target = all[TARGET].local();
+        let mut nodes = Vec::new();
+        let mut inbound = None;
+        let mut known = KnownBoots::default();
         for (number, sockets) in all.into_iter().enumerate() {
             let disk = DiskId(number as u128);
             let mut options = Options::new((disk, Boot(1)), sockets.local(), [number as u8; 32]);
-            (options.cluster, options.key) = (Some(ClusterId(1)), ClusterKey::new(&[b'k'; 32]));
+            options.cluster = Some(ClusterId(1));
+            options.key = ClusterKey::new(&[b'k'; 32]);
             configure(number, &mut options);
             known.registered.insert(disk, (options.boot, options.run));
             known.addresses.insert(disk, options.address);
@@ -123,10 +127,12 @@ async fn relay_carries_tls_and_the_dialers_identity() {
     let security = PeerSecurity::new(Some((PeerTlsMode::Required, new_tls())));
     let mut all = Triangle::start(security, |_, _| {}).await;
     assert!(all.connects_within(TIMEOUT).await);
-    let (relay, target) = (all.nodes[RELAY].local(), all.nodes[TARGET].local());
+    let relay = all.nodes[RELAY].local();
+    let target = all.nodes[TARGET].local();
     assert_eq!(all.nodes[DIALER].broken_links(), BTreeMap::from([(target, relay)]));
 
-    let (large, mut lane) = (Bytes::from(vec![7; 8 << 20]), all.inbound.lane(Lane::Data));
+    let large = Bytes::from(vec![7; 8 << 20]);
+    let mut lane = all.inbound.lane(Lane::Data);
     all.nodes[DIALER].tell(target, Lane::Data, large.clone());
     let incoming = timeout(TIMEOUT, lane.recv()).await.expect("it arrives").expect("a message");
     assert_eq!((incoming.from.disk, incoming.body == large), (DiskId(DIALER as u128), true));
@@ -138,9 +144,11 @@ async fn relay_carries_tls_and_the_dialers_identity() {
 async fn return_to_the_direct_link_loses_and_reorders_nothing() {
     let mut all = Triangle::plain(|_, _| {}).await;
     assert!(all.connects_within(TIMEOUT).await);
-    let (target, mut lane) = (all.nodes[TARGET].local(), all.inbound.lane(Lane::Join));
+    let target = all.nodes[TARGET].local();
+    let mut lane = all.inbound.lane(Lane::Join);
     all.is_broken.store(false, SeqCst);
-    let (dialer, relay) = (&all.nodes[DIALER], &all.nodes[RELAY]);
+    let dialer = &all.nodes[DIALER];
+    let relay = &all.nodes[RELAY];
     let exchange = async {
         let mut numbers = (0_u64..).map(|number| Bytes::from(number.to_string()));
         while !dialer.broken_links().is_empty() {

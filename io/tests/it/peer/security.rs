@@ -31,7 +31,8 @@ pub(super) fn new_tls() -> Arc<dyn PeerTls> {
         folder.join(name)
     };
     let cert = write("cert", leaf.expect("a certificate").pem());
-    let (key, ca) = (write("key", key.serialize_pem()), Some(write("ca", ca_pem)));
+    let key = write("key", key.serialize_pem());
+    let ca = Some(write("ca", ca_pem));
     tls::open(TlsFiles { cert, key, ca }).expect("the files are valid")
 }
 
@@ -53,7 +54,8 @@ async fn secured(disk: u8, security: &PeerSecurity) -> (Peers<TcpSockets>, Inbou
 
 /// Makes one call from a new node to another.
 async fn call(dialer: &PeerSecurity, acceptor: &PeerSecurity) -> Result<Bytes, CallError> {
-    let ((one, _), (other, mut inbound)) = (secured(1, dialer).await, secured(2, acceptor).await);
+    let (one, _) = secured(1, dialer).await;
+    let (other, mut inbound) = secured(2, acceptor).await;
     echo(&mut inbound, Lane::Data);
     let result = one.call(other.local(), Lane::Data, hello(), TIMEOUT).await;
     [one, other].iter().for_each(Peers::close);
@@ -92,7 +94,8 @@ async fn tls_passes_network_conformance() {
 #[tokio::test]
 async fn neighbouring_tls_modes_work_together() {
     use PeerTlsMode::{Accept, Prefer, Required};
-    let (tls, modes) = (new_tls(), [None, Some(Accept), Some(Prefer), Some(Required)]);
+    let tls = new_tls();
+    let modes = [None, Some(Accept), Some(Prefer), Some(Required)];
     let with = |mode: Option<PeerTlsMode>| security("key", mode.map(|mode| (mode, &tls)));
     for (dialer, acceptor) in modes.into_iter().flat_map(|one| modes.map(|other| (one, other))) {
         let result = call(&with(dialer), &with(acceptor)).await;
@@ -117,9 +120,11 @@ async fn certificate_from_another_ca_is_refused() {
 async fn key_proof_does_not_pass_through_a_tls_proxy() {
     let tls = new_tls();
     let settings = security("key", Some((PeerTlsMode::Required, &tls)));
-    let ((one, _), (other, _)) = (secured(1, &settings).await, secured(2, &settings).await);
+    let (one, _) = secured(1, &settings).await;
+    let (other, _) = secured(2, &settings).await;
     let listener = TcpListener::bind(any_port()).await.expect("bind");
-    let (proxy, target) = (listener.local_addr().expect("an address"), other.local());
+    let proxy = listener.local_addr().expect("an address");
+    let target = other.local();
     tokio::spawn(async move {
         let halves = |stream: TcpStream| {
             let (reader, writer) = stream.into_split();

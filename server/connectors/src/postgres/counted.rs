@@ -53,7 +53,8 @@ mod tests {
     #[tokio::test]
     async fn both_directions_count_as_outside_bytes() {
         let (near, mut far) = tokio::io::duplex(64);
-        let (mut near, before) = (CountedStream(near), outside_bytes());
+        let mut near = CountedStream(near);
+        let before = outside_bytes();
         near.write_u32(1).await.expect("it has room");
         far.write_u64(2).await.expect("it has room");
         assert_eq!(near.read_u64().await.ok(), Some(2));

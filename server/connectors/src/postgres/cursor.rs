@@ -137,7 +137,8 @@ impl Cursor {
             self.returned_at = Some(Instant::now());
         }
         let BatchBuilder { messages, targets, sweeps, .. } = batch;
-        let (checkpoint, tables) = (self.returned.clone(), self.take_descriptions());
+        let checkpoint = self.returned.clone();
+        let tables = self.take_descriptions();
         let lag_bytes = self.server.log_end.saturating_sub(self.position.log.lsn);
         let batch = SourceBatch { messages, checkpoint, has_more, lag_bytes };
         Ok(Changes { sweeps, batch, targets, tables })
@@ -235,7 +236,9 @@ impl Cursor {
         self.position.condense();
         if has_started {
             // The readers may hold rows from before the change.
-            (self.snapshot, self.bulk, self.log) = (None, None, None);
+            self.snapshot = None;
+            self.bulk = None;
+            self.log = None;
         }
         Ok(has_started)
     }
@@ -264,7 +267,9 @@ impl Cursor {
     }
 
     async fn advance_reloads(&mut self) -> Result<(), ConnectorError> {
-        (self.snapshot, self.bulk, self.log) = (None, None, None);
+        self.snapshot = None;
+        self.bulk = None;
+        self.log = None;
         // A stage is committed before its wait, so that a retry waits for the same transactions.
         if self.position.encode() != self.returned {
             return Ok(());

@@ -143,7 +143,8 @@ impl Fingerprint {
     ) -> Result<Impact, ConnectorError> {
         let listed = serde_json::json!(part.columns).to_string();
         let mut old = stored.clone().unwrap_or_default();
-        let (oid, last_oid) = (table.oid.to_string(), old.last_oid.to_string());
+        let oid = table.oid.to_string();
+        let last_oid = old.last_oid.to_string();
         let count = old.columns().to_string();
         let files = old.files.to_string();
         let links = old.links.unwrap_or_default().to_string();
@@ -165,7 +166,8 @@ impl Fingerprint {
         if is_altered {
             new.horizon = row.try_get(8)?;
         }
-        let (known_files, has_new_values): (i64, bool) = (row.try_get(4)?, row.try_get(5)?);
+        let known_files: i64 = row.try_get(4)?;
+        let has_new_values: bool = row.try_get(5)?;
         // In a plain table, a new file alone means `VACUUM FULL`, or a `TRUNCATE` that the log has.
         let is_rewritten = known_files != old.files && (table.is_partitioned || is_altered);
         let known_links: i64 = row.try_get(7)?;

@@ -228,7 +228,8 @@ impl LogReader {
             return Ok(None);
         }
         self.await_visibility(lookups).await?;
-        let (partition, root) = (partition.to_string(), table.oid.to_string());
+        let partition = partition.to_string();
+        let root = table.oid.to_string();
         let xid = self.xid.ok_or_else(unexpected)?.to_string();
         let is_intact: bool = lookups.query_value(IS_INTACT, &[&partition, &root, &xid]).await?;
         Ok((!is_intact).then_some(LogProgress::ChangeOutdated(index)))

@@ -94,7 +94,8 @@ pub(super) fn changed_relations(bytes: &[u8]) -> Result<Vec<u32>, MalformedRecor
     if input.byte()? != b'T' {
         return Ok(vec![input.u32()?]);
     }
-    let (count, _options) = (input.u32()?, input.byte()?);
+    let count = input.u32()?;
+    let _options = input.byte()?;
     (0..count).map(|_| input.u32()).collect()
 }
 
@@ -112,10 +113,14 @@ impl<'a> Input<'a> {
     /// Returns the record, and the columns of the replica identity.
     fn relation(&mut self) -> Result<(Record<'a>, Vec<&'a str>), MalformedRecord> {
         let relation = self.u32()?;
-        let (_schema, _table, _replica_identity) = (self.name()?, self.name()?, self.byte()?);
-        let (mut columns, mut identity) = (Vec::new(), Vec::new());
+        let _schema = self.name()?;
+        let _table = self.name()?;
+        let _replica_identity = self.byte()?;
+        let mut columns = Vec::new();
+        let mut identity = Vec::new();
         for _ in 0..self.column_count()? {
-            let (flags, name) = (self.byte()?, self.name()?);
+            let flags = self.byte()?;
+            let name = self.name()?;
             if flags & 1 != 0 {
                 identity.push(name);
             }

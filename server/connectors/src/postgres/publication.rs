@@ -110,7 +110,8 @@ impl Publication<'_> {
         session: &Session,
         tables: &[PublishedTable],
     ) -> Result<(), ConnectorError> {
-        let (name, members) = (quote(self.0), self.members(session).await?);
+        let name = quote(self.0);
+        let members = self.members(session).await?;
         session.run(BEGIN).await?;
         if session.query(STATE, &[self.0]).await?.is_empty() {
             let mut options = vec!["publish_via_partition_root = true"];
@@ -165,8 +166,10 @@ impl Publication<'_> {
     /// reason why it is off.
     pub(super) async fn repair(&self, session: &Session) -> Result<Option<String>, ConnectorError> {
         let Some(state) = session.query(STATE, &[self.0]).await?.pop() else { return Ok(None) };
-        let (is_on, comment): (bool, Option<String>) = (state.try_get(0)?, state.try_get(1)?);
-        let (has_table, lacks_generated): (bool, bool) = (state.try_get(2)?, state.try_get(3)?);
+        let is_on: bool = state.try_get(0)?;
+        let comment: Option<String> = state.try_get(1)?;
+        let has_table: bool = state.try_get(2)?;
+        let lacks_generated: bool = state.try_get(3)?;
         if !is_on {
             return Ok(comment);
         }
@@ -223,7 +226,8 @@ impl Publication<'_> {
         let Some(row) = session.query(WORST_IDENTITY, &[self.0]).await?.pop() else {
             return Ok(None);
         };
-        let (table, root): (String, u32) = (row.try_get(0)?, row.try_get(4)?);
+        let table: String = row.try_get(0)?;
+        let root: u32 = row.try_get(4)?;
         let problem = if row.try_get(1)? {
             BadIdentity::Missing(table)
         } else if row.try_get(2)? {

@@ -221,9 +221,11 @@ impl PublishedTable {
         identity: Option<TableIdentity>,
         progress: &mut TableProgress,
     ) -> Result<(), ConnectorError> {
-        let (name, key) = (&self.table.quoted, self.table.key_signature());
+        let name = &self.table.quoted;
+        let key = self.table.key_signature();
         if !self.table.has_key_signature(&progress.key) {
-            let (old, new) = (progress.key.join(", "), key.join(", "));
+            let old = progress.key.join(", ");
+            let new = key.join(", ");
             return Err(ConnectorError::fatal(format!(
                 "the primary key of table {name} has changed from ({old}) to ({new}); {REMEDY}"
             )));

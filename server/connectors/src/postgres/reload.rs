@@ -24,7 +24,8 @@ pub(super) async fn start(
 ) -> Result<(), ConnectorError> {
     let (lsn, xid) = mark(session).await?;
     progress.snapshot = Some(SnapshotProgress::default());
-    (progress.reload, progress.load_lsn) = (Some(Reload::Detected(xid)), Some(lsn));
+    progress.reload = Some(Reload::Detected(xid));
+    progress.load_lsn = Some(lsn);
     Ok(())
 }
 
@@ -44,13 +45,15 @@ pub(super) async fn advance(
         )));
     }
     let (lsn, xid) = mark(session).await?;
-    (progress.reload, progress.load_lsn) = (Some(stage.next_stage(lsn, xid)), Some(lsn));
+    progress.reload = Some(stage.next_stage(lsn, xid));
+    progress.load_lsn = Some(lsn);
     Ok(())
 }
 
 async fn mark(session: &Session) -> Result<(u64, u32), ConnectorError> {
     let row = session.query_one(MARK, &[]).await?;
-    let (lsn, xid): (PgLsn, i64) = (row.try_get(0)?, row.try_get(1)?);
+    let lsn: PgLsn = row.try_get(0)?;
+    let xid: i64 = row.try_get(1)?;
     Ok((lsn.into(), xid as u32))
 }
 

@@ -106,7 +106,8 @@ impl Replication {
             if self.input.len() < kept {
                 return Ok(None);
             }
-            let (mut frame, is_cut_off) = (self.input.split_to(kept), kept < length);
+            let mut frame = self.input.split_to(kept);
+            let is_cut_off = kept < length;
             self.excess = length - kept;
             let message = match header.tag() {
                 COPY_BOTH_TAG => return Ok(Some(Frame::StreamStarted)),
@@ -203,7 +204,8 @@ fn broken(error: io::Error) -> ConnectorError {
 }
 
 fn row_values(row: &DataRowBody) -> io::Result<Vec<String>> {
-    let (mut ranges, mut values) = (row.ranges(), Vec::new());
+    let mut ranges = row.ranges();
+    let mut values = Vec::new();
     while let Some(range) = ranges.next()? {
         let bytes = &row.buffer()[range.unwrap_or_default()];
         values.push(String::from_utf8_lossy(bytes).into_owned());
@@ -212,7 +214,9 @@ fn row_values(row: &DataRowBody) -> io::Result<Vec<String>> {
 }
 
 fn reported_error(body: &ErrorResponseBody) -> ConnectorError {
-    let (mut fields, mut code, mut message) = (body.fields(), String::new(), String::new());
+    let mut fields = body.fields();
+    let mut code = String::new();
+    let mut message = String::new();
     while let Ok(Some(field)) = fields.next() {
         let text = String::from_utf8_lossy(field.value_bytes()).into_owned();
         match field.type_() {

@@ -104,7 +104,8 @@ impl RowStatement {
         };
         let columns = || indexes.iter().map(|index| &table.columns[*index]);
         if matches!(self, Self::Insert(_)) {
-            let (names, fields) = (list(columns(), name), list(columns(), field));
+            let names = list(columns(), name);
+            let fields = list(columns(), field);
             return format!(
                 "INSERT INTO {} ({names}) OVERRIDING SYSTEM VALUE SELECT {fields} FROM {}",
                 table.quoted,
@@ -174,7 +175,8 @@ impl RowMapping<'_> {
     pub(super) fn write(&self, message: &SinkMessage) -> Result<RowWrite, RowError> {
         let table = self.table;
         let values = self.values(message, self.ignores_unknown_fields)?;
-        let (key, columns) = (self.key_of(&values), values.keys().copied().collect());
+        let key = self.key_of(&values);
+        let columns = values.keys().copied().collect();
         let is_key_change = || message.headers.iter().any(|(name, _)| name == KEY_CHANGED_HEADER);
         let undoes_deletion = !self.cascades
             && table.columns.iter().enumerate().all(|(index, column)| {
@@ -275,7 +277,8 @@ impl RowMapping<'_> {
         message: &SinkMessage,
         ignores_unknown_fields: bool,
     ) -> Result<BTreeMap<usize, String>, RowError> {
-        let (table, key) = (self.table, message.key.as_deref());
+        let table = self.table;
+        let key = message.key.as_deref();
         let values = match &message.payload {
             Some(payload) => {
                 let mut values = record_key(table, key).unwrap_or_default();

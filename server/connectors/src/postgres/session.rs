@@ -68,7 +68,8 @@ impl Database {
     pub(super) async fn connect(&self) -> Result<Session, ConnectorError> {
         let file = self.url.read_ca_file(&self.environment).await?;
         let tls = tls_attempts(self.url.ssl_mode, file.as_ref().or(self.ca_pem.as_ref())).await?;
-        let (mut attempts, mut delay) = (FuturesUnordered::new(), Duration::ZERO);
+        let mut attempts = FuturesUnordered::new();
+        let mut delay = Duration::ZERO;
         for host in self.url.hosts() {
             self.environment.allow_list.check(host)?;
             let endpoints = tls.iter().map(|tls| Endpoint::new(host.clone(), tls.clone()));
@@ -110,7 +111,8 @@ impl Database {
         let session = timeout(CONNECT_TIMEOUT, Session::start(&config, endpoint.clone())).await;
         let session = session.map_err(|_| endpoint.unreachable("timed out"))??;
         let role = session.query_one(ROLE, &[]).await?;
-        let (is_standby, is_read_only): (bool, bool) = (role.try_get(0)?, role.try_get(1)?);
+        let is_standby: bool = role.try_get(0)?;
+        let is_read_only: bool = role.try_get(1)?;
         if is_standby || (is_read_only && self.url.needs_writes) {
             return Err(endpoint.unreachable("the server is a standby, or read-only"));
         }

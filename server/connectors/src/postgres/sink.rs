@@ -168,16 +168,15 @@ impl PostgresSink {
         };
         let lock_key = identity.id.cast_signed().to_string();
         let inserted = config.inserts().then(|| InsertProgress::new(&config.schema, identity.id));
-        let (session, settled, partial_write, fields) = (None, BTreeMap::new(), None, None);
         Self {
             config,
             database,
             lock_key,
-            session,
+            session: None,
             inserted,
-            settled,
-            partial_write,
-            fields,
+            settled: BTreeMap::new(),
+            partial_write: None,
+            fields: None,
             is_derived: false,
             key_fields: None,
             evidence: KeyEvidence::default(),
@@ -245,7 +244,8 @@ impl PostgresSink {
         let table = self.describe(session).await?;
         self.observe_keys(&table, &batch.messages);
         let waits = self.config.on_error != Some(OnError::DeadLetter);
-        let (mut rows, mut obstacle) = (Vec::new(), None);
+        let mut rows = Vec::new();
+        let mut obstacle = None;
         let rejected: BTreeSet<u64> = settled.rejections.iter().map(|one| one.offset).collect();
         let mapping = self.mapping(&table);
         for message @ &SinkMessage { offset, .. } in &batch.messages {

@@ -36,7 +36,8 @@ impl InsertProgress {
         batch: &SinkBatch,
     ) -> Result<BTreeSet<u64>, ConnectorError> {
         let sql = format!("SELECT written FROM {} WHERE connector = $1::int8", self.table);
-        let (record, mut stored) = (batch.insert_record(self.connector), Vec::<i64>::new());
+        let record = batch.insert_record(self.connector);
+        let mut stored = Vec::<i64>::new();
         for row in session.query(&sql, &[&record.key.to_string()]).await? {
             stored.extend(row.try_get::<_, Vec<i64>>(0)?);
         }

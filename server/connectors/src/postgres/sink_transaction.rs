@@ -112,7 +112,8 @@ impl<'a> RowWriter<'a> {
     /// Writes each row under a savepoint. A row that waits holds back only the later rows of its
     /// key, because one of the others may be what it, or another sink, is waiting for.
     async fn write_each(&self, waiting: Waiting) -> Result<Attempt, ConnectorError> {
-        let (mut attempt, mut held) = (Attempt::default(), BTreeSet::<&String>::new());
+        let mut attempt = Attempt::default();
+        let mut held = BTreeSet::<&String>::new();
         let mut reset = KEEP_ROW;
         let mut conflicting = Vec::new();
         let mut versions = BTreeMap::<Option<String>, Vec<&RowWrite>>::new();

@@ -243,7 +243,8 @@ impl Slot {
         server: ServerState,
         lsn: u64,
     ) -> Result<(), ConnectorError> {
-        let (name, lsn) = (quote(&self.name), PgLsn::from(lsn));
+        let name = quote(&self.name);
+        let lsn = PgLsn::from(lsn);
         // An earlier release created the slot.
         if server.lacks_failover && !self.is_given {
             replication.command(&format!("ALTER_REPLICATION_SLOT {name} (FAILOVER true)")).await?;

@@ -124,7 +124,8 @@ impl PostgresSource {
         let mut cursor = match self.cursor.take().filter(|cursor| cursor.returned == checkpoint) {
             Some(cursor) => cursor,
             None => {
-                let (position, wanted) = (Checkpoint::decode(checkpoint)?, &self.origin.tables);
+                let position = Checkpoint::decode(checkpoint)?;
+                let wanted = &self.origin.tables;
                 let has_all = wanted.iter().all(|one| position.tables.contains_key(&one.id));
                 if !has_all || position.tables.len() != wanted.len() {
                     return self.apply_edit(position).await.map(without_messages);

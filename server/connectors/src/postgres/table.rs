@@ -146,7 +146,8 @@ impl Table {
         let Some(first) = rows.first() else {
             return Err(ConnectorError::fatal(format!("table {quoted} does not exist")));
         };
-        let (mut columns, mut key) = (Vec::new(), Vec::new());
+        let mut columns = Vec::new();
+        let mut key = Vec::new();
         let mut required = Vec::new();
         for (index, row) in rows.iter().enumerate() {
             let name: String = row.try_get(3)?;

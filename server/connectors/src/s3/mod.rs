@@ -264,7 +264,9 @@ impl S3Sink {
             true => ("parquet", "application/vnd.apache.parquet"),
             false => ("ndjson", "application/x-ndjson"),
         };
-        let (batch, config, fields) = (batch.clone(), self.config.clone(), self.fields.clone());
+        let batch = batch.clone();
+        let config = self.config.clone();
+        let fields = self.fields.clone();
         let key = self.key_fields.clone();
         let encoded = tokio::task::spawn_blocking(move || {
             encode(&batch, &config, fields.as_ref(), key.as_ref())

@@ -107,7 +107,8 @@ impl Cell {
 /// Returns the digits of a decimal at a scale, unless it would have to be rounded or is too large.
 fn unscaled(text: &str, (digits, scale): (u16, u16)) -> Option<i128> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let (fraction, scale) = (fraction.trim_end_matches('0'), usize::from(scale));
+    let fraction = fraction.trim_end_matches('0');
+    let scale = usize::from(scale);
     let number: i128 = format!("{whole}{fraction:0<scale$}").parse().ok()?;
     (fraction.len() <= scale && number.unsigned_abs() < 10_u128.pow(digits.into()))
         .then_some(number)
@@ -164,7 +165,8 @@ impl<'a> ColumnBuffer<'a> {
             Some(T::Timestamp) => time(false),
             Some(T::TimestampTz) => time(true),
             Some(T::Decimal(Some((digits, scale)))) => {
-                let (digits, scale) = (digits.into(), scale.into());
+                let digits = digits.into();
+                let scale = scale.into();
                 logical(Physical::FIXED_LEN_BYTE_ARRAY, LogicalType::decimal(scale, digits))
                     .with_length(DECIMAL_BYTES)
                     .with_precision(digits)

@@ -165,7 +165,8 @@ impl<'a> ParquetLayout<'a> {
         let object: Option<BTreeMap<String, &RawValue>> =
             message.payload.as_ref().and_then(|payload| serde_json::from_slice(payload).ok());
         let raw = message.payload.clone().filter(|_| object.is_none());
-        let (mut extra, mut cells) = (object.unwrap_or_default(), Vec::new());
+        let mut extra = object.unwrap_or_default();
+        let mut cells = Vec::new();
         for (name, data_type) in &self.fields {
             if let (None, Some(key)) = (&message.payload, &message.key) {
                 cells.push(self.key_cell(key, name, *data_type));

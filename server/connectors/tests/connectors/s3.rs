@@ -18,7 +18,8 @@ fn open(fixture: &Fixture, endpoint: &Endpoint) -> Box<dyn Connector> {
 async fn retry_writes_the_same_object_with_the_current_keys() {
     let endpoint = Endpoint::start(&["500 No"]).await;
     let fixture = Fixture::new(&[&endpoint.address]);
-    let (mut sink, batch) = (open(&fixture, &endpoint), batch(&[b"1", b"2"]));
+    let mut sink = open(&fixture, &endpoint);
+    let batch = batch(&[b"1", b"2"]);
     assert!(matches!(sink.write(&batch).await, Err(ConnectorError::Retryable { .. })));
     fixture.set_secret("access", "ROTATED");
     assert_eq!(sink.write(&batch).await, Ok(vec![]));

@@ -193,7 +193,8 @@ impl Accuracy {
             return vec![("forecasts checked", why.to_owned())];
         }
         let mean = |sum: f64| units::number(sum / f64::from(self.count));
-        let (error, naive) = (mean(self.error), mean(self.naive_error));
+        let error = mean(self.error);
+        let naive = mean(self.naive_error);
         vec![
             ("forecasts checked", self.count.to_string()),
             ("mean error", format!("{error}; repeating the latest value gives {naive}")),
@@ -211,9 +212,12 @@ fn value_after(values: &BTreeMap<u64, f64>, row: &Row, horizon: u64, step: u64) 
 }
 
 fn print_summary(mut replay: Replay<'_>) -> anyhow::Result<()> {
-    let (rows, horizon) = (replay.rows, replay.horizon);
+    let rows = replay.rows;
+    let horizon = replay.horizon;
     let values = rows.iter().map(|row| (row.time.0, row.value)).collect();
-    let (mut accuracy, mut anomalies, mut step) = (Accuracy::default(), 0, None);
+    let mut accuracy = Accuracy::default();
+    let mut anomalies = 0;
+    let mut step = None;
     let mut listed = vec![["LINE", "TIME", "KIND", "EXPLANATION"].map(str::to_owned).to_vec()];
     while let Some(Outcome { row, anomaly, forecast }) = replay.next() {
         if let Some(forecast) = forecast {

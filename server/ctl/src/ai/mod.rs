@@ -111,7 +111,8 @@ fn print_anomalies(response: &Value) -> anyhow::Result<()> {
 }
 
 fn print_recommendations(response: &Value) -> anyhow::Result<()> {
-    let (current, recommended) = (&response["current_nodes"], &response["recommended_nodes"]);
+    let current = &response["current_nodes"];
+    let recommended = &response["recommended_nodes"];
     output::line(&format!("nodes: {} now, {} recommended", plain(current), plain(recommended)))?;
     let recommendations = items(&response["recommendations"]);
     if recommendations.is_empty() {

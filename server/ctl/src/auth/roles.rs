@@ -123,7 +123,8 @@ pub(crate) async fn roles(
             report(&role, &format!("created role {name}"), format)
         }
         Command::Update { name, settings } => {
-            let (changed, path) = (settings.fields(), format!("{PATH}/{name}"));
+            let changed = settings.fields();
+            let path = format!("{PATH}/{name}");
             anyhow::ensure!(!changed.is_empty(), "no setting was given; try --help");
             // PUT resets omitted settings, so the request repeats the current ones.
             let mut fields = client.get(&path).await?.as_object().cloned().unwrap_or_default();

@@ -119,7 +119,8 @@ pub(crate) async fn tokens(
             report(&token, &plain(&token["token"]), format)
         }
         Command::Update { name, settings } => {
-            let (fields, path) = (settings.fields(), format!("{PATH}/{name}"));
+            let fields = settings.fields();
+            let path = format!("{PATH}/{name}");
             anyhow::ensure!(!fields.is_empty(), "no setting was given; try --help");
             let token = send(client, Method::PATCH, &path, Some(fields.into())).await?;
             report(&token, &format!("updated token {name}"), format)

@@ -57,7 +57,8 @@ pub(crate) async fn users(
 ) -> anyhow::Result<bool> {
     let (method, path, body, done) = match command.unwrap_or(Command::List) {
         Command::List => {
-            let (titles, fields) = (["USER", "ROLES", "CREATED"], ["name", "roles", "created_at"]);
+            let titles = ["USER", "ROLES", "CREATED"];
+            let fields = ["name", "roles", "created_at"];
             return show::list(client, (PATH, "users"), titles, fields, format).await;
         }
         Command::Show { name } => {

@@ -217,10 +217,12 @@ async fn back_up(
     let kinds = ["subscriptions", "users", "schemas", "functions", "jobs", "connectors"];
     output::line(&kinds.map(|kind| format!("{kind}: {}", backup[kind])).join(", "))?;
     if let Some(name) = backup["name"].as_str() {
-        let (uploaded, bytes) = (&backup["uploaded_bytes"], &backup["bytes"]);
+        let uploaded = &backup["uploaded_bytes"];
+        let bytes = &backup["bytes"];
         output::line(&format!("backup {name}: uploaded {uploaded} of {bytes} bytes"))?;
     }
-    let (cluster, time) = (plain(&backup["cluster_id"]), plain(&backup["time"]));
+    let cluster = plain(&backup["cluster_id"]);
+    let time = plain(&backup["time"]);
     output::line(&format!("the backup of cluster {cluster} is complete up to {time}"))?;
     Ok(true)
 }

@@ -23,7 +23,8 @@ pub(super) async fn perform(
 ) -> anyhow::Result<Value> {
     loop {
         while let Some(other) = find(client, |it| it["status"] == "running").await? {
-            let (kind, name) = (plain(&other["kind"]), plain(&other["backup"]));
+            let kind = plain(&other["kind"]);
+            let name = plain(&other["backup"]);
             output::warn(&format!("waiting for the running {kind} of {name}"));
             follow(client, other).await?;
         }
@@ -58,7 +59,8 @@ pub(super) fn warn_of_failures(ended: &Value) -> bool {
 }
 
 async fn follow(client: &RetryingClient, mut operation: Value) -> anyhow::Result<Value> {
-    let (bar, number) = (progress::byte_bar(), operation["number"].clone());
+    let bar = progress::byte_bar();
+    let number = operation["number"].clone();
     while operation["status"] == "running" {
         bar.set_message(plain(&operation["phase"]));
         bar.set_length(operation["total_bytes"].as_u64().unwrap_or(0));

@@ -62,7 +62,8 @@ pub(crate) async fn restore(
     topics: &[(String, String)],
     options: Options<'_>,
 ) -> anyhow::Result<bool> {
-    let (path, mut is_complete) = (from.path(Some("restore")), true);
+    let path = from.path(Some("restore"));
+    let mut is_complete = true;
     let parts = if topics.is_empty() { vec![topics] } else { topics.chunks(TOPICS_MAX).collect() };
     for part in parts {
         let names: Vec<_> =

@@ -58,9 +58,19 @@ impl Load {
         deadline: Instant,
         bar: ProgressBar,
     ) -> Self {
-        let (due, next) = (schedule.pace(), AtomicU64::new(0));
+        let due = schedule.pace();
         let stats = Mutex::new(PublishStats::new(schedule.messages));
-        Self { client, schedule, messages, by_batch, due, next, deadline, stats, bar }
+        Self {
+            client,
+            schedule,
+            messages,
+            by_batch,
+            due,
+            next: AtomicU64::new(0),
+            deadline,
+            stats,
+            bar,
+        }
     }
 
     fn stats(&self) -> MutexGuard<'_, PublishStats> {
@@ -120,7 +130,8 @@ impl Load {
                 self.fail(batch, UNANSWERED, left.len() as u64);
                 return Ok(());
             };
-            let (mut again, mut backoff) = (Vec::new(), BACKOFF);
+            let mut again = Vec::new();
+            let mut backoff = BACKOFF;
             for (number, outcome) in left.iter().zip(outcomes?) {
                 if let Outcome::Retry { after, .. } = &outcome {
                     again.push(*number);

@@ -38,7 +38,8 @@ impl Messages {
         // An odd stride visits every start offset before it repeats one.
         let at =
             usize::try_from(number.wrapping_mul(40_503) % PAYLOAD_VARIANTS as u64).unwrap_or(0);
-        let (topic, payload) = (&self.topics[topic], &self.text[at..at + self.size]);
+        let topic = &self.topics[topic];
+        let payload = &self.text[at..at + self.size];
         format!(r#"{{"topic":"{topic}","id":"{}-{number}","payload":"{payload}"}}"#, self.run)
     }
 
@@ -84,7 +85,8 @@ impl MessageSet {
         }
         let word = usize::try_from(number / 64).ok().and_then(|at| self.words.get_mut(at));
         let Some(word) = word else { return false };
-        let (before, bit) = (*word, 1 << (number % 64));
+        let before = *word;
+        let bit = 1 << (number % 64);
         *word |= bit;
         before & bit == 0
     }
@@ -123,7 +125,8 @@ mod tests {
 
     #[test]
     fn message_set_counts_each_number_once() {
-        let (mut some, mut others) = (MessageSet::below(130), MessageSet::below(130));
+        let mut some = MessageSet::below(130);
+        let mut others = MessageSet::below(130);
         for (number, new) in [(0, true), (129, true), (0, false), (130, false), (64, true)] {
             assert_eq!(some.insert(number), new, "{number}");
         }

@@ -127,8 +127,10 @@ async fn run(
     let schedule = Schedule::start(arguments.rate, arguments.batch, arguments.duration);
     let mut subscribers = delivery.map(|delivery| delivery.spawn_consumers(schedule));
     let bar = progress::bar(schedule.messages);
-    let (by_batch, deadline) = (arguments.batch > 1, schedule.end() + arguments.patience);
-    let (client, messages) = (client.clone(), messages.clone());
+    let by_batch = arguments.batch > 1;
+    let deadline = schedule.end() + arguments.patience;
+    let client = client.clone();
+    let messages = messages.clone();
     let load = Load::new(client, schedule, messages, by_batch, deadline, bar.clone());
     let load = Arc::new(load);
     let loaded = load.run(usize::try_from(arguments.connections)?).await;

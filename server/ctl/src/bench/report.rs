@@ -59,7 +59,8 @@ impl Report<'_> {
     }
 
     fn json(&self) -> Value {
-        let (arguments, stats) = (self.arguments, self.stats);
+        let arguments = self.arguments;
+        let stats = self.stats;
         let delivery = self.delivery.map(|delivery| {
             delivery.with_received(|received| {
                 json!({
@@ -92,7 +93,8 @@ impl Report<'_> {
     }
 
     fn text(&self) -> anyhow::Result<()> {
-        let (arguments, stats) = (self.arguments, self.stats);
+        let arguments = self.arguments;
+        let stats = self.stats;
         let Arguments { rate, size, topics, connections, batch, .. } = arguments;
         output::line(&format!(
             "{rate} messages/s requested, {:.1} messages/s stored, {:.1} s; {size} bytes, \

@@ -20,7 +20,8 @@ pub(super) async fn append(
     let topic: TopicName =
         arguments.topic.parse().with_context(|| format!("topic '{}'", arguments.topic))?;
     let messages = batch(arguments).await?;
-    let (count, partition) = (messages.len() as u64, arguments.partition.unwrap_or(0));
+    let count = messages.len() as u64;
+    let partition = arguments.partition.unwrap_or(0);
     let mut body = json!({"messages": messages});
     if let Some(offset) = arguments.expected_offset {
         body["expected_offset"] = offset.into();
@@ -41,7 +42,9 @@ async fn batch(arguments: &Arguments) -> anyhow::Result<Vec<Value>> {
     if let Some(fields) = template.as_object_mut() {
         fields.remove("topic");
     }
-    let (mut payloads, mut messages, mut bytes) = (payloads(arguments)?, Vec::new(), 0);
+    let mut payloads = payloads(arguments)?;
+    let mut messages = Vec::new();
+    let mut bytes = 0;
     while let Some(item) = payloads.next().await.transpose()? {
         bytes += item.payload.len();
         ensure!(

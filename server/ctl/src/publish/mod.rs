@@ -184,7 +184,8 @@ pub(crate) async fn publish(
         }
     };
     let mut sent = payloads.map(one).buffer_unordered(usize::try_from(arguments.parallel)?);
-    let (mut total, mut failed) = (0_u64, 0);
+    let mut total = 0_u64;
+    let mut failed = 0;
     while let Some(result) = sent.next().await {
         match result {
             Ok(response) => bar.suspend(|| print(&response, format))?,
@@ -370,7 +371,8 @@ fn print(response: &Value, format: Format) -> anyhow::Result<()> {
         Format::Json => output::line(&response.to_string()),
         Format::Text => {
             let field = |name: &str| output::plain(&response[name]);
-            let (partition, offset) = (field("partition"), field("offset"));
+            let partition = field("partition");
+            let offset = field("offset");
             let note = if response["duplicate"] == true { " duplicate" } else { "" };
             output::line(&format!("{} partition {partition} offset {offset}{note}", field("id")))
         }

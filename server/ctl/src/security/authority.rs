@@ -59,7 +59,8 @@ impl Authority {
 
     /// Reads the CA `stem` from `dir`.
     pub(super) fn load(dir: &Path, stem: &str) -> anyhow::Result<Self> {
-        let (cert, key) = (dir.join(format!("{stem}.crt")), dir.join(format!("{stem}.key")));
+        let cert = dir.join(format!("{stem}.crt"));
+        let key = dir.join(format!("{stem}.key"));
         let files = TlsFiles { cert, key, ca: None };
         let material = TlsMaterial::load(&files)
             .context("--dir must be a directory that `sprawlctl security init` wrote")?;
@@ -109,7 +110,8 @@ pub(super) fn issue_node(
     let mut hosts = node.hosts.clone();
     let local = LOCAL_HOSTS.map(str::to_owned);
     hosts.extend(local.into_iter().filter(|host| !node.hosts.contains(host)));
-    let (subject, folder) = ((node.name.as_str(), &hosts[..]), node_folder(&node.name));
+    let subject = (node.name.as_str(), &hosts[..]);
+    let folder = node_folder(&node.name);
     let mut api = api_ca.issue(&format!("{folder}/api"), subject, &[ServerAuth], validity)?;
     let usages = [ServerAuth, ClientAuth];
     let peer = peer_ca.issue(&format!("{folder}/peer"), subject, &usages, validity)?;

@@ -40,7 +40,8 @@ pub(super) fn cert(arguments: &Arguments, format: Format) -> anyhow::Result<()> 
     let api_ca = Authority::load(dir, API_CA)?;
     let (issued, next) = match (node, client) {
         (Some(node), _) => {
-            let (peer_ca, node) = (Authority::load(dir, PEER_CA)?, with_hosts(dir, node)?);
+            let peer_ca = Authority::load(dir, PEER_CA)?;
+            let node = with_hosts(dir, node)?;
             let next =
                 "a node loads these files without a restart, if its configuration names them";
             (authority::issue_node((&api_ca, &peer_ca), &node, *valid_for)?, next.to_owned())
@@ -57,7 +58,8 @@ pub(super) fn cert(arguments: &Arguments, format: Format) -> anyhow::Result<()> 
         files::create(dir, &issued.files, "add --renew to replace it")?;
     }
     let paths = issued.files.iter().map(|file| dir.join(&file.path).display().to_string());
-    let (paths, expires) = (paths.collect::<Vec<_>>(), rfc3339(issued.expires));
+    let paths = paths.collect::<Vec<_>>();
+    let expires = rfc3339(issued.expires);
     output::line(&match format {
         Format::Json => json!({ "files": paths, "expires_at": expires }).to_string(),
         Format::Text => format!("wrote {}\nvalid until {expires}; {next}", paths.join("\nwrote ")),

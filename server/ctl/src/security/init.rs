@@ -130,7 +130,8 @@ fn plan(given: &[NodeSpec]) -> anyhow::Result<Vec<PlannedNode>> {
 
 impl PlannedNode {
     fn address(&self, first_port: usize) -> String {
-        let (host, port) = (&self.host, first_port + self.port_offset);
+        let host = &self.host;
+        let port = first_port + self.port_offset;
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 

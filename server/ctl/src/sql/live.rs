@@ -40,7 +40,8 @@ pub(super) async fn follow(
     max: Option<u64>,
     format: Format,
 ) -> anyhow::Result<()> {
-    let (mut table, mut line) = (LiveTable::default(), Vec::new());
+    let mut table = LiveTable::default();
+    let mut line = Vec::new();
     let mut left = max.unwrap_or(u64::MAX);
     // A notice for every skipped row would hide the results.
     let mut next_notice = 1;

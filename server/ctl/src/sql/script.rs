@@ -19,8 +19,10 @@ type Lines = mpsc::Receiver<anyhow::Result<String>>;
 
 /// Runs the statements of a script, up to the first error or Ctrl-C.
 pub(super) async fn run(session: &Session<'_>, input: Box<dyn Read + Send>) -> anyhow::Result<()> {
-    let (mut lines, mut interrupts) = (read_lines(input)?, Interrupts::listen()?);
-    let (mut splitter, mut is_empty) = (Splitter::default(), true);
+    let mut lines = read_lines(input)?;
+    let mut interrupts = Interrupts::listen()?;
+    let mut splitter = Splitter::default();
+    let mut is_empty = true;
     loop {
         let line = interrupts.cancel(lines.recv()).await.context("interrupted")?.transpose()?;
         let statements = match &line {

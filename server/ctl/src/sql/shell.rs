@@ -19,7 +19,8 @@ Up and Down recall earlier statements, and Ctrl-R searches them.
 /// Prompts for statements until the input ends. An error or Ctrl-C returns to the prompt.
 pub(super) async fn run(session: &Session<'_>) -> anyhow::Result<()> {
     let mut editor = Editor::open()?;
-    let (mut interrupts, mut splitter) = (Interrupts::listen()?, Splitter::default());
+    let mut interrupts = Interrupts::listen()?;
+    let mut splitter = Splitter::default();
     eprintln!("End each statement with a semicolon. Type help for examples, or exit.");
     loop {
         if splitter.is_empty() {

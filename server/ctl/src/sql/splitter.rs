@@ -105,7 +105,8 @@ mod tests {
     use super::*;
 
     fn split(input: &str) -> anyhow::Result<Vec<Statement>> {
-        let (mut splitter, mut statements) = (Splitter::default(), Vec::new());
+        let mut splitter = Splitter::default();
+        let mut statements = Vec::new();
         for line in input.lines() {
             statements.extend(splitter.push(line)?);
         }

@@ -69,7 +69,8 @@ impl Printer {
         self.printed.clear();
         while !self.is_done() {
             let max = self.left.min(PULL_MESSAGES_MAX);
-            let (wait, decode) = (WAIT.as_secs(), self.decode.parameter());
+            let wait = WAIT.as_secs();
+            let decode = self.decode.parameter();
             let path = format!("/subscriptions/{id}/messages?max={max}&wait={wait}s{decode}");
             let mut pulled = node.request(Method::GET, &path, None, WAIT).await?;
             let Some(messages) = pulled.get_mut("messages").and_then(Value::as_array_mut) else {
@@ -94,8 +95,8 @@ impl Printer {
             }
             self.acknowledge(node, id).await?;
             if !unprinted.is_empty() {
-                let (path, body) =
-                    (format!("/subscriptions/{id}/release"), json!({"tokens": unprinted}));
+                let path = format!("/subscriptions/{id}/release");
+                let body = json!({"tokens": unprinted});
                 // An older node lacks the route, and redelivers them when their leases expire.
                 let _ = node.request(Method::POST, &path, Some(&body), Duration::ZERO).await;
             }
@@ -110,8 +111,8 @@ impl Printer {
         id: &str,
     ) -> Result<(), RequestError> {
         if !self.printed.is_empty() {
-            let (path, body) =
-                (format!("/subscriptions/{id}/ack"), json!({"tokens": self.printed}));
+            let path = format!("/subscriptions/{id}/ack");
+            let body = json!({"tokens": self.printed});
             node.request(Method::POST, &path, Some(&body), Duration::ZERO).await?;
             self.printed.clear();
         }

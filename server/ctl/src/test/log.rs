@@ -84,7 +84,8 @@ impl Check {
         }
         let numbers: BTreeMap<&str, usize> =
             self.samples.iter().enumerate().map(|(at, sample)| (sample.id.as_str(), at)).collect();
-        let (mut lost, mut duplicated) = (Vec::new(), Vec::new());
+        let mut lost = Vec::new();
+        let mut duplicated = Vec::new();
         for (number, position) in positions.iter().enumerate() {
             let id = &self.samples[number].id;
             match found.get(position).filter(|message| message["id"] == id.as_str()) {

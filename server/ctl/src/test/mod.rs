@@ -58,12 +58,15 @@ pub(crate) async fn test(
     let name = format!("sprawlctl-test.{run}");
     let samples = sample::generate(&run, usize::try_from(arguments.count)?)?;
     let Arguments { patience, silence, .. } = arguments;
-    let (node, steps) = (client.with_retries(patience), Vec::new());
+    let node = client.with_retries(patience);
+    let steps = Vec::new();
     let mut check = Check { node, name, samples, silence, format, steps };
     let checked = check.run_steps().await;
     if format == Format::Json {
         let error = checked.as_ref().err().map(|error| format!("{error:#}"));
-        let (ok, name, steps) = (error.is_none(), &check.name, &check.steps);
+        let ok = error.is_none();
+        let name = &check.name;
+        let steps = &check.steps;
         let report = json!({ "ok": ok, "topic": name, "steps": steps, "error": error });
         output::line(&report.to_string())?;
     }

@@ -104,7 +104,8 @@ impl Check {
     }
 
     async fn pull(&self, wait: Duration, max: usize) -> anyhow::Result<Vec<Value>> {
-        let (name, millis) = (&self.name, wait.as_millis());
+        let name = &self.name;
+        let millis = wait.as_millis();
         let path = format!("/subscriptions/{name}/messages?max={max}&wait={millis}ms");
         let mut pulled = self.node.request(Method::GET, &path, None, wait).await?;
         match pulled["messages"].take() {

@@ -104,7 +104,8 @@ fn summary(metrics: &Value) -> Vec<Line> {
     let [published, delivered, acked, backlog] =
         ["message_rate", "delivery_rate", "ack_rate", "backlog"].map(|it| amount(&cluster[it]));
     let [cpu, memory, disk] = ["cpu", "memory", "disk"].map(|it| percent(&cluster[it]));
-    let (time, bytes) = (plain(&metrics["time"]), byte_rate(&cluster["byte_rate"]));
+    let time = plain(&metrics["time"]);
+    let bytes = byte_rate(&cluster["byte_rate"]);
     let mut lines = vec![
         Line::new(&format!("{time}  cpu {cpu}  memory {memory}  disk {disk}")),
         Line::new(&format!(

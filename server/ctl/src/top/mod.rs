@@ -100,7 +100,8 @@ async fn print_frames(
     count: Option<u64>,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let (mut first, mut is_complete) = (Some(first), true);
+    let mut first = Some(first);
+    let mut is_complete = true;
     for index in 0..count.unwrap_or(u64::MAX) {
         let metrics = match first.take() {
             Some(first) => Ok(first),
@@ -131,7 +132,8 @@ async fn print_frames(
 async fn show_live(client: &Client, arguments: &Arguments, first: Value) -> anyhow::Result<bool> {
     let mut resized = signal(SignalKind::window_change()).context("cannot watch the terminal")?;
     let mut screen = Screen::open().context("cannot set up the terminal")?;
-    let (mut metrics, mut failure) = (first, None);
+    let mut metrics = first;
+    let mut failure = None;
     let mut next = Box::pin(fetch_next(client, arguments));
     loop {
         let footer = match &failure {

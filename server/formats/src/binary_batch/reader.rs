@@ -33,7 +33,8 @@ impl<'a> Reader<'a> {
         if version != VERSION {
             return Err(reader.error(0, "version", DecodeFault::Version(version)));
         }
-        let (expected, found) = (kind as u8, reader.u8("kind")?);
+        let expected = kind as u8;
+        let found = reader.u8("kind")?;
         if found != expected {
             return Err(reader.error(1, "kind", DecodeFault::Kind { expected, found }));
         }

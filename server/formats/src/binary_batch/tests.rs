@@ -47,7 +47,8 @@ impl Fields {
     }
 
     fn result(&self) -> PublishResult<'_> {
-        let (flag, partition) = (self.text(0).is_some(), self.numbers[0] as u32);
+        let flag = self.text(0).is_some();
+        let partition = self.numbers[0] as u32;
         match self.text(1) {
             Some(id) => {
                 Ok(PublishReceipt { duplicate: flag, partition, offset: self.numbers[1], id })

@@ -110,12 +110,14 @@ pub(super) async fn list_clients(
     caller: Caller,
     mut query: Query,
 ) -> Result<Response, Problem> {
-    let (node, selection) = (query.take("node"), selection(&mut query)?);
+    let node = query.take("node");
+    let selection = selection(&mut query)?;
     query.finish("node, protocol, principal, address, name, sort, after, limit")?;
     let is_paged = selection.order != ClientOrder::Rate;
     let (found, missing_nodes) = service.list_clients(&caller, node.as_deref(), selection).await?;
     let last = found.clients.last().filter(|_| is_paged && found.total > found.clients.len());
-    let (total, next) = (found.total, last.map(|client| client.id.clone()));
+    let total = found.total;
+    let next = last.map(|client| client.id.clone());
     let clients = found.clients.into_iter().map(Into::into).collect();
     Ok(json(StatusCode::OK, &ConnectedClients { total, clients, next, missing_nodes }))
 }
@@ -164,7 +166,14 @@ fn selection(query: &mut Query) -> Result<ClientQuery, Problem> {
     if !(1..=CLIENTS_MAX).contains(&limit) {
         return Err(invalid("limit", &format!("from 1 to {CLIENTS_MAX}"), &limit.to_string()));
     }
-    let (protocol, addresses) = (protocol.transpose()?, addresses.transpose()?);
-    let (principal, name) = (query.take("principal"), query.take("name"));
-    Ok(ClientQuery { protocol, principal, addresses, name, order, limit })
+    let protocol = protocol.transpose()?;
+    let addresses = addresses.transpose()?;
+    Ok(ClientQuery {
+        protocol,
+        principal: query.take("principal"),
+        addresses,
+        name: query.take("name"),
+        order,
+        limit,
+    })
 }

@@ -105,7 +105,8 @@ fn negotiate(accepted: &str) -> Option<Coding> {
         }
         any.unwrap_or(0.0)
     };
-    let (zstd, gzip) = (weight("zstd"), weight("gzip"));
+    let zstd = weight("zstd");
+    let gzip = weight("gzip");
     match (zstd > 0.0, gzip > 0.0) {
         (true, _) if zstd >= gzip => Some(Coding::Zstd),
         (_, true) => Some(Coding::Gzip),

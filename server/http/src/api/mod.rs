@@ -92,7 +92,6 @@ impl ApiState {
         options: Vec<StartOption>,
         commit: &'static str,
     ) -> Self {
-        let (sessions, http_metrics) = (sse::session::Sessions::default(), HttpMetrics::default());
         Self(Arc::new(ApiParts {
             service,
             jobs,
@@ -103,8 +102,8 @@ impl ApiState {
             listeners,
             options,
             commit,
-            sessions,
-            http_metrics,
+            sessions: sse::session::Sessions::default(),
+            http_metrics: HttpMetrics::default(),
         }))
     }
 
@@ -462,7 +461,8 @@ async fn no_health_endpoint(request: HttpRequest) -> Problem {
 }
 
 async fn no_method(request: HttpRequest) -> Problem {
-    let (method, path) = (request.method(), request.uri().path());
+    let method = request.method();
+    let path = request.uri().path();
     let detail =
         format!("'{path}' does not support {method}; the Allow header lists the supported methods");
     Problem::new(Kind::Method, detail)

@@ -180,7 +180,8 @@ pub(super) async fn list_mqtt_sessions(
     caller: Caller,
     mut query: Query,
 ) -> Result<Response, Problem> {
-    let (after, limit) = (query.take("after"), query.number("limit", MESSAGES_DEFAULT)?);
+    let after = query.take("after");
+    let limit = query.number("limit", MESSAGES_DEFAULT)?;
     query.finish("limit, after")?;
     let page = service.mqtt_sessions(&caller, after.as_deref(), limit).await?;
     let sessions = page.items.into_iter().map(Into::into).collect();
@@ -252,7 +253,8 @@ pub(super) async fn list_mqtt_retained(
     mut query: Query,
 ) -> Result<Response, Problem> {
     let filter = query.take("filter").unwrap_or_else(|| "#".to_owned());
-    let (after, limit) = (query.take("after"), query.number("limit", MESSAGES_DEFAULT)?);
+    let after = query.take("after");
+    let limit = query.number("limit", MESSAGES_DEFAULT)?;
     query.finish("filter, limit, after")?;
     let page = service.mqtt_retained(&caller, &filter, after.as_deref(), limit).await?;
     let messages =

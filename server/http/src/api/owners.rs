@@ -80,7 +80,9 @@ pub(crate) async fn list_owners(
     let actors = service.list_actors(&caller, topic.as_ref()).await?.into_iter().map(|status| {
         let (owner, suspension, rate_quotas) = owner_fields(&status);
         let ActorStatus { actor, is_paused: paused, .. } = status;
-        let (kind, reads, writes) = (actor.kind, texts(&actor.reads), texts(&actor.writes));
+        let kind = actor.kind;
+        let reads = texts(&actor.reads);
+        let writes = texts(&actor.writes);
         Actor { kind, name: actor.name, reads, writes, paused, owner, suspension, rate_quotas }
     });
     let authentication = service.checks_permissions();

@@ -29,7 +29,8 @@ pub(super) async fn outer(
     request: Request,
     next: Next,
 ) -> Response {
-    let (began, Outer { state, origins, includes_inner }) = (Instant::now(), &*state);
+    let began = Instant::now();
+    let Outer { state, origins, includes_inner } = &*state;
     let method = request.method().clone();
     let route = request.extensions().get::<MatchedPath>().cloned();
     let is_registry = request.uri().path().starts_with(registry::PREFIX);
@@ -44,7 +45,8 @@ pub(super) async fn outer(
         response = Box::pin(registry::add_error_fields(response)).await;
     }
     let route = route.as_ref().map_or("none", MatchedPath::as_str);
-    let (status, latency) = (response.status().as_u16(), began.elapsed());
+    let status = response.status().as_u16();
+    let latency = began.elapsed();
     state.http_metrics.record(route, status, latency);
     tracing::debug!(
         %method, route, status, micros = latency.as_micros() as u64,

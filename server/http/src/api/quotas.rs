@@ -135,7 +135,8 @@ impl From<QuotaSettings> for definitions::QuotaSettings {
             topics: given.max_topics,
             stored_bytes: given.max_stored_bytes.flatten(),
         };
-        let (principal, topics) = (given.principal, given.topics.map(|list| list.0));
+        let principal = given.principal;
+        let topics = given.topics.map(|list| list.0);
         Self { principal, topics, is_shared: given.shared.unwrap_or(false), limits }
     }
 }

@@ -39,7 +39,8 @@ async fn trace(State(tracer): State<&'static SdkTracer>, request: Request, next:
     ]);
     let context = parent.with_span(builder.start_with_context(tracer, &parent));
     let response = next.run(request).with_context(context.clone()).await;
-    let (span, status) = (context.span(), response.status());
+    let span = context.span();
+    let status = response.status();
     span.set_attribute(KeyValue::new("http.response.status_code", i64::from(status.as_u16())));
     if status.is_server_error() {
         span.set_attribute(KeyValue::new("error.type", status.as_str().to_owned()));

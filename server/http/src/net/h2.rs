@@ -37,7 +37,8 @@ where
     F: Future<Output: Send> + Send + 'static,
 {
     fn execute(&self, stream: F) {
-        let (tracker, wait_max) = (StallTracker::default(), self.wait_max);
+        let tracker = StallTracker::default();
+        let wait_max = self.wait_max;
         let watched = tracker.clone();
         tokio::spawn(STREAM.scope(tracker, async move {
             tokio::select! {

@@ -41,7 +41,8 @@ pub(crate) async fn detect_version<S>(
 where
     S: AsyncRead + Unpin,
 {
-    let (mut first, mut buffered) = ([0; PREFACE.len()], 0);
+    let mut first = [0; PREFACE.len()];
+    let mut buffered = 0;
     let read_prefix = async {
         while buffered < PREFACE.len() && first[..buffered] == PREFACE[..buffered] {
             match stream.read(&mut first[buffered..]).await? {

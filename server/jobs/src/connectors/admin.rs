@@ -119,7 +119,8 @@ impl Connectors {
                 let detail = format!("connector \"{name}\" was changed meanwhile; try again");
                 return Err(ServiceError::Conflict(detail));
             }
-            let (settings, resumes) = (edited.settings.clone(), old.resumes + 1);
+            let settings = edited.settings.clone();
+            let resumes = old.resumes + 1;
             let new = Definition { settings, resumes, accepted_version: None, ..old.clone() };
             plan_definition(view, Some(&old), &new, &tables)
         });
@@ -240,7 +241,8 @@ impl Connectors {
     async fn check_config(&self, config: &ConnectorConfig) -> Result<(), ServiceError> {
         self.service.security().connectors.check(config).await.map_err(invalid_config)?;
         self.service.await_first_level().await;
-        let (needed, current) = (config.level(), self.service.view().level);
+        let needed = config.level();
+        let current = self.service.view().level;
         if current < needed {
             return Err(Refused::FeatureLevel { needed, current }.into());
         }
@@ -278,7 +280,8 @@ impl Connectors {
         settings: &ConnectorSettings,
     ) -> Result<SinkPositions, ServiceError> {
         self.service.sync_catalog().await?;
-        let (view, topic) = (self.service.view(), &settings.topic);
+        let view = self.service.view();
+        let topic = &settings.topic;
         let Some(found) = view.topics.get(topic) else {
             let reason = format!("\"{topic}\" does not exist; create it before its sink");
             return Err(ServiceError::invalid("topic", reason));
@@ -321,7 +324,8 @@ fn parse_settings(
     }
     let dead_letter_topic =
         parse_dead_letter_topic(&new.name, &topic, new.dead_letter_topic.as_ref())?;
-    let (kind, json) = (kind.as_str().to_owned(), config.to_json().to_string());
+    let kind = kind.as_str().to_owned();
+    let json = config.to_json().to_string();
     Ok((
         ConnectorSettings { kind, config: json, topic, dead_letter_topic, starts_at_latest },
         config,

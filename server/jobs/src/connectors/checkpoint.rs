@@ -119,7 +119,8 @@ impl CheckpointStore {
 
     /// Waits until every committed message is in its topic. It needs feature level 9.
     pub(super) async fn await_delivery(&self) -> Result<(), Interruption> {
-        let (start, mut pause) = (Instant::now(), Duration::ZERO);
+        let start = Instant::now();
+        let mut pause = Duration::ZERO;
         loop {
             let result = self.call(&ConnectorRequest::CheckDelivery).await;
             if result.is_ok() || start.elapsed() >= DELIVERY_WAIT {

@@ -40,7 +40,8 @@ pub(super) fn dead_letter(
         let payload = letter.message.payload.replace(Bytes::new());
         letter.message.content_type = None;
         if letter.bytes() > TRUNCATED_BYTES_MAX {
-            (letter.message.key, letter.message.headers) = (None, headers);
+            letter.message.key = None;
+            letter.message.headers = headers;
         }
         letter.message.headers.push(header("Truncated", payload.map_or(0, |bytes| bytes.len())));
     }

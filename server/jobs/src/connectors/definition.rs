@@ -77,7 +77,8 @@ impl Definition {
 
     /// Describes the connector as an actor. Its use of the node's secrets needs a cluster admin.
     pub(super) fn actor(&self) -> Actor {
-        let (topic, dead) = (self.settings.topic.clone(), self.settings.dead_letter_topic.clone());
+        let topic = self.settings.topic.clone();
+        let dead = self.settings.dead_letter_topic.clone();
         let (reads, writes) = if self.start.is_some() {
             (vec![topic], vec![dead])
         } else {
@@ -119,7 +120,8 @@ impl Definition {
         generation: u64,
         environment: &Environment,
     ) -> Box<dyn Connector> {
-        let (name, id) = (self.name().to_owned(), self.id.wrapping_add(generation));
+        let name = self.name().to_owned();
+        let id = self.id.wrapping_add(generation);
         sprawl_connectors::open(config, &ConnectorIdentity { name, id }, environment)
     }
 

@@ -140,7 +140,8 @@ impl SinkPositions {
         }
         self.admitted = self.admitted.min(count as u32);
         self.generation += u64::from(has_restarted);
-        (self.pending, self.has_lost_input) = (None, false);
+        self.pending = None;
+        self.has_lost_input = false;
     }
 
     /// Returns the number of offsets between the positions and the given ends of the partitions.

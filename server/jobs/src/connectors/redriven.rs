@@ -40,7 +40,8 @@ impl RedriveCheck<'_> {
         if self.effect == SinkEffect::Forward || is_planted("sink-writes-outdated-redrive") {
             return Ok(());
         }
-        let (mut results, mut open) = (BTreeMap::new(), Vec::new());
+        let mut results = BTreeMap::new();
+        let mut open = Vec::new();
         for message in &input.batch.messages {
             let original = &input.originals[&message.offset];
             let Some(origin) = redriven_from(original, &self.definition.settings.topic) else {
@@ -81,7 +82,8 @@ impl RedriveCheck<'_> {
         input: &InputBatch,
         connector: &mut dyn Connector,
     ) -> Result<Vec<(u64, Recency)>, Interruption> {
-        let (service, topic) = (&self.connectors.service, &self.definition.settings.topic);
+        let service = &self.connectors.service;
+        let topic = &self.definition.settings.topic;
         let (messages, origins): (Vec<_>, Vec<_>) = open.into_iter().unzip();
         let keys = connector.row_keys(&messages).await?;
         let (offsets, rows): (Vec<_>, Vec<_>) = (0..messages.len())

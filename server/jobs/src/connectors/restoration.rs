@@ -42,7 +42,8 @@ impl Connectors {
         backup: &View,
         old: &Definition,
     ) -> Result<EntryOutcome, ServiceError> {
-        let (view, topic) = (self.service.view(), &old.settings.topic);
+        let view = self.service.view();
+        let topic = &old.settings.topic;
         // An empty topic in its place would prevent a later restore of the archived one.
         for needed in old.topics().iter().chain([&old.settings.dead_letter_topic]) {
             if backup.topics.contains_key(needed) {
@@ -63,9 +64,15 @@ impl Connectors {
             }
         };
         // Offsets after the restored end are used again, so the old idempotency keys must not be.
-        let (id, is_paused) = (self.service.random_number(), true);
-        let new =
-            Definition { id, start, is_paused, resumes: 0, accepted_version: None, ..old.clone() };
+        let id = self.service.random_number();
+        let new = Definition {
+            id,
+            start,
+            is_paused: true,
+            resumes: 0,
+            accepted_version: None,
+            ..old.clone()
+        };
         let restored = self.service.edit_catalog(|view| plan_creation(view, &new, &[])).await?;
         let note = Some(if restored.start.is_some() { SINK_NOTE } else { SOURCE_NOTE });
         let positions = restored.start.into_iter().flat_map(|start| start.partitions);

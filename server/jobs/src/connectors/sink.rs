@@ -85,7 +85,8 @@ impl<'a> Sink<'a> {
                 Interruption::Fatal(format!("this version cannot read the checkpoint: {error}"))
             })?,
         };
-        let (view, topic) = (connectors.service.view(), &definition.settings.topic);
+        let view = connectors.service.view();
+        let topic = &definition.settings.topic;
         if positions.has_lost_input
             && definition.accepted_version == Some(state.version)
             && view.topics.contains_key(topic)
@@ -206,8 +207,8 @@ impl<'a> Sink<'a> {
     /// Starts to wait for a partition's next batch, unless that is in progress or held.
     fn await_partition(&mut self, number: u32, wait: Duration) {
         if !self.held.contains(&number) && self.awaited.insert(number) {
-            let (partition, position) =
-                ((self.topic(), number), self.positions.partitions[number as usize]);
+            let partition = (self.topic(), number);
+            let position = self.positions.partitions[number as usize];
             let ready =
                 self.connectors.await_sink_batch(partition, position, self.config.batching(), wait);
             self.waits.push(ready.map(move |result| (number, result)).boxed());
@@ -244,8 +245,10 @@ impl<'a> Sink<'a> {
         end: Option<Offset>,
         store: &mut CheckpointStore,
     ) -> Result<InputBatch, Interruption> {
-        let (connectors, topic) = (self.connectors, self.topic());
-        let (actor, mut batching) = (self.definition.actor(), self.config.batching());
+        let connectors = self.connectors;
+        let topic = self.topic();
+        let actor = self.definition.actor();
+        let mut batching = self.config.batching();
         let allowed = connectors.service.admit_actor(&actor).map_err(|_| Interruption::Held)?.read;
         let grant = CONNECTORS.grant(batching.bytes_max);
         if self.positions.parked.contains_key(&number) {
@@ -258,7 +261,8 @@ impl<'a> Sink<'a> {
         batching.messages_max = allowed.messages.min(batching.messages_max as u64) as usize;
         batching.bytes_max = allowed.bytes.min(batching.bytes_max as u64) as usize;
         let mut position = self.positions.partitions[number as usize];
-        let (is_exact, positions) = (self.config.writes_columns(), &self.positions);
+        let is_exact = self.config.writes_columns();
+        let positions = &self.positions;
         let scope = ReadScope { end, batching, is_exact, order: &mut self.order, positions };
         let read = match connectors.service.view().partition_number(topic, number) {
             Some(_) => connectors.read_sink_batch((topic, number), &mut position, scope).await,
@@ -308,7 +312,9 @@ impl<'a> Sink<'a> {
             return Err(stop_at(pending.partition, first));
         }
         let rejections = self.rejections.insert(rejections);
-        let (view, mut output, mut bytes) = (self.connectors.service.view(), Output::default(), 0);
+        let view = self.connectors.service.view();
+        let mut output = Output::default();
+        let mut bytes = 0;
         for (&offset, reason) in rejections.range(pending.dead_below.0..) {
             let Some(original) = input.originals.get(&offset) else { continue };
             let reason = &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)];
@@ -319,7 +325,8 @@ impl<'a> Sink<'a> {
                 pending.dead_below = Offset(offset);
                 let next = SinkPositions { pending: Some(pending), ..self.positions.clone() };
                 store.commit(next.encode(), std::mem::take(&mut output)).await?;
-                (self.positions, bytes) = (next, letter.bytes());
+                self.positions = next;
+                bytes = letter.bytes();
             }
             output.messages.push(letter);
             output.dead_letters += 1;
@@ -331,7 +338,8 @@ impl<'a> Sink<'a> {
         store.commit(next.encode(), output).await?;
         let outdated = (input.originals.len() - handled) as u64;
         self.connectors.state.counters.outdated.fetch_add(outdated, Relaxed);
-        (self.positions, self.rejections) = (next, None);
+        self.positions = next;
+        self.rejections = None;
         Ok(())
     }
 
@@ -361,8 +369,12 @@ impl<'a> Sink<'a> {
             }
         }
         if !input.is_checked {
-            let (positions, effect) = (&self.positions, self.config.effect());
-            let check = RedriveCheck { connectors, definition, positions, effect };
+            let check = RedriveCheck {
+                connectors,
+                definition,
+                positions: &self.positions,
+                effect: self.config.effect(),
+            };
             check.apply(input, &mut *self.connector).await?;
             input.is_checked = true;
         }

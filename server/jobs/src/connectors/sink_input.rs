@@ -94,7 +94,8 @@ impl Connectors {
         batching: Batching,
         wait: Duration,
     ) -> Result<bool, ServiceError> {
-        let (mut deadline, wait) = (None, if position.may_skip { Duration::ZERO } else { wait });
+        let mut deadline = None;
+        let wait = if position.may_skip { Duration::ZERO } else { wait };
         loop {
             let page = match self.sink_page(partition, position.next, 1, wait).await {
                 Ok(page) => page,
@@ -186,7 +187,8 @@ impl Connectors {
         record: &Record,
     ) -> Result<(), ServiceError> {
         let Some(original) = record.message()? else { return Ok(()) };
-        let (offset, time) = (record.header().offset.0, record.header().time);
+        let offset = record.header().offset.0;
+        let time = record.header().time;
         let is_tombstone = record.key()?.is_some_and(|key| key.is_tombstone);
         let headers = original.headers.iter().cloned();
         let mut message = SinkMessage {
@@ -269,7 +271,8 @@ impl Connectors {
         count_max: usize,
         wait: Duration,
     ) -> Result<Page, ServiceError> {
-        let (topic, mut from) = (topic.clone(), FetchFrom::Offset(from));
+        let topic = topic.clone();
+        let mut from = FetchFrom::Offset(from);
         // The page of a wait is read again for its batch.
         if wait.is_zero() {
             from = KeyOrder::guard(&self.service.view(), &topic, from);
@@ -281,9 +284,15 @@ impl Connectors {
 
 impl InputBatch {
     pub(super) fn new(topic: &TopicName, partition: u32, is_exact: bool) -> Self {
-        let (topic, messages) = (topic.to_string(), Vec::new());
+        let topic = topic.to_string();
         Self {
-            batch: SinkBatch { topic, partition, first_offset: 0, last_offset: 0, messages },
+            batch: SinkBatch {
+                topic,
+                partition,
+                first_offset: 0,
+                last_offset: 0,
+                messages: Vec::new(),
+            },
             end: Offset(0),
             originals: BTreeMap::new(),
             rejected: BTreeMap::new(),

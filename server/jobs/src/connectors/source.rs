@@ -131,9 +131,11 @@ impl Destinations<'_> {
         changes: &mut Changes,
         store: &mut CheckpointStore,
     ) -> Result<(), Interruption> {
-        let (connectors, definition) = (self.connectors, self.definition);
+        let connectors = self.connectors;
+        let definition = self.definition;
         while let Some(sweep) = changes.sweeps.last() {
-            let (view, topic) = (connectors.service.view(), &self.topics[sweep.table]);
+            let view = connectors.service.view();
+            let topic = &self.topics[sweep.table];
             let is_shared = of_other_sources(&view, definition).contains(topic);
             let sweeper = Sweeper { connectors, definition, topic, is_shared, sweep };
             let is_complete = match view.level >= CONNECTOR_OPTIONS_LEVEL {
@@ -156,7 +158,8 @@ impl Destinations<'_> {
         store: &CheckpointStore,
     ) -> Result<(), Interruption> {
         if !tables.is_empty() && tables != self.tables {
-            (self.tables, self.described_at) = (tables, None);
+            self.tables = tables;
+            self.described_at = None;
         }
         let view = self.connectors.service.view();
         let is_recent = self.described_at.is_some_and(|at| at.elapsed() < DESCRIBE_INTERVAL);
@@ -182,7 +185,8 @@ impl Destinations<'_> {
     fn output(&self, changes: &Changes) -> Result<Output, Interruption> {
         let service = &self.connectors.service;
         service.check_actor_grants(&self.actor).map_err(|_| Interruption::Held)?;
-        let (view, mut output) = (service.view(), Output::default());
+        let view = service.view();
+        let mut output = Output::default();
         for topic in &self.topics {
             check_accepts_any_payload(&view, topic).map_err(Interruption::Fatal)?;
         }

@@ -43,7 +43,8 @@ impl Sweeper<'_> {
     /// Commits the tombstones. Returns false if rows may have been missed.
     pub(super) async fn run(&self, store: &mut CheckpointStore) -> Result<bool, Interruption> {
         let mut scope = SweepScope::new(self.definition.name(), self.sweep.scope.clone());
-        (scope.except, scope.is_shared) = (self.sweep.except.clone(), self.is_shared);
+        scope.except = self.sweep.except.clone();
+        scope.is_shared = self.is_shared;
         let mut sweep = TopicSweep::new(scope);
         while let Some(step) = sweep.next_step() {
             match step {
@@ -73,7 +74,8 @@ impl Sweeper<'_> {
         from: Offset,
         sweep: &mut TopicSweep,
     ) -> Result<(), ServiceError> {
-        let (topic, wait) = (self.topic, Duration::from_secs(1));
+        let topic = self.topic;
+        let wait = Duration::from_secs(1);
         let page = self.connectors.sink_page((topic, partition), from, MESSAGES_MAX, wait).await?;
         if page.next <= from {
             let detail = format!("partition {partition} of \"{topic}\" cannot be read to its end");
@@ -92,7 +94,8 @@ impl Sweeper<'_> {
         keys: Vec<Vec<u8>>,
         store: &mut CheckpointStore,
     ) -> Result<(), Interruption> {
-        let (headers, actor) = (self.sweep.headers.clone(), self.definition.actor());
+        let headers = self.sweep.headers.clone();
+        let actor = self.definition.actor();
         let tombstone = SourceMessage { headers, ..SourceMessage::default() };
         let tombstone = to_message(self.definition, &tombstone);
         let mut output = Output { transferred: keys.len() as u64, ..Output::default() };

@@ -65,7 +65,9 @@ pub(super) fn plan(
     change: &mut CatalogChange,
 ) -> Result<(), ServiceError> {
     let known = old.map(Definition::source_tables).unwrap_or_default();
-    let (shared, mut topics, mut bytes) = (of_other_sources(view, new), BTreeSet::new(), 0);
+    let shared = of_other_sources(view, new);
+    let mut topics = BTreeSet::new();
+    let mut bytes = 0;
     for (index, entry) in new.source_tables().iter().enumerate() {
         let invalid =
             |why: String| ServiceError::invalid("topic", format!("{why} (for table {})", entry.0));
@@ -107,7 +109,8 @@ pub(super) fn described(
     topic: &TopicName,
     table: &SourceTable,
 ) -> Option<SettingUpdate> {
-    let (stored, mut table) = (SourceTable::find(view, topic), table.clone());
+    let stored = SourceTable::find(view, topic);
+    let mut table = table.clone();
     // A deposed worker must not make jobs wait for a snapshot that is complete.
     table.is_loading &= stored.as_ref().is_none_or(|stored| stored.is_loading);
     let is_new = view.topics.contains_key(topic) && stored.as_ref() != Some(&table);

@@ -218,7 +218,8 @@ impl Connectors {
         let error = suspension.or(failure.map(|failure| failure.message.clone()));
         let warning =
             loses_json_nulls(&self.service.view(), &definition).then(|| JSON_NULL_LOSS.to_owned());
-        let (name, topics) = (definition.name().to_owned(), definition.topics());
+        let name = definition.name().to_owned();
+        let topics = definition.topics();
         let ConnectorSettings { kind, config, topic, dead_letter_topic, starts_at_latest } =
             definition.settings;
         ConnectorInfo {

@@ -45,7 +45,8 @@ impl Worker {
     /// Runs the connector, or waits while it has failed. Dropping the future loses nothing.
     pub(super) async fn run(self) {
         loop {
-            let (connectors, log) = (self.connectors.clone(), self.definition.log.clone());
+            let connectors = self.connectors.clone();
+            let log = self.definition.log.clone();
             let mut store = CheckpointStore::load(connectors, log, self.definition.actor()).await;
             let has_failed = self.definition.has_failed(store.state());
             if let Some(failure) = self.definition.failure(store.state()) {
@@ -155,7 +156,8 @@ impl Worker {
     ) -> Result<(), Interruption> {
         self.flags.set_reason(&message);
         self.connectors.state.counters.errors.fetch_add(1, Relaxed);
-        let (connector, known) = (self.definition.name(), store.state().health.clone());
+        let connector = self.definition.name();
+        let known = store.state().health.clone();
         let resumes = self.definition.resumes;
         let failure = Some(ConnectorFailure { message: message.clone(), is_fatal, resumes });
         store.report(ConnectorHealth { failure, lag: known.lag }).await?;

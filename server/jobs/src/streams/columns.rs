@@ -48,7 +48,8 @@ impl TopicColumns {
     }
 
     pub(super) fn of(&self, view: &View, topic: &TopicName) -> Option<RowType> {
-        let (mut row, mut seen) = (self.own(view, topic)?, BTreeSet::new());
+        let mut row = self.own(view, topic)?;
+        let mut seen = BTreeSet::new();
         while let Some(parent) = row.inherits.pop() {
             if !seen.insert(parent.clone()) {
                 continue;

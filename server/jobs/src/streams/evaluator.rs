@@ -84,7 +84,8 @@ impl Evaluator {
         work: impl FnOnce(&mut QueryRun, &Environment<'_>) -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
         let mut query = self.query.take().ok_or_else(interrupted)?;
-        let (view, extensions) = (self.jobs.service.view(), self.extensions.clone());
+        let view = self.jobs.service.view();
+        let extensions = self.extensions.clone();
         let (result, query) = run_blocking(move || {
             (work(&mut query.0, &Environment::new(&view, &*extensions)), query)
         })

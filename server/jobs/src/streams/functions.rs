@@ -89,8 +89,9 @@ impl Jobs {
         let export = export.unwrap_or_else(|| name.to_owned());
         check_signature(name, &parameters, &export)?;
         let (field, module) = module_bytes(module)?;
-        let (bytes, digest, created) =
-            (module.len(), Sha256::digest(&module).into(), self.service.now());
+        let bytes = module.len();
+        let digest = Sha256::digest(&module).into();
+        let created = self.service.now();
         let function = FunctionDefinition { parameters, returns, export, bytes, digest, created };
         let checked = (function.clone(), module.clone());
         let checked = self.state.slots.compile(move || check_module(checked.0, &checked.1));
@@ -99,8 +100,8 @@ impl Jobs {
         self.service.await_first_level().await;
         let plan = |view: &View| {
             if !runs_everywhere && view.level < OWNERS_LEVEL {
-                let (needed, current) = (OWNERS_LEVEL, view.level);
-                return Err(Refused::FeatureLevel { needed, current }.into());
+                let current = view.level;
+                return Err(Refused::FeatureLevel { needed: OWNERS_LEVEL, current }.into());
             }
             let mut updates = Vec::new();
             if let Some(old) = FunctionDefinition::of(view, name) {

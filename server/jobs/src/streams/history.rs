@@ -91,7 +91,8 @@ impl Jobs {
         topic: &TopicName,
         cursors: Vec<PartitionCursor>,
     ) -> Result<History, ServiceError> {
-        let (view, mut order) = (self.service.view(), KeyOrder::default());
+        let view = self.service.view();
+        let mut order = KeyOrder::default();
         cursors.iter().for_each(|one| order.on_fetched(&view, topic, one.partition, one.end));
         self.read_barriers(topic, &mut order).await?;
         Ok(History { cursors, order, has_barriers: KeyOrder::applies(&view, topic) })
@@ -163,7 +164,9 @@ impl Jobs {
     ) -> Result<Page, ServiceError> {
         let PartitionCursor { topic, partition, id, next, .. } = cursor;
         let fetch = || {
-            let (topic, partition, from) = (topic.clone(), *partition, FetchFrom::Offset(*next));
+            let topic = topic.clone();
+            let partition = *partition;
+            let from = FetchFrom::Offset(*next);
             let from = KeyOrder::guard(&self.service.view(), &topic, from);
             let partition_id = Some(id.0);
             self.service.fetch(
@@ -205,7 +208,8 @@ impl Jobs {
         partition: u32,
     ) -> Result<PartitionCursor, ServiceError> {
         let read = || async move {
-            let (topic, from) = (topic.clone(), FetchFrom::Offset(Offset(NUMBER_MAX)));
+            let topic = topic.clone();
+            let from = FetchFrom::Offset(Offset(NUMBER_MAX));
             let wait = Duration::ZERO;
             let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
             response::fetched(self.service.request(request, wait).await)

@@ -41,7 +41,8 @@ impl Jobs {
         statement: CreateJob,
         basis: &View,
     ) -> Result<(JobEntry, bool), ServiceError> {
-        let (if_not_exists, partitions) = (statement.if_not_exists, statement.options.partitions);
+        let if_not_exists = statement.if_not_exists;
+        let partitions = statement.options.partitions;
         let mut job = self.define_job(caller, sql, statement).await?;
         let exists = basis.topics.contains_key(&job.topic);
         if !exists {
@@ -205,7 +206,8 @@ pub(super) fn output_type(
     job: &JobDefinition,
     replaces: bool,
 ) -> Option<SettingUpdate> {
-    let (topic, own) = (&job.output, job.plan.row_type()?);
+    let topic = &job.output;
+    let own = job.plan.row_type()?;
     if replaces || !view.topics.contains_key(topic) {
         return Some(RowType::setting(topic, Some(own)));
     }

@@ -40,7 +40,8 @@ impl Jobs {
         let mut new = self.define_job(caller, sql, statement).await?;
         check_replacement(basis, &old, &new)?;
         new.revision.schema = self.schema_of_results(caller, &new).await?;
-        let (before, after) = (&old.definition, &new.definition);
+        let before = &old.definition;
+        let after = &new.definition;
         if (&before.sql, without_clock_tolerance(&before.plan), old.revision.schema)
             == (&after.sql, without_clock_tolerance(&after.plan), new.revision.schema)
         {
@@ -91,7 +92,8 @@ impl Jobs {
 
     /// Waits a while for the tasks to take the new definition, so that it handles later messages.
     async fn await_revision(&self, job: &JobEntry) {
-        let (deadline, mut task) = (Instant::now() + REPORT_WAIT, 0);
+        let deadline = Instant::now() + REPORT_WAIT;
+        let mut task = 0;
         while task < job.parallelism && !job.control.is_paused && Instant::now() < deadline {
             match self.call_job_task(job, task, &JobRequest::Report, deadline).await {
                 Ok(JobReply::Report(report)) if report.revision >= job.revision.number => task += 1,
@@ -110,7 +112,8 @@ fn without_clock_tolerance(plan: &Plan) -> Plan {
 }
 
 fn check_replacement(view: &View, old: &JobEntry, new: &JobEntry) -> Result<(), ServiceError> {
-    let (before, after) = (&old.definition, &new.definition);
+    let before = &old.definition;
+    let after = &new.definition;
     // Tasks stop at different positions, so no common point divides the old results from the new.
     let has_state = |job: &JobDefinition| job.plan.division(false) != Division::Partitions;
     let obstacle = if view.level < CHAINS_LEVEL {

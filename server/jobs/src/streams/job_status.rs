@@ -150,7 +150,8 @@ impl Jobs {
     /// Returns the progress of the tasks that this node leads. Sends no request if there is none.
     pub async fn led_jobs(&self, caller: &Caller) -> Result<Vec<JobInfo>, ServiceError> {
         self.service.authorize(caller, Need::MONITOR)?;
-        let (view, node) = (self.service.view(), self.service.identity().disk);
+        let view = self.service.view();
+        let node = self.service.identity().disk;
         let led = |topic: &TopicName| {
             let numbers = 0..view.topics.get(topic)?.partitions.len() as u32;
             let is_led = |number: &u32| {
@@ -193,7 +194,8 @@ impl Jobs {
         if jobs.is_empty() {
             return Vec::new();
         }
-        let (view, deadline) = (self.service.view(), Instant::now() + wait);
+        let view = self.service.view();
+        let deadline = Instant::now() + wait;
         let sources = jobs.iter().flat_map(|(job, _)| job.sources());
         let ranges = sources.filter_map(|name| view.topics.get(name)).flat_map(|t| &t.partitions);
         let mut partitions: Vec<_> = ranges.map(|range| range.partition).collect();
@@ -274,7 +276,8 @@ fn summarize(
     job: JobEntry,
     reports: TaskReports,
 ) -> JobInfo {
-    let (mut tasks, mut silence) = (Vec::new(), None);
+    let mut tasks = Vec::new();
+    let mut silence = None;
     let mut is_passed = false;
     for (number, report) in reports.replies {
         match report {
@@ -336,7 +339,8 @@ fn update_bounds(view: &View, stats: &StatsByPartition, input: &mut InputProgres
 
 /// Describes the cause, if there is one, for which a job that has not failed makes no progress.
 fn obstacle(view: &View, job: &JobEntry, tasks: &[TaskInfo]) -> Option<String> {
-    let (output, errors) = (&job.definition.output, &job.definition.errors);
+    let output = &job.definition.output;
+    let errors = &job.definition.errors;
     if let Some(topic) =
         [output, errors].into_iter().find(|topic| !view.topics.contains_key(*topic))
     {

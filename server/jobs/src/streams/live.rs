@@ -81,7 +81,8 @@ impl Jobs {
         Query { plan, limit, .. }: Query,
         start: Start,
     ) -> Result<LiveQuery, ServiceError> {
-        let (topics, table) = (topics_in_order(&plan), plan.joined_table().cloned());
+        let topics = topics_in_order(&plan);
+        let table = plan.joined_table().cloned();
         check_partition_count(
             topics.iter().map(|t| self.service.partition_count(t) as usize).sum(),
         )?;
@@ -108,7 +109,8 @@ impl Jobs {
             rows_left: limit.unwrap_or(u64::MAX),
             skipped: 0,
         };
-        let (jobs, caller) = (self.clone(), caller.clone());
+        let jobs = self.clone();
+        let caller = caller.clone();
         let task = tokio::spawn(async move {
             let ended = tokio::select! {
                 biased;
@@ -180,7 +182,8 @@ impl LiveRun {
             }
             cursors.splice(..0, history.cursors);
         }
-        let (mut inputs, mut known) = (LiveInputs::new(jobs, caller, cursors), Vec::new());
+        let mut inputs = LiveInputs::new(jobs, caller, cursors);
+        let mut known = Vec::new();
         while self.rows_left > 0 {
             let counts = inputs.follow_growth()?;
             if counts != known {

@@ -73,19 +73,27 @@ impl LiveInputs {
     pub(super) fn new(jobs: &Jobs, caller: &Caller, cursors: Vec<PartitionCursor>) -> Self {
         let topics = cursors.iter().map(|one| (one.topic.clone(), KeyOrder::default())).collect();
         let inputs = cursors.into_iter().map(Input::new).collect();
-        let (jobs, caller) = (jobs.clone(), caller.clone());
+        let jobs = jobs.clone();
+        let caller = caller.clone();
         Self { table: None, jobs, caller, topics, inputs, fetches: FuturesUnordered::new() }
     }
 
     /// Adds the partitions by which the topics have grown. Returns the partition count of each.
     pub(super) fn follow_growth(&mut self) -> Result<Vec<(TopicName, u32)>, ServiceError> {
-        let (view, mut counts) = (self.jobs.service.view(), Vec::new());
+        let view = self.jobs.service.view();
+        let mut counts = Vec::new();
         for topic in self.topics.keys() {
             let known = self.inputs.iter().filter(|input| input.cursor.topic == *topic);
             let mut partition = known.count() as u32;
             while let Some(id) = view.partition_number(topic, partition).map(|found| found.id) {
-                let (topic, next, end) = (topic.clone(), Offset(0), Offset(0));
-                self.inputs.push(Input::new(PartitionCursor { topic, partition, id, next, end }));
+                let topic = topic.clone();
+                self.inputs.push(Input::new(PartitionCursor {
+                    topic,
+                    partition,
+                    id,
+                    next: Offset(0),
+                    end: Offset(0),
+                }));
                 partition += 1;
             }
             counts.push((topic.clone(), partition));
@@ -183,8 +191,10 @@ impl LiveInputs {
                 continue;
             }
             input.fetched_at = Some(self.jobs.service.now());
-            let (jobs, caller) = (self.jobs.clone(), self.caller.clone());
-            let (cursor, count_max) = (input.cursor.clone(), input.count_max);
+            let jobs = self.jobs.clone();
+            let caller = self.caller.clone();
+            let cursor = input.cursor.clone();
+            let count_max = input.count_max;
             self.fetches.push(Box::pin(async move {
                 (index, jobs.read_page(&caller, &cursor, count_max, FETCH_WAIT, None).await)
             }));
@@ -218,14 +228,16 @@ impl Input {
     fn accept(&mut self, page: Page) {
         let bytes: usize = page.records.iter().map(Record::len).sum();
         if let Some(count) = (PAGE_BYTES * page.records.len()).checked_div(bytes) {
-            (self.count_max, self.last_message) = (count.clamp(1, MESSAGES_MAX), Instant::now());
+            self.count_max = count.clamp(1, MESSAGES_MAX);
+            self.last_message = Instant::now();
         }
         // The messages after an open transaction cannot be read yet.
         self.is_behind = page.next < page.end && !page.records.is_empty();
         let is_idle = page.next >= page.end && self.last_message.elapsed() >= IDLE_TIMEOUT;
         self.idle_at = self.fetched_at.take().filter(|_| is_idle);
         self.cursor.end = page.end;
-        (self.cursor.next, self.records) = (page.next, page.records.into());
+        self.cursor.next = page.next;
+        self.records = page.records.into();
     }
 }
 

@@ -52,8 +52,15 @@ struct Survey {
 
 impl LiveUpstreams {
     pub(super) fn new(jobs: &Jobs, topics: Vec<TopicName>, table: Option<TopicName>) -> Self {
-        let (started, ceilings) = (jobs.service.now(), QueryCeilings::default());
-        Self { jobs: jobs.clone(), topics, table, started, all: Vec::new(), ceilings }
+        let started = jobs.service.now();
+        Self {
+            jobs: jobs.clone(),
+            topics,
+            table,
+            started,
+            all: Vec::new(),
+            ceilings: QueryCeilings::default(),
+        }
     }
 
     /// Starts again if a topic has gained, lost or changed its writer.
@@ -85,7 +92,8 @@ impl LiveUpstreams {
             let is_table = self.table.as_ref() == Some(&upstream.topic);
             let now = Instant::now();
             if upstream.survey.is_none() && upstream.due.is_some_and(|due| due <= now) {
-                let (topic, mut own) = (upstream.topic.clone(), std::mem::take(&mut self.ceilings));
+                let topic = upstream.topic.clone();
+                let mut own = std::mem::take(&mut self.ceilings);
                 let begin = evaluator.slice(move |run, _| (own.begin_survey(run, &topic), own));
                 let (is_needed, ceilings) = begin.await?;
                 self.ceilings = ceilings;
@@ -103,7 +111,8 @@ impl LiveUpstreams {
                 inputs.table = Some((upstream.topic.clone(), Some(complete_until)));
             }
             upstream.due = upstream.due.filter(|_| report.is_some());
-            let (topic, mut own) = (upstream.topic.clone(), std::mem::take(&mut self.ceilings));
+            let topic = upstream.topic.clone();
+            let mut own = std::mem::take(&mut self.ceilings);
             let complete = evaluator.slice(move |run, env| {
                 own.complete_survey(run, (&topic, report.as_ref()), IDLE_TIMEOUT, env);
                 own
@@ -145,7 +154,8 @@ impl Upstream {
     }
 
     async fn report(&self, jobs: &Jobs) -> Option<JobReport> {
-        let (job, request) = (jobs.writer_of(&self.topic)?, JobRequest::Report);
+        let job = jobs.writer_of(&self.topic)?;
+        let request = JobRequest::Report;
         let deadline = Instant::now() + REPORT_WAIT;
         let calls = (0..job.parallelism).map(|n| jobs.call_job_task(&job, n, &request, deadline));
         let replies = future::join_all(calls.collect::<Vec<_>>()).await;

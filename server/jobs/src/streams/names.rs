@@ -127,7 +127,8 @@ impl Jobs {
     /// Returns whether a job's name belongs to the caller, and not to the job's owner. The job may
     /// be older than the caller's grant.
     pub(super) fn may_reclaim_name(&self, caller: &Caller, view: &View, job: &JobEntry) -> bool {
-        let (policy, name) = (view.access(), job.name.as_str());
+        let policy = view.access();
+        let name = job.name.as_str();
         let holds_name = |granted: Permissions| {
             [Action::Manage, Action::Publish].iter().all(|one| granted.allows_topics(*one, name))
         };

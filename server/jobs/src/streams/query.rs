@@ -60,7 +60,8 @@ impl Jobs {
     ) -> Result<QueryRows, ServiceError> {
         let slot = self.one_off_slot(caller).await?;
         let Query { plan, order, limit, table, .. } = query;
-        let (limit, topics) = (limit.unwrap_or(u64::MAX), topics_in_order(&plan));
+        let limit = limit.unwrap_or(u64::MAX);
+        let topics = topics_in_order(&plan);
         let descending = order.iter().map(|order| *order == Direction::Descending).collect();
         let source = plan.source.topic.clone();
         let run = QueryRun::once(plan, descending, limit.min(ROWS_MAX as u64) as usize);
@@ -110,19 +111,30 @@ impl OneOffQuery<'_> {
         }
         let too_large = |error: StateTooLarge| ServiceError::Invalid(error.to_string());
         while self.evaluator.slice(|run, env| run.drain(env)).await?.map_err(too_large)? {}
-        let (positions, stale) = (self.positions, self.stale);
+        let positions = self.positions;
+        let stale = self.stale;
         let finish = self.evaluator.slice(|run, env| {
             let result = run.finish(env);
-            let (skipped, skipped_reason) = (run.skipped(), run.first_error().map(str::to_owned));
-            let (rows, is_truncated) = (result.rows, result.has_more);
-            QueryRows { rows, is_truncated, skipped, skipped_reason, positions, stale }
+            let skipped = run.skipped();
+            let skipped_reason = run.first_error().map(str::to_owned);
+            QueryRows {
+                rows: result.rows,
+                is_truncated: result.has_more,
+                skipped,
+                skipped_reason,
+                positions,
+                stale,
+            }
         });
         finish.await
     }
 
     async fn read_topic(&mut self, mut history: History) -> Result<(), ServiceError> {
-        let (jobs, caller, deadline) = (self.jobs, self.caller, self.deadline);
-        let (mut positions, mut page) = (history.positions(), None);
+        let jobs = self.jobs;
+        let caller = self.caller;
+        let deadline = self.deadline;
+        let mut positions = history.positions();
+        let mut page = None;
         if !self.is_complete {
             page = jobs.read_history(caller, &mut history, deadline).await?;
         }

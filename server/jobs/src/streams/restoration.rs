@@ -46,8 +46,8 @@ impl Jobs {
     ) -> Result<Vec<RestoredEntry>, ServiceError> {
         let mut entries = Vec::new();
         for job in JobEntry::all(backup).collect::<Vec<_>>() {
-            let (times, restore) =
-                ((job.definition.created, until), self.restore_job(backup, &job));
+            let times = (job.definition.created, until);
+            let restore = self.restore_job(backup, &job);
             entries.push(RestoredEntry::attempt(&job.name, times, restore).await?);
         }
         Ok(entries)

@@ -106,7 +106,8 @@ impl Jobs {
 
     fn upstreams_of(&self, job: &JobEntry) -> Vec<JobEntry> {
         let mut topics: VecDeque<TopicName> = job.sources().into_iter().cloned().collect();
-        let (mut seen, mut found) = (BTreeSet::new(), Vec::new());
+        let mut seen = BTreeSet::new();
+        let mut found = Vec::new();
         while let Some(topic) = topics.pop_front() {
             if let Some(writer) = self.writer_of(&topic)
                 && seen.insert(topic)

@@ -86,9 +86,12 @@ impl Jobs {
             let key_type = sprawl_sql::key_type(plan);
             Value::read(&String::from_utf8_lossy(&written), key_type).unwrap_or(value)
         };
-        let (from, to, deadline) = (from.map(value), to.map(value), Instant::now() + CHANGE_WAIT);
+        let from = from.map(value);
+        let to = to.map(value);
+        let deadline = Instant::now() + CHANGE_WAIT;
         let mut reader = self.table_reader(caller, table, (from.as_ref(), to.as_ref()), deadline);
-        let (mut result, mut bytes) = (QueryRows::default(), 0);
+        let mut result = QueryRows::default();
+        let mut bytes = 0;
         // One more row than the limit shows whether the range continues.
         while !result.is_truncated
             && let Some(rows) = reader.next_rows(limit + 1 - result.rows.len()).await?
@@ -129,12 +132,20 @@ impl Jobs {
         deadline: Instant,
     ) -> TableReader<'a> {
         let key = |bound: Option<&Value>| sort_key(bound.map_or(&[], std::slice::from_ref));
-        let (from, mut before) = (key(from), key(to));
+        let from = key(from);
+        let mut before = key(to);
         before.push(AFTER_ALL_VALUES);
         let next = Some(from).filter(|from| *from < before);
         let task = |_| TaskScan { rows: VecDeque::new(), next: next.clone(), stale: None };
-        let (tasks, positions) = ((0..table.parallelism).map(task).collect(), BTreeMap::new());
-        TableReader { jobs: self, caller, table, before, deadline, tasks, positions }
+        TableReader {
+            jobs: self,
+            caller,
+            table,
+            before,
+            deadline,
+            tasks: (0..table.parallelism).map(task).collect(),
+            positions: BTreeMap::new(),
+        }
     }
 }
 
@@ -147,7 +158,9 @@ impl TableReader<'_> {
         if self.tasks.iter().all(|task| task.rows.is_empty() && task.next.is_none()) {
             return Ok(None);
         }
-        let (jobs, caller, topic) = (self.jobs, self.caller, &self.table.definition.output);
+        let jobs = self.jobs;
+        let caller = self.caller;
+        let topic = &self.table.definition.output;
         let allowance = || {
             let allowed =
                 jobs.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()));
@@ -187,12 +200,17 @@ impl TableReader<'_> {
 
     /// Reads a page from each task that has more rows, but none in its buffer.
     async fn fill(&mut self, count_max: usize) -> Result<(), ServiceError> {
-        let (jobs, table, before) = (self.jobs, &self.table, &self.before);
+        let jobs = self.jobs;
+        let table = &self.table;
+        let before = &self.before;
         let deadline = self.deadline.min(Instant::now() + CHANGE_WAIT);
         let mut reads = Vec::new();
         for (number, task) in (0..).zip(&mut self.tasks).filter(|(_, task)| task.needs_page()) {
-            let (from, before) = (task.next.take().unwrap_or_default(), before.clone());
-            let request = JobRequest::Scan { from, before, count_max: count_max as u32 };
+            let request = JobRequest::Scan {
+                from: task.next.take().unwrap_or_default(),
+                before: before.clone(),
+                count_max: count_max as u32,
+            };
             reads.push(async move {
                 task.accept(jobs.call_job_task(table, number, &request, deadline).await?)
             });

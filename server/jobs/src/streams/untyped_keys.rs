@@ -18,7 +18,8 @@ pub(super) fn advice(view: &View, job: &JobDefinition) -> Option<String> {
         return None;
     }
     let jobs = LazyCell::new(|| JobEntry::all(view).collect::<Vec<_>>());
-    let (mut pending, mut seen) = (vec![job], BTreeSet::new());
+    let mut pending = vec![job];
+    let mut seen = BTreeSet::new();
     while let Some(job) = pending.pop() {
         if has_untyped_key(job) {
             return Some(String::from(

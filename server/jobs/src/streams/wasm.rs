@@ -52,7 +52,8 @@ impl CompiledFunction {
         let module = Module::new(&Engine::new(&engine_config()), binary);
         let module = module.map_err(|error| format!("the module is invalid: {error}"))?;
         if let Some(import) = module.imports().next() {
-            let (from, name) = (import.module(), import.name());
+            let from = import.module();
+            let name = import.name();
             return Err(format!(
                 "the module imports {name:?} from {from:?}, but a function can have no imports"
             ));
@@ -116,7 +117,8 @@ impl CompiledFunction {
                     inputs.extend(write_text(store, instance, text)?);
                 }
                 _ => {
-                    let (number, found) = (index + 1, value.type_name());
+                    let number = index + 1;
+                    let found = value.type_name();
                     return Err(format!("argument {number} is {found}, not {}", type_name(*kind)));
                 }
             }
@@ -226,7 +228,8 @@ fn write_text(
 
 /// Reads the text whose address is in the upper half of `span`, and its length in the lower half.
 fn read_text(store: &Store<StoreLimits>, instance: Instance, span: u64) -> Result<Value, String> {
-    let (address, length) = ((span >> 32) as usize, span as u32 as usize);
+    let address = (span >> 32) as usize;
+    let length = span as u32 as usize;
     if length > TEXT_BYTES_MAX {
         return Err(format!("its result is longer than {TEXT_BYTES_MAX} bytes"));
     }

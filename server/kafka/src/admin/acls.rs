@@ -86,7 +86,8 @@ pub(crate) async fn create_acls(
     ctx: &RequestContext<'_>,
     request: CreateAclsRequest,
 ) -> CreateAclsResponse {
-    let (size, mut results) = (check_size(request.creations.len()), Vec::new());
+    let size = check_size(request.creations.len());
+    let mut results = Vec::new();
     for creation in request.creations {
         let result = match size.clone().and_then(|()| parse_binding(&creation)) {
             // Permissions may be prepared in advance, but a denial would be taken to protect data.
@@ -112,7 +113,8 @@ pub(crate) async fn delete_acls(
     request: DeleteAclsRequest,
 ) -> DeleteAclsResponse {
     let listed = ctx.kafka.list_acls(ctx.caller, Operation::Alter).await;
-    let (listed, mut results) = (check_size(request.filters.len()).and(listed), Vec::new());
+    let listed = check_size(request.filters.len()).and(listed);
+    let mut results = Vec::new();
     let mut deleted = BTreeMap::new();
     for filter in request.filters {
         let mut matching = Vec::new();

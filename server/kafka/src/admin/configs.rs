@@ -49,7 +49,8 @@ pub(crate) async fn list_config_resources(
         return response.with_error_code(code(&error, Scope::Cluster));
     }
     ctx.kafka.refresh_view(Vec::new()).await;
-    let (view, wanted) = (ctx.service.view(), request.resource_types);
+    let view = ctx.service.view();
+    let wanted = request.resource_types;
     let topics =
         view.topics.keys().filter(|it| !it.is_internal()).map(|it| (TOPIC, it.to_string()));
     let brokers = ctx.kafka.brokers(&view).into_iter().map(|it| (BROKER, it.id.to_string()));
@@ -184,7 +185,8 @@ fn describe(
 }
 
 fn describe_entry(entry: ConfigEntry, with_synonyms: bool) -> DescribeConfigsResourceResult {
-    let (name, value) = (StrBytes::from_static_str(entry.name), Some(text(entry.value)));
+    let name = StrBytes::from_static_str(entry.name);
+    let value = Some(text(entry.value));
     let source = entry.source as i8;
     // Only the value in effect is listed, under the name of the config itself.
     let synonym = with_synonyms.then(|| {

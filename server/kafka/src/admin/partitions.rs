@@ -28,8 +28,8 @@ pub(crate) async fn describe_topic_partitions(
         .with_allow_auto_topic_creation(false)
         .with_include_topic_authorized_operations(true);
     let all = metadata(&RequestContext { version: TOPIC_IDS_VERSION, ..*ctx }, query).await.topics;
-    let (start, mut room) =
-        (request.cursor.unwrap_or_default(), request.response_partition_limit.max(1) as usize);
+    let start = request.cursor.unwrap_or_default();
+    let mut room = request.response_partition_limit.max(1) as usize;
     let mut response = DescribeTopicPartitionsResponse::default();
     for mut topic in all.into_iter().filter(|topic| topic.name.as_ref() >= Some(&start.topic_name))
     {

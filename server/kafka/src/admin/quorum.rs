@@ -33,8 +33,8 @@ pub(crate) async fn describe_quorum(
 /// A node's offset is the last change that it has applied.
 async fn describe(ctx: &RequestContext<'_>) -> Result<PartitionData, ServiceError> {
     ctx.kafka.authorize_placement_read(ctx.caller)?;
-    let (raft, versions) =
-        (ctx.service.control_status().await?.raft, ctx.service.view_versions().await);
+    let raft = ctx.service.control_status().await?.raft;
+    let versions = ctx.service.view_versions().await;
     let mut quorum = PartitionData::default()
         .with_error_message(None)
         .with_leader_id(NO_BROKER)

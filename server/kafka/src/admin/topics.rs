@@ -73,7 +73,8 @@ pub(crate) async fn delete_records(
 ) -> DeleteRecordsResponse {
     let names = valid_names(request.topics.iter().map(|topic| &topic.name));
     ctx.kafka.refresh_view(names).await;
-    let (mut counts, mut partitions) = (Vec::new(), Vec::new());
+    let mut counts = Vec::new();
+    let mut partitions = Vec::new();
     for topic in request.topics {
         counts.push((topic.name.clone(), topic.partitions.len()));
         for partition in topic.partitions {
@@ -191,7 +192,8 @@ async fn delete_topic(
         Ok(topic) => {
             let deleted = ctx.kafka.delete_kafka_topic(ctx.caller, &topic).await;
             if deleted.is_ok() {
-                (name, id) = (Some(topic_name(&topic)), topic_id(&view, &topic));
+                name = Some(topic_name(&topic));
+                id = topic_id(&view, &topic);
             }
             deleted.map_err(|error| Failure::of(error, Scope::Topic))
         }

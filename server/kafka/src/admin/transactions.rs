@@ -57,7 +57,8 @@ pub(crate) async fn list_transactions(
     let producers: BTreeSet<i64> = request.producer_id_filters.iter().map(|it| it.0).collect();
     let now = ctx.service.now();
     let selected = all.iter().filter_map(|one| {
-        let (id, producer) = (unescape_name(&one.id), signed(one.producer.id));
+        let id = unescape_name(&one.id);
+        let producer = signed(one.producer.id);
         let is_selected = (states.is_empty() || states.contains(state_name(one)))
             && (producers.is_empty() || producers.contains(&producer))
             && signed(now.0.saturating_sub(one.since.0)) > request.duration_filter

@@ -58,8 +58,12 @@ pub(crate) struct OpenedBatch {
 /// records, headers or decompressed bytes.
 pub fn decode_batch(batch: Bytes) -> Result<DecodedBatch, BatchError> {
     let OpenedBatch { records, producer, is_transactional } = open_batch(batch, 0)?;
-    let (messages, compression) = (records.messages().collect(), records.compression());
-    Ok(DecodedBatch { messages, producer, is_transactional, compression })
+    Ok(DecodedBatch {
+        messages: records.messages().collect(),
+        producer,
+        is_transactional,
+        compression: records.compression(),
+    })
 }
 
 /// Makes the checks of [`decode_batch`], but decompresses up to `limit` bytes if that is more.
@@ -67,8 +71,8 @@ pub(crate) fn open_batch(batch: Bytes, limit: usize) -> Result<OpenedBatch, Batc
     let limit = DECOMPRESSED_BYTES_MAX.max(limit);
     let header = BatchHeader::parse(&batch)?;
     let count = header.check(&batch)?;
-    let (producer, is_transactional) =
-        (header.producer()?, header.attributes & TRANSACTIONAL_FLAG != 0);
+    let producer = header.producer()?;
+    let is_transactional = header.attributes & TRANSACTIONAL_FLAG != 0;
     if is_transactional && producer.is_none() {
         return Err(BatchError::Invalid("it is transactional, but has no producer id"));
     }
@@ -111,11 +115,15 @@ impl BatchHeader {
     }
 
     fn read(mut reader: Reader<'_>) -> Option<Self> {
-        let (_base_offset, length) = (reader.int64()?, reader.int32()?);
-        let (_leader_epoch, _magic) = (reader.int32()?, reader.take(1)?);
+        let _base_offset = reader.int64()?;
+        let length = reader.int32()?;
+        let _leader_epoch = reader.int32()?;
+        let _magic = reader.take(1)?;
         let checksum = u32::from_be_bytes(reader.array()?);
-        let (attributes, last_offset_delta) = (reader.int16()?, reader.int32()?);
-        let (base_timestamp, _max_timestamp) = (reader.int64()?, reader.int64()?);
+        let attributes = reader.int16()?;
+        let last_offset_delta = reader.int32()?;
+        let base_timestamp = reader.int64()?;
+        let _max_timestamp = reader.int64()?;
         Some(Self {
             length,
             checksum,

@@ -47,7 +47,8 @@ pub(crate) fn encode_fetch(
     // In a flexible version, each structure ends with a byte for its absent tagged fields.
     let tags = usize::from(is_flexible);
     let mut frame = encode_response(head, response)?;
-    let (mut topic_end, mut reversed) = (frame.len() - tags, Vec::new());
+    let mut topic_end = frame.len() - tags;
+    let mut reversed = Vec::new();
     // Topics end the response, partitions end a topic, and records end a partition.
     for topic in response.responses.iter().rev() {
         let mut end = topic_end - tags;
@@ -79,7 +80,8 @@ fn encode_length(length: usize, is_compact: bool) -> Result<Bytes, CodecError> {
     if !is_compact {
         return Ok(Bytes::copy_from_slice(&fixed.to_be_bytes()));
     }
-    let (mut rest, mut bytes) = (length + 1, Vec::new());
+    let mut rest = length + 1;
+    let mut bytes = Vec::new();
     while rest >= 0x80 {
         bytes.push(rest as u8 | 0x80);
         rest >>= 7;
@@ -90,7 +92,8 @@ fn encode_length(length: usize, is_compact: bool) -> Result<Bytes, CodecError> {
 
 /// Splits bytes into parts, with other parts inserted at ascending positions.
 pub(super) fn splice(bytes: Bytes, inserted: Vec<(usize, Bytes)>) -> Vec<Bytes> {
-    let (mut parts, mut from) = (Vec::with_capacity(2 * inserted.len() + 1), 0);
+    let mut parts = Vec::with_capacity(2 * inserted.len() + 1);
+    let mut from = 0;
     for (position, part) in inserted {
         parts.extend([bytes.slice(from..position), part]);
         from = position;
@@ -146,8 +149,10 @@ pub fn encode_unsupported(head: &RequestHead, body: Bytes) -> Bytes {
 
 /// Rejects each partition of a Produce request of version 0 to 2. `None` if it is malformed.
 fn reject_produce(version: i16, body: &[u8]) -> Option<Vec<u8>> {
-    let (mut walker, mut response) = (Walker::new(body, version, false), Vec::new());
-    let (_acks, _timeout) = (walker.reader.int16()?, walker.reader.int32()?);
+    let mut walker = Walker::new(body, version, false);
+    let mut response = Vec::new();
+    let _acks = walker.reader.int16()?;
+    let _timeout = walker.reader.int32()?;
     let topics = walker.count().ok()?;
     response.put_i32(topics as i32);
     for _ in 0..topics {

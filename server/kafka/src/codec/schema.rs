@@ -57,7 +57,8 @@ impl<'a> Walker<'a> {
         if self.is_flexible {
             let count = self.unsigned_varint()?;
             for _ in 0..self.charge(count)? {
-                let (tag, size) = (self.unsigned_varint()?, self.unsigned_varint()?);
+                let tag = self.unsigned_varint()?;
+                let size = self.unsigned_varint()?;
                 match fields.iter().find(|it| matches!(it, Field::Tagged(own, _) if *own == tag)) {
                     Some(Field::Tagged(_, known)) => self.skip_field(**known)?,
                     _ => self.skip(size)?,

@@ -54,7 +54,8 @@ pub(crate) fn encode_share_offsets(
         return Ok(frame);
     }
     // A lag precedes the error of its partition. Positions are known from the end of each list.
-    let (mut group_end, mut positions) = (frame.len() - 1, Vec::new());
+    let mut group_end = frame.len() - 1;
+    let mut positions = Vec::new();
     for group in response.groups.iter().rev() {
         let mut topic_end = group_end - NO_ERROR_BYTES;
         for topic in group.topics.iter().rev() {

@@ -40,7 +40,8 @@ fn head(key: ApiKey, version: i16) -> RequestHead {
 fn every_layout_matches_the_crates_decoder() {
     for api in APIS {
         for version in api.versions.clone() {
-            let (name, is_flexible) = (api.name, api.is_flexible(version));
+            let name = api.name;
+            let is_flexible = api.is_flexible(version);
             let sample = sample_body(api, version);
             let walk = |end: usize| {
                 Walker::new(&sample[..end], version, is_flexible).skip_struct(api.request)
@@ -75,8 +76,8 @@ fn decoder_reads_what_was_checked_whichever_byte_is_changed() {
         {
             let mut bytes = sample.clone();
             bytes[at] = byte;
-            let (mut walker, mut body) =
-                (Walker::new(&bytes, version, is_flexible), bytes.clone().into());
+            let mut walker = Walker::new(&bytes, version, is_flexible);
+            let mut body = bytes.clone().into();
             if walker.skip_struct(api.request).is_ok() && (api.validate)(&mut body, version).is_ok()
             {
                 assert_eq!(body.len(), walker.reader.0.len(), "{} {version} at {at}", api.name);
@@ -215,7 +216,8 @@ fn write(messages: &[ExtendedMessage]) -> Vec<u8> {
 
 /// Corrects the length and the checksum of an edited batch.
 fn seal(mut batch: Vec<u8>) -> Bytes {
-    let (length, checksum) = ((batch.len() - LENGTH_END) as u32, crc32c(&batch[CHECKSUM_END..]));
+    let length = (batch.len() - LENGTH_END) as u32;
+    let checksum = crc32c(&batch[CHECKSUM_END..]);
     batch[LENGTH_END - 4..LENGTH_END].copy_from_slice(&length.to_be_bytes());
     batch[CHECKSUM_END - 4..CHECKSUM_END].copy_from_slice(&checksum.to_be_bytes());
     batch.into()
@@ -249,7 +251,8 @@ fn batch_of_the_crate_decodes() {
         headers: [(StrBytes::from_static_str("h"), None)].into_iter().collect(),
     };
     let options = RecordEncodeOptions { version: 2, compression: Compression::None };
-    let (mut batch, input) = (BytesMut::new(), [record(0, 1_000), record(1, -1)]);
+    let mut batch = BytesMut::new();
+    let input = [record(0, 1_000), record(1, -1)];
     RecordBatchEncoder::encode(&mut batch, &input, &options).expect("a batch");
     let producer = Some((KafkaProducer { id: 9, epoch: 2 }, 40));
     assert_eq!(peek_producer(&batch), producer);
@@ -266,7 +269,8 @@ fn invalid_batches_are_rejected() {
     let headers = vec![("h".to_owned(), None)];
     let batch = write(&[ExtendedMessage { headers, ..Default::default() }]);
     let code = |batch: Bytes| decode_batch(batch).err().map(|error| error.response_error().code());
-    let (invalid, corrupt) = (ResponseError::InvalidRecord, ResponseError::CorruptMessage);
+    let invalid = ResponseError::InvalidRecord;
+    let corrupt = ResponseError::CorruptMessage;
     for (name, position, byte, expected) in [
         ("old format", 16, 1, invalid),
         ("control batch", 22, 0x20, invalid),
@@ -322,7 +326,8 @@ fn compress(batch: &[u8]) -> [Vec<u8>; 5] {
     let mut zstd = vec![0_u8; zstd_safe::compress_bound(records.len())];
     let size = zstd_safe::compress(&mut zstd[..], records, 1).expect("zstd");
     zstd.truncate(size);
-    let (gzip, lz4) = (gzip.finish().expect("gzip"), lz4.finish().expect("lz4"));
+    let gzip = gzip.finish().expect("gzip");
+    let lz4 = lz4.finish().expect("lz4");
     [(1, gzip), (2, snappy(records)), (2, xerial), (3, lz4), (4, zstd)].map(|(kind, records)| {
         let mut batch = [header, &records[..]].concat();
         batch[CHECKSUM_END + 1] = kind;
@@ -344,7 +349,8 @@ fn written_batch_is_compressed_only_if_that_makes_it_smaller() {
     use super::Compression::{self, Gzip, Lz4, Snappy, Zstd};
     for compression in [Gzip, Snappy, Lz4, Zstd] {
         for (size, expected) in [(1, Compression::None), (200_000, compression)] {
-            let (payload, created) = (Some(vec![7_u8; size].into()), Some(WallTime(5)));
+            let payload = Some(vec![7_u8; size].into());
+            let created = Some(WallTime(5));
             let message = ExtendedMessage { payload, created, ..Default::default() };
             let writer = BatchWriter::new(Offset(0), TimestampType::CreateTime, 0);
             let mut writer = writer.with_compression(compression);
@@ -377,7 +383,8 @@ fn spans(timestamps: TimestampType, input: &[(u64, u64)], next: u64) -> Vec<(u64
     assert_eq!(read, input);
     let mut spans = Vec::new();
     while !bytes.is_empty() {
-        let (first, length) = (bytes.get_u64(), bytes.get_u32());
+        let first = bytes.get_u64();
+        let length = bytes.get_u32();
         let batch = bytes.split_to(length as usize);
         let field = |position: usize| batch.slice(position - LENGTH_END..).get_u32();
         spans.push((first, first + u64::from(field(23)), field(57)));
@@ -387,7 +394,8 @@ fn spans(timestamps: TimestampType, input: &[(u64, u64)], next: u64) -> Vec<(u64
 
 #[test]
 fn marker_takes_the_last_skipped_offset() {
-    let (create, far) = (TimestampType::CreateTime, 1_u64 << 40);
+    let create = TimestampType::CreateTime;
+    let far = 1_u64 << 40;
     assert!(spans(create, &[], 10).is_empty());
     assert_eq!(spans(create, &[], 15), [(14, 14, 1)]);
     assert_eq!(spans(create, &[(11, 9), (14, 3)], 20), [(11, 14, 2), (19, 19, 1)]);

@@ -148,7 +148,8 @@ impl BatchWriter {
             };
             let batch = OpenBatch { count: 1, ..OpenBatch::new(&mut self.buffer, next.0 - 1, -1) };
             put_record(&mut self.buffer, 0, 0, &marker);
-            (self.next, self.compression) = (next.0, Compression::None);
+            self.next = next.0;
+            self.compression = Compression::None;
             self.close(&batch, CONTROL_FLAG);
         }
         splice(self.buffer.into(), self.shared)
@@ -209,7 +210,8 @@ impl OpenBatch {
 }
 
 fn put_record(buffer: &mut Vec<u8>, time_delta: i64, offset_delta: i64, message: &ExtendedMessage) {
-    let (key, payload) = (message.key.as_deref(), message.payload.as_deref());
+    let key = message.key.as_deref();
+    let payload = message.payload.as_deref();
     let header_count = message.headers.len() as i64;
     let mut length = 1 + varint_size(time_delta) + varint_size(offset_delta);
     length += bytes_size(key) + bytes_size(payload) + varint_size(header_count);

@@ -76,12 +76,15 @@ async fn fetch_all(
     request: &FetchRequest,
     connection: &Reader<'_>,
 ) -> Fetched {
-    let (mut positions, mut errors, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut positions = Vec::new();
+    let mut errors = Vec::new();
+    let mut seen = BTreeSet::new();
     for topic in &request.topics {
         let view = ctx.service.view();
         let name = resolve(&view, &topic.topic, topic.topic_id);
         for partition in &topic.partitions {
-            let (index, epoch) = (partition.partition, partition.current_leader_epoch);
+            let index = partition.partition;
+            let epoch = partition.current_leader_epoch;
             let found = name.and_then(|name| ctx.current_partition(&view, (name, index), epoch));
             let position =
                 found.and_then(|found| parse_position(found, partition)).and_then(|position| {
@@ -108,7 +111,8 @@ async fn fetch_all(
         .kafka
         .fetch_partitions(ctx.caller, &positions, limits, &request.rack_id, &mut share)
         .await;
-    let (mut errors, mut reads) = (errors.into_iter(), positions.iter().zip(outcome.partitions));
+    let mut errors = errors.into_iter();
+    let mut reads = positions.iter().zip(outcome.partitions);
     let mut rests = Vec::new();
     let mut next = |partition: &FetchPartition| {
         let data = match errors.next().flatten().map_or_else(|| Ok(reads.next()), Err) {

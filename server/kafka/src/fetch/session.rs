@@ -66,7 +66,8 @@ impl FetchSession {
                 self.last_turn += 1;
                 let new = Member { turn: self.last_turn, ..Member::default() };
                 let member = members.entry(one.partition).or_insert(new);
-                (member.offset, member.bytes_max) = (one.fetch_offset, one.partition_max_bytes);
+                member.offset = one.fetch_offset;
+                member.bytes_max = one.partition_max_bytes;
                 member.leader_epoch = one.current_leader_epoch;
             }
         }

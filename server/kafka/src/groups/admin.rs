@@ -29,7 +29,8 @@ pub(crate) async fn describe_groups(
     ctx: &RequestContext<'_>,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
-    let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut groups = Vec::new();
+    let mut seen = BTreeSet::new();
     for id in request.groups {
         if !seen.insert(id.clone()) {
             continue;

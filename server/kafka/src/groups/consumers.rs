@@ -92,7 +92,8 @@ fn parse_heartbeat(
     request: &ConsumerGroupHeartbeatRequest,
 ) -> Result<ConsumerHeartbeat, (ResponseError, &'static str)> {
     let mut beat = ConsumerHeartbeat::default();
-    (beat.member, beat.epoch) = (request.member_id.to_string(), request.member_epoch);
+    beat.member = request.member_id.to_string();
+    beat.epoch = request.member_epoch;
     // Later versions choose their own id.
     if ctx.version == 0 && beat.member.is_empty() {
         beat.member =

@@ -75,7 +75,8 @@ impl Session {
     /// Creates the session of a new connection. It is authenticated at once if authentication is
     /// off, on an anonymous listener, or by a client certificate.
     pub(crate) async fn open(kafka: &Kafka, permit: &ConnectionPermit) -> Self {
-        let (service, accepted) = (&kafka.service, kafka.authentication.clone());
+        let service = &kafka.service;
+        let accepted = kafka.authentication.clone();
         let anonymous = permit.caller(Protocol::Kafka);
         let caller = match (service.requires_authentication(), permit.certificate.as_deref()) {
             (false, _) => Some(anonymous.clone()),
@@ -86,8 +87,14 @@ impl Session {
             }
             (true, _) => None,
         };
-        let (service, state) = (service.clone(), State::Idle(caller));
-        Self { service, accepted, anonymous, state, principal: None, is_raw: false }
+        Self {
+            service: service.clone(),
+            accepted,
+            anonymous,
+            state: State::Idle(caller),
+            principal: None,
+            is_raw: false,
+        }
     }
 
     /// Returns the authenticated client. There is none during an exchange, so a certificate cannot
@@ -139,7 +146,8 @@ impl Session {
         let response = response.with_mechanisms(names.collect());
         match offered.into_iter().find(|(name, _)| *name == request.mechanism.as_str()) {
             Some((_, mechanism)) if was_idle => {
-                (self.state, self.is_raw) = (State::AwaitingFirst(mechanism), version == 0);
+                self.state = State::AwaitingFirst(mechanism);
+                self.is_raw = version == 0;
                 response
             }
             Some(_) => response.with_error_code(ResponseError::IllegalSaslState.code()),

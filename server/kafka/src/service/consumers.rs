@@ -48,8 +48,8 @@ impl Kafka {
         }
         let is_shared = beat.is_shared;
         self.ensure_kafka_group(caller, group, if is_shared { &[] } else { &topics }).await?;
-        let (name, [interval, timeout]) =
-            (beat.member.clone(), self.consumer_timing(&id, is_shared));
+        let name = beat.member.clone();
+        let [interval, timeout] = self.consumer_timing(&id, is_shared);
         beat.session_timeout = timeout;
         let (member, mut is_reconciled) =
             self.call_as_member(&id, ConsumerAction::Heartbeat(beat.into())).await?;
@@ -117,8 +117,9 @@ impl Kafka {
             errors.push(match found {
                 Some((own, ..)) if member.is_empty() || *own == member => {
                     let mut beat = ConsumerHeartbeat::default();
-                    (beat.member, beat.epoch, beat.is_shared) =
-                        (own.clone(), ConsumerHeartbeat::LEAVE, group.is_shared);
+                    beat.member = own.clone();
+                    beat.epoch = ConsumerHeartbeat::LEAVE;
+                    beat.is_shared = group.is_shared;
                     self.call_as_member(id, ConsumerAction::Heartbeat(beat.into())).await?;
                     None
                 }
@@ -139,7 +140,8 @@ impl Kafka {
             return Ok(BTreeSet::new());
         }
         let regex = self.state.regexes.get(pattern).ok_or(MembershipError::InvalidRegex)?;
-        let (view, visible) = (self.service.view(), self.service.visibility(caller)?);
+        let view = self.service.view();
+        let visible = self.service.visibility(caller)?;
         let names =
             view.topics.keys().filter(|name| !name.is_internal() && regex.is_match(name.as_str()));
         Ok(names.filter(|name| visible.has_topic(name)).cloned().collect())

@@ -305,8 +305,8 @@ impl Kafka {
         }
         if !description.members.is_empty() {
             description.state = ClassicState::Stable;
-            (description.protocol_type, description.protocol) =
-                (CONSUMER_PROTOCOL.to_owned(), "sticky".to_owned());
+            description.protocol_type = CONSUMER_PROTOCOL.to_owned();
+            description.protocol = "sticky".to_owned();
         }
         Ok(AnyGroup::Classic(description))
     }
@@ -318,7 +318,8 @@ impl Kafka {
     ) -> Result<Vec<(String, AnyGroup)>, MembershipError> {
         let visible = self.service.visibility(caller)?;
         let sees_all = self.service.permits(caller, Need::on_cluster(Operation::Describe));
-        let (view, topic) = (self.service.view(), groups_topic());
+        let view = self.service.view();
+        let topic = groups_topic();
         let is_own = |id: &SubscriptionId| {
             let broker = self.coordinator_broker(&topic, GroupRequest::partition_of(id));
             broker.is_some_and(|broker| broker.disk == self.service.identity().disk)

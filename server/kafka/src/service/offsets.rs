@@ -67,7 +67,8 @@ impl Kafka {
     ) -> Result<ByPartition<()>, ServiceError> {
         self.service
             .authorize(caller, Need::Group(Action::Consume, parse_name(group)?.as_str()))?;
-        let (mut results, mut accepted) = (ByPartition::new(), Vec::new());
+        let mut results = ByPartition::new();
+        let mut accepted = Vec::new();
         let view =
             self.view_with(&offsets.keys().map(|(topic, _)| topic).collect::<Vec<_>>()).await;
         for (key, offset) in offsets {
@@ -122,8 +123,8 @@ impl Kafka {
     ) -> Result<ByPartition<Option<CommittedOffset>>, ServiceError> {
         let id = parse_name(group)?;
         self.service.authorize(caller, Need::DescribeGroup(id.as_str()))?;
-        let (view, is_listing) =
-            (self.view_of_group(&id, wanted.as_ref()).await?, wanted.is_none());
+        let view = self.view_of_group(&id, wanted.as_ref()).await?;
+        let is_listing = wanted.is_none();
         let group = view.subscriptions.get(&id).filter(|_| view.is_group(&id));
         let visible = self.service.visibility(caller)?;
         let all = || {
@@ -131,7 +132,8 @@ impl Kafka {
             let partitions = partitions.filter(|one| visible.has_topic(&one.topic));
             partitions.map(|one| (one.topic.clone(), one.number)).collect()
         };
-        let (mut results, mut known) = (ByPartition::new(), Vec::new());
+        let mut results = ByPartition::new();
+        let mut known = Vec::new();
         for key in wanted.unwrap_or_else(all) {
             match self.find_partition(caller, &view, &key, None) {
                 Ok(id) if group.is_some_and(|it| it.matched.contains(&key.0)) => {
@@ -163,7 +165,8 @@ impl Kafka {
         let view = self.view_of_group(&id, Some(&partitions)).await?;
         let group = view.subscriptions.get(&id).filter(|_| view.is_group(&id));
         let group = group.ok_or_else(|| GroupError::NoGroup(id.clone()))?;
-        let (mut results, mut known) = (ByPartition::new(), Vec::new());
+        let mut results = ByPartition::new();
+        let mut known = Vec::new();
         for key in partitions {
             match self.find_partition(caller, &view, &key, Some(Action::Consume)) {
                 Ok(partition) if group.matched.contains(&key.0) => known.push((key, partition)),
@@ -261,7 +264,8 @@ impl Kafka {
             return Ok((key, Ok(unapplied)));
         }
         let build = |_: &View| {
-            let (subscription, created) = (group.id.clone(), group.created);
+            let subscription = group.id.clone();
+            let created = group.created;
             let action = CursorAction::ReadOffset;
             let command = Command::Cursor(CursorCommand { subscription, created, action });
             let (topic, partition) = key.clone();

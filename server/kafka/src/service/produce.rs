@@ -110,7 +110,8 @@ impl Kafka {
         self.service.authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
         check_not_reserved(caller.protocol, topic)?;
         let partition = self.led_partition(view, topic, number)?;
-        let (now, uses_append_time) = (self.service.now(), self.uses_append_time(topic));
+        let now = self.service.now();
+        let uses_append_time = self.uses_append_time(topic);
         let bound = |name| self.stored_config(topic, name)?.parse::<u64>().ok();
         let both = bound("message.timestamp.difference.max.ms");
         let [before, after] = ["message.timestamp.before.max.ms", "message.timestamp.after.max.ms"]
@@ -133,9 +134,10 @@ impl Kafka {
         (batch, sent_bytes): (OpenedBatch, usize),
         needs_replicas: bool,
     ) -> NewRecords {
-        let (OpenedBatch { records, producer, is_transactional }, view) =
-            (batch, self.service.view());
-        let (summary, compression) = (*records.summary(), records.compression());
+        let OpenedBatch { records, producer, is_transactional } = batch;
+        let view = self.service.view();
+        let summary = *records.summary();
+        let compression = records.compression();
         let pack =
             || Pack::of_records(&records, view.compression(&target.topic), target.append_time);
         let pack = (view.level >= PACKS_LEVEL).then(pack).flatten();
@@ -213,7 +215,8 @@ impl Kafka {
             Some(pack) => LocalRequest::ProducePack(target.partition, Box::new((batch, pack))),
             None => LocalRequest::Produce(target.partition, batch),
         };
-        let (pending, kafka) = (self.service.submit_local(request, Duration::ZERO), self.clone());
+        let pending = self.service.submit_local(request, Duration::ZERO);
+        let kafka = self.clone();
         Ok(async move {
             let result = response::appended(pending.await);
             spans.end_atomic(&result);

@@ -110,11 +110,13 @@ impl Kafka {
         rack: &str,
         share: &mut BudgetShare,
     ) -> FetchOutcome {
-        let (deadline, mut throttle) = (Instant::now() + limits.wait.min(WAIT_MAX), Duration::ZERO);
+        let deadline = Instant::now() + limits.wait.min(WAIT_MAX);
+        let mut throttle = Duration::ZERO;
         let start = |position| self.start_read(caller, position, (limits, rack), &mut throttle);
         let mut slots: Vec<Slot> = positions.iter().map(start).collect();
         let reader = (limits.reader, limits.isolation, limits.accepts_follower);
-        let (mut bytes, mut wait) = (0, Duration::ZERO);
+        let mut bytes = 0;
+        let mut wait = Duration::ZERO;
         loop {
             self.update_bounds(&mut slots, reader, wait, deadline).await;
             let is_full = self.fill_slots(&mut slots, limits, &mut bytes, share).await;
@@ -136,7 +138,8 @@ impl Kafka {
         }
         let finish = |(slot, position): (Slot, &LogPosition)| {
             let slot = slot.map_err(|error| self.return_to_leader(position, limits, error));
-            let (read, topic) = (slot?.read, &position.topic);
+            let read = slot?.read;
+            let topic = &position.topic;
             if !read.records.is_empty() {
                 // The permission may have been revoked during the wait.
                 let need = Need::Topics(Action::Consume, topic.as_str());
@@ -219,7 +222,8 @@ impl Kafka {
     ) -> Result<Option<(Offset, WallTime)>, ServiceError> {
         self.service.authorize(caller, Need::DescribeTopic(topic.as_str()))?;
         let id = self.led_partition(&self.service.view(), topic, number)?.id;
-        let (deadline, mut from) = (Instant::now() + SEARCH_WAIT_MAX, Offset(0));
+        let deadline = Instant::now() + SEARCH_WAIT_MAX;
+        let mut from = Offset(0);
         while Instant::now() < deadline {
             let bytes_max = SEARCH_PAGE_BYTES;
             let read = LogRead { from, created_since: Some(at), isolation, bytes_max };
@@ -246,7 +250,8 @@ impl Kafka {
         partition: (&TopicName, u32),
         isolation: Isolation,
     ) -> Result<Option<(Offset, WallTime)>, ServiceError> {
-        let (mut highest, mut times) = (None, 0..NUMBER_MAX + 1);
+        let mut highest = None;
+        let mut times = 0..NUMBER_MAX + 1;
         while !times.is_empty() {
             let at = WallTime(times.start.midpoint(times.end));
             match self.find_by_timestamp(caller, partition, at, isolation).await? {
@@ -391,9 +396,14 @@ impl Kafka {
             if let Ok(one @ Progress { read: read @ PartitionRead { id, .. }, room }) = slot
                 && one.is_readable(isolation)
             {
-                let (from, bytes_max) = (read.next, room.0.min(total_max));
-                let read = LogRead { from, created_since: None, isolation, bytes_max };
-                let (partition, accepts_follower) = (*id, limits.accepts_follower);
+                let read = LogRead {
+                    from: read.next,
+                    created_since: None,
+                    isolation,
+                    bytes_max: room.0.min(total_max),
+                };
+                let partition = *id;
+                let accepts_follower = limits.accepts_follower;
                 reads.push(match accepts_follower {
                     _ if limits.keeps_packs => {
                         (at, LocalRequest::ReadPacks { partition, read, accepts_follower })
@@ -445,8 +455,10 @@ impl Progress {
     /// first message of a fetch may exceed them, so that its consumer makes progress. A message
     /// that does not fit `total_max` counts as filling it.
     fn add(&mut self, page: Page, total: &mut usize, total_max: usize) -> Result<bool, ReadError> {
-        let (Page { records, next, start, end, .. }, read) = (page, &mut self.read);
-        (read.bounds.start, read.bounds.end) = (start, end);
+        let Page { records, next, start, end, .. } = page;
+        let read = &mut self.read;
+        read.bounds.start = start;
+        read.bounds.end = end;
         if read.next < start || next < read.next {
             return Err(ReadError::OutOfRange(read.bounds));
         }

@@ -104,7 +104,8 @@ impl Kafka {
         self.ensure_share(caller, group, topic).await?;
         if is_new {
             // As in Kafka, the other partitions get their positions at their first fetch.
-            let (view, id) = (self.service.view(), share_id(group, topic)?);
+            let view = self.service.view();
+            let id = share_id(group, topic)?;
             let count = view.topics.get(topic).map_or(0, |it| it.partitions.len() as u32);
             let marks =
                 (0..count).map(|it| (unstarted_key(&id, it), Some(SettingValue::Flag(true))));
@@ -133,8 +134,8 @@ impl Kafka {
             return Ok(());
         }
         self.service.sync_catalog().await?;
-        let (bounds, isolation) =
-            (self.bounds_of(topic, *number).await?, Isolation::ReadUncommitted);
+        let bounds = self.bounds_of(topic, *number).await?;
+        let isolation = Isolation::ReadUncommitted;
         let offset = match self.share_settings(group).0 {
             StartFrom::Earliest => bounds.start,
             StartFrom::Latest => bounds.readable_end(isolation),
@@ -239,8 +240,11 @@ impl Kafka {
     ) -> Result<CursorPosition, ServiceError> {
         let build = |view: &View| {
             let found = find_share(view, group, topic)?;
-            let (subscription, created, action) = (found.id.clone(), found.created, action.clone());
-            let command = Command::Cursor(CursorCommand { subscription, created, action });
+            let command = Command::Cursor(CursorCommand {
+                subscription: found.id.clone(),
+                created: found.created,
+                action: action.clone(),
+            });
             Ok(Request::Command(Box::new(PartitionCommand {
                 topic: topic.clone(),
                 partition,

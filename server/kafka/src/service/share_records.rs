@@ -55,10 +55,12 @@ impl Kafka {
     ) -> Result<SharePartition, ServiceError> {
         self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
         let view = self.service.view();
-        let (id, share) =
-            (self.led_partition(&view, topic, number)?.id, find_share(&view, group, topic)?);
-        let (subscription, lock_duration) = (share.id.clone(), share.delivery.ack_wait);
-        let (group, topic) = (group.clone(), topic.clone());
+        let id = self.led_partition(&view, topic, number)?.id;
+        let share = find_share(&view, group, topic)?;
+        let subscription = share.id.clone();
+        let lock_duration = share.delivery.ack_wait;
+        let group = group.clone();
+        let topic = topic.clone();
         let max_deliver = share.delivery.max_deliver;
         Ok(SharePartition { group, topic, number, id, subscription, lock_duration, max_deliver })
     }

@@ -77,7 +77,8 @@ impl Kafka {
         caller: &Caller,
     ) -> Result<Vec<TopicName>, ServiceError> {
         self.service.catch_up_view().await;
-        let (visible, view) = (self.service.visibility(caller)?, self.service.view());
+        let visible = self.service.visibility(caller)?;
+        let view = self.service.view();
         let names = view.topics.keys().filter(|name| !name.is_internal());
         Ok(names.filter(|name| visible.has_topic(name)).cloned().collect())
     }
@@ -99,8 +100,9 @@ impl Kafka {
         }
         self.authorize_creation(caller, name)?;
         self.check_new_name(caller, name)?;
-        let (config, routing) = (self.kafka_topic_defaults(), Routing::Modulo);
-        let request = ControlRequest::CreateTopic { name: name.clone(), config, routing };
+        let config = self.kafka_topic_defaults();
+        let request =
+            ControlRequest::CreateTopic { name: name.clone(), config, routing: Routing::Modulo };
         let creation = self.service.change_metadata(request);
         let result = self.service.within_topic_quota(caller, vec![name.clone()], creation).await;
         if result.is_ok() {

@@ -70,9 +70,12 @@ impl Kafka {
         timeout: Duration,
         current: Option<KafkaProducer>,
     ) -> Result<TransactionReply, ServiceError> {
-        let (fresh_id, nonce) =
-            (self.service.random_number() & NUMBER_MAX, self.service.random_number());
-        let init = InitProducer { timeout, current, fresh_id, nonce };
+        let init = InitProducer {
+            timeout,
+            current,
+            fresh_id: self.service.random_number() & NUMBER_MAX,
+            nonce: self.service.random_number(),
+        };
         self.call_transaction_coordinator(id, TransactionAction::Init(init)).await
     }
 
@@ -157,10 +160,10 @@ impl Kafka {
         if view.topics.contains_key(&name) {
             return Ok(());
         }
-        let (config, routing) = (transactions_topic_config(), Routing::Range);
+        let config = transactions_topic_config();
         match self
             .service
-            .change_metadata(ControlRequest::CreateTopic { name, config, routing })
+            .change_metadata(ControlRequest::CreateTopic { name, config, routing: Routing::Range })
             .await
         {
             Err(ServiceError::Refused(Refused::TopicExists(_))) => Ok(()),

@@ -37,7 +37,8 @@ pub(crate) async fn share_fetch(
     reader: &Reader<'_>,
     slot: &mut Option<ShareSession>,
 ) -> ShareFetchResponse {
-    let (mut response, epoch) = (ShareFetchResponse::default(), request.share_session_epoch);
+    let mut response = ShareFetchResponse::default();
+    let epoch = request.share_session_epoch;
     let session = match enter(ctx, slot, (request.group_id, request.member_id), epoch).await {
         Ok(session) => session,
         Err(error) => return response.with_error_code(error.code()),
@@ -45,8 +46,8 @@ pub(crate) async fn share_fetch(
     let mut results = Results::new();
     for topic in request.topics {
         for one in topic.partitions {
-            let (key, batches) =
-                ((topic.topic_id, one.partition_index), one.acknowledgement_batches);
+            let key = (topic.topic_id, one.partition_index);
+            let batches = one.acknowledgement_batches;
             let batches = Vec::from_iter(
                 batches
                     .into_iter()
@@ -76,7 +77,8 @@ pub(crate) async fn share_fetch(
     response.acquisition_lock_timeout_ms = slot.as_ref().map_or(0, |it| millis(it.lock_duration));
     let mut topics: BTreeMap<_, ShareFetchableTopicResponse> = BTreeMap::new();
     for ((id, index), mut data) in results {
-        (data.current_leader.leader_id, data.current_leader.leader_epoch) = (-1, -1);
+        data.current_leader.leader_id = -1;
+        data.current_leader.leader_epoch = -1;
         topics.entry(id).or_default().partitions.push(data.with_partition_index(index));
     }
     response.with_responses(topics.into_iter().map(|(id, topic)| topic.with_topic_id(id)).collect())
@@ -87,7 +89,8 @@ pub(crate) async fn share_acknowledge(
     request: ShareAcknowledgeRequest,
     slot: &mut Option<ShareSession>,
 ) -> ShareAcknowledgeResponse {
-    let (mut response, epoch) = (ShareAcknowledgeResponse::default(), request.share_session_epoch);
+    let mut response = ShareAcknowledgeResponse::default();
+    let epoch = request.share_session_epoch;
     if epoch == INITIAL_EPOCH {
         return response.with_error_code(ResponseError::InvalidShareSessionEpoch.code());
     }
@@ -98,8 +101,8 @@ pub(crate) async fn share_acknowledge(
     for topic in request.topics {
         let mut own = ShareAcknowledgeTopicResponse::default().with_topic_id(topic.topic_id);
         for one in topic.partitions {
-            let (key, batches) =
-                ((topic.topic_id, one.partition_index), one.acknowledgement_batches);
+            let key = (topic.topic_id, one.partition_index);
+            let batches = one.acknowledgement_batches;
             let batches = Vec::from_iter(
                 batches
                     .into_iter()
@@ -109,7 +112,8 @@ pub(crate) async fn share_acknowledge(
                 share_acknowledge_response::PartitionData::default().with_partition_index(key.1);
             data.error_code =
                 acknowledge(ctx, session, key, &batches).await.err().map_or(0, |it| it.code());
-            (data.current_leader.leader_id, data.current_leader.leader_epoch) = (-1, -1);
+            data.current_leader.leader_id = -1;
+            data.current_leader.leader_epoch = -1;
             own.partitions.push(data);
         }
         response.responses.push(own);
@@ -153,7 +157,8 @@ async fn acknowledge(
     if batches.is_empty() {
         return Ok(());
     }
-    let (subscription, mut is_current) = (find(ctx, session, key)?.subscription, true);
+    let subscription = find(ctx, session, key)?.subscription;
+    let mut is_current = true;
     for (verdict, tokens) in session.take(key, batches)? {
         if !tokens.is_empty() {
             let settled = ctx.kafka.settle_shared(subscription.clone(), tokens, verdict).await;
@@ -202,7 +207,8 @@ fn encode(
     messages: &[Delivered],
     data: &mut PartitionData,
 ) -> Result<(), ServiceError> {
-    let (first, last) = (messages[0].token.offset, messages[messages.len() - 1].token.offset);
+    let first = messages[0].token.offset;
+    let last = messages[messages.len() - 1].token.offset;
     let capacity = messages.iter().map(|one| one.record.len()).sum();
     let writer = BatchWriter::new(first, timestamp_type(ctx, &partition.topic), capacity);
     let mut writer = writer.with_compression(ctx.kafka.fetch_compression(&partition.topic));
@@ -220,7 +226,8 @@ fn encode(
             .with_last_offset(signed(run[run.len() - 1].token.offset.0))
             .with_delivery_count(run[0].token.attempt_number().try_into().unwrap_or(i16::MAX))
     });
-    (data.records, data.acquired_records) = (Some(writer.finish(last.next())), runs.collect());
+    data.records = Some(writer.finish(last.next()));
+    data.acquired_records = runs.collect();
     Ok(())
 }
 

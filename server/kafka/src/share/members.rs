@@ -25,11 +25,14 @@ pub(crate) async fn share_group_heartbeat(
     ctx: &RequestContext<'_>,
     request: ShareGroupHeartbeatRequest,
 ) -> ShareGroupHeartbeatResponse {
-    let (response, mut beat) =
-        (ShareGroupHeartbeatResponse::default(), ConsumerHeartbeat::default());
-    (beat.member, beat.epoch) = (request.member_id.to_string(), request.member_epoch);
-    (beat.is_shared, beat.owned) = (true, Some(PartitionSet::new()));
-    (beat.client, beat.rack) = (ctx.client(), request.rack_id.as_deref().map(str::to_owned));
+    let response = ShareGroupHeartbeatResponse::default();
+    let mut beat = ConsumerHeartbeat::default();
+    beat.member = request.member_id.to_string();
+    beat.epoch = request.member_epoch;
+    beat.is_shared = true;
+    beat.owned = Some(PartitionSet::new());
+    beat.client = ctx.client();
+    beat.rack = request.rack_id.as_deref().map(str::to_owned);
     beat.topics = request
         .subscribed_topic_names
         .map(|all| all.iter().filter_map(|it| TopicName::parse_any(it).ok()).collect());

@@ -33,7 +33,8 @@ pub(crate) async fn describe_share_group_offsets(
     ctx: &RequestContext<'_>,
     request: DescribeShareGroupOffsetsRequest,
 ) -> (DescribeShareGroupOffsetsResponse, Vec<i64>) {
-    let (mut groups, mut lags) = (Vec::new(), Vec::new());
+    let mut groups = Vec::new();
+    let mut lags = Vec::new();
     for group in request.groups {
         groups.push(describe_group(ctx, group, &mut lags).await);
     }

@@ -105,8 +105,8 @@ impl ShareSession {
     ) -> Result<[(Settlement, Vec<AckToken>); 4], ResponseError> {
         let release =
             if is_planted("share-release-acknowledges") { Settlement::Ack } else { RELEASE };
-        let (mut verdicts, mut before) =
-            ([Settlement::Ack, release, REJECT, RENEW].map(|it| (it, Vec::new())), -1);
+        let mut verdicts = [Settlement::Ack, release, REJECT, RENEW].map(|it| (it, Vec::new()));
+        let mut before = -1;
         for (first, last, types) in batches {
             let is_valid = before < *first
                 && first <= last

@@ -70,7 +70,8 @@ impl Transport {
         }
         let mut response = request.send().await.map_err(unreachable)?;
         count_outside_bytes(sent_bytes);
-        let (status, mut body) = (response.status().as_u16(), Vec::new());
+        let status = response.status().as_u16();
+        let mut body = Vec::new();
         let is_compressed = response.headers().contains_key(CONTENT_ENCODING);
         while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
             count_outside_bytes(chunk.len());
@@ -102,9 +103,10 @@ async fn build_client(connection: &Connection) -> Result<Client, LinkError> {
 /// Decompresses a zstd frame of at most [`FRAME_BYTES_MAX`].
 fn decompress(compressed: &[u8]) -> Option<Vec<u8>> {
     const STEP_BYTES: usize = 1 << 20;
-    let (mut context, mut input) =
-        (zstd_safe::DCtx::create(), zstd_safe::InBuffer::around(compressed));
-    let (mut plain, mut filled) = (Vec::new(), 0);
+    let mut context = zstd_safe::DCtx::create();
+    let mut input = zstd_safe::InBuffer::around(compressed);
+    let mut plain = Vec::new();
+    let mut filled = 0;
     while filled < FRAME_BYTES_MAX {
         plain.resize(filled + Limit::MirrorDecompressBytes.get(STEP_BYTES), 0);
         let mut output = zstd_safe::OutBuffer::around(&mut plain[filled..]);

@@ -28,8 +28,8 @@ pub(super) fn upgrade(packet: v3::Packet, is_bridge: bool) -> Result<Packet, Pac
                 ..SubscriptionOptions::default()
             };
             let filters = topic_filters.into_iter().map(|(filter, qos)| (filter, options(qos)));
-            let (topic_filters, user_properties) = (filters.collect(), Vec::new());
-            v5::Subscribe { packet_id, id: None, user_properties, topic_filters }.into()
+            let topic_filters = filters.collect();
+            v5::Subscribe { packet_id, id: None, user_properties: Vec::new(), topic_filters }.into()
         }
         v3::Packet::Unsubscribe { packet_id, topic_filters } => {
             v5::Unsubscribe { packet_id, user_properties: Vec::new(), topic_filters }.into()

@@ -19,7 +19,9 @@ fn after(connect: &[u8], bytes: &[u8]) -> Result<Option<Packet>, PacketError> {
 fn packets_are_decoded_however_the_bytes_arrive() {
     let stream = [CONNECT_V5, b"\x30\x06\0\x01t\0hi", b"\xc0\0"].concat();
     for chunk_bytes in 1..=stream.len() {
-        let (mut decoder, mut input, mut types) = (Decoder::new(64), BytesMut::new(), Vec::new());
+        let mut decoder = Decoder::new(64);
+        let mut input = BytesMut::new();
+        let mut types = Vec::new();
         for chunk in stream.chunks(chunk_bytes) {
             input.extend_from_slice(chunk);
             while let Some(packet) = decoder.decode(&mut input).expect("valid packets") {

@@ -107,7 +107,8 @@ impl Registry {
     /// Adds a connection, and returns its number.
     pub(super) fn register(&mut self, client: &str) -> u64 {
         self.last_number += 1;
-        let (partition, client) = (SessionRequest::partition_of(client), client.to_owned());
+        let partition = SessionRequest::partition_of(client);
+        let client = client.to_owned();
         let mailbox = Mailbox { client, partition, ..Mailbox::default() };
         self.connections.insert(self.last_number, mailbox);
         self.last_number

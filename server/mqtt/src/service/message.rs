@@ -25,7 +25,8 @@ impl StoredMessage {
     pub(super) fn read(record: Record, topic: &TopicName, settings: &MqttSettings) -> Option<Self> {
         let message = MqttMessage::from_record(&record)?;
         let expires_at = message.expires_at(&record);
-        let (offset, stored_at) = (record.header().offset, record.header().time);
+        let offset = record.header().offset;
+        let stored_at = record.header().time;
         Self { message, topic: topic.clone(), offset, stored_at, expires_at, record: Some(record) }
             .if_mapped(settings)
     }
@@ -33,8 +34,15 @@ impl StoredMessage {
     /// Like [`Self::read`], for a retained message.
     pub(super) fn retained(retained: RetainedMessage, settings: &MqttSettings) -> Option<Self> {
         let RetainedMessage { message, position, stored_at, expires_at } = retained;
-        let (topic, offset) = (position.topic, position.offset);
-        Self { message, topic, offset, stored_at, expires_at, record: None }.if_mapped(settings)
+        Self {
+            message,
+            topic: position.topic,
+            offset: position.offset,
+            stored_at,
+            expires_at,
+            record: None,
+        }
+        .if_mapped(settings)
     }
 
     /// Returns the time before which a message that was published with a delay is not sent.

@@ -56,7 +56,8 @@ impl Mqtt {
     /// Creates the state that all listeners of a node share.
     pub fn new(service: Service, settings: MqttSettings, limits: MqttLimits) -> Self {
         service.map_mqtt_topics(Box::new(settings.clone()));
-        let (lent_role, system) = (Arc::new(access::lent_role(&settings)), SystemTopics::new());
+        let lent_role = Arc::new(access::lent_role(&settings));
+        let system = SystemTopics::new();
         let (clock, hub, pauses, pending, retained_allowance) = Default::default();
         let state = MqttState {
             settings,

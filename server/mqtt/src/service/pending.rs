@@ -39,7 +39,8 @@ impl PendingSubscriptions {
 impl Mqtt {
     pub(super) fn hold_publishes(&self, number: u64, filters: Vec<TopicFilter>) -> Pending {
         let (sender, end) = oneshot::channel();
-        let (end, mut index) = (end.shared(), self.state.pending.lock());
+        let end = end.shared();
+        let mut index = self.state.pending.lock();
         filters.iter().for_each(|filter| _ = index.insert(filter, number, end.clone()));
         Pending { mqtt: self.clone(), number, filters, _end: sender }
     }

@@ -25,7 +25,8 @@ impl Mqtt {
         messages: &[&MqttMessage],
     ) -> Result<Vec<Result<(), SessionError>>, ServiceError> {
         let mut verdicts = vec![Ok(()); messages.len()];
-        let (mut places, mut writes) = (Vec::new(), Vec::new());
+        let mut places = Vec::new();
+        let mut writes = Vec::new();
         let kept =
             messages.iter().enumerate().filter(|(_, it)| it.retain && !it.payload.is_empty());
         for (at, message) in kept {

@@ -181,12 +181,14 @@ fn add(topics: &mut Vec<TopicName>, topic: &TopicName) {
 
 /// Returns whether some name matches both filters.
 fn overlaps(one: &TopicFilter, other: &TopicFilter) -> bool {
-    let (one, other) = (one.pattern(), other.pattern());
+    let one = one.pattern();
+    let other = other.pattern();
     // A leading wildcard does not match a leading `$`.
     if one.starts_with('$') != other.starts_with('$') {
         return false;
     }
-    let (mut one, mut other) = (one.split('/'), other.split('/'));
+    let mut one = one.split('/');
+    let mut other = other.split('/');
     loop {
         match (one.next(), other.next()) {
             (Some("#"), _) | (_, Some("#")) | (None, None) => return true,

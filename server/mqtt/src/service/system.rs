@@ -50,7 +50,8 @@ impl Mqtt {
 
     /// Returns this node's figures, under mosquitto's names.
     pub(super) fn figures(&self) -> impl Iterator<Item = StoredMessage> {
-        let (all, stored_at) = (self.service.mqtt_statistics(), self.service.now());
+        let all = self.service.mqtt_statistics();
+        let stored_at = self.service.now();
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed).to_string();
         let figures = [
             ("version", format!("sprawl version {}", env!("CARGO_PKG_VERSION"))),
@@ -66,8 +67,14 @@ impl Mqtt {
         figures.into_iter().map(move |(name, value)| {
             let name = format!("$SYS/broker/{name}").parse().expect("a valid name");
             let message = MqttMessage::new(name, value.into(), Qos::AtMostOnce);
-            let (topic, offset) = (EVENTS_TOPIC.clone(), Offset(0));
-            StoredMessage { message, topic, offset, stored_at, expires_at: None, record: None }
+            StoredMessage {
+                message,
+                topic: EVENTS_TOPIC.clone(),
+                offset: Offset(0),
+                stored_at,
+                expires_at: None,
+                record: None,
+            }
         })
     }
 
@@ -78,7 +85,8 @@ impl Mqtt {
         epoch: SessionEpoch,
         reason: Option<&str>,
     ) {
-        let (address, principal) = (caller.address, caller.principal().map(|it| it.as_str()));
+        let address = caller.address;
+        let principal = caller.principal().map(|it| it.as_str());
         let event = if reason.is_some() { "disconnected" } else { "connected" };
         tracing::info!(client, %address, principal, reason, "MQTT client {event}");
         if !self.service.view().topics.contains_key(&*EVENTS_TOPIC) {
@@ -126,9 +134,13 @@ impl Mqtt {
     async fn store_event(&self, event: &MqttMessage) -> Result<(), ServiceError> {
         let draft = event.to_draft(self.new_message_id());
         let attempt = || async {
-            let (topic, terms) = (EVENTS_TOPIC.clone(), PublishOptions::default());
-            let request =
-                PublishRequest { source: Source::NODE, topic, draft: draft.clone(), terms };
+            let topic = EVENTS_TOPIC.clone();
+            let request = PublishRequest {
+                source: Source::NODE,
+                topic,
+                draft: draft.clone(),
+                terms: PublishOptions::default(),
+            };
             response::published(
                 self.service.request(Request::Publish(request), Duration::ZERO).await,
             )

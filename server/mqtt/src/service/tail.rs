@@ -52,7 +52,8 @@ impl Mqtt {
 
     /// Reads a partition until its topic has been created again.
     async fn tail(&self, mut next: LogPosition) {
-        let (mut delayed, mut is_refetching) = (Delayed::new(), false);
+        let mut delayed = Delayed::new();
+        let mut is_refetching = false;
         let mut order = KeyOrder::default();
         let mut newest = None;
         loop {
@@ -90,7 +91,8 @@ impl Mqtt {
     /// Cuts a page at the first barrier whose donor has not been passed on (rule V10). If that
     /// leaves nothing, it waits a while for the donor.
     async fn keep_key_order(&self, mut page: Page, at: &LogPosition, order: &mut KeyOrder) -> Page {
-        let (view, topic) = (self.service.view(), &at.topic);
+        let view = self.service.view();
+        let topic = &at.topic;
         let Some(first) = page.records.first().map(|one| one.header().offset) else { return page };
         order.on_fetched(&view, topic, at.number, page.end);
         // After a failure the messages stay behind the limit, and the next read asks again.

@@ -52,11 +52,14 @@ impl Mqtt {
     }
 
     async fn watch_sessions(&self, partition: u32) {
-        let (hub, node, mut cursor) = (&self.state.hub, self.node_run(), None);
+        let hub = &self.state.hub;
+        let node = self.node_run();
+        let mut cursor = None;
         loop {
             // The previous reading still serves if this fails.
             let _ = self.read_clock().await;
-            let (topics, gone) = (self.settings().topics(), hub.lock().gone(partition));
+            let topics = self.settings().topics();
+            let gone = hub.lock().gone(partition);
             let watch = Watch { partition, node, cursor, topics, gone: gone.clone() };
             let reply = self.service.call_session_task(&SessionRequest::Watch(watch)).await;
             if let Ok(SessionReply::Notices(notices)) = reply {

@@ -60,7 +60,8 @@ impl Check<'_> {
                 }
             },
             _ if !resolves(reader, writer) => {
-                let (reader, writer) = (reader.describe(), writer.describe());
+                let reader = reader.describe();
+                let writer = writer.describe();
                 self.report(
                     path,
                     format!("the reader's {reader} cannot read the writer's {writer}"),

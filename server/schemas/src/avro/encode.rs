@@ -87,7 +87,8 @@ impl<'a> Encoder<'a> {
             Kind::String if !value.json().starts_with('"') => 4,
             _ => 1,
         });
-        let (start, mut error) = (self.out.len(), expected("a branch of the union"));
+        let start = self.out.len();
+        let mut error = expected("a branch of the union");
         for (node, index) in order {
             self.out.truncate(start);
             self.long(index);
@@ -121,7 +122,8 @@ impl<'a> Encoder<'a> {
                 self.bytes(&self.binary(value, scale.zip(logical))?)
             }
             (Kind::Fixed { size, scale }, logical) => {
-                let (bytes, size) = (self.binary(value, scale.zip(logical))?, *size as usize);
+                let bytes = self.binary(value, scale.zip(logical))?;
+                let size = *size as usize;
                 self.charge(size)?;
                 let missing = size.checked_sub(bytes.len()).filter(|n| *n == 0 || scale.is_some());
                 let missing = missing.ok_or_else(|| expected("a value of the fixed size"))?;

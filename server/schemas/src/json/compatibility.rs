@@ -164,13 +164,15 @@ impl<'a> Check<'a> {
         writer: usize,
         types: TypeSet,
     ) -> Result<(), Violation> {
-        let (demands, promises) = (&self.reader[reader], &self.writer[writer]);
+        let demands = &self.reader[reader];
+        let promises = &self.writer[writer];
         self.steps += keywords::weight(demands);
         keywords::compare(demands, promises, types)?;
         for (_, group) in OPAQUE.into_iter().filter(|(kind, _)| types & kind != 0) {
             if group.iter().any(|keyword| demands.children.contains_key(keyword)) {
                 let is_met = group.iter().all(|keyword| {
-                    let (ours, theirs) = (demands.all(keyword), promises.all(keyword));
+                    let ours = demands.all(keyword);
+                    let theirs = promises.all(keyword);
                     demands.assertions.get(*keyword) == promises.assertions.get(*keyword)
                         && ours.keys().eq(theirs.keys())
                         && ours.values().zip(theirs.values()).all(|(a, b)| self.same(*a, *b))
@@ -228,8 +230,8 @@ impl<'a> Check<'a> {
             }
         }
         // The remaining names are those that neither side declares.
-        let (demands, promises) =
-            (reader.all("patternProperties"), writer.all("patternProperties"));
+        let demands = reader.all("patternProperties");
+        let promises = writer.all("patternProperties");
         let mut pairs = Vec::new();
         for (pattern, demand) in demands {
             match promises.get(pattern) {
@@ -269,7 +271,8 @@ impl<'a> Check<'a> {
     }
 
     fn items(&mut self, reader: &Subschema, writer: &Subschema) -> Result<(), Violation> {
-        let ((demands, other_demand), (promises, other_promise)) = (items(reader), items(writer));
+        let (demands, other_demand) = items(reader);
+        let (promises, other_promise) = items(writer);
         let positions = demands.len().max(promises.len());
         for index in 0..=positions {
             let demand = demands.get(index).unwrap_or(&other_demand);
@@ -289,7 +292,8 @@ impl<'a> Check<'a> {
             if !seen.insert(pair) {
                 continue;
             }
-            let (left, right) = (&self.reader[pair.0], &self.writer[pair.1]);
+            let left = &self.reader[pair.0];
+            let right = &self.writer[pair.1];
             self.steps += keywords::weight(left);
             if self.steps > COMPARISONS_MAX
                 || left.assertions != right.assertions

@@ -160,8 +160,8 @@ fn bounds<'a>(
     inclusive: &str,
     exclusive: &str,
 ) -> impl Iterator<Item = (&'a Number, bool)> + use<'a> {
-    let (inclusive, exclusive) =
-        (schema.assertions.get(inclusive), schema.assertions.get(exclusive));
+    let inclusive = schema.assertions.get(inclusive);
+    let exclusive = schema.assertions.get(exclusive);
     let flag = exclusive == Some(&Value::Bool(true));
     let bounds = [(inclusive, flag), (exclusive, true)].into_iter();
     bounds.filter_map(|(limit, is_exclusive)| Some((limit?.as_number()?, is_exclusive)))

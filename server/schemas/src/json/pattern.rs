@@ -67,7 +67,9 @@ fn split_look_ahead(pattern: &str) -> Option<Value> {
 }
 
 fn find_outside_groups(pattern: &str, wanted: char) -> Option<usize> {
-    let (mut depth, mut is_in_class, mut is_escaped) = (0_usize, false, false);
+    let mut depth = 0_usize;
+    let mut is_in_class = false;
+    let mut is_escaped = false;
     for (index, character) in pattern.char_indices() {
         match character {
             _ if is_escaped => is_escaped = false,
@@ -97,7 +99,8 @@ pub(super) fn states(pattern: &str) -> States {
     let mut inactive = 0;
     let mut enclosing = Vec::new();
     // The states of the current group, and of its last atom.
-    let (mut total, mut last) = (0_usize, 0_usize);
+    let mut total = 0_usize;
+    let mut last = 0_usize;
     let mut rest = pattern.chars();
     while let Some(character) = rest.next() {
         let was_aligned = is_aligned;
@@ -105,7 +108,8 @@ pub(super) fn states(pattern: &str) -> States {
         match character {
             '(' => {
                 enclosing.push(total);
-                (total, last) = (0, 0);
+                total = 0;
+                last = 0;
                 continue;
             }
             ')' => (last, total) = (total, enclosing.pop().unwrap_or(0)),

@@ -103,7 +103,8 @@ impl JsonSchema {
     /// Writes a valid message without the white space between its tokens.
     pub(crate) fn decode(&self, body: &[u8], output: &mut Output) -> Result<(), Violation> {
         self.validate(body)?;
-        let (mut quoted, mut escaped) = (false, false);
+        let mut quoted = false;
+        let mut escaped = false;
         let is_space = |character: char| {
             quoted ^= character == '"' && !escaped;
             escaped = character == '\\' && !escaped;

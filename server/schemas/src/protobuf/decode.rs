@@ -179,7 +179,8 @@ impl Decoder<'_> {
     }
 
     fn scalar(&mut self, field: &Field, bytes: &[u8]) -> Result<(), Violation> {
-        let (mut input, output) = (Cursor(bytes), &mut *self.output);
+        let mut input = Cursor(bytes);
+        let output = &mut *self.output;
         match field.kind {
             Type::Double => output.float(f64::from_le_bytes(input.array()?)),
             Type::Float => output.float(f32::from_le_bytes(input.array()?)),

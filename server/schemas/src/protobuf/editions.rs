@@ -54,7 +54,8 @@ fn rewrite(node: &mut DynamicMessage, inherited: bool) -> Result<(), SchemaError
         children(node, name).try_for_each(|child| rewrite(child, is_explicit))?;
     }
     let is_map_entry = children(node, "options").any(|one| one.has_field_by_name("map_entry"));
-    let (declared, mut oneofs) = (children(node, "oneof_decl").count(), Vec::new());
+    let declared = children(node, "oneof_decl").count();
+    let mut oneofs = Vec::new();
     for field in children(node, "field") {
         let is_explicit = take_features(field)?.unwrap_or(is_explicit);
         let plain: FieldDescriptorProto = field.transcode_to().map_err(SchemaError::new)?;

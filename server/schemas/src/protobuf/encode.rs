@@ -77,7 +77,8 @@ impl ProtobufSchema {
         depth: usize,
         out: &mut Vec<u8>,
     ) -> Written {
-        let (mut members, mut oneofs) = (value.members()?, BTreeSet::new());
+        let mut members = value.members()?;
+        let mut oneofs = BTreeSet::new();
         for field in &message.fields {
             let Some(member) = members.remove(&field.name).filter(|one| !one.is_null()) else {
                 continue;

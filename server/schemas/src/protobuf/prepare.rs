@@ -23,7 +23,8 @@ const PARTS: [&str; 11] = [
 
 /// Rewrites a file whose depth is already checked.
 pub(super) fn prepare(file: &mut DynamicMessage) {
-    let (scope, mut extensions) = (text(file, "package"), HashSet::new());
+    let scope = text(file, "package");
+    let mut extensions = HashSet::new();
     visit(file, &scope, &mut |node, scope| {
         extensions.extend(children(node, "extension").map(|one| join(scope, &text(one, "name"))));
     });
@@ -91,7 +92,9 @@ fn qualify(value: &str, scope: &str, extensions: &HashSet<String>) -> String {
         let mut names = ["", scope].into_iter().chain(outer).map(|one| join(one, &relative));
         Some((names.find(|name| extensions.contains(name))?, name.len()))
     };
-    let (mut result, mut rest, mut is_quoted) = (String::new(), value.chars(), false);
+    let mut result = String::new();
+    let mut rest = value.chars();
+    let mut is_quoted = false;
     while let Some(character) = rest.next() {
         result.push(character);
         is_quoted ^= character == '"';

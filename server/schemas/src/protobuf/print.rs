@@ -154,7 +154,8 @@ impl Printer {
         if field.json_name() != camel_case(field.name()) {
             options.push(format!("json_name = {}", quote(field.json_name().as_bytes())));
         }
-        let (name, end) = (field.name(), format!("= {}{}", field.number(), brackets(&options)));
+        let name = field.name();
+        let end = format!("= {}{}", field.number(), brackets(&options));
         match inline {
             Some(group) if field.is_group() => {
                 self.open(&format!("{label}group {} {end}", group.name()));
@@ -187,7 +188,9 @@ impl Printer {
             ));
         }
         self.open(&format!("extend .{}", extension.containing_message().full_name()));
-        let (label, kind, options) = (self.label(field), type_name(field), brackets(&options));
+        let label = self.label(field);
+        let kind = type_name(field);
+        let options = brackets(&options);
         self.line(&format!("{label}{kind} {} = {}{options};", field.name(), field.number()));
         self.close();
     }

@@ -143,7 +143,8 @@ pub(super) fn for_each_value<'a>(
     found: Occurrence<'a>,
     mut visit: impl FnMut(&'a [u8]) -> Result<(), Violation>,
 ) -> Result<(), Violation> {
-    let (expected, actual) = (wire_type_of(field.kind), u64::from(found.wire_type));
+    let expected = wire_type_of(field.kind);
+    let actual = u64::from(found.wire_type);
     if actual == expected {
         return visit(found.bytes);
     }

@@ -35,7 +35,8 @@ pub(crate) fn assert_reads(
     writer: impl ToString,
     reason: &str,
 ) {
-    let (reader, writer) = (reader.to_string(), writer.to_string());
+    let reader = reader.to_string();
+    let writer = writer.to_string();
     let problems = can_read(&parse(format, &reader), &parse(format, &writer)).join("\n");
     let expected = problems.contains(reason) && problems.is_empty() == reason.is_empty();
     assert!(expected, "{reader:.500} reading {writer:.500}: {problems:?}");

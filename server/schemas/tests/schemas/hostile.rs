@@ -161,7 +161,8 @@ fn long_schemas_compile_compare_and_drop() {
     bounded(|| {
         let deep = |next| (0..100).fold(next, |items, _| json!({"items": items}));
         let with = |name| parse(Json, chain(40, json!({"type": name}), deep));
-        let (reader, writer) = (with("number"), with("integer"));
+        let reader = with("number");
+        let writer = with("integer");
         assert_eq!(reader.validate(nest("[", "", "]", MESSAGE_DEPTH_MAX).as_bytes()), Ok(()));
         assert_eq!(can_read(&reader, &reader), [""; 0]);
         assert_eq!(can_read(&reader, &writer), ["the schemas are too complex to compare"]);

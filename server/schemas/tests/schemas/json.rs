@@ -189,7 +189,9 @@ fn content_model_decides_about_added_properties() {
 
 #[test]
 fn arrays_and_combinators_may_only_widen() {
-    let (text, none, number) = (typed("string"), typed("null"), typed("number"));
+    let text = typed("string");
+    let none = typed("null");
+    let number = typed("number");
     let tuple = |items| json!({"items": items, "additionalItems": false});
     let tree = |name| open(json!({"value": typed(name), "children": {"items": {"$ref": "#"}}}));
     let optional = |name| json!({"oneOf": [none, open(json!({"a": typed(name)}))]});

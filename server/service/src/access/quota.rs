@@ -72,8 +72,10 @@ pub struct ConnectionPermit {
 impl Service {
     /// Registers an accepted connection that occupies `slot`.
     pub fn connect(&self, endpoint: Endpoint, slot: OwnedSemaphorePermit) -> ConnectionPermit {
-        let (address, connection) = (endpoint.client.ip(), self.0.clients.register(endpoint));
-        let (quota, slot) = (self.0.quotas.register(address), Arc::new(slot));
+        let address = endpoint.client.ip();
+        let connection = self.0.clients.register(endpoint);
+        let quota = self.0.quotas.register(address);
+        let slot = Arc::new(slot);
         let source = quota.source;
         ConnectionPermit { _slot: slot, source, connection, quota, address, certificate: None }
     }
@@ -83,7 +85,8 @@ impl ConnectionPermit {
     /// Makes this the permit of an HTTP request, whose client a trusted proxy may name.
     pub fn on_request(&mut self, headers: &axum::http::HeaderMap) {
         if let Some(client) = self.connection.on_request(headers) {
-            (self.address, self.source) = (client, source_of(client));
+            self.address = client;
+            self.source = source_of(client);
         }
     }
 
@@ -125,8 +128,13 @@ impl ClientQuotas {
     /// Registers a connection from `address` until the result is dropped.
     fn register(self: &Arc<Self>, address: IpAddr) -> Arc<ClientQuota> {
         let source = source_of(address);
-        let (account, claims) = (Mutex::new(self.open(source, None)), ConnectionClaims::default());
-        Arc::new(ClientQuota { source, account, quotas: self.clone(), claims })
+        let account = Mutex::new(self.open(source, None));
+        Arc::new(ClientQuota {
+            source,
+            account,
+            quotas: self.clone(),
+            claims: ConnectionClaims::default(),
+        })
     }
 
     fn open(&self, key: Source, place: Option<Place>) -> Account {
@@ -154,7 +162,8 @@ impl ClientQuota {
         caller: &Caller,
         claim: impl FnOnce() -> Result<Option<Place>, ServiceError>,
     ) -> Result<(), ServiceError> {
-        let (mut account, key) = (lock(&self.account), caller.share_key());
+        let mut account = lock(&self.account);
+        let key = caller.share_key();
         if caller.identity.is_some() && account.key != key {
             let previous = std::mem::replace(&mut *account, self.quotas.open(key, claim()?));
             self.quotas.close(previous.key);
@@ -273,14 +282,15 @@ mod tests {
     #[test]
     fn principals_behind_one_address_do_not_share() {
         let (quotas, one, _other) = quotas();
-        let (address, protocol) = ([127, 0, 0, 1].into(), Protocol::Http);
-        let (proxied, _full) = (quotas.register(address), one.try_reserve(500));
+        let address = [127, 0, 0, 1].into();
+        let proxied = quotas.register(address);
+        let _full = one.try_reserve(500);
         assert!(proxied.try_reserve(200).is_none());
         let identity =
             ClientIdentity::new(Principal::bootstrap_admin(), Credential::Token(TokenId(1)));
         let caller = Caller {
             source: one.source,
-            protocol,
+            protocol: Protocol::Http,
             address,
             identity: Some(identity.into()),
             lent: None,

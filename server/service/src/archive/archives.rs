@@ -73,7 +73,8 @@ impl Service {
     /// Lists the clusters that have an archive in this node's object store.
     pub async fn list_archives(&self, caller: &Caller) -> Result<Vec<ArchiveInfo>, ServiceError> {
         self.authorize(caller, Need::MONITOR)?;
-        let (archive, current) = (self.archive()?, self.view());
+        let archive = self.archive()?;
+        let current = self.view();
         let mut archives = Vec::new();
         for cluster in archive.clusters().await.map_err(ServiceError::Unavailable)? {
             let is_own = current.cluster == Some(cluster);
@@ -117,7 +118,8 @@ impl Service {
             let reason = format!("{} is above {NUMBER_MAX}", start.offset);
             return Err(ServiceError::invalid("from", reason));
         }
-        let (mut outcome, started) = (VerifyOutcome::default(), Instant::now());
+        let mut outcome = VerifyOutcome::default();
+        let started = Instant::now();
         let partitions = (0..).zip(&archived_topic(&backup, topic)?.partitions);
         for (partition, range) in partitions.filter(|(number, _)| *number >= start.partition) {
             let from = if partition == start.partition { start.offset } else { 0 };

@@ -125,7 +125,8 @@ impl Service {
             }
             sleep(RETRY_INTERVAL).await;
         }
-        let (subscriptions, users) = (view.subscriptions.len(), view.access().users.len());
+        let subscriptions = view.subscriptions.len();
+        let users = view.access().users.len();
         let catalog = CatalogCounts::of(&view);
         Ok(BackupReport { cluster, time, topics, subscriptions, users, catalog })
     }
@@ -136,7 +137,8 @@ impl Service {
         topic: TopicName,
         partition: u32,
     ) -> Result<Option<(TopicName, BackupProgress)>, ServiceError> {
-        let (mut command, mut last_success) = (BackupCommand::Start, Instant::now());
+        let mut command = BackupCommand::Start;
+        let mut last_success = Instant::now();
         while self.view().partition_number(&topic, partition).is_some() {
             let problem = match self.command_backup(&topic, partition, command).await {
                 Ok(progress) if progress.is_complete => return Ok(Some((topic, progress))),
@@ -167,7 +169,8 @@ impl Service {
         partition: u32,
         command: BackupCommand,
     ) -> Result<BackupProgress, ServiceError> {
-        let (topic, command) = (topic.clone(), Command::Backup(command));
+        let topic = topic.clone();
+        let command = Command::Backup(command);
         let request = Request::Command(Box::new(PartitionCommand { topic, partition, command }));
         let response = response::command(self.request(request, Duration::ZERO).await)?;
         let CommandResponse::Backup(progress) = response else { return Err(bad_reply()) };

@@ -177,13 +177,15 @@ impl Service {
         cluster: ClusterId,
         name: &TopicName,
     ) -> Result<RestoreOutcome, ServiceError> {
-        let (archive, view) = (self.archive()?, self.view());
+        let archive = self.archive()?;
+        let view = self.view();
         let partitions: Vec<_> = partitions_of(&view, find_topic(&view, name)?).collect();
         let any_lost = partitions.iter().any(|partition| view.is_lost(partition));
         let any_leaderless = partitions.iter().any(|partition| view.is_leaderless(partition));
         let mut restored = Vec::new();
         for partition in &partitions {
-            let (id, origin) = (partition.id, partition.origin);
+            let id = partition.id;
+            let origin = partition.origin;
             let point = if view.is_lost(partition) {
                 archive.find_restore_point(RemotePartition { cluster, partition: id }, origin).await
             } else if any_leaderless || !view.is_heir(id) {

@@ -39,7 +39,8 @@ impl Service {
         // An admin that was revoked during the read must not bring credentials back.
         let authorize = || caller.map_or(Ok(()), |caller| self.authorize(caller, Need::ADMIN));
         authorize()?;
-        let (view, mut missing) = (self.view(), Vec::new());
+        let view = self.view();
+        let mut missing = Vec::new();
         for record in &records {
             missing.extend((!is_present(view.access(), record)?).then_some(record));
         }

@@ -44,7 +44,8 @@ impl AuditEvent {
         resource: impl Into<String>,
         outcome: AuditOutcome,
     ) -> Self {
-        let (action, resource) = (action.into(), resource.into());
+        let action = action.into();
+        let resource = resource.into();
         let may_have_effect = outcome == AuditOutcome::Success;
         Self { action, resource, outcome, principal: None, detail: None, may_have_effect }
     }

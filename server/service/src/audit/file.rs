@@ -14,7 +14,8 @@ pub(super) async fn write_all(path: PathBuf, mut destination: Destination) {
         let lines: Bytes =
             batch.iter().flat_map(|line| line.iter().chain(b"\n")).copied().collect();
         let write = || {
-            let (path, lines) = (path.clone(), lines.clone());
+            let path = path.clone();
+            let lines = lines.clone();
             async move {
                 let appended = tokio::task::spawn_blocking(move || append(&path, &lines)).await;
                 appended.map_err(io::Error::other).flatten().map_err(|error| error.to_string())

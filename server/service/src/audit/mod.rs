@@ -70,7 +70,8 @@ pub struct AuditCounters {
 impl Service {
     /// Starts writing the audit log, if it is on.
     pub fn start_audit(&self) {
-        let (settings, mut queues) = (&self.0.security.audit, Vec::new());
+        let settings = &self.0.security.audit;
+        let mut queues = Vec::new();
         let mut add_destination = |name| {
             let (sender, events) = mpsc::channel(QUEUE_MAX);
             queues.push(sender);
@@ -119,7 +120,8 @@ impl Service {
     /// Waits briefly until the queued events are stored. Called at shutdown.
     pub async fn flush_audit(&self) {
         self.report_suppressed();
-        let (pending, deadline) = (&self.0.audit.counters.pending, Instant::now() + FLUSH_WAIT_MAX);
+        let pending = &self.0.audit.counters.pending;
+        let deadline = Instant::now() + FLUSH_WAIT_MAX;
         while let events @ 1.. = pending.load(Ordering::Relaxed) {
             if Instant::now() >= deadline {
                 return tracing::warn!(events, "shutting down with unwritten audit events");

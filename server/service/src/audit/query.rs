@@ -105,10 +105,14 @@ impl Service {
         offset: u64,
         count_max: usize,
     ) -> Result<Page, ServiceError> {
-        let (topic, from, wait) =
-            (audit_topic(), FetchFrom::Offset(Offset(offset)), Duration::ZERO);
-        let request =
-            FetchRequest { topic, partition: 0, from, partition_id: None, count_max, wait };
+        let request = FetchRequest {
+            topic: audit_topic(),
+            partition: 0,
+            from: FetchFrom::Offset(Offset(offset)),
+            partition_id: None,
+            count_max,
+            wait: Duration::ZERO,
+        };
         self.fetch(caller, request).await
     }
 }

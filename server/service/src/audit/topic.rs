@@ -31,16 +31,23 @@ fn message(service: &Service, payload: Bytes) -> PublishRequest {
         content_type: Some("application/json".into()),
         headers: Vec::new(),
     };
-    let (draft, terms) = (Draft { envelope, payload }, PublishOptions::default());
-    PublishRequest { source: Source::NODE, topic: audit_topic(), draft, terms }
+    let draft = Draft { envelope, payload };
+    PublishRequest {
+        source: Source::NODE,
+        topic: audit_topic(),
+        draft,
+        terms: PublishOptions::default(),
+    }
 }
 
 async fn publish(service: &Service, messages: &[PublishRequest]) -> Result<(), ServiceError> {
     if !service.view().topics.contains_key(&audit_topic()) {
         service.await_first_level().await;
         let config = TopicConfig { retention: Some(RETENTION), ..TopicConfig::default() };
-        let (name, routing) = (audit_topic(), Routing::Range);
-        service.change_metadata(ControlRequest::CreateTopic { name, config, routing }).await?;
+        let name = audit_topic();
+        service
+            .change_metadata(ControlRequest::CreateTopic { name, config, routing: Routing::Range })
+            .await?;
     }
     let responses = service.submit_batch(messages.to_vec()).await;
     responses.into_iter().try_for_each(|response| response::published(response).map(drop))

@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn burst_is_followed_by_one_attempt_per_interval() {
-        let (throttle, now) = (Throttle::new(3, SECOND), Instant::now());
+        let throttle = Throttle::new(3, SECOND);
+        let now = Instant::now();
         assert!((0..3).all(|_| throttle.take('a', now).is_ok()));
         assert!((0..9).all(|_| throttle.take('a', now) == Err(SECOND)), "rejections add no wait");
         assert_eq!(throttle.check(&'b', now), Ok(()));
@@ -93,7 +94,8 @@ mod tests {
 
     #[test]
     fn table_is_bounded() {
-        let (throttle, now) = (Throttle::new(1, SECOND), Instant::now());
+        let throttle = Throttle::new(1, SECOND);
+        let now = Instant::now();
         assert!((0..KEYS_MAX.get() + 9).all(|key| throttle.take(key, now).is_ok()));
         assert_eq!(throttle.full_at.lock().len(), KEYS_MAX.get());
     }

@@ -117,9 +117,11 @@ impl Service {
         id: TokenId,
         secret: &str,
     ) -> Option<Result<ClientIdentity, ServiceError>> {
-        let (view, now) = (self.view(), self.now());
+        let view = self.view();
+        let now = self.now();
         let policy = view.access();
-        let (token, identity) = (policy.tokens.get(&id)?, policy.identify(id, secret.as_bytes())?);
+        let token = policy.tokens.get(&id)?;
+        let identity = policy.identify(id, secret.as_bytes())?;
         Some(if token.is_expired(now) {
             Err(rejected("the token has expired"))
         } else if policy.secret_expiry(token, identity.credential).is_some_and(|end| now >= end) {

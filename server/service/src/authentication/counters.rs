@@ -72,7 +72,8 @@ impl Service {
     /// authentication is off.
     pub fn credential_counts(&self) -> Option<[(&'static str, u64); 3]> {
         let view = self.requires_authentication().then(|| self.view())?;
-        let (policy, now) = (view.access(), self.now());
+        let policy = view.access();
+        let now = self.now();
         let count = |kind| {
             let tokens = policy.tokens.values();
             tokens.filter(|token| token.kind == kind && !token.is_expired(now)).count() as u64

@@ -178,7 +178,8 @@ impl Service {
     ) {
         self.refuse(caller, Refusal::Authentication, error);
         let event = AuditEvent::new(action, method.name(), AuditOutcome::Failure);
-        let (principal, detail) = (claimed.map(String::from), Some(error.to_string()));
+        let principal = claimed.map(String::from);
+        let detail = Some(error.to_string());
         self.audit(caller, AuditEvent { principal, detail, ..event });
     }
 

@@ -132,7 +132,8 @@ impl Service {
         let _turn = turn.map_err(|_| HasherBusy)?;
         // The limit comes before the cache, which would otherwise confirm unlimited guesses.
         state.user_guesses.check(&account, Instant::now()).map_err(throttled)?;
-        let (name, keyed) = (SecretHash::of(&state.keyed(user)), state.keyed(&password.0));
+        let name = SecretHash::of(&state.keyed(user));
+        let keyed = state.keyed(&password.0);
         let cached = self.cached_password(&name).filter(|_| freshness == Freshness::Cached);
         if let Some(verified) = cached.as_ref().filter(|cached| cached.password.verify(&keyed)) {
             return Ok(verified.identity.clone());
@@ -147,7 +148,8 @@ impl Service {
             }
             state.address_guesses.refund(&account.0);
         }
-        let (identity, until) = (result?, Instant::now() + CACHE_TTL);
+        let identity = result?;
+        let until = Instant::now() + CACHE_TTL;
         let password = SecretHash::of(&keyed);
         state.cache.lock().put(name, Verified { password, identity: identity.clone(), until });
         Ok(identity)

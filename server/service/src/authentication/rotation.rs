@@ -45,7 +45,8 @@ impl Service {
         let expected = options.if_rotations.unwrap_or(count(view.access(), key)?);
         self.await_view(|view| view.level >= OWNERS_LEVEL).await;
         self.edit_as_admin(caller, |policy| {
-            let (old, now) = (find_after(policy, key, expected)?, self.now());
+            let old = find_after(policy, key, expected)?;
+            let now = self.now();
             let secret = self.generate_secret();
             let expires = options.expiry.map_or(old.expires, |expiry| expiry.time(now));
             let new = (SecretHash::of(secret.as_bytes()), expires);
@@ -80,7 +81,8 @@ impl Service {
 
     /// Returns the number of tokens that have a valid previous secret.
     pub fn tokens_in_overlap(&self) -> u64 {
-        let (view, now) = (self.view(), self.now());
+        let view = self.view();
+        let now = self.now();
         let policy = view.access();
         let overlap = |token: &Token| policy.rotations(token.id)?.overlaps(token, now).next();
         policy.tokens.values().filter(|token| overlap(token).is_some()).count() as u64

@@ -101,8 +101,8 @@ impl Service {
             .map_err(|error| ServiceError::invalid("name", error))?;
         self.edit_as_admin(caller, |policy| {
             let IssuedToken { token, text } = self.issue_token(policy, principal.clone());
-            let (roles, description) = (roles.clone(), description.clone());
-            let token = Token { roles, description, expires, ..token };
+            let token =
+                Token { roles: roles.clone(), description: description.clone(), expires, ..token };
             Ok((AccessRecord::Token(token.clone()).into(), IssuedToken { token, text }))
         })
         .await

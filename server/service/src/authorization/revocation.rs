@@ -52,8 +52,12 @@ impl Service {
         }
         let next_check = Instant::now() + RECHECK_INTERVAL;
         let state = Mutex::new(WatchState { next_check, leases: VecDeque::new(), loss: None });
-        let (service, caller, subscription) = (self.clone(), caller.clone(), subscription.clone());
-        Some(AccessWatch(Arc::new(Watched { service, caller, subscription, state })))
+        Some(AccessWatch(Arc::new(Watched {
+            service: self.clone(),
+            caller: caller.clone(),
+            subscription: subscription.clone(),
+            state,
+        })))
     }
 
     /// Completes once the caller no longer has a permission; never if authentication is off.
@@ -99,7 +103,8 @@ impl Service {
         tokens: Vec<AckToken>,
     ) {
         if !tokens.is_empty() {
-            let (service, subscription) = (self.clone(), subscription.clone());
+            let service = self.clone();
+            let subscription = subscription.clone();
             tokio::spawn(async move { service.release(&subscription, tokens).await });
         }
     }

@@ -91,9 +91,10 @@ impl Rules<'_> {
         resource: ResourceType,
         name: &str,
     ) -> Result<(), Denial> {
-        let (granted, action) = (self.permissions, operation.action());
-        let (is_allowed, needed) =
-            (granted.allows(operation, resource, name), action.map_or(DESCRIBE, Action::name));
+        let granted = self.permissions;
+        let action = operation.action();
+        let is_allowed = granted.allows(operation, resource, name);
+        let needed = action.map_or(DESCRIBE, Action::name);
         if resource == ResourceType::Cluster {
             let access = action.map_or(ClusterAccess::Monitor, |_| ClusterAccess::Admin);
             require(is_allowed, access.name(), || "cluster".to_owned())

@@ -191,7 +191,8 @@ impl Service {
             );
             (HealthCode::ObjectStoreNotConfigured, detail)
         } else {
-            let (first, count) = (failures().next()?, failures().count());
+            let first = failures().next()?;
+            let count = failures().count();
             let detail =
                 format!("{count} partitions could not be archived at the last attempt: {first}");
             (HealthCode::ArchivingFailed, detail)
@@ -213,8 +214,8 @@ impl Service {
     fn check_quorum(&self, view: &View, has_leader: bool) -> Option<HealthFinding> {
         let me = self.identity();
         if !view.has_registered(me.disk, me.boot) {
-            let (code, detail) =
-                (HealthCode::NodeNotRegistered, self.unregistered_reason(view, has_leader));
+            let code = HealthCode::NodeNotRegistered;
+            let detail = self.unregistered_reason(view, has_leader);
             let is_stuck = view.cluster.is_some() && !has_leader && self.uptime() >= STUCK_AFTER;
             let finding = if is_stuck { critical } else { warning };
             return Some(finding(code, "cluster", detail));

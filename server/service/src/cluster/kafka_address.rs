@@ -75,7 +75,9 @@ impl Service {
 
     /// Returns the settings of this node that differ from its listeners.
     fn kafka_updates(&self, view: &View) -> Vec<(SettingKey, Option<SettingValue>)> {
-        let (disk, mut default, mut named) = (self.identity().disk, None, Vec::new());
+        let disk = self.identity().disk;
+        let mut default = None;
+        let mut named = Vec::new();
         for (name, address) in self.kafka_listeners() {
             if name == DEFAULT_LISTENER {
                 default = Some(address.to_string());

@@ -98,8 +98,9 @@ impl Service {
     pub async fn cluster_status(&self, caller: &Caller) -> Result<ClusterStatus, ServiceError> {
         self.authorize(caller, Need::MONITOR)?;
         let control = self.control_status().await?;
-        let (view, raft, membership) =
-            (self.view(), control.raft.clone(), self.0.node.membership());
+        let view = self.view();
+        let raft = control.raft.clone();
+        let membership = self.0.node.membership();
         Ok(ClusterStatus {
             cluster: ClusterSnapshot { view, raft, membership, own_kafka: self.own_kafka() },
             control,

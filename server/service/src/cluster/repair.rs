@@ -38,11 +38,11 @@ pub fn name_entries(entries: &Range<EntryIndex>) -> String {
 #[must_use]
 pub fn describe_loss(lost: &LostEntries) -> String {
     let offsets = lost.offsets.start.0..lost.offsets.end.0;
-    let (entries, messages) =
-        (lost.entries.end.0 - lost.entries.start.0, offsets.end - offsets.start);
+    let entries = lost.entries.end.0 - lost.entries.start.0;
+    let messages = offsets.end - offsets.start;
     // One pack may hold all the messages.
-    let (records, may_hide_records) =
-        (entries.saturating_sub(messages), (2..messages).contains(&entries));
+    let records = entries.saturating_sub(messages);
+    let may_hide_records = (2..messages).contains(&entries);
     let parts = [
         (!offsets.is_empty()).then(|| format!("offsets {}", name_range(offsets))),
         (records > 0).then(|| format!("{records} control records")),
@@ -134,8 +134,8 @@ impl Service {
         of: &ReplicaDamage,
         lost: &LostEntries,
     ) -> Result<(), ServiceError> {
-        let (partition, entries) =
-            (format!("{}/{}", of.topic, of.number), name_entries(&lost.entries));
+        let partition = format!("{}/{}", of.topic, of.number);
+        let entries = name_entries(&lost.entries);
         if !query_shards(self.0.node.accept_loss(of.partition, lost.entries.clone())).await? {
             let detail = format!("the damage in {partition} has changed; list it again");
             return Err(ServiceError::Conflict(detail));

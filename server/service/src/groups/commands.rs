@@ -37,7 +37,8 @@ impl Service {
     /// before the call. If some node does not report its version, waits up to [`VIEW_LAG_WAIT`].
     pub async fn await_view(&self, condition: impl Fn(&View) -> bool) -> Arc<View> {
         let deadline = Instant::now() + VIEW_LAG_WAIT;
-        let (mut query, mut newest) = (pin!(self.newest_view_version().fuse()), None);
+        let mut query = pin!(self.newest_view_version().fuse());
+        let mut newest = None;
         loop {
             let view = self.view();
             // A single node has every change, but raises its feature level just after it starts.
@@ -58,7 +59,8 @@ impl Service {
     /// just deleted is not taken to exist. Does not wait if a node is down or slow.
     /// Returns whether the view is known to have them.
     pub async fn catch_up_view(&self) -> bool {
-        let (view, me) = (self.view(), self.identity());
+        let view = self.view();
+        let me = self.identity();
         if view.nodes.len() <= 1 {
             // Until a node has registered, its view may lack the other nodes.
             return view.has_registered(me.disk, me.boot);

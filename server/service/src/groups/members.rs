@@ -120,7 +120,8 @@ impl Service {
         self.authorize(caller, Need::Group(Action::Consume, id.as_str()))?;
         // A retried leave finds the member gone, so a heartbeat checks that it existed.
         let MemberInfo { group, member, .. } = self.send_heartbeat(id, CHANGE_WAIT).await?;
-        let (action, deadline) = (GroupAction::Leave(member.id), Instant::now() + CHANGE_WAIT);
+        let action = GroupAction::Leave(member.id);
+        let deadline = Instant::now() + CHANGE_WAIT;
         match self.call_group(&group.id, action, deadline).await {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             Ok(_) | Err(_) => self.0.members.end(id),

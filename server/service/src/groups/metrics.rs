@@ -64,7 +64,8 @@ impl Service {
     /// Collects the group metrics of this node.
     pub async fn group_metrics(&self, caller: &Caller) -> Result<GroupMetrics, ServiceError> {
         self.authorize(caller, Need::MONITOR)?;
-        let (view, node) = (self.view(), Some(self.identity().disk));
+        let view = self.view();
+        let node = Some(self.identity().disk);
         let wanted = view.subscriptions.keys().cloned().collect();
         let cursors = query_shards(self.0.node.lags(wanted)).await?;
         let mut subscriptions: BTreeMap<SubscriptionId, u64> = BTreeMap::new();

@@ -240,7 +240,8 @@ impl Service {
         visible: &Visibility,
         deadline: Instant,
     ) -> Option<GroupInfo> {
-        let (view, id) = (self.view(), &backlog.subscription.id);
+        let view = self.view();
+        let id = &backlog.subscription.id;
         let config = view.group(id)?;
         let is_kafka = view.is_kafka_group(id);
         let mut shares = shares::shares_of(&view, id);

@@ -193,7 +193,8 @@ impl Service {
         keys: Vec<CursorKey>,
         ResetPosition { field, to }: ResetPosition,
     ) -> Result<Vec<(CursorKey, CursorTarget)>, ServiceError> {
-        let (mut keys_read, mut highest_end) = (Vec::new(), None);
+        let mut keys_read = Vec::new();
+        let mut highest_end = None;
         let reports = self.read_cursors(keys, CursorAction::Read, CHANGE_WAIT).await;
         for CursorReport { key, position } in reports {
             highest_end = highest_end.max(Some(position?.end));
@@ -225,7 +226,9 @@ impl Service {
             StartFrom::Latest => CursorTarget::Latest,
             StartFrom::Offset(offset) => CursorTarget::Offset(offset),
             StartFrom::Time(at) => {
-                let (topic, partition, wait) = (key.topic.clone(), key.partition, Duration::ZERO);
+                let topic = key.topic.clone();
+                let partition = key.partition;
+                let wait = Duration::ZERO;
                 let from = FetchFrom::Time(at);
                 let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
                 let page = response::fetched(self.read_from_leader(request, wait).await)?;
@@ -339,11 +342,16 @@ impl Service {
         let build = |view: &View| {
             let found = view.subscriptions.get(id).filter(|found| found.created == *created);
             check_consumes(found.ok_or_else(|| GroupError::NoGroup(id.clone()))?, &key.topic)?;
-            let (subscription, action) = (id.clone(), action.clone());
-            let command =
-                Command::Cursor(CursorCommand { subscription, created: *created, action });
-            let (topic, partition) = (key.topic.clone(), key.partition);
-            Ok(Request::Command(Box::new(PartitionCommand { topic, partition, command })))
+            let command = Command::Cursor(CursorCommand {
+                subscription: id.clone(),
+                created: *created,
+                action: action.clone(),
+            });
+            Ok(Request::Command(Box::new(PartitionCommand {
+                topic: key.topic.clone(),
+                partition: key.partition,
+                command,
+            })))
         };
         let command = self.run_command(deadline, &build, cursor_position);
         if matches!(action, CursorAction::Reset(_) | CursorAction::Commit { member: None, .. }) {

@@ -254,7 +254,8 @@ impl Analysis {
         }
         let demand = |resource: Resource| {
             let model = self.models.get(&resource)?;
-            let (near, far) = (model.peak(SCALE_UP_HORIZON), model.peak(SCALE_DOWN_HORIZON));
+            let near = model.peak(SCALE_UP_HORIZON);
+            let far = model.peak(SCALE_DOWN_HORIZON);
             let measured = cluster_value(sample, resource);
             let shares = if resource.is_percent() { 1.0 } else { count };
             Some(Demand {
@@ -291,7 +292,8 @@ pub(super) fn fit_all(
 /// so advice never asks to remove more than one node.
 pub(super) fn advised_nodes(advised: Option<u32>, view: &View) -> u32 {
     let down = view.nodes.values().filter(|node| node.leaving.is_none() && node.down.is_some());
-    let (current, has_down) = (current_nodes(view), down.count() > 0);
+    let current = current_nodes(view);
+    let has_down = down.count() > 0;
     advised.map_or(current, |advised| if has_down { advised.max(current) } else { advised })
 }
 

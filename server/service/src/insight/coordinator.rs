@@ -63,7 +63,8 @@ impl Service {
 
     /// Returns when this node is the coordinator.
     async fn follow(&self, insight: &Insight) {
-        let (mut asked, mut answered) = (Instant::now(), Instant::now());
+        let mut asked = Instant::now();
+        let mut answered = Instant::now();
         while !self.is_coordinator() {
             if asked.elapsed() >= POLL_INTERVAL {
                 asked = Instant::now();
@@ -115,7 +116,8 @@ impl Service {
         announcer: &mut Announcer,
     ) -> Result<(), ServiceError> {
         let sample = self.cluster_sample().await;
-        let (view, thresholds) = (self.view(), self.configured_thresholds()?);
+        let view = self.view();
+        let thresholds = self.configured_thresholds()?;
         let settings = insight.settings.clone();
         let outcome = insight.with_analysis(move |analysis| {
             analysis.on_sample(sample, &view, &thresholds, &settings)

@@ -155,8 +155,9 @@ mod tests {
     fn advice_that_is_not_published_still_reaches_the_webhook() {
         let (topic, mut published) = mpsc::channel(QUEUE_MAX);
         let (webhook, mut posted) = mpsc::channel(QUEUE_MAX);
-        let (counters, window) = (Arc::default(), (Instant::now(), 0));
-        let announcer = Announcer { topic, webhook: Some(webhook), counters, window };
+        let window = (Instant::now(), 0);
+        let announcer =
+            Announcer { topic, webhook: Some(webhook), counters: Arc::default(), window };
         let change = AdviceChange::Raised(Advice {
             action: Action::ScaleDown,
             summary: String::new(),

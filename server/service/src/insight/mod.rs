@@ -149,7 +149,8 @@ impl Service {
     ) -> Result<ThresholdReport, ServiceError> {
         self.authorize(caller, Need::ADMIN)?;
         self.reload_local_thresholds().await?;
-        let (view, own) = (self.view(), self.0.node.identity().disk);
+        let view = self.view();
+        let own = self.0.node.identity().disk;
         let others: Vec<_> = view.nodes.keys().copied().filter(|disk| *disk != own).collect();
         let calls = others.iter().map(|disk| self.ask::<()>(*disk, Call::ReloadThresholds));
         let results = futures_util::future::join_all(calls.collect::<Vec<_>>()).await;

@@ -64,7 +64,8 @@ impl SeriesModel {
     /// Creates the model and fits it to stored points, which can take many milliseconds.
     pub(super) fn fit(resource: Resource, stored: &StoredSeries) -> Self {
         let levels = std::array::from_fn(|at| {
-            let (step, horizons) = (SCALES[at].resolution.step(), SCALES[at].horizons);
+            let step = SCALES[at].resolution.step();
+            let horizons = SCALES[at].horizons;
             let mut level = Level {
                 forecaster: Forecaster::new(step, &horizons.map(Duration::from_secs)),
                 step,
@@ -141,7 +142,8 @@ impl SeriesModel {
 
     pub(super) fn status(&self) -> impl Iterator<Item = ResourceModel> {
         self.levels.iter().map(|level| {
-            let (status, is_ready) = (level.forecaster.status(), level.is_ready());
+            let status = level.forecaster.status();
+            let is_ready = level.is_ready();
             let members = status.models.iter().filter(|_| is_ready).map(|model| MemberModel {
                 name: model.name.to_owned(),
                 weight: model.weight,

@@ -67,7 +67,8 @@ pub(super) fn hot_ids(
 fn idle_topic(name: &TopicName, sample: &ClusterSample, view: &View) -> TopicTraffic {
     let partitions = (0..).map_while(|number| view.partition_number(name, number)).map(|one| {
         let has_reported = one.led_by().is_some_and(|leader| sample.nodes.contains_key(&leader));
-        let (range, rate) = (view.key_range(name, one.number), PublishRate::default());
+        let range = view.key_range(name, one.number);
+        let rate = PublishRate::default();
         (one.number, PartitionTraffic { range, rate: has_reported.then_some(rate) })
     });
     TopicTraffic {

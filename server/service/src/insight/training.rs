@@ -77,7 +77,8 @@ impl Service {
         let histories = futures_util::future::join_all(queries.collect::<Vec<_>>()).await;
         let series = |resource: &Resource| {
             let points = std::array::from_fn(|at| {
-                let (history, key) = (&histories[at], key(resource));
+                let history = &histories[at];
+                let key = key(resource);
                 let mut points = match resource {
                     Resource::Disk => history.max(&key),
                     Resource::Cpu | Resource::Memory => history.mean(&key),

@@ -51,7 +51,8 @@ async fn system_roots() -> RootCertStore {
 }
 
 async fn post(client: &Client, url: &WebhookUrl, body: Bytes) -> Result<(), String> {
-    let (mut why, mut delay) = (String::new(), Duration::ZERO);
+    let mut why = String::new();
+    let mut delay = Duration::ZERO;
     for attempt in 0..ATTEMPTS_MAX {
         if attempt > 0 {
             delay = BACKOFF.after(delay);

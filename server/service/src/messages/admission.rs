@@ -53,12 +53,17 @@ pub struct Permit {
 impl AdmissionGate {
     /// Creates a gate whose window is at most `bytes_max` bytes.
     pub(crate) fn new(bytes_max: usize) -> Self {
-        let (window, fair_queue) =
-            (AdmissionWindow::new(WINDOW_MIN, bytes_max), FairQueue::default());
-        let (queues, granted) = (BTreeMap::new(), BTreeMap::new());
+        let window = AdmissionWindow::new(WINDOW_MIN, bytes_max);
         let origin = Instant::now();
-        let state =
-            GateState { origin, window, fair_queue, queues, granted, admitted: 0, in_flight: 0 };
+        let state = GateState {
+            origin,
+            window,
+            fair_queue: FairQueue::default(),
+            queues: BTreeMap::new(),
+            granted: BTreeMap::new(),
+            admitted: 0,
+            in_flight: 0,
+        };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -179,7 +184,8 @@ mod tests {
         let gate = AdmissionGate::new(REQUEST_COST + 2);
         let served: Arc<Mutex<[u64; 2]>> = Arc::default();
         let load = |source: usize| {
-            let (gate, served) = (gate.clone(), served.clone());
+            let gate = gate.clone();
+            let served = served.clone();
             async move {
                 while served.lock().expect("not poisoned").iter().sum::<u64>() < 10_000 {
                     let permit = gate.acquire(Source(source as u64 + 1), 1).await;
@@ -203,8 +209,8 @@ mod tests {
     async fn a_client_does_not_overtake_itself() {
         let gate = AdmissionGate::new(REQUEST_COST * 4);
         let filling = gate.acquire(Source(1), REQUEST_COST * 4).await;
-        let (mut first, mut second) =
-            (pin!(gate.acquire(Source(1), 1)), pin!(gate.acquire(Source(1), 1)));
+        let mut first = pin!(gate.acquire(Source(1), 1));
+        let mut second = pin!(gate.acquire(Source(1), 1));
         assert!(first.as_mut().now_or_never().is_none());
         // The first is granted a permit, and the second arrives before the first is polled.
         drop(filling);

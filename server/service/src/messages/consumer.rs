@@ -122,9 +122,15 @@ impl Service {
         let count_max = self.pull_allowance(caller, subscription, count_max)?;
         // During shutdown, do not wait for messages that might be leased but never delivered.
         let wait = if self.0.shutdown.is_cancelled() { Duration::ZERO } else { wait };
-        let (id, options) = (subscription.clone(), PrefetchOptions::default());
+        let id = subscription.clone();
         let request = if prefetch {
-            Request::Prefetch { subscription: id, count_max, wait, received: Vec::new(), options }
+            Request::Prefetch {
+                subscription: id,
+                count_max,
+                wait,
+                received: Vec::new(),
+                options: PrefetchOptions::default(),
+            }
         } else {
             Request::Pull { subscription: id, count_max, wait }
         };
@@ -160,9 +166,16 @@ impl Service {
             None => (tokio::spawn(keep_alive(self.clone(), id.clone())), None),
             Some(session) => {
                 let (on_close, closed) = oneshot::channel();
-                let (received, unsent) = (BTreeMap::new(), Vec::new());
                 let task = tokio::spawn(keep_alive_and_release(self.clone(), id.clone(), closed));
-                (task, Some(MemberStream { session, received, unsent, on_close }))
+                (
+                    task,
+                    Some(MemberStream {
+                        session,
+                        received: BTreeMap::new(),
+                        unsent: Vec::new(),
+                        on_close,
+                    }),
+                )
             }
         };
         Consumer {
@@ -291,7 +304,8 @@ impl Consumer {
         self._place = None;
         let source = self.service.consumer_source(&self.caller, &self.subscription).await?;
         let mut next = self.service.consume(&self.caller, source);
-        (next.credit, next.access) = (self.credit, self.access.take());
+        next.credit = self.credit;
+        next.access = self.access.take();
         next.prefetcher = self.prefetcher.take();
         *self = next;
         Ok(())
@@ -321,8 +335,10 @@ impl Consumer {
         if self.credit == 0 || self.pull.is_some() {
             return;
         }
-        let (service, id) = (self.service.clone(), self.subscription.clone());
-        let (count_max, wait) = (self.credit.min(PULL_MAX), wait.min(PULL_WAIT_MAX));
+        let service = self.service.clone();
+        let id = self.subscription.clone();
+        let count_max = self.credit.min(PULL_MAX);
+        let wait = wait.min(PULL_WAIT_MAX);
         let session = self.member.as_ref().map(|member| member.session.clone());
         if self.prefetcher.as_mut().is_some_and(|one| one.is_catching_up(self.credit)) {
             self.pull = Some(Box::pin(pause_pulls(PROBE_INTERVAL_MAX, session)));

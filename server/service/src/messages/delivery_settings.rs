@@ -102,13 +102,15 @@ pub(crate) fn check_duration(
     if range.contains(&given) {
         return Ok(given);
     }
-    let (min, max) = (range.start().as_secs_f64(), range.end().as_secs_f64());
+    let min = range.start().as_secs_f64();
+    let max = range.end().as_secs_f64();
     Err(ServiceError::invalid(field, format!("must be from {min} s to {max} s")))
 }
 
 fn check_max_deliver(number: u64) -> Result<u32, ServiceError> {
     let valid = u32::try_from(number).ok().filter(|_| MAX_DELIVER.contains(&number));
-    let (min, max) = (MAX_DELIVER.start(), MAX_DELIVER.end());
+    let min = MAX_DELIVER.start();
+    let max = MAX_DELIVER.end();
     valid
         .ok_or_else(|| ServiceError::invalid("max_deliver", format!("must be from {min} to {max}")))
 }

@@ -78,7 +78,8 @@ impl Service {
         let is_stale = partition_id.is_some() && partition_id != known;
         let wait = if is_stale { Duration::ZERO } else { wait };
         let read = |wait| {
-            let (topic, from) = (topic.clone(), from.clone());
+            let topic = topic.clone();
+            let from = from.clone();
             self.read_from_leader(Request::Fetch { topic, partition, from, count_max, wait }, wait)
         };
         let nearby = zone.filter(|_| !is_stale).and_then(|zone| {
@@ -123,7 +124,8 @@ impl Service {
     /// Sends a read. A partition serves only once its leader has committed an entry, which may be
     /// after the creation of its topic was acknowledged.
     pub(crate) async fn read_from_leader(&self, request: Request, wait: Duration) -> Response {
-        let (deadline, mut pause) = (Instant::now() + LEADER_WAIT, LEADER_PAUSE);
+        let deadline = Instant::now() + LEADER_WAIT;
+        let mut pause = LEADER_PAUSE;
         loop {
             let response = self.request(request.clone(), wait).await;
             let is_early = matches!(response, Response::Refused(Refused::NotReady));
@@ -148,7 +150,9 @@ impl Service {
         let count = self.partition_count(topic);
         let mut response = Response::Refused(Refused::NoMessage(id.clone()));
         for partition in partition.map_or(0..count, |one| one..one.saturating_add(1)) {
-            let (topic, from, wait) = (topic.clone(), FetchFrom::Id(id.clone()), Duration::ZERO);
+            let topic = topic.clone();
+            let from = FetchFrom::Id(id.clone());
+            let wait = Duration::ZERO;
             let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
             match self.read_from_leader(request, wait).await {
                 Response::Refused(Refused::NoMessage(_)) => {}

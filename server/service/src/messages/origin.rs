@@ -55,7 +55,8 @@ impl RecencySearch {
         limit: impl Fn(u32) -> Offset,
     ) -> Result<Self, ServiceError> {
         service.sync_catalog().await?;
-        let (mut order, mut ends) = (KeyOrder::default(), BTreeMap::new());
+        let mut order = KeyOrder::default();
+        let mut ends = BTreeMap::new();
         for number in 0..service.partition_count(topic) {
             let end =
                 peek(service, topic, number, FetchFrom::Offset(Offset(NUMBER_MAX))).await?.end;
@@ -64,7 +65,8 @@ impl RecencySearch {
         }
         service.sync_key_order(topic, &mut order).await?;
         let settled = settled_offsets(service, topic).await?;
-        let (topic, (unread, by_key, copies)) = (topic.clone(), Default::default());
+        let topic = topic.clone();
+        let (unread, by_key, copies) = Default::default();
         let mut search = Self { topic, ends, unread, messages: Vec::new(), by_key, copies };
         for (key, (partition, offset)) in messages {
             search.by_key.entry(key).or_default().push(search.messages.len());
@@ -90,7 +92,9 @@ impl RecencySearch {
         let is_open = self.messages.iter().any(|(recency, _)| *recency != Recency::Outdated);
         let unread = self.unread.iter_mut().find(|(_, (next, end))| is_open && next < end);
         let Some((&partition, (next, end))) = unread else { return Ok(None) };
-        let (topic, from, wait) = (self.topic.clone(), FetchFrom::Offset(*next), COMMIT_WAIT);
+        let topic = self.topic.clone();
+        let from = FetchFrom::Offset(*next);
+        let wait = COMMIT_WAIT;
         let request = Request::Fetch { topic, partition, from, count_max: MESSAGES_MAX, wait };
         let mut page = response::fetched(service.read_from_leader(request, wait).await)?;
         for (recency, later) in &mut self.messages {
@@ -161,7 +165,8 @@ impl RecencySearch {
         index: usize,
         message: &ExtendedMessage,
     ) -> Result<Recency, ServiceError> {
-        let (recency, topic) = (self.messages[index].0, &self.topic);
+        let recency = self.messages[index].0;
+        let topic = &self.topic;
         let origin = redriven_from(message, topic).filter(|_| recency == Recency::Newest);
         let Some(origin) = origin else { return Ok(recency) };
         let (number, offset) = self.copies.get(&origin).copied().unwrap_or(origin);
@@ -187,7 +192,8 @@ async fn settled_offsets(
     topic: &TopicName,
 ) -> Result<BTreeMap<u32, Offset>, ServiceError> {
     let last = service.partition_count(topic).saturating_sub(1);
-    let (view, mut offsets) = (service.view(), BTreeMap::new());
+    let view = service.view();
+    let mut offsets = BTreeMap::new();
     let last_id = view.partition_number(topic, last).map(|partition| partition.id);
     if view.routing(topic) != Routing::Modulo || view.initial_partition(topic, u64::MAX) == last_id
     {
@@ -210,7 +216,8 @@ pub(crate) async fn peek(
     partition: u32,
     from: FetchFrom,
 ) -> Result<Page, ServiceError> {
-    let (topic, wait) = (topic.clone(), Duration::ZERO);
+    let topic = topic.clone();
+    let wait = Duration::ZERO;
     let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
     response::fetched(service.read_from_leader(request, wait).await)
 }

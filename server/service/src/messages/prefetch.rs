@@ -99,7 +99,8 @@ impl Prefetcher {
 
     /// Records a grant that has raised the credit to `credit`.
     pub(super) fn on_grant(&mut self, credit: usize) {
-        (self.peak_credit, self.last_grant) = (self.peak_credit.max(credit), Instant::now());
+        self.peak_credit = self.peak_credit.max(credit);
+        self.last_grant = Instant::now();
         self.waiting_since = self.waiting_since.map(|_| self.last_grant);
     }
 
@@ -144,8 +145,10 @@ impl Prefetcher {
             .then(|| *self.waiting_since.get_or_insert_with(Instant::now) + self.patience());
         let gave_up = self.gave_up.clone();
         let is_ramping = (2..count_max).contains(&self.window);
-        let (service, subscription) = (self.service.clone(), self.subscription.clone());
-        let (stream, count_max) = (self.stream, count_max.min(self.window));
+        let service = self.service.clone();
+        let subscription = self.subscription.clone();
+        let stream = self.stream;
+        let count_max = count_max.min(self.window);
         async move {
             if let Some(tokens) = awaited {
                 if !await_idle(&service, &subscription, stream, tokens, deadline).await? {
@@ -172,7 +175,8 @@ impl Prefetcher {
             self.held.clear();
         }
         let Some(first) = messages.first().map(|one| one.token) else {
-            (self.window, self.drained_pulls) = (1, 0);
+            self.window = 1;
+            self.drained_pulls = 0;
             return;
         };
         self.window = (self.window + self.window / 4 + 1).min(PULL_MAX);
@@ -204,7 +208,9 @@ impl Prefetcher {
 
     pub(super) fn cancel_pull(&mut self, pull: Option<PendingPull>) {
         // The cancelled pull is polled once more, so it must not share the flag.
-        (self.is_idle, self.waiting_since, self.gave_up) = (None, None, Arc::default());
+        self.is_idle = None;
+        self.waiting_since = None;
+        self.gave_up = Arc::default();
         if let Some(pull) = pull {
             let _ = self.leftovers.send(Leftover::Pull(pull));
         }
@@ -232,7 +238,8 @@ async fn await_idle(
     mut tokens: Vec<AckToken>,
     deadline: Option<Instant>,
 ) -> Result<bool, ServiceError> {
-    let (mut interval, verdict) = (PROBE_INTERVAL_MIN, Settlement::Probe(stream));
+    let mut interval = PROBE_INTERVAL_MIN;
+    let verdict = Settlement::Probe(stream);
     while !tokens.is_empty() {
         sleep(interval).await;
         interval = (2 * interval).min(PROBE_INTERVAL_MAX);

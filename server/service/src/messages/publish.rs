@@ -217,7 +217,8 @@ impl Service {
         }
         self.check_schemas(&mut messages).await;
         let count = messages.len();
-        let (mut verdicts, mut items) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        let mut verdicts = Vec::with_capacity(count);
+        let mut items = Vec::with_capacity(count);
         for message in messages {
             let names = message.id_and_topic();
             let rejection = message.verdict.and_then(Result::err);

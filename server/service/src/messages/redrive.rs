@@ -148,7 +148,8 @@ impl Service {
         max: usize,
         to: Recipients,
     ) -> Result<RedriveOutcome, ServiceError> {
-        let (mut total, mut from) = (RedriveOutcome::default(), Offset(0));
+        let mut total = RedriveOutcome::default();
+        let mut from = Offset(0);
         loop {
             let (done, page) =
                 self.redrive_page(caller, (topic, partition), from, max, None, to).await?;
@@ -172,12 +173,14 @@ impl Service {
         choice: Option<&Choice>,
         to: Recipients,
     ) -> Result<(RedriveOutcome, Option<Page>), ServiceError> {
-        let (count_max, wait) = (if max == 0 { 1 } else { REDRIVE_MAX }, Duration::ZERO);
+        let count_max = if max == 0 { 1 } else { REDRIVE_MAX };
+        let wait = Duration::ZERO;
         let at = FetchFrom::Offset(from);
         let request = Request::Fetch { topic: topic.clone(), partition, from: at, count_max, wait };
         let partition_id = || self.view().partition_number(topic, partition).map(|one| one.id);
         // Marks are forgotten after a trim, so they must be read before the page.
-        let (read_from, marks) = (partition_id(), Marks::of(&self.view(), topic, partition));
+        let read_from = partition_id();
+        let marks = Marks::of(&self.view(), topic, partition);
         let mut page = response::fetched(self.read_from_leader(request, wait).await)?;
         let records = page.records.clone();
         let is_oldest = from <= page.start;
@@ -294,7 +297,9 @@ impl Service {
             }
             Ok::<_, ServiceError>(Step { offset, request, kept: None, search: None })
         };
-        let (mut steps, mut left, mut rejection) = (Vec::new(), max, None);
+        let mut steps = Vec::new();
+        let mut left = max;
+        let mut rejection = None;
         for record in records.iter().filter(|_| max > 0) {
             match plan(record) {
                 Ok(step) if left == 0 && step.kept.is_none() => break,
@@ -375,9 +380,11 @@ impl Service {
         }
         for step in steps {
             let Some(index) = step.search else { continue };
-            let (search, message) = (&searches[step.request.topic()], step.request.message());
+            let search = &searches[step.request.topic()];
+            let message = step.request.message();
             if search.verify(self, index, &message).await? == Recency::Unknown {
-                (step.kept, step.search) = (Some(Kept::Unverified), None);
+                step.kept = Some(Kept::Unverified);
+                step.search = None;
             }
         }
         Ok(searches)
@@ -452,7 +459,9 @@ impl Service {
         search: &mut RecencySearch,
         index: usize,
     ) -> Result<bool, ServiceError> {
-        let (view, topic, mut end) = (self.view(), original.topic(), Offset(0));
+        let view = self.view();
+        let topic = original.topic();
+        let mut end = Offset(0);
         let message = original.message();
         let key = message.key.as_deref().unwrap_or_default();
         let owner = view.partition_for(topic, Some(key), || IdHash::of(key).slot());
@@ -468,7 +477,8 @@ impl Service {
                 Recency::Outdated => return Ok(false),
                 Recency::Unknown => break,
             }
-            let (name, value) = (REDRIVEN_INTO.to_owned(), number.to_string());
+            let name = REDRIVEN_INTO.to_owned();
+            let value = number.to_string();
             let result = match original.clone() {
                 Original::Published(mut request) => {
                     request.terms.expected = searched;
@@ -639,8 +649,13 @@ fn restore_original(
         let number = number.ok_or_else(not_dead)?;
         restore_headers(&mut message.headers, from.map(|text| Some(text.into())));
         let messages = vec![ExtendedMessage { id: Some(id), ..message }];
-        let (writer, expected_offset, leader_epoch) = (None, None, None);
-        let batch = AppendBatch { source, messages, writer, expected_offset, leader_epoch };
+        let batch = AppendBatch {
+            source,
+            messages,
+            writer: None,
+            expected_offset: None,
+            leader_epoch: None,
+        };
         return Ok(Original::Appended(origin, number, batch));
     };
     let ttl = header(&message, ORIGIN_TTL).and_then(|ttl| duration::parse(ttl).ok());
@@ -689,8 +704,14 @@ mod tests {
         };
         let priority = Priority::new(9).expect("a priority");
         let timing = Timing { priority, ..Timing::default() };
-        let (epoch, index, offset, time) = (Epoch(1), EntryIndex(1), Offset(0), WallTime(1));
-        let header = Header { epoch, index, offset, time, is_message: true, timing };
+        let header = Header {
+            epoch: Epoch(1),
+            index: EntryIndex(1),
+            offset: Offset(0),
+            time: WallTime(1),
+            is_message: true,
+            timing,
+        };
         let draft = Draft { envelope: envelope.clone(), payload: Bytes::new() };
         let record = Record::seal(PartitionId(1), header, &Body::Message(draft));
         let topic = "_dead.mail".parse().expect("a name");

@@ -64,7 +64,8 @@ impl Service {
         let choice = self.choose(caller, topic, partition, &offsets, to).await?;
         let not_found = offsets.difference(&choice.offsets).copied().collect();
         let mut total = RedriveOutcome { not_found, ..RedriveOutcome::default() };
-        let (place, mut next) = ((topic, partition), Offset(0));
+        let place = (topic, partition);
+        let mut next = Offset(0);
         while let Some(&from) = choice.offsets.range(next..).next() {
             let stopped = |why: &str| {
                 ServiceError::Unavailable(format!("the redrive stopped after offset {from}: {why}"))

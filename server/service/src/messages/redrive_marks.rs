@@ -21,12 +21,14 @@ impl Service {
         records: &[&Record],
     ) -> Result<(), ServiceError> {
         self.await_first_level().await;
-        let (needed, current) = (KAFKA_4_LEVEL, self.view().level);
+        let needed = KAFKA_4_LEVEL;
+        let current = self.view().level;
         if current < needed {
             return Err(Refused::FeatureLevel { needed, current }.into());
         }
         self.sync_catalog().await?;
-        let (view, partition) = (self.view(), page.partition);
+        let view = self.view();
+        let partition = page.partition;
         if view.write_mode(topic) != WriteMode::Writable {
             return Err(Refused::Append(AppendError::ReadOnly).into());
         }
@@ -47,7 +49,8 @@ impl Service {
         records: &[&Record],
     ) -> Result<(), ServiceError> {
         self.edit_catalog(|view| {
-            let (mut change, number) = (CatalogChange::default(), page.partition);
+            let mut change = CatalogChange::default();
+            let number = page.partition;
             if view.partition_number(topic, number).is_some_and(|it| it.id == page.partition_id) {
                 let marks = Marks::of(view, topic, number).with(records, page.start);
                 change.updates.push(marks.joined(&page.records).to_update(topic, number));
@@ -67,7 +70,8 @@ impl Service {
         (mut from, wanted): (FetchFrom, usize),
         page: &mut Page,
     ) -> Result<(), ServiceError> {
-        let (partition, count_max, wait) = (page.partition, MESSAGES_MAX, Duration::ZERO);
+        let partition = page.partition;
+        let wait = Duration::ZERO;
         let marks = Marks::of(&self.view(), topic, partition);
         if marks.is_empty() {
             return Ok(());
@@ -85,8 +89,13 @@ impl Service {
                 FetchFrom::Time(_) => from = FetchFrom::Offset(page.next),
                 FetchFrom::Id(_) => break,
             }
-            let (topic, from) = (topic.clone(), from.clone());
-            let request = Request::Fetch { topic, partition, from, count_max, wait };
+            let request = Request::Fetch {
+                topic: topic.clone(),
+                partition,
+                from: from.clone(),
+                count_max: MESSAGES_MAX,
+                wait,
+            };
             *page = response::fetched(self.read_from_leader(request, wait).await)?;
         }
         page.next = page.records.get(wanted).map_or(page.next, |next| next.header().offset);

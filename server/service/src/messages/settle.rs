@@ -170,8 +170,11 @@ impl Service {
     /// Makes leased messages available again at once, without counting an attempt. If this fails,
     /// they are redelivered when their leases expire.
     pub async fn release(&self, subscription: &SubscriptionId, tokens: Vec<AckToken>) {
-        let (subscription, verdict) = (subscription.clone(), Settlement::Release);
-        self.0.node.request(Request::Settle { subscription, tokens, verdict }).await;
+        let subscription = subscription.clone();
+        self.0
+            .node
+            .request(Request::Settle { subscription, tokens, verdict: Settlement::Release })
+            .await;
     }
 
     /// Postpones the expiry of a subscription, or of a member's group.

@@ -50,7 +50,8 @@ impl Service {
         let now = self.control_status().await?.time;
         let ahead = Duration::from_millis(at.0.saturating_sub(now.0));
         if ahead > CLOCK_SKEW_MAX {
-            let (at, now) = (duration::rfc3339(at), duration::rfc3339(now));
+            let at = duration::rfc3339(at);
+            let now = duration::rfc3339(now);
             let reason = format!("{at} is in the future; cluster time is {now}");
             return Err(ServiceError::invalid(field, reason));
         }

@@ -18,7 +18,8 @@ const NEXT_FILE: &str = "metrics-history.next";
 pub(super) fn load(directory: &Path, bytes_max: usize, keys: Option<&Keyring>) -> Option<History> {
     // A crash during a save leaves this file behind.
     let _ = fs::remove_file(directory.join(NEXT_FILE));
-    let (path, mut content) = (directory.join(FILE), Vec::new());
+    let path = directory.join(FILE);
+    let mut content = Vec::new();
     let read = File::open(&path)
         .and_then(|file| file.take(STATE_BYTES_MAX as u64).read_to_end(&mut content));
     let read = read.and_then(|_| match keys {

@@ -41,7 +41,8 @@ impl Service {
         // Makes the shards count from before the first client request.
         drop(link.take_activity());
         tokio::spawn(sampler::run(self.clone(), monitor));
-        let (service, requests) = (self.clone(), link.listen());
+        let service = self.clone();
+        let requests = link.listen();
         tokio::spawn(async move {
             let serve = async {
                 if let Some(requests) = requests {

@@ -124,7 +124,8 @@ impl Service {
         if query.node.is_some() {
             self.authorize(caller, Need::MONITOR)?;
         }
-        let (visible, mut has_series) = (self.visibility(caller)?, false);
+        let visible = self.visibility(caller)?;
+        let mut has_series = false;
         if let Some(topic) = &query.topic {
             self.authorize(caller, Need::DescribeTopic(topic.as_str()))?;
             has_series = true;

@@ -217,7 +217,8 @@ impl Service {
         only: Option<DiskId>,
         ask: impl Fn(DiskId) -> F,
     ) -> (BTreeMap<DiskId, T>, Vec<DiskId>) {
-        let (view, me) = (self.view(), self.identity().disk);
+        let view = self.view();
+        let me = self.identity().disk;
         let mut disks: Vec<DiskId> = view.nodes.keys().copied().collect();
         disks.extend(Some(me).filter(|me| !view.nodes.contains_key(me)));
         if let Some(only) = only {
@@ -323,7 +324,8 @@ impl Service {
         holder: DiskId,
         query: &HistoryQuery,
     ) -> Option<NodeHistory> {
-        let (resolution, since) = (query.resolution, query.since);
+        let resolution = query.resolution;
+        let since = query.since;
         let mut all: Option<NodeHistory> = None;
         for keys in query.keys.chunks(KEYS_MAX) {
             let keys = keys.to_vec();

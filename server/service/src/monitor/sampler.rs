@@ -40,7 +40,8 @@ struct Sampler {
 
 /// Loads the saved history, then samples until the node stops.
 pub(super) async fn run(service: Service, monitor: Arc<Monitor>) -> Option<()> {
-    let (node, mut sampled_at) = (service.0.node.clone(), Instant::now());
+    let node = service.0.node.clone();
+    let mut sampled_at = Instant::now();
     let mut sampler = blocking(move || Sampler::new(service, monitor)).await?;
     loop {
         // All nodes sample when a second ends, so that their series can be summed.

@@ -60,7 +60,8 @@ impl Writes {
 
 /// Returns the traffic of clients, and the internal traffic.
 fn split<'a>(topics: impl Iterator<Item = (&'a TopicName, Traffic)>) -> (Traffic, Traffic) {
-    let (mut client, mut internal) = (Traffic::default(), Traffic::default());
+    let mut client = Traffic::default();
+    let mut internal = Traffic::default();
     for (topic, traffic) in topics {
         if topic.is_internal() {
             internal += traffic;

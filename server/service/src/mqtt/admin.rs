@@ -129,7 +129,8 @@ impl Service {
         let filter = filter.map_err(|error| ServiceError::invalid("filter", error))?;
         let mut next = after.map(|after| parse_name("after", after)).transpose()?;
         self.await_retained(&filter).await?;
-        let (mut items, deadline) = (Vec::new(), Instant::now() + REPORT_WAIT);
+        let mut items = Vec::new();
+        let deadline = Instant::now() + REPORT_WAIT;
         loop {
             let request = SessionRequest::ReadRetained(ReadRetained {
                 filter: Some(filter.clone()),
@@ -172,7 +173,9 @@ impl Service {
         caller: &Caller,
     ) -> Result<Vec<(u32, SessionStatistics)>, ServiceError> {
         self.authorize(caller, Need::MONITOR)?;
-        let (view, topic, node) = (self.view(), sessions_topic(), self.identity().disk);
+        let view = self.view();
+        let topic = sessions_topic();
+        let node = self.identity().disk;
         let led = (0..SESSIONS_PARTITIONS).filter(|number| {
             view.partition_number(&topic, *number).is_some_and(|one| one.leader == node)
         });
@@ -193,8 +196,12 @@ impl Service {
         after: Option<&str>,
         count_max: u32,
     ) -> Result<Vec<SessionSummary>, ServiceError> {
-        let (prefix, after) = (String::new(), after.map(str::to_owned));
-        let request = SessionRequest::ListSessions { partition, prefix, after, count_max };
+        let request = SessionRequest::ListSessions {
+            partition,
+            prefix: String::new(),
+            after: after.map(str::to_owned),
+            count_max,
+        };
         let Some(reply) = self.administer_sessions(request).await? else {
             return Ok(Vec::new());
         };
@@ -253,7 +260,8 @@ impl Service {
         &self,
         request: SessionRequest,
     ) -> Result<Option<SessionReply>, ServiceError> {
-        let (topic, deadline) = (sessions_topic(), Instant::now() + CHANGE_WAIT);
+        let topic = sessions_topic();
+        let deadline = Instant::now() + CHANGE_WAIT;
         let view = self.await_view(|view| view.topics.contains_key(&topic)).await;
         if !view.topics.contains_key(&topic) {
             return Ok(None);

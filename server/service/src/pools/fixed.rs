@@ -76,7 +76,8 @@ impl Service {
         }
         let is_scarce = wanted > 0 && self.are_topics_scarce(caller, wanted);
         let Some(tenant) = is_scarce.then(|| self.tenant(caller)).flatten() else { return Ok(()) };
-        let (view, share) = (self.view(), FairShare::within(self.creation_policy().topics_max));
+        let view = self.view();
+        let share = FairShare::within(self.creation_policy().topics_max);
         let grants = tenant.grants().filter(|grant| grant.includes(Action::Manage));
         let scope = TopicScope::own(grants.flat_map(|one| &one.topics), tenant.principal().name());
         let used = view.public_topic_count();
@@ -93,11 +94,13 @@ impl Service {
         caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<(), ServiceError> {
-        let (view, limit) = (self.view(), self.creation_policy().subscriptions_max);
+        let view = self.view();
+        let limit = self.creation_policy().subscriptions_max;
         if !view.subscriptions.contains_key(id) {
             self.check_memory_for_state()?;
         }
-        let (used, share) = (view.subscriptions.len(), FairShare::within(limit));
+        let used = view.subscriptions.len();
+        let share = FairShare::within(limit);
         let is_scarce =
             (share.open()..limit).contains(&used) && !view.subscriptions.contains_key(id);
         let Some(tenant) = is_scarce.then(|| self.tenant(caller)).flatten() else { return Ok(()) };
@@ -143,7 +146,8 @@ impl Service {
 
 /// Returns whether another principal has grants, or can get them through a role's members.
 fn has_other_tenant(view: &View, granted: &Permissions) -> bool {
-    let (policy, own) = (view.access(), granted.principal().as_str());
+    let policy = view.access();
+    let own = granted.principal().as_str();
     let tokens = policy.tokens.values().filter(|token| token.principal.as_str() != own);
     let users =
         policy.users.values().filter(|user| own.strip_prefix("user:") != Some(user.name.as_str()));

@@ -42,7 +42,8 @@ impl Ledger {
 
     /// Takes a place, if the principal's share has room.
     pub fn try_take(&self, principal: Option<&Principal>) -> Option<Place> {
-        let (mut state, holder) = (lock(&self.0), principal.cloned());
+        let mut state = lock(&self.0);
+        let holder = principal.cloned();
         state.admits(&holder).then(|| self.place(&mut state, holder))
     }
 
@@ -112,7 +113,8 @@ mod tests {
 
     #[test]
     fn principal_that_holds_less_passes_the_queue_of_another() {
-        let (ledger, other) = (Ledger::new(FairShare::above(4)), Principal::bootstrap_admin());
+        let ledger = Ledger::new(FairShare::above(4));
+        let other = Principal::bootstrap_admin();
         let mut held: Vec<_> = std::iter::from_fn(|| ledger.try_take(None)).collect();
         let mut queued = Box::pin(ledger.take(None));
         assert!(held.len() == 4 && (&mut queued).now_or_never().is_none());

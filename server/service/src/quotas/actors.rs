@@ -27,7 +27,8 @@ impl Service {
 
     /// Returns the traffic that the quotas allow an actor now.
     pub(crate) fn actor_allowance(&self, actor: &Actor) -> Result<Allowance, Hold> {
-        let (budgets, mut allowance) = (self.actor_budgets(actor), Allowance::UNLIMITED);
+        let budgets = self.actor_budgets(actor);
+        let mut allowance = Allowance::UNLIMITED;
         if budgets.is_empty() {
             return Ok(allowance);
         }
@@ -49,7 +50,8 @@ impl Service {
 
     /// Returns the limit that suspends an actor, and the quotas that limit its rate.
     pub(crate) fn actor_quotas(&self, actor: &Actor) -> (Option<Suspension>, Vec<AccessName>) {
-        let (budgets, mut names) = (self.actor_budgets(actor), Vec::new());
+        let budgets = self.actor_budgets(actor);
+        let mut names = Vec::new();
         if budgets.is_empty() {
             return (None, names);
         }
@@ -71,7 +73,9 @@ impl Service {
         actor: &Actor,
         topics: impl Iterator<Item = &'a TopicName>,
     ) -> Vec<(TopicName, Suspension)> {
-        let (budgets, view, mut over) = (self.actor_budgets(actor), self.view(), Vec::new());
+        let budgets = self.actor_budgets(actor);
+        let view = self.view();
+        let mut over = Vec::new();
         let room = |budget: Budget| {
             let limit = budget.limit(Limit::Topics)?;
             let count = budget.scope().topics(&view).count() as u64;
@@ -104,7 +108,8 @@ impl Service {
         view: &View,
         budgets: impl Iterator<Item = &'a Budget>,
     ) -> Result<u64, Suspension> {
-        let (storage, mut room) = (&mut usage.storage, u64::MAX);
+        let storage = &mut usage.storage;
+        let mut room = u64::MAX;
         for budget in budgets {
             let Some(limit) = budget.limit(Limit::StoredBytes) else { continue };
             self.start_measuring(storage);

@@ -82,7 +82,8 @@ mod tests {
             rate in 1..20_000_u64,
             requests in requests(),
         ) {
-            let (mut bucket, mut now) = (TokenBucket::new(rate), Time(0));
+            let mut bucket = TokenBucket::new(rate);
+            let mut now = Time(0);
             let mut admitted = Vec::new();
             for (gap, cost) in requests {
                 now = Time(now.0 + gap);
@@ -101,7 +102,8 @@ mod tests {
 
         #[test]
         fn wait_is_exact(rate in 1..20_000_u64, requests in requests()) {
-            let (mut bucket, mut now) = (TokenBucket::new(rate), Time(0));
+            let mut bucket = TokenBucket::new(rate);
+            let mut now = Time(0);
             for (gap, cost) in requests {
                 now = Time(now.0 + gap);
                 bucket.take(cost, now);
@@ -113,7 +115,8 @@ mod tests {
 
         #[test]
         fn refund_undoes_a_take(rate in 1..20_000_u64, requests in requests()) {
-            let (mut bucket, mut now) = (TokenBucket::new(rate), Time(0));
+            let mut bucket = TokenBucket::new(rate);
+            let mut now = Time(0);
             for (gap, cost) in requests {
                 now = Time(now.0 + gap);
                 let mut refunded = bucket;

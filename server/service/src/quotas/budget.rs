@@ -159,7 +159,8 @@ impl Budget {
     pub(super) fn describe(&self, limit: Limit) -> String {
         let principal = self.principal.as_ref().map_or(ANONYMOUS, Principal::as_str);
         let kind = if self.quota.is_shared { "shared quota" } else { "quota" };
-        let (quota, value) = (&self.quota.name, self.limit(limit).unwrap_or_default());
+        let quota = &self.quota.name;
+        let value = self.limit(limit).unwrap_or_default();
         format!("{principal} has reached {} = {value} of {kind} '{quota}'", limit.name())
     }
 

@@ -41,7 +41,8 @@ impl Service {
         mut names: Vec<TopicName>,
         create: impl Future<Output = Result<T, ServiceError>>,
     ) -> Result<T, ServiceError> {
-        let (budgets, view) = (self.budgets(caller, &[Limit::Topics]), self.view());
+        let budgets = self.budgets(caller, &[Limit::Topics]);
+        let view = self.view();
         names.retain(|name| !view.topics.contains_key(name));
         self.check_topic_share(caller, names.len())?;
         let is_limited = |name: &TopicName| budgets.iter().any(|budget| budget.covers(name));
@@ -90,7 +91,8 @@ impl Service {
         names: Vec<TopicName>,
     ) -> Result<Vec<TopicName>, ServiceError> {
         let (mut usage, view, now) = self.lock_usage();
-        let (mut counts, mut reserved) = (TopicCounts::default(), Vec::new());
+        let mut counts = TopicCounts::default();
+        let mut reserved = Vec::new();
         for name in names {
             match usage.reserve_topic(&view, budgets, &mut counts, &name, now) {
                 Ok(is_new) => reserved.extend(is_new.then_some(name)),

@@ -59,7 +59,8 @@ impl Service {
     fn reserve_target(&self, route: &DeadLetterRoute) -> bool {
         let Some(caller) = self.acting_caller(route.owner.as_ref()) else { return true };
         let budgets = self.budgets(&caller, &[Limit::Topics]);
-        let ((mut usage, view, now), counts) = (self.lock_usage(), &mut TopicCounts::default());
+        let (mut usage, view, now) = self.lock_usage();
+        let counts = &mut TopicCounts::default();
         usage.reserve_topic(&view, &budgets, counts, &route.target, now).is_ok()
     }
 }

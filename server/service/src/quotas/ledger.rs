@@ -161,7 +161,8 @@ mod tests {
             publish_byte_rate: Some(100),
             ..QuotaLimits::default()
         };
-        let (name, principal) = ("q".parse().expect("a name"), Selector::everyone());
+        let name = "q".parse().expect("a name");
+        let principal = Selector::everyone();
         Arc::new(Quota { name, principal, topics: Vec::new(), is_shared, limits })
     }
 
@@ -175,7 +176,8 @@ mod tests {
 
     #[test]
     fn rejection_reports_the_slowest_rate_and_takes_nothing() {
-        let (mut ledger, budget) = (Ledger::default(), budget(&quota(false), 0));
+        let mut ledger = Ledger::default();
+        let budget = budget(&quota(false), 0);
         ledger.take(&budget, PUBLISH, ONE, Time(0));
         for _ in 0..3 {
             assert_eq!(wait(&mut ledger, &budget, Time(0)), Some(Duration::from_millis(2_010)));
@@ -187,7 +189,8 @@ mod tests {
     #[test]
     fn principals_have_separate_buckets_unless_the_quota_is_shared() {
         for is_shared in [false, true] {
-            let (mut ledger, quota) = (Ledger::default(), quota(is_shared));
+            let mut ledger = Ledger::default();
+            let quota = quota(is_shared);
             ledger.take(&budget(&quota, 0), PUBLISH, ONE, Time(0));
             assert_eq!(wait(&mut ledger, &budget(&quota, 1), Time(0)).is_some(), is_shared);
         }
@@ -195,7 +198,8 @@ mod tests {
 
     #[test]
     fn full_table_keeps_every_debt_and_still_limits_new_principals() {
-        let (mut ledger, quota) = (Ledger::default(), quota(false));
+        let mut ledger = Ledger::default();
+        let quota = quota(false);
         for user in 0..BUCKETS_MAX / 2 + 10 {
             ledger.take(&budget(&quota, user), PUBLISH, ONE, Time(0));
         }

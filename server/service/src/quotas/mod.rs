@@ -70,7 +70,8 @@ impl Service {
     /// than what the previous holder saw.
     fn lock_usage(&self) -> (MutexGuard<'_, Usage>, Arc<View>, Time) {
         let mut usage = lock(&self.0.quota_state.usage);
-        let (view, now) = (self.view(), Time(0) + self.uptime());
+        let view = self.view();
+        let now = Time(0) + self.uptime();
         usage.ledger.sweep(now, |name| view.access().quotas.contains_key(name));
         (usage, view, now)
     }

@@ -169,7 +169,9 @@ impl Service {
         if budgets.iter().any(|budget| budget.limit(Limit::StoredBytes).is_some()) {
             self.start_measuring(&mut usage.storage);
         }
-        let (mut counts, mut admitted, mut deferred) = (TopicCounts::default(), vec![], vec![]);
+        let mut counts = TopicCounts::default();
+        let mut admitted = vec![];
+        let mut deferred = vec![];
         for Write { topic, cost, may_create } in topics {
             let mut verdict =
                 covering(&budgets, &topic).try_for_each(|one| usage.check_storage(&view, one));
@@ -215,7 +217,8 @@ fn covering<'a>(budgets: &'a [Budget], topic: &'a TopicName) -> impl Iterator<It
 
 /// Merges the writes to each topic, in the order in which the topics first appear.
 fn sum_by_topic(writes: &[Write]) -> Vec<Write> {
-    let (mut positions, mut sums) = (BTreeMap::new(), Vec::new());
+    let mut positions = BTreeMap::new();
+    let mut sums = Vec::new();
     for Write { topic, cost, may_create } in writes {
         let at = *positions.entry(topic).or_insert_with(|| {
             sums.push(Write { topic: topic.clone(), cost: Cost::default(), may_create: false });

@@ -51,7 +51,8 @@ pub fn encoded_payloads<'a>(
 ) -> Vec<Option<EncodedPayload>> {
     let of = |record: &Record| {
         let message = record.message().ok()??;
-        let (header, payload) = (value_header(&message.headers).cloned(), message.payload?);
+        let header = value_header(&message.headers).cloned();
+        let payload = message.payload?;
         let is_encoded = header.is_some() || schema_id(&payload).is_some();
         is_encoded.then_some(EncodedPayload { header, payload })
     };

@@ -16,7 +16,8 @@ pub(super) fn delete_subject(
     permanent: bool,
 ) -> Result<Vec<u32>, RegistryError> {
     let subject = edit.registry.subject(name)?;
-    let (all, live) = (subject.listed(true)?, subject.live().collect::<Vec<_>>());
+    let all = subject.listed(true)?;
+    let live = subject.live().collect::<Vec<_>>();
     let versions = match (permanent, live.is_empty()) {
         (false, true) => return Err(RegistryError::SubjectDeleted(name.to_string())),
         (true, false) => return Err(RegistryError::SubjectNotDeleted(name.to_string())),
@@ -75,7 +76,8 @@ fn delete(
     versions: &[Version],
     permanent: bool,
 ) -> Result<Subject, RegistryError> {
-    let (registry, name) = (edit.registry, subject.name.clone());
+    let registry = edit.registry;
+    let name = subject.name.clone();
     if registry.policy(&subject)?.mode == Some(Mode::ReadOnly) {
         return Err(RegistryError::NotPermitted(format!("subject '{name}' is in read-only mode")));
     }
@@ -94,7 +96,8 @@ fn delete(
     for &referrer in &used {
         let mut references = registry.schema(referrer)?.references.into_iter();
         if let Some(one) = references.find(|r| r.subject == name && numbers.contains(&r.version)) {
-            let (subject, version) = (name.to_string(), one.version);
+            let subject = name.to_string();
+            let version = one.version;
             return Err(RegistryError::Referenced { subject, version, referrer });
         }
     }

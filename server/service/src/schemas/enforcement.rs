@@ -104,8 +104,10 @@ impl Service {
         &self,
         messages: impl IntoIterator<Item = (usize, Incoming<'a>)>,
     ) -> Vec<SchemaCheck> {
-        let (view, mut checks) = (self.view(), Vec::new());
-        let (mut topic, mut required) = (None, None::<Arc<str>>);
+        let view = self.view();
+        let mut checks = Vec::new();
+        let mut topic = None;
+        let mut required = None::<Arc<str>>;
         for (place, message) in messages {
             if topic.replace(message.topic) != Some(message.topic) {
                 required = required_subject(&view, message.topic).map(Arc::from);
@@ -113,7 +115,8 @@ impl Service {
             if let Some(subject) = &required
                 && let Some(payload) = message.checked_payload(&view)
             {
-                let (subject, payload) = (subject.clone(), payload.clone());
+                let subject = subject.clone();
+                let payload = payload.clone();
                 let schema_header = message.schema_header.map(<[u8]>::to_vec);
                 checks.push(SchemaCheck { place, subject, payload, schema_header });
             }
@@ -226,7 +229,8 @@ impl<'a> Validator<'a> {
     }
 
     fn accepted(&self, name: &str) -> Result<Accepted, RegistryError> {
-        let (subject, mut plain) = (self.registry.subject(&name.parse()?)?, Vec::new());
+        let subject = self.registry.subject(&name.parse()?)?;
+        let mut plain = Vec::new();
         for version in subject.live().rev().take(PLAIN_VERSIONS_MAX) {
             if self.registry.schema(version.id)?.schema_type == SchemaType::Json {
                 plain.push(version);

@@ -50,7 +50,8 @@ pub(super) fn sees_messages_of(granted: &Permissions, topic: &str) -> bool {
 
 /// Returns the names and patterns whose grants apply to a subject.
 fn targets(subject: &SubjectName) -> impl Iterator<Item = String> {
-    let (name, topic) = (subject.as_str(), topic_of(subject));
+    let name = subject.as_str();
+    let topic = topic_of(subject);
     let is_key_or_value = topic.is_some() && (name.ends_with("-value") || name.ends_with("-key"));
     let whole = if TopicName::parse_any(name).is_ok() { name } else { ">" };
     let whole = (!is_key_or_value).then(|| whole.to_owned());

@@ -84,9 +84,17 @@ impl Service {
                 return Err(ServiceError::Conflict(Mismatch::NoVersion.to_string()));
             }
         };
-        let (text, references) = (text.map_err(refused)?, Vec::new());
+        let text = text.map_err(refused)?;
         let (id, version, metadata, normalize) = Default::default();
-        let new = NewSchema { schema_type, text, references, id, version, metadata, normalize };
+        let new = NewSchema {
+            schema_type,
+            text,
+            references: Vec::new(),
+            id,
+            version,
+            metadata,
+            normalize,
+        };
         self.register_schema(caller, (name, new)).await.map(Some).map_err(failed)
     }
 }
@@ -178,7 +186,8 @@ fn protobuf(row: &RowType, older: &[Column]) -> Result<String, Mismatch> {
     fields(row)?.iter().for_each(|field| all.insert(field.clone()));
     let last = older.iter().map(|one| one.number).max().unwrap_or(0);
     let numbers = older.iter().map(|one| one.number).filter(|one| *one > 0).chain(last + 1..);
-    let (mut imports, mut body) = (BTreeSet::new(), String::new());
+    let mut imports = BTreeSet::new();
+    let mut body = String::new();
     for (Field { name, data_type, .. }, number) in all.fields.iter().zip(numbers) {
         let own = match data_type {
             T::Bool => "optional bool",

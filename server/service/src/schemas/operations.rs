@@ -155,7 +155,8 @@ impl Service {
         with_deleted: bool,
         form: TextForm,
     ) -> Outcome<VersionInfo> {
-        let (view, granted) = (self.view(), self.permissions(caller)?);
+        let view = self.view();
+        let granted = self.permissions(caller)?;
         if !self.schemas().reader(&view, granted.as_ref()).has_subject(&name) {
             // The schema that refers to this version may be new.
             self.catch_up_view().await;
@@ -347,7 +348,8 @@ impl Service {
 
     /// Checks that a schema exists, and that the caller may read it.
     async fn find_readable_schema(&self, caller: &Caller, id: u32) -> Outcome<()> {
-        let (view, granted) = (self.view(), self.permissions(caller)?);
+        let view = self.view();
+        let granted = self.permissions(caller)?;
         // A schema never changes, so only a refusal needs a newer view.
         if Registry(&view).schema_entry(id).is_none()
             || !self.schemas().reader(&view, granted.as_ref()).has_schema(id)
@@ -376,10 +378,12 @@ fn describe_schema(
     id: u32,
     form: TextForm,
 ) -> Outcome<SchemaInfo> {
-    let (stored, schema) = (registry.schema(id)?, cache.get(registry, id)?);
+    let stored = registry.schema(id)?;
+    let schema = cache.get(registry, id)?;
     let text = if form == TextForm::Serialized { schema.serialized() } else { None };
     let text = text.unwrap_or_else(|| schema.text()).to_owned();
-    let (guid, metadata) = (Guid(stored.digest), registry.metadata(id)?);
+    let guid = Guid(stored.digest);
+    let metadata = registry.metadata(id)?;
     Ok(SchemaInfo {
         id,
         guid,

@@ -16,7 +16,8 @@ pub(super) fn read(
         Some(name) => registry.policy(&registry.subject(name)?)?,
         None => registry.state()?.policy,
     };
-    let (compatibility, mode) = (compatibility.unwrap_or_default(), mode.unwrap_or_default());
+    let compatibility = compatibility.unwrap_or_default();
+    let mode = mode.unwrap_or_default();
     Ok(Policy { compatibility: Some(compatibility), mode: Some(mode) })
 }
 

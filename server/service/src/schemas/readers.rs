@@ -101,7 +101,8 @@ impl Reader<'_> {
     }
 
     fn has_any(&self, mut ids: Vec<u32>) -> bool {
-        let (uses, mut seen) = (self.uses(), BTreeSet::new());
+        let uses = self.uses();
+        let mut seen = BTreeSet::new();
         while let Some(id) = ids.pop() {
             if uses.subjects.get(&id).into_iter().flatten().any(|name| self.has_subject(name)) {
                 return true;

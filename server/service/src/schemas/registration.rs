@@ -241,7 +241,8 @@ fn find_references(
         if schema_type != new.schema_type {
             return Err(invalid(&format!("its type is {}", schema_type.name())));
         }
-        let (name, subject) = (name.clone(), subject.clone());
+        let name = name.clone();
+        let subject = subject.clone();
         found.push(SchemaReference { name, subject, version: number, id });
     }
     Ok(found)

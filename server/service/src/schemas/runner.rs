@@ -96,7 +96,8 @@ impl Service {
         work: impl FnOnce(Registry<'_>, &SchemaCache) -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
         let permit = self.0.schemas.threads[lane as usize].clone().acquire_owned().await;
-        let (view, cache) = (self.view(), self.schemas().clone());
+        let view = self.view();
+        let cache = self.schemas().clone();
         let result = blocking(move || {
             let _permit = permit;
             work(Registry(&view), &cache)
@@ -148,9 +149,11 @@ impl Service {
         F: Fn(&mut Edit<'_>, &SchemaCache) -> Result<T, RegistryError> + Send + Sync + 'static,
     {
         self.await_first_level().await;
-        let (plan, _turn) = (Arc::new(plan), self.0.schemas.turn.lock().await);
+        let plan = Arc::new(plan);
+        let _turn = self.0.schemas.turn.lock().await;
         for _ in 0..ATTEMPTS_MAX {
-            let (plan, granted) = (plan.clone(), self.permissions(caller)?);
+            let plan = plan.clone();
+            let granted = self.permissions(caller)?;
             let planned = self.with_registry(Lane::Requests, move |registry, cache| {
                 let mut edit = Edit::new(registry)?;
                 let result = plan(&mut edit, cache).and_then(|value| {

@@ -140,7 +140,8 @@ impl<'a> Registry<'a> {
 
     /// Returns the settings of a subject, with those of the registry in place of missing ones.
     pub(super) fn policy(self, subject: &Subject) -> Result<Policy, RegistryError> {
-        let (own, global) = (subject.policy, self.state()?.policy);
+        let own = subject.policy;
+        let global = self.state()?.policy;
         let compatibility = own.compatibility.or(global.compatibility);
         Ok(Policy { compatibility, mode: own.mode.or(global.mode) })
     }
@@ -274,7 +275,8 @@ impl<'a> Edit<'a> {
                 (STORED_BYTES, "bytes of schemas", self.before.bytes, self.state.bytes),
             ];
             pools.into_iter().enumerate().find_map(|(at, (pool, unit, before, after))| {
-                let (used, wanted) = (before as usize, after.saturating_sub(before) as usize);
+                let used = before as usize;
+                let wanted = after.saturating_sub(before) as usize;
                 let fits = pool.admits(used, wanted, || held.map_or(used, |held| held[at]));
                 (!fits).then(|| RegistryError::Full(format!("{} {unit}", pool.open())))
             })

@@ -73,11 +73,10 @@ fn name(subject: &str) -> SubjectName {
 }
 
 fn schema(schema_type: SchemaType, text: &str) -> NewSchema {
-    let (text, references) = (text.to_owned(), Vec::new());
     NewSchema {
         schema_type,
-        text,
-        references,
+        text: text.to_owned(),
+        references: Vec::new(),
         id: None,
         version: None,
         metadata: None,
@@ -146,7 +145,8 @@ fn transitive_level_covers_all_versions_that_are_not_deleted() {
 
 #[test]
 fn deletion_takes_two_steps_and_ids_are_not_reused() {
-    let (mut fixture, payload) = (Fixture::default(), b"\0\0\0\0\x01\x0e");
+    let mut fixture = Fixture::default();
+    let payload = b"\0\0\0\0\x01\x0e";
     assert_eq!(fixture.register("a", &record(&[ID])), Ok(1));
     assert_eq!(fixture.delete("a", true), Err(RegistryError::SubjectNotDeleted("a".into())));
     assert_eq!(fixture.delete("a", false), Ok(vec![1]));
@@ -211,7 +211,8 @@ fn largest_schema_is_stored_in_chunks() {
         let text = format!(r#"{{"title":"x{}"}}"#, "é".repeat((bytes - 13) / 2));
         schema(SchemaType::Json, &text)
     };
-    let (largest, too_large) = (of_size(TEXT_BYTES_MAX), of_size(TEXT_BYTES_MAX + 2));
+    let largest = of_size(TEXT_BYTES_MAX);
+    let too_large = of_size(TEXT_BYTES_MAX + 2);
     assert!(matches!(fixture.register("a", &too_large), Err(RegistryError::TooLarge(_))));
     assert_eq!(fixture.register("a", &largest), Ok(1));
     let registry = Registry(&fixture.view);

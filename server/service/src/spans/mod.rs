@@ -62,7 +62,8 @@ impl BatchSpans {
                 if parent.is_some() && !context.span().is_recording() {
                     return None;
                 }
-                let (topic, parent) = (topic.clone(), parent.map(<[u8]>::to_vec));
+                let topic = topic.clone();
+                let parent = parent.map(<[u8]>::to_vec);
                 self.spans.push(MessageSpan { topic, parent, context, count: 0, single: vec![] });
                 self.spans.len() - 1
             }

@@ -51,7 +51,8 @@ impl Service {
         items: &mut [PublishRequest],
     ) -> PublishSpans {
         let Some(mut write) = self.begin_write(caller) else { return PublishSpans(None) };
-        let (view, bytes) = (self.view(), items.iter().map(|item| draft_bytes(&item.draft)).sum());
+        let view = self.view();
+        let bytes = items.iter().map(|item| draft_bytes(&item.draft)).sum();
         write.room =
             if items.len() == 1 { usize::MAX } else { BATCH_BYTES_MAX.saturating_sub(bytes) };
         for (at, item) in items.iter_mut().enumerate() {
@@ -76,7 +77,8 @@ impl Service {
     ) -> PublishSpans {
         let Some(mut write) = self.begin_write(caller) else { return PublishSpans(None) };
         let bytes = messages.iter().map(ExtendedMessage::bytes).sum();
-        (write.room, write.partition) = (APPEND_BATCH_BYTES_MAX.saturating_sub(bytes), partition);
+        write.room = APPEND_BATCH_BYTES_MAX.saturating_sub(bytes);
+        write.partition = partition;
         let leader = self.view().partition_number(topic, partition).map(|found| found.leader);
         for (at, message) in messages.iter_mut().enumerate() {
             let found = TraceHeaders::find(header_pairs(message));
@@ -120,8 +122,15 @@ impl Service {
     fn begin_write(&self, caller: &Caller) -> Option<Box<TracedWrite>> {
         let batch = BatchSpans::new(tracer()?, ("publish", "send"));
         let api = caller.protocol.name();
-        let (service, began, messages) = (self.clone(), SystemTime::now(), Vec::new());
-        Some(Box::new(TracedWrite { service, batch, api, began, room: 0, messages, partition: 0 }))
+        Some(Box::new(TracedWrite {
+            service: self.clone(),
+            batch,
+            api,
+            began: SystemTime::now(),
+            room: 0,
+            messages: Vec::new(),
+            partition: 0,
+        }))
     }
 }
 
@@ -181,11 +190,13 @@ impl TracedWrite {
     }
 
     fn end(mut self, outcome_of: impl Fn(usize) -> Outcome) {
-        let (view, local) = (self.service.view(), self.service.identity().disk);
+        let view = self.service.view();
+        let local = self.service.identity().disk;
         let mut errors = vec![None; self.batch.spans.len()];
         let mut forwards: BTreeMap<(usize, DiskId), Option<ErrorKind>> = BTreeMap::new();
         for &(at, index, known) in &self.messages {
-            let (span, outcome) = (&mut self.batch.spans[index], outcome_of(at));
+            let span = &mut self.batch.spans[index];
+            let outcome = outcome_of(at);
             if let Ok((partition, offset, duplicate)) = outcome
                 && span.count == 1
             {
@@ -207,7 +218,8 @@ impl TracedWrite {
         }
         for (span, error) in self.batch.spans.into_iter().zip(errors) {
             let _current = span.context.clone().attach();
-            let (topic, messages) = (span.topic.as_str(), span.count);
+            let topic = span.topic.as_str();
+            let messages = span.count;
             tracing::debug!(topic, messages, failed = error.is_some(), "publish completed");
             if let Some(kind) = error {
                 span.context.span().set_attribute(error_type(kind));

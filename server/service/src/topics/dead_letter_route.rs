@@ -59,7 +59,8 @@ impl Service {
     }
 
     fn route_status(&self, view: &View, route: &DeadLetterRoute) -> ActorStatus {
-        let (actor, denial) = (route.actor(), route.check(view, self.now()).err());
+        let actor = route.actor();
+        let denial = route.check(view, self.now()).err();
         if route.owner.is_none() {
             let rate_quotas = Vec::new();
             return ActorStatus { actor, suspension: denial, rate_quotas, is_paused: false };

@@ -207,8 +207,8 @@ impl Service {
         if tier == Some(Tier::Cloud) {
             self.archive()?;
         }
-        let (name, patch) =
-            (name.clone(), ConfigPatch { pinned: Some(tier), ..Default::default() });
+        let name = name.clone();
+        let patch = ConfigPatch { pinned: Some(tier), ..Default::default() };
         self.change_metadata(ControlRequest::ConfigureTopic { name, patch, reset: false }).await
     }
 
@@ -373,7 +373,8 @@ fn check_dead_letter_route(
         let reason = format!("'{topic}' holds dead letters, which are never dead-lettered again");
         return Err(ServiceError::invalid("dead_letter_topic", reason));
     }
-    let (mut next, mut visited) = (Some(target), BTreeSet::new());
+    let mut next = Some(target);
+    let mut visited = BTreeSet::new();
     while let Some(current) = next.filter(|name| visited.insert(*name)) {
         if current == topic {
             let reason = format!("the dead letters of '{topic}' would come back to it");
@@ -387,7 +388,8 @@ fn check_dead_letter_route(
 /// Describes the settings that cannot take full effect in the current cluster. They are still
 /// saved, because nodes may be added or restarted with other options.
 fn warnings(view: &View, topic: &Topic, body_bytes_max: usize) -> Vec<String> {
-    let (config, mut warnings) = (&topic.config, Vec::new());
+    let config = &topic.config;
+    let mut warnings = Vec::new();
     if config.compaction && view.has_moved_ranges(&topic.name) {
         let warning = "keys of this topic have moved between partitions; compaction keeps a key's \
              newest message in each partition that has held the key";

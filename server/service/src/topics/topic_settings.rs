@@ -62,7 +62,8 @@ impl TopicSettings {
         if self.partitions.is_some_and(|count| !(1..=PARTITIONS_MAX).contains(&count)) {
             return invalid("partitions", format!("must be from 1 to {PARTITIONS_MAX}"));
         }
-        let (min, max) = (REPLICATION.start(), REPLICATION.end());
+        let min = REPLICATION.start();
+        let max = REPLICATION.end();
         if self.replication.is_some_and(|count| !REPLICATION.contains(&count)) {
             return invalid("replication", format!("must be from {min} to {max}"));
         }
@@ -70,7 +71,8 @@ impl TopicSettings {
             return invalid("min_in_sync", format!("must be from {min} to {max}, or null"));
         }
         if self.retention_bytes.flatten().is_some_and(|bytes| !RETENTION_BYTES.contains(&bytes)) {
-            let (min, max) = (RETENTION_BYTES.start(), RETENTION_BYTES.end());
+            let min = RETENTION_BYTES.start();
+            let max = RETENTION_BYTES.end();
             return invalid("retention_bytes", format!("must be from {min} to {max}, or null"));
         }
         let largest = u32::try_from(PAYLOAD_BYTES_MAX).unwrap_or(u32::MAX);
@@ -113,7 +115,8 @@ pub fn check_lifetime(
     given: Option<Option<Duration>>,
 ) -> Result<Option<Option<Duration>>, ServiceError> {
     if given.flatten().is_some_and(|lifetime| !LIFETIME.contains(&lifetime)) {
-        let (min, max) = (LIFETIME.start().as_secs(), LIFETIME.end().as_secs());
+        let min = LIFETIME.start().as_secs();
+        let max = LIFETIME.end().as_secs();
         let reason = format!("must be from {min} s to {max} s, or null");
         return Err(ServiceError::invalid(field, reason));
     }

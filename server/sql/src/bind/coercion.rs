@@ -95,7 +95,9 @@ impl Binder<'_> {
             }
             _ => {}
         }
-        let (count, mut results, mut tests) = (all.len(), Vec::new(), Vec::new());
+        let count = all.len();
+        let mut results = Vec::new();
+        let mut tests = Vec::new();
         for (index, one) in all.iter_mut().enumerate() {
             if is_result(operator, index, count) { results.push(one) } else { tests.push(one) }
         }

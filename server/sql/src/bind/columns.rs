@@ -55,7 +55,8 @@ impl Binder<'_> {
             (None, None) if !self.is_typed => Column::Field(name.value.clone()),
             (None, None) if row.is_open => Column::Typed(spelled(name, DataType::Any)),
             (None, None) => {
-                let (column, source) = (quoted(&name.value), quoted(self.qualifiers[source]));
+                let column = quoted(&name.value);
+                let source = quoted(self.qualifiers[source]);
                 let known = row.fields.iter().map(|field| field.name.as_str());
                 let hint = "if messages have it, declare it: FROM topic (name TEXT)";
                 let message = format!("column {column} does not exist in {source}");
@@ -124,7 +125,8 @@ fn find<'r>(row: &'r RowType, name: &str, folds: bool) -> Option<&'r Field> {
 
 /// A field that no schema names. Without quotes, it is also looked for in lower case.
 fn spelled(name: &Ident, data_type: DataType) -> Field {
-    let (mut field, lower) = (Field::new(&name.value, data_type), name.value.to_ascii_lowercase());
+    let mut field = Field::new(&name.value, data_type);
+    let lower = name.value.to_ascii_lowercase();
     field.aliases.extend((name.quote_style.is_none() && lower != name.value).then_some(lower));
     field
 }

@@ -201,7 +201,8 @@ impl Binder<'_> {
 
     /// Binds a run of AND or of OR as one operation, whatever its length.
     fn chain(&mut self, operator: &BinaryOperator, expr: &Ast) -> Result<Expr> {
-        let (mut pending, mut operands) = (vec![expr], Vec::new());
+        let mut pending = vec![expr];
+        let mut operands = Vec::new();
         while let Some(expr) = pending.pop() {
             match expr {
                 Ast::Nested(inner) => pending.push(inner),
@@ -239,7 +240,8 @@ impl Binder<'_> {
     }
 
     fn arithmetic(&mut self, left: &Ast, arithmetic: Arithmetic, right: &Ast) -> Result<Expr> {
-        let (first, second) = (self.expression(left)?, self.expression(right)?);
+        let first = self.expression(left)?;
+        let second = self.expression(right)?;
         let is_sum = !self.is_typed && matches!(arithmetic, Arithmetic::Add | Arithmetic::Subtract);
         let time = |expr| if self.is_time(&expr) { Ok(expr) } else { self.to_time(expr) };
         let operands = match (is_sum && is_interval(left), is_sum && is_interval(right)) {
@@ -254,7 +256,8 @@ impl Binder<'_> {
     }
 
     fn arrow(&mut self, value: &Ast, function: Function, key: &Ast) -> Result<Expr> {
-        let (value, key) = (self.expression(value)?, self.expression(key)?);
+        let value = self.expression(value)?;
+        let key = self.expression(key)?;
         if let Expr::Literal(Value::Text(name)) = &key
             && (name.starts_with("$.") || name.starts_with("$["))
         {

@@ -119,7 +119,8 @@ impl<'a> Binder<'a> {
         at: Location,
         clause: Clause,
     ) -> Result<Expr> {
-        (self.at, self.clause) = (at, clause);
+        self.at = at;
+        self.clause = clause;
         let mut bound = self.expression(expr)?;
         times::drop_offsets(&mut bound);
         Ok(match clause {

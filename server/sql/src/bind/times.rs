@@ -68,7 +68,8 @@ impl Binder<'_> {
         let Some(Expr::Literal(Value::Text(pattern))) = pattern else {
             return refuse(self.at, "this form of TO_CHAR is not supported", HINT);
         };
-        let (mut rest, mut format) = (pattern.as_str(), String::new());
+        let mut rest = pattern.as_str();
+        let mut format = String::new();
         while !rest.is_empty() {
             // SSSS is the seconds since midnight.
             let known = PATTERNS

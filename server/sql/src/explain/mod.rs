@@ -18,7 +18,8 @@ const LINE_BYTES_MAX: usize = 800;
 
 /// Describes a job.
 pub(crate) fn explain_job(job: &CreateJob) -> String {
-    let (plan, options) = (&job.plan, &job.options);
+    let plan = &job.plan;
+    let options = &job.options;
     let start = if options.start == Start::Earliest { "the beginning" } else { "the end" };
     let mut steps = Steps::new(plan, format!("Read topic {} from {start}", plan.source.topic));
     if plan.source.time.is_some() {
@@ -157,14 +158,16 @@ impl Steps {
             format!("{} = {}", render(left_key, &self.names), render(right_key, &right))
         });
         let keys = keys.collect::<Vec<_>>().join(" AND ");
-        let (verb, topic) = (if join.is_left { "Left join" } else { "Join" }, &join.source.topic);
+        let verb = if join.is_left { "Left join" } else { "Join" };
+        let topic = &join.source.topic;
         let mut line = match join.kind {
             JoinKind::Table => {
                 format!("{verb} the newest row of each key of topic {topic} on {keys}")
             }
             JoinKind::Interval { lower, upper } => {
                 let time = render_list(join.source.time.as_slice(), &right);
-                let (lower, upper) = (format_duration(lower), format_duration(upper));
+                let lower = format_duration(lower);
+                let upper = format_duration(upper);
                 let bounds = format!("{time} {lower} to {upper} after {left_time}");
                 format!("{verb} topic {topic} on {keys}, with {bounds}")
             }

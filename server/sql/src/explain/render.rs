@@ -126,8 +126,8 @@ fn call(function: Function, arguments: &[Expr], names: &[String]) -> String {
         }
         _ if is_infix(function) => infix(&format!(" {name} "), arguments, names),
         (Function::DateTrunc(field) | Function::Extract(field), _) => {
-            let (field, time) =
-                (format!("{field:?}").to_lowercase(), render_list(arguments, names));
+            let field = format!("{field:?}").to_lowercase();
+            let time = render_list(arguments, names);
             let name = if matches!(function, Function::Extract(_)) { "DATE_PART" } else { name };
             format!("{name}('{field}', {time})")
         }

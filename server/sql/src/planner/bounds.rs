@@ -19,7 +19,8 @@ pub(super) fn key_bounds(query: &Plan, table: &Plan) -> (Option<Value>, Option<V
         }
         _ => constant(expr),
     };
-    let (mut lower, mut upper) = (Vec::new(), Vec::new());
+    let mut lower = Vec::new();
+    let mut upper = Vec::new();
     for conjunct in conjuncts(filter) {
         if let Some((Operator::In, operands)) = conjunct.operator()
             && operands[0] == key

@@ -146,7 +146,8 @@ fn check_topics(
     settings: &Options<'_>,
     catalog: &dyn Catalog,
 ) -> Result<()> {
-    let (output, errors) = (&job.options.topic, &job.options.errors_topic);
+    let output = &job.options.topic;
+    let errors = &job.options.errors_topic;
     let is_compacted = |topic: &TopicName| catalog.topic(topic).map(|entry| entry.is_compacted);
     let is_source = |topic: &TopicName| job.plan.sources().any(|source| source.topic == *topic);
     let (option, message) = if is_source(output) {

@@ -22,8 +22,11 @@ pub(super) fn plan_join(
     left: &mut Source,
     (topic, is_compacted): (TopicName, bool),
 ) -> Result<Join> {
-    let (on, at) = (binder.bind(&clause.on, Clause::On)?, clause.on.at);
-    let (mut left_key, mut right_key, mut rest) = (Vec::new(), Vec::new(), Vec::new());
+    let on = binder.bind(&clause.on, Clause::On)?;
+    let at = clause.on.at;
+    let mut left_key = Vec::new();
+    let mut right_key = Vec::new();
+    let mut rest = Vec::new();
     for conjunct in conjuncts(&on) {
         if let Some((left, right)) = equal_keys(binder, conjunct) {
             let [left, right] = binder.join_keys(left, right);
@@ -79,7 +82,8 @@ fn equal_keys<'e>(binder: &Binder<'_>, conjunct: &'e Expr) -> Option<(&'e Expr, 
     let (Operator::Compare(Comparison::Equal), operands) = conjunct.operator()? else {
         return None;
     };
-    let (first, second) = (&operands[0], &operands[1]);
+    let first = &operands[0];
+    let second = &operands[1];
     match (binder.only_source(first)?, binder.only_source(second)?) {
         (0, 1) => Some((first, second)),
         (1, 0) => Some((second, first)),

@@ -20,7 +20,8 @@ pub(super) struct Layout<'a> {
 
 impl<'a> Layout<'a> {
     pub(super) fn new(binder: &'a Binder<'_>) -> Self {
-        let (mut widths, mut aggregates) = ([0; 2], 0);
+        let mut widths = [0; 2];
+        let mut aggregates = 0;
         let rank = |slot: &Slot| {
             let count = match slot {
                 Slot::Input(source, _) => &mut widths[*source],

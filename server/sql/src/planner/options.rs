@@ -203,7 +203,8 @@ fn state_limit(setting: &Setting) -> Result<u64> {
     let range = STATE_BYTES_MIN..=LARGE_STATE_BYTES_MAX;
     size::parse_decimal(&setting.value.value).filter(|bytes| range.contains(bytes)).ok_or_else(
         || {
-            let (least, most) = (STATE_BYTES_MIN >> 10, LARGE_STATE_BYTES_MAX >> 30);
+            let least = STATE_BYTES_MIN >> 10;
+            let most = LARGE_STATE_BYTES_MAX >> 30;
             invalid(setting, format!("write a size from '{least}KiB' to '{most}GiB'"))
         },
     )

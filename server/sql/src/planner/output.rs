@@ -29,7 +29,8 @@ impl Output {
         names: Option<&[Option<String>]>,
         is_job: bool,
     ) -> Result<Self> {
-        let (mut output, mut aliases) = (Self { columns: Vec::new() }, Vec::new());
+        let mut output = Self { columns: Vec::new() };
+        let mut aliases = Vec::new();
         for item in &select.items {
             match item {
                 Item::AllFields(qualifier) => output.push_all(binder, select, qualifier)?,
@@ -147,7 +148,8 @@ impl Output {
         select: &Select,
         qualifier: &Located<Option<String>>,
     ) -> Result<()> {
-        let (at, qualifier) = (qualifier.at, qualifier.value.as_deref());
+        let at = qualifier.at;
+        let qualifier = qualifier.value.as_deref();
         let unnest =
             select.unnest.as_ref().filter(|one| qualifier.is_none_or(|name| name == one.alias));
         if qualifier.is_none() || unnest.is_none() {

@@ -96,7 +96,8 @@ pub(super) fn plan_select(
     let is_aggregated = !select.group_by.is_empty()
         || select.having.is_some()
         || binder.slots().iter().any(|slot| matches!(slot, Slot::Aggregate(_)));
-    let (layout, (aggregation, items, key)) = (Layout::new(binder), Default::default());
+    let layout = Layout::new(binder);
+    let (aggregation, items, key) = Default::default();
     let plan = Plan { source, join, filter, aggregation, select: items, key, grace };
     let mut plan = lay_out(&layout, plan, is_aggregated.then_some(grouping), results)?;
     if catalog.is_typed() {

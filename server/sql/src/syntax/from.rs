@@ -81,7 +81,8 @@ fn unnest(reader: &mut Reader<'_>) -> Result<Option<Unnest>> {
     reader.expect_token(&Token::RParen, UNNEST_HINT)?;
     let has_ordinal = reader.accept("WITH ORDINALITY");
     let alias = reader.alias()?.map_or("unnest".to_owned(), |alias| alias.value);
-    let (mut element, mut ordinal) = (alias.clone(), has_ordinal.then(|| "ordinality".to_owned()));
+    let mut element = alias.clone();
+    let mut ordinal = has_ordinal.then(|| "ordinality".to_owned());
     if reader.accept_token(&Token::LParen) {
         element = reader.identifier("a name for the element")?.value;
         if has_ordinal && reader.accept_token(&Token::Comma) {

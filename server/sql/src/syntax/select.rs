@@ -14,7 +14,8 @@ pub(super) fn select(reader: &mut Reader<'_>) -> Result<Select> {
         let hint = "create a job for each named query, and select from its name";
         return refuse(reader.at(), "common table expressions (WITH) are not supported", hint);
     }
-    let (first, mut union) = (branch(reader)?, Vec::new());
+    let first = branch(reader)?;
+    let mut union = Vec::new();
     while reader.accept("UNION ALL") {
         union.push(branch(reader)?);
     }

@@ -92,7 +92,8 @@ pub(crate) fn evaluate(expression: &str, fields: &[(&str, &str)]) -> Result<Stri
 
 /// Runs a one-off query over payloads, and returns its rows.
 pub(crate) fn run(sql: &str, payloads: &[&str]) -> Vec<String> {
-    let (query, view) = (query(sql), View::default());
+    let query = query(sql);
+    let view = View::default();
     let env = Environment::new(&view, &Fixture);
     let descending = query.order.iter().map(|order| *order == Direction::Descending).collect();
     let mut run = QueryRun::once(query.plan, descending, query.limit.unwrap_or(100) as usize);

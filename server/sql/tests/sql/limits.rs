@@ -140,7 +140,8 @@ fn damaged_statements_never_panic() {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (state >> 33) as usize % bound
     };
-    let (view, mut accepted) = (View::default(), 0);
+    let view = View::default();
+    let mut accepted = 0;
     let env = Environment::new(&view, &Fixture);
     let is_long_tier = std::env::var_os("NEXTEST_PROFILE").is_some_and(|name| name == "long");
     let accepted_min = if is_long_tier { 500 } else { 200 };
@@ -151,7 +152,8 @@ fn damaged_statements_never_panic() {
         }
         let mut tokens: Vec<_> = VALID[round % VALID.len()].split(' ').collect();
         for _ in 0..=below(2) {
-            let (at, word) = (below(tokens.len()), words[below(words.len())]);
+            let at = below(tokens.len());
+            let word = words[below(words.len())];
             match below(4) {
                 0 => drop(tokens.remove(at)),
                 1 => tokens.insert(at, word),

@@ -6,7 +6,8 @@ use sprawl_server::settings::AuditSettings;
 
 /// Returns the destinations of the audit log. Fails if its file cannot be written.
 pub(super) fn settings(security: &SecurityConfig) -> anyhow::Result<AuditSettings> {
-    let (config, authenticates) = (&security.audit, security.authentication.admin_token.is_some());
+    let config = &security.audit;
+    let authenticates = security.authentication.admin_token.is_some();
     if let Some(path) = &config.file {
         let opened = AuditSettings::open_file(path);
         opened.with_context(|| format!("cannot open --audit-file {}", path.display()))?;

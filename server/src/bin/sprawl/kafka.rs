@@ -79,15 +79,18 @@ fn open(
     resolved: IpAddr,
     security: &mut SecuritySettings,
 ) -> anyhow::Result<KafkaListener> {
-    let (name, at) = (own.name.as_str(), own.address.bind);
+    let name = own.name.as_str();
+    let at = own.address.bind;
     let authentication = own.authentication.clone().unwrap_or_default();
-    let (is_on, is_anonymous) = (security.requires_authentication(), authentication.is_anonymous());
+    let is_on = security.requires_authentication();
+    let is_anonymous = authentication.is_anonymous();
     check_authentication(own, security)?;
     let socket =
         crate::listeners::bind_socket(at).with_context(|| format!("cannot listen on {at}"))?;
     let address = advertised(&own.address, socket.local_addr()?, config, resolved);
     check_reachable(&address)?;
-    let (tls, authenticates) = (own.tls.is_some(), is_on && !is_anonymous);
+    let tls = own.tls.is_some();
+    let authenticates = is_on && !is_anonymous;
     if !(at.ip().to_canonical().is_loopback() || (tls && authenticates)) {
         tracing::warn!(
             listener = name,

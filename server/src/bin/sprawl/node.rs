@@ -103,8 +103,8 @@ fn start_runtime(mut config: Config, mut extras: ExtraConfig) -> anyhow::Result<
     reload_on_hangup(&runtime, config.security.audit.file.clone())?;
     let telemetry = Telemetry::from_env()?;
     if !config.in_memory {
-        let (data, options) =
-            (data_dir(&config), RocksOptions { disk_max_bytes: config.disk_max_bytes });
+        let data = data_dir(&config);
+        let options = RocksOptions { disk_max_bytes: config.disk_max_bytes };
         let prepared = runtime.block_on(crate::self_repair::prepare(&data, options));
         prepared.with_context(|| format!("cannot start from data directory {}", data.display()))?;
     }
@@ -256,8 +256,8 @@ fn cluster_options(
     address: SocketAddr,
     http: SocketAddr,
 ) -> anyhow::Result<Cluster> {
-    let (mut seeds, mut seed_names) =
-        (crate::self_repair::former_peers(&data_dir(config)), Vec::new());
+    let mut seeds = crate::self_repair::former_peers(&data_dir(config));
+    let mut seed_names = Vec::new();
     let founds = config.founds && seeds.is_empty();
     for (host, port) in config.seeds.iter().cloned() {
         match host.parse::<IpAddr>() {
@@ -307,7 +307,8 @@ fn cluster_key(config: &Config) -> anyhow::Result<Option<ClusterKey>> {
 /// Resolves the advertised host name, retrying until it succeeds. Prefers the address that the node
 /// listens on, then one of the same IP version.
 async fn advertised_address(config: &Config, resolver: &dyn Resolver) -> SocketAddr {
-    let ((host, port), bind) = (&config.advertise, config.bind);
+    let (host, port) = &config.advertise;
+    let bind = config.bind;
     let rank = |one: &SocketAddr| (one.ip() != bind.ip(), one.is_ipv4() != bind.is_ipv4());
     let mut logged = None;
     loop {
@@ -471,8 +472,10 @@ fn announce(
     options: &(KafkaOptions, MqttOptions),
     data: &Path,
 ) -> anyhow::Result<()> {
-    let (name, at) = (&node.identity().name, advertised(config));
-    let (data, http) = (data.display(), listeners.api.local_addr()?);
+    let name = &node.identity().name;
+    let at = advertised(config);
+    let data = data.display();
+    let http = listeners.api.local_addr()?;
     let health = match &listeners.health {
         Some(listener) => format!("health on http://{}, ", listener.local_addr()?),
         None => String::new(),

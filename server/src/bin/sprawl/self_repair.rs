@@ -50,7 +50,8 @@ pub(super) async fn prepare(data: &Path, options: RocksOptions) -> anyhow::Resul
         let (problem, remedy) = match directory.plan_salvage() {
             Ok(None) => return Ok(()),
             Ok(Some(plan)) if plan.lost_writes == Some(0) => {
-                let (files, rebuilds_index) = (&plan.damaged_files, plan.rebuilds_index());
+                let files = &plan.damaged_files;
+                let rebuilds_index = plan.rebuilds_index();
                 tracing::warn!(plan.problem, ?files, rebuilds_index, "repairing the database");
                 return Ok(plan.apply()?);
             }
@@ -108,7 +109,8 @@ pub(super) fn start(node: &NodeHandle, data: PathBuf, scrub_rate: Option<NonZero
             sleep(UPDATE_INTERVAL).await;
             let version = Some(node.view().version);
             if updated != version || count.is_multiple_of(POSITION_UPDATES) {
-                let (node, data) = (node.clone(), data.clone());
+                let node = node.clone();
+                let data = data.clone();
                 let position = restart_position(&node).await;
                 let update = spawn_blocking(move || update_files(&node, &data, position));
                 if let Ok(Err(error)) = update.await {
@@ -133,7 +135,8 @@ fn update_files(
     data: &Path,
     position: Option<(PartitionId, EntryIndex)>,
 ) -> io::Result<()> {
-    let (view, me) = (node.view(), node.identity());
+    let view = node.view();
+    let me = node.identity();
     if !view.has_registered(me.disk, me.boot) {
         return Ok(());
     }

@@ -35,7 +35,8 @@ pub(super) fn scheme(config: &Config) -> &'static str {
 }
 
 fn warn_if_exposed(config: &Config, authenticates: bool) {
-    let (address, tls) = (config.http, config.security.tls.options.as_ref());
+    let address = config.http;
+    let tls = config.security.tls.options.as_ref();
     if address.ip().to_canonical().is_loopback() {
         return;
     }

@@ -33,8 +33,8 @@ pub struct AuditConfig {
 
 impl RawOptions {
     pub(super) fn validate_audit(&self, config: &mut Config) -> Result<(), ConfigError> {
-        let (has_topic, file) =
-            (self.parsed(AUDIT.key, boolean)?, self.parsed(AUDIT_FILE.key, path)?);
+        let has_topic = self.parsed(AUDIT.key, boolean)?;
+        let file = self.parsed(AUDIT_FILE.key, path)?;
         config.security.audit = AuditConfig { has_topic, file };
         Ok(())
     }

@@ -59,7 +59,8 @@ impl RawOptions {
                 self.reject_tls_option(&option, &format!("requires --{}", needed.flag))?;
             }
         }
-        let (cert, key) = (self.parsed(CERT.key, path)?, self.parsed(KEY.key, path)?);
+        let cert = self.parsed(CERT.key, path)?;
+        let key = self.parsed(KEY.key, path)?;
         let Some((cert, key)) = cert.zip(key) else { return Ok(()) };
         let ca = self.parsed(CLIENT_CA.key, path)?;
         let requires_certificate =

@@ -91,9 +91,12 @@ impl LdapVerifier {
             return Err(VerifyError::Unavailable("too many LDAP logins are waiting".to_owned()));
         };
         let directory = self.directory.clone();
-        let (user, password) = (user.to_owned(), password.to_owned());
+        let user = user.to_owned();
+        let password = password.to_owned();
         let exchange = move |endpoint| {
-            let (directory, user, password) = (directory.clone(), user.clone(), password.clone());
+            let directory = directory.clone();
+            let user = user.clone();
+            let password = password.clone();
             async move { directory.authenticate(endpoint, &user, &password).await }.boxed()
         };
         report(&self.monitor, self.servers.run(&exchange).await)

@@ -128,7 +128,8 @@ impl Server {
             }
             Err(_) => Err(DirectoryError::Failed("it sent a malformed response".to_owned())),
         };
-        let (mut failed, server) = (lock(&self.failed), self.url.as_str());
+        let mut failed = lock(&self.failed);
+        let server = self.url.as_str();
         match problem(&result) {
             Some(problem) if failed.insert(address) => {
                 tracing::warn!(server, %address, problem, "an LDAP address is not usable");
@@ -186,7 +187,8 @@ mod tests {
 
     #[tokio::test]
     async fn silent_address_of_a_name_delays_only_one_login() {
-        let (servers, (exchange, tried)) = (servers(), exchange(1));
+        let servers = servers();
+        let (exchange, tried) = exchange(1);
         let addresses = [1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         for _ in 0..2 {
             assert_eq!(problem(&servers.0[0].run(addresses.to_vec(), &*exchange).await), None);
@@ -196,7 +198,8 @@ mod tests {
 
     #[tokio::test]
     async fn silent_server_is_avoided_until_a_probe_succeeds() {
-        let (servers, (broken, tried)) = (servers(), exchange(1));
+        let servers = servers();
+        let (broken, tried) = exchange(1);
         for _ in 0..2 {
             assert_eq!(problem(&servers.run(&*broken).await), None);
         }

@@ -161,7 +161,8 @@ async fn refresh_keys(discovery: Discovery, shared: Arc<Shared>) {
         }
         let interval = if problem.is_some() { RETRY_INTERVAL } else { REFRESH_INTERVAL };
         shared.latest.send_modify(|latest| {
-            (latest.number, latest.has_succeeded) = (number, fetched.is_ok());
+            latest.number = number;
+            latest.has_succeeded = fetched.is_ok();
             if let Some(keys) = fetched.ok().filter(|keys| *keys != latest.trusted.keys) {
                 latest.trusted = TrustedKeys::new(keys);
             }

@@ -156,12 +156,14 @@ mod tests {
             _ => (&rcgen::PKCS_ED25519, "OKP", "Ed25519"),
         };
         let pair = KeyPair::generate_for(kind).expect("a key");
-        let (public, private) = (pair.public_key_raw(), pair.serialize_der());
+        let public = pair.public_key_raw();
+        let private = pair.serialize_der();
         let ((x, y), private) = match kty {
             "EC" => (public[1..].split_at(public.len() / 2), EncodingKey::from_ec_der(&private)),
             _ => (public.split_at(public.len()), EncodingKey::from_ed_der(&private)),
         };
-        let (x, y) = (URL_SAFE.encode(x), URL_SAFE.encode(y));
+        let x = URL_SAFE.encode(x);
+        let y = URL_SAFE.encode(y);
         let key = json!({"kid": "k", "alg": alg, "kty": kty, "crv": crv, "x": x, "y": y});
         let header = URL_SAFE_NO_PAD.encode(json!({"kid": "k", "alg": alg}).to_string());
         let message = format!("{header}.e30");

@@ -53,7 +53,8 @@ impl OidcVerifier {
             return Err(StartError::Duplicate(duplicate.settings.issuer.clone()));
         }
         let prefixes: Vec<String> = providers.iter().filter_map(OidcProvider::prefix).collect();
-        let (mut issuers, mut sign_ons) = (Vec::new(), Vec::new());
+        let mut issuers = Vec::new();
+        let mut sign_ons = Vec::new();
         for provider in providers {
             let issuer = Arc::new(Issuer::start(provider)?);
             sign_ons.extend(SignOn::of(&issuer, &prefixes)?);
@@ -63,7 +64,8 @@ impl OidcVerifier {
     }
 
     async fn identify(&self, text: &str) -> Result<ClientIdentity, VerifyError> {
-        let (hash, now) = (SecretHash::of(text.as_bytes()), wall_now());
+        let hash = SecretHash::of(text.as_bytes());
+        let now = wall_now();
         if let Some(identity) = self.issuers.iter().find_map(|issuer| issuer.cached(&hash, now)) {
             return Ok(identity);
         }
@@ -92,9 +94,11 @@ impl TokenVerifier for OidcVerifier {
     }
 
     fn status(&self) -> ProviderStatus {
-        let (mut problems, mut failures) = (Vec::new(), 0);
+        let mut problems = Vec::new();
+        let mut failures = 0;
         for issuer in &self.issuers {
-            let (status, url) = (issuer.status(), &issuer.provider.settings.issuer);
+            let status = issuer.status();
+            let url = &issuer.provider.settings.issuer;
             problems.extend(status.problem.map(|problem| format!("{url}: {problem}")));
             failures += status.failures;
         }

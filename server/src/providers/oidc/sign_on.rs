@@ -81,7 +81,8 @@ impl SignOn {
         let mut provider = issuer.provider.clone();
         let Some(client) = provider.client.take() else { return Ok(None) };
         provider.settings.audience.clone_from(&client.id);
-        (provider.audience_claim, provider.keys) = ("aud".to_owned(), KeySource::Discovery);
+        provider.audience_claim = "aud".to_owned();
+        provider.keys = KeySource::Discovery;
         // That token may be meant for another host, which serves the keys.
         provider.token_file = None;
         Ok(Some(Self {

@@ -275,8 +275,10 @@ struct Rows(Vec<Row>);
 impl Rows {
     fn add(&mut self, operation: (&str, &str), path: String, body: &[u8], problem: (u16, &str)) {
         let (method, template) = operation;
-        let (method, template) = (method.to_owned(), template.to_owned());
-        let (status, detail) = (problem.0, problem.1.to_owned());
+        let method = method.to_owned();
+        let template = template.to_owned();
+        let status = problem.0;
+        let detail = problem.1.to_owned();
         self.0.push(Row { method, template, path, body: body.to_vec(), status, detail });
     }
 

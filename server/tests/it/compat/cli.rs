@@ -173,7 +173,8 @@ fn suggest(words: &[&str], lines: &mut BTreeSet<String>) {
 
 /// Splits a help text into its entries, each unwrapped and paired with its section heading.
 fn help_entries(help: &str) -> Vec<(&str, String)> {
-    let (mut section, mut entries) = ("", Vec::<(&str, String)>::new());
+    let mut section = "";
+    let mut entries = Vec::<(&str, String)>::new();
     for line in help.lines().filter(|line| !line.trim().is_empty()) {
         match (line.len() - line.trim_start().len(), entries.last_mut()) {
             (0, _) => section = line,

@@ -12,7 +12,8 @@ fn fixture() -> Fixture {
 
 /// Returns the offset and the payload of each message that HTTP clients see.
 fn visible_messages(address: &str) -> Value {
-    let (mut messages, mut offset) = (Vec::new(), json!(0));
+    let mut messages = Vec::new();
+    let mut offset = json!(0);
     loop {
         let page = get(address, &format!("/topics/payments/messages?offset={offset}&max=1000"));
         let found = page["messages"].as_array().expect("a list of messages");

@@ -264,7 +264,8 @@ impl Expected {
     fn publish(&mut self, address: &str) {
         for (name, topic) in self.topics.iter_mut().filter(|(name, _)| !name.starts_with('_')) {
             for partition in &mut topic.partitions {
-                let (index, offset) = (&partition["partition"], &partition["end_offset"]);
+                let index = &partition["partition"];
+                let offset = &partition["end_offset"];
                 let last = topic.messages.iter().rfind(|one| one["partition"] == *index);
                 // A topic that was never archived is restored empty.
                 let key = last.map(|message| &message["key"]);
@@ -273,7 +274,8 @@ impl Expected {
                 let response = call(address, "POST", "/publish", &message.to_string());
                 let stored = json!({"partition": index, "offset": offset, "duplicate": false});
                 assert_fields(&format!("publish of {message}"), &stored, &response);
-                (message["partition"], message["offset"]) = (index.clone(), offset.clone());
+                message["partition"] = index.clone();
+                message["offset"] = offset.clone();
                 topic.messages.push(message);
                 increment(&mut partition["end_offset"]);
                 increment(&mut partition["message_count"]);
@@ -290,7 +292,8 @@ impl Expected {
 
 fn read_partition(address: &str, topic: &str, partition: &Value) -> Vec<Value> {
     let path = format!("/topics/{topic}/messages?partition={}", partition["partition"]);
-    let (mut messages, mut offset) = (Vec::new(), number(&partition["start_offset"]));
+    let mut messages = Vec::new();
+    let mut offset = number(&partition["start_offset"]);
     while offset < number(&partition["end_offset"]) {
         let page = get(address, &format!("{path}&offset={offset}&max=1000"));
         assert!(number(&page["next_offset"]) > offset, "{path} is stuck at {offset}: {page}");

@@ -18,7 +18,8 @@ fn members_share_the_partitions_and_inherit_them_from_one_that_leaves() {
     let second = Member::join(at, &json!({"topics": null, "session_timeout": "1m"}));
     let group = settled_group(at, &[&first, &second]);
     assert_eq!(fields(&group, &["generation", "leader"]), json!([2, first.id]));
-    let (kept, moved) = (first.partitions(), second.partitions());
+    let kept = first.partitions();
+    let moved = second.partitions();
     assert!(kept.len() == 2 && moved.len() == 2 && kept.iter().all(|one| !moved.contains(one)));
 
     let described = expect_ok(&second.call("GET", ""));
@@ -91,7 +92,8 @@ fn static_member_replaces_its_predecessor_and_keeps_its_partitions() {
     let old = Member::join(at, &json!({"instance_id": "worker"}));
     let other = Member::join(at, &json!({}));
     settled_group(at, &[&old, &other]);
-    let (owned, others) = (old.partitions(), other.partitions());
+    let owned = old.partitions();
+    let others = other.partitions();
     let replace = || {
         std::thread::scope(|scope| {
             let poll = scope.spawn(|| old.call("GET", "/messages?wait=30s"));

@@ -51,7 +51,8 @@ fn commit_of_an_old_generation_or_another_member_changes_nothing() {
     let (_folder, node) = start(1);
     let at = &node.address;
     publish(at, "k", &["a", "b", "c"]);
-    let (owner, idle) = (Member::join(at, &json!({})), Member::join(at, &json!({})));
+    let owner = Member::join(at, &json!({}));
+    let idle = Member::join(at, &json!({}));
     settled_group(at, &[&owner, &idle]);
     for (body, status, detail) in [
         (commit(2, Some(1), Some(&owner.id)), 409, "current generation 2"),

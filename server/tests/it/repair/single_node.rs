@@ -78,7 +78,8 @@ fn cached_entry_is_repaired_from_memory() {
 #[test]
 fn deleted_index_is_rebuilt_from_its_copy() {
     let (_folder, data, _) = filled(Node::stop_drained);
-    let (index, segments) = (data.join("db"), data.join("db/segments"));
+    let index = data.join("db");
+    let segments = data.join("db/segments");
     let delete_index = || {
         for path in files(&index).iter().filter(|path| !path.starts_with(&segments)) {
             fs::remove_file(path).expect("delete the file");

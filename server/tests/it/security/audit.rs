@@ -111,7 +111,8 @@ fn search_filters_and_pages() {
         node.admin("DELETE", &format!("/topics/t{number}"), "");
     }
     assert_eq!(events(&node, "action=topic", 10).len(), 10);
-    let (mut deleted, mut before) = (Vec::new(), String::new());
+    let mut deleted = Vec::new();
+    let mut before = String::new();
     loop {
         let page = node.admin("GET", &format!("/audit?action=topic.delete&limit=2{before}"), "");
         let page = page.json();
@@ -147,7 +148,8 @@ fn flood_of_denials_is_summarized_and_hides_no_action() {
     assert!(node.stop().success());
     let written = fs::read_to_string(&file).expect("read the audit file");
     let events = written.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
-    let (mut denials, mut suppressed) = (0, 0);
+    let mut denials = 0;
+    let mut suppressed = 0;
     for event in events {
         denials += u32::from(event["outcome"] == "denied");
         let count = event["detail"].as_str().and_then(|text| text.split(' ').next()?.parse().ok());
@@ -160,8 +162,10 @@ fn flood_of_denials_is_summarized_and_hides_no_action() {
 #[test]
 fn file_survives_rotation_and_an_outage() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let (logs, moved) = (folder.path().join("logs"), folder.path().join("moved"));
-    let (data, file) = (folder.path().join("data"), logs.join("audit.log"));
+    let logs = folder.path().join("logs");
+    let moved = folder.path().join("moved");
+    let data = folder.path().join("data");
+    let file = logs.join("audit.log");
     let flags = ["--audit-file", &file.to_string_lossy()];
     let refused = run(command(env!("CARGO_BIN_EXE_sprawl")).args(flags).current_dir(folder.path()));
     assert!(stderr_of(&refused).contains("cannot open --audit-file"), "{refused:?}");

@@ -75,7 +75,8 @@ impl<'a> Client<'a> {
     #[track_caller]
     fn counter(&self, name: &str) -> usize {
         let reply = self.node.request(&self.token, "GET", "/metrics?format=text", "");
-        let (metrics, prefix) = (String::from_utf8_lossy(&reply.body), format!("{name}_total "));
+        let metrics = String::from_utf8_lossy(&reply.body);
+        let prefix = format!("{name}_total ");
         let value = metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok());
         value.expect("the counter exists")
     }

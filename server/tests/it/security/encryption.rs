@@ -25,7 +25,8 @@ pub(crate) fn new_key() -> String {
 
 /// Replaces a key file atomically, and returns its path.
 pub(crate) fn write_keys(folder: &Path, keys: &[&str]) -> String {
-    let (next, path) = (folder.join("root.next"), folder.join("root.key"));
+    let next = folder.join("root.next");
+    let path = folder.join("root.key");
     fs::write(&next, keys.join("\n")).expect("write the keys");
     fs::rename(next, &path).expect("replace the keys");
     path.into_os_string().into_string().expect("UTF-8")
@@ -64,7 +65,8 @@ fn sprawlctl(node: &Node, words: &[&str]) -> Output {
 
 /// Starts a node that encrypts its directory and its archive, and waits until it has all its keys.
 pub(crate) fn start_encrypted(folder: &Path) -> Node {
-    let (store, keys) = (create_store_dir(folder), write_keys(folder, &[&new_key()]));
+    let store = create_store_dir(folder);
+    let keys = write_keys(folder, &[&new_key()]);
     let flags = [&archive_flags(&store)[..], &[KEY_FILE, &keys]].concat();
     let node = Node::start_with(&folder.join("data"), &flags);
     eventually("an archive key", || (status(&node)["archive"]["current"] == true).then_some(()));
@@ -83,7 +85,8 @@ fn canary_is_stored_only_without_encryption() {
     let [payload, key, header, subscription] = [(); 4].map(|()| canary());
     let run_node = |is_encrypted: bool| {
         let folder = tempfile::tempdir().expect("create temp dir");
-        let (data, store) = (folder.path().join("data"), create_store_dir(folder.path()));
+        let data = folder.path().join("data");
+        let store = create_store_dir(folder.path());
         let root = new_key();
         let keys = write_keys(folder.path(), &[&root]);
         let mut flags = vec!["--storage-type", "folder", "--archive-folder", &store];
@@ -123,8 +126,10 @@ fn canary_is_stored_only_without_encryption() {
 #[test]
 fn wrong_or_missing_key_stops_the_start_and_changes_nothing() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let (data, root) = (folder.path().join("data"), new_key());
-    let (right, wrong) = (format!("echo {root}"), write_keys(folder.path(), &[&new_key()]));
+    let data = folder.path().join("data");
+    let root = new_key();
+    let right = format!("echo {root}");
+    let wrong = write_keys(folder.path(), &[&new_key()]);
     let right = ["--encryption-key-command", &right];
     let node = Node::start_with(&data, &right);
     publish(&node.address, 0..100);
@@ -143,7 +148,8 @@ fn wrong_or_missing_key_stops_the_start_and_changes_nothing() {
     assert_refused(&[KEY_FILE, &format!("{wrong}.missing")], "cannot get the root key");
     assert_refused(&[right[0], &format!("{}; false", right[1])], "the key command");
     assert_refused(&[right[0], right[1], KEY_FILE, &wrong], "cannot be combined");
-    let (keys, moved) = (data.join("keys"), folder.path().join("keys"));
+    let keys = data.join("keys");
+    let moved = folder.path().join("keys");
     fs::rename(&keys, &moved).expect("move the keys file");
     assert_refused(&right, "'keys' is missing");
     assert_refused(&[], "is encrypted; give its root key");
@@ -185,8 +191,10 @@ fn rotate_all_keys(node: &Node, folder: &Path, [old, new]: [&str; 2], progress: 
 #[test]
 fn keys_rotate_under_load_and_the_new_root_key_restores_the_bucket() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let (data, store) = (folder.path().join("data"), create_store_dir(folder.path()));
-    let (old, new) = (new_key(), new_key());
+    let data = folder.path().join("data");
+    let store = create_store_dir(folder.path());
+    let old = new_key();
+    let new = new_key();
     let keys = write_keys(folder.path(), &[&old]);
     let flags = [&archive_flags(&store)[..], &[KEY_FILE, &keys]].concat();
     let node = Node::start_with(&data, &flags);
@@ -248,7 +256,8 @@ fn source_cluster(store: &str) -> String {
 #[test]
 fn plain_directory_and_archive_stay_readable_when_encryption_is_turned_on() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let (data, store) = (folder.path().join("data"), create_store_dir(folder.path()));
+    let data = folder.path().join("data");
+    let store = create_store_dir(folder.path());
     let node = Node::start_with(&data, &archive_flags(&store));
     assert_eq!(request(&node.address, "POST", "/store/encryption/rotate", "").status, 409);
     publish(&node.address, 0..200);

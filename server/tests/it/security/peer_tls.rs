@@ -94,7 +94,8 @@ fn replace_authority(nodes: &Nodes, files: &PeerFiles) {
 /// Replicates `canary` between two nodes that also have it as their zone. Returns the traffic.
 fn traffic_with(canary: &str, flags: impl Fn(&Path) -> Vec<String>) -> Vec<u8> {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let (mut nodes, tap) = (Nodes::new(2), Arc::new(Mutex::new(Vec::new())));
+    let mut nodes = Nodes::new(2);
+    let tap = Arc::new(Mutex::new(Vec::new()));
     let proxy = |port: &String| runtime.block_on(start_recording_proxy(port, tap.clone()));
     let proxies: Vec<String> = nodes.ports.iter().map(proxy).collect();
     nodes.seeds = format!("127.0.0.1:{}", proxies[0]);
@@ -128,7 +129,8 @@ fn unsafe_or_useless_peer_options_stop_the_start() {
     let files = PeerFiles::new(folder.path());
     let keyless = folder.path().join("keyless.key").display().to_string();
     assert!(rotate(&keyless, "add-first").status.success());
-    let (all, other) = (files.flags("required"), Authority::new(folder.path(), "other"));
+    let all = files.flags("required");
+    let other = Authority::new(folder.path(), "other");
     let replace = |at: usize, flag: String| [&all[..at], &[flag], &all[at + 1..]].concat();
     for (flags, expected) in [
         (all[..4].to_vec(), "requires --cluster-key-file or --cluster-key"),
@@ -208,7 +210,8 @@ mod multi_node {
         };
         assert_eq!(publish(0).status, 200);
         eventually("three replicas", || (effective_replicas(&nodes, 0, "t") == 3).then_some(()));
-        let (stop, published) = (AtomicBool::new(false), AtomicUsize::new(1));
+        let stop = AtomicBool::new(false);
+        let published = AtomicUsize::new(1);
         std::thread::scope(|scope| {
             let _stop = StopOnDrop(&stop);
             // No request is retried, and two in three are forwarded.
@@ -239,8 +242,8 @@ mod multi_node {
     fn nodes_with_another_ca_or_without_tls_are_refused() {
         let mut nodes = Nodes::new(3);
         let elsewhere = tempfile::tempdir().expect("create temp dir");
-        let (files, foreign) =
-            (PeerFiles::new(nodes.folder.path()), PeerFiles::new(elsewhere.path()));
+        let files = PeerFiles::new(nodes.folder.path());
+        let foreign = PeerFiles::new(elsewhere.path());
         // The foreign node trusts this cluster's CA and has its key, so only its certificate is
         // wrong.
         let both = [&files, &foreign].map(|one| fs::read(&one.authority.ca).expect("read a CA"));
@@ -250,8 +253,8 @@ mod multi_node {
         let flags = foreign.flags("required");
         std::thread::scope(|scope| {
             let keyed = format!("--cluster-key={CLUSTER_KEY}");
-            let (seeds, data) =
-                (format!("--seeds={}", nodes.seeds), elsewhere.path().join("plain"));
+            let seeds = format!("--seeds={}", nodes.seeds);
+            let data = elsewhere.path().join("plain");
             let mut plain = command(SPRAWL);
             plain.args(["--http-port=0", &keyed, &seeds, "--data-dir"]).arg(&data);
             let plain = scope.spawn(move || Node::launch(plain, data.with_extension("log")));
@@ -281,7 +284,8 @@ mod multi_node {
     #[test]
     fn authentication_without_peer_tls_is_limited_to_a_single_node() {
         let mut nodes = Nodes::new(2);
-        let (token, seeds) = (ADMIN_TOKEN.to_owned(), format!("--seeds={}", nodes.name(0)));
+        let token = ADMIN_TOKEN.to_owned();
+        let seeds = format!("--seeds={}", nodes.name(0));
         let expected = "authentication in a cluster requires --peer-tls-cert";
         assert!(startup_error(&nodes.data(1), &[token.clone(), seeds.clone()]).contains(expected));
 

@@ -23,7 +23,8 @@ pub(crate) struct Issued {
 
 impl Authority {
     pub(crate) fn new(folder: &Path, name: &str) -> Self {
-        let (mut params, key) = (parameters(name), KeyPair::generate().expect("a key"));
+        let mut params = parameters(name);
+        let key = KeyPair::generate().expect("a key");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let stem = folder.join(name);
         let ca = format!("{}.crt", stem.display());
@@ -42,7 +43,8 @@ impl Authority {
         name: &str,
         change: impl FnOnce(&mut CertificateParams),
     ) -> Issued {
-        let (mut params, key_pair) = (parameters(name), KeyPair::generate().expect("a key"));
+        let mut params = parameters(name);
+        let key_pair = KeyPair::generate().expect("a key");
         change(&mut params);
         let certificate = params.signed_by(&key_pair, &self.issuer).expect("a certificate");
         let [cert, key] = ["crt", "key"].map(|end| format!("{}-{name}.{end}", self.stem.display()));

@@ -102,7 +102,8 @@ fn definitions_are_validated_and_survive_a_restart() {
     assert_eq!((&quota["max_stored_bytes"], &quota["max_topics"]), (&json!(1536), &Value::Null));
     assert_problem(&node.send("POST", "/quotas", &body), 409, "already exists", "a second POST");
     assert_problem(&node.send("PUT", "/quotas/other", &body), 422, "differs", "another name");
-    (quota["max_topics"], quota["max_connections"]) = (json!(0), Value::Null);
+    quota["max_topics"] = json!(0);
+    quota["max_connections"] = Value::Null;
     assert_eq!(node.ok("PUT", "/quotas/q", &quota), quota);
 
     let OpenNode { node, folder } = node;

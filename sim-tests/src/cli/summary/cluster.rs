@@ -120,7 +120,8 @@ impl ClusterSummary {
         self.reelected_after.extend(outcome.reelected_after);
         self.served_on_after.extend(outcome.served_on_after);
         self.served_again_after.extend(outcome.served_again_after);
-        let (raft, subscribers) = (&outcome.raft, &outcome.subscribers);
+        let raft = &outcome.raft;
+        let subscribers = &outcome.subscribers;
         self.drained_after.extend(outcome.drained_after);
         for (what, count) in [
             ("changes committed", outcome.changes_committed),
@@ -277,7 +278,9 @@ impl ClusterSummary {
             ("drained at the end", &mut self.drained_after),
         ] {
             all.sort();
-            let (p50, p99, max) = (percentile(all, 50), percentile(all, 99), percentile(all, 100));
+            let p50 = percentile(all, 50);
+            let p99 = percentile(all, 99);
+            let max = percentile(all, 100);
             println!("{what}: p50 {p50:.2?}, p99 {p99:.2?}, max {max:.2?}");
         }
         for (invariant, limit) in self.exceeded_limits() {
@@ -351,9 +354,9 @@ mod tests {
     fn exit_code_with(changed: u64, change: impl Fn(&mut Outcome)) -> u8 {
         let mut summary = ClusterSummary::default();
         for seed in 0..100 {
-            let (writable_after, message_counts) = (WRITABLE_P99_MAX, (100, 100, 0));
+            let message_counts = (100, 100, 0);
             let mut outcome = Outcome {
-                writable_after,
+                writable_after: WRITABLE_P99_MAX,
                 messages: message_counts,
                 stored_before_healing: 50,
                 ..Outcome::default()

@@ -63,7 +63,8 @@ impl MassFailureSummary {
                 Survivors::Left(left) => format!("{left}"),
                 Survivors::NoQuorum(left) => format!("{left}, and no metadata quorum"),
             };
-            let (count, never) = (gaps.len(), gaps.len() - durations.len());
+            let count = gaps.len();
+            let never = gaps.len() - durations.len();
             let share = 100.0 * count as f64 / all as f64;
             println!("| {left} | {count} | {share:.1} % | {p50} | {p99} | {max} | {never} |");
         }

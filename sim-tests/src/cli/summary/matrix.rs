@@ -54,7 +54,8 @@ impl CoverageMatrix {
         let all = self.classes.len() * self.phases.len();
         let missing = self.missing();
         let covered = all - self.uncovered().count();
-        let (exempt, count) = (all - covered - missing.len(), missing.len());
+        let exempt = all - covered - missing.len();
+        let count = missing.len();
         let named = missing.iter().map(|(class, phase)| format!("{class} in {}", phase.name()));
         let named = match count {
             1..=NAMED_MAX => format!(": {}", named.collect::<Vec<_>>().join(", ")),

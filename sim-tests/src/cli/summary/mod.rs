@@ -106,7 +106,8 @@ impl Summary {
 
     /// Prints the summary of each world that has runs, and returns the most severe exit code.
     pub(super) fn report(&mut self) -> u8 {
-        let (mut codes, elapsed) = (Vec::new(), self.started.map(|started| started.elapsed()));
+        let mut codes = Vec::new();
+        let elapsed = self.started.map(|started| started.elapsed());
         if self.nodes.seeds() > 0 {
             self.nodes.print(elapsed);
             codes.push(self.nodes.exit_code());

@@ -71,7 +71,9 @@ impl RecoveryTimes {
         println!("|--------------------|---------|---------|-------------|---------|---------|");
         for (feature, times) in &self.features {
             let [p50, p99, max] = [50, 99, 100].map(|percent| seconds(&times.failed_over, percent));
-            let (name, all, resumed) = (feature.name(), times.clients(), times.failed_over.len());
+            let name = feature.name();
+            let all = times.clients();
+            let resumed = times.failed_over.len();
             println!("| {name:<18} | {all:>7} | {resumed:>7} | {p50:>11} | {p99:>7} | {max:>7} |");
         }
         for (feature, times) in &self.features {

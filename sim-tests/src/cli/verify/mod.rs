@@ -174,7 +174,8 @@ impl VerifyArgs {
             let result = run_watched(&case, RunOptions::quiet(), &self.bug);
             (case, result)
         };
-        let (progress, mut runs) = (Progress::start(count), BTreeMap::new());
+        let progress = Progress::start(count);
+        let mut runs = BTreeMap::new();
         run_parallel(0..count, Some(self.jobs()), None, run, |number, done| {
             runs.insert(number, done);
             progress.advance();
@@ -241,7 +242,8 @@ impl Progress {
     fn advance(&self) {
         self.bar.inc(1);
         if self.bar.is_hidden() {
-            let (done, seconds) = (self.bar.position(), self.started.elapsed().as_secs());
+            let done = self.bar.position();
+            let seconds = self.started.elapsed().as_secs();
             eprintln!("simulated {done} of {} failures in {seconds} s", self.runs);
         }
     }

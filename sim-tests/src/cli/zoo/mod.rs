@@ -96,7 +96,8 @@ impl ZooArgs {
 
     fn try_run(&self) -> std::io::Result<u8> {
         let bugs = self.bugs();
-        let (mut record, started) = (RecordedStats::read()?, Instant::now());
+        let mut record = RecordedStats::read()?;
+        let started = Instant::now();
         let cache = SeedCache::read();
         let cached = |bug: &PlantedBug, _| cache.0.get(bug.name).map_or(0, |run| run.seed);
         let from_cached = self.search_all(&bugs, u64::from(self.budget.is_some()), None, cached);
@@ -106,7 +107,8 @@ impl ZooArgs {
         for ((bug, from_cached), fresh) in bugs.iter().zip(from_cached).zip(fresh) {
             let id = bug.name;
             let all = [&from_cached[..], &fresh[..]].concat();
-            let (times, starts) = (all.iter().flatten().count(), all.len());
+            let times = all.iter().flatten().count();
+            let starts = all.len();
             print!("{id:<28} {:<26} caught in {times} of {starts} searches", bug.invariant);
             let mut is_worse = false;
             if let Some(now) = measure(&fresh) {
@@ -123,7 +125,8 @@ impl ZooArgs {
             record.0.retain(|id, _| zoo::find_bug(id).is_ok());
             record.write()?;
         }
-        let (good, seconds) = (bugs.len() - failed.len(), started.elapsed().as_secs());
+        let good = bugs.len() - failed.len();
+        let seconds = started.elapsed().as_secs();
         println!("zoo: {good} of {} bugs caught in time, in {seconds} s", bugs.len());
         if failed.is_empty() {
             return Ok(0);
@@ -140,9 +143,11 @@ impl ZooArgs {
         budget: Option<Duration>,
         from: impl Fn(&PlantedBug, u64) -> u64 + Sync,
     ) -> Vec<Vec<Option<Caught>>> {
-        let (count, mut found) = (bugs.len() as u64, vec![Vec::new(); bugs.len()]);
+        let count = bugs.len() as u64;
+        let mut found = vec![Vec::new(); bugs.len()];
         let search = |number: u64| {
-            let (bug, started) = (bugs[(number % count) as usize], Instant::now());
+            let bug = bugs[(number % count) as usize];
+            let started = Instant::now();
             let from = from(bug, number / count);
             let caught = BugSearch { bug, short: false, with: &self.with }.run(from, RUNS_MAX);
             let what = match caught {
@@ -169,7 +174,8 @@ fn measure(found: &[Option<Caught>]) -> Option<SearchStats> {
     };
     let seeds = sorted(|one| one.seeds);
     let runs = sorted(|one| one.runs);
-    let (middle, runs_max) = (SEARCHES as usize / 2, *runs.get(SEARCHES as usize - 1)?);
+    let middle = SEARCHES as usize / 2;
+    let runs_max = *runs.get(SEARCHES as usize - 1)?;
     Some(SearchStats { seeds: seeds[middle], runs: runs[middle], runs_max })
 }
 

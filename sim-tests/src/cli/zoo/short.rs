@@ -20,9 +20,11 @@ impl ZooArgs {
             eprintln!("--short needs a single-node or cluster bug; other worlds have no plans");
             return Ok(exit::USAGE);
         }
-        let (from, runs_max) = (self.from.unwrap_or(0), self.runs.unwrap_or(RUNS));
+        let from = self.from.unwrap_or(0);
+        let runs_max = self.runs.unwrap_or(RUNS);
         let search = |number: u64| {
-            let (bug, started) = (bugs[number as usize], Instant::now());
+            let bug = bugs[number as usize];
+            let started = Instant::now();
             let in_partitions = PlantedBug { world: SearchWorld::Partitions, needs: &[], ..*bug };
             let searched = if self.partitions { &in_partitions } else { bug };
             let search = BugSearch { bug: searched, short: true, with: &self.with };
@@ -55,7 +57,8 @@ impl ZooArgs {
             .iter()
             .filter_map(|(bug, caught)| Some((bug.name, caught.as_ref()?.seed)))
             .collect();
-        let (count, required) = (caught.len(), self.at_least.unwrap_or(bugs.len()));
+        let count = caught.len();
+        let required = self.at_least.unwrap_or(bugs.len());
         if self.bless {
             for (name, seed) in caught {
                 SeedCache::store(name, CachedSeed { seed, short: true })?;

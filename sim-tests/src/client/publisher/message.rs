@@ -39,7 +39,8 @@ impl OutgoingMessage {
             MessageAttributes { sequence: number, ..sample_attributes(ctx, plan, rng) };
         let raw = rng.chance(plan.mix.raw).then(|| raw(plan.topic, &id, &attributes, &payload));
         let json = json(plan.topic, &id, &attributes, &payload);
-        let (topic, sent_ms) = (plan.topic, ctx.now_ms());
+        let topic = plan.topic;
+        let sent_ms = ctx.now_ms();
         let payload = payload.into_bytes();
         let message =
             PublishedMessage { topic, payload, attributes, sent_ms, ..PublishedMessage::default() };

@@ -59,7 +59,8 @@ pub(crate) async fn publish(
     tokio::time::sleep(Duration::from_millis(plan.at_ms)).await;
     let mut client = PublisherClient::new(ctx.clone(), plan.clone());
     let mut next = 0u64;
-    let (mut before, mut starts) = (None, ctx.starts());
+    let mut before = None;
+    let mut starts = ctx.starts();
     loop {
         let count = if plan.batch_max > 1 { rng.range(1, plan.batch_max) } else { 1 };
         let pause = rng.range(1, 2 * plan.pause_ms) * count;
@@ -96,7 +97,8 @@ pub(crate) async fn publish(
             // acknowledgement.
             client.attempt(&[before], format, Duration::from_millis(plan.patience_ms)).await;
         }
-        (before, starts) = (last.clone(), ctx.starts());
+        before = last.clone();
+        starts = ctx.starts();
         if let Some(last) = last.filter(|_| rng.chance(plan.again_percent)) {
             client.resend_with_new_id(last, format, &mut rng).await;
         }
@@ -299,7 +301,8 @@ fn parse_result(response: &HttpResult, at: usize, numbered: bool) -> MessageResu
         Some("yes") => match (number("partition"), number("offset")) {
             (Some(partition), Some(offset)) => {
                 let duplicate = body.get("duplicate").and_then(Value::as_bool).unwrap_or(false);
-                let (partition, offset) = (partition as u32, Offset(offset));
+                let partition = partition as u32;
+                let offset = Offset(offset);
                 let outcome = match duplicate && numbered {
                     true => AttemptOutcome::DuplicateSequence { partition, offset },
                     false => AttemptOutcome::Acknowledged { partition, offset, duplicate },

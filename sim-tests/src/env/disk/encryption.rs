@@ -36,7 +36,8 @@ impl SimDisk {
         roots: RootKeys,
         on_key_write: impl Fn() + Send + Sync + 'static,
     ) {
-        let (mut state, on_key_write) = (self.lock(), Box::new(on_key_write));
+        let mut state = self.lock();
+        let on_key_write = Box::new(on_key_write);
         state.encryption =
             Some(DiskEncryption { roots, keys: None, has_dropped_key: false, on_key_write });
         state.load_data_keys();

@@ -154,7 +154,9 @@ impl SimDisk {
     /// Clears the disk's active faults: lack of space, a pending sync error and a stall.
     pub(crate) fn heal(&self) {
         let mut state = self.lock();
-        (state.full, state.fail_next_sync, state.stalled_until) = (false, false, None);
+        state.full = false;
+        state.fail_next_sync = false;
+        state.stalled_until = None;
         state.segments.iter_mut().for_each(SegmentDisk::heal);
     }
 
@@ -167,7 +169,8 @@ impl SimDisk {
         is_allowed: impl FnOnce(PartitionId) -> bool,
     ) -> Option<PartitionId> {
         let mut state = self.lock();
-        let (entries, states) = (state.durable.log.len(), state.durable.checkpoints.len());
+        let entries = state.durable.log.len();
+        let states = state.durable.checkpoints.len();
         let at = (pick as usize).checked_rem(entries + states)?;
         let of = match at.checked_sub(entries) {
             None => state.durable.log.keys().nth(at).map(|(partition, _)| *partition),

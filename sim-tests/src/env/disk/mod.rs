@@ -318,7 +318,9 @@ impl DurableState {
     /// ignored. A missing entry counts as corrupt.
     fn messages(&self, range: ReadRange) -> Result<Vec<Record>, ReadFailure> {
         let ReadRange { partition, from, first: lowest, below, count_max, bytes_max } = range;
-        let (mut found, mut bytes, mut corruption) = (Vec::<Record>::new(), 0, None);
+        let mut found = Vec::<Record>::new();
+        let mut bytes = 0;
+        let mut corruption = None;
         let first = self.log.range((partition, lowest)..).next();
         let Some(first) = first.map(|(&(at, index), _)| (at, index)) else {
             return Ok(found);
@@ -327,7 +329,9 @@ impl DurableState {
             return Ok(found);
         }
         // Searches for the last intact entry that starts at or before the requested message.
-        let (mut index, mut high, mut count) = (first.1, below.0, 0);
+        let mut index = first.1;
+        let mut high = below.0;
+        let mut count = 0;
         while index.0 + 1 < high {
             let middle = index.0.midpoint(high);
             let intact = (middle..high).find_map(|at| self.entry(partition, EntryIndex(at)).ok());

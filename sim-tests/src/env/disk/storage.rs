@@ -137,7 +137,9 @@ impl Storage for SimStorage {
             return store.query(move |store| store.seek(partition, at, first, below)).await;
         }
         let state = self.disk.lock();
-        let (mut low, mut high, mut found) = (first.0, below.0, None);
+        let mut low = first.0;
+        let mut high = below.0;
+        let mut found = None;
         while low < high {
             let middle = low + (high - low) / 2;
             let record = state.durable.entry(partition, EntryIndex(middle))?;
@@ -197,7 +199,8 @@ impl Storage for SimStorage {
             return store.query(move |store| store.scan(partition, from, bytes_max)).await;
         }
         let state = self.disk.lock();
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         let all = (partition, from)..=(partition, EntryIndex(u64::MAX));
         for (&(_, index), record) in state.durable.log.range(all) {
             let readable = state.durable.check_sector((partition, index));
@@ -222,7 +225,8 @@ impl Storage for SimStorage {
             return store.query(move |store| store.changes(from, bytes_max)).await;
         }
         let state = self.disk.lock();
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for (&index, change) in state.durable.changes.range(from..) {
             if bytes >= bytes_max && !found.is_empty() {
                 break;

@@ -26,7 +26,8 @@ pub(super) struct EventQueue<E> {
 impl<E> EventQueue<E> {
     /// Creates an empty queue. Its delivery task has not been polled yet.
     pub(super) fn new() -> Self {
-        let (timer, task) = (tokio::time::sleep(RESOLUTION), Waker::noop().clone());
+        let timer = tokio::time::sleep(RESOLUTION);
+        let task = Waker::noop().clone();
         Self { events: BTreeMap::new(), added: 0, timer, is_armed: true, task }
     }
 

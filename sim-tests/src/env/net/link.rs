@@ -26,13 +26,12 @@ pub(crate) struct LinkConfig {
 impl LinkConfig {
     /// Returns a fault-free link with the given latency range.
     pub(crate) fn reliable(latency_us: (u64, u64)) -> Self {
-        let (tail_permille, tail_us_max, loss_permille, duplicate_permille) = (0, 0, 0, 0);
         Self {
             latency_us,
-            tail_permille,
-            tail_us_max,
-            loss_permille,
-            duplicate_permille,
+            tail_permille: 0,
+            tail_us_max: 0,
+            loss_permille: 0,
+            duplicate_permille: 0,
             bytes_per_ms: 0,
             cut: false,
         }

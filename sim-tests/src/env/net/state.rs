@@ -185,7 +185,8 @@ impl NetworkState {
                 if end.stall.take().is_some() {
                     end.in_flight.clear();
                 }
-                (end.dropped, end.finish_sent) = (true, true);
+                end.dropped = true;
+                end.finish_sent = true;
             }
         }
         (0..self.connections.len()).for_each(|number| self.free_if_closed(number));
@@ -255,8 +256,8 @@ impl NetworkState {
     /// Sends a segment, which arrives after all earlier segments from the same connection end.
     pub(super) fn send(&mut self, end_id: EndId, segment: Segment) {
         let Some(connection) = &mut self.connections[end_id.0] else { return };
-        let (from, to) =
-            (connection.end(end_id.1).address, connection.end(end_id.1.other()).address);
+        let from = connection.end(end_id.1).address;
+        let to = connection.end(end_id.1.other()).address;
         let link = self.link(from, to);
         let bytes = if let Segment::Data(bytes) = &segment { bytes.len() } else { 0 };
         let transmission =
@@ -280,7 +281,8 @@ impl NetworkState {
     fn deliver_due(&mut self, end_id: EndId, now: Instant, retry: bool) {
         let (number, side) = end_id;
         let Some(connection) = &mut self.connections[number] else { return };
-        let (from, to) = (connection.end(side).address, connection.end(side.other()).address);
+        let from = connection.end(side).address;
+        let to = connection.end(side.other()).address;
         let end = connection.end(side);
         if end.in_flight.is_empty() || end.stall.is_some() != retry {
             return;
@@ -364,7 +366,8 @@ impl NetworkState {
     /// Sends a TCP reset to a connection end, unless the link is cut.
     fn reset(&mut self, to: EndId, kind: ErrorKind) {
         let Some(connection) = &mut self.connections[to.0] else { return };
-        let (from, at) = (connection.end(to.1.other()).address, connection.end(to.1).address);
+        let from = connection.end(to.1.other()).address;
+        let at = connection.end(to.1).address;
         let link = self.link(from, at);
         if !link.cut {
             let due = Instant::now() + link.delay(&mut self.rng);

@@ -54,7 +54,8 @@ fn echo(inbound: &mut Inbound, lane: Lane) {
 
 /// Starts two nodes, of which the second echoes requests.
 fn pair(net: &SimNetwork) -> (Peers<SimSockets>, Peers<SimSockets>) {
-    let ((one, _), (other, mut inbound)) = (node(net, 1, 1), node(net, 2, 1));
+    let (one, _) = node(net, 1, 1);
+    let (other, mut inbound) = node(net, 2, 1);
     echo(&mut inbound, Lane::Control);
     tokio::spawn(async move {
         // The other lanes stay open.
@@ -290,7 +291,8 @@ fn datagrams_are_lost_duplicated_and_reordered_as_configured() {
     assert!(!reordered.is_sorted(), "latency is sampled per datagram");
     let tail = arrivals(5, |link| {
         steady(link);
-        (link.tail_permille, link.tail_us_max) = (20, 500_000);
+        link.tail_permille = 20;
+        link.tail_us_max = 500_000;
     });
     let late = tail.iter().zip(0..).filter(|(found, expected)| *found < expected).count();
     assert!((10..2_000).contains(&late) && !tail.is_sorted(), "{late} datagrams arrived late");
@@ -300,8 +302,10 @@ fn datagrams_are_lost_duplicated_and_reordered_as_configured() {
 #[test]
 fn same_seed_gives_same_arrival_order() {
     let bad = |link: &mut LinkConfig| {
-        (link.loss_permille, link.duplicate_permille) = (50, 50);
-        (link.tail_permille, link.tail_us_max) = (50, 100_000);
+        link.loss_permille = 50;
+        link.duplicate_permille = 50;
+        link.tail_permille = 50;
+        link.tail_us_max = 100_000;
     };
     assert_eq!(arrivals(6, bad), arrivals(6, bad));
     assert_ne!(arrivals(6, bad), arrivals(7, bad));
@@ -316,7 +320,8 @@ fn connection_delivers_everything_in_order_over_a_lossy_link() {
         let (_two, mut inbound) = node(&net, 2, 1);
         for (from, to) in [(1, 2), (2, 1)] {
             net.set(machine(from), machine(to), |link| {
-                (link.loss_permille, link.tail_permille) = (100, 50);
+                link.loss_permille = 100;
+                link.tail_permille = 50;
                 link.tail_us_max = 300_000;
             });
         }
@@ -356,10 +361,12 @@ fn bypass_of_a_congested_link_is_faster_and_loses_and_reorders_nothing() {
     run(1, async {
         let net = net(1);
         let ([sender, relay, _target], mut inbound) = members(&net);
-        let (mut lane, started) = (inbound.lane(Lane::Data), Instant::now());
+        let mut lane = inbound.lane(Lane::Data);
+        let started = Instant::now();
         net.set(machine(1), machine(3), |link| link.latency_us = (200_000, 200_000));
         let latencies = [(2_u8, 5), (3, 200)].map(|(number, millis)| {
-            let (disk, round_trip) = (DiskId(number.into()), Some(ms(millis)));
+            let disk = DiskId(number.into());
+            let round_trip = Some(ms(millis));
             (address(number), PeerLatency { disk, round_trip, is_congested: number == 3 })
         });
         sender.report_latencies(latencies.into());

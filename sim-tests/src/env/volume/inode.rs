@@ -93,7 +93,8 @@ impl Inode {
         if let Some(length) = self.truncated_to.take().filter(|_| rng.percent(50)) {
             self.durable.truncate(length);
         }
-        let (old, new) = (self.durable.len() as u64, self.cache.len() as u64);
+        let old = self.durable.len() as u64;
+        let new = self.cache.len() as u64;
         let between = rng.range(old.min(new), old.max(new));
         self.durable.resize(rng.pick(&[old, between, new, new]) as usize, 0);
         let kept_percent = rng.pick(&[0, 50, 80, 95, 100]);
@@ -155,7 +156,8 @@ mod tests {
     /// The contents that power losses leave of a synced `aa` after `change`.
     fn outcomes(change: impl Fn(&mut Inode, &mut SimRng)) -> BTreeSet<Vec<u8>> {
         let outcome = |seed| {
-            let (mut inode, mut rng) = (Inode::new(2), SimRng::new(seed, 0));
+            let mut inode = Inode::new(2);
+            let mut rng = SimRng::new(seed, 0);
             inode.write(0, b"aa");
             inode.sync();
             change(&mut inode, &mut rng);

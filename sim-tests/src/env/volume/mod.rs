@@ -133,7 +133,8 @@ impl SimVolume {
     pub(crate) fn restart(&self, loses_power: bool) {
         let mut guard = self.lock();
         let state = &mut *guard;
-        (state.armed, state.struck) = (None, None);
+        state.armed = None;
+        state.struck = None;
         if !loses_power {
             return;
         }
@@ -170,7 +171,9 @@ impl SimVolume {
     }
 
     fn of_new_process(mut state: VolumeState) -> Self {
-        (state.armed, state.struck, state.capacity) = (None, None, AMPLE_BYTES);
+        state.armed = None;
+        state.struck = None;
+        state.capacity = AMPLE_BYTES;
         // No handle is open, so a file without any name is gone.
         let unsynced = state.unsynced_names.iter().filter_map(|(_, inode)| inode.as_ref());
         let named: BTreeSet<usize> =
@@ -205,7 +208,8 @@ impl SimVolume {
         let state = self.lock();
         let Some(inode) = state.names.get(name) else { return Vec::new() };
         let content = Bytes::copy_from_slice(state.inodes[*inode].content());
-        let (mut found, mut position) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut position = 0;
         while position < content.len() {
             let entry = StoredEntry::at(&content, position, partitions);
             position = entry.as_ref().map_or(position + 1, |entry| entry.positions.end);
@@ -314,7 +318,8 @@ pub(crate) struct StoredEntry {
 impl StoredEntry {
     fn at(content: &Bytes, position: usize, partitions: &[PartitionId]) -> Option<Self> {
         let length = u32::from_le_bytes(*content[position..].first_chunk()?) as usize;
-        let (start, end) = (position + LENGTH_BYTES, position + LENGTH_BYTES + length);
+        let start = position + LENGTH_BYTES;
+        let end = position + LENGTH_BYTES + length;
         if end > content.len() {
             return None;
         }

@@ -38,7 +38,8 @@ impl Table for SimVolume {
             Ok(table) => table,
             Err(error) => return Box::new(std::iter::once(Err(failed(error)))),
         };
-        let (mut start, end) = (Bound::Included(*keys.start()), Bound::Included(*keys.end()));
+        let mut start = Bound::Included(*keys.start());
+        let end = Bound::Included(*keys.end());
         Box::new(std::iter::from_fn(move || {
             let (key, value) = table.range((start, end)).next()?;
             start = Bound::Excluded(*key);
@@ -77,7 +78,8 @@ impl LegacyLog for SimVolume {
     ) -> Result<Vec<(EntryIndex, Bytes)>, TableError> {
         let mut state = self.lock();
         state.atomically(Operation::Read, |_| Ok(())).map_err(failed)?;
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for ((_, index), entry) in state.legacy.range((partition, from.0)..=(partition, u64::MAX)) {
             let Some(entry) = entry else {
                 if found.is_empty() {

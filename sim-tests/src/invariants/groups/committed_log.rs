@@ -47,7 +47,8 @@ impl CommittedLogs {
                 findings.violated("InSyncHoldsCommitted", detail);
                 continue;
             };
-            let (offset, expected) = (record.header().offset, log.messages.len() as u64);
+            let offset = record.header().offset;
+            let expected = log.messages.len() as u64;
             let messages = record.expand(partition).expect("a replica writes only valid packs");
             if record.header().is_message {
                 if offset.0 != expected {

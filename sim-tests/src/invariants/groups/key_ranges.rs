@@ -61,7 +61,8 @@ impl KeyedLog {
         findings: &Findings,
     ) {
         let Ok(Body::Message(draft)) = record.body() else { return };
-        let (id, offset) = (&draft.envelope.id, record.header().offset);
+        let id = &draft.envelope.id;
+        let offset = record.header().offset;
         if !self.accept(number, slot(&draft.envelope)) {
             let Self { ranges, moves, .. } = self;
             let detail = format!(

@@ -31,9 +31,12 @@ pub(crate) fn check_page(
     findings: &Findings,
 ) -> u64 {
     let newest = if is_compacted { newest_offsets(committed) } else { BTreeMap::new() };
-    let (mut page, mut keys, mut removed) = (page.iter().peekable(), BTreeSet::new(), 0);
+    let mut page = page.iter().peekable();
+    let mut keys = BTreeSet::new();
+    let mut removed = 0;
     for original in committed.iter().take(range.end.0 as usize).skip(range.start.0 as usize) {
-        let (offset, key) = (original.header().offset, key_of(original).map(|one| one.key));
+        let offset = original.header().offset;
+        let key = key_of(original).map(|one| one.key);
         if let Some(read) = page.next_if(|read| read.header().offset == offset) {
             if read.message() != original.message() {
                 let detail = format!("{name}: offset {offset} differs from the committed message");

@@ -78,7 +78,8 @@ impl Fold {
 
 /// Checks that a committed entry of a task's log was written by the task of the entry's epoch.
 pub(super) fn check_writer(partition: PartitionId, entry: &Record, findings: &Findings) {
-    let (message, epoch) = (entry.message().ok().flatten(), entry.header().epoch);
+    let message = entry.message().ok().flatten();
+    let epoch = entry.header().epoch;
     if let Some(writer) = message.as_ref().and_then(batch_epoch).filter(|writer| *writer != epoch) {
         let detail =
             format!("partition {partition}: the task of epoch {writer} committed in epoch {epoch}");
@@ -98,7 +99,8 @@ mod tests {
             message.envelope.key = Some("key".to_owned());
             sealed(1, offset + 1, offset, message)
         };
-        let (log, mut table) = ([row(0), row(1)], Table::default());
+        let log = [row(0), row(1)];
+        let mut table = Table::default();
         table.apply(&log[0].message().ok().flatten().expect("the entry is a message"));
         let found = [1, 2, 3].map(|end| {
             let task =

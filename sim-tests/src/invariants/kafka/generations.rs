@@ -44,7 +44,8 @@ impl GenerationHistory {
     pub(crate) fn on_committed(&mut self, offset: i64, now: Duration, findings: &Findings) {
         let commit = self.commits.get_mut(&offset).expect("the commit is registered");
         commit.acknowledged = Some(now);
-        let (generation, complete) = (commit.generation, commit.complete);
+        let generation = commit.generation;
+        let complete = commit.complete;
         if generation < complete {
             let detail = format!("generation {generation} committed after generation {complete}");
             findings.violated("ZombieCommitIsRefused", detail);
@@ -71,7 +72,8 @@ mod tests {
 
     #[test]
     fn complete_generation_has_one_assignment_and_fences_earlier_ones() {
-        let (mut history, now) = (GenerationHistory::default(), Duration::ZERO);
+        let mut history = GenerationHistory::default();
+        let now = Duration::ZERO;
         let early = history.add_commit(1, now);
         assert_eq!(violations_of(|all| history.on_synced(2, 7, all)), HOLDS);
         assert_eq!(
@@ -86,7 +88,8 @@ mod tests {
 
     #[test]
     fn fetch_returns_the_newest_commit_or_one_with_an_unknown_outcome() {
-        let (mut history, at) = (GenerationHistory::default(), Duration::from_secs);
+        let mut history = GenerationHistory::default();
+        let at = Duration::from_secs;
         let [unknown, old, new] = [0, 2, 4].map(|sent| history.add_commit(1, at(sent)));
         history.on_committed(old, at(3), &Findings::default());
         history.on_committed(new, at(5), &Findings::default());

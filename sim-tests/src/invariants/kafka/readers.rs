@@ -67,7 +67,8 @@ mod tests {
     fn output_has_each_due_record_once_in_any_order() {
         let check = |ids: &[u64]| {
             let output = (0..).zip(ids).map(|(offset, &id)| FetchedRecord { id, offset });
-            let (due, output) = (BTreeSet::from([1, 2]), Vec::from_iter(output));
+            let due = BTreeSet::from([1, 2]);
+            let output = Vec::from_iter(output);
             violations_of(|findings| Reader::Processors.check_copies(&due, &output, findings))
         };
         assert_eq!(check(&[2, 1]), HOLDS);

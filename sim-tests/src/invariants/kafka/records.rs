@@ -86,9 +86,14 @@ impl RecordHistory {
         key: u64,
         transaction: Option<TransactionIndex>,
     ) -> u64 {
-        let (offset, is_tombstone, is_skipped) = (None, false, false);
-        let record =
-            ProducedRecord { partition, key, transaction, offset, is_tombstone, is_skipped };
+        let record = ProducedRecord {
+            partition,
+            key,
+            transaction,
+            offset: None,
+            is_tombstone: false,
+            is_skipped: false,
+        };
         self.records.push(record);
         self.next_id() - 1
     }
@@ -384,7 +389,8 @@ mod tests {
         let (mut history, transaction) = written(&[partition; 2]);
         history.on_offset_added(transaction, Duration::ZERO);
         let check = |ids: &[u64], offset| {
-            let (present, offsets) = (ids.iter().copied().collect(), BTreeMap::from([(0, offset)]));
+            let present = ids.iter().copied().collect();
+            let offsets = BTreeMap::from([(0, offset)]);
             violations_of(|it| history.check_restored((&[partition], &present), &offsets, it))
         };
         assert_eq!(check(&[], -1), HOLDS);

@@ -143,7 +143,8 @@ impl DeliveryHistory {
                     && (!subscription.is_ended || is_passed())
             };
             let (number, message) = self.messages.iter().enumerate().find(is_missing)?;
-            let (id, topic) = (&subscription.client_id, &message.topic);
+            let id = &subscription.client_id;
+            let topic = &message.topic;
             Some(format!("{id} never received message {number} on {topic}"))
         })
     }
@@ -174,7 +175,8 @@ mod tests {
 
     #[test]
     fn only_qos_2_on_both_sides_forbids_duplicates() {
-        let (one, two) = (QoS::AtLeastOnce, QoS::ExactlyOnce);
+        let one = QoS::AtLeastOnce;
+        let two = QoS::ExactlyOnce;
         assert_eq!(receive(&mut published(one, two), one, &[1, 2, 1]), HOLDS);
         assert_eq!(receive(&mut published(two, one), one, &[1, 2, 1]), HOLDS);
         assert_eq!(receive(&mut published(two, two), two, &[1, 2, 1]), ["MqttExactlyOnce"]);
@@ -204,7 +206,8 @@ mod tests {
 
     #[test]
     fn shared_subscription_needs_every_message_in_any_order() {
-        let (mut history, qos) = (DeliveryHistory::default(), QoS::AtLeastOnce);
+        let mut history = DeliveryHistory::default();
+        let qos = QoS::AtLeastOnce;
         let index = history.add_shared("s");
         history.on_granted(index, Duration::ZERO);
         for _ in 0..2 {

@@ -85,7 +85,8 @@ pub(crate) struct EchoHistory {
 
 impl EchoHistory {
     pub(crate) fn new(client_id: &str, is_persistent: bool) -> Self {
-        let (client_id, states) = (client_id.to_owned(), vec![State::default()]);
+        let client_id = client_id.to_owned();
+        let states = vec![State::default()];
         Self { client_id, is_persistent, states, session_start: 0, messages: Vec::new() }
     }
 
@@ -115,8 +116,13 @@ impl EchoHistory {
     /// current subscriptions get it, if they do.
     pub(crate) fn add_message(&mut self, echo: Echo) -> (usize, Option<QoS>) {
         let qos = echo.form(self.current().subscriptions.values()).map(|(qos, ..)| qos);
-        let (state, is_awaited) = (self.states.len() - 1, qos.is_some());
-        let message = Published { echo, state, expired_by: None, is_awaited, has_streamed: false };
+        let message = Published {
+            echo,
+            state: self.states.len() - 1,
+            expired_by: None,
+            is_awaited: qos.is_some(),
+            has_streamed: false,
+        };
         self.messages.push(message);
         (self.messages.len() - 1, qos)
     }
@@ -134,7 +140,8 @@ impl EchoHistory {
     /// Describes a message that has yet to arrive.
     pub(crate) fn missing(&self) -> Option<String> {
         let number = self.messages.iter().position(|message| message.is_awaited)?;
-        let (id, topic) = (&self.client_id, &self.messages[number].echo.topic);
+        let id = &self.client_id;
+        let topic = &self.messages[number].echo.topic;
         Some(format!("{id} never received message {number} on {topic}"))
     }
 
@@ -174,7 +181,8 @@ impl EchoHistory {
     /// Returns the time of the first change that explains a delivery. The broker may match a
     /// message in any state from its first sending on, since it matches some time after storing.
     fn requested(&self, message: &Published, form: &Form) -> Option<Duration> {
-        let (echo, mut states) = (&message.echo, self.states.iter().enumerate());
+        let echo = &message.echo;
+        let mut states = self.states.iter().enumerate();
         let qos_max = if self.is_persistent { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
         let explains = |(position, state): &(usize, &State)| {
             let may_be_retained = echo.retain && *position > message.state;
@@ -235,15 +243,14 @@ mod tests {
 
     fn publish(history: &mut EchoHistory, qos: QoS, retain: bool) -> Arrival<'static> {
         let echo = Echo { topic: "t/a".to_owned(), qos, retain, is_own: true };
-        let (number, topic, connected) = (history.add_message(echo).0, "t/a", AT(0));
         Arrival {
-            number,
-            topic,
+            number: history.add_message(echo).0,
+            topic: "t/a",
             qos,
             retain: false,
             identifiers: &[1],
             is_duplicate: false,
-            connected,
+            connected: AT(0),
         }
     }
 

@@ -75,13 +75,19 @@ mod tests {
     /// Returns an inventory of second 5, with an item of both kinds for each letter.
     fn listed(names: &str, count: u64) -> Inventory {
         let names: Vec<String> = names.chars().map(String::from).collect();
-        let (began, counted) = (Duration::from_secs(5), (count, count));
-        Inventory { began, sessions: names.clone(), retained: names, counted }
+        let counted = (count, count);
+        Inventory {
+            began: Duration::from_secs(5),
+            sessions: names.clone(),
+            retained: names,
+            counted,
+        }
     }
 
     #[test]
     fn lasting_sessions_are_listed_once_and_ended_ones_are_not() {
-        let (lasting, ended) = (["a".to_owned()].into(), ["b".to_owned()].into());
+        let lasting = ["a".to_owned()].into();
+        let ended = ["b".to_owned()].into();
         let check = |names, count| {
             violations_of(|all| listed(names, count).check_sessions(&lasting, &ended, all))
         };

@@ -113,7 +113,8 @@ mod tests {
     }
 
     fn receive(history: &RetainedHistory, subscribed: u64, numbers: &[usize]) -> Vec<&'static str> {
-        let (mut values, subscribed) = (RetainedValues::new(), Duration::from_secs(subscribed));
+        let mut values = RetainedValues::new();
+        let subscribed = Duration::from_secs(subscribed);
         violations_of(|all| {
             for number in numbers {
                 history.on_received((&mut values, subscribed), ("t", *number), all);

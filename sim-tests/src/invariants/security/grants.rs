@@ -103,7 +103,8 @@ pub(super) mod tests {
 
     #[test]
     fn token_action_and_subscription_must_all_match() {
-        let (policy, need) = (policy(&TOPICS), consume(TOPICS[0]));
+        let policy = policy(&TOPICS);
+        let need = consume(TOPICS[0]);
         assert!(need.is_granted(&policy, TOKEN) && !need.is_granted(&policy, TokenId(2)));
         assert!(!Need { action: Action::Publish, ..need }.is_granted(&policy, TOKEN));
         assert!(!Need { subscription: Some("other"), ..need }.is_granted(&policy, TOKEN));

@@ -25,8 +25,9 @@ pub(crate) fn check_error_rows(
     topics: &Topics,
     findings: &Findings,
 ) -> Excluded {
-    let (errors, mut reasons, mut excluded) =
-        (query.errors_topic(), BTreeMap::new(), Excluded::new());
+    let errors = query.errors_topic();
+    let mut reasons = BTreeMap::new();
+    let mut excluded = Excluded::new();
     let report = |detail| findings.violated("JobErrorsOnce", format!("{errors} {detail}"));
     let mut offsets_by_source: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (_, message) in topics.messages(&errors) {
@@ -51,7 +52,8 @@ pub(crate) fn check_error_rows(
     for &topic in query.sources() {
         let mut newest_times = BTreeMap::new();
         for (position, message) in topics.messages(topic) {
-            let (source, event) = ((topic, position), decode::<Event>(message));
+            let source = (topic, position);
+            let event = decode::<Event>(message);
             let reason = reasons.remove(&source);
             excluded.extend(reason.map(|_| source));
             let required = match event {

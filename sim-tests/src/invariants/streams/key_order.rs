@@ -13,7 +13,8 @@ pub(crate) fn check_key_order(
     waits: impl Fn(Position, Position) -> bool,
     findings: &Findings,
 ) {
-    let (copies, mut previous) = (topics.positions(topic), BTreeMap::new());
+    let copies = topics.positions(topic);
+    let mut previous = BTreeMap::new();
     for ((partition, _), message) in topics.messages(ORDERS) {
         let Some(Event { id, customer, .. }) = decode(message) else { continue };
         let Some(&at) = copies.get(&id) else { continue };

@@ -146,13 +146,15 @@ impl Query {
             )
         };
         let joined = |join| {
-            let (before, after) = (interval(JOIN_BEFORE), interval(JOIN_AFTER));
+            let before = interval(JOIN_BEFORE);
+            let after = interval(JOIN_AFTER);
             format!(
                 "SELECT o.id AS id, p.id AS payment FROM {ORDERS} o {join} {PAYMENTS} p ON \
                  o.customer = p.customer AND p.ts BETWEEN o.ts - {before} AND o.ts + {after}"
             )
         };
-        let (size, slide) = (interval(WINDOW_SIZE), interval(WINDOW_SLIDE));
+        let size = interval(WINDOW_SIZE);
+        let slide = interval(WINDOW_SLIDE);
         match self {
             Self::Filter => format!(
                 "SELECT id, customer, amount * 2 AS twice FROM {ORDERS} \
@@ -254,13 +256,16 @@ fn aggregate<'a>(members: impl Iterator<Item = (&'a Event, Option<Window>)>) -> 
     let mut groups = BTreeMap::<_, (u64, u64, u64)>::new();
     for (event, window) in members {
         let (n, total, newest) = groups.entry((&event.customer, window)).or_default();
-        (*n, *total, *newest) = (*n + 1, *total + event.amount, event.id.max(*newest));
+        *n = *n + 1;
+        *total = *total + event.amount;
+        *newest = event.id.max(*newest);
     }
     let mut rows = Vec::new();
     for ((customer, window), (n, total, newest)) in groups {
         let mut row = json!({"customer": customer, "n": n, "total": total, "newest": newest});
         if let Some((start, end)) = window {
-            (row["window_start"], row["window_end"]) = (start.into(), end.into());
+            row["window_start"] = start.into();
+            row["window_end"] = end.into();
         }
         rows.push(row);
     }
@@ -360,7 +365,8 @@ mod tests {
 
     #[test]
     fn interval_includes_both_bounds() {
-        let (orders, payments) = ([1_000, 5_000], [899, 900, 1_400, 1_401]);
+        let orders = [1_000, 5_000];
+        let payments = [899, 900, 1_400, 1_401];
         let join = |query| pairs(query, &orders, &payments, ["id", "payment"]);
         assert_eq!(join(Query::IntervalJoin), json!([[1_000, 900], [1_000, 1_400]]));
         assert_eq!(join(Query::LeftIntervalJoin)[2], json!([5_000, null]));

@@ -13,8 +13,10 @@ use crate::invariants::{Findings, wording};
 /// Checks a job's output topic against the expected rows. For a table, the newest row of each key
 /// counts.
 pub(crate) fn check_results(query: Query, topics: &Topics, batch: &[Value], findings: &Findings) {
-    let (name, mut seen) = (query.name(), BTreeMap::new());
-    let (mut rows, mut newest) = (Vec::new(), BTreeMap::<&Option<Bytes>, _>::new());
+    let name = query.name();
+    let mut seen = BTreeMap::new();
+    let mut rows = Vec::new();
+    let mut newest = BTreeMap::<&Option<Bytes>, _>::new();
     for (position, message) in topics.messages(name) {
         if matches!(query, Query::Tiers | Query::ReplacedTotals) && message.payload.is_none() {
             newest.remove(&&message.key);
@@ -99,7 +101,8 @@ mod tests {
 
     #[test]
     fn stream_has_each_expected_row_once() {
-        let (first, second) = (|| json!({"id": 1}), || json!({"id": 2}));
+        let first = || json!({"id": 1});
+        let second = || json!({"id": 2});
         let check = |output: &[Value]| check(Query::Filter, output, &[first(), second()]);
         assert_eq!(check(&[second(), first()]), HOLDS);
         assert_eq!(check(&[first()]), ["JobMatchesBatch"]);

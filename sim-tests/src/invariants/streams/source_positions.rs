@@ -14,7 +14,8 @@ pub(crate) fn check_source_positions(
     findings: &Findings,
 ) {
     let report = |detail| findings.violated("SourceOnceInOrder", format!("{topic} {detail}"));
-    let (mut missing, mut previous) = ((0..checkpoint).collect::<BTreeSet<_>>(), BTreeMap::new());
+    let mut missing = (0..checkpoint).collect::<BTreeSet<_>>();
+    let mut previous = BTreeMap::new();
     for (at, message) in topics.messages(topic) {
         let position = decode::<u64>(message);
         if !position.is_some_and(|position| missing.remove(&position)) {

@@ -39,7 +39,8 @@ impl World {
     pub(super) fn is_address_change_pending(&self) -> bool {
         let view = self.observer.newest_view();
         self.machines.iter().any(|machine| {
-            let (name, address) = (machine.name(), machine.address());
+            let name = machine.name();
+            let address = machine.address();
             view.nodes.values().any(|node| node.name == name && node.address.ip() != address)
         })
     }

@@ -175,7 +175,8 @@ impl BackupWorkload {
     async fn write_chain(self, mut rng: SimRng) {
         let topic: TopicName = CHAIN.parse().expect("the topic name is valid");
         self.create_chain(&topic, &mut rng).await;
-        let (cut_steps, mut number) = (self.observer.cut_steps(), 0);
+        let cut_steps = self.observer.cut_steps();
+        let mut number = 0;
         while !self.state().has_ended {
             let is_cutting = timeout(POLL_INTERVAL * 2, cut_steps.notified()).await.is_ok();
             for _ in 0..if is_cutting { BURST } else { 1 } {
@@ -201,7 +202,8 @@ impl BackupWorkload {
     }
 
     async fn create_chain(&self, name: &TopicName, rng: &mut SimRng) {
-        let (partitions, durability) = (Some(CHAIN_PARTITIONS), Some(Durability::Leader));
+        let partitions = Some(CHAIN_PARTITIONS);
+        let durability = Some(Durability::Leader);
         while !self.observer.newest_view().topics.contains_key(name) {
             sleep(POLL_INTERVAL).await;
             let Some(node) = self.pick(rng).and_then(|machine| machine.handle()) else { continue };
@@ -275,10 +277,15 @@ pub(super) async fn await_outcome(
 fn append(topic: &TopicName, number: u64) -> Request {
     let message =
         ExtendedMessage { payload: Some(number.to_string().into()), ..Default::default() };
-    let (source, messages) = (Source(WRITER_STREAM), vec![message]);
-    let batch =
-        AppendBatch { source, messages, writer: None, expected_offset: None, leader_epoch: None };
-    let (topic, partition) = (topic.clone(), number as u32 % CHAIN_PARTITIONS);
+    let batch = AppendBatch {
+        source: Source(WRITER_STREAM),
+        messages: vec![message],
+        writer: None,
+        expected_offset: None,
+        leader_epoch: None,
+    };
+    let topic = topic.clone();
+    let partition = number as u32 % CHAIN_PARTITIONS;
     Request::Command(Box::new(PartitionCommand {
         topic,
         partition,

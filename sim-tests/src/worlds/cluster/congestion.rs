@@ -15,8 +15,9 @@ const BASELINE_TIME: Duration = Duration::from_secs(2);
 impl World {
     /// Congests one link after another, until the faults heal.
     pub(super) fn congest_links(&mut self, mut rng: SimRng) {
-        let (net, count, usual) =
-            (self.net.clone(), self.machines.len(), self.plan.link.latency_us);
+        let net = self.net.clone();
+        let count = self.machines.len();
+        let usual = self.plan.link.latency_us;
         self.until_healed(async move {
             tokio::time::sleep(BASELINE_TIME).await;
             while let [one, other, ..] = rng.shuffled(0..count)[..] {

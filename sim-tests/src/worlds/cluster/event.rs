@@ -359,13 +359,13 @@ pub(crate) fn classes() -> Vec<&'static str> {
 }
 
 fn corrupt_metadata(rng: &mut SimRng) -> Event {
-    let (node, draw) = (selector(rng), rng.range(0, u64::MAX - 1));
+    let node = selector(rng);
+    let draw = rng.range(0, u64::MAX - 1);
     Event::Spoil { node, draw, down_ms: rng.log_range(50, 5_000) }
 }
 
 fn flip(rng: &mut SimRng) -> Event {
-    let (node, pick) = (selector(rng), rng.range(0, u64::MAX - 1));
-    Event::Flip { node, pick }
+    Event::Flip { node: selector(rng), pick: rng.range(0, u64::MAX - 1) }
 }
 
 fn power_answered(rng: &mut SimRng) -> Event {
@@ -374,12 +374,14 @@ fn power_answered(rng: &mut SimRng) -> Event {
 }
 
 fn power_meanwhile(rng: &mut SimRng) -> Event {
-    let (draw, node) = (selector(rng), selector(rng));
+    let draw = selector(rng);
+    let node = selector(rng);
     Event::PowerMeanwhile { draw, node, for_ms: rng.log_range(500, 10_000) }
 }
 
 fn power_at(rng: &mut SimRng) -> Event {
-    let (node, passes) = (selector(rng), rng.log_range(1, 8) - 1);
+    let node = selector(rng);
+    let passes = rng.log_range(1, 8) - 1;
     let point = rng.pick(&[
         RaftWriteKind::Vote,
         RaftWriteKind::Entry,
@@ -391,17 +393,20 @@ fn power_at(rng: &mut SimRng) -> Event {
 }
 
 fn power_in(rng: &mut SimRng) -> Event {
-    let (phase, passes) = (rng.pick(Phase::CLUSTER), rng.log_range(1, 8) - 1);
+    let phase = rng.pick(Phase::CLUSTER);
+    let passes = rng.log_range(1, 8) - 1;
     Event::PowerIn { phase, passes, down_ms: rng.log_range(50, 5_000) }
 }
 
 fn readdress(rng: &mut SimRng) -> Event {
-    let (node, silent) = (selector(rng), rng.percent(50));
+    let node = selector(rng);
+    let silent = rng.percent(50);
     Event::Readdress { node, silent, down_ms: rng.log_range(50, 5_000) }
 }
 
 fn readdress_all(rng: &mut SimRng) -> Event {
-    let (swap, silent) = (rng.percent(30), rng.percent(50));
+    let swap = rng.percent(30);
+    let silent = rng.percent(50);
     Event::ReaddressAll { swap, silent, down_ms: rng.log_range(50, 5_000) }
 }
 
@@ -411,11 +416,13 @@ fn clock_jump(rng: &mut SimRng) -> Event {
 }
 
 fn one_way(rng: &mut SimRng) -> Event {
-    let (node, deaf) = (selector(rng), rng.percent(50));
+    let node = selector(rng);
+    let deaf = rng.percent(50);
     Event::OneWay { node, deaf, for_ms: rng.log_range(200, 15_000) }
 }
 
 fn flap(rng: &mut SimRng) -> Event {
-    let (node, times) = (selector(rng), rng.range(3, 12));
+    let node = selector(rng);
+    let times = rng.range(3, 12);
     Event::Flap { node, times, each_ms: rng.log_range(50, 1_500) }
 }

@@ -162,7 +162,8 @@ impl World {
         fired: oneshot::Receiver<usize>,
         down: Duration,
     ) {
-        let (endpoints, what) = (self.endpoints.clone(), what.clone());
+        let endpoints = self.endpoints.clone();
+        let what = what.clone();
         self.until_healed(async move {
             // A trigger that was replaced never fires.
             let Ok(number) = fired.await else { return };
@@ -176,8 +177,10 @@ impl World {
     /// Cuts the power of some machines right after an early acknowledgement, when the message may
     /// not be synced yet.
     fn power_off_after_early_ack(&mut self, class: &'static str, draw: u64, down_ms: u64) {
-        let (some, answered) = (self.subset(draw), self.messages.next_early_ack());
-        let (endpoints, observer) = (self.endpoints.clone(), self.observer.clone());
+        let some = self.subset(draw);
+        let answered = self.messages.next_early_ack();
+        let endpoints = self.endpoints.clone();
+        let observer = self.observer.clone();
         self.until_healed(async move {
             answered.await;
             observer.on_fault(class);
@@ -278,7 +281,8 @@ impl World {
     /// In a topic that acknowledges early, a power failure can remove all other replicas from the
     /// ISR, so such topics are corrupted only after healing.
     fn corrupt_replica(&self, machine: &Machine, (how, pick): (Corruption, u64)) -> Option<()> {
-        let (view, corrupt) = (self.observer.newest_view(), self.observer.corrupt_partitions());
+        let view = self.observer.newest_view();
+        let corrupt = self.observer.corrupt_partitions();
         let allowed = |partition| {
             let is_first = !corrupt.contains(&partition);
             let known = view.partitions.get(&partition);
@@ -358,7 +362,8 @@ impl World {
     /// false below the replication feature level, where a partition's only replica may be placed on
     /// the machine before its loss is detected.
     fn may_lose(&self, machine: usize) -> bool {
-        let (view, corrupt) = (self.observer.newest_view(), self.observer.corrupt_partitions());
+        let view = self.observer.newest_view();
+        let corrupt = self.observer.corrupt_partitions();
         let disk = self.observer.raft_id(machine).and_then(|member| view.disk_of(member));
         let in_isr = |one: &Partition| disk.is_some_and(|disk| one.member(disk).is_some());
         let mut held = view.partitions.values().filter(|one| in_isr(one));

@@ -108,7 +108,8 @@ impl ClusterPlan {
         let mut plan = if self.kafka.is_some() { self } else { self.with_kafka() };
         let mut rng = SimRng::new(plan.seed, HABITS_STREAM);
         let kafka = plan.kafka.as_mut().expect("the plan has Kafka clients");
-        (kafka.broken_percent, kafka.compresses) = (rng.pick(&[0, 1, 3]), rng.percent(70));
+        kafka.broken_percent = rng.pick(&[0, 1, 3]);
+        kafka.compresses = rng.percent(70);
         extend(kafka);
         plan
     }

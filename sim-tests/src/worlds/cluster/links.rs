@@ -111,12 +111,14 @@ impl World {
     /// Cuts the links of some machines one by one during the first half of the duration, and
     /// restores them during the second: FoundationDB's swizzle-clogging.
     fn swizzle(&mut self, draw: u64, duration: Duration) -> Option<()> {
-        let (some, all) = (self.subset(draw), self.running());
+        let some = self.subset(draw);
+        let all = self.running();
         let pairs = some.iter().flat_map(|one| all.iter().map(|other| (ip(one.number), *other)));
         let pairs = pairs.filter(|(one, other)| one != other);
         let pairs: BTreeSet<_> =
             pairs.map(|(one, other)| (one.min(other), one.max(other))).collect();
-        let (net, each) = (self.net.clone(), duration.checked_div(2 * pairs.len() as u32)?);
+        let net = self.net.clone();
+        let each = duration.checked_div(2 * pairs.len() as u32)?;
         let mut rng = SimRng::new(draw, 0);
         self.until_healed(async move {
             for cut in [true, false] {
@@ -145,7 +147,8 @@ impl World {
     }
 
     fn flap(&mut self, one: IpAddr, times: u64, each: Duration) {
-        let (net, others) = (self.net.clone(), self.machines.clone());
+        let net = self.net.clone();
+        let others = self.machines.clone();
         self.until_healed(async move {
             for turn in 0..times * 2 {
                 let cut = turn % 2 == 0;
@@ -165,7 +168,8 @@ impl World {
         (worse, usual): (u64, u64),
         duration: Duration,
     ) {
-        let (net, count) = (self.net.clone(), self.machines.len());
+        let net = self.net.clone();
+        let count = self.machines.len();
         every_link(&net, count, |knobs| set(knobs, worse));
         self.until_healed(async move {
             tokio::time::sleep(duration).await;
@@ -177,7 +181,9 @@ impl World {
     /// machine to be added.
     pub(super) fn make_links_reliable(&self) {
         every_link(&self.net, self.machines.len() + 1, |knobs| {
-            (knobs.tail_permille, knobs.loss_permille, knobs.duplicate_permille) = (0, 0, 0);
+            knobs.tail_permille = 0;
+            knobs.loss_permille = 0;
+            knobs.duplicate_permille = 0;
         });
     }
 }
@@ -191,7 +197,8 @@ fn every_link(net: &SimNetwork, count: usize, change: impl Fn(&mut LinkConfig)) 
 /// Returns the links to cut so that each machine reaches just enough neighbours in a ring for a
 /// majority: Jepsen's majorities-ring. Empty for three machines or fewer.
 fn ring_cuts(all: &[IpAddr], draw: u64) -> Vec<(IpAddr, IpAddr)> {
-    let (ring, count) = (SimRng::new(draw, 0).shuffled(all.iter().copied()), all.len());
+    let ring = SimRng::new(draw, 0).shuffled(all.iter().copied());
+    let count = all.len();
     let reach = (count / 2).div_ceil(2);
     let beyond = |from| (reach + 1..count - reach).map(move |step| (from, (from + step) % count));
     (0..count).flat_map(beyond).map(|(from, to)| (ring[from], ring[to])).collect()

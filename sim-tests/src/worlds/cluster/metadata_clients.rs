@@ -63,7 +63,8 @@ impl MetadataHistory {
 
     /// Checks a node's view against all acknowledged changes.
     pub(super) fn check(&self, machine: usize, node: &NodeHandle) {
-        let (view, HistoryState { changes, .. }) = (node.view(), &*self.lock());
+        let view = node.view();
+        let HistoryState { changes, .. } = &*self.lock();
         let has = |name: &TopicName| view.topics.contains_key(name);
         changes.check(machine, changes.names(), has, &self.findings);
     }
@@ -77,9 +78,13 @@ impl MetadataHistory {
     ) -> ChangeOutcome {
         let Some(node) = machine.handle() else { return ChangeOutcome::Refused };
         let touched = machine.disruptions();
-        let (patch, topic) = (ConfigPatch::default(), name.clone());
+        let topic = name.clone();
         let request = match make {
-            true => ControlRequest::ConfigureTopic { name: topic, patch, reset: false },
+            true => ControlRequest::ConfigureTopic {
+                name: topic,
+                patch: ConfigPatch::default(),
+                reset: false,
+            },
             false => ControlRequest::DeleteTopic { name: topic },
         };
         self.lock().changes.on_requested(name);

@@ -188,7 +188,8 @@ async fn run_on_own_node<T: Send + 'static>(world: impl Future<Output = T> + Sen
 
 /// Runs a plan on this thread, including the final checks.
 pub(crate) fn run(plan: &ClusterPlan, options: RunOptions) -> Outcome {
-    let (plan, until) = (plan.clone(), options.until);
+    let plan = plan.clone();
+    let until = options.until;
     simulate(plan.seed, options, |findings, observer| async move {
         (World::run(plan, findings, observer, until).await, ())
     })

@@ -63,7 +63,9 @@ impl ClusterPlan {
     pub(super) fn with_mqtt_fleet(self) -> Self {
         let mut plan = if self.mqtt.is_some() { self } else { self.with_mqtt() };
         let rng = &mut SimRng::new(plan.seed, FLEET_STREAM);
-        let (visitors, switchers, workers) = (rng.range(1, 2), rng.range(1, 2), rng.range(1, 2));
+        let visitors = rng.range(1, 2);
+        let switchers = rng.range(1, 2);
+        let workers = rng.range(1, 2);
         let fleet = Some(FleetPlan { visitors, switchers, workers, operators: 1 });
         plan.mqtt = plan.mqtt.map(|mqtt| MqttPlan { fleet, ..mqtt });
         plan

@@ -45,7 +45,8 @@ pub(super) async fn await_response<T>(
     findings: &Findings,
     response: impl Future<Output = T>,
 ) -> Option<T> {
-    let (disruptions, began) = (machine.disruptions(), elapsed());
+    let disruptions = machine.disruptions();
+    let began = elapsed();
     let mut response = std::pin::pin!(response);
     while elapsed() - began < RESPONSE_TIMEOUT {
         if let Ok(done) = tokio::time::timeout(RESPONSE_TIMEOUT / 40, &mut response).await {

@@ -315,15 +315,16 @@ impl ClusterPlan {
 
     /// Turns on authentication and encryption, and adds their clients.
     pub(crate) fn with_security(mut self) -> Self {
-        let (has_faults, is_upgraded) = (!self.faults.is_empty(), !self.upgrades_ms.is_empty());
+        let has_faults = !self.faults.is_empty();
+        let is_upgraded = !self.upgrades_ms.is_empty();
         self.security = Some(SecurityPlan::of_seed(self.seed, has_faults, is_upgraded));
         self
     }
 
     /// Adds the client that makes backups, and an object store if the plan lacks one.
     pub(crate) fn with_backups(mut self) -> Self {
-        let (mut rng, calm) =
-            (SimRng::new(self.seed, RngStream::Bucket as u64), self.faults.is_empty());
+        let mut rng = SimRng::new(self.seed, RngStream::Bucket as u64);
+        let calm = self.faults.is_empty();
         while self.bucket.is_none() {
             self.bucket = ObjectStorePlan::sample(&mut rng, calm, self.chaos_ms, KEEP_MS_MAX);
         }

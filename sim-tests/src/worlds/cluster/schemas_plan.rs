@@ -22,7 +22,8 @@ impl ClusterPlan {
     /// Adds clients of the schema registry, and topics that require schemas.
     pub(super) fn with_schemas(mut self) -> Self {
         let rng = &mut SimRng::new(self.seed, STREAM);
-        let (clients, pause_ms) = (rng.range(2, 4), rng.log_range(200, 800));
+        let clients = rng.range(2, 4);
+        let pause_ms = rng.log_range(200, 800);
         self.schemas = Some(SchemasPlan { clients, pause_ms });
         self
     }

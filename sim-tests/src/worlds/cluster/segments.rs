@@ -55,8 +55,10 @@ impl World {
         let Event::CrashInStore { node, point, passes, power, again, down_ms } = *what else {
             return None;
         };
-        let (machine, what) = (self.pick(node)?, what.clone());
-        let (disk, down) = (machine.disk(), Duration::from_millis(down_ms));
+        let machine = self.pick(node)?;
+        let what = what.clone();
+        let disk = machine.disk();
+        let down = Duration::from_millis(down_ms);
         let fired = disk.arm(point, passes)?;
         self.until_healed(async move {
             let crash = || {

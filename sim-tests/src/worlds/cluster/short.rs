@@ -74,7 +74,8 @@ mod tests {
 
     #[test]
     fn short_plans_have_three_to_five_nodes_and_every_fault_class() {
-        let (mut seen, mut sizes) = (BTreeSet::new(), BTreeSet::new());
+        let mut seen = BTreeSet::new();
+        let mut sizes = BTreeSet::new();
         for seed in 0..200 {
             let plan = ClusterPlan::short_of_seed(seed, None, false);
             let joins = plan.faults.iter().filter(|fault| fault.what == Event::Join).count();

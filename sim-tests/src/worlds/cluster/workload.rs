@@ -81,7 +81,8 @@ fn filters(plan: &mut ClusterPlan, rng: &mut SimRng) {
 fn pipeline(plan: &mut ClusterPlan, rng: &mut SimRng) {
     // Topics with even numbers may be compacted, which would remove all but a key's last message.
     let topic = rng.pick(&[1, 3, 5]);
-    let (depth, gap_ms) = (rng.range(3, 8), rng.pick(&[0, 5, 100]));
+    let depth = rng.range(3, 8);
+    let gap_ms = rng.pick(&[0, 5, 100]);
     plan.workload.pipeline = Some(Pipeline { topic, depth, gap_ms });
 }
 

@@ -107,11 +107,13 @@ fn network(plan: &ClusterPlan) -> SimNetwork {
 
 /// Divides the latency between the initial machines of one zone by four, until the faults heal.
 fn shorten_links_within_zones(net: &SimNetwork, plan: &ClusterPlan) {
-    let (count, zones) = (plan.starts_ms.len(), plan.zones.max(1) as usize);
+    let count = plan.starts_ms.len();
+    let zones = plan.zones.max(1) as usize;
     let (min, max) = plan.link.latency_us;
     let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
     for (from, to) in pairs.filter(|(from, to)| from % zones == to % zones) {
-        let (from, to) = (super::machine::ip(from), super::machine::ip(to));
+        let from = super::machine::ip(from);
+        let to = super::machine::ip(to);
         net.set(from, to, |link| link.latency_us = (min / 4, max / 4));
     }
 }
@@ -136,7 +138,8 @@ impl World {
             GroupWorkload::new(plan, endpoints.clone(), findings.clone(), observer.clone())
         });
         let lifecycle = plan.lifecycle.as_ref().map(|lifecycle| {
-            let (endpoints, findings) = (endpoints.clone(), findings.clone());
+            let endpoints = endpoints.clone();
+            let findings = findings.clone();
             LifecycleWorkload::new((lifecycle, plan.seed), endpoints, findings, observer.clone())
         });
         let security = plan.security.as_ref().map(|security| {
@@ -144,25 +147,30 @@ impl World {
             SecurityWorkload::new((security, plan.seed), env, findings.clone(), observer.clone())
         });
         let kafka = plan.kafka.as_ref().map(|kafka| {
-            let (endpoints, findings) = (endpoints.clone(), findings.clone());
+            let endpoints = endpoints.clone();
+            let findings = findings.clone();
             KafkaWorkload::new((kafka, &plan), endpoints, findings, observer.clone())
         });
         let mqtt = plan.mqtt.as_ref().map(|mqtt| {
-            let (endpoints, findings) = (endpoints.clone(), findings.clone());
+            let endpoints = endpoints.clone();
+            let findings = findings.clone();
             MqttWorkload::new((mqtt, &plan), endpoints, findings, observer.clone())
         });
         let streams = plan.streams.as_ref().map(|streams| {
-            let (endpoints, findings) = (endpoints.clone(), findings.clone());
+            let endpoints = endpoints.clone();
+            let findings = findings.clone();
             let has_upgrades = !plan.upgrades_ms.is_empty();
             let observer = observer.clone();
             StreamsWorkload::new((streams, plan.seed), has_upgrades, endpoints, findings, observer)
         });
         let connectors = plan.connectors.as_ref().map(|connectors| {
-            let (endpoints, findings) = (endpoints.clone(), findings.clone());
+            let endpoints = endpoints.clone();
+            let findings = findings.clone();
             ConnectorsWorkload::new((connectors, plan.seed), endpoints, findings, observer.clone())
         });
         let schemas = plan.schemas.as_ref().map(|schemas| {
-            let (endpoints, findings) = (endpoints.clone(), findings.clone());
+            let endpoints = endpoints.clone();
+            let findings = findings.clone();
             SchemasWorkload::new((schemas, plan.seed), endpoints, findings, observer.clone())
         });
         Self {

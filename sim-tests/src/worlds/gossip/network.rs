@@ -60,7 +60,8 @@ impl Network {
 
     /// Samples the latency from one node to another, in microseconds.
     pub(super) fn latency(&mut self, from: usize, to: usize) -> u64 {
-        let (low, high) = (from.min(to) as u64, from.max(to) as u64);
+        let low = from.min(to) as u64;
+        let high = from.max(to) as u64;
         let mut link = self.seed ^ (low << 32 | high).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         link = (link ^ (link >> 31)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let own = ((link >> 32) * LATENCY_SPREAD) >> 32;
@@ -96,7 +97,8 @@ mod tests {
         let mut network = Network::new(7, 10);
         let times: Vec<_> = (0..20_000).map(|at| network.deliveries(at % 50, 60)[0]).collect();
         let arrived: Vec<u64> = times.iter().copied().flatten().collect();
-        let (least, most) = (arrived.iter().min(), arrived.iter().max());
+        let least = arrived.iter().min();
+        let most = arrived.iter().max();
         assert!(least >= Some(&500) && most <= Some(&5_000), "{least:?} {most:?}");
         let lost = times.len() - arrived.len();
         assert!(

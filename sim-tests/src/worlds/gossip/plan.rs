@@ -44,7 +44,8 @@ impl GossipPlan {
 
     /// Removes the faults that come after the run, or that strike a node that it lacks.
     pub(crate) fn prune_faults(&mut self) {
-        let (end, nodes) = ((WARM_UP + self.settings.duration).as_micros(), self.settings.nodes);
+        let end = (WARM_UP + self.settings.duration).as_micros();
+        let nodes = self.settings.nodes;
         self.faults.retain(|(at, what)| {
             u128::from(*at) < end && what.node().is_none_or(|node| node < nodes)
         });

@@ -56,8 +56,10 @@ impl ScheduledAction {
 /// Returns the actions of a run before healing, ordered by time.
 pub(super) fn expand(settings: &Settings) -> Vec<(u64, ScheduledAction)> {
     let mut rng = SimRng::new(settings.seed, 2);
-    let (from, duration) = (WARM_UP.as_micros() as u64, settings.duration.as_micros() as u64);
-    let (nodes, until) = (settings.nodes, from + duration);
+    let from = WARM_UP.as_micros() as u64;
+    let duration = settings.duration.as_micros() as u64;
+    let nodes = settings.nodes;
+    let until = from + duration;
     let mut actions = match settings.profile {
         Profile::Calm => calm(&mut rng, nodes, from, until),
         Profile::Third => third(&mut rng, nodes, from, until),
@@ -76,7 +78,8 @@ fn calm(rng: &mut SimRng, nodes: usize, from: u64, until: u64) -> Vec<(u64, Sche
         // Node 0 is a seed and stays up, so that a joining node always has a contact.
         let any = |rng: &mut SimRng| rng.range(1, nodes as u64 - 1) as usize;
         let shift = rng.range(0, SECOND);
-        let (leaver, victim) = (any(rng), any(rng));
+        let leaver = any(rng);
+        let victim = any(rng);
         actions.push((at + shift, ScheduledAction::Leave(leaver)));
         actions.push((at + shift + CALM_STEP, ScheduledAction::Join(leaver)));
         actions.push((at + shift + 2 * CALM_STEP, ScheduledAction::Kill(victim)));
@@ -108,7 +111,8 @@ fn third(rng: &mut SimRng, nodes: usize, from: u64, until: u64) -> Vec<(u64, Sch
 fn churn(rng: &mut SimRng, nodes: usize, from: u64, until: u64) -> Vec<(u64, ScheduledAction)> {
     let mut actions = Vec::new();
     let [storms, cuts, pauses, deaths, moves] = [(); 5].map(|()| rng.percent(60));
-    let (steps, any) = (rng.log_range(CHURN_STEP.0, CHURN_STEP.1), nodes as u64 - 1);
+    let steps = rng.log_range(CHURN_STEP.0, CHURN_STEP.1);
+    let any = nodes as u64 - 1;
     let mut at = from;
     loop {
         at += rng.range(steps / 2, steps * 2);

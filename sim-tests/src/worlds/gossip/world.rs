@@ -326,7 +326,8 @@ impl World {
     }
 
     fn input(&mut self, node: usize, input: GossipInput) {
-        let (began, wall) = (self.nodes[node].began, self.now / 1_000);
+        let began = self.nodes[node].began;
+        let wall = self.now / 1_000;
         let Some(machine) = &mut self.nodes[node].machine else { return };
         let now =
             Now { since_start: Time(self.now - began), wall: WallTime(1_700_000_000_000 + wall) };
@@ -361,7 +362,8 @@ impl World {
                 }
             }
             GossipEffect::Exchange { exchange, to, request } => {
-                let (to, run) = (node_at(to), self.nodes[node].run);
+                let to = node_at(to);
+                let run = self.nodes[node].run;
                 self.sent.0 += request.len() as u64;
                 if self.network.can_reach(node, to) && self.network.can_reach(to, node) {
                     // The connection handshake takes one round trip before the request is sent.
@@ -392,7 +394,8 @@ impl World {
                 let same = subject.disk == event.member && subject.machine.is_some();
                 let truth = GroundTruth { running_boot: same.then_some(subject.boot) };
                 let own = self.nodes[node].disk == event.member;
-                let (nodes, now) = (&self.nodes, self.now);
+                let nodes = &self.nodes;
+                let now = self.now;
                 let live = || {
                     let settled = |(_, node): &(usize, &Node)| {
                         node.machine.is_some() && node.began + UPTIME_MIN <= now
@@ -456,7 +459,8 @@ impl World {
             }
             ScheduledAction::Kill(node) => {
                 if self.nodes[node].machine.is_some() {
-                    let (disk, boot) = (self.nodes[node].disk, self.nodes[node].boot);
+                    let disk = self.nodes[node].disk;
+                    let boot = self.nodes[node].boot;
                     self.stop(node);
                     let knows = |other: &Node| {
                         let member = other.machine.as_ref().and_then(|own| own.member(disk));

@@ -129,7 +129,8 @@ impl World {
             if self.is_corrupt_by_name(&client::dead_letters_name(topic)) {
                 self.ctx.history().dead_letters.mark_corrupt(topic);
             }
-            let (ctx, from) = (self.ctx.clone(), self.dead_letter_offsets.get(&topic).copied());
+            let ctx = self.ctx.clone();
+            let from = self.dead_letter_offsets.get(&topic).copied();
             let poll = async move {
                 client::refresh_start_offset(&ctx, topic).await;
                 let mut http = HttpClient::default();
@@ -149,7 +150,9 @@ impl World {
     /// Counts the activity that no client counts: expiry, filtering, retention and dead-lettering.
     fn count_activity(&self, read_back: &ReadBackByTopic) {
         let mut history = self.ctx.history();
-        let (mut expired, mut filtered, mut retention_removed) = (0, 0, 0);
+        let mut expired = 0;
+        let mut filtered = 0;
+        let mut retention_removed = 0;
         for message in history.published.values() {
             let Some((_, offset)) = message.position() else { continue };
             let read = read_back.get(&message.topic);

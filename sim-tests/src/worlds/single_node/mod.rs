@@ -82,7 +82,8 @@ pub(crate) struct Outcome {
 /// Runs a plan on this thread, including the final checks.
 pub(crate) fn run(plan: &NodePlan, options: RunOptions) -> Outcome {
     let (event_log, findings) = options.observers();
-    let (until, trace) = (options.until, SimTrace::new(event_log, findings.clone(), options));
+    let until = options.until;
+    let trace = SimTrace::new(event_log, findings.clone(), options);
     let runtime = Runtime::with_seed_and_config(plan.seed, madsim::Config::default());
     let world = World::run(plan.clone(), findings.clone(), trace.clone(), until);
     let mut outcome =
@@ -143,7 +144,8 @@ impl World {
             .build();
         let address = "10.0.2.1".parse().expect("the address is valid");
         let verifier = Handle::current().create_node().name("judge").ip(address).build();
-        let (tolerance_ms, topic_plans) = (plan.tolerance_ms(), plan.keeping.clone());
+        let tolerance_ms = plan.tolerance_ms();
+        let topic_plans = plan.keeping.clone();
         let history = History { tolerance_ms, topic_plans, ..History::default() };
         let ctx = ClientContext::new(history, findings.clone(), trace, process.starts());
         let mut world = Self {
@@ -258,8 +260,10 @@ impl World {
 
     async fn inject(&mut self, action: FaultKind) {
         self.ctx.trace.log_world(&format!("{action:?}"));
-        let (class, mut allowed) = (action.class(), true);
-        let (net, id) = (madsim::net::NetSim::current(), self.node.id());
+        let class = action.class();
+        let mut allowed = true;
+        let net = madsim::net::NetSim::current();
+        let id = self.node.id();
         match action {
             FaultKind::Crash { down_ms } => {
                 self.restart(Duration::from_millis(down_ms), false).await
@@ -378,7 +382,8 @@ impl World {
         self.outcome.activity = history.activity.clone();
         self.outcome.starts = self.process.starts().load(Ordering::Relaxed);
         self.outcome.simulated = self.started_at.elapsed();
-        let (stored, seen) = (self.outcome.stored, self.outcome.seen);
+        let stored = self.outcome.stored;
+        let seen = self.outcome.seen;
         let (stored_min, seen_min) = self.messages_min();
         if stored < stored_min || seen < seen_min {
             self.outcome.vacuous = Some(format!("{stored} messages stored, {seen} seen"));

@@ -97,12 +97,13 @@ impl Process {
             ..ShardOptions::default()
         };
         let cluster = Cluster::alone(ADDRESS, (ADDRESS.ip(), 9070).into());
-        let (archive, entropy) =
-            (self.object_store.as_ref().map(|store| store.archive(false)), self.entropy());
+        let archive = self.object_store.as_ref().map(|store| store.archive(false));
+        let entropy = self.entropy();
         let options = Options { name, shards, cluster, budget, archive, entropy };
         let sockets =
             self.net.bind(ADDRESS).expect("the previous process has released the address");
-        let (disk, trace) = (self.disk.clone(), Arc::new(self.trace.clone()) as SharedObserver);
+        let disk = self.disk.clone();
+        let trace = Arc::new(self.trace.clone()) as SharedObserver;
         let started = start(EncryptedDisk::plain(disk), clock, trace, sockets, options).await;
         let node = match started {
             Ok(node) => node,

@@ -81,7 +81,8 @@ impl World {
     }
 
     fn check_files(&self, store: &SegmentStore) -> Result<(), String> {
-        let (model, stats) = (self.model(), store.stats());
+        let model = self.model();
+        let stats = store.stats();
         let mut files = self.volume.lengths();
         // The active log file is empty, and unknown to the index, if its first write was rejected.
         let empty_log = self.volume.last_log_file().filter(|(_, length)| *length == 0);
@@ -89,7 +90,8 @@ impl World {
         for (name, _) in &files {
             let entries = self.volume.entries_in(name, &PARTITIONS);
             if let Some(one) = entries.iter().find(|one| !model.holds(one.partition, &one.record)) {
-                let (partition, index) = (one.partition, one.record.header().index);
+                let partition = one.partition;
+                let index = one.record.header().index;
                 return Err(format!("{name} holds the deleted entry {index} of {partition}"));
             }
         }

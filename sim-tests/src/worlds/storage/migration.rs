@@ -38,7 +38,8 @@ impl World {
 
     /// Stores the model's entries in the earlier format. Returns those that it has corrupted.
     fn store_legacy_entries(&self, model: &Model) -> EntrySet {
-        let (mut corrupt, has_corruption) = (EntrySet::new(), self.percent(50));
+        let mut corrupt = EntrySet::new();
+        let has_corruption = self.percent(50);
         for (&partition, log) in &model.partitions {
             let mut block_end = 0;
             for (&index, record) in &log.entries {

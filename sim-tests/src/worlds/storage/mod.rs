@@ -55,7 +55,8 @@ pub(crate) fn run(plan: &StoragePlan, options: RunOptions) -> Outcome {
     crate::panics::catch(&world.findings, || world.run());
     let mut counts = std::mem::take(&mut world.state().counts);
     counts.insert(StorageEvent::PartialWrite, world.volume.partial_writes());
-    let (chain, steps) = (world.event_log().chain(), elapsed().as_millis() as u64);
+    let chain = world.event_log().chain();
+    let steps = elapsed().as_millis() as u64;
     Outcome { counts, violations: world.findings.violations(), chain, steps }
 }
 

@@ -60,7 +60,8 @@ impl Model {
     /// Fails with the first difference between this model and what a store was found to hold.
     pub(super) fn compare(&self, found: &Self) -> Result<(), String> {
         if !self.partitions.keys().eq(found.partitions.keys()) {
-            let (expected, found) = (self.partitions.keys(), found.partitions.keys());
+            let expected = self.partitions.keys();
+            let found = found.partitions.keys();
             return Err(format!(
                 "the partitions are {} instead of {}",
                 wording::list(found),
@@ -72,7 +73,8 @@ impl Model {
             expected.compare(found).map_err(|detail| format!("partition {partition}: {detail}"))?;
         }
         if self.changes != found.changes {
-            let (expected, found) = (self.changes.keys(), found.changes.keys());
+            let expected = self.changes.keys();
+            let found = found.changes.keys();
             return Err(format!(
                 "the metadata entries ({}) differ from those of the model ({})",
                 wording::list(found),
@@ -123,7 +125,8 @@ impl PartitionModel {
             let all = self.entries.keys().chain(found.entries.keys());
             let differing: BTreeSet<&u64> =
                 all.filter(|&index| self.entries.get(index) != found.entries.get(index)).collect();
-            let (expected, found) = (self.ranges(), found.ranges());
+            let expected = self.ranges();
+            let found = found.ranges();
             let describe = |(start, end): (u64, u64)| format!("{start}..{end}");
             return Err(format!(
                 "the store has the entries {}, and the model has {}; they differ at {}",
@@ -211,7 +214,8 @@ mod tests {
             Batch { metadata: vec![write], ..Batch::default() }
         };
         let recover = |kept: &[usize]| {
-            let (mut history, mut found) = (History::new(Model::default()), Model::default());
+            let mut history = History::new(Model::default());
+            let mut found = Model::default();
             for number in 0..3 {
                 history.begin_write(&batch(number));
                 history.on_written();

@@ -37,9 +37,11 @@ pub(super) fn read_all(store: &SegmentStore) -> Result<Model, String> {
 
 /// Reads everything but the entries of partitions.
 fn read_values(store: &SegmentStore) -> Result<Model, ReadError> {
-    let (mut found, listed) = (Model::default(), store.partitions());
+    let mut found = Model::default();
+    let listed = store.partitions();
     for &partition in PARTITIONS.iter().chain(&listed) {
-        let (checkpoint, accepted) = (store.checkpoint(partition)?, store.accepted(partition)?);
+        let checkpoint = store.checkpoint(partition)?;
+        let accepted = store.accepted(partition)?;
         if listed.contains(&partition) || checkpoint.is_some() || accepted.is_some() {
             let log = PartitionModel { entries: BTreeMap::new(), checkpoint, accepted };
             found.partitions.insert(partition, log);
@@ -64,7 +66,8 @@ fn read_entries(
     store: &SegmentStore,
     partition: PartitionId,
 ) -> Result<BTreeMap<u64, Record>, String> {
-    let (mut entries, mut from) = (BTreeMap::new(), EntryIndex(0));
+    let mut entries = BTreeMap::new();
+    let mut from = EntryIndex(0);
     loop {
         let page = store.scan(partition, from, usize::MAX).map_err(|error| error.to_string())?;
         if page.is_empty() {
@@ -94,7 +97,8 @@ pub(super) fn check_sample(
 ) -> Result<(), String> {
     let model = versions().swap_remove(0);
     let end = model.changes.last_key_value().map_or(1, |(last, _)| last + 1);
-    let (from, bytes_max) = (rng.range(0, end), rng.pick(&BYTE_LIMITS));
+    let from = rng.range(0, end);
+    let bytes_max = rng.pick(&BYTE_LIMITS);
     let expected = |model: &Arc<Model>| {
         let changes = model.changes.range(from..).map(|(at, one)| (ChangeIndex(*at), one.clone()));
         within(changes, bytes_max, |(_, bytes)| bytes.len())
@@ -116,8 +120,10 @@ pub(super) fn check_sample(
 
     let first = if rng.percent(50) { start } else { rng.range(start, end) };
     let below = if rng.percent(50) { end } else { rng.range(first, end) };
-    let (first, below) = (EntryIndex(first), EntryIndex(below));
-    let (oldest, newest) = (log.entries[&start].header(), log.entries[&(end - 1)].header());
+    let first = EntryIndex(first);
+    let below = EntryIndex(below);
+    let oldest = log.entries[&start].header();
+    let newest = log.entries[&(end - 1)].header();
     let from = Offset(rng.range(oldest.offset.0.saturating_sub(2), newest.offset.0 + 2));
     let count_max = rng.pick(&[1, 2, 5, usize::MAX]);
     let range = ReadRange { partition, from, first, below, count_max, bytes_max };
@@ -309,7 +315,8 @@ fn read_each(
     for (start, end) in log.ranges() {
         let entries = log.entries.range(start..end);
         for (&index, record) in entries.filter(|(_, record)| record.header().is_message) {
-            let (first, below) = (EntryIndex(start), EntryIndex(end));
+            let first = EntryIndex(start);
+            let below = EntryIndex(end);
             let from = Offset(record.header().offset.0 + index % record.count());
             let range =
                 ReadRange { partition, from, first, below, count_max: 3, bytes_max: usize::MAX };
@@ -348,7 +355,8 @@ fn within<T>(
     bytes_max: usize,
     size: impl Fn(&T) -> usize,
 ) -> Vec<T> {
-    let (mut taken, mut bytes) = (Vec::new(), 0);
+    let mut taken = Vec::new();
+    let mut bytes = 0;
     for item in items {
         bytes += size(&item);
         if bytes > bytes_max && !taken.is_empty() {

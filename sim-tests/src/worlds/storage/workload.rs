@@ -46,8 +46,11 @@ impl LogBounds {
     /// A write of the checkpoint that also trims the log to these bounds.
     fn write(self, partition: PartitionId) -> WriteBatch {
         let bytes: Bytes = [self.start, self.head].into_iter().flat_map(u64::to_be_bytes).collect();
-        let (applied, from) = (EntryIndex(self.head - 1), EntryIndex(self.head));
-        let checkpoint = Some(Checkpoint { applied, from, bytes });
+        let checkpoint = Some(Checkpoint {
+            applied: EntryIndex(self.head - 1),
+            from: EntryIndex(self.head),
+            bytes,
+        });
         WriteBatch { checkpoint, cut: Some(EntryIndex(self.start)), ..WriteBatch::of(partition) }
     }
 }
@@ -103,7 +106,8 @@ impl Workload {
     fn store(&mut self, partition: PartitionId, log: &PartitionModel, deletes: bool) -> WriteBatch {
         let LogBounds { start, head } = LogBounds::of(log);
         let end = log.entries.last_key_value().map_or(head, |(last, _)| head.max(last + 1));
-        let (epoch, empty) = (log.accepted.unwrap_or(Epoch(1)), WriteBatch::of(partition));
+        let epoch = log.accepted.unwrap_or(Epoch(1));
+        let empty = WriteBatch::of(partition);
         let previous = |index: u64| log.entries.get(&(index - 1)).filter(|_| index > head);
         let missing = (start..head).find(|index| !log.entries.contains_key(index));
         if let Some(first) = missing.filter(|_| !deletes && self.rng.percent(50)) {
@@ -119,8 +123,12 @@ impl Workload {
                 let from = self.rng.range(head.max(end.saturating_sub(12)), end);
                 let indexes = from..from + self.rng.range(0, 3);
                 let records = self.records(partition, epoch.next(), indexes, previous(from));
-                let (accepted, cut_after) = (Some(epoch.next()), Some(EntryIndex(from - 1)));
-                WriteBatch { accepted, cut_after, records, ..empty }
+                WriteBatch {
+                    accepted: Some(epoch.next()),
+                    cut_after: Some(EntryIndex(from - 1)),
+                    records,
+                    ..empty
+                }
             }
             // A trim.
             12..=25 => {
@@ -131,7 +139,8 @@ impl Workload {
             26..=29 => {
                 let start = self.rng.range(start, end + 20);
                 let bounds = LogBounds { start, head: start + self.rng.range(0, 12) };
-                let (accepted, cut_after) = (Some(epoch.next()), Some(EntryIndex(0)));
+                let accepted = Some(epoch.next());
+                let cut_after = Some(EntryIndex(0));
                 WriteBatch { accepted, cut_after, ..bounds.write(partition) }
             }
             // A repair, which writes identical entries again.
@@ -157,7 +166,8 @@ impl Workload {
         indexes: Range<u64>,
         previous: Option<&Record>,
     ) -> Vec<Record> {
-        let (mut previous, mut records) = (previous.cloned(), Vec::new());
+        let mut previous = previous.cloned();
+        let mut records = Vec::new();
         for index in indexes {
             let mut header = fixed_header(epoch, index);
             if let Some(previous) = &previous {
@@ -194,15 +204,16 @@ impl Workload {
         let sizes = if is_large { (66_000, 280_000) } else { (1, 300) };
         let payload = self.value(sizes.0, sizes.1);
         let id = self.serial.to_string().parse().expect("a number is a valid message ID");
-        let (key, content_type, headers) = (None, None, Vec::new());
-        let envelope = Envelope { id, key, sequence: None, content_type, headers };
+        let envelope =
+            Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
         Record::seal(partition, header, &Body::Message(Draft { envelope, payload }))
     }
 
     fn metadata(&mut self, model: &Model) -> Vec<MetadataWrite> {
         let start = model.changes.first_key_value().map_or(1, |(first, _)| *first);
         let end = model.changes.last_key_value().map_or(1, |(last, _)| last + 1);
-        let (within, value) = (ChangeIndex(self.rng.range(start, end)), self.value(1, 600));
+        let within = ChangeIndex(self.rng.range(start, end));
+        let value = self.value(1, 600);
         match self.rng.range(0, 9) {
             0 => vec![MetadataWrite::Truncate(within), MetadataWrite::Entry(within, value)],
             1 => vec![MetadataWrite::Cell(CELLS[3], value), MetadataWrite::Purge(within)],
@@ -221,9 +232,10 @@ impl Workload {
 /// The header of a backfilled entry, or of the one at the head. It depends only on the index, so
 /// offsets and times are consistent across the gap between them.
 fn fixed_header(epoch: Epoch, index: u64) -> Header {
-    let (offset, time) = (Offset(index - index.div_ceil(4)), WallTime(index / 2));
-    let (is_message, timing) = (!index.is_multiple_of(4), Timing::default());
-    Header { epoch, index: EntryIndex(index), offset, time, is_message, timing }
+    let offset = Offset(index - index.div_ceil(4));
+    let time = WallTime(index / 2);
+    let is_message = !index.is_multiple_of(4);
+    Header { epoch, index: EntryIndex(index), offset, time, is_message, timing: Timing::default() }
 }
 
 /// Returns a write that trims a log to its current start, and so deletes none of its entries.

@@ -72,7 +72,8 @@ impl Cluster {
         &mut self,
         partitions: i32,
     ) -> anyhow::Result<(String, String)> {
-        let (topic, replicas) = (format!("bench-{}", self.created), self.pids().count());
+        let topic = format!("bench-{}", self.created);
+        let replicas = self.pids().count();
         let wanted = CreatableTopic::default()
             .with_name(name(&topic))
             .with_num_partitions(partitions)
@@ -130,7 +131,8 @@ impl Cluster {
         &self,
         find: impl Fn(&MetadataResponse) -> Option<T>,
     ) -> anyhow::Result<T> {
-        let (started, request) = (Instant::now(), MetadataRequest::default().with_topics(None));
+        let started = Instant::now();
+        let request = MetadataRequest::default().with_topics(None);
         loop {
             let metadata = async { self.connect().await?.call(&request, METADATA_VERSION).await };
             let metadata = metadata.await;

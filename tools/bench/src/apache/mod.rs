@@ -49,9 +49,11 @@ async fn compare(folder: &Path, nodes: usize, time: Duration) -> anyhow::Result<
     println!("\nNodes: {nodes}. Ratios to the first broker are in brackets.\n");
     println!("| Broker | Records | Produce/s | Of append | Fetch/s | Disk, B | Replication, B |");
     println!("|---|---|---|---|---|---|---|");
-    let (mut references, mut totals) = (Vec::new(), Vec::new());
+    let mut references = Vec::new();
+    let mut totals = Vec::new();
     for broker in brokers()? {
-        let (mut cluster, name) = (Cluster::start(folder, broker, nodes).await?, broker.name());
+        let mut cluster = Cluster::start(folder, broker, nodes).await?;
+        let name = broker.name();
         for (number, case) in CASES.iter().enumerate() {
             let own = measure(&mut cluster, case, time).await?;
             references.push(own);
@@ -99,7 +101,8 @@ fn cell(own: f64, reference: f64) -> String {
 async fn measure(cluster: &mut Cluster, case: &Case, time: Duration) -> anyhow::Result<Round> {
     let mut best = 0.0;
     for _ in 0..WARM_UP_ROUNDS_MAX {
-        let (started, compiled) = (Instant::now(), cluster.compiler_seconds()?);
+        let started = Instant::now();
+        let compiled = cluster.compiler_seconds()?;
         let rate = round(cluster, case, time).await?.produce;
         let compiling = (cluster.compiler_seconds()? - compiled) / started.elapsed().as_secs_f64();
         if compiled == 0.0 || rate < best * STEADY_GAIN && compiling < COMPILING_SHARE_MAX {
@@ -138,9 +141,11 @@ async fn round(cluster: &mut Cluster, case: &Case, time: Duration) -> anyhow::Re
 /// Fills new topics, reads them, and deletes them.
 async fn attempt(cluster: &mut Cluster, case: &Case, time: Duration) -> anyhow::Result<Round> {
     let workload = Workload::prepare(cluster, case).await?;
-    let (written, network) = (cluster.written_bytes()?, usage::loopback_bytes()?);
+    let written = cluster.written_bytes()?;
+    let network = usage::loopback_bytes()?;
     let produced = workload.produce(time).await?;
-    let (records, sent) = (produced.records as f64, produced.bytes as f64);
+    let records = produced.records as f64;
+    let sent = produced.bytes as f64;
     let disk = (cluster.written_bytes()? - written) / records;
     let replication = ((usage::loopback_bytes()? - network) as f64 - sent) / records;
     let fetch = workload.fetch(time / 2).await?;

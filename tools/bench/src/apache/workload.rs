@@ -81,11 +81,14 @@ impl Workload {
     }
 
     pub(super) async fn produce(&self, time: Duration) -> anyhow::Result<Produced> {
-        let (started, mut records, mut bytes) = (Instant::now(), 0, 0);
+        let started = Instant::now();
+        let mut records = 0;
+        let mut bytes = 0;
         let tasks = self.targets.iter().map(|it| it.clone().produce(started + time));
         for result in tasks.collect::<JoinSet<_>>().join_all().await {
             let (batches, sent) = result?;
-            (records, bytes) = (records + batches * self.batch, bytes + sent);
+            records = records + batches * self.batch;
+            bytes = bytes + sent;
         }
         Ok(Produced { records, bytes, seconds: started.elapsed().as_secs_f64() })
     }
@@ -106,12 +109,16 @@ impl Target {
     /// Returns the number of stored batches, and the bytes that were sent.
     async fn produce(self: Arc<Self>, until: Instant) -> anyhow::Result<(usize, usize)> {
         let mut connection = KafkaConnection::open(&self.leader).await?;
-        let (mut sent, mut answered, mut stored, mut bytes) = (0, 0, 0, 0);
+        let mut sent = 0;
+        let mut answered = 0;
+        let mut stored = 0;
+        let mut bytes = 0;
         loop {
             while sent - answered < IN_FLIGHT && Instant::now() < until {
                 let request = &self.requests[sent % self.requests.len()];
                 connection.write(request).await?;
-                (sent, bytes) = (sent + 1, bytes + request.len());
+                sent = sent + 1;
+                bytes = bytes + request.len();
             }
             if sent == answered {
                 return Ok((stored, bytes));

@@ -46,7 +46,9 @@ fn apply(view: &mut View, change: &Change) {
 }
 
 fn main() {
-    let (mut view, before, start) = (View::default(), resident_kib(), Instant::now());
+    let mut view = View::default();
+    let before = resident_kib();
+    let start = Instant::now();
     apply(&mut view, &Change::Found { cluster: ClusterId(1) });
     (1..=NODES).for_each(|disk| apply(&mut view, &registration(disk, 1)));
     for topic in 0..TOPICS {
@@ -54,7 +56,8 @@ fn main() {
         let config = TopicConfig { partitions: PARTITIONS, ..TopicConfig::default() };
         apply(&mut view, &Change::CreateTopic { name, config });
     }
-    let (partitions, kib) = (view.partitions.len(), resident_kib() - before);
+    let partitions = view.partitions.len();
+    let kib = resident_kib() - before;
     println!(
         "{partitions} partitions on {NODES} nodes: {kib} KiB, created in {:?}",
         start.elapsed()
@@ -86,7 +89,8 @@ fn main() {
     println!("decommission: {:?}", start.elapsed());
     let start = Instant::now();
     let snapshot = view.snapshot();
-    let (bytes, encode_time) = (snapshot.len(), start.elapsed());
+    let bytes = snapshot.len();
+    let encode_time = start.elapsed();
     let start = Instant::now();
     let restored = View::restore(&snapshot).expect("a fresh snapshot decodes");
     println!(

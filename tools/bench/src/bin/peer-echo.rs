@@ -75,12 +75,14 @@ async fn compare(peer: SocketAddr, plain: SocketAddr, duration: Duration) {
     let (peers, _inbound) = start(2).await;
     println!("  bytes  window     calls/s      MB/s   plain/s    vs plain");
     for (bytes, window) in WORKLOADS {
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        let mut ours = Vec::new();
+        let mut theirs = Vec::new();
         for _ in 0..ROUNDS {
             ours.push(call(&peers, peer, (bytes, window), duration).await);
             theirs.push(echo(plain, (bytes, window), duration).await);
         }
-        let (ours, theirs) = (median(ours), median(theirs));
+        let ours = median(ours);
+        let theirs = median(theirs);
         let megabytes = ours * bytes as f64 / 1e6;
         let ratio = ours / theirs;
         println!(
@@ -105,7 +107,8 @@ async fn call(
     let started = Instant::now();
     let mut callers = Vec::new();
     for _ in 0..window {
-        let (peers, body) = (peers.clone(), body.clone());
+        let peers = peers.clone();
+        let body = body.clone();
         callers.push(tokio::spawn(async move {
             let mut done = 0_u64;
             while started.elapsed() < duration {
@@ -135,7 +138,8 @@ async fn echo(to: SocketAddr, (bytes, window): (usize, usize), duration: Duratio
         // Each credit allows one body in flight. The credits end when the reader stops.
         while credits.recv().await.is_some() && writer.write_all(&body).await.is_ok() {}
     });
-    let (mut done, mut back) = (0_u64, vec![0; bytes]);
+    let mut done = 0_u64;
+    let mut back = vec![0; bytes];
     for _ in 0..window {
         credit.send(()).await.expect("the writer is running");
     }

@@ -154,7 +154,8 @@ fn noise(bytes: usize) -> Vec<u8> {
 /// Measures one sample, in messages per second.
 fn sample(method: &mut dyn WriteMethod, messages: &[u8], batch: usize) -> BenchResult<f64> {
     method.wait_idle()?;
-    let (begin, mut count) = (Instant::now(), 0);
+    let begin = Instant::now();
+    let mut count = 0;
     while begin.elapsed() < SAMPLE_DURATION {
         method.write(messages)?;
         count += batch;

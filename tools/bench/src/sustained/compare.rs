@@ -54,7 +54,8 @@ impl Comparison {
         let mut baselines: Vec<Option<f64>> = vec![None; names.len()];
         print_header("system", &names);
         if has_append {
-            let (data, duration) = (settings.data_dir()?, settings.duration.min(APPEND_TIME));
+            let data = settings.data_dir()?;
+            let duration = settings.duration.min(APPEND_TIME);
             let rate = append::rate(data.path(), BATCH, PAYLOAD_BYTES, duration)?;
             baselines[0] = Some(rate);
             print_rate("append + fdatasync", rate, &baselines);

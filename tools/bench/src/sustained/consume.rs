@@ -31,7 +31,8 @@ pub(super) async fn measure<S: System>(
     let preloaded = Load::of(TOPICS, BATCH).run(system, Limit::RequestsPerConnection(requests));
     let messages = preloaded.await?.messages;
     // The clock includes subscribing, because a server may start to read the backlog then.
-    let (meter, started) = (Meter::start(pids)?, Instant::now());
+    let meter = Meter::start(pids)?;
+    let started = Instant::now();
     let mut tasks = Vec::new();
     for topic in 0..TOPICS {
         let reader = system.reader(topic, StartPosition::Earliest).await?;
@@ -44,7 +45,8 @@ pub(super) async fn measure<S: System>(
 /// Consumes exactly `expected` messages, and waits until the server reports an empty backlog.
 async fn drain<R: Reader>(mut reader: R, expected: usize) -> anyhow::Result<Histogram<u64>> {
     let mut latencies = Histogram::<u64>::new(DIGITS)?;
-    let (mut received, mut since) = (0, Instant::now());
+    let mut received = 0;
+    let mut since = Instant::now();
     while received < expected {
         let count = reader.receive_count().await?;
         if count == 0 {

@@ -73,7 +73,8 @@ pub(crate) fn run(folder: &Path, names: &[&str]) -> anyhow::Result<()> {
     if cases.is_empty() {
         cases.extend(CASES.into_iter().filter(|(_, case)| !matches!(case, Case::Delivery)));
     }
-    let (settings, runtime) = (Settings::from_env(folder)?, runtime()?);
+    let settings = Settings::from_env(folder)?;
+    let runtime = runtime()?;
     for (name, case) in cases {
         println!("\n### {name}\n");
         runtime.block_on(run_case(&settings, case)).with_context(|| format!("{name} failed"))?;

@@ -49,7 +49,8 @@ async fn restart(
     stored: f64,
     stopping: Instant,
 ) -> anyhow::Result<Node> {
-    let (stop_time, started) = (stopping.elapsed().as_secs_f64(), Instant::now());
+    let stop_time = stopping.elapsed().as_secs_f64();
+    let started = Instant::now();
     let node = start()?;
     let mut connection = Connection::open(&node.address).await?;
     for topic in 0..TOPICS {

@@ -28,7 +28,9 @@ pub(super) async fn run(settings: &Settings, load: Load) -> anyhow::Result<()> {
     nodes.create_topics(&json!({"retention_bytes": RETENTION_BYTES})).await?;
     print_header("time", &["first period"]);
     let period = settings.duration * 2;
-    let (mut rates, mut written, mut bytes) = (Vec::<f64>::new(), 0.0, 0);
+    let mut rates = Vec::<f64>::new();
+    let mut written = 0.0;
+    let mut bytes = 0;
     for number in 1..=PERIODS {
         let measurement = Workload::Publish(load).measure(&nodes, &[node.pid()], period).await?;
         rates.push(measurement.load.rate());

@@ -59,6 +59,7 @@ async fn at_half_of_peak<S: System>(
     let meter = Meter::start(pids)?;
     let result = latency::open_loop(system, load, peak / 2.0, duration, is_subscribed).await?;
     let latencies = result.delivered.unwrap_or(result.stored.latencies);
-    let (messages, elapsed) = (result.stored.messages, result.stored.elapsed);
+    let messages = result.stored.messages;
+    let elapsed = result.stored.elapsed;
     meter.finish(LoadResult { messages, elapsed, latencies })
 }

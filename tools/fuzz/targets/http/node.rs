@@ -85,7 +85,8 @@ impl World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        let (node, client) = (self.node.id(), self.client.id());
+        let node = self.node.id();
+        let client = self.client.id();
         // Blocked tasks release their resources only when their simulated machine is killed.
         self.runtime.block_on(async {
             Handle::current().kill(node);
@@ -118,8 +119,7 @@ impl Clock for WorldClock {
     fn now(&self) -> Now {
         let elapsed_ms =
             u64::try_from(self.0.elapsed().as_millis()).expect("elapsed time fits in u64");
-        let (since_start, wall) = (Time(0) + self.0.elapsed(), WallTime(EPOCH_MS + elapsed_ms));
-        Now { since_start, wall }
+        Now { since_start: Time(0) + self.0.elapsed(), wall: WallTime(EPOCH_MS + elapsed_ms) }
     }
 
     fn moment(&self, time: Time) -> Instant {

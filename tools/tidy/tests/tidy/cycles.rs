@@ -80,7 +80,8 @@ fn imports(sources: &[Source], folder: &str) -> Graph {
 }
 
 fn reaches(graph: &Graph, from: &str, to: &str) -> bool {
-    let (mut pending, mut seen) = (vec![from], BTreeSet::new());
+    let mut pending = vec![from];
+    let mut seen = BTreeSet::new();
     while let Some(module) = pending.pop() {
         if seen.insert(module) {
             pending.extend(graph.get(module).into_iter().flatten().map(|(next, _)| next.as_str()));

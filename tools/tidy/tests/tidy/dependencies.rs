@@ -172,7 +172,8 @@ fn tables(parent: &Table, target: Option<&str>) -> Vec<Dependency> {
     let mut all = Vec::new();
     for (kind, for_tests) in kinds {
         for name in parent.get(kind).and_then(Value::as_table).into_iter().flat_map(Table::keys) {
-            let (name, target) = (name.clone(), target.map(str::to_owned));
+            let name = name.clone();
+            let target = target.map(str::to_owned);
             all.push(Dependency { name, for_tests, target });
         }
     }

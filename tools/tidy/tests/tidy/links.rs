@@ -53,7 +53,8 @@ fn anchors(text: &str) -> BTreeSet<String> {
     for heading in outside(text, "```").lines().filter(|line| line.starts_with('#')) {
         let mut anchor = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         anchor.retain(|c| c.is_alphanumeric() || c == '-' || c == '_');
-        let (mut unique, mut repeats) = (anchor.clone(), 0);
+        let mut unique = anchor.clone();
+        let mut repeats = 0;
         while !found.insert(unique) {
             repeats += 1;
             unique = format!("{anchor}-{repeats}");

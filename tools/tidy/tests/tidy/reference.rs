@@ -57,7 +57,8 @@ fn unmatched_bugs(product: &BTreeSet<&str>, table: &BTreeSet<&str>) -> Vec<Strin
 
 #[test]
 fn options_and_metrics_are_documented() {
-    let (configuration, metrics) = (read(CONFIGURATION), read(METRICS));
+    let configuration = read(CONFIGURATION);
+    let metrics = read(METRICS);
     let tables = [
         "server/src/config/general_options.rs",
         "server/src/config/s3.rs",

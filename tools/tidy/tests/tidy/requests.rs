@@ -53,8 +53,8 @@ fn requests_are_decoded_within_bounds() {
 #[test]
 fn detects_unbounded_decoding() {
     let count = |path, text| count_violations(bounded_decoding, path, text);
-    let (handler, decoder) =
-        ("server/http/src/api/a.rs", "server/http/src/api/codec/decode/mod.rs");
+    let handler = "server/http/src/api/a.rs";
+    let decoder = "server/http/src/api/codec/decode/mod.rs";
     assert_eq!(count(handler, "let a = serde_json::from_slice(body);"), 1);
     assert_eq!(count(decoder, "let a = serde_json::from_slice(body);"), 0);
     assert_eq!(count(handler, "fn f(body: Json<A>) {}"), 1);

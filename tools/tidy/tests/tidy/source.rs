@@ -174,7 +174,8 @@ fn literal(rest: &str, quote: char) -> usize {
 }
 
 fn block_comment(rest: &str) -> usize {
-    let (mut depth, mut at) = (0, 0);
+    let mut depth = 0;
+    let mut at = 0;
     while at < rest.len() {
         let tail = &rest.as_bytes()[at..];
         if tail.starts_with(b"/*") {

@@ -161,7 +161,8 @@ impl Subscriber {
         priority: Priority,
         deadline: Time,
     ) {
-        let (offset, attempt) = (token.offset, self.cursor.attempts(token.offset));
+        let offset = token.offset;
+        let attempt = self.cursor.attempts(token.offset);
         let is_unread = self.is_inherited(offset)
             && !self.cursor.contains(offset)
             && !self.is_tracked(offset)
@@ -188,7 +189,8 @@ impl Subscriber {
 
     /// Whether a member may acknowledge the message; `None` outside a group.
     pub(in crate::broker::delivery) fn accepts_member_ack(&self, token: AckToken) -> Option<bool> {
-        let (keys, offset) = (self.keys.as_deref()?, token.offset);
+        let keys = self.keys.as_deref()?;
+        let offset = token.offset;
         if keys.inherited.contains(&offset) {
             return Some(keys.inherited.first() == Some(&offset));
         }

@@ -174,7 +174,8 @@ impl Subscriber {
         cursor: Cursor,
         leader_epoch: Epoch,
     ) -> Self {
-        let (id, owner) = (&subscription.id, cursor.ownership().assignment.owner);
+        let id = &subscription.id;
+        let owner = cursor.ownership().assignment.owner;
         Self {
             consumer: owner.map_or_else(|| id.clone(), |owner| id.member(owner)),
             serial: 0,
@@ -421,8 +422,13 @@ impl Subscriber {
         let backoff = backoff.unwrap_or_else(|| delivery.pause(number));
         let after = WallTime(now.0.saturating_add(backoff.as_millis() as u64));
         let due = if backoff.is_zero() { WallTime(0) } else { after };
-        let (attempt, priority) = (number, lease.priority);
-        let parked = ParkedRetry { attempt, priority, due, committed: false, rejected };
+        let parked = ParkedRetry {
+            attempt: number,
+            priority: lease.priority,
+            due,
+            committed: false,
+            rejected,
+        };
         self.parked.insert(offset, parked);
         self.retried_at = now;
         if backoff.is_zero() {

@@ -279,8 +279,10 @@ mod tests {
                 priorities.insert(Offset(offset), priority);
             }
             let mut subscriber = subscriber(Cursor::at(ChangeIndex(1), Offset(0)));
-            let (end, delayed) = (Offset(numbers.len() as u64), &BTreeSet::new());
-            let (mut delivered, mut below) = (Vec::new(), 0);
+            let end = Offset(numbers.len() as u64);
+            let delayed = &BTreeSet::new();
+            let mut delivered = Vec::new();
+            let mut below = 0;
             for trim in trims {
                 let log = LogIndex { end, delayed, priorities: &priorities };
                 for range in subscriber.reserve(log, (1, PullOrigin::default()), Time(0)) {

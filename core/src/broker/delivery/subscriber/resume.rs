@@ -27,7 +27,8 @@ impl Subscriber {
                         .is_reached(self.leases.len(), WINDOW_MESSAGES_MAX) =>
                 {
                     let left = Duration::from_millis(until.0.saturating_sub(now.cluster.0));
-                    let (deadline, priority) = (now.time + left, priorities.priority_of(offset));
+                    let deadline = now.time + left;
+                    let priority = priorities.priority_of(offset);
                     let mut lease = Lease::sent(deadline, attempt, priority);
                     if let LeaseState::Prefetched { stream, is_suspect, .. } = state {
                         lease = Lease { is_prefetched: true, is_suspect, stream, ..lease };
@@ -57,9 +58,13 @@ impl Subscriber {
                 self.dead_lettering.insert(offset, false);
                 steps.push((offset, RetryStep::DeadLetter));
             } else if due > now.cluster {
-                let (priority, rejected) = (priorities.priority_of(offset), false);
-                let parked =
-                    ParkedRetry { attempt: number, priority, due, committed: true, rejected };
+                let parked = ParkedRetry {
+                    attempt: number,
+                    priority: priorities.priority_of(offset),
+                    due,
+                    committed: true,
+                    rejected: false,
+                };
                 self.parked.insert(offset, parked);
                 steps.push((offset, RetryStep::Wait(due)));
             }

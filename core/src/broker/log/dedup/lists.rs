@@ -48,7 +48,8 @@ impl Lists {
 impl DedupWindow {
     /// Whether a list would save a recovery much more than it costs.
     pub(crate) fn is_list_due(&self, is_round: bool) -> bool {
-        let ((bytes, ids), due) = (self.lists.unlisted, Limit::CheckpointBytes.get(DUE_BYTES));
+        let (bytes, ids) = self.lists.unlisted;
+        let due = Limit::CheckpointBytes.get(DUE_BYTES);
         // Simulated messages are small, so the price of an id shrinks with the limit.
         let is_cheap = bytes >= ids * (BYTES_PER_ID_MIN * due / DUE_BYTES);
         is_cheap
@@ -156,7 +157,8 @@ impl DedupWindow {
             }
         }
         self.elapsed = clock.map_or(self.elapsed, |clock| clock + u64::from(list.idle));
-        (self.time, self.lists.unlisted) = (list.time, (0, 0));
+        self.time = list.time;
+        self.lists.unlisted = (0, 0);
     }
 }
 
@@ -179,7 +181,8 @@ mod tests {
     fn lists_give_the_window_that_a_replay_gives() {
         let log = log();
         for (size, replayed) in [(1, 0), (3, 0), (3, 2), (7, 1), (20, 9)] {
-            let (mut live, mut loaded) = (DedupWindow::default(), DedupWindow::default());
+            let mut live = DedupWindow::default();
+            let mut loaded = DedupWindow::default();
             for (number, part) in log.chunks(size).enumerate() {
                 part.iter().for_each(|delta| live.apply(delta));
                 let last = part[part.len() - 1].index;
@@ -205,7 +208,8 @@ mod tests {
 
     #[test]
     fn list_of_a_leader_with_a_hole_is_not_used() {
-        let (mut complete, mut damaged) = (window_of(&log(), 0), log());
+        let mut complete = window_of(&log(), 0);
+        let mut damaged = log();
         damaged.remove(5);
         for (log, used) in [(damaged, None), (log(), Some(EntryIndex(21)))] {
             let list = window_of(&log, 0).list(EntryIndex(20)).expect("the window has ids");

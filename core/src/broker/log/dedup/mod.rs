@@ -150,7 +150,8 @@ impl DedupWindow {
             }
         }
         self.expire();
-        let (elapsed, at) = (self.elapsed as u32, delta.index);
+        let elapsed = self.elapsed as u32;
+        let at = delta.index;
         if delta.pack.is_some() {
             self.prefetch(delta.identified().map(|message| message.id));
         }
@@ -161,7 +162,8 @@ impl DedupWindow {
             && let RangeRecord::Inherited(inheritance) = &**record
         {
             for &MovedId { id, slot_prefix, original } in &inheritance.ids {
-                let (offset, partition) = (original.offset, original.partition.min(HERE - 1));
+                let offset = original.offset;
+                let partition = original.partition.min(HERE - 1);
                 self.insert(id, DedupEntry { offset, elapsed, slot_prefix, partition, at });
             }
         }
@@ -182,7 +184,8 @@ impl DedupWindow {
             self.expire();
             self.insert(id, DedupEntry { elapsed: self.elapsed as u32, ..entry });
         }
-        (self.time, self.elapsed) = (newer.time, before + newer.elapsed);
+        self.time = newer.time;
+        self.elapsed = before + newer.elapsed;
         self.expire();
     }
 

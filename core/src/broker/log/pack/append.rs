@@ -114,8 +114,10 @@ impl Replica {
         now: WallTime,
         records: &mut Vec<Record>,
     ) {
-        let (timing, count) = (run.timing, run.messages.len());
-        let (mut bytes, mut buffer) = (std::mem::take(&mut run.bytes), BytesMut::new());
+        let timing = run.timing;
+        let count = run.messages.len();
+        let mut bytes = std::mem::take(&mut run.bytes);
+        let mut buffer = BytesMut::new();
         self.next.1 = Offset(self.next.1.0 - count as u64);
         if let Some(compression) = packing.choose(count, bytes).filter(|_| is_plain(timing)) {
             let pack = Pack::of_messages(&run.messages, compression);

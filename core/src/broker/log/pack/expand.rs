@@ -54,9 +54,12 @@ impl Record {
         if !self.is_pack() {
             return Ok(vec![self.clone()]);
         }
-        let ((frame, payload), count) = (PackFrame::open(self)?, self.count() as usize);
-        let (first, limit) = (*self.header(), frame.plain_bytes as usize);
-        let (buffer, records) = (BytesMut::new(), Vec::with_capacity(count));
+        let (frame, payload) = PackFrame::open(self)?;
+        let count = self.count() as usize;
+        let first = *self.header();
+        let limit = frame.plain_bytes as usize;
+        let buffer = BytesMut::new();
+        let records = Vec::with_capacity(count);
         let mut expansion = Expansion { partition, first, count, buffer, records };
         match frame.encoding {
             Encoding::Kafka { base_timestamp, is_append_time } => {
@@ -99,7 +102,8 @@ impl Expansion {
     fn copy(&mut self, reader: &mut Reader<'_>) -> Option<()> {
         let [kind @ (KIND_MESSAGE | KIND_EXTENDED)] = reader.array()? else { return None };
         let mut part = || reader.unsigned_varint().and_then(|bytes| reader.take(bytes as usize));
-        let (frame, payload) = (part()?, part()?);
+        let frame = part()?;
+        let payload = part()?;
         let head = (self.reserve(HEADER_BYTES + 4 + frame.len() + payload.len()), kind, 0);
         let put_frame = |to: &mut BytesMut| to.extend_from_slice(frame);
         let record = Record::write(&mut self.buffer, self.partition, head, put_frame, payload);

@@ -116,22 +116,29 @@ impl Pack {
             Some(other) => compressed(other, records.plain.clone()),
             None => records.sent.clone(),
         };
-        let (base_timestamp, is_append_time) = (records.base_timestamp, append_time.is_some());
+        let base_timestamp = records.base_timestamp;
+        let is_append_time = append_time.is_some();
         let frame = PackFrame {
             compression,
             plain_bytes: records.plain.len() as u32,
             created_max,
             ..PackFrame::new(Encoding::Kafka { base_timestamp, is_append_time })
         };
-        let (count, payload_bytes) = (summary.count as u32, summary.payload_bytes);
-        Some(Self { frame, payload, count, payload_bytes })
+        Some(Self {
+            frame,
+            payload,
+            count: summary.count as u32,
+            payload_bytes: summary.payload_bytes,
+        })
     }
 
     /// Packs messages, each with the hash of its id.
     fn of_messages(messages: &[(Body, Option<IdHash>)], compression: Compression) -> Self {
         let bytes = messages.iter().map(|(body, _)| body.estimated_size() - HEADER_BYTES).sum();
-        let (mut plain, mut encoded) = (Vec::with_capacity(bytes), BytesMut::new());
-        let (mut frame, mut payload_bytes) = (PackFrame::new(Encoding::Native), 0);
+        let mut plain = Vec::with_capacity(bytes);
+        let mut encoded = BytesMut::new();
+        let mut frame = PackFrame::new(Encoding::Native);
+        let mut payload_bytes = 0;
         for (position, (body, id)) in (0..).zip(messages) {
             let (kind, payload) = body.kind_and_payload();
             encoded.clear();
@@ -154,13 +161,18 @@ impl Pack {
         }
         frame.plain_bytes = plain.len() as u32;
         let (compression, payload) = compressed(compression, plain.into());
-        let (frame, count) = (PackFrame { compression, ..frame }, messages.len() as u32);
-        Self { frame, payload, count, payload_bytes }
+        Self {
+            frame: PackFrame { compression, ..frame },
+            payload,
+            count: messages.len() as u32,
+            payload_bytes,
+        }
     }
 
     /// The pack of another cluster's entry, without its writer, whose id has no meaning here.
     pub(super) fn detach(entry: &Record) -> Result<Self, BadEntry> {
-        let ((frame, payload), count) = (PackFrame::open(entry)?, entry.count() as u32);
+        let (frame, payload) = PackFrame::open(entry)?;
+        let count = entry.count() as u32;
         let payload_bytes = frame.plain_bytes as usize;
         Ok(Self { frame: PackFrame { writer: None, ..frame }, payload, count, payload_bytes })
     }
@@ -219,7 +231,8 @@ impl PackFrame {
     /// Decodes the frame of a pack, and returns it with the payload.
     pub(super) fn open(record: &Record) -> Result<(Self, Bytes), BadEntry> {
         let (frame, payload) = record.frame_and_payload()?;
-        let (frame, count): (Self, u32) = (wire::decode(frame)?, record.count() as u32);
+        let frame: Self = wire::decode(frame)?;
+        let count: u32 = record.count() as u32;
         let positions = frame.members.iter().map(|member| member.position).chain([count]);
         let is_own = |it: &WriterBatch| it.count == count && it.writer.sequence <= NUMBER_MAX;
         if frame.plain_bytes as usize > PACK_BYTES_MAX
@@ -253,16 +266,23 @@ mod tests {
     const PARTITION: PartitionId = PartitionId(3);
 
     fn header(offset: u64) -> Header {
-        let (epoch, index, time, timing) =
-            (Epoch(1), EntryIndex(9), WallTime(5), Timing::default());
-        Header { epoch, index, offset: Offset(offset), time, is_message: true, timing }
+        Header {
+            epoch: Epoch(1),
+            index: EntryIndex(9),
+            offset: Offset(offset),
+            time: WallTime(5),
+            is_message: true,
+            timing: Timing::default(),
+        }
     }
 
     /// A message without an id or a payload, and a published one.
     fn messages() -> [(Body, Option<IdHash>); 2] {
-        let (id, key) = ("id".parse().expect("an id"), Some("key".to_owned()));
+        let id = "id".parse().expect("an id");
+        let key = Some("key".to_owned());
         let envelope = Envelope { id, key, sequence: None, content_type: None, headers: vec![] };
-        let (id, payload) = (Some(envelope.id.hash()), vec![7; 300].into());
+        let id = Some(envelope.id.hash());
+        let payload = vec![7; 300].into();
         let empty = Body::Extended(ExtendedMessage::default(), BatchPosition::Last(None));
         [(empty, None), (Body::Message(Draft { envelope, payload }), id)]
     }
@@ -305,7 +325,8 @@ mod tests {
     #[test]
     fn substitutes_take_exactly_the_offsets_of_lost_packs() {
         for count in [0, 1, 3, 4, 7, 250] {
-            let (indexes, offsets) = (EntryIndex(5)..EntryIndex(8), Offset(9)..Offset(9 + count));
+            let indexes = EntryIndex(5)..EntryIndex(8);
+            let offsets = Offset(9)..Offset(9 + count);
             let gap = Gap { indexes, offsets, epoch: Epoch(1), time: WallTime(5), blocks: vec![] };
             let entries =
                 (5..8).map(|index| gap.substitute(PARTITION, EntryIndex(index), Epoch(1)));

@@ -32,7 +32,8 @@ impl Recovery {
             self.update_window();
             self.state.dedup.load(&list, self.next);
             self.has_packs |= list.has_packs();
-            (self.next, self.end) = (list.last.next(), list.last.next());
+            self.next = list.last.next();
+            self.end = list.last.next();
         }
     }
 }

@@ -95,24 +95,22 @@ impl Recovery {
             None | Some((Err(_), false)) => (None, None),
             Some((Ok(stored), _)) => (Some(stored), None),
             Some((Err(error), true)) => {
-                let (index, reason) =
-                    (EntryIndex(1), format!("cannot read the preceding checkpoint: {error}"));
-                (None, Some(ReadFailure { partition, index, reason }))
+                let reason = format!("cannot read the preceding checkpoint: {error}");
+                (None, Some(ReadFailure { partition, index: EntryIndex(1), reason }))
             }
         };
         let has_corrupt_checkpoint = checkpoint.is_some() && stored.is_none();
         let (state, next) = stored.unwrap_or((State::default(), EntryIndex(1)));
         let follows = (state.epoch, state.end, state.time);
-        let (backfill_position, backfill_from, uncommitted) = (None, None, Vec::new());
         Self {
             partition,
             has_packs: state.create_times.is_some(),
             state,
             next,
             position: follows,
-            backfill_position,
-            backfill_from,
-            uncommitted,
+            backfill_position: None,
+            backfill_from: None,
+            uncommitted: Vec::new(),
             replayed: Vec::new(),
             is_resumable: damaged.is_none(),
             has_corrupt_checkpoint,
@@ -190,7 +188,8 @@ impl Recovery {
 
     fn stop_replay(&mut self, reason: impl FnOnce() -> String) {
         assert!(!is_planted("damage-is-fatal"), "entry {} is corrupt", self.next);
-        let (partition, index) = (self.partition, self.next);
+        let partition = self.partition;
+        let index = self.next;
         self.damaged.get_or_insert_with(|| ReadFailure { partition, index, reason: reason() });
         // The start of the log may have been deleted on purpose.
         self.is_resumable &= !(self.has_corrupt_checkpoint && index == EntryIndex(1));
@@ -200,7 +199,8 @@ impl Recovery {
         let (epoch, offset, time) = self.position;
         let follows = delta.epoch >= epoch && delta.follows(offset) && delta.time >= time;
         if !follows && delta.index > self.state.applied {
-            let (StateDelta { epoch, offset, time, .. }, last) = (delta, self.position);
+            let StateDelta { epoch, offset, time, .. } = delta;
+            let last = self.position;
             self.stop_replay(|| {
                 format!("epoch {epoch}, offset {offset}, time {} after {last:?}", time.0)
             });
@@ -243,7 +243,8 @@ impl Recovery {
         if suspended.is_some() {
             holes = Holes::new(self.missing(), reason);
         } else if self.is_resumable {
-            (holes, self.damaged) = (Holes::new(self.passed, reason), None);
+            holes = Holes::new(self.passed, reason);
+            self.damaged = None;
         }
         let backfill = self.backfill_from.map(|next| {
             let newer = DedupWindow::after(self.state.time);

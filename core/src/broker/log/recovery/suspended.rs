@@ -8,7 +8,8 @@ use crate::ids::{EntryIndex, Epoch, Offset};
 impl Recovery {
     /// The entries that the replay waits for.
     pub(super) fn missing(&self) -> RangeSet<EntryIndex> {
-        let (mut missing, mut from) = (RangeSet::default(), self.next);
+        let mut missing = RangeSet::default();
+        let mut from = self.next;
         for &index in self.later.keys() {
             missing.insert(from, index);
             from = index.next();
@@ -144,7 +145,8 @@ impl Recovery {
                 Some(next) => (next.epoch, next.offset),
                 None => (epoch.max(accepted).max(Epoch(1)), latest),
             };
-            let (indexes, offsets) = (first..end, start..next_offset.clamp(start, latest));
+            let indexes = first..end;
+            let offsets = start..next_offset.clamp(start, latest);
             let time = delta(end).map_or(time, |next| next.time);
             Gap { indexes, offsets, epoch, time, blocks: Vec::new() }
         };

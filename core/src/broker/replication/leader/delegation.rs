@@ -12,7 +12,8 @@ impl Leader {
     /// follower is fetching from another replica, so that no entries must be sent to it.
     pub(super) fn delegate(&mut self, to: DiskId, ctx: &mut ReplicationContext<'_>) -> bool {
         let Some(lag_min) = ctx.images.sources.lag_min() else { return false };
-        let (now, is_relied_on) = (ctx.now, self.relies_on(to));
+        let now = ctx.now;
+        let is_relied_on = self.relies_on(to);
         let Some(progress) = self.followers.get_mut(&to) else { return false };
         // Never delay a follower that commits are waiting for.
         let partition = ctx.view.partitions.get(&self.id).filter(|partition| {

@@ -88,7 +88,8 @@ impl Leader {
                 return;
             }
             // Nothing commits without the leader's disk, so ask for another leader.
-            let (partition, epoch) = (self.id, self.epoch);
+            let partition = self.id;
+            let epoch = self.epoch;
             ctx.duties.push(Action::Complain(ReplicaReport::Slow { partition, epoch }));
             self.propose_at = ctx.now + PROPOSE_AGAIN;
             return;
@@ -109,7 +110,8 @@ impl Leader {
         }
         let all: Vec<DiskId> = failed.iter().chain(&lagging).copied().collect();
         let all_with = |extra: &[DiskId]| all.iter().chain(extra).copied().collect::<Vec<DiskId>>();
-        let (more, one) = (all_with(&outdated), all_with(&outdated[..outdated.len().min(1)]));
+        let more = all_with(&outdated);
+        let one = all_with(&outdated[..outdated.len().min(1)]);
         let is_enough = |removed: &[DiskId]| {
             let set = isr_after(partition, &added, removed);
             removed.is_empty() || ctx.view.is_enough(&set, partition.min_in_sync)
@@ -124,7 +126,8 @@ impl Leader {
                 let progress = self.followers.get_mut(&disk).expect("known follower");
                 progress.start_rejoin_backoff(ctx.now);
             } else {
-                let (partition, epoch) = (self.id, self.epoch);
+                let partition = self.id;
+                let epoch = self.epoch;
                 ctx.duties.push(Action::Complain(ReplicaReport::Slow { partition, epoch }));
                 self.propose_at = ctx.now + PROPOSE_AGAIN;
             }
@@ -148,9 +151,11 @@ impl Leader {
     fn cancel_proposals(&mut self, ctx: &mut ReplicationContext<'_>) {
         if !self.proposed.is_empty() {
             self.propose_at = ctx.now + PROPOSE_AGAIN;
-            let (partition, epoch, version) = (self.id, self.epoch, self.version);
-            let (added, removed) = (Vec::new(), Vec::new());
-            let no_op = IsrChange { partition, epoch, version, added, removed };
+            let partition = self.id;
+            let epoch = self.epoch;
+            let version = self.version;
+            let no_op =
+                IsrChange { partition, epoch, version, added: Vec::new(), removed: Vec::new() };
             ctx.duties.push(Action::Propose(no_op));
         }
     }
@@ -180,8 +185,13 @@ impl Leader {
             rare_branch("isr-removal-proposed", Some(self.id));
         }
         let set = isr_after(partition, &added, &removed).iter().map(|one| one.disk).collect();
-        let (partition, epoch, version) = (self.id, self.epoch, self.version);
-        let change = IsrChange { partition, epoch, version, added, removed };
+        let change = IsrChange {
+            partition: self.id,
+            epoch: self.epoch,
+            version: self.version,
+            added,
+            removed,
+        };
         let known = self.proposed.iter().any(|(proposed, _)| *proposed == set);
         if !known && self.proposed.len() < PROPOSALS_MAX {
             self.proposed.push((set, change.clone()));

@@ -186,7 +186,8 @@ impl Leader {
 
     /// Runs all pending work after a response, a completed write, a new view or a timer.
     pub(super) fn poll(&mut self, ctx: &mut ReplicationContext<'_>) {
-        let (persisted, last) = (ctx.replica.persisted(), ctx.replica.last());
+        let persisted = ctx.replica.persisted();
+        let last = ctx.replica.last();
         if persisted > self.local_progress.0 {
             let wait = ctx.now.since(self.local_progress.1);
             ctx.images.stall_limit.on_progress(self.me.0, wait, ctx.now);
@@ -243,7 +244,8 @@ impl Leader {
         let others = counted.chain(&joining).filter(|disk| **disk != self.me.0).map(|disk| {
             self.followers.get(disk).map_or(EntryIndex(0), |progress| progress.received())
         });
-        let (least, last) = (others.min(), ctx.replica.last());
+        let least = others.min();
+        let last = ctx.replica.last();
         self.received = self.received.max(least.map_or(last, |least| least.min(last)));
     }
 
@@ -254,8 +256,10 @@ impl Leader {
         (matched, lacks): (MatchOutcome, Option<EntryIndex>),
         ctx: &mut ReplicationContext<'_>,
     ) {
-        let (now, last) = (ctx.now, ctx.replica.last());
-        let (is_relied_on, commit) = (self.relies_on(from), self.commit);
+        let now = ctx.now;
+        let last = ctx.replica.last();
+        let is_relied_on = self.relies_on(from);
+        let commit = self.commit;
         let is_complete = self.complete.contains(&from);
         let is_large = ctx.replica.local_bytes() > self.newest_first_bytes;
         let is_restored = self.has_state_from_backup(ctx);
@@ -305,8 +309,8 @@ impl Leader {
         };
         // It must not become leader before it has all committed entries again.
         if is_incomplete && self.relied_on.contains(&from) {
-            let (partition, epoch) = (self.id, self.epoch);
-            let report = ReplicaReport::Damaged { partition, epoch, member: from };
+            let report =
+                ReplicaReport::Damaged { partition: self.id, epoch: self.epoch, member: from };
             ctx.duties.push(Action::Complain(report));
         }
         self.poll(ctx);
@@ -327,7 +331,9 @@ impl Leader {
         (commit, lacks): (EntryIndex, Option<EntryIndex>),
         ctx: &mut ReplicationContext<'_>,
     ) {
-        let (now, end, is_member) = (ctx.now, ctx.replica.last(), self.isr.contains(&from));
+        let now = ctx.now;
+        let end = ctx.replica.last();
+        let is_member = self.isr.contains(&from);
         let Some(progress) = self.responder(from, boot, round, now) else { return };
         if progress.stage != ProgressStage::Streaming || durable > last || last > end {
             return;
@@ -472,10 +478,16 @@ impl Leader {
                 Some(records) if !records.is_empty() => self.send_entries(to, records, ctx),
                 Some(_) | None => {
                     progress.reading = Some(next);
-                    let (partition, bytes_max, is_older) =
-                        (self.id, Limit::AppendBytes.get(APPEND_BYTES_MAX), false);
+                    let partition = self.id;
+                    let bytes_max = Limit::AppendBytes.get(APPEND_BYTES_MAX);
                     let from = next;
-                    ctx.duties.push(Action::Read { partition, to, from, bytes_max, is_older });
+                    ctx.duties.push(Action::Read {
+                        partition,
+                        to,
+                        from,
+                        bytes_max,
+                        is_older: false,
+                    });
                 }
             }
         }
@@ -504,10 +516,16 @@ impl Leader {
         let progress = self.followers.get_mut(&to).expect("known follower");
         let index = EntryIndex(progress.next.0 - 1);
         let previous_epoch = ctx.replica.epoch_at(index).unwrap_or_default();
-        let (previous, commit) = (EntryId { epoch: previous_epoch, index }, self.commit);
+        let previous = EntryId { epoch: previous_epoch, index };
+        let commit = self.commit;
         progress.on_commit_sent(commit);
-        let (epoch, round) = (self.epoch, progress.round());
-        let message = ReplicaMessage::Append { epoch, round, previous, records, commit };
+        let message = ReplicaMessage::Append {
+            epoch: self.epoch,
+            round: progress.round(),
+            previous,
+            records,
+            commit,
+        };
         ctx.duties.push(Action::Send { partition: self.id, to, message });
     }
 
@@ -521,7 +539,9 @@ impl Leader {
             match progress.stage {
                 ProgressStage::Reconciling => {
                     progress.schedule_retry(ctx.now);
-                    let (epoch, version, starts) = (self.epoch, self.version, ctx.replica.epochs());
+                    let epoch = self.epoch;
+                    let version = self.version;
+                    let starts = ctx.replica.epochs();
                     let round = progress.ensure_round(&mut self.rounds);
                     let message = ReplicaMessage::Match { epoch, version, round, starts };
                     ctx.duties.push(Action::Send { partition: self.id, to, message });
@@ -538,7 +558,8 @@ impl Leader {
                     }
                 }
                 ProgressStage::Streaming => {
-                    let (durable, backoff) = (progress.durable, progress.retry_backoff);
+                    let durable = progress.durable;
+                    let backoff = progress.retry_backoff;
                     progress.rewind(durable);
                     self.replicate_to(to, ctx);
                     let progress = self.followers.get_mut(&to).expect("known follower");
@@ -579,7 +600,8 @@ impl Leader {
             let slow = is_behind.then_some(progress.progressed_at + self.stall_limit);
             // Past deadlines were already handled; only a view or a response changes them.
             let slow = slow.map(|at| at.max(self.propose_at)).filter(|at| *at > now);
-            let (retry, rejoin) = (progress.next_retry(), progress.next_rejoin(now));
+            let retry = progress.next_retry();
+            let rejoin = progress.next_rejoin(now);
             [retry, rejoin, progress.commit_notify_due(), progress.delegation_deadline(), slow]
         });
         let waits = !self.proposed.is_empty() || self.propose_at > now;
@@ -588,7 +610,8 @@ impl Leader {
     }
 
     pub(super) fn check(&self, last: EntryIndex) -> Result<(), String> {
-        let (followers, proposals) = (self.followers.len(), self.proposed.len());
+        let followers = self.followers.len();
+        let proposals = self.proposed.len();
         if self.commit > last || self.start > last {
             return Err(format!(
                 "(1) commit index {} or epoch start {} exceeds the last log index {last}",

@@ -135,10 +135,16 @@ impl Leader {
             progress.reconcile(ctx.now);
             return progress.schedule_retry(ctx.now);
         };
-        let (snapshot, (at, piece)) = (sender.meta(), sender.next_chunk());
+        let snapshot = sender.meta();
+        let (at, piece) = sender.next_chunk();
         progress.schedule_retry(ctx.now);
-        let (epoch, round) = (self.epoch, progress.ensure_round(&mut self.rounds));
-        let message = ReplicaMessage::Install { epoch, round, image: snapshot, at, piece };
+        let message = ReplicaMessage::Install {
+            epoch: self.epoch,
+            round: progress.ensure_round(&mut self.rounds),
+            image: snapshot,
+            at,
+            piece,
+        };
         ctx.duties.push(Action::Send { partition: self.id, to, message });
     }
 }

@@ -102,7 +102,8 @@ impl Replication {
         if let Some(pass) = self.repair.pass.take() {
             return self.on_request_timeout(pass, ctx);
         }
-        let (last, holes) = (ctx.replica.persisted(), &mut ctx.replica.holes);
+        let last = ctx.replica.persisted();
+        let holes = &mut ctx.replica.holes;
         holes.has_news = false;
         let pass = Pass {
             started: ctx.now,
@@ -155,7 +156,8 @@ impl Replication {
     fn read_own(&mut self, mut pass: Box<Pass>, step: Step, ctx: &mut ReplicationContext<'_>) {
         pass.step = step;
         let (from, bytes_max) = pending_read(&pass).expect("the step is a read");
-        let (partition, to) = (self.id, self.me.0);
+        let partition = self.id;
+        let to = self.me.0;
         ctx.duties.push(Action::Read { partition, to, from, bytes_max, is_older: true });
         self.repair.pass = Some(pass);
     }
@@ -209,7 +211,8 @@ impl Replication {
             (pass.run, pass.index) = (Some((pass.index, Some(start))), pass.index.next());
         } else {
             pass.close_run(Some(first), ctx.replica);
-            (pass.index, pass.streak) = (EntryIndex(first.index.0 + records.len() as u64), 0);
+            pass.index = EntryIndex(first.index.0 + records.len() as u64);
+            pass.streak = 0;
             ctx.replica.holes.remove(first.index..pass.index);
         }
         self.visit_next(pass, ctx);

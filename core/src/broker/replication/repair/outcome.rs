@@ -92,9 +92,11 @@ impl Replication {
         }
         rare_branch("recovery-resumed", Some(self.id));
         *ctx.replica = recovery.finish();
-        let (last, backfilled) = (ctx.replica.persisted(), ctx.replica.last_backfilled());
+        let last = ctx.replica.persisted();
+        let backfilled = ctx.replica.last_backfilled();
         for pending in &mut self.pending_writes {
-            (pending.last, pending.backfilled) = (last, backfilled);
+            pending.last = last;
+            pending.backfilled = backfilled;
         }
         self.step_down(ctx.replica.last_epoch(), ctx);
         self.repair.has_resumed = true;
@@ -136,7 +138,8 @@ impl Replication {
         if of.replicas.len() <= wanted || !is_complete || view.is_forsaken(of) {
             return false;
         }
-        let (holes, check) = (&mut replica.holes, &mut self.repair.surplus_check);
+        let holes = &mut replica.holes;
+        let check = &mut self.repair.surplus_check;
         let (all, unavailable) = holes.counts();
         // A node that is down may return with the last copy, unless an operator removes it.
         let may_answer = |disk: &DiskId| {
@@ -154,9 +157,11 @@ impl Replication {
 
     /// Makes the next surplus replica wait for a new verification.
     pub(in super::super) fn on_replicas(&mut self, of: &Partition, view: &View, own: &Replica) {
-        let (count, wanted) = (of.replicas.len(), view.replicas_wanted(&of.config));
+        let count = of.replicas.len();
+        let wanted = view.replicas_wanted(&of.config);
         if count <= wanted {
-            (self.repair.surplus_check, self.repair.former_count) = (None, Some(count));
+            self.repair.surplus_check = None;
+            self.repair.former_count = Some(count);
         }
         // After a restart, the reason for a surplus is unknown.
         let is_new = own.last() == EntryIndex(0);

@@ -246,7 +246,9 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
         }
         Request::Fetch { topic, partition, from, count_max, wait } => {
             let from = WireFetchFrom::of(from);
-            let (topic, partition, wait) = (topic.clone(), *partition, *wait);
+            let topic = topic.clone();
+            let partition = *partition;
+            let wait = *wait;
             RequestHead::Fetch {
                 topic,
                 partition,
@@ -258,17 +260,19 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
         Request::Trim { topic, partition, below } => {
             RequestHead::Trim { topic: topic.clone(), partition: *partition, below: *below }
         }
-        Request::Pull { subscription, count_max, wait: _ } => {
-            let (subscription, count_max) = (subscription.clone(), saturating_u32(*count_max));
-            RequestHead::Pull { subscription, count_max }
-        }
+        Request::Pull { subscription, count_max, wait: _ } => RequestHead::Pull {
+            subscription: subscription.clone(),
+            count_max: saturating_u32(*count_max),
+        },
         Request::PullAfter { subscription, count_max, received, wait: _ } => {
-            let (subscription, count_max) = (subscription.clone(), saturating_u32(*count_max));
+            let subscription = subscription.clone();
+            let count_max = saturating_u32(*count_max);
             let received = received.iter().map(WireToken::of).collect();
             RequestHead::PullAfter { subscription, count_max, received }
         }
         Request::Prefetch { subscription, count_max, received, options, wait: _ } => {
-            let (subscription, count_max) = (subscription.clone(), saturating_u32(*count_max));
+            let subscription = subscription.clone();
+            let count_max = saturating_u32(*count_max);
             let received = received.iter().map(WireToken::of).collect();
             RequestHead::Prefetch(subscription, count_max, received, *options)
         }
@@ -296,7 +300,10 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
         Request::Command(command) => RequestHead::Command(command.clone()),
         Request::Describe | Request::Local(_) => panic!("this request is never forwarded"),
     };
-    let (left, taken, lasts, believed) = (hops.left, hops.taken, *lasts, believed.clone());
+    let left = hops.left;
+    let taken = hops.taken;
+    let lasts = *lasts;
+    let believed = believed.clone();
     (RequestFrame { left, taken, lasts, believed, request }, rest)
 }
 
@@ -318,8 +325,13 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
         }
         RequestHead::Fetch { topic, partition, from, count_max, wait } => {
             let from = from.decode();
-            let (count_max, wait) = (count_max as usize, wait.min(WAIT_MAX));
-            Request::Fetch { topic, partition, from, count_max, wait }
+            Request::Fetch {
+                topic,
+                partition,
+                from,
+                count_max: count_max as usize,
+                wait: wait.min(WAIT_MAX),
+            }
         }
         RequestHead::Trim { topic, partition, below } => Request::Trim { topic, partition, below },
         RequestHead::Pull { subscription, count_max } => {
@@ -327,13 +339,22 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
         }
         RequestHead::PullAfter { subscription, count_max, received } => {
             let received = received.into_iter().map(WireToken::decode).collect();
-            let (count_max, wait) = (count_max as usize, Duration::ZERO);
-            Request::PullAfter { subscription, count_max, wait, received }
+            Request::PullAfter {
+                subscription,
+                count_max: count_max as usize,
+                wait: Duration::ZERO,
+                received,
+            }
         }
         RequestHead::Prefetch(subscription, count_max, received, options) => {
             let received = received.into_iter().map(WireToken::decode).collect();
-            let (count_max, wait) = (count_max as usize, Duration::ZERO);
-            Request::Prefetch { subscription, count_max, wait, received, options }
+            Request::Prefetch {
+                subscription,
+                count_max: count_max as usize,
+                wait: Duration::ZERO,
+                received,
+                options,
+            }
         }
         RequestHead::Settle { subscription, tokens, verdict } => {
             let verdict = match verdict {
@@ -359,7 +380,8 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
             Request::AwaitTurn { subscription, lasts: cap_wait(lasts), waited }
         }
     };
-    let (hops, request) = (Hops { left, taken }, Arc::new(request));
+    let hops = Hops { left, taken };
+    let request = Arc::new(request);
     Ok(PeerRequest { hops, lasts: cap_wait(lasts), believed, request })
 }
 
@@ -450,8 +472,12 @@ fn split_response(peer_response: &PeerResponse) -> (ResponseFrame, Vec<&Bytes>) 
         Response::Fetched { of, partition, records, next, start, end } => {
             rest.extend(records.iter().map(Record::bytes));
             let records = records.iter().map(|record| saturating_u32(record.len())).collect();
-            let (of, number, place) = (*of, *partition, (*next, *start, *end));
-            ResponseHead::Fetched { of, number, records, place }
+            ResponseHead::Fetched {
+                of: *of,
+                number: *partition,
+                records,
+                place: (*next, *start, *end),
+            }
         }
         Response::Trimmed { start } => ResponseHead::Trimmed { start: *start },
         Response::Pulled(messages) => {

@@ -85,7 +85,8 @@ impl Balancer {
 
     /// Postpones rebalancing after the set of nodes has changed, so that failover goes first.
     pub(super) fn postpone(&mut self, now: Time) {
-        (self.not_before, self.transfers_from) = (now + BALANCE_AFTER, Some(now));
+        self.not_before = now + BALANCE_AFTER;
+        self.transfers_from = Some(now);
         self.stuck.clear();
         self.load.on_nodes_changed(now);
         self.stored.expedite();
@@ -93,7 +94,9 @@ impl Balancer {
 
     /// Lets rebalancing start immediately, skipping `BALANCE_AFTER` and the full-disk cooldowns.
     pub(super) fn expedite(&mut self) {
-        (self.not_before, self.balanced_at, self.transfers_from) = (Time(0), None, Some(Time(0)));
+        self.not_before = Time(0);
+        self.balanced_at = None;
+        self.transfers_from = Some(Time(0));
         self.stuck.clear();
         self.full.clear();
         self.load.expedite();
@@ -136,7 +139,8 @@ impl Balancer {
         self.slow.retain(|disk, until| *until > now && view.nodes.contains_key(disk));
         self.full.retain(|disk, until| *until > now && view.nodes.contains_key(disk));
         if (self.slow.len(), self.full.len()) != cooldowns {
-            (self.balanced_at, self.stuck) = (None, Vec::new());
+            self.balanced_at = None;
+            self.stuck = Vec::new();
         }
         let full = view.nodes.iter().filter(|(_, node)| node.is_full);
         self.full.extend(full.map(|(disk, _)| (*disk, now + FULL_DISK_COOLDOWN)));

@@ -48,7 +48,9 @@ impl ClientZones {
             *self = Self::default();
         }
         let reports = (self.reports + 1).min(SMOOTHING);
-        (self.reports, self.reported_at, self.is_new) = (reports, now, true);
+        self.reports = reports;
+        self.reported_at = now;
+        self.is_new = true;
         self.rates.retain(|_, rates| {
             rates.values_mut().for_each(|rate| *rate = *rate * (reports - 1) / reports);
             rates.retain(|_, rate| *rate > 0);
@@ -91,7 +93,8 @@ impl ClientZones {
         let mut wanted: Vec<Transfer> =
             by_link.values().flatten().filter(|one| one.is_wanted).copied().collect();
         wanted.sort_by_key(|one| Reverse(one.saving));
-        let (mut moves, mut moved) = (Vec::new(), BTreeSet::new());
+        let mut moves = Vec::new();
+        let mut moved = BTreeSet::new();
         for one in wanted {
             if moves.len() + 2 > limit || moved.contains(&one.partition) {
                 continue;

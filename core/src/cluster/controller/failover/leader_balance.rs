@@ -122,7 +122,8 @@ impl<'a> LeaderBalancer<'a> {
         if dead_ends.contains(&first) {
             return None;
         }
-        let (mut predecessors, mut reached) = (BTreeMap::new(), vec![first]);
+        let mut predecessors = BTreeMap::new();
+        let mut reached = vec![first];
         while !reached.is_empty() {
             let mut next = Vec::new();
             for transfer in reached.into_iter().flat_map(|from| self.transfers_from(from)) {

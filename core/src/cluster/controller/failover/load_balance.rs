@@ -197,7 +197,8 @@ impl LoadBalancer {
         busy: Option<&[Movable<'_>]>,
         now: Time,
     ) -> Pins {
-        let (view, mut pins) = (elector.view, elector.pins.clone());
+        let view = elector.view;
+        let mut pins = elector.pins.clone();
         let active_at = self.active_at.filter(|_| busy.is_none()).unwrap_or(now);
         self.active_at = Some(active_at);
         let reported_at = self.demand.reported_at().unwrap_or(active_at);
@@ -234,8 +235,10 @@ impl LoadBalancer {
         busy: &[Movable<'_>],
         now: Time,
     ) -> Step {
-        let (view, candidates) = (elector.view, Candidates::unpinned(elector.view, elector.pins));
-        let (mut led, mut replicated) = (NodeLoads::new(&candidates), NodeLoads::new(&candidates));
+        let view = elector.view;
+        let candidates = Candidates::unpinned(elector.view, elector.pins);
+        let mut led = NodeLoads::new(&candidates);
+        let mut replicated = NodeLoads::new(&candidates);
         for (id, &bytes) in self.demand.rates(now).into_iter().flatten() {
             let partition = view.partitions.get(id).filter(|one| elector.has_leader(one));
             let Some(partition) = partition else { continue };

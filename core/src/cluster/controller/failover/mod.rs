@@ -331,7 +331,9 @@ impl Failover {
         let nodes: Vec<_> =
             nodes.map(|(disk, node)| (*disk, node.boot, node.down, node.leaving)).collect();
         if nodes != self.nodes || view.level != self.level {
-            (self.nodes, self.level, self.surplus.version) = (nodes, view.level, view.version);
+            self.nodes = nodes;
+            self.level = view.level;
+            self.surplus.version = view.version;
             self.balance.postpone(now);
             self.to_check.extend(view.partitions.keys());
         } else {
@@ -389,9 +391,10 @@ impl Failover {
         if self.to_check.is_empty() {
             return false;
         }
-        let (elector, candidates) =
-            (self.elector(view), Candidates::unpinned(view, &self.stored.pins));
-        let (mut awaited, mut electing) = (BTreeSet::new(), BTreeSet::new());
+        let elector = self.elector(view);
+        let candidates = Candidates::unpinned(view, &self.stored.pins);
+        let mut awaited = BTreeSet::new();
+        let mut electing = BTreeSet::new();
         for partition in self.to_check.iter().filter_map(|id| view.partitions.get(id)) {
             let is_pending =
                 self.pending.get(&partition.id).is_some_and(|(by, _)| *by >= partition.version);
@@ -540,7 +543,8 @@ impl Failover {
                 retry.insert(id);
                 continue;
             }
-            let (mut preference, elector) = (self.preference(partition), self.elector(view));
+            let mut preference = self.preference(partition);
+            let elector = self.elector(view);
             let kept = elector.replicas_to_keep(partition, &candidates);
             let elects = elector.should_elect(partition, &preference, &kept);
             let is_pending = self.pending.get(&id).is_some_and(|(at, _)| *at >= partition.version);

@@ -165,7 +165,8 @@ impl NodeLoads {
             (one, (first.bytes + taken).saturating_sub(given)),
             (other, (second.bytes + given).saturating_sub(taken)),
         ];
-        let (first, second) = (self.level(one), self.level(other));
+        let first = self.level(one);
+        let second = self.level(other);
         let allowed = TAKE_UNTIL.min(first).min(second)..=SHED_UNTIL.max(first).max(second);
         if !after.iter().all(|&(disk, bytes)| allowed.contains(&self.level_of(disk, bytes))) {
             return false;
@@ -200,7 +201,8 @@ impl NodeLoads {
         let moves = movable.iter().enumerate().flat_map(|(at, &(partition, bytes))| {
             let possible = options(partition, from).into_iter();
             possible.filter(|to| targets.contains(to)).filter_map(move |to| {
-                let (before, moved) = (self.level(to), self.level_of(to, bytes));
+                let before = self.level(to);
+                let moved = self.level_of(to, bytes);
                 let is_gain = match is_planted("load-moves-without-gain") {
                     true => before < source,
                     false => before + moved + GAIN_MIN.max(moved / GAIN_MIN_OF_MOVED) <= source,

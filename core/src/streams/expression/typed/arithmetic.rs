@@ -14,7 +14,8 @@ pub(crate) fn arithmetic(operator: Arithmetic, left: &Value, right: &Value) -> O
         (Value::Int(left), Value::Int(right)) => integers(operator, *left, *right),
         (Value::Null, _) | (_, Value::Null) => Ok(Value::Null),
         (Value::Int(_) | Value::Decimal(_), Value::Int(_) | Value::Decimal(_)) => {
-            let (left, right) = (left.to_decimal()?, right.to_decimal()?);
+            let left = left.to_decimal()?;
+            let right = right.to_decimal()?;
             let result = match operator {
                 Add => left.plus(&right),
                 Subtract => left.plus(&right.negated()),
@@ -99,7 +100,8 @@ fn times(operator: Arithmetic, left: &Value, right: &Value) -> Outcome {
             Ok(Value::Int(days(left)? - days(right)?))
         }
         (_, Subtract, Value::Date(_) | Value::Timestamp(_)) => {
-            let (left, right) = (left.to_timestamp()?.finite()?, right.to_timestamp()?.finite()?);
+            let left = left.to_timestamp()?.finite()?;
+            let right = right.to_timestamp()?.finite()?;
             Interval::of_micros(i128::from(left) - i128::from(right)).map(Value::Interval)
         }
         (_, Subtract, _) => times(Add, left, &negate(right)?),

@@ -107,7 +107,8 @@ fn strict(
         (F::Like | F::ILike, [value, pattern, escape @ ..]) => {
             let escape = escape.first().map_or(Ok("\\"), |escape| expect(escape))?;
             let escape = Some(escape).filter(|escape| !escape.is_empty());
-            let (value, pattern) = (expect(value)?, expect(pattern)?);
+            let value = expect(value)?;
+            let pattern = expect(pattern)?;
             Value::Bool(like::matches(value, pattern, escape, function == F::ILike, charge)?)
         }
         (F::Lower, [value]) => {

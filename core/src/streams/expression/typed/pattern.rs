@@ -58,7 +58,8 @@ pub(super) fn parse(pattern: &str, flags: Flags) -> Result<Hir, PatternError> {
         return Err(PatternError::TooLarge);
     }
     let body = pattern.strip_prefix("(?i)");
-    let (mut rest, mut out) = (body.unwrap_or(pattern).chars(), String::new());
+    let mut rest = body.unwrap_or(pattern).chars();
+    let mut out = String::new();
     while let Some(character) = rest.next() {
         let next = rest.as_str();
         match character {

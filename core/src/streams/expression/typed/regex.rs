@@ -106,7 +106,8 @@ impl Regex {
             builder.configure(PikeVM::config().match_kind(kind));
             builder.build_from_nfa(automaton.clone()).map_err(|_| PatternError::TooLarge)
         };
-        let (first, longest) = (search(MatchKind::LeftmostFirst)?, search(MatchKind::All)?);
+        let first = search(MatchKind::LeftmostFirst)?;
+        let longest = search(MatchKind::All)?;
         Ok(Self {
             source: (source.to_owned(), flags),
             cache: first.create_cache(),
@@ -149,7 +150,9 @@ impl Regex {
     }
 
     fn replace(&mut self, text: &str, new: &str, charge: Charge<'_>) -> Result<Value, String> {
-        let (mut out, mut copied, mut from) = (String::new(), 0, 0);
+        let mut out = String::new();
+        let mut copied = 0;
+        let mut from = 0;
         while let Some(found) = self.find(text, from, charge)? {
             charge(new.len())?;
             out.push_str(&text[copied..found.start]);
@@ -164,7 +167,8 @@ impl Regex {
                 }
                 check_size(out.len())?;
             }
-            (copied, from) = (found.end, after(text, &found));
+            copied = found.end;
+            from = after(text, &found);
             if !self.source.1.is_global {
                 break;
             }
@@ -173,7 +177,9 @@ impl Regex {
     }
 
     fn split(&mut self, text: &str, charge: Charge<'_>) -> Result<Value, String> {
-        let (mut parts, mut start, mut from) = (Vec::new(), 0, 0);
+        let mut parts = Vec::new();
+        let mut start = 0;
+        let mut from = 0;
         while let Some(found) = self.find(text, from, charge)? {
             // An empty match at either end, or just after another match, separates nothing.
             if found.start < text.len() && found.end > start {

@@ -100,7 +100,8 @@ impl ClassicGroup {
     /// Applies a join that has passed [`Self::check_join`]. [`Self::joined`] gives its reply.
     pub(super) fn join(&mut self, join: ClassicJoin, now: Time) -> Result<(), ClassicError> {
         let ClassicJoin { member: id, kind, profile } = join;
-        let (state, instance) = (self.row.state, profile.instance.as_deref());
+        let state = self.row.state;
+        let instance = profile.instance.as_deref();
         let mut assignment = MemberAssignment::default();
         let needs_rebalance = if kind == JoinKind::Known || self.row.members.contains_key(&id) {
             let old = self.find(&id, instance)?;
@@ -120,7 +121,8 @@ impl ClassicGroup {
             if self.row.leader == old_id {
                 self.row.leader.clone_from(&id);
             }
-            (assignment, self.is_dirty) = (old.assignment, true);
+            assignment = old.assignment;
+            self.is_dirty = true;
             // During a sync, the leader's assignments name the old id.
             state != ClassicState::Stable
                 || old.profile.topics != profile.topics
@@ -146,7 +148,8 @@ impl ClassicGroup {
         if let Err(error) = self.find(id, instance) {
             return ClassicReply::Refused(error);
         }
-        let (mut leader, mut members) = (self.row.leader.clone(), Vec::new());
+        let mut leader = self.row.leader.clone();
+        let mut members = Vec::new();
         match self.row.state {
             ClassicState::Empty | ClassicState::PreparingRebalance => return ClassicReply::Waiting,
             ClassicState::CompletingRebalance | ClassicState::Stable if leader != id => {}
@@ -158,8 +161,12 @@ impl ClassicGroup {
             // The successor of a static leader must not compute assignments for a stable group.
             ClassicState::Stable => leader.push_str("-replaced"),
         }
-        let (generation, protocol) = (self.row.generation, self.row.protocol.clone());
-        ClassicReply::Joined(JoinedGeneration { generation, protocol, leader, members })
+        ClassicReply::Joined(JoinedGeneration {
+            generation: self.row.generation,
+            protocol: self.row.protocol.clone(),
+            leader,
+            members,
+        })
     }
 
     /// Applies a sync. [`Self::synced`] gives its reply.
@@ -252,7 +259,8 @@ impl ClassicGroup {
             if member.profile.instance.is_some() && is_planted("static-member-outlives-session") {
                 timeout *= 10;
             }
-            (session.heartbeat, session.expires) = (now, now + timeout);
+            session.heartbeat = now;
+            session.expires = now + timeout;
         }
     }
 
@@ -344,7 +352,8 @@ impl ClassicGroup {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        let (members, sessions) = (self.row.members.len(), self.sessions.len());
+        let members = self.row.members.len();
+        let sessions = self.sessions.len();
         let state = self.row.state;
         if members != sessions
             || members > KAFKA_MEMBERS_MAX

@@ -308,7 +308,9 @@ impl ClassicGroups {
     }
 
     pub(in crate::tasks::groups) fn check(&self) -> Result<(), String> {
-        let (groups, timers, reserved) = (self.by_id.len(), self.timers.len(), self.reserved.len());
+        let groups = self.by_id.len();
+        let timers = self.timers.len();
+        let reserved = self.reserved.len();
         if timers > groups || reserved > RESERVED_MAX {
             return Err(format!(
                 "{groups} groups have {timers} timers and {reserved} reserved ids"
@@ -373,7 +375,8 @@ impl ClassicGroups {
         entry.group.check_join(&join, level)?;
         self.apply_reservation(id, created, &mut join, now)?;
         let entry = self.by_id.get_mut(id).expect("the group was inserted above");
-        let (member, instance) = (join.member.clone(), join.profile.instance.clone());
+        let member = join.member.clone();
+        let instance = join.profile.instance.clone();
         entry.group.join(join, now)?;
         entry.hold(call, Committer { generation: -1, member, instance }, true, now);
         Ok(())
@@ -383,7 +386,8 @@ impl ClassicGroups {
     /// the group's timer.
     fn settle(&mut self, id: &SubscriptionId, ctx: &mut TaskContext<'_>) {
         let Some(entry) = self.by_id.get_mut(id) else { return };
-        let (group, now) = (&mut entry.group, ctx.now.since_start);
+        let group = &mut entry.group;
+        let now = ctx.now.since_start;
         if group.is_dirty {
             group.is_dirty = ctx.put(&ClassicRow::key(id), group.row.encode()).is_err();
         }

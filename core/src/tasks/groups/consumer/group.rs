@@ -94,7 +94,8 @@ impl ConsumerGroup {
         let known = self.members.get(predecessor.as_ref().unwrap_or(&id));
         let mut member = known.cloned().unwrap_or_default();
         if epoch < ConsumerHeartbeat::JOIN {
-            (member.epoch, member.revoking) = (epoch, PartitionSet::new());
+            member.epoch = epoch;
+            member.revoking = PartitionSet::new();
             match member.instance.is_some() && epoch == ConsumerHeartbeat::AWAY {
                 true => self.put(&id, member.clone()),
                 false => self.remove(&id),
@@ -298,7 +299,8 @@ impl ConsumerGroup {
         if self.is_reconciled(id, member) || !is_released(&member.revoking) {
             return;
         }
-        let (target, had_revoked) = (&self.row.targets[id], !member.revoking.is_empty());
+        let target = &self.row.targets[id];
+        let had_revoked = !member.revoking.is_empty();
         member.revoking = member.assigned.extract_if(.., |one| !target.contains(one)).collect();
         if !is_released(&member.revoking) {
             self.sessions.get_mut(id).expect("every member has a session").revoked = now;
@@ -331,7 +333,8 @@ impl ConsumerGroup {
         };
         self.row.view = view.version;
         if std::mem::take(&mut self.is_outdated) || targets != self.row.targets {
-            (self.row.epoch, self.row.targets) = (self.row.epoch.saturating_add(1), targets);
+            self.row.epoch = self.row.epoch.saturating_add(1);
+            self.row.targets = targets;
             self.dirty.insert(String::new());
         }
     }
@@ -386,7 +389,8 @@ fn update_profile(member: &mut ConsumerMember, beat: ConsumerHeartbeat) -> bool 
         new.filter(|new| new != field).map(|new| *field = new).is_some()
     }
     let is_join = beat.epoch == ConsumerHeartbeat::JOIN;
-    (member.client, member.session_timeout) = (beat.client, beat.session_timeout);
+    member.client = beat.client;
+    member.session_timeout = beat.session_timeout;
     update(&mut member.rebalance_timeout, beat.rebalance_timeout);
     update(&mut member.rack, beat.rack.map(Some));
     update(&mut member.instance, is_join.then_some(beat.instance));

@@ -31,8 +31,8 @@ pub(super) fn compute(
     for (place, (_, member)) in ordered.iter().enumerate() {
         member.subscription().for_each(|topic| subscribers.entry(topic).or_default().push(place));
     }
-    let (assignor, mut targets) =
-        (choose_assignor(members), vec![PartitionSet::new(); members.len()]);
+    let assignor = choose_assignor(members);
+    let mut targets = vec![PartitionSet::new(); members.len()];
     // The topics with the same subscribers are balanced together, the least shared ones first.
     let mut pools: BTreeMap<(usize, Vec<usize>), PartitionSet> = BTreeMap::new();
     for (topic, places) in subscribers {

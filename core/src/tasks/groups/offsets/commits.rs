@@ -110,7 +110,8 @@ impl Commits {
                 self.remove(&key, ctx);
                 continue;
             }
-            let ((coordinator, epoch), number) = (ctx.term(), *number);
+            let (coordinator, epoch) = ctx.term();
+            let number = *number;
             let stamp = CommitStamp { coordinator, epoch, number };
             let action = CursorAction::RecordOffset(stamp, row.commit.clone());
             let request = request_for(&key, action, ctx.view);
@@ -128,7 +129,8 @@ impl Commits {
         response: &Response,
         ctx: &mut TaskContext<'_>,
     ) -> Option<GroupId> {
-        let ((key, number), now) = (self.in_flight.remove(&id)?, ctx.now.since_start);
+        let (key, number) = self.in_flight.remove(&id)?;
+        let now = ctx.now.since_start;
         let unapplied = self.unapplied.get_mut(&key)?;
         if !matches!(response, Response::Command(_)) {
             self.back_off(key, now);
@@ -138,7 +140,8 @@ impl Commits {
         if unapplied.number == number && Settled::put(&key, &unapplied.row, vacancy, ctx) {
             self.remove(&key, ctx);
         } else {
-            (unapplied.unconfirmed_from, unapplied.backoff) = (number + 1, Duration::ZERO);
+            unapplied.unconfirmed_from = number + 1;
+            unapplied.backoff = Duration::ZERO;
             self.queue.insert((now, key.clone()));
         }
         Some(key.0)
@@ -152,7 +155,9 @@ impl Commits {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        let (all, queued, sent) = (self.unapplied.len(), self.queue.len(), self.in_flight.len());
+        let all = self.unapplied.len();
+        let queued = self.queue.len();
+        let sent = self.in_flight.len();
         if all != queued + sent {
             return Err(format!("of {all} offset commits, {queued} are queued and {sent} sent"));
         }
@@ -161,13 +166,23 @@ impl Commits {
 
     fn schedule(&mut self, key: Key, row: CommitRow, vacancy: Vacancy) {
         self.last_number += 1;
-        let (number, backoff) = (self.last_number, Duration::ZERO);
+        let number = self.last_number;
         if let Some(known) = self.unapplied.get_mut(&key) {
-            (known.row, known.vacancy, known.number) = (row, vacancy, number);
+            known.row = row;
+            known.vacancy = vacancy;
+            known.number = number;
         } else {
             self.queue.insert((Time(0), key.clone()));
-            self.unapplied
-                .insert(key, Unapplied { row, vacancy, number, unconfirmed_from: number, backoff });
+            self.unapplied.insert(
+                key,
+                Unapplied {
+                    row,
+                    vacancy,
+                    number,
+                    unconfirmed_from: number,
+                    backoff: Duration::ZERO,
+                },
+            );
         }
     }
 
@@ -196,8 +211,11 @@ pub(super) fn request_for(key: &Key, action: CursorAction, view: &View) -> Optio
     let partition = view.partitions.get(&key.1).filter(|_| can_commit(key.1, view))?;
     let (subscription, created) = key.0.clone();
     let command = Command::Cursor(CursorCommand { subscription, created, action });
-    let (topic, partition) = (partition.topic.clone(), partition.number);
-    Some(Request::Command(Box::new(PartitionCommand { topic, partition, command })))
+    Some(Request::Command(Box::new(PartitionCommand {
+        topic: partition.topic.clone(),
+        partition: partition.number,
+        command,
+    })))
 }
 
 pub(super) fn can_commit(partition: PartitionId, view: &View) -> bool {

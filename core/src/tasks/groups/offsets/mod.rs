@@ -68,7 +68,8 @@ impl Offsets {
     pub(super) const PAGED: &[&[u8]] = &[rows::SETTLED_PREFIX];
 
     pub(super) fn load(ctx: &TaskContext<'_>) -> Self {
-        let (commits, transactions) = (Commits::load(ctx), TransactionalOffsets::load(ctx));
+        let commits = Commits::load(ctx);
+        let transactions = TransactionalOffsets::load(ctx);
         Self { commits, transactions, settled: Settled::load(ctx), ..Self::default() }
     }
 
@@ -167,7 +168,8 @@ impl Offsets {
         if partitions.is_empty() {
             return ctx.reply(call, reply);
         }
-        let (deadline, number) = (ctx.now.since_start + APPLY_WAIT, self.commits.last_number());
+        let deadline = ctx.now.since_start + APPLY_WAIT;
+        let number = self.commits.last_number();
         self.deadlines.push_back((deadline, group.clone()));
         let held = HeldReply { call, reply, deadline, number, partitions };
         self.held.entry(group).or_default().push(held);

@@ -44,7 +44,8 @@ pub(super) struct Settled {
 
 impl Settled {
     pub(super) fn load(ctx: &TaskContext<'_>) -> Self {
-        let (mut settled, mut from) = (Self::default(), Vec::new());
+        let mut settled = Self::default();
+        let mut from = Vec::new();
         while let Some((key, _)) = ctx.scan_paged(SETTLED_PREFIX, &from).next() {
             // One row of each group is enough. No encoded number starts with 0xff.
             let id = parse_key(&key).map(|((id, _), _)| id);

@@ -42,7 +42,8 @@ fn leaders_follow_their_clients_and_stay() {
     // A lone partition moves by itself. Among six, only exchanges keep the balance.
     for topics in [1, 6, 90] {
         let mut cluster = Cluster::new(&ZONES, topics, 3);
-        let (rates, homes) = (cluster.flat(), cluster.next_nodes());
+        let rates = cluster.flat();
+        let homes = cluster.next_nodes();
         let shares = |id: PartitionId, disk: DiskId| if homes[&id] == disk { 80 } else { 10 };
         cluster.assert_still(|cluster| cluster.run_with_clients(20, &rates, &shares));
         cluster.run_with_clients(400, &rates, &shares);
@@ -69,7 +70,8 @@ fn clients_in_one_zone_do_not_overload_it() {
 fn slight_majority_and_mostly_unknown_clients_move_nothing() {
     for (most, others) in [(50, 25), (20, 0)] {
         let mut cluster = Cluster::new(&ZONES, 6, 3);
-        let (rates, homes) = (cluster.flat(), cluster.next_nodes());
+        let rates = cluster.flat();
+        let homes = cluster.next_nodes();
         let shares = |id: PartitionId, disk: DiskId| if homes[&id] == disk { most } else { others };
         cluster.assert_still(|cluster| cluster.run_with_clients(300, &rates, &shares));
     }

@@ -65,7 +65,8 @@ impl World {
     }
 
     fn step(&mut self) {
-        let (disk, view) = (1 + u128::from(self.below(3)), self.nodes.newest_view());
+        let disk = 1 + u128::from(self.below(3));
+        let view = self.nodes.newest_view();
         let count = view.topics[&topic()].config.partitions;
         let partition = self.below(count.into()) as u32;
         match self.below(100) {
@@ -101,7 +102,8 @@ impl World {
 
     /// Publishes the next messages of a key through the key's node, without awaiting earlier ones.
     fn publish(&mut self) {
-        let (key, count) = (self.below(KEYS), 1 + self.below(3));
+        let key = self.below(KEYS);
+        let count = 1 + self.below(3);
         let sent = self.sent.entry(key).or_default();
         let messages: Vec<Message> = (*sent..*sent + count).map(|at| (key, at)).collect();
         *sent += count;
@@ -168,8 +170,8 @@ impl World {
             assert_eq!(missed, None, "{id} overtook a message of its key");
         }
         let tokens = messages.iter().map(|one| one.token).collect();
-        let (subscription, verdict) = (subscription(), Settlement::Ack);
-        self.nodes.send(1, Request::Settle { subscription, tokens, verdict });
+        let subscription = subscription();
+        self.nodes.send(1, Request::Settle { subscription, tokens, verdict: Settlement::Ack });
     }
 
     /// Ends all faults, and consumes everything.
@@ -195,7 +197,9 @@ impl World {
 
 #[test]
 fn keys_stay_in_order_and_ids_are_stored_once() {
-    let (mut moves, mut sent, mut stored) = (0, 0, 0);
+    let mut moves = 0;
+    let mut sent = 0;
+    let mut stored = 0;
     for seed in 0..SEEDS {
         println!("seed {seed}");
         let mut world = World::new(seed);

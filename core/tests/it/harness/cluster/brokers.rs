@@ -213,7 +213,8 @@ impl BrokerCluster {
     /// Sends a client request to a node.
     pub(crate) fn send(&mut self, disk: u128, request: Request) -> RequestId {
         self.env.last_id = self.env.last_id.next();
-        let (id, disk) = (self.env.last_id, DiskId(disk));
+        let id = self.env.last_id;
+        let disk = DiskId(disk);
         let entry = entry_shard(&self.broker(disk).node.view, SHARDS, &request);
         self.shard(disk, entry, ShardInput::Requested { id, request });
         self.run();
@@ -268,8 +269,12 @@ impl BrokerCluster {
     /// move.
     pub(crate) fn query_log_end(&mut self, disk: u128, topic: &str) {
         let id = self.first_partition(topic).id;
-        let (by, ask) = (DiskId(1), LogEndsQuery { number: 1, partitions: vec![id] });
-        self.shard(DiskId(disk), shard_of(id, SHARDS), ShardInput::LogEndsAsked { by, ask });
+        let ask = LogEndsQuery { number: 1, partitions: vec![id] };
+        self.shard(
+            DiskId(disk),
+            shard_of(id, SHARDS),
+            ShardInput::LogEndsAsked { by: DiskId(1), ask },
+        );
         self.run();
     }
 
@@ -408,9 +413,12 @@ impl BrokerCluster {
 
     /// Fetches a topic's message ids through a node.
     pub(crate) fn read(&mut self, disk: u128, topic: &str) -> Vec<String> {
-        let (from, count_max, wait) = (FetchFrom::Offset(Offset(0)), 1_000, Duration::ZERO);
+        let from = FetchFrom::Offset(Offset(0));
         let topic = name(topic);
-        let id = self.send(disk, Request::Fetch { topic, partition: 0, from, count_max, wait });
+        let id = self.send(
+            disk,
+            Request::Fetch { topic, partition: 0, from, count_max: 1_000, wait: Duration::ZERO },
+        );
         match self.env.responses.remove(&id) {
             Some(Response::Fetched { records, .. }) => records.iter().map(id_of).collect(),
             other => panic!("expected fetched records, got {other:?}"),

@@ -140,8 +140,7 @@ impl ControlCluster {
         let known = running.map(|other| (other.registration.disk, Liveness::Live)).collect();
         let liveness = ControlInput::Judged(Arc::new(LivenessMap(known)));
         control.handle(origin, liveness, &mut Vec::new());
-        let (started, halted, is_paused, replies) =
-            (self.now.since_start.0, None, false, Vec::new());
+        let started = self.now.since_start.0;
         self.nodes.push(Process {
             control,
             registration: info,
@@ -149,10 +148,10 @@ impl ControlCluster {
             applied,
             view,
             node,
-            halted,
+            halted: None,
             joined: false,
-            is_paused,
-            replies,
+            is_paused: false,
+            replies: Vec::new(),
             clock_skew,
             clock: ClusterClock::new(origin),
         });
@@ -196,7 +195,8 @@ impl ControlCluster {
         if !self.is_running(at) {
             return;
         }
-        let (now, mut effects) = (self.now_on(at), Vec::new());
+        let now = self.now_on(at);
+        let mut effects = Vec::new();
         let process = &mut self.nodes[at];
         process.control.handle(now, input, &mut effects);
         assert_eq!(process.control.check(), Ok(()));

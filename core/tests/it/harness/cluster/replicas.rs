@@ -241,8 +241,10 @@ impl ReplicaCluster {
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else { return };
         let mut actions = Vec::new();
-        let (now, view) = (node.now, &node.view);
-        let (replica, images) = (&mut process.replica, &mut process.transfers);
+        let now = node.now;
+        let view = &node.view;
+        let replica = &mut process.replica;
+        let images = &mut process.transfers;
         let mut ctx = ReplicationContext { now, view, replica, duties: &mut actions, images };
         f(&mut process.replication, &mut ctx);
         if process.replication.leads() {
@@ -375,7 +377,8 @@ impl ReplicaCluster {
 
     /// Crashes a node. Its first `synced` pending writes reach the disk, without a notification.
     pub(crate) fn crash(&mut self, at: usize, synced: usize) {
-        (self.nodes[at].process, self.nodes[at].clean) = (None, false);
+        self.nodes[at].process = None;
+        self.nodes[at].clean = false;
         self.sync(at, synced);
         self.nodes[at].unsynced.clear();
     }
@@ -395,8 +398,9 @@ impl ReplicaCluster {
         }
         let node = &mut self.nodes[at];
         node.boot = node.boot.next();
-        let (level, clean) = (REPLICATION_LEVEL, std::mem::take(&mut node.clean));
-        let info = Registration { level, clean, ..registration(node.disk, node.boot) };
+        let clean = std::mem::take(&mut node.clean);
+        let info =
+            Registration { level: REPLICATION_LEVEL, clean, ..registration(node.disk, node.boot) };
         self.commit(&Change::Register(info));
         let node = &mut self.nodes[at];
         let replica = node.storage.recover();
@@ -409,14 +413,17 @@ impl ReplicaCluster {
     /// Starts replication of `replica` on a node.
     pub(crate) fn start_replica(&mut self, at: usize, replica: Replica) {
         let node = &mut self.nodes[at];
-        let (me, accepted) = ((node.disk, node.boot), node.storage.accepted);
+        let me = (node.disk, node.boot);
+        let accepted = node.storage.accepted;
         let first = 1 + node.incarnations * WRITES_PER_REPLICA;
         node.incarnations += 1;
-        let (checkpoint_entries, newest_first_bytes) =
-            (CHECKPOINT_ENTRIES, self.env.newest_first_bytes);
-        let (older_bytes, older_rate) = (1, None);
-        let thresholds =
-            Thresholds { checkpoint_entries, newest_first_bytes, older_bytes, older_rate };
+        let newest_first_bytes = self.env.newest_first_bytes;
+        let thresholds = Thresholds {
+            checkpoint_entries: CHECKPOINT_ENTRIES,
+            newest_first_bytes,
+            older_bytes: 1,
+            older_rate: None,
+        };
         let replication = Replication::new(me, &replica, accepted, thresholds, first);
         node.process = Some(Process { replica, replication, transfers: TransferSlots::default() });
     }
@@ -431,9 +438,11 @@ impl ReplicaCluster {
     /// Erases a replica that is no longer assigned to its node.
     fn erase(&mut self, at: usize) {
         let node = &mut self.nodes[at];
-        (node.storage, node.unsynced) = (Disk::default(), VecDeque::new());
+        node.storage = Disk::default();
+        node.unsynced = VecDeque::new();
         self.env.reads.retain(|read| read.node.0 != node.disk);
-        let (disk, boot) = (node.disk, node.boot);
+        let disk = node.disk;
+        let boot = node.boot;
         self.env.checker.on_erase((disk, boot));
         self.start_replica(at, Recovery::begin(PARTITION, None).finish());
     }
@@ -511,10 +520,8 @@ impl ReplicaCluster {
     /// Publishes a message on a node. Does nothing unless the node believes that it is the leader.
     pub(crate) fn publish(&mut self, at: usize) -> Option<EntryIndex> {
         let parse = |text: String| text.parse::<MessageId>().expect("valid id");
-        let (reused, new) = (
-            parse(format!("m{}", self.env.published % REUSED_IDS)),
-            parse(format!("n{}", self.env.published)),
-        );
+        let reused = parse(format!("m{}", self.env.published % REUSED_IDS));
+        let new = parse(format!("n{}", self.env.published));
         self.env.published += 1;
         let time = WallTime(MESSAGE_GAP_MILLIS * self.env.published);
         let mut index = None;
@@ -524,11 +531,12 @@ impl ReplicaCluster {
             }
             // An id in the dedup window would not be stored again, so use a new one.
             let id = if ctx.replica.remembers(reused.hash()) { new } else { reused };
-            let (hash, key, sequence) = (id.hash(), None, None);
-            let (content_type, headers) = (None, Vec::new());
-            let envelope = Envelope { id, key, sequence, content_type, headers };
+            let hash = id.hash();
+            let envelope =
+                Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
             let draft = Draft { envelope, payload: Bytes::from_static(b"payload") };
-            let (terms, mut buffer) = (PublishOptions::default(), BytesMut::new());
+            let terms = PublishOptions::default();
+            let mut buffer = BytesMut::new();
             let record = ctx.replica.append_message(draft, hash, &terms, None, time, &mut buffer);
             index = Some(record.header().index);
             replication.appended(vec![record], ctx);

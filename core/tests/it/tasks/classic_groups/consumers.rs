@@ -19,9 +19,12 @@ impl Fixture {
         (member, epoch, owned): (&str, i32, &[u32]),
         edit: fn(&mut ConsumerHeartbeat),
     ) -> Outcome {
-        let (mut beat, first) = (ConsumerHeartbeat::default(), self.cluster.partition("t", 0).id);
-        (beat.member, beat.epoch) = (member.to_owned(), epoch);
-        (beat.session_timeout, beat.rebalance_timeout) = (SESSION_TIMEOUT, Some(REBALANCE_TIMEOUT));
+        let mut beat = ConsumerHeartbeat::default();
+        let first = self.cluster.partition("t", 0).id;
+        beat.member = member.to_owned();
+        beat.epoch = epoch;
+        beat.session_timeout = SESSION_TIMEOUT;
+        beat.rebalance_timeout = Some(REBALANCE_TIMEOUT);
         beat.topics = Some([name("t"), name("u")].into());
         beat.owned = Some(owned.iter().map(|number| (first, *number)).collect());
         edit(&mut beat);

@@ -21,8 +21,8 @@ impl Fixture {
     }
 
     fn commit_offset(&mut self, offset: u64) {
-        let (offset, metadata) = (Offset(offset), String::new());
-        let commit = CommittedOffset { offset, metadata, leader_epoch: None };
+        let commit =
+            CommittedOffset { offset: Offset(offset), metadata: String::new(), leader_epoch: None };
         let offsets = vec![(self.cluster.partition("t", 0).id, commit)];
         let action = OffsetsAction::Commit { committer: claim("", -1), producer: None, offsets };
         assert_eq!(self.offsets(action), OffsetsReply::Stored);

@@ -38,7 +38,8 @@ impl Fixture {
     fn open(&mut self, client: &str) -> Opened {
         let reply = self.try_open(client, |_| {});
         let SessionReply::Opened(opened) = reply else { panic!("{reply:?}") };
-        (self.epoch, self.sequence) = (opened.connected.epoch, 0);
+        self.epoch = opened.connected.epoch;
+        self.sequence = 0;
         *opened
     }
 
@@ -53,7 +54,8 @@ impl Fixture {
 
     fn backlog(&mut self) -> Vec<u64> {
         self.cluster.advance(MOMENT);
-        let (range, end) = (BacklogRange::new(Offset(0), self.end()), self.end().offset);
+        let range = BacklogRange::new(Offset(0), self.end());
+        let end = self.end().offset;
         let reply = self.ask(SessionRequest::ReadBacklog(CLIENT.to_owned(), vec![range]));
         let SessionReply::Backlog(pages) = reply else { panic!("{reply:?}") };
         assert_eq!(pages[0].next, end);

@@ -24,8 +24,9 @@ fn filled(nodes: u128, count: usize) -> (Fixture, Arc<MemoryPages>) {
     let pages = Arc::default();
     let mut fixture =
         Fixture::on(BrokerCluster::with_tasks(nodes, builtin_task).with_pages(&pages));
-    let (partition, topics) = (RETAINED_PARTITION, vec![name("t")]);
-    let watch = Watch { partition, node: NODE, cursor: None, topics, gone: Vec::new() };
+    let topics = vec![name("t")];
+    let watch =
+        Watch { partition: RETAINED_PARTITION, node: NODE, cursor: None, topics, gone: Vec::new() };
     fixture.ask(SessionRequest::Watch(watch));
     for number in 0..count {
         let mut request = crate::harness::cluster::brokers::message("t", &format!("m{number}"));
@@ -37,8 +38,12 @@ fn filled(nodes: u128, count: usize) -> (Fixture, Arc<MemoryPages>) {
 }
 
 fn read(topic: &str) -> SessionRequest {
-    let (filter, ends) = (topic.parse().ok(), Vec::new());
-    SessionRequest::ReadRetained(ReadRetained { filter, after: None, ends, count_max: 1 })
+    SessionRequest::ReadRetained(ReadRetained {
+        filter: topic.parse().ok(),
+        after: None,
+        ends: Vec::new(),
+        count_max: 1,
+    })
 }
 
 #[test]

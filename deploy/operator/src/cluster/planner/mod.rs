@@ -131,7 +131,8 @@ impl Observed {
     pub fn split(&self) -> Option<String> {
         let mut joined = self.views().filter(|view| view.cluster_id.is_some());
         let first = joined.next()?;
-        let (name, id) = (&first.node_id, first.cluster_id.as_ref()?);
+        let name = &first.node_id;
+        let id = first.cluster_id.as_ref()?;
         if let Some(other) = joined.find(|view| view.cluster_id != first.cluster_id) {
             return Some(format!("{name} and {} belong to different clusters", other.node_id));
         }

@@ -2,8 +2,13 @@ use super::*;
 use crate::sprawl::Partitions;
 
 fn member(ordinal: u32) -> Member {
-    let (node_id, state, role) = (names::pod("demo", ordinal), "healthy".into(), "voter".into());
-    Member { node_id, state, down_since: None, leaving: None, role }
+    Member {
+        node_id: names::pod("demo", ordinal),
+        state: "healthy".into(),
+        down_since: None,
+        leaving: None,
+        role: "voter".into(),
+    }
 }
 
 /// Returns a healthy cluster whose controller is node 0.
@@ -79,7 +84,8 @@ impl Observed {
 
     fn crash(&mut self, ordinal: u32) {
         let pod = self.pod_mut(ordinal);
-        (pod.is_ready, pod.view) = (false, Err("connection refused".into()));
+        pod.is_ready = false;
+        pod.view = Err("connection refused".into());
         self.edit_member(ordinal, |member| member.down_since = Some("earlier".into()));
     }
 
@@ -268,7 +274,8 @@ fn upgrade_waits_for_every_sign_of_trouble() {
         ("not ready", |one| _ = one.pods.remove(&2)),
         ("timed out", |one| {
             let pod = one.pod_mut(2);
-            (pod.is_outdated, pod.view) = (false, Err("timed out".into()));
+            pod.is_outdated = false;
+            pod.view = Err("timed out".into());
         }),
         ("not joined", |one| one.view_mut(2).registered = false),
         ("healthy", |one| one.edit_member(2, |member| member.state = "suspect".into())),
@@ -319,7 +326,8 @@ fn refounded() -> Observed {
 
 #[test]
 fn second_cluster_is_detected_by_the_claims_or_the_status() {
-    let (mut by_claims, mut by_status) = (refounded(), refounded());
+    let mut by_claims = refounded();
+    let mut by_status = refounded();
     by_claims.cluster_id = None;
     by_status.claims.values_mut().for_each(|claim| *claim = ClaimState::default());
     for mut cluster in [by_claims, by_status] {
@@ -367,7 +375,8 @@ fn unreadable_outdated_pod_is_restarted_first_if_the_controller_sees_it_healthy(
 fn unusable_object_store_stops_at_the_first_node_until_the_spec_is_corrected() {
     let mut cluster = outdated(3);
     let pod = cluster.pod_mut(1);
-    (pod.is_outdated, pod.store_problem) = (false, Some("no such bucket".into()));
+    pod.is_outdated = false;
+    pod.store_problem = Some("no such bucket".into());
     assert_waits(&cluster, 3, "no such bucket");
     cluster.pod_mut(1).is_outdated = true;
     assert_eq!(plan(&cluster, 3, false), Step::Restart(1));

@@ -148,7 +148,8 @@ type Fields = BTreeMap<String, Box<RawValue>>;
 pub(crate) fn begin(service: &Service, request: &Request) -> Option<Box<PendingEvent>> {
     let route: &MatchedPath = request.extensions().get().filter(|_| service.is_auditing())?;
     let action = action_name(request.method(), route.as_str())?;
-    let (caller, uri) = (caller(request.extensions()), request.uri());
+    let caller = caller(request.extensions());
+    let uri = request.uri();
     let mut pending = begin_action(service, &caller, &action, uri.path())?;
     let selects = SELECTED_BY_QUERY.contains(&action.as_str());
     pending.range = uri.query().filter(|_| selects).map(str::to_owned);
@@ -166,7 +167,8 @@ pub(crate) fn begin_action(
         let mut event = AuditEvent::new(action, resource, AuditOutcome::Failure);
         event.detail = Some("the client disconnected; the action may have taken effect".to_owned());
         event.may_have_effect = true;
-        let (service, caller) = (service.clone(), caller.clone());
+        let service = service.clone();
+        let caller = caller.clone();
         Box::new(PendingEvent { service, caller, event: Some(event), range: None })
     })
 }

@@ -32,7 +32,8 @@ pub(in crate::api) async fn authenticate(
     }
     let authorization = take_authorization(route, &mut request);
     let permit = connection(request.extensions());
-    let (caller, certificate) = (permit.caller(Protocol::Http), permit.certificate.clone());
+    let caller = permit.caller(Protocol::Http);
+    let certificate = permit.certificate.clone();
     // A wrong credential never falls back to the certificate.
     let presented = match (&authorization, certificate.as_deref()) {
         (Some(Authorization::Bearer(token)), _) => Presented::Bearer(token),

@@ -146,7 +146,8 @@ pub(super) async fn read_login(service: &Service, request: Request) -> Result<By
 }
 
 pub(super) fn session_response(IssuedToken { token, text }: IssuedToken) -> Response {
-    let (principal, expires_at) = (token.principal.to_string(), token.expires.map(rfc3339));
+    let principal = token.principal.to_string();
+    let expires_at = token.expires.map(rfc3339);
     secret_json(StatusCode::OK, &LoginSession { token: text, principal, expires_at })
 }
 

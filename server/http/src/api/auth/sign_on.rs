@@ -93,7 +93,9 @@ pub(in crate::api) async fn sign_on(
         return Err(invalid("code_verifier", "must have 43 to 128 characters"));
     }
     let mut grant = CodeGrant::default();
-    (grant.code, grant.code_verifier) = (given.code, given.code_verifier);
-    (grant.redirect_uri, grant.nonce) = (given.redirect_uri, given.nonce);
+    grant.code = given.code;
+    grant.code_verifier = given.code_verifier;
+    grant.redirect_uri = given.redirect_uri;
+    grant.nonce = given.nonce;
     Ok(session_response(service.sign_on(&caller, &given.issuer, &grant).await?))
 }

@@ -142,8 +142,8 @@ async fn list_backups(
 ) -> Result<Response, Problem> {
     let location = query.take("location");
     query.finish("location")?;
-    let (all, own) =
-        (backups.list_backups(&caller, location.as_deref()).await?, service.view().cluster);
+    let all = backups.list_backups(&caller, location.as_deref()).await?;
+    let own = service.view().cluster;
     let entries = all.into_iter().map(|listed| {
         let is_own = own == Some(listed.cluster);
         BackupEntry::new(listed, is_own)
@@ -272,7 +272,8 @@ async fn restore_backup(
     let from = address(name, query)?;
     let RestoreRequest { topics, retention, access } = options(&service, request).await?;
     let mut plan = RestorePlan::default();
-    (plan.retention, plan.has_access) = (nullable_duration(retention), access.unwrap_or(true));
+    plan.retention = nullable_duration(retention);
+    plan.has_access = access.unwrap_or(true);
     for RestoredName { topic, target } in topics {
         let target = PathParam(target.unwrap_or_else(|| topic.clone())).stored_topic()?;
         plan.topics.push((PathParam(topic).stored_topic()?, target));
@@ -331,7 +332,8 @@ async fn list_backup_schedules(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let (all, failing) = (backups.list_schedules(&caller).await?, backups.failing_schedules());
+    let all = backups.list_schedules(&caller).await?;
+    let failing = backups.failing_schedules();
     let schedules = all.into_iter().map(|one| BackupSchedule::new(one, &failing)).collect();
     Ok(json(StatusCode::OK, &BackupScheduleList { schedules }))
 }

@@ -124,7 +124,8 @@ pub(crate) async fn status(
         partitions.damaged += usize::from(partition.damaged.is_some());
     }
     let identity = service.identity();
-    let (view, raft) = (&cluster.view, &cluster.raft);
+    let view = &cluster.view;
+    let raft = &cluster.raft;
     let leader = view.nodes.iter().find(|(_, node)| Some(node.id) == raft.leader);
     let status = Status {
         node_id: service.node_id(),

@@ -134,7 +134,8 @@ impl From<GroupInfo> for ConsumerGroup {
         let GroupInfo { backlog, lag, config, is_kafka, shares, coordinator, membership } = info;
         let shares: BTreeMap<_, _> =
             shares.iter().map(|(topic, id)| (topic.to_string(), id.to_string())).collect();
-        let (group, delivery) = (&backlog.subscription, &backlog.subscription.delivery);
+        let group = &backlog.subscription;
+        let delivery = &backlog.subscription.delivery;
         let all = membership.iter().flat_map(|found| &found.members);
         let assignments: Vec<_> = all.map(|member| GroupMember::of(&group.id, member)).collect();
         let members: Vec<_> = assignments.iter().map(|one| one.member_id.clone()).collect();

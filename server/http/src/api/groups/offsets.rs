@@ -194,7 +194,8 @@ pub(crate) async fn list_offsets(
         && let Some(only) = cursors.into_iter().next()
     {
         list.offset = Some(only.position?.committed.0);
-        (list.topic, list.group_id) = (Some(topic.into()), Some(group.into()));
+        list.topic = Some(topic.into());
+        list.group_id = Some(group.into());
         list.partition = Some(number);
     }
     Ok(json(StatusCode::OK, &list))

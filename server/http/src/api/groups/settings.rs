@@ -96,8 +96,10 @@ impl TryFrom<ConsumerGroupSettings> for GroupSettings {
 
     fn try_from(body: ConsumerGroupSettings) -> Result<Self, Problem> {
         let ConsumerGroupSettings { ack_wait, max_deliver, backoff, filter, expires, .. } = body;
-        let (ack_wait, max_deliver) = (Some(ack_wait), Some(max_deliver));
-        let (backoff, filter) = (Some(backoff), Some(filter));
+        let ack_wait = Some(ack_wait);
+        let max_deliver = Some(max_deliver);
+        let backoff = Some(backoff);
+        let filter = Some(filter);
         Ok(Self {
             topics: body.topics.map(|topics| topics.0),
             from: body.from.map_or(Ok(StartFrom::Latest), StartText::parse)?,

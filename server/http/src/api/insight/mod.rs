@@ -116,7 +116,8 @@ pub(crate) async fn predictions(
     query: Query,
 ) -> Result<Response, Problem> {
     let query = parse_query(query)?;
-    let (resource, horizon) = (query.resource, query.horizon);
+    let resource = query.resource;
+    let horizon = query.horizon;
     let prediction = service.predict(&caller, query).await?;
     let estimate = prediction.estimate.as_ref();
     let body = LoadPrediction {

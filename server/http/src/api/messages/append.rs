@@ -171,8 +171,12 @@ pub(crate) async fn append(
         let stored = if error.may_be_stored() { Stored::Unknown } else { Stored::No };
         Problem::from(error).of_publish(None, stored)
     })?;
-    let (first_offset, duplicate, stored) = (appended.first.0, appended.duplicate, Stored::Yes);
-    Ok(json(StatusCode::OK, &Appended { topic, partition, first_offset, count, duplicate, stored }))
+    let first_offset = appended.first.0;
+    let duplicate = appended.duplicate;
+    Ok(json(
+        StatusCode::OK,
+        &Appended { topic, partition, first_offset, count, duplicate, stored: Stored::Yes },
+    ))
 }
 
 /// Parses a request body. Nested objects are decoded one by one, each within its own limits.

@@ -66,7 +66,8 @@ fn push(
     record: &Record,
     delivery: Option<(u32, &str)>,
 ) -> Result<(), BadEntry> {
-    let (header, body) = (record.header(), record.body()?);
+    let header = record.header();
+    let body = record.body()?;
     let timing = header.timing;
     let base = StoredMessage {
         partition,

@@ -111,8 +111,14 @@ pub(crate) async fn redrive(
     let missing_topics = (!outcome.missing_topics.is_empty())
         .then(|| outcome.missing_topics.iter().map(ToString::to_string).collect());
     let outdated = Some(outcome.outdated).filter(|count| *count > 0);
-    let (redriven, left) = (outcome.redriven, outcome.remaining);
-    let result =
-        Redriven { redriven, outdated, left, skipped, unverified, missing_topics, not_found };
+    let result = Redriven {
+        redriven: outcome.redriven,
+        outdated,
+        left: outcome.remaining,
+        skipped,
+        unverified,
+        missing_topics,
+        not_found,
+    };
     Ok(json(StatusCode::OK, &result))
 }

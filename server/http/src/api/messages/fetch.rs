@@ -118,7 +118,8 @@ pub(crate) async fn fetch(
         }
     };
     let partition_id: Option<u64> = query.optional("partition_id")?;
-    let (count_max, wait) = (query.max()?, query.wait()?);
+    let count_max = query.max()?;
+    let wait = query.wait()?;
     let zone = query.take("zone");
     query.finish("partition, offset, at, id, max, wait, partition_id, zone, decode")?;
     let budget = service.read_budget().clone();
@@ -177,10 +178,17 @@ async fn page_response(
             service.decode_payloads(caller, encoded_payloads(&page.records)).await,
         );
     }
-    let (next_offset, end_offset, start_offset) = (page.next.0, page.end.0, page.start.0);
-    let (partition, partition_id) = (page.partition, page.partition_id.0);
-    let shown =
-        Messages { messages, partition, partition_id, next_offset, start_offset, end_offset };
+    let next_offset = page.next.0;
+    let end_offset = page.end.0;
+    let start_offset = page.start.0;
+    let shown = Messages {
+        messages,
+        partition: page.partition,
+        partition_id: page.partition_id.0,
+        next_offset,
+        start_offset,
+        end_offset,
+    };
     Ok(json(StatusCode::OK, &shown))
 }
 

@@ -198,7 +198,9 @@ pub(crate) async fn publish_raw(
     let deliver_at = header_value(&headers, "sprawl-deliver-at").map_err(reject)?;
     let message = message.scheduled(deliver_at.as_deref(), &service);
     let message = message.map_err(Problem::from).map_err(reject)?;
-    let (topic, id, payload) = (topic.0, client_id.clone(), buffered.bytes.clone());
+    let topic = topic.0;
+    let id = client_id.clone();
+    let payload = buffered.bytes.clone();
     let message = service.prepare(&caller, NewMessage { topic, id, payload, ..message });
     let message = message.map_err(Problem::from).map_err(reject)?;
     Ok(json(StatusCode::OK, &outcome(service.publish(&caller, &permit, message).await)?))
@@ -286,7 +288,8 @@ mod tests {
 
     #[test]
     fn written_json_equals_the_serialized_form() {
-        let (id, topic) = ("a\"b".parse().expect("an id"), "t".parse().expect("a topic"));
+        let id = "a\"b".parse().expect("an id");
+        let topic = "t".parse().expect("a topic");
         let result = Ok(StoredAt { partition: 3, offset: Offset(9), duplicate: true });
         let published = outcome(PublishOutcome { id, topic, result }).expect("it was stored");
         let mut written = Vec::new();

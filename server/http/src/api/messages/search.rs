@@ -96,7 +96,8 @@ pub(crate) async fn search_messages(
         let detail = format!("text: must not be longer than {TEXT_BYTES_MAX} bytes");
         return Err(Problem::new(Kind::Impossible, detail));
     }
-    let (partition, matches_max) = (query.number("partition", 0)?, query.max()?);
+    let partition = query.number("partition", 0)?;
+    let matches_max = query.max()?;
     let from = query.offset("offset")?.unwrap_or(Offset(0));
     let partition_id: Option<u64> = query.optional("partition_id")?;
     query.finish("text, partition, offset, partition_id, max")?;
@@ -109,7 +110,8 @@ pub(crate) async fn search_messages(
         if is_over || Instant::now() >= deadline {
             break;
         }
-        let (from, id) = (Offset(result.next_offset), Some(result.partition_id));
+        let from = Offset(result.next_offset);
+        let id = Some(result.partition_id);
         // The client keeps its progress, and meets a lasting error with its next request.
         let Ok(mut next) = search.read(&service, &caller, from, id).await else { break };
         next.scanned += result.scanned;
@@ -152,7 +154,10 @@ impl Search {
         page: &Page,
         decoded: Vec<Option<DecodedPayload>>,
     ) -> Result<SearchResult, BadEntry> {
-        let (mut messages, mut next, mut scanned, mut undecoded) = (Vec::new(), page.next, 0, 0);
+        let mut messages = Vec::new();
+        let mut next = page.next;
+        let mut scanned = 0;
+        let mut undecoded = 0;
         for (record, decoded) in page.records.iter().zip(decoded) {
             if messages.len() == self.matches_max {
                 next = record.header().offset;
@@ -169,8 +174,14 @@ impl Search {
                 messages.push(message);
             }
         }
-        let (partition_id, next_offset, end_offset) = (page.partition_id.0, next.0, page.end.0);
-        Ok(SearchResult { messages, scanned, undecoded, partition_id, next_offset, end_offset })
+        Ok(SearchResult {
+            messages,
+            scanned,
+            undecoded,
+            partition_id: page.partition_id.0,
+            next_offset: next.0,
+            end_offset: page.end.0,
+        })
     }
 
     fn matches(&self, message: &ExtendedMessage, decoded: Option<&str>) -> bool {
@@ -189,7 +200,8 @@ impl Search {
 /// Decodes the escapes in the strings of JSON, if it has any. Many encoders escape all but ASCII.
 fn unescaped(json: &[u8]) -> Option<Vec<u8>> {
     memchr::memchr(b'\\', json)?;
-    let (mut plain, mut rest) = (Vec::new(), json);
+    let mut plain = Vec::new();
+    let mut rest = json;
     while let Some(quote) = memchr::memchr(b'"', rest) {
         let Some((text, length)) = decode::leading_string(&rest[quote..]) else { break };
         plain.extend_from_slice(&rest[..=quote]);

@@ -270,8 +270,8 @@ impl From<MirrorDefinition> for NewMirror {
             rate_limit,
             compression,
         } = new;
-        let (rate_limit, compresses) =
-            (rate_limit.flatten(), compression == MirrorCompression::Zstd);
+        let rate_limit = rate_limit.flatten();
+        let compresses = compression == MirrorCompression::Zstd;
         Self {
             name,
             topics,
@@ -292,8 +292,8 @@ impl From<MirrorChange> for MirrorPatch {
 impl FailbackOptions {
     pub(super) fn into_parts(self) -> (Connection, DivergedPolicy) {
         let Self { source: urls, token_secret, ca_pem, rate_limit, compression, diverged } = self;
-        let (rate_limit, compresses) =
-            (rate_limit.flatten(), compression == MirrorCompression::Zstd);
+        let rate_limit = rate_limit.flatten();
+        let compresses = compression == MirrorCompression::Zstd;
         let policy = match diverged {
             DivergedHandling::Refuse => DivergedPolicy::Refuse,
             DivergedHandling::Keep => DivergedPolicy::Keep,
@@ -360,7 +360,8 @@ impl From<MirrorInfo> for Mirror {
 impl MirroredTopic {
     fn new(info: TopicInfo, is_promoted: bool) -> Self {
         let partitions = (0..).zip(&info.ends).map(|(partition, (own, source))| {
-            let (offset, source_end) = (own.map(|end| end.0), source.map(|end| end.0));
+            let offset = own.map(|end| end.0);
+            let source_end = source.map(|end| end.0);
             let lag_messages =
                 offset.zip(source_end).map_or(0, |(own, source)| source.saturating_sub(own));
             MirroredPartition { partition, offset, source_end, lag_messages }
@@ -382,7 +383,8 @@ impl MirroredTopic {
 
     fn conflict(topic: &TopicName) -> Self {
         let error = "this cluster has its own topic of that name; delete it to copy the source's";
-        let (topic, error) = (topic.to_string(), Some(error.to_owned()));
+        let topic = topic.to_string();
+        let error = Some(error.to_owned());
         Self {
             topic,
             status: "conflict",
@@ -414,7 +416,12 @@ impl From<Promotion> for PromotionReport {
 
 impl From<Diverged> for DivergedRange {
     fn from(Diverged { topic, partition, from, until, kept_in }: Diverged) -> Self {
-        let (topic, kept_in) = (topic.to_string(), kept_in.map(|name| name.to_string()));
-        Self { topic, partition, from: from.0, until: until.0, kept_in }
+        Self {
+            topic: topic.to_string(),
+            partition,
+            from: from.0,
+            until: until.0,
+            kept_in: kept_in.map(|name| name.to_string()),
+        }
     }
 }

@@ -278,7 +278,8 @@ async fn promote_mirror(
         };
     }
     let mut options = PromotionOptions::default();
-    (options.is_forced, options.allows_differences) = (force, allow_differences);
+    options.is_forced = force;
+    options.allows_differences = allow_differences;
     options.timeout = timeout.map(|span| span.0);
     let promotion = mirrors.promote_mirror(&caller, &name, options);
     Ok(json(StatusCode::OK, &PromotionReport::from(promotion.await?)))

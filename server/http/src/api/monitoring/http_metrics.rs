@@ -49,7 +49,8 @@ impl HttpMetrics {
 
     /// Returns the request counts and the latencies.
     pub(crate) fn families(&self) -> [Family; 2] {
-        let (mut counts, mut latencies) = (Vec::new(), Vec::new());
+        let mut counts = Vec::new();
+        let mut latencies = Vec::new();
         for (route, stats) in &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
             for (status, &count) in &stats.counts {
                 let labels = vec![("route", route.clone()), ("status", status.to_string())];

@@ -19,7 +19,8 @@ const LAST_SCRAPE_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Starts the periodic export, if it is on. The task ends with one more scrape at shutdown.
 pub fn start_metric_export(state: &ApiState) -> Option<JoinHandle<()>> {
-    let (export, state) = (metric_export()?, state.clone());
+    let export = metric_export()?;
+    let state = state.clone();
     Some(tokio::spawn(async move {
         let periodic = async {
             let mut ticks = interval_at(Instant::now() + export.interval, export.interval);

@@ -155,12 +155,14 @@ pub(super) async fn read_schema(service: &Service, request: Request) -> Result<N
     })?;
     let mut references = Vec::new();
     for RegistryReferenceRequest { name, subject, version } in body.references.unwrap_or_default() {
-        let (subject, version) = (subject.parse()?, version.0.to_string().parse()?);
+        let subject = subject.parse()?;
+        let version = version.0.to_string().parse()?;
         references.push(NewReference { name, subject, version });
     }
     // Confluent's clients send 0 or -1 for a number that they leave to the registry.
     let positive = |given: Option<JsonSigned>| u32::try_from(given?.0).ok().filter(|n| *n > 0);
-    let (id, version) = (positive(body.id), positive(body.version));
+    let id = positive(body.id);
+    let version = positive(body.version);
     // A comment in a .proto file ends only at LF.
     let has_lone_cr = body.schema.split("\r\n").any(|line| line.contains('\r'));
     let text = if has_lone_cr { text::with_line_feeds(&body.schema) } else { body.schema };

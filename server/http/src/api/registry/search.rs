@@ -38,8 +38,10 @@ pub(in crate::api) async fn list_schemas(
     caller: Caller,
     mut query: Query,
 ) -> Reply {
-    let (listing, mut filter) = (Listing::parse(&mut query)?, VersionFilter::default());
-    (filter.offset, filter.limit) = (listing.offset, listing.limit);
+    let listing = Listing::parse(&mut query)?;
+    let mut filter = VersionFilter::default();
+    filter.offset = listing.offset;
+    filter.limit = listing.limit;
     filter.prefix = subject_prefix(&mut query);
     filter.latest_only = query.boolean("latestOnly")?;
     let versions = service.list_versions(&caller, filter, listing.deleted).await?;
@@ -62,7 +64,8 @@ pub(in crate::api) async fn get_schema_by_guid(
     PathParam(guid): PathParam,
     mut query: Query,
 ) -> Reply {
-    let (guid, form) = (guid.parse()?, text_form(&mut query));
+    let guid = guid.parse()?;
+    let form = text_form(&mut query);
     reply(&RegistrySchema::from(service.schema_by_guid(&caller, guid, form).await?))
 }
 
@@ -89,7 +92,8 @@ pub(in crate::api) async fn get_version_by_metadata(
     let all = |name: &str| -> Vec<String> {
         pairs.iter().filter(|(key, _)| key == name).map(|(_, value)| value.clone()).collect()
     };
-    let (keys, values) = (all("key"), all("value"));
+    let keys = all("key");
+    let values = all("value");
     if keys.len() != values.len() {
         return Err(Problem::new(Kind::Impossible, "each key needs one value").into());
     }

@@ -55,7 +55,8 @@ pub(in crate::api) async fn look_up_schema(
     mut query: Query,
     request: Request,
 ) -> Reply {
-    let (deleted, form) = (query.boolean("deleted")?, text_form(&mut query));
+    let deleted = query.boolean("deleted")?;
+    let form = text_form(&mut query);
     let mut schema = read_schema(&service, request).await?;
     schema.normalize = query.boolean("normalize")?;
     let found = service.look_up_schema(&caller, (subject, schema), deleted, form).await?;

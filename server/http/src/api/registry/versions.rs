@@ -89,7 +89,8 @@ pub(in crate::api) async fn get_subject_version(
     VersionPath(version): VersionPath,
     mut query: Query,
 ) -> Reply {
-    let (deleted, form) = (query.boolean("deleted")?, text_form(&mut query));
+    let deleted = query.boolean("deleted")?;
+    let form = text_form(&mut query);
     reply(&RegistryVersion::from(service.subject_version(&caller, version, deleted, form).await?))
 }
 
@@ -111,7 +112,8 @@ pub(in crate::api) async fn get_subject_version_text(
     VersionPath(version): VersionPath,
     mut query: Query,
 ) -> Reply {
-    let (deleted, form) = (query.boolean("deleted")?, text_form(&mut query));
+    let deleted = query.boolean("deleted")?;
+    let form = text_form(&mut query);
     text_reply(service.subject_version(&caller, version, deleted, form).await?.schema)
 }
 

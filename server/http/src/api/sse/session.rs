@@ -221,7 +221,9 @@ mod tests {
 
     #[test]
     fn resume_returns_tokens_up_to_the_last_event() {
-        let (sessions, now, s) = (Sessions::default(), Instant::now(), subscription("s"));
+        let sessions = Sessions::default();
+        let now = Instant::now();
+        let s = subscription("s");
         assert!(sessions.open("a", &s, now));
         for offset in 0..3 {
             assert_eq!(sessions.record_sent("a", token(offset, 1), now), offset + 1);
@@ -236,7 +238,9 @@ mod tests {
 
     #[test]
     fn reconnect_returns_the_events_that_the_client_missed() {
-        let (sessions, now, s) = (Sessions::default(), Instant::now(), subscription("s"));
+        let sessions = Sessions::default();
+        let now = Instant::now();
+        let s = subscription("s");
         assert!(sessions.open("a", &s, now) && sessions.open("b", &s, now));
         for offset in 0..3 {
             sessions.record_sent("a", token(offset, 1), now);
@@ -252,7 +256,9 @@ mod tests {
 
     #[test]
     fn oldest_unacked_follows_redeliveries_and_acks() {
-        let (sessions, now, s) = (Sessions::default(), Instant::now(), subscription("s"));
+        let sessions = Sessions::default();
+        let now = Instant::now();
+        let s = subscription("s");
         let later = now + Duration::from_secs(1);
         assert!(sessions.open("a", &s, now));
         assert_eq!(sessions.oldest_unacked("a"), None);
@@ -269,7 +275,9 @@ mod tests {
 
     #[test]
     fn closed_sessions_are_evicted_by_age_and_at_the_limit() {
-        let (sessions, now, s) = (Sessions::default(), Instant::now(), subscription("s"));
+        let sessions = Sessions::default();
+        let now = Instant::now();
+        let s = subscription("s");
         assert!(sessions.open("old", &s, now));
         sessions.record_sent("old", token(0, 1), now);
         sessions.end("old", now);

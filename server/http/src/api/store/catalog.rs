@@ -110,7 +110,8 @@ pub(crate) async fn restore_catalog(
 ) -> Result<Response, Problem> {
     let buffered = body::read(&state.service, request).await?;
     let RestoreCatalog { cluster_id, until } = decode::parse(&buffered.bytes)?;
-    let (cluster, until) = (PathParam(cluster_id).parse()?, parse_until(until.as_deref())?);
+    let cluster = PathParam(cluster_id).parse()?;
+    let until = parse_until(until.as_deref())?;
     let CatalogOutcome { schemas, schema_problem, functions, jobs, connectors } =
         state.jobs.restore_catalog(&state.connectors, &caller, cluster, until).await?;
     let [functions, jobs, connectors] = [functions, jobs, connectors]

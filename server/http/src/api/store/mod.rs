@@ -122,7 +122,8 @@ impl Tier {
         partitions: impl Iterator<Item = &'a PartitionStatus>,
         usage_of: fn(&PartitionStatus) -> TierUsage,
     ) -> Self {
-        let (mut topics, mut all) = (BTreeSet::<&TopicName>::new(), TierUsage::default());
+        let mut topics = BTreeSet::<&TopicName>::new();
+        let mut all = TierUsage::default();
         for partition in partitions {
             let usage = usage_of(partition);
             if usage.messages > 0 {
@@ -215,6 +216,7 @@ pub(super) async fn compact(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let (node_id, request) = (service.node_id().to_owned(), service.compact_disk(&caller)?);
+    let node_id = service.node_id().to_owned();
+    let request = service.compact_disk(&caller)?;
     Ok(json(StatusCode::ACCEPTED, &Compacting { node_id, request }))
 }

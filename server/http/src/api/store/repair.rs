@@ -169,7 +169,8 @@ pub(crate) async fn scrub(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let (node_id, request) = (service.node_id().to_owned(), service.scrub(&caller)?);
+    let node_id = service.node_id().to_owned();
+    let request = service.scrub(&caller)?;
     Ok(json(StatusCode::ACCEPTED, &Scrubbing { node_id, request }))
 }
 

@@ -126,7 +126,9 @@ pub(crate) struct ResumeOptions {
 impl From<JobInfo> for Job {
     fn from(info: JobInfo) -> Self {
         let (owner, suspension, rate_quotas) = owner_fields(&info.ownership);
-        let (job, definition, tasks) = (&info.job, &info.job.definition, &info.tasks);
+        let job = &info.job;
+        let definition = &info.job.definition;
+        let tasks = &info.tasks;
         let sum = |figure: fn(&JobProgress) -> u64| tasks.iter().map(|t| figure(&t.progress)).sum();
         Self {
             name: job.name.clone(),

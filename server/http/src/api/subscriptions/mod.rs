@@ -265,7 +265,8 @@ pub(super) async fn pull(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let id = id.consumer()?;
-    let (count_max, wait) = (query.max()?, query.wait()?);
+    let count_max = query.max()?;
+    let wait = query.wait()?;
     let decode = fetch::parse_decode(&mut query, format)?;
     query.finish("max, wait, decode")?;
     // A header, because older nodes reject an unknown parameter.

@@ -201,8 +201,9 @@ async fn join(
     let topics = params.topics.take().map(|topics| topics.0);
     let session_timeout = params.session_timeout.take().map(|span| span.0);
     let (from, delivery) = params.into_settings()?;
-    let (delivery, metadata) = (delivery.try_into()?, BTreeMap::new());
-    let settings = GroupSettings { topics, from, delivery, session_timeout: None, metadata };
+    let delivery = delivery.try_into()?;
+    let settings =
+        GroupSettings { topics, from, delivery, session_timeout: None, metadata: BTreeMap::new() };
     let request = JoinRequest { group, instance, session_timeout, settings };
     let (info, ignored) = service.join_group(caller, request).await?;
     Ok(Subscribed {

@@ -345,7 +345,8 @@ pub(crate) async fn purge(
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let topic: TopicName = topic.topic(&service, &caller)?;
-    let (partition, before) = (query.optional("partition")?, query.offset("before")?);
+    let partition = query.optional("partition")?;
+    let before = query.offset("before")?;
     query.finish("partition, before")?;
     if !body::read(&service, request).await?.bytes.iter().all(u8::is_ascii_whitespace) {
         // Ignoring a range given in the body would purge the whole topic.

@@ -183,7 +183,8 @@ pub(super) async fn one(
 ) -> Result<Response, Problem> {
     let name: TopicName = topic.topic(&service, &caller)?;
     let info = service.describe_topic(&caller, &name).await?;
-    let (view, hot) = (&info.view, service.hot_partitions());
+    let view = &info.view;
+    let hot = service.hot_partitions();
     let describe =
         |one: &PartitionInfo| describe_partition(view, one, hot.contains(&one.metadata.id));
     let route = DeadLetterRoute::of(view, &name);
@@ -221,7 +222,8 @@ fn summary(info: &TopicInfo) -> Summary {
 }
 
 fn describe_partition(view: &View, info: &PartitionInfo, hot: bool) -> Partition {
-    let (part, stats) = (&info.metadata, info.stats.as_ref());
+    let part = &info.metadata;
+    let stats = info.stats.as_ref();
     let members = |predicate: fn(&metadata::IsrMember) -> bool| {
         let members = part.in_sync.iter().filter(|one| predicate(one)).map(|one| one.disk);
         members.collect::<Vec<_>>()

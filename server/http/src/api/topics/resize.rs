@@ -156,6 +156,7 @@ async fn read_options<T: Default + for<'de> Deserialize<'de>>(
 fn respond(topic: &TopicName, outcome: MoveOutcome) -> Response {
     let MoveOutcome { range, is_done, partitions } = outcome;
     let PendingRangeMove { from, to, key_range } = PendingRangeMove::of(range);
-    let (topic, state) = (topic.to_string(), if is_done { "done" } else { "moving" });
+    let topic = topic.to_string();
+    let state = if is_done { "done" } else { "moving" };
     json(StatusCode::OK, &RangeMoved { topic, partitions, from, to, state, key_range })
 }

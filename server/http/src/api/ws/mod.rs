@@ -344,8 +344,10 @@ impl WsSession {
         ParsedFrame { reference, result }: ParsedFrame,
         transport: &mut WsTransport,
     ) {
-        let (state, subscription) = (self.state.clone(), self.subscription.clone());
-        let (caller, quota) = (self.caller.clone(), self.quota.clone());
+        let state = self.state.clone();
+        let subscription = self.subscription.clone();
+        let caller = self.caller.clone();
+        let quota = self.quota.clone();
         match result {
             Ok(ClientFrame::Credit(messages)) => self.consumer.add_credit(messages),
             Ok(ClientFrame::Settle(settlement)) => self.in_flight.push(Box::pin(async move {

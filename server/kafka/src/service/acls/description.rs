@@ -66,7 +66,8 @@ mod tests {
 
     #[test]
     fn any_name_round_trips_in_the_stored_form() {
-        let (operation, resource) = (Operation::Read, ResourceType::Group);
+        let operation = Operation::Read;
+        let resource = ResourceType::Group;
         let name = "a b; 5%\n\u{85}é".to_owned();
         let rules = vec![AclRule { operation, resource, pattern: PatternType::Literal, name }];
         let text = format("User:x; y", &rules);

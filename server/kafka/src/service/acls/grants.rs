@@ -25,7 +25,8 @@ impl AclRule {
             (R::TransactionalId, O::All) => &[Action::Publish],
             (_, operation) => &[operation.action()?],
         };
-        let (own, none) = (vec![self.grant_pattern()?], Vec::new());
+        let own = vec![self.grant_pattern()?];
+        let none = Vec::new();
         let (topics, groups) = if self.resource == R::Topic { (own, none) } else { (none, own) };
         Some(Grant { actions: actions.iter().copied().collect(), topics, groups })
     }

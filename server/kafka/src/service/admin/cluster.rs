@@ -21,7 +21,8 @@ impl Kafka {
         caller: &Caller,
     ) -> Result<ReplicaSizes, ServiceError> {
         self.service.authorize(caller, Need::on_cluster(Operation::Describe))?;
-        let (shards, mut sizes) = (self.service.shard_statuses().await?, ReplicaSizes::new());
+        let shards = self.service.shard_statuses().await?;
+        let mut sizes = ReplicaSizes::new();
         for replica in shards.iter().flat_map(|shard| &shard.partitions) {
             if !replica.topic.is_internal() {
                 let partitions = sizes.entry(replica.topic.clone()).or_default();

@@ -303,7 +303,8 @@ mod tests {
 
     #[test]
     fn unclean_election_follows_its_config() -> Result<(), AdminError> {
-        let (topic, unset) = ("t".parse().expect("a valid name"), Overrides::default());
+        let topic = "t".parse().expect("a valid name");
+        let unset = Overrides::default();
         let (on, _) = alter(Stored::default(), UNCLEAN_ELECTION, set("TRUE"))?;
         let (off, _) = alter(Stored::default(), UNCLEAN_ELECTION, set("false"))?;
         let (key, flag) = DeletionRule::UncleanElection.turn_on(&topic);
@@ -319,8 +320,8 @@ mod tests {
             name: CLEANUP_POLICY.to_owned(),
             edit: ConfigEdit::Subtract(DELETE.to_owned()),
         };
-        let (overrides, before) =
-            (Overrides::default().edit(&[change]).expect("valid"), TopicConfig::default());
+        let overrides = Overrides::default().edit(&[change]).expect("valid");
+        let before = TopicConfig::default();
         let config =
             overrides.patch(&before, &ClusterDefaults::default()).expect("valid").apply(&before);
         assert_eq!((config.retention, config.compaction), (None, false));

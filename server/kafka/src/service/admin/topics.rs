@@ -194,7 +194,8 @@ impl Kafka {
         config: TopicConfig,
         updates: Vec<SettingUpdate>,
     ) -> Result<(), ServiceError> {
-        let (topic, routing) = (name.clone(), Routing::Modulo);
+        let topic = name.clone();
+        let routing = Routing::Modulo;
         let request = ControlRequest::CreateTopic { name: topic, config: config.clone(), routing };
         let created = self.service.change_metadata(request).await;
         // Another client may have created the topic first, with other settings.

@@ -80,7 +80,8 @@ impl Kafka {
         let found = all.find(|one| one.producer.id == producer.id && one.transaction.is_open);
         let Some(found) = found else { return Ok(()) };
         if found.producer != producer {
-            let (epoch, current) = (producer.epoch.into(), found.producer.epoch.into());
+            let epoch = producer.epoch.into();
+            let current = found.producer.epoch.into();
             return Err(Refused::Append(AppendError::WriterFenced { epoch, current }).into());
         }
         for partition in 0..TRANSACTIONS_PARTITIONS {
@@ -95,8 +96,11 @@ impl Kafka {
             kind: MarkerKind::Abort,
         };
         let build = |_: &View| {
-            let (topic, command) = (topic.clone(), Command::Marker(marker));
-            Ok(Request::Command(Box::new(PartitionCommand { topic, partition: number, command })))
+            Ok(Request::Command(Box::new(PartitionCommand {
+                topic: topic.clone(),
+                partition: number,
+                command: Command::Marker(marker),
+            })))
         };
         let result =
             self.service.run_command(Instant::now() + CHANGE_WAIT, &build, |_| Ok(())).await;

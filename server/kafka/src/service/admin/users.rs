@@ -48,7 +48,9 @@ impl Kafka {
     ) -> Result<(), ServiceError> {
         self.view_at_level(KAFKA_4_LEVEL).await?;
         let decide = |policy: &AccessPolicy| {
-            let (roles, password, created) = (BTreeSet::new(), NO_PASSWORD, self.service.now());
+            let roles = BTreeSet::new();
+            let password = NO_PASSWORD;
+            let created = self.service.now();
             let new = User { name: name.clone(), roles, password, created };
             let mut user = policy.users.get(name).map_or(new, |old| User::clone(old));
             // Otherwise an ACL would be enough to become a cluster admin.

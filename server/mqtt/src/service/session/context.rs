@@ -53,7 +53,8 @@ impl SessionContext {
         wanted: Wanted,
     ) -> Result<(Vec<Result<(), SessionError>>, Updated), SessionFailure> {
         let is_single = operations.len() <= OPERATIONS_MAX;
-        let (mut results, mut rest) = (Vec::new(), &operations[..]);
+        let mut results = Vec::new();
+        let mut rest = &operations[..];
         loop {
             let (part, later) = rest.split_at(rest.len().min(OPERATIONS_MAX));
             match self
@@ -130,8 +131,12 @@ impl SessionContext {
 
     /// Tells the session task that the connection has ended. Returns whether it has answered.
     pub(super) async fn disconnect(&self, discards_will: bool, expiry_secs: Option<u32>) -> bool {
-        let (client, epoch) = (self.client.clone(), self.epoch);
-        let disconnect = Disconnect { client, epoch, is_normal: discards_will, expiry_secs };
+        let disconnect = Disconnect {
+            client: self.client.clone(),
+            epoch: self.epoch,
+            is_normal: discards_will,
+            expiry_secs,
+        };
         self.call(SessionRequest::Disconnect(disconnect)).await.is_ok()
     }
 
@@ -149,7 +154,8 @@ impl SessionContext {
         operations: Vec<Operation>,
         (receive_from, receive_max): Wanted,
     ) -> Result<Result<Updated, SessionError>, SessionFailure> {
-        let (client, epoch) = (self.client.clone(), self.epoch);
+        let client = self.client.clone();
+        let epoch = self.epoch;
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
         let update = Update { client, epoch, sequence, operations, receive_from, receive_max };
         let reply = self.call(SessionRequest::Update(update)).await?;

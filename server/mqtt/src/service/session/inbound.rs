@@ -96,7 +96,8 @@ impl Inbound {
             Route::Session => (OPERATIONS_MAX - reserved) / 2,
             Route::Alone => 1,
         };
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while batch.len() < count_max
             && bytes < REQUEST_BYTES_MAX
             && self.next_route() == Some(route)
@@ -171,7 +172,8 @@ impl SessionContext {
                         operations.push(operation);
                         operations.len() - 1
                     });
-                    let (at, outcome) = (place.as_ref().ok().copied(), place.map(drop));
+                    let at = place.as_ref().ok().copied();
+                    let outcome = place.map(drop);
                     answers.push((at, SessionEvent::Published(packet_id, qos, outcome)));
                 }
                 ClientRequest::Release(id) => {

@@ -72,7 +72,7 @@ impl Mqtt {
             None if is_persistent => Feed::Queue,
             None => Feed::Hub,
         };
-        let (mqtt, sequence) = (self.clone(), AtomicU64::new(0));
+        let mqtt = self.clone();
         let context = SessionContext {
             mqtt,
             caller,
@@ -81,7 +81,7 @@ impl Mqtt {
             epoch,
             is_persistent,
             will_topic,
-            sequence,
+            sequence: AtomicU64::new(0),
             pauses,
             has_used_outbox: AtomicBool::new(false),
         };

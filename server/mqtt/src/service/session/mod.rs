@@ -111,7 +111,8 @@ impl MqttSession {
         connected.subscriptions.into_iter().for_each(|one| _ = subscriptions.insert(one));
         let mut outbound = Outbound::new(context.clone(), receive_max);
         let stream = |it| Stream::new(context.clone(), it, (&starts, &ends), &subscriptions).into();
-        (outbound.stream, outbound.has_queued) = (progress.map(stream), has_queued);
+        outbound.stream = progress.map(stream);
+        outbound.has_queued = has_queued;
         subscriptions.shared().for_each(|one| outbound.shares.join(one));
         if subscriptions.iter().any(|one| is_system(one.filter.as_str())) {
             outbound.send_figures(&subscriptions, false);
@@ -317,12 +318,14 @@ impl MqttSession {
     /// Starts stored subscriptions. SUBACK waits for the log ends that bound their retained
     /// messages, so that no message that is published after it counts as one.
     fn on_stored(&mut self, packet_id: PacketId, accepted: Vec<Accepted>) {
-        let (mut granted, mut with_retained, mut has_system) = (Vec::new(), Vec::new(), false);
+        let mut granted = Vec::new();
+        let mut with_retained = Vec::new();
+        let mut has_system = false;
         for one in accepted {
             granted.push(one.map(|(subscription, retained)| {
                 self.outbound.stop_filter(&subscription.filter);
-                let (qos, is_new) =
-                    (subscription.options.qos, self.subscriptions.insert(subscription.clone()));
+                let qos = subscription.options.qos;
+                let is_new = self.subscriptions.insert(subscription.clone());
                 if subscription.filter.share_name().is_some() {
                     self.outbound.shares.join(&Arc::new(subscription.clone()));
                 } else if let Some(stream) = &mut self.outbound.stream {
@@ -340,8 +343,8 @@ impl MqttSession {
         if has_system {
             self.outbound.send_figures(&self.subscriptions, true);
         }
-        let (context, answer) =
-            (self.context.clone(), SessionEvent::Subscribed(packet_id, granted));
+        let context = self.context.clone();
+        let answer = SessionEvent::Subscribed(packet_id, granted);
         self.is_subscribing = true;
         self.work = Some(Box::pin(async move {
             Ok(Done::Subscribed(answer, context.retained_cursors(with_retained).await?))

@@ -248,7 +248,8 @@ impl Outbound {
         task: &mut Context<'_>,
         subscriptions: &Subscriptions,
     ) -> Result<bool, SessionFailure> {
-        let (free, context) = (self.free_slots(), &self.context);
+        let free = self.free_slots();
+        let context = &self.context;
         let has_retained = !self.retained.is_empty();
         let Some(stream) = &mut self.stream else {
             let next = self.overflow.poll_next(task, context, subscriptions)?;
@@ -288,7 +289,8 @@ impl Outbound {
                 }
             };
             let Poll::Ready(read) = reading.poll_unpin(task) else { return Ok(false) };
-            (self.reading, self.reading_for) = (None, None);
+            self.reading = None;
+            self.reading_for = None;
             match read? {
                 Read::Retained(outgoing, cursor) => {
                     self.ready.extend(outgoing);
@@ -319,7 +321,8 @@ impl Outbound {
             }));
         }
         self.queued.front()?;
-        let (context, queued) = (self.context.clone(), self.queued.iter().cloned().collect());
+        let context = self.context.clone();
+        let queued = self.queued.iter().cloned().collect();
         Some(Box::pin(async move { context.read_queued(queued).await.map(Read::Queued) }))
     }
 

@@ -71,7 +71,9 @@ impl SessionContext {
         mut cursor: RetainedCursor,
     ) -> Result<(Vec<Outgoing>, Option<RetainedCursor>), SessionFailure> {
         let MqttSubscription { filter, options, from } = &cursor.subscription;
-        let (filter, after, ends) = (Some(filter.clone()), cursor.after.clone(), from.clone());
+        let filter = Some(filter.clone());
+        let after = cursor.after.clone();
+        let ends = from.clone();
         let read = ReadRetained {
             filter,
             after,
@@ -102,7 +104,8 @@ impl SessionContext {
             let origin = if is_recent { Origin::RecentValue } else { Origin::Local };
             let stored = StoredMessage::retained(retained, settings)?;
             let mut form = DeliveryOptions::combine(&stored.message, &self.client, [options])?;
-            (form.qos, form.retain) = (form.qos.min(qos_max), true);
+            form.qos = form.qos.min(qos_max);
+            form.retain = true;
             let content = Content::Message(Arc::new(stored), form);
             Some(Outgoing { content, origin })
         });
@@ -176,7 +179,8 @@ impl SessionContext {
                 _ => Content::Discard(DiscardReason::Expired),
             });
         };
-        let (record, settings) = (page.records[at].clone(), self.mqtt.settings());
+        let record = page.records[at].clone();
+        let settings = self.mqtt.settings();
         Some(match StoredMessage::read(record, &position.topic, settings) {
             Some(stored) => Content::Message(Arc::new(stored), delivery.options.clone()),
             None => Content::Discard(DiscardReason::Undeliverable),

@@ -99,11 +99,14 @@ impl SessionContext {
         let ids: Vec<MessageId> = messages.iter().map(|_| self.mqtt.new_message_id()).collect();
         let mut outcomes: Vec<Outcome> = vec![Err(ServiceError::timed_out()); messages.len()];
         let is_open = |outcome: &Outcome| outcome.as_ref().is_err_and(is_transient);
-        let (mut retries, began) = (Retries::new(), Instant::now());
+        let mut retries = Retries::new();
+        let began = Instant::now();
         self.await_outbox().await?;
         loop {
             self.confirm_session(began.elapsed() > SILENCE_MAX).await?;
-            let (mut places, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
+            let mut places = Vec::new();
+            let mut batch = Vec::new();
+            let mut bytes = 0;
             for (at, outcome) in outcomes.iter_mut().enumerate().filter(|(_, one)| is_open(one)) {
                 let id = ids[at].clone();
                 match self.mqtt.prepare_mqtt_message((&self.caller, &self.client), messages[at], id)

@@ -37,7 +37,8 @@ impl SessionContext {
         id: &SubscriptionId,
         filter: &TopicFilter,
     ) -> Result<(), ServiceError> {
-        let (mqtt, settings) = (&self.mqtt, self.mqtt.settings());
+        let mqtt = &self.mqtt;
+        let settings = self.mqtt.settings();
         let topics: Vec<String> =
             settings.topics_of(filter).iter().map(ToString::to_string).collect();
         let subscribe = || async {
@@ -135,7 +136,8 @@ impl SessionContext {
         request: fn(Vec<AckToken>) -> SettleRequest,
     ) {
         let Ok(caller) = self.acting(Action::Consume, filter.pattern()) else { return };
-        let (service, caller) = (self.mqtt.service.clone(), caller.into_owned());
+        let service = self.mqtt.service.clone();
+        let caller = caller.into_owned();
         tokio::spawn(async move {
             if let Err(error) =
                 retry(|| service.settle(&caller, &id, request(tokens.clone()))).await

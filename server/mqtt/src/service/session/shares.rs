@@ -77,7 +77,8 @@ impl Shares {
         if let Some(member) =
             filter.shared_subscription_id().and_then(|id| self.members.get_mut(&id))
         {
-            (member.subscription, member.pull) = (None, None);
+            member.subscription = None;
+            member.pull = None;
         }
     }
 
@@ -112,7 +113,8 @@ impl Shares {
             };
             while member.extension.get_or_insert_with(timer).poll_unpin(task).is_ready() {
                 member.extension = None;
-                let (share, tokens) = ((id.clone(), &member.filter), member.leased.iter().copied());
+                let share = (id.clone(), &member.filter);
+                let tokens = member.leased.iter().copied();
                 self.context.settle_share(share, tokens.collect(), SettleRequest::extend_tracked);
             }
         }
@@ -131,8 +133,8 @@ impl Shares {
     pub(super) fn send_acknowledgements(&mut self) {
         for (id, member) in self.members.iter_mut().filter(|(_, one)| !one.acknowledged.is_empty())
         {
-            let (share, tokens) =
-                ((id.clone(), &member.filter), std::mem::take(&mut member.acknowledged));
+            let share = (id.clone(), &member.filter);
+            let tokens = std::mem::take(&mut member.acknowledged);
             self.context.settle_share(share, tokens, SettleRequest::ack_tracked);
         }
         self.members.retain(|_, one| one.subscription.is_some() || !one.leased.is_empty());
@@ -155,7 +157,8 @@ impl Member {
         if let Some(subscription) =
             self.subscription.clone().filter(|_| self.pull.is_none() && count > 0)
         {
-            let (context, id) = (context.clone(), id.clone());
+            let context = context.clone();
+            let id = id.clone();
             let is_busy = !self.leased.is_empty()
                 && self.last_finish.is_none_or(|at| at.elapsed() >= BUSY_AFTER);
             self.pull = Some(Box::pin(async move {

@@ -81,18 +81,18 @@ impl Stream {
         let (cursor, resends) = SessionCursor::resume(progress, exists);
         let offsets =
             |all: &[LogPosition]| all.iter().map(|it| (it.partition, it.offset)).collect();
-        let (live_from, fresh_from, held) = (offsets(starts), offsets(ends), VecDeque::new());
-        let (catch_up, request, pause) = (None, None, Duration::ZERO);
+        let live_from = offsets(starts);
+        let fresh_from = offsets(ends);
         let mut stream = Self {
             context,
             cursor,
             resends,
             live_from,
             fresh_from,
-            catch_up,
-            request,
-            pause,
-            held,
+            catch_up: None,
+            request: None,
+            pause: Duration::ZERO,
+            held: VecDeque::new(),
         };
         stream.start_catch_up(subscriptions);
         // The hub passes on all of a partition that this node does not know yet.
@@ -113,8 +113,8 @@ impl Stream {
             let is_due = self.cursor.is_saved();
             return Ok(is_due.then(|| Batch::Resends(std::mem::take(&mut self.resends))));
         }
-        let (mut bytes, count_max) =
-            (0, if self.held.is_empty() { free + AHEAD_MESSAGES } else { 0 });
+        let mut bytes = 0;
+        let count_max = if self.held.is_empty() { free + AHEAD_MESSAGES } else { 0 };
         while self.held.len() < count_max
             && bytes < BATCH_BYTES_MAX
             && let Some(candidate) = self.poll_next(task, subscriptions, is_backlog_only)?
@@ -164,10 +164,8 @@ impl Stream {
         tails.retain(|tail| starts.clone().any(|start| start.topic == tail.topic));
         let mut ranges = Vec::new();
         for tail in tails {
-            let (position, live) = (
-                self.cursor.position(tail.partition),
-                self.live_from.entry(tail.partition).or_default(),
-            );
+            let position = self.cursor.position(tail.partition);
+            let live = self.live_from.entry(tail.partition).or_default();
             *live = tail.offset.max(*live).max(position);
             ranges.push(BacklogRange::new(position, LogPosition { offset: *live, ..tail }));
         }
@@ -219,7 +217,8 @@ impl Stream {
             };
             match live {
                 Some((stored, options, (partition, number))) => {
-                    let (topic, offset) = (stored.topic.clone(), stored.offset);
+                    let topic = stored.topic.clone();
+                    let offset = stored.offset;
                     let follows = |all: &BTreeMap<_, Offset>| {
                         all.get(&partition).is_none_or(|from| offset >= *from)
                     };
@@ -243,7 +242,8 @@ impl Stream {
 
     /// Carries out a step of the catch-up, and returns its message if the client wants it.
     fn run(&mut self, step: CatchUpStep, subscriptions: &Subscriptions) -> Option<Candidate> {
-        let (context, pause) = (self.context.clone(), self.pause);
+        let context = self.context.clone();
+        let pause = self.pause;
         let request = match step {
             CatchUpStep::Deliver(position, record) => {
                 let stored = StoredMessage::read(record, &position.topic, context.mqtt.settings());

@@ -72,7 +72,8 @@ impl Subscriptions {
     pub(super) fn excess(&self, requests: &[FilterRequest]) -> BTreeSet<usize> {
         let count: usize = self.by_kind.iter().map(BTreeMap::len).sum();
         let room = (self.mqtt.state.limits.subscriptions_max as usize).saturating_sub(count);
-        let (mut added, mut excess) = (BTreeSet::new(), BTreeSet::new());
+        let mut added = BTreeSet::new();
+        let mut excess = BTreeSet::new();
         for (at, request) in requests.iter().enumerate() {
             let Ok(filter) = request.filter.parse::<TopicFilter>() else { continue };
             if self.by_kind[Kind::of(&filter)].contains_key(&filter) || added.contains(&filter) {
@@ -155,7 +156,8 @@ impl SessionContext {
         requests: Vec<FilterRequest>,
         excess: BTreeSet<usize>,
     ) -> Result<Vec<Accepted>, SessionFailure> {
-        let (mut accepted, mut ends) = (Vec::new(), Vec::new());
+        let mut accepted = Vec::new();
+        let mut ends = Vec::new();
         for (at, FilterRequest { filter, options, retained }) in requests.into_iter().enumerate() {
             let subscription = match excess.contains(&at) {
                 true => Err(SessionError::TooManySubscriptions.into()),
@@ -181,7 +183,8 @@ impl SessionContext {
         &self,
         started: Vec<(MqttSubscription, bool)>,
     ) -> Result<Vec<RetainedCursor>, ServiceError> {
-        let (mut cursors, mut ends) = (Vec::new(), Vec::new());
+        let mut cursors = Vec::new();
+        let mut ends = Vec::new();
         for (mut subscription, is_new) in started {
             let new = is_new.then(|| subscription.clone());
             let topics = self.mqtt.settings().topics_of(&subscription.filter);

@@ -30,8 +30,8 @@ impl RawOptions {
         let oidc_providers = oidc::providers(self)?;
         let unnamed = oidc_providers.iter().find(|provider| provider.name.is_none());
         let oidc = unnamed.map(|provider| provider.settings.clone());
-        let (ldap, ldap_options) =
-            (ldap::settings(self, &mut config.warnings)?, ldap::options(self)?);
+        let ldap = ldap::settings(self, &mut config.warnings)?;
+        let ldap_options = ldap::options(self)?;
         let is_admin_token = |key: &OptionId| {
             matches!(key, OptionId::Security("admin-token" | "admin-token-file", _))
         };

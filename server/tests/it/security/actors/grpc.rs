@@ -35,7 +35,8 @@ pub(super) fn publisher(tenant: &mut Tenant) -> Outcome<Actor> {
     stream.next(TIMEOUT)?;
     Ok(Box::new(move |tenant| {
         tenant.send_each(|tenant, payload| {
-            let (topic, payload) = (tenant.expand("NAME.out"), payload.to_owned().into());
+            let topic = tenant.expand("NAME.out");
+            let payload = payload.to_owned().into();
             let messages = vec![pb::NewMessage { topic, payload, ..Default::default() }];
             // If the node has ended the stream, its reason is still there to be read.
             let _ = stream.requests.send(frame(&pb::PublishStreamRequest { messages }));

@@ -76,14 +76,16 @@ pub(super) fn socket_publisher(tenant: &mut Tenant) -> Outcome<Actor> {
 fn keep_open(tenant: &Tenant, request: &'static str, body: &'static str) -> Outcome<Actor> {
     let open = move |tenant: &Tenant| {
         let line = tenant.expand(request).replace("NEXT", &tenant.received.len().to_string());
-        let (token, body) = (&tenant.token, tenant.expand(body));
+        let token = &tenant.token;
+        let body = tenant.expand(body);
         let headers = format!("authorization: Bearer {token}\r\ncontent-length: {}", body.len());
-        let (mut socket, all) =
-            (tenant.connect(None), format!("{line} HTTP/1.0\r\n{headers}\r\n\r\n{body}"));
+        let mut socket = tenant.connect(None);
+        let all = format!("{line} HTTP/1.0\r\n{headers}\r\n\r\n{body}");
         socket.write_all(all.as_bytes()).expect("the request is sent");
         socket
     };
-    let (mut socket, mut response) = (open(tenant), Vec::new());
+    let mut socket = open(tenant);
+    let mut response = Vec::new();
     Ok(Box::new(move |tenant| {
         while is_readable(&socket) {
             let mut part = [0; 4_096];
@@ -92,7 +94,8 @@ fn keep_open(tenant: &Tenant, request: &'static str, body: &'static str) -> Outc
             tenant.receive(&response);
             if count == 0 {
                 check_for_problem(&String::from_utf8_lossy(&response))?;
-                (socket, response) = (open(tenant), Vec::new());
+                socket = open(tenant);
+                response = Vec::new();
             }
         }
         Ok(())

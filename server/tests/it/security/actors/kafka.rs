@@ -142,7 +142,8 @@ impl Client {
     }
 
     fn send<R: Request>(&mut self, version: i16, request: &R) {
-        let (mut frame, header) = (BytesMut::new(), RequestHeader::default());
+        let mut frame = BytesMut::new();
+        let header = RequestHeader::default();
         let header = header.with_request_api_key(R::KEY).with_request_api_version(version);
         header.encode(&mut frame, 1).expect("a valid header");
         request.encode(&mut frame, version).expect("a valid request");
@@ -179,7 +180,8 @@ impl Producer {
             .with_transaction_timeout_ms(600_000);
         let mut client = Client::log_in(tenant);
         let response = client.call(1, &request, |response| response.error_code)?;
-        let (id, epoch) = (response.producer_id, response.producer_epoch);
+        let id = response.producer_id;
+        let epoch = response.producer_epoch;
         let topic = TopicName(StrBytes::from_string(tenant.expand("NAME.out")));
         let mut producer = Self { client, name, topic, id, epoch, sequence: 0 };
         producer.begin().map(|()| producer)

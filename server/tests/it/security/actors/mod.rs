@@ -80,7 +80,8 @@ fn every_actor_follows_the_grants_and_quotas_of_its_owner() {
     let fixture = start_nodes(mapped);
     std::thread::scope(|scope| {
         for (name, case) in cases {
-            let (thread, fixture) = (std::thread::Builder::new().name(name.clone()), &fixture);
+            let thread = std::thread::Builder::new().name(name.clone());
+            let fixture = &fixture;
             let run = move || case.run(&mut Tenant::new(fixture, &name));
             thread.spawn_scoped(scope, run).expect("start a thread");
         }

@@ -66,7 +66,8 @@ fn delayed_will_waits_for_its_grant_and_retained_messages_use_the_quota() {
     tenant.lift(Restriction::Revocation);
     eventually("the will", || tenant.has_passed_all().then_some(()));
 
-    let (payload, headers) = ("x".repeat(20_000), json!({"mqtt-retain": "1"}));
+    let payload = "x".repeat(20_000);
+    let headers = json!({"mqtt-retain": "1"});
     let value =
         json!({"topic": "NAME.in", "key": "NAME/in", "payload": payload, "headers": headers});
     tenant.send("POST /publish", value);
@@ -116,7 +117,8 @@ impl Device {
     }
 
     fn send(&mut self, first: u8, parts: &[&[u8]]) {
-        let (mut packet, body) = (vec![first], parts.concat());
+        let mut packet = vec![first];
+        let body = parts.concat();
         // MQTT encodes lengths as Protocol Buffers does.
         prost::encode_length_delimiter(body.len(), &mut packet).expect("a vector grows");
         self.0.write_all(&[packet, body].concat()).expect("the packet is sent");

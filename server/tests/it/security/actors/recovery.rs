@@ -30,13 +30,15 @@ pub(super) fn restore(tenant: &mut Tenant) -> Outcome<Actor> {
     if tenant.received.is_empty() {
         tenant.become_cluster_admin();
         for topic in &topics {
-            let (source, path) = (&tenant.fixture.source.0.address, format!("/topics/{topic}"));
+            let source = &tenant.fixture.source.0.address;
+            let path = format!("/topics/{topic}");
             assert_eq!(request(source, "PUT", &path, "{}").status, 200);
         }
     }
     let cluster = eventually("the backup", || {
         std::thread::park_timeout(STEP_WAIT);
-        let (all, last) = (tenant.admin("GET /store/archives", Value::Null), json!(topics.last()));
+        let all = tenant.admin("GET /store/archives", Value::Null);
+        let last = json!(topics.last());
         let has_all = |one: &&Value| one["topics"].as_array().is_some_and(|it| it.contains(&last));
         Some(all["archives"].as_array()?.iter().find(has_all)?["cluster_id"].clone())
     });

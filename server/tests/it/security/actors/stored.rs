@@ -113,7 +113,8 @@ impl Webhook {
         let bodies = webhook.bodies.clone();
         std::thread::spawn(move || {
             for socket in listener.incoming().flatten() {
-                let (mut socket, bodies) = (BufReader::new(socket), bodies.clone());
+                let mut socket = BufReader::new(socket);
+                let bodies = bodies.clone();
                 std::thread::spawn(move || while accept(&mut socket, &bodies).is_some() {});
             }
         });
@@ -133,7 +134,8 @@ fn accept(socket: &mut BufReader<TcpStream>, bodies: &Mutex<Vec<String>>) -> Opt
 
 /// Returns the entry of the tenant's actor in `/owners`, or null if it has none.
 fn listing(tenant: &Tenant) -> Value {
-    let (all, owner) = (tenant.admin("GET /owners", Value::Null), tenant.expand("token:NAME"));
+    let all = tenant.admin("GET /owners", Value::Null);
+    let owner = tenant.expand("token:NAME");
     let mut actors = all["actors"].as_array().expect("actors").iter();
     actors.find(|actor| actor["owner"] == owner).cloned().unwrap_or_default()
 }

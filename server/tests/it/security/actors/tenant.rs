@@ -55,9 +55,16 @@ impl<'a> Tenant<'a> {
         let topics = [format!("{name}.>"), format!("_dead.{name}.>")];
         let grant = json!({"actions": ["admin"], "topics": topics, "groups": [">"]});
         let role = json!({"name": name, "grants": [grant]});
-        let (token, received) = (fixture.node.token_with(role.clone()), BTreeSet::new());
-        let tenant =
-            Self { fixture, name: name.to_owned(), token, role, offered: 0, sent: 0, received };
+        let token = fixture.node.token_with(role.clone());
+        let tenant = Self {
+            fixture,
+            name: name.to_owned(),
+            token,
+            role,
+            offered: 0,
+            sent: 0,
+            received: BTreeSet::new(),
+        };
         let topics = [tenant.expand("NAME.in")];
         tenant.send("POST /subscribe", json!({"id": name, "topics": topics, "ack_wait": "1h"}));
         tenant

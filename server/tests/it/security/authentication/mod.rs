@@ -68,7 +68,8 @@ fn authorization_header_is_parsed_strictly() {
     assert_eq!(admin["principal"], "admin:bootstrap");
     assert_eq!((&admin["authentication"], &admin["cluster"]), (&json!(true), &json!("admin")));
     let valid = format!("Bearer {ADMIN_TOKEN}");
-    let (longer, twice) = (format!("{valid}x"), format!("{valid}\r\nauthorization: {valid}"));
+    let longer = format!("{valid}x");
+    let twice = format!("{valid}\r\nauthorization: {valid}");
     let shorter = &valid[..valid.len() - 1];
     for value in ["", "Bearer", "Bearer é", "Basic !", "Basic YQ==", ADMIN_TOKEN, shorter, &longer]
     {
@@ -102,7 +103,8 @@ fn only_streams_take_a_token_in_the_query_and_keep_its_identity() {
 fn certificate_is_an_identity_unless_another_credential_is_presented() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let authority = Authority::new(folder.path(), "ca");
-    let (served, client) = (authority.issue("node"), authority.issue("billing"));
+    let served = authority.issue("node");
+    let client = authority.issue("billing");
     let mut sprawl = command(SPRAWL);
     sprawl.args(["--http-port", "0", "--admin-token", ADMIN_TOKEN, "--tls-client-ca"]);
     sprawl.args([&authority.ca, "--tls-cert", &served.cert, "--tls-key", &served.key]);

@@ -36,7 +36,8 @@ fn whoami_basic(node: &SecureNode, user: &str, password: &str) -> Reply {
 fn session_ends_with_a_logout_a_new_password_or_its_user() {
     let node = SecureNode::start();
     create_user(&node, "alice");
-    let (first, second) = (session(&node, "alice", PASSWORD), session(&node, "alice", PASSWORD));
+    let first = session(&node, "alice", PASSWORD);
+    let second = session(&node, "alice", PASSWORD);
     assert_eq!(expect(200, whoami(&node, &first))["roles"], json!(["monitor"]));
     expect(204, node.request(&first, "POST", "/auth/logout", ""));
     expect(401, whoami(&node, &first));

@@ -44,7 +44,8 @@ fn new_secret_keeps_the_grants_private_subscriptions_and_quota() {
 #[test]
 fn repeated_rotation_keeps_the_secret_in_use() {
     let (node, used) = start();
-    let (lost, new) = (rotate(&node, &json!({})), rotate(&node, &json!({"if_rotations": 1})));
+    let lost = rotate(&node, &json!({}));
+    let new = rotate(&node, &json!({"if_rotations": 1}));
     let late = node.admin("POST", ROTATE, r#"{"if_rotations":1}"#);
     assert_problem(&late, 409, "has had 2 rotations", "a late request");
     let token = expect(200, node.admin("PATCH", "/auth/tokens/red", r#"{"roles":["monitor"]}"#));

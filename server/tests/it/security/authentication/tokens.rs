@@ -88,7 +88,8 @@ mod multi_node {
     fn token_is_known_to_every_node_and_so_is_its_revocation() {
         let mut nodes = Nodes::new(2);
         let authority = Authority::new(nodes.folder.path(), "ca");
-        let (peer, seeds) = (authority.issue("peer"), nodes.seeds.clone());
+        let peer = authority.issue("peer");
+        let seeds = nodes.seeds.clone();
         let flags = [
             ["--seeds", &seeds],
             ["--admin-token", ADMIN_TOKEN],
@@ -100,7 +101,8 @@ mod multi_node {
         nodes.start_together(&[0, 1], flags.as_flattened());
         (0..2).for_each(|at| nodes.node(at).wait_until_ready());
         for (one, other) in [(0, 1), (1, 0)] {
-            let (one, other) = (&nodes.node(one).address, &nodes.node(other).address);
+            let one = &nodes.node(one).address;
+            let other = &nodes.node(other).address;
             let created = eventually("a token is created", || {
                 request_as(one, ADMIN_TOKEN, "DELETE", "/auth/tokens/app", "");
                 let reply =

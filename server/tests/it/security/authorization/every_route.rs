@@ -191,7 +191,8 @@ impl Fixture {
 
     /// Returns a call of every operation, with the deletions last.
     fn calls(&self, admin: &Client) -> Vec<Call> {
-        let (document, mut calls) = (admin.get("/openapi.json"), Vec::new());
+        let document = admin.get("/openapi.json");
+        let mut calls = Vec::new();
         for (template, item) in document["paths"].as_object().expect("paths") {
             for (method, described) in item.as_object().expect("operations") {
                 let method = method.to_ascii_uppercase();
@@ -203,7 +204,8 @@ impl Fixture {
                     self.body(&operation).unwrap_or_else(|| panic!("add a body for {operation}"))
                 });
                 let body = body.map(|body| body.to_string()).unwrap_or_default();
-                let (path, permission) = (self.path(&method, template), permission.to_owned());
+                let path = self.path(&method, template);
+                let permission = permission.to_owned();
                 calls.push(Call { operation, permission, method, path, body });
             }
         }
@@ -311,7 +313,8 @@ fn every_route_rejects_missing_wrong_and_insufficient_credentials_without_effect
     let mut wrong = node.token_with(json!({"cluster": "admin"}));
     let last = wrong.pop();
     wrong.push(if last == Some('0') { '1' } else { '0' });
-    let (before, mut denials) = (state(&admin, &calls), 0);
+    let before = state(&admin, &calls);
+    let mut denials = 0;
     for call in &calls {
         for token in [None, Some(wrong.as_str())] {
             let reply = call.send(&node, token);

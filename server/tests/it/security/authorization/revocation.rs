@@ -51,7 +51,8 @@ pub(super) fn open_events(
          last-event-id: {last_event}\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).expect("the request is sent");
-    let (mut reader, mut status) = (BufReader::new(stream), String::new());
+    let mut reader = BufReader::new(stream);
+    let mut status = String::new();
     reader.read_line(&mut status).expect("a status line");
     if status.contains(" 200 ") { Ok(Events(reader)) } else { Err(status) }
 }
@@ -107,7 +108,8 @@ fn await_in_flight(admin: &Client, id: &str, is_expected: impl Fn(u64) -> bool) 
 /// checks that each of them ends with `status`.
 fn check_revocation(revoke: impl FnOnce(&Client), status: u16) {
     let node = SecureNode::start();
-    let (admin, client) = (Client::admin(&node), consumer(&node, "app"));
+    let admin = Client::admin(&node);
+    let client = consumer(&node, "app");
     admin.subscribe(json!({"id": "empty", "topics": ["quiet"]}));
     ["events", "socket"].into_iter().for_each(|id| subscribe(&admin, id));
     admin.publish("orders");
@@ -115,7 +117,8 @@ fn check_revocation(revoke: impl FnOnce(&Client), status: u16) {
         std::thread::scope(|scope| {
             let polls =
                 ["/subscriptions/empty/messages?wait=30s", "/topics/quiet/messages?wait=30s"];
-            let (node, token) = (&node, &client.token);
+            let node = &node;
+            let token = &client.token;
             let polls = polls.map(|path| scope.spawn(move || node.request(token, "GET", path, "")));
             let mut events = open_events(node, token, "events", "").expect("the stream opens");
             assert!(events.field("data").is_some_and(|data| data.contains("ack_token")));
@@ -176,7 +179,8 @@ fn expiry_ends_streams_and_long_polls() {
 #[test]
 fn member_that_does_not_read_loses_its_leases_and_its_membership() {
     let node = SecureNode::start();
-    let (admin, client) = (Client::admin(&node), consumer(&node, "app"));
+    let admin = Client::admin(&node);
+    let client = consumer(&node, "app");
     let [by_events, by_socket] = ["events", "socket"].map(|group| {
         json!({"group": group, "topics": ["orders"], "ack_wait": "1h", "session_timeout": "3s"})
     });
@@ -187,7 +191,8 @@ fn member_that_does_not_read_loses_its_leases_and_its_membership() {
     }
     let events = open_events(&node, &client.token, &client.subscribe(by_events), "");
     let socket = open_socket(&node, &client.token, &client.subscribe(by_socket));
-    let (events, mut socket) = (events.expect("the stream opens"), socket.expect("it opens"));
+    let events = events.expect("the stream opens");
+    let mut socket = socket.expect("it opens");
     send(&mut socket, json!({"type": "credit", "messages": 100}));
     ["events", "socket"].into_iter().for_each(|id| await_in_flight(&admin, id, |n| n > 0));
 
@@ -225,7 +230,9 @@ fn websocket_publishes_are_authorized_one_by_one() {
 #[test]
 fn event_id_acknowledges_only_for_the_principal_that_received_it() {
     let node = SecureNode::start();
-    let (admin, owner, other) = (Client::admin(&node), consumer(&node, "a"), consumer(&node, "b"));
+    let admin = Client::admin(&node);
+    let owner = consumer(&node, "a");
+    let other = consumer(&node, "b");
     subscribe(&admin, "s");
     admin.publish("orders");
     let open = |client: &Client, last: &str| {

@@ -89,7 +89,8 @@ fn assert_refused(node: &SecureNode, token: &str, reason: &str) {
 
 #[test]
 fn providers_share_no_keys_names_or_audiences() {
-    let (main, ci) = ("https://main.test", "https://ci.test");
+    let main = "https://main.test";
+    let ci = "https://ci.test";
     let [main_key, ci_key] = [1, 2].map(Signer::new);
     let node = SecureNode::start_with(&[
         &format!("--oidc-issuer={main}"),
@@ -147,7 +148,8 @@ fn tokens_in_the_forms_of_google_cognito_and_entra_are_understood() {
 
 #[test]
 fn token_file_is_read_again_and_goes_only_to_the_configured_server() {
-    let (key, file) = (Signer::new(1), file_with("expired"));
+    let key = Signer::new(1);
+    let file = file_with("expired");
     let own = key.serve(None);
     let split = key.serve(Some(&own));
     let providers = [

@@ -78,8 +78,8 @@ impl Directory {
             run(command("slapd").args(["-T", "add", "-f"]).arg(&config).arg("-l").arg(entries));
         assert!(added.status.success(), "{added:?}");
         let addresses = [reserve_port(), reserve_port()].map(|port| format!("127.0.0.1:{port}"));
-        let (url, tls_url) =
-            (format!("ldap://{}", addresses[0]), format!("ldaps://{}", addresses[1]));
+        let url = format!("ldap://{}", addresses[0]);
+        let tls_url = format!("ldaps://{}", addresses[1]);
         let mut server = command("slapd");
         server.args(["-d", "0", "-h", &format!("{url} {tls_url}"), "-f"]).arg(config);
         let process = Some(spawn(server.stdout(Stdio::null())));
@@ -94,7 +94,9 @@ impl Directory {
 /// Active Directory does.
 fn configuration(folder: &Path, authority: &Authority) -> String {
     let schemas = schema_folder();
-    let (schemas, folder, issued) = (schemas.display(), folder.display(), authority.issue("slapd"));
+    let schemas = schemas.display();
+    let folder = folder.display();
+    let issued = authority.issue("slapd");
     format!(
         "include {schemas}/core.schema\ninclude {schemas}/cosine.schema\n\
          moduleload back_mdb\nmoduleload memberof\nallow bind_anon_dn\n\

@@ -238,7 +238,8 @@ mod interop {
         let mut tokens = vec![provider.issue()];
         let unknown = |n| provider.sign("rsa", &json!({"kid": format!("unknown-{n}")}), &json!({}));
         tokens.extend((0..50).map(unknown));
-        let (began, fetches) = (Instant::now(), provider.fetches());
+        let began = Instant::now();
+        let fetches = provider.fetches();
         let results =
             verifier.1.block_on(join_all(tokens.iter().map(|one| verifier.0.verify(one))));
         assert!(results[0].is_ok(), "the first use of a new key succeeds: {:?}", results[0]);
@@ -253,7 +254,8 @@ mod interop {
         let folder = tempfile::tempdir().expect("create temp dir");
         let [ours, other] = ["ours", "other"].map(|name| Authority::new(folder.path(), name));
         let provider = Provider::start(Some(&ours.issue("provider")));
-        let (token, trusting) = (provider.issue(), ["--oidc-ca", &ours.ca]);
+        let token = provider.issue();
+        let trusting = ["--oidc-ca", &ours.ca];
         provider.verifier(&trusting).verify(&token).expect("a valid token");
         let distrusting = provider.verifier(&["--oidc-ca", &other.ca]);
         assert_unavailable(&distrusting.verify(&token));

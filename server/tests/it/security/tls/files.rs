@@ -22,7 +22,8 @@ fn changes_take_effect_only_when_stable_and_usable() {
         symlink(version, folder.path().join("..new")).expect("create the link");
         fs::rename(folder.path().join("..new"), &mounted).expect("swap the link");
     };
-    let (first, second) = (authority.issue("first"), authority.issue("second"));
+    let first = authority.issue("first");
+    let second = authority.issue("second");
     let expired =
         authority.issue_with("old", |params| params.not_after = date_time_ymd(2020, 1, 1));
     mount(&first, &first);

@@ -197,7 +197,8 @@ fn certificate_name_is_the_principal() {
 fn invalid_options_stop_the_start_with_one_line() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let authority = Authority::new(folder.path(), "ca");
-    let (Issued { cert, key }, other) = (authority.issue("node"), authority.issue("other"));
+    let Issued { cert, key } = authority.issue("node");
+    let other = authority.issue("other");
     let pair = ["--tls-cert", &cert, "--tls-key", &key];
     let cases: [(&[&str], &[&str], &str); 8] = [
         (&pair[..2], &[], "--tls-cert: requires --tls-key"),
@@ -231,7 +232,8 @@ fn unprotected_ports_and_a_shared_ca_are_warned_about() {
     };
     let authority = Authority::new(folder.path(), "ca");
     let Issued { cert, key } = authority.issue("node");
-    let (everywhere, token) = (["--bind-addr=0.0.0.0"], ["--admin-token", ADMIN_TOKEN]);
+    let everywhere = ["--bind-addr=0.0.0.0"];
+    let token = ["--admin-token", ADMIN_TOKEN];
     let tls = ["--tls-cert", &cert, "--tls-key", &key];
     let peer = ["--peer-tls-cert", &cert, "--peer-tls-key", &key, "--peer-tls-ca", &authority.ca];
     let mutual = ["--tls-client-ca", &authority.ca, "--cluster-key", ADMIN_TOKEN];

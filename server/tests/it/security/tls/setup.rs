@@ -114,12 +114,14 @@ fn self_signed_certificate_is_trusted_only_as_given_and_for_its_name() {
     let write = |name: &str| {
         let mut params = rcgen::CertificateParams::new(["127.0.0.1".into()]).expect("a name");
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let (key, path) = (rcgen::KeyPair::generate().expect("a key"), folder.path().join(name));
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let path = folder.path().join(name);
         let pem = params.self_signed(&key).expect("a certificate").pem() + &key.serialize_pem();
         fs::write(&path, pem).expect("write the file");
         path
     };
-    let (own, other) = (write("own.pem"), write("other.pem"));
+    let own = write("own.pem");
+    let other = write("other.pem");
     let mut sprawl = node_command(folder.path());
     sprawl.arg("--tls-cert").arg(&own).arg("--tls-key").arg(&own);
     let node = Node::launch(sprawl, folder.path().join("node.log"));

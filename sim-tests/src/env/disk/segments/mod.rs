@@ -124,7 +124,8 @@ impl DiskState {
     /// Recovers the segment store, if there is one, while no process runs.
     pub(super) fn recover_offline(&mut self) -> Result<Option<SegmentStore>, OpenError> {
         let Some(SegmentDisk { volume, plan, .. }) = &self.segments else { return Ok(None) };
-        let (store, frames) = (recover(volume, *plan)?, volume.synced_frames());
+        let store = recover(volume, *plan)?;
+        let frames = volume.synced_frames();
         self.on_recovered(&store, frames);
         Ok(Some(store))
     }

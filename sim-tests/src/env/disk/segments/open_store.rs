@@ -61,7 +61,8 @@ impl OpenStore {
             let mut state = disk.lock();
             let Some(segments) = &mut state.segments else { return Ok(None) };
             segments.end_process(false);
-            let (plan, volume) = (segments.plan, segments.volume.clone());
+            let plan = segments.plan;
+            let volume = segments.volume.clone();
             (plan, volume, state.new_rng())
         };
         let scheduler = Scheduler::start(disk.clone(), rng, plan.preempted_permille);
@@ -96,7 +97,8 @@ impl OpenStore {
     /// Writes a batch. If the model has no room for it, the volume has too little for its frame.
     pub(crate) async fn write(&self, batch: &Batch) -> Result<(), CommitError> {
         let free = {
-            let (mut disk, bytes) = (self.disk.lock(), batch.bytes() as u64);
+            let mut disk = self.disk.lock();
+            let bytes = batch.bytes() as u64;
             let fits = disk.has_room_for(batch);
             // The model gets the batch first, because a crash may leave it on the disk.
             disk.accept(batch);
@@ -104,7 +106,8 @@ impl OpenStore {
         };
         self.state().is_writing = true;
         self.volume.set_free_bytes(free);
-        let (store, batch) = (self.store.clone(), batch.clone());
+        let store = self.store.clone();
+        let batch = batch.clone();
         let result = self.scheduler.run(move || store.write(&batch).map(|()| store.is_flush_due()));
         let result = result.await;
         self.volume.set_free_bytes(None);
@@ -155,7 +158,8 @@ impl OpenStore {
 
     /// Returns the model's result of a read, unless it is empty or the store's may differ from it.
     fn expected(&self, range: ReadRange) -> Option<Vec<Record>> {
-        let (disk, partition) = (self.disk.lock(), range.partition);
+        let disk = self.disk.lock();
+        let partition = range.partition;
         let model = &disk.durable;
         let is_certain = !model.corrupt.contains(&partition)
             && model.unsynced_stores(partition).next().is_none()
@@ -227,7 +231,8 @@ impl OpenStore {
         scope: Reclaim,
         progress: Progress,
     ) -> oneshot::Receiver<()> {
-        let (store, is_closed) = (self.store.clone(), self.is_closed.clone());
+        let store = self.store.clone();
+        let is_closed = self.is_closed.clone();
         self.scheduler.run_in_background(Duration::ZERO, move || {
             let mut observer = |CleanerProgress { done, of, .. }| {
                 progress(done, of);
@@ -253,7 +258,8 @@ impl OpenStore {
     /// Runs background work after a delay, in which later requests for it have no effect.
     fn request(&self, is_requested: &Arc<AtomicBool>, delay: Duration, work: fn(&SegmentStore)) {
         if !is_requested.swap(true, Ordering::Relaxed) {
-            let (store, is_requested) = (self.store.clone(), is_requested.clone());
+            let store = self.store.clone();
+            let is_requested = is_requested.clone();
             drop(self.scheduler.run_in_background(delay, move || {
                 is_requested.store(false, Ordering::Relaxed);
                 work(&store);

@@ -119,7 +119,8 @@ impl SchedulerTask {
 
     /// Runs threads until none is ready. Returns the time at which the next one is.
     fn run_ready_threads(&mut self) -> Option<Instant> {
-        let (now, stalled_until) = (Instant::now(), self.disk.lock().stalled_until);
+        let now = Instant::now();
+        let stalled_until = self.disk.lock().stalled_until;
         let ready_at = |schedule: &Schedule| match stalled_until {
             Some(until) if schedule.is_syncing => schedule.ready_at.max(until),
             Some(_) | None => schedule.ready_at,
@@ -132,7 +133,8 @@ impl SchedulerTask {
 
     fn run_until_it_waits(&mut self, thread: usize, now: Instant) {
         while let Some((schedule, point)) = self.threads.resume(thread) {
-            let (mut disk, rng) = (self.disk.lock(), &mut self.rng);
+            let mut disk = self.disk.lock();
+            let rng = &mut self.rng;
             schedule.is_syncing = matches!(point, StorePoint::Sync | StorePoint::Commit);
             let wait = if disk.segments.as_mut().is_some_and(|segments| segments.on_pause(point)) {
                 TRIGGER_HOLD

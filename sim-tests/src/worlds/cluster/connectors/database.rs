@@ -74,7 +74,8 @@ impl Database {
 
     /// Returns the rows before the next sweep, or else that sweep.
     fn read(&mut self, mut position: LogPosition) -> Changes {
-        let (mut messages, mut sweeps) = (Vec::<SourceMessage>::new(), Vec::<Sweep>::new());
+        let mut messages = Vec::<SourceMessage>::new();
+        let mut sweeps = Vec::<Sweep>::new();
         let scope = ("table".to_owned(), SWEPT.to_owned());
         let mark = |statement: u64| (STATEMENT_HEADER.to_owned(), statement.to_string());
         while let Some(&entry) = self.log.get(position.lsn as usize).filter(|_| sweeps.is_empty()) {

@@ -31,7 +31,8 @@ impl Operator {
             "dead_letter_topic": DEAD_LETTERS,
         });
         self.insist("POST", "/connectors", &body).await;
-        let (split_round, mut round) = (self.rng.range(1, ROUNDS_MAX), 0);
+        let split_round = self.rng.range(1, ROUNDS_MAX);
+        let mut round = 0;
         while self.next_round().await {
             round += 1;
             if round == split_round {
@@ -88,7 +89,8 @@ impl Operator {
     async fn check_topic(&mut self) {
         self.shared.state().database.remove_rows(false, &mut self.rng);
         let last = self.shared.state().database.insert();
-        let (mut topic, mut offsets) = (BTreeSet::<Published>::new(), Vec::new());
+        let mut topic = BTreeSet::<Published>::new();
+        let mut offsets = Vec::new();
         loop {
             let has_last = topic.iter().any(|one| one.key == last);
             self.next_round().await;

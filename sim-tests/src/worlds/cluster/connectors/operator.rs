@@ -118,8 +118,8 @@ impl Operator {
         let count = view.topics.get(&topic).map_or(1, |topic| topic.partitions.len() as u64);
         let has_spare = (0..count as u32).any(|number| view.key_range(&topic, number).is_none());
         let splits = (has_spare || count < PARTITIONS_MAX) && self.rng.percent(50);
-        let (number, action) =
-            (self.rng.range(0, count - 1), if splits { "split" } else { "merge" });
+        let number = self.rng.range(0, count - 1);
+        let action = if splits { "split" } else { "merge" };
         let path = format!("/topics/{TOPIC}/partitions/{number}/{action}");
         let result = self.call("POST", &path, &Value::Null).await;
         self.shared.count("topic resizes", matches!(result, HttpResult::Response(..300, _)).into());

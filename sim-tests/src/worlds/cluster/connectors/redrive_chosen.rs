@@ -30,7 +30,8 @@ pub(super) async fn redrive_all(shared: ConnectorsWorkload, stream: u64) {
         let second = if rng.percent(50) { second } else { json!({"max": 3}) };
         let fault = async {
             sleep(Duration::from_millis(rng.log_range(1, 100))).await;
-            let (number, how) = (rng.range(0, 2), rng.range(0, 2));
+            let number = rng.range(0, 2);
+            let how = rng.range(0, 2);
             if round % 3 == 0
                 && let Some(machine) = shared.endpoints.all().into_iter().nth(number as usize)
                 && machine.handle().is_some()

@@ -24,7 +24,8 @@ pub(super) async fn race_redrives(shared: ConnectorsWorkload, stream: u64) {
         operator.insist("PUT", &format!("/topics/{topic}"), &body).await;
     }
     let message = json!({"topic": TOPIC, "key": "k", "payload": "value"});
-    let (redrive, all) = (format!("/topics/{DEAD_LETTERS}/redrive"), json!({}));
+    let redrive = format!("/topics/{DEAD_LETTERS}/redrive");
+    let all = json!({});
     while operator.next_round().await {
         let result = publisher.call("POST", "/publish", &message).await;
         let Some(offset) = result.ok().and_then(|body| body["offset"].as_u64()) else { continue };

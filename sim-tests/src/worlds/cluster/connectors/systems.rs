@@ -36,7 +36,8 @@ impl SystemClient {
     /// Carries a request or an answer, and sometimes loses it with the connection.
     async fn travel(&mut self) -> Result<(), ConnectorError> {
         let (latency_ms, fails) = {
-            let (mut state, percent) = (self.shared.state(), self.shared.plan.failure_percent / 2);
+            let mut state = self.shared.state();
+            let percent = self.shared.plan.failure_percent / 2;
             match state.is_stopped {
                 true => (1, false),
                 false => (state.rng.log_range(1, LATENCY_MS_MAX), state.rng.percent(percent)),
@@ -67,7 +68,8 @@ impl SystemClient {
     }
 
     fn write_ledger(&self, batch: &SinkBatch, ready: &[&SinkMessage]) {
-        let (mut state, record) = (self.shared.state(), batch.insert_record(0));
+        let mut state = self.shared.state();
+        let record = batch.insert_record(0);
         let mut inserted = record.inserted(state.insert_records.entry(record.key).or_default());
         for message in ready {
             if inserted.insert(message.offset) {
@@ -79,7 +81,8 @@ impl SystemClient {
 
     fn write_table(&self, ready: &[&SinkMessage]) -> Vec<Rejection> {
         let mut state = self.shared.state();
-        let (mut changes, mut rejections) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut rejections = Vec::new();
         for message in ready {
             if change_of(message).is_multiple_of(REJECTED_EVERY) && !is_redriven(message) {
                 rejections.push(Rejection { offset: message.offset, reason: "no".to_owned() });
@@ -101,7 +104,8 @@ impl SystemClient {
     fn write_object(&self, batch: &SinkBatch) {
         let name = (batch.partition, batch.first_offset, batch.last_offset);
         for message in batch.messages.iter().filter(|message| !is_redriven(message)) {
-            let (change, place) = (change_of(message), (name, message.offset));
+            let change = change_of(message);
+            let place = (name, message.offset);
             self.shared.state().destinations.store(change, place, &self.shared.findings);
         }
     }
@@ -126,7 +130,8 @@ impl Connector for SystemClient {
             self.travel().await?;
             let changes: Vec<_> =
                 batch.messages.iter().map(|it| (it.offset, change_of(it))).collect();
-            let (sink, number) = (&self.name, batch.partition);
+            let sink = &self.name;
+            let number = batch.partition;
             self.shared.observer.log_client(&format!("the {sink} gets {changes:?} of {number}"));
             let mut rejections = Vec::new();
             let waiting = if self.is_database() { self.begin(batch)? } else { None };

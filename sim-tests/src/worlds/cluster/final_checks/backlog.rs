@@ -24,7 +24,9 @@ pub(super) async fn grow(world: &World, dead: &[DiskId]) {
     };
     for number in 0..MESSAGES {
         let id = format!("backlog-{number}");
-        let (messages, entry, topic) = (world.messages.clone(), entry.clone(), topic.clone());
+        let messages = world.messages.clone();
+        let entry = entry.clone();
+        let topic = topic.clone();
         if publish(messages, entry, id, topic, Duration::ZERO).await.is_none() {
             return;
         }

@@ -122,7 +122,8 @@ pub(super) async fn restore_each(world: &World) {
         machine.set_state(MachineState::Gone);
         machine.kill(true);
     }
-    let (stored, requested) = (store.backups(), backups.state().requested.clone());
+    let stored = store.backups();
+    let requested = backups.state().requested.clone();
     if let Some(name) = backups.state().complete.difference(&stored).next() {
         world.findings.violated("BackupRestores", format!("the complete backup {name} is gone"));
     }
@@ -160,8 +161,8 @@ impl NewCluster {
             sleep(RETRY_INTERVAL).await;
         }
         sleep(Duration::from_secs(1)).await;
-        let (cluster, path) =
-            ((&self.endpoints, &self.observer), format!("/backups/{name}/restore"));
+        let cluster = (&self.endpoints, &self.observer);
+        let path = format!("/backups/{name}/restore");
         let number = begin(cluster, self.machine.number, ("POST", &path, json!({}))).await?;
         if rng.percent(INTERRUPTED_PERCENT) {
             sleep(Duration::from_millis(rng.log_range(10, 10_000))).await;
@@ -223,7 +224,9 @@ async fn check_chain(
 async fn read_chain(node: &NodeHandle, name: &str) -> BTreeSet<u64> {
     let topic: TopicName = name.parse().expect("the topic name is valid");
     let partitions = node.view().topics.get(&topic).map_or(0, |it| it.partitions.len() as u32);
-    let (mut all, mut number, mut from) = (BTreeSet::new(), 0, Offset(0));
+    let mut all = BTreeSet::new();
+    let mut number = 0;
+    let mut from = Offset(0);
     while number < partitions {
         let response = node.request(fetch(&topic, number, from, 1_000, Duration::ZERO)).await;
         let Response::Fetched { records, next, end, .. } = response else {

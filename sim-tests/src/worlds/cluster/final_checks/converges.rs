@@ -30,7 +30,8 @@ pub(crate) fn divergence(world: &World) -> Option<String> {
     }
     let newest = live.iter().map(|(_, node)| node.view().version).max()?;
     for (machine, node) in &live {
-        let (view, number) = (node.view(), machine.number);
+        let view = node.view();
+        let number = machine.number;
         if let Some(why) = node.waits() {
             return Some(format!("machine {number} is waiting: {why}"));
         }

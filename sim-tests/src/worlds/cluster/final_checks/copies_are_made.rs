@@ -72,7 +72,8 @@ fn imbalance(world: &World) -> Option<String> {
             });
             let usable = Candidates::new(usable);
             let (zone, has, most) = usable.neglected(&one.replicas)?;
-            let (id, topic) = (one.id, &one.topic);
+            let id = one.id;
+            let topic = &one.topic;
             Some(format!(
                 "'{topic}' ({id}) has {has} replicas in zone '{zone}' and {most} in another"
             ))

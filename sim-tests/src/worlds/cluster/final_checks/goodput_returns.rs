@@ -49,7 +49,8 @@ pub(super) async fn publish_concurrently(world: &mut World) {
     let all = running_nodes(world);
     for at in 0..ENTRY_NODES.min(all.len()) {
         let (entry, node) = &all[(first + at) % all.len()];
-        let (view, mut measured) = (node.view(), BTreeSet::new());
+        let view = node.view();
+        let mut measured = BTreeSet::new();
         for partition in view.partitions.values() {
             let leader = partition.led_by().filter(|disk| *disk != node.identity().disk);
             let is_writable = is_workload_partition(partition) && !partition.frozen;
@@ -96,12 +97,14 @@ async fn cut_link_to_leader(world: &mut World, first: usize) {
     all.retain(|(_, node)| !node.group().is_leader_ready);
     let other = all.into_iter().find_map(|(other, node)| Some((other, led_by(&node)?)));
     let Some((leader, topic)) = other else { return };
-    let (one, other) = (ip(entry.number), ip(leader.number));
+    let one = ip(entry.number);
+    let other = ip(leader.number);
     let links = [(one, other), (other, one)];
     links.iter().for_each(|&(from, to)| world.net.cut(from, to));
     for number in 0..CONCURRENT {
-        let (messages, entry, id) =
-            (world.messages.clone(), entry.clone(), format!("parted-{number}"));
+        let messages = world.messages.clone();
+        let entry = entry.clone();
+        let id = format!("parted-{number}");
         tokio::spawn(publish(messages, entry, id, topic.clone(), Duration::ZERO));
     }
     world.run_until(world.began.elapsed() + CUT_DURATION).await;
@@ -154,7 +157,8 @@ pub(super) async fn publish(
     topic: TopicName,
     retry_for: Duration,
 ) -> Option<()> {
-    let (mut pending, mut uncertain) = (vec![(id, topic)], BTreeSet::new());
+    let mut pending = vec![(id, topic)];
+    let mut uncertain = BTreeSet::new();
     let began = tokio::time::Instant::now();
     messages.begin_publish(&pending);
     messages.attempt(&entry, CLIENT, &mut pending, &mut uncertain).await;

@@ -15,7 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn drain_workload(world: &mut World) {
     let Some(groups) = world.groups.clone() else { return };
-    let (findings, limit) = (world.findings.clone(), world.began.elapsed() + CONVERGE_LIMIT);
+    let findings = world.findings.clone();
+    let limit = world.began.elapsed() + CONVERGE_LIMIT;
     if poll_until(world, limit, |_| groups.is_set_up().then_some(())).await.is_none() {
         findings.violated("GroupsSettle", "the groups were never created".to_owned());
         return groups.enter(Stage::Finished);
@@ -26,7 +27,8 @@ pub(super) async fn drain_workload(world: &mut World) {
     loop {
         world.run_until(world.began.elapsed() + POLL_INTERVAL).await;
         let unsettled = groups.unsettled_group(world.plan.seed).await;
-        let (moving, stuck) = (groups.pending_move(), groups.stuck_producer());
+        let moving = groups.pending_move();
+        let stuck = groups.stuck_producer();
         let (outstanding, count) = groups.outstanding_messages().unzip();
         let is_late = drain.is_stuck(Reverse(count), world);
         if is_late || [&unsettled, &moving, &stuck, &outstanding].iter().all(|one| one.is_none()) {

@@ -27,7 +27,8 @@ async fn drain(world: &mut World, streams: &StreamsWorkload) -> Result<(), Strin
     let limit = world.began.elapsed() + DRAIN_LIMIT;
     let idle = poll_until(world, limit, |_| streams.is_idle().then_some(())).await;
     idle.ok_or("a publisher cannot store its last event")?;
-    let (reader, limit) = (streams.read_back(DRAIN_LIMIT), world.began.elapsed() + DRAIN_LIMIT * 2);
+    let reader = streams.read_back(DRAIN_LIMIT);
+    let limit = world.began.elapsed() + DRAIN_LIMIT * 2;
     let finished = poll_until(world, limit, |_| reader.is_finished().then_some(())).await;
     Ok(finished.ok_or("the jobs cannot be read back and dropped")?)
 }

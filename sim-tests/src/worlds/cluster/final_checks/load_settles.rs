@@ -33,11 +33,14 @@ pub(super) async fn await_balance(world: &mut World) {
         node.control(ControlRequest::Rebalance).await;
     }
     let began = world.began.elapsed();
-    let (mut last, mut moved_at) = (placement(world), began);
+    let mut last = placement(world);
+    let mut moved_at = began;
     let is_quiet = |world: &World| {
-        let (now, current) = (world.began.elapsed(), placement(world));
+        let now = world.began.elapsed();
+        let current = placement(world);
         if current != last {
-            (last, moved_at) = (current, now);
+            last = current;
+            moved_at = now;
         }
         // A node that was slow during the faults gets leaderships again only after its cooldown.
         let has_cooled = now - began >= SLOW_NODE_COOLDOWN + LOAD_STALE_AFTER;
@@ -99,7 +102,8 @@ fn useful_move(
     }
     let mean = loads.values().sum::<u64>() / loads.len().max(1) as u64;
     view.partitions.values().find_map(|partition| {
-        let (id, rate) = (partition.id, steady_rate(partition.id));
+        let id = partition.id;
+        let rate = steady_rate(partition.id);
         let load = |disk: &DiskId| loads.get(disk).copied().unwrap_or(0);
         let is_useful = |(from, to): &(DiskId, DiskId)| {
             load(from) * 100 > mean * OVERLOAD_PERCENT

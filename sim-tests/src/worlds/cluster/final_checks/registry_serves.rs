@@ -12,7 +12,8 @@ const HEALED_ACTIVITY: Duration = Duration::from_secs(2);
 pub(super) async fn stop_workload(world: &mut World) {
     let Some(schemas) = world.schemas.clone() else { return };
     super::keep_active(world, HEALED_ACTIVITY).await;
-    let (reader, limit) = (schemas.read_back(), world.began.elapsed() + CONVERGE_LIMIT);
+    let reader = schemas.read_back();
+    let limit = world.began.elapsed() + CONVERGE_LIMIT;
     if poll_until(world, limit, |_| reader.is_finished().then_some(())).await.is_none() {
         let detail = "the registry accepts no change, or does not return an acknowledged schema";
         world.findings.violated("RegistryServes", detail.to_owned());

@@ -95,7 +95,8 @@ fn holders(world: &World, partition: PartitionId) -> Vec<&Machine> {
 }
 
 fn damage(world: &World, rng: &mut SimRng) -> Originals {
-    let (mut originals, earlier) = (Originals::new(), world.observer.corrupt_partitions());
+    let mut originals = Originals::new();
+    let earlier = world.observer.corrupt_partitions();
     for &id in world.observer.newest_view().partitions.keys().filter(|id| !earlier.contains(id)) {
         let all = holders(world, id);
         let last = all.iter().map(|machine| machine.log_end(id)).min().flatten();

@@ -68,7 +68,8 @@ async fn read_archived(
     node: &NodeHandle,
     archive: &ArchiveClient,
 ) -> Option<ArchivedPartitions> {
-    let (view, mut archived) = (node.view(), ArchivedPartitions::new());
+    let view = node.view();
+    let mut archived = ArchivedPartitions::new();
     let mut ends: BTreeMap<PartitionId, Offset> = BTreeMap::new();
     for (_, node) in running_nodes(world) {
         let status = node.describe().await.unwrap_or_default();

@@ -39,8 +39,10 @@ pub(super) async fn fill_a_disk(world: &mut World) {
     }
     let fullest = all.iter().max_by_key(|(machine, _)| machine.disk().log_bytes());
     let Some((machine, node)) = fullest else { return };
-    let (own, mut was_full) = (node.identity().disk, false);
-    let (disk, has_some) = (machine.disk(), world.plan.seed.is_multiple_of(2));
+    let own = node.identity().disk;
+    let mut was_full = false;
+    let disk = machine.disk();
+    let has_some = world.plan.seed.is_multiple_of(2);
     let held = disk.log_bytes();
     if held < HELD_MIN {
         return;
@@ -57,7 +59,8 @@ pub(super) async fn fill_a_disk(world: &mut World) {
         (is_replicated && disk.log_bytes() * 100 < bound * below).then_some(())
     };
     if poll_until(world, limit, has_recovered).await.is_none() {
-        let (holds, lacks) = (disk.log_bytes_by_partition(), first_under_replicated(world));
+        let holds = disk.log_bytes_by_partition();
+        let lacks = first_under_replicated(world);
         let used = holds.iter().map(|(id, bytes)| format!("{bytes} bytes of partition {id}"));
         let lacks = lacks.map(|one| format!("partition {} is under-replicated: {one:?}", one.id));
         let detail = format!(

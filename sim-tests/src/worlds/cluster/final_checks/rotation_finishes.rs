@@ -13,7 +13,8 @@ pub(super) async fn stop_workload(world: &mut World) {
     let Some(security) = world.security.clone() else { return };
     super::keep_active(world, HEALED_ACTIVITY).await;
     security.stop();
-    let (reader, limit) = (security.read_back(), world.began.elapsed() + CONVERGE_LIMIT);
+    let reader = security.read_back();
+    let limit = world.began.elapsed() + CONVERGE_LIMIT;
     let is_done = || reader.is_finished() && security.unfinished_rotation().is_none();
     poll_until(world, limit, |_| is_done().then_some(())).await;
     if let Some(detail) = security.unfinished_rotation() {

@@ -24,8 +24,8 @@ pub(super) async fn kill_a_third(world: &mut World) {
         machine.set_state(MachineState::Faulted);
         machine.kill(true);
     }
-    let (lost, probe) =
-        (world.began.elapsed(), world.messages.probe("third-died", world.plan.seed));
+    let lost = world.began.elapsed();
+    let probe = world.messages.probe("third-died", world.plan.seed);
     let served = poll_until(world, lost + FAILOVER_LIMIT, |_| probe.took());
     if served.await.is_none() {
         let detail = format!(
@@ -45,8 +45,10 @@ pub(super) async fn kill_a_third(world: &mut World) {
 /// keeps an uncorrupted ISR member. A partition that acknowledges early keeps its minimum ISR,
 /// because its new replicas join the ISR only after their backfill.
 fn pick_victims(all: &[(Machine, NodeHandle)], world: &World) -> Vec<Machine> {
-    let (view, seed) = (all[0].1.view(), world.plan.seed);
-    let (mut victims, mut disks) = (Vec::new(), BTreeSet::new());
+    let view = all[0].1.view();
+    let seed = world.plan.seed;
+    let mut victims = Vec::new();
+    let mut disks = BTreeSet::new();
     for at in 0..all.len() {
         let (machine, node) = &all[(seed as usize + at) % all.len()];
         disks.insert(node.identity().disk);

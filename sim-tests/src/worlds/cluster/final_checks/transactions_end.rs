@@ -14,7 +14,8 @@ const HEALED_ACTIVITY: Duration = Duration::from_secs(6);
 
 pub(super) async fn stop_workload(world: &mut World) {
     let Some(kafka) = world.kafka.clone() else { return };
-    let (findings, limit) = (world.findings.clone(), world.began.elapsed() + CONVERGE_LIMIT);
+    let findings = world.findings.clone();
+    let limit = world.began.elapsed() + CONVERGE_LIMIT;
     let is_set_up = poll_until(world, limit, |_| kafka.is_set_up().then_some(())).await.is_some();
     super::keep_active(world, HEALED_ACTIVITY).await;
     if world.plan.kafka.as_ref().is_some_and(KafkaPlan::has_deadlines) {

@@ -46,7 +46,8 @@ pub(super) async fn lose_the_isr(world: &mut World) {
 }
 
 async fn play(world: &mut World, mut publisher: Publisher) -> Result<(), &'static str> {
-    let (mut rng, topic) = (SimRng::new(world.plan.seed, STREAM), publisher.topic.clone());
+    let mut rng = SimRng::new(world.plan.seed, STREAM);
+    let topic = publisher.topic.clone();
     create(world, &topic).await.ok_or("the topic was not created")?;
     publisher.publish(world, 3).await.ok_or("the topic accepts no message")?;
     let before = await_in_sync(world, &topic).await.ok_or("the topic has no full ISR")?;
@@ -107,7 +108,8 @@ fn kill(machine: &Machine) {
 impl Publisher {
     /// Publishes messages one after another, and checks that their offsets ascend.
     async fn publish(&mut self, world: &mut World, count: u64) -> Option<()> {
-        let (limit, end) = (world.began.elapsed() + CONVERGE_LIMIT, self.sent + count);
+        let limit = world.began.elapsed() + CONVERGE_LIMIT;
+        let end = self.sent + count;
         while self.sent < end {
             let (_, node) = running_nodes(world).pop().filter(|_| world.began.elapsed() < limit)?;
             let response = tokio::time::timeout(RESPONSE_TIMEOUT, node.request(self.next())).await;
@@ -128,8 +130,12 @@ impl Publisher {
         let id = format!("unclean-{}", self.sent).parse().expect("a valid id");
         let envelope =
             Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
-        let (draft, terms) = (Draft { envelope, payload: Bytes::new() }, PublishOptions::default());
-        let (source, topic) = (Source(STREAM), self.topic.clone());
-        Request::Publish(PublishRequest { source, topic, draft, terms })
+        let draft = Draft { envelope, payload: Bytes::new() };
+        Request::Publish(PublishRequest {
+            source: Source(STREAM),
+            topic: self.topic.clone(),
+            draft,
+            terms: PublishOptions::default(),
+        })
     }
 }

@@ -59,14 +59,17 @@ impl Client {
     /// Appends until the workload drains. Without `is_writer`, each batch is sent once.
     pub(super) async fn append(mut self, is_writer: bool) {
         let batches = Batches { client: self.number, large: self.shared.plan.large_batches };
-        let (mut epoch, mut next, mut is_stored) = (u64::from(is_writer), 0, false);
+        let mut epoch = u64::from(is_writer);
+        let mut next = 0;
+        let mut is_stored = false;
         // A writer ends with a stored batch, which shows that it is not stuck.
         while self.pause(self.shared.plan.pause_ms).await || !is_stored && !self.is_finished() {
             let Some(partition) = self.shared.partitions(BATCH_TOPIC).pop() else { continue };
             let (sent_epoch, number) = match self.rng.range(0, 19) {
                 _ if !is_writer => (epoch, next),
                 0 if next > 2 => {
-                    (epoch, next) = (epoch + 1, 0);
+                    epoch = epoch + 1;
+                    next = 0;
                     (epoch, next)
                 }
                 1 if epoch > 1 => (epoch - 1, self.rng.range(0, 8)),
@@ -97,8 +100,8 @@ impl Client {
         let (result, _) =
             self.command(partition, Command::Append(batches.batch(tag, expected))).await;
         self.log(&format!("{tag:?}: {result:?}"));
-        let (stored, findings) =
-            (self.shared.checks.lock().batches.offset(tag), &self.shared.findings);
+        let stored = self.shared.checks.lock().batches.offset(tag);
+        let findings = &self.shared.findings;
         let detail = || {
             let place = stored.map(|offset| format!("stored at offset {offset}"));
             let place = wording::optional(place, "not stored");

@@ -61,7 +61,8 @@ impl Client {
 
     /// Sends a request. If no node is running, it is rejected as not ready.
     pub(super) async fn request(&mut self, request: Request) -> (Response, Exchange) {
-        let (sent, mut leaders) = (elapsed(), self.sole_leaders());
+        let sent = elapsed();
+        let mut leaders = self.sole_leaders();
         let response = match self.pick_node() {
             Some((machine, node)) => self
                 .await_response(&machine, node.request(request))
@@ -80,8 +81,11 @@ impl Client {
         partition: &Partition,
         command: Command,
     ) -> (Result<CommandResponse, Option<Refused>>, Exchange) {
-        let (topic, partition) = (partition.topic.clone(), partition.number);
-        let request = Request::Command(Box::new(PartitionCommand { topic, partition, command }));
+        let request = Request::Command(Box::new(PartitionCommand {
+            topic: partition.topic.clone(),
+            partition: partition.number,
+            command,
+        }));
         let (response, exchange) = self.request(request).await;
         let result = match response {
             Response::Command(response) => Ok(*response),

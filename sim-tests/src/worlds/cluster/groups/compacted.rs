@@ -38,7 +38,8 @@ impl Client {
                 }
                 1 | 2 => {
                     let end = self.shared.checks.lock().logs.end(partition.id);
-                    let (from, count) = (self.rng.range(0, end.0), self.rng.log_range(1, 200));
+                    let from = self.rng.range(0, end.0);
+                    let count = self.rng.log_range(1, 200);
                     self.read_page(&partition, Offset(from), count as usize).await;
                 }
                 3 | 4 => {
@@ -105,8 +106,8 @@ impl Client {
         let (response, _) = self.request(fetch(topic, *number, from, count, Duration::ZERO)).await;
         let Response::Fetched { records, next, .. } = response else { return None };
         let history = self.shared.checks.lock();
-        let (name, log) =
-            (format!("{topic}/{number}"), (history.logs.messages(*id), config.compaction));
+        let name = format!("{topic}/{number}");
+        let log = (history.logs.messages(*id), config.compaction);
         Some((next, check_page(&name, log, (from..next, &records), &self.shared.findings)))
     }
 }

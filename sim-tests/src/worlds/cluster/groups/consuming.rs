@@ -100,9 +100,11 @@ impl Puller {
     }
 
     fn check_pull(&self, batch: &[Delivered], pull: &Exchange) {
-        let (Consumer { name, order, .. }, shared) = (self.consumer, &self.client.shared);
+        let Consumer { name, order, .. } = self.consumer;
+        let shared = &self.client.shared;
         let GroupHistory { logs, keyed, consumers, fences, moves, .. } = &mut *shared.checks.lock();
-        let (history, findings) = (consumers.entry(name).or_default(), &shared.findings);
+        let history = consumers.entry(name).or_default();
+        let findings = &shared.findings;
         for Delivered { token, record, .. } in batch {
             let committed = logs.messages(token.partition).get(token.offset.0 as usize);
             if committed.map(|one| one.message()) != Some(record.message()) {
@@ -125,13 +127,16 @@ impl Puller {
         }
         let positions =
             |all: &[Delivered]| Vec::from_iter(all.iter().map(|one| position(&one.token)));
-        let (continued, checkers) = (positions(&self.held), (&*keyed, findings));
+        let continued = positions(&self.held);
+        let checkers = (&*keyed, findings);
         history.on_pull((name, order), (pull, &continued), &positions(batch), checkers);
     }
 
     /// Acks the held messages in order. After a nack, it leaves out the later ones of that key.
     async fn process(&mut self) {
-        let (mut acked, mut nacked, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
+        let mut acked = Vec::new();
+        let mut nacked = Vec::new();
+        let mut skipped = Vec::new();
         let mut blocked = BTreeSet::new();
         for one in std::mem::take(&mut self.held) {
             let key = one.record.key().ok().flatten().map(|one| one.key);
@@ -194,7 +199,9 @@ impl Puller {
 
     /// Acknowledges messages, and records the outcome of each.
     async fn ack(&mut self, tokens: &[AckToken]) -> Option<(Vec<AckToken>, Exchange)> {
-        let (name, shared, sent) = (self.consumer.name, self.client.shared.clone(), elapsed());
+        let name = self.consumer.name;
+        let shared = self.client.shared.clone();
+        let sent = elapsed();
         for token in tokens {
             shared
                 .checks
@@ -206,8 +213,8 @@ impl Puller {
         }
         let (expired, ack) = self.settle(tokens, Settlement::Ack).await?;
         let GroupHistory { consumers, fences, .. } = &mut *shared.checks.lock();
-        let (history, fences) =
-            (consumers.entry(name).or_default(), fences.entry(name).or_default());
+        let history = consumers.entry(name).or_default();
+        let fences = fences.entry(name).or_default();
         for token in tokens {
             if !expired.contains(token) {
                 fences.on_ack_accepted(token, &ack, &shared.findings);

@@ -70,7 +70,8 @@ impl Client {
 
     /// Joins under a new member id, and consumes until that member ends.
     async fn live(&mut self, group: Consumer, plan: &MemberPlan) {
-        let (member, session) = (MemberId(self.rng.range(1, u64::MAX >> 1)), Session::default());
+        let member = MemberId(self.rng.range(1, u64::MAX >> 1));
+        let session = Session::default();
         let instance = plan.is_static.then(|| format!("i{}", self.number).parse().expect("valid"));
         let join = GroupAction::Join { member, instance, session_timeout: None };
         self.aim_fault(self.coordinator(group), self.shared.plan.aimed_percent / 8);
@@ -114,7 +115,8 @@ impl Client {
         loop {
             tokio::time::sleep(Duration::from_millis(self.shared.plan.session_timeout_ms / 4))
                 .await;
-            let (mut client, session) = (self.fork(), session.clone());
+            let mut client = self.fork();
+            let session = session.clone();
             let heartbeat = GroupAction::Heartbeat(member);
             tokio::spawn(async move { client.renew(group, heartbeat, &session).await });
         }
@@ -133,7 +135,8 @@ impl Client {
             state.valid_until = state.valid_until.max(until);
         }
         let mut history = self.shared.checks.lock();
-        let (fences, seen) = (history.fences.entry(group.name), (generation, exchange.answered));
+        let fences = history.fences.entry(group.name);
+        let seen = (generation, exchange.answered);
         fences.or_default().on_assignment(
             seen,
             member.id,

@@ -115,7 +115,8 @@ impl GroupWorkload {
         findings: Findings,
         observer: ClusterObserver,
     ) -> Self {
-        let (plan, checks) = (Arc::new(plan.clone()), observer.enable_group_checks());
+        let plan = Arc::new(plan.clone());
+        let checks = observer.enable_group_checks();
         let counts = EVENTS.map(|event| (event, 0)).into();
         let progress = Arc::new(Mutex::new(Progress { counts, ..Progress::default() }));
         Self { plan, endpoints, findings, observer, checks, progress }
@@ -154,7 +155,8 @@ impl GroupWorkload {
         client: Client,
         run: impl FnOnce(Client) -> F,
     ) {
-        let (shared, number) = (self.clone(), client.number);
+        let shared = self.clone();
+        let number = client.number;
         self.progress().producers.insert(number, name);
         let running = run(client);
         tokio::spawn(async move {
@@ -182,7 +184,8 @@ impl GroupWorkload {
 
     /// Returns the partitions of a topic in the newest view, by number.
     fn partitions(&self, topic: &str) -> Vec<Arc<Partition>> {
-        let (view, topic) = (self.observer.newest_view(), name(topic));
+        let view = self.observer.newest_view();
+        let topic = name(topic);
         (0..).map_while(|number| view.partition_number(&topic, number).cloned()).collect()
     }
 

@@ -36,7 +36,8 @@ impl Client {
             else {
                 continue;
             };
-            let (id, findings) = (partition.id, self.shared.findings.clone());
+            let id = partition.id;
+            let findings = self.shared.findings.clone();
             self.shared.checks.lock().moves.check((id, cursor.committed), &read, &findings);
             let lowest = cursor.committed.0.saturating_sub(REWIND_MAX);
             let offset = Offset(self.rng.range(lowest.min(cursor.end.0), cursor.end.0));
@@ -79,7 +80,8 @@ impl Client {
         let validated = (reply == Some(GroupReply::Done)).then_some(asked);
         for (of, exchange) in [(None, validated), (Some(id), committed)] {
             let Some(Exchange { sent, .. }) = exchange else { continue };
-            let (mut history, findings) = (self.shared.checks.lock(), &self.shared.findings);
+            let mut history = self.shared.checks.lock();
+            let findings = &self.shared.findings;
             let fences = history.fences.entry(SEEKING.name).or_default();
             if let Some(generation) = generation {
                 fences.on_commit_accepted(of, (generation, sent), findings);
@@ -126,7 +128,8 @@ impl Client {
         partition: &Partition,
         action: CursorAction,
     ) -> (Result<CursorPosition, Option<Refused>>, Exchange) {
-        let (subscription, created) = (group.id(), self.created(group).unwrap_or_default());
+        let subscription = group.id();
+        let created = self.created(group).unwrap_or_default();
         let command = CursorCommand { subscription, created, action: action.clone() };
         let (result, exchange) = self.command(partition, Command::Cursor(command)).await;
         self.log(&format!("{} of {} {action:?}: {result:?}", group.name, partition.id));

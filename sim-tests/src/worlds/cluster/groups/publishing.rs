@@ -87,7 +87,8 @@ impl Client {
         } else {
             vec![response; drafts.len()]
         };
-        let (mut pending, mut stored) = (Vec::new(), Vec::<Draft>::new());
+        let mut pending = Vec::new();
+        let mut stored = Vec::<Draft>::new();
         for (draft, outcome) in drafts.into_iter().zip(outcomes) {
             self.log(&format!("{} sent at {:?}: {outcome:?}", draft.envelope.id, exchange.sent));
             let Response::Published { partition, offset, duplicate } = outcome else {
@@ -95,7 +96,8 @@ impl Client {
                 continue;
             };
             self.shared.count(if duplicate { "duplicates" } else { "keyed messages" }, 1);
-            let (history, findings) = (self.shared.checks.lock(), &self.shared.findings);
+            let history = self.shared.checks.lock();
+            let findings = &self.shared.findings;
             history.keyed.on_published(&draft.payload, (partition, offset), findings);
             // A duplicate may have been stored by an attempt in which an earlier message failed.
             if !duplicate && draft.envelope.key.is_some() {

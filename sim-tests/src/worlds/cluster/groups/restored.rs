@@ -28,7 +28,8 @@ impl GroupWorkload {
         archived: &View,
         node: &NodeHandle,
     ) -> Option<String> {
-        let (view, keyed) = (node.view(), name(KEYED_TOPIC));
+        let view = node.view();
+        let keyed = name(KEYED_TOPIC);
         for group in [ORDERED, SEEKING].map(|group| group.id()) {
             if view.group(&group) != archived.group(&group) {
                 return Some(format!("the group {group} has other settings after the restore"));
@@ -47,8 +48,8 @@ impl GroupWorkload {
             }
             let history = self.checks.lock();
             let log = history.logs.messages(old.id);
-            let (name, page) =
-                (format!("restored {topic}/{number}"), (Offset(0)..end, &records[..]));
+            let name = format!("restored {topic}/{number}");
+            let page = (Offset(0)..end, &records[..]);
             check_page(&name, (log, old.config.compaction), page, &self.findings);
             if log.iter().take(end.0 as usize).next_back().is_some_and(Record::is_continued) {
                 self.findings.violated("BatchIsAtomic", format!("{name} ends inside a batch"));
@@ -63,7 +64,8 @@ impl GroupWorkload {
 
 /// Returns the messages of a partition, and its end offset.
 async fn read_all(node: &NodeHandle, partition: &Partition) -> (Vec<Record>, Offset) {
-    let (mut all, mut from) = (Vec::new(), Offset(0));
+    let mut all = Vec::new();
+    let mut from = Offset(0);
     loop {
         let request = fetch(&partition.topic, partition.number, from, PAGE, Duration::ZERO);
         let Response::Fetched { records, next, end, .. } = node.request(request).await else {
@@ -87,7 +89,8 @@ async fn consume(node: &NodeHandle, partition: &Partition) {
     };
     let read =
         CursorCommand { subscription: subscription.clone(), created, action: CursorAction::Read };
-    let (topic, command) = (partition.topic.clone(), Command::Cursor(read));
+    let topic = partition.topic.clone();
+    let command = Command::Cursor(read);
     let read = Box::new(PartitionCommand { topic, partition: partition.number, command });
     loop {
         if let Response::Command(response) = node.request(Request::Command(read.clone())).await
@@ -99,8 +102,8 @@ async fn consume(node: &NodeHandle, partition: &Partition) {
         let pull =
             Request::Pull { subscription: subscription.clone(), count_max: PAGE, wait: BACKOFF };
         if let Response::Pulled(batch) = node.request(pull).await {
-            let (subscription, tokens) =
-                (subscription.clone(), batch.iter().map(|one| one.token).collect());
+            let subscription = subscription.clone();
+            let tokens = batch.iter().map(|one| one.token).collect();
             node.request(Request::Settle { subscription, tokens, verdict: Settlement::Ack }).await;
         }
     }

@@ -45,7 +45,8 @@ impl GroupWorkload {
     /// topic, only the newest value of each key counts.
     /// Also returns how many there are.
     pub(crate) fn outstanding_messages(&self) -> Option<(String, usize)> {
-        let (keyed, table) = (self.partitions(KEYED_TOPIC), self.partitions(TABLE_TOPIC).pop()?.id);
+        let keyed = self.partitions(KEYED_TOPIC);
+        let table = self.partitions(TABLE_TOPIC).pop()?.id;
         let history = self.checks.lock();
         let offsets = |id| (0..history.logs.end(id).0).map(move |offset| (id, Offset(offset)));
         let messages = keyed.iter().flat_map(|partition| offsets(partition.id));
@@ -84,7 +85,8 @@ impl GroupWorkload {
         let topics = [KEYED_TOPIC, BATCH_TOPIC, TABLE_TOPIC, GROUPS_TOPIC];
         for partition in topics.into_iter().flat_map(|topic| self.partitions(topic)) {
             let end = self.checks.lock().logs.end(partition.id);
-            let (mut from, mut failures) = (Offset(0), 0);
+            let mut from = Offset(0);
+            let mut failures = 0;
             while from < end && failures < FAILURES_MAX {
                 let page = client.read_page(&partition, from, PAGE).await;
                 if let Some((next, removed)) = page.filter(|(next, _)| *next > from) {
@@ -96,7 +98,8 @@ impl GroupWorkload {
                 }
             }
             if from < end {
-                let (topic, number) = (&partition.topic, partition.number);
+                let topic = &partition.topic;
+                let number = partition.number;
                 let detail = format!("failed to read {topic}/{number} from {from} up to {end}");
                 self.findings.violated("EveryRequestResolves", detail);
             }

@@ -67,7 +67,9 @@ impl Client {
             max_deliver: Some(MAX_DELIVER),
             ..DeliveryPatch::default()
         };
-        let (id, topics, from) = (consumer.id(), vec![name(topic).into()], StartFrom::Earliest);
+        let id = consumer.id();
+        let topics = vec![name(topic).into()];
+        let from = StartFrom::Earliest;
         if !consumer.is_group {
             return ControlRequest::Subscribe { id, topics, from, delivery };
         }
@@ -82,7 +84,8 @@ impl Client {
         while self.pause(plan.resize_pause_ms).await {
             let count = self.shared.partitions(KEYED_TOPIC).len() as u32;
             let Some(last) = count.checked_sub(1) else { continue };
-            let (view, topic) = (self.shared.observer.newest_view(), name(KEYED_TOPIC));
+            let view = self.shared.observer.newest_view();
+            let topic = name(KEYED_TOPIC);
             let has_spare = (0..count).any(|number| view.key_range(&topic, number).is_none());
             let partition = self.rng.range(0, last.into()) as u32;
             let resize = match self.rng.range(0, 9) {

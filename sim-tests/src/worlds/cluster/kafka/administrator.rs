@@ -203,8 +203,10 @@ impl Client {
 
     /// Writes three records, finds the second by its time, and deletes the first two.
     async fn delete_records(&mut self, topic: &'static str) -> Option<()> {
-        let (partition, producer) = ((topic, 0), self.init_idempotent().await?);
-        let (leader, compression) = (Target::Leader(partition), self.pick_compression());
+        let partition = (topic, 0);
+        let producer = self.init_idempotent().await?;
+        let leader = Target::Leader(partition);
+        let compression = self.pick_compression();
         let header =
             BatchHeader { partition, producer, sequence: 0, is_transactional: false, compression };
         let record = |delay| NewRecord { created: CREATE_TIME + delay, ..NewRecord::new(0, 0) };
@@ -223,7 +225,8 @@ impl Client {
 
     /// Replaces all configs, and then changes one more.
     async fn configure(&mut self, topic: &'static str) -> Option<()> {
-        let (name, value) = ("retention.ms", self.rng.range(1 << 32, 1 << 33).to_string());
+        let name = "retention.ms";
+        let value = self.rng.range(1 << 32, 1 << 33).to_string();
         let config = alter_configs_request::AlterableConfig::default()
             .with_name(text(name))
             .with_value(Some(text(&value)));
@@ -236,7 +239,8 @@ impl Client {
         self.expect(topic, true, |state| drop(state.configs.insert(name.to_owned(), value))).await;
         let is_replacement_over = !self.has_unknown_attempt;
         self.forget(&Target::Any);
-        let (name, value) = ("max.message.bytes", self.rng.range(10_000, 20_000).to_string());
+        let name = "max.message.bytes";
+        let value = self.rng.range(10_000, 20_000).to_string();
         let config = incremental_alter_configs_request::AlterableConfig::default()
             .with_name(text(name))
             .with_value(Some(text(&value)));

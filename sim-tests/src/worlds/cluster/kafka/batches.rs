@@ -131,7 +131,8 @@ pub(super) fn record_id(value: &[u8]) -> u64 {
 
 /// Returns the records from offset `from` on, and the offset after the last batch.
 pub(super) fn decode_batches(mut batches: Bytes, from: i64) -> (Vec<FetchedRecord>, i64) {
-    let (mut records, mut next) = (Vec::new(), from);
+    let mut records = Vec::new();
+    let mut next = from;
     while !batches.is_empty() {
         let decompressor = |packed: &mut Bytes, compression| Ok(decompress(packed, compression));
         let batch =
@@ -205,7 +206,8 @@ mod tests {
     fn ids_round_trip_in_every_compression_type_and_value_format() {
         let tombstone = NewRecord { is_tombstone: true, ..NewRecord::new(8, 1) };
         for (compression, topic) in COMPRESSIONS.into_iter().zip([SPLIT, TABLE].repeat(3)) {
-            let (partition, producer) = ((topic, 0), ProducerEpoch { id: 1, epoch: 0 });
+            let partition = (topic, 0);
+            let producer = ProducerEpoch { id: 1, epoch: 0 };
             let header = BatchHeader {
                 partition,
                 producer,

@@ -242,7 +242,8 @@ impl Client {
     /// Sends some or all of a request, and gives the connection up. In half of the cases the rest
     /// still arrives, as from a socket's buffer, after the client has moved on.
     async fn break_request<R: Api>(&mut self, mut connection: Connection, request: &R) {
-        let (percent, arrives) = (self.rng.pick(&[2, 50, 99, 100]), self.rng.percent(50));
+        let percent = self.rng.pick(&[2, 50, 99, 100]);
+        let arrives = self.rng.percent(50);
         let stall = Duration::from_millis(self.rng.log_range(1, STALL_MS_MAX));
         self.log(&format!("breaks API {} at {percent} %; the rest arrives: {arrives}", R::KEY));
         let Some(rest) = connection.send_part(request, percent).await else { return };

@@ -34,7 +34,8 @@ impl Client {
         while self.pause(BACKOFF_MS).await && !self.shared.has_topics() {
             for (topic, partitions) in self.shared.topics() {
                 let Some(node) = self.pick_node() else { continue };
-                let (partitions, compaction) = (Some(partitions), Some(topic == TABLE));
+                let partitions = Some(partitions);
+                let compaction = Some(topic == TABLE);
                 let retention = (topic == RECENT).then_some(Some(SHORT_RETENTION));
                 let patch =
                     ConfigPatch { partitions, compaction, retention, ..ConfigPatch::default() };
@@ -98,7 +99,8 @@ impl Client {
         let Some(address) = self.locate(target).await else { return };
         let delay = Duration::from_micros(self.rng.range(5_000, FAULT_DELAY_US_MAX));
         let down = Duration::from_millis(self.rng.range(10, DOWN_MS_MAX));
-        let (shared, how) = (self.shared.clone(), self.rng.range(0, 2));
+        let shared = self.shared.clone();
+        let how = self.rng.range(0, 2);
         tokio::spawn(async move {
             sleep(delay).await;
             let is_target = |one: &Machine| ip(one.number) == address.ip();
@@ -114,8 +116,11 @@ impl Client {
         command: Command,
     ) -> Option<CommandResponse> {
         let node = self.pick_node()?;
-        let (topic, partition) = (to.0.parse().expect("the topic name is valid"), to.1 as u32);
-        let request = Request::Command(Box::new(PartitionCommand { topic, partition, command }));
+        let request = Request::Command(Box::new(PartitionCommand {
+            topic: to.0.parse().expect("the topic name is valid"),
+            partition: to.1 as u32,
+            command,
+        }));
         let response = timeout(RESPONSE_TIMEOUT, node.request(request)).await.ok();
         self.log(&format!("late command to {to:?}: {response:?}"));
         let Response::Command(response) = response? else { return None };

@@ -40,9 +40,14 @@ impl Client {
     /// Returns the error code of the second batch, if the first was refused as corrupt.
     async fn overtake_first_batch(&mut self) -> Option<i16> {
         let producer = self.init_idempotent().await?;
-        let (partition, compression) = (PARTITION, Compression::None);
-        let mut header =
-            BatchHeader { partition, producer, sequence: 0, is_transactional: false, compression };
+        let partition = PARTITION;
+        let mut header = BatchHeader {
+            partition,
+            producer,
+            sequence: 0,
+            is_transactional: false,
+            compression: Compression::None,
+        };
         let records = self.new_records(partition, None);
         let mut first = header.request(&records);
         let batch = first.topic_data[0].partition_data[0].records.as_mut()?;

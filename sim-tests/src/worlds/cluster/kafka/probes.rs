@@ -100,7 +100,8 @@ pub(crate) fn topics(number: u32) -> [(TopicName, ConfigPatch); 2] {
 /// Runs the idempotent producer.
 pub(crate) async fn produce(probe: Probe, number: u32) {
     let mut client = Client::new(probe, records_topic(number));
-    let (name, partitions) = (format!("producer-{number}"), vec![partition(&client.topic, 0)]);
+    let name = format!("producer-{number}");
+    let partitions = vec![partition(&client.topic, 0)];
     client.probe.track((Feature::KafkaProducers, &name), partitions, Vec::new());
     let init = InitProducerIdRequest::default().with_transactional_id(None);
     let producer = client.call(&Target::Leader(0), &init).await;
@@ -118,10 +119,11 @@ pub(crate) async fn produce(probe: Probe, number: u32) {
 pub(crate) async fn consume(probe: Probe, number: u32) {
     let mut client = Client::new(probe, records_topic(number));
     let group = name_for_coordinator("kafka-group", number, GroupRequest::partition_of);
-    let (partitions, coordinators) =
-        (vec![partition(&client.topic, 0)], vec![partition(GROUPS_TOPIC, number)]);
+    let partitions = vec![partition(&client.topic, 0)];
+    let coordinators = vec![partition(GROUPS_TOPIC, number)];
     client.probe.track((Feature::KafkaGroups, &group), partitions, coordinators);
-    let (coordinator, mut committed) = (Target::Group(group.clone()), 0);
+    let coordinator = Target::Group(group.clone());
+    let mut committed = 0;
     let mut heartbeat = client.join(&group, text("")).await;
     while client.probe.next_round().await {
         if client.call(&coordinator, &heartbeat).await.error_code != 0 {
@@ -178,8 +180,10 @@ impl Client {
         number: u64,
     ) {
         let coordinator = Target::Transaction(id.to_owned());
-        let (id, group_id) = (TransactionalId(text(id)), GroupId(text(group)));
-        let (producer_id, epoch) = (producer.producer_id, producer.producer_epoch);
+        let id = TransactionalId(text(id));
+        let group_id = GroupId(text(group));
+        let producer_id = producer.producer_id;
+        let epoch = producer.producer_epoch;
         let outputs = AddPartitionsToTxnTopic::default()
             .with_name(topic_name(&self.topic))
             .with_partitions(OUTPUTS.into());
@@ -220,7 +224,8 @@ impl Client {
 
     /// Joins and synchronizes. Returns the member's heartbeat.
     async fn join(&mut self, group: &str, mut member: StrBytes) -> HeartbeatRequest {
-        let (coordinator, group) = (Target::Group(group.to_owned()), GroupId(text(group)));
+        let coordinator = Target::Group(group.to_owned());
+        let group = GroupId(text(group));
         loop {
             let protocol = JoinGroupRequestProtocol::default()
                 .with_name(text("range"))

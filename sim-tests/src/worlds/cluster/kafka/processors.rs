@@ -261,7 +261,8 @@ impl Processor {
         page: &FetchedPage,
         conduct: Conduct,
     ) -> Option<i64> {
-        let (client, output) = (&mut self.client, (RESULTS, 0));
+        let client = &mut self.client;
+        let output = (RESULTS, 0);
         client.log(&format!("processes {from}..{} of {partition:?}", page.next));
         if !page.records.is_empty() {
             client.add_partitions(session, &[output]).await?;

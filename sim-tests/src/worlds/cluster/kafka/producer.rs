@@ -32,14 +32,20 @@ impl Client {
     /// Writes to one partition, with several batches in flight.
     pub(super) async fn produce_idempotently(mut self) {
         let Some(producer) = self.init_idempotent().await else { return };
-        let (mut window, mut sequence, mut connection) = (VecDeque::new(), 0, None);
+        let mut window = VecDeque::new();
+        let mut sequence = 0;
+        let mut connection = None;
         while self.next_round().await {
             for _ in window.len() as u64..self.rng.range(1, IN_FLIGHT_MAX) {
-                let (records, compression) =
-                    (self.new_records(INPUT, None), self.pick_compression());
-                let (partition, is_transactional) = (INPUT, false);
-                let header =
-                    BatchHeader { partition, producer, sequence, is_transactional, compression };
+                let records = self.new_records(INPUT, None);
+                let compression = self.pick_compression();
+                let header = BatchHeader {
+                    partition: INPUT,
+                    producer,
+                    sequence,
+                    is_transactional: false,
+                    compression,
+                };
                 sequence += records.len() as i32;
                 window.push_back(Batch { request: header.request(&records), records });
             }
@@ -54,7 +60,8 @@ impl Client {
         let request = InitProducerIdRequest::default().with_transactional_id(None);
         while self.next_round().await {
             if let Some(response) = self.attempt(&Target::Any, &request).await {
-                let (id, epoch) = (response.producer_id.0, response.producer_epoch);
+                let id = response.producer_id.0;
+                let epoch = response.producer_epoch;
                 return Some(ProducerEpoch { id, epoch });
             }
         }

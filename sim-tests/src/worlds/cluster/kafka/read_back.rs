@@ -46,7 +46,8 @@ impl Deadline {
             .filter(|one| one.topic.is_internal() || one.topic.as_str().starts_with("kafka."));
         let versions = used.map(|one| one.version).sum();
         if versions != self.versions {
-            (self.versions, self.since) = (versions, elapsed());
+            self.versions = versions;
+            self.since = elapsed();
         }
         workload.plan.has_deadlines() && elapsed() > self.since + self.limit
     }

@@ -62,7 +62,8 @@ impl Client {
 
     /// Checks the offset of a transactional producer's group. Returns whether it was fetched.
     pub(super) async fn check_stable_offset(&mut self, producer: u64) -> bool {
-        let (group, sent) = (transactional_id(producer), elapsed());
+        let group = transactional_id(producer);
+        let sent = elapsed();
         let Some(offset) = self.stable_offset(&group, INPUT).await else { return false };
         let fetched = (offset, sent);
         self.shared.state().records.on_stable_offset(producer, fetched, &self.shared.findings);

@@ -13,7 +13,8 @@ use crate::worlds::cluster::endpoints::Restored;
 impl KafkaWorkload {
     /// Returns the records that are known to be committed, and that nothing removes.
     pub(crate) fn committed(&self) -> BTreeSet<u64> {
-        let (partitions, state) = (self.lasting_partitions(), self.state());
+        let partitions = self.lasting_partitions();
+        let state = self.state();
         partitions.into_iter().flat_map(|one| state.records.committed(one)).collect()
     }
 
@@ -38,7 +39,8 @@ impl KafkaWorkload {
 
 impl Client {
     async fn check_restored(mut self, due: BTreeSet<u64>) {
-        let (mut present, mut offsets) = (BTreeSet::new(), BTreeMap::new());
+        let mut present = BTreeSet::new();
+        let mut offsets = BTreeMap::new();
         let mut partitions = self.shared.lasting_partitions();
         partitions.retain(|(topic, _)| self.shared.partition_count(topic) > 0);
         if self.shared.has_topics() {

@@ -74,7 +74,8 @@ impl Client {
         let (records, _) =
             decode_batches(data.records?, data.acquired_records.first()?.first_offset);
         self.shared.state().records.on_read(INPUT, &records, &self.shared.findings);
-        let (mut batches, mut unaccepted) = (Vec::new(), None);
+        let mut batches = Vec::new();
+        let mut unaccepted = None;
         for run in data.acquired_records {
             self.shared.count("share redeliveries", usize::from(run.delivery_count > 1));
             for offset in run.first_offset..=run.last_offset {

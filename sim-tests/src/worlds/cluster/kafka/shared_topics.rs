@@ -55,7 +55,8 @@ impl Client {
         while self.pause(self.shared.plan.pause_ms * RESIZE_PAUSES).await {
             let count = self.shared.partition_count(SPLIT);
             let Some(last) = count.checked_sub(1) else { continue };
-            let (view, topic) = (self.shared.observer.newest_view(), name(SPLIT));
+            let view = self.shared.observer.newest_view();
+            let topic = name(SPLIT);
             let has_spare = (0..count).any(|number| view.key_range(&topic, number).is_none());
             let partition = self.rng.range(0, last.into()) as u32;
             let resize = match self.rng.range(0, 5) {
@@ -98,7 +99,8 @@ impl Client {
 
     /// Removes the start of the topic with short retention, also from within open transactions.
     pub(super) async fn purge(mut self) {
-        let (partition, mut start) = ((RECENT, 0), 0);
+        let partition = (RECENT, 0);
+        let mut start = 0;
         while self.pause(self.shared.plan.pause_ms * PURGE_PAUSES).await {
             let Some(page) = self.fetch(partition, start).await else { continue };
             if page.end <= page.start {
@@ -117,7 +119,8 @@ impl Client {
     /// Consumes the split, the compacted and the purged topic with one subscription.
     pub(super) async fn subscribe(mut self) {
         let id: SubscriptionId = SUBSCRIPTION.parse().expect("the id is valid");
-        let (ack_wait, max_deliver) = (Some(ACK_WAIT), Some(MAX_DELIVER));
+        let ack_wait = Some(ACK_WAIT);
+        let max_deliver = Some(MAX_DELIVER);
         loop {
             self.next_round().await;
             if self.shared.observer.newest_view().subscriptions.contains_key(&id) {
@@ -125,8 +128,14 @@ impl Client {
             } else if self.shared.has_topics() {
                 let topics = [SPLIT, TABLE, RECENT].map(|topic| name(topic).into()).into();
                 let delivery = DeliveryPatch { ack_wait, max_deliver, ..DeliveryPatch::default() };
-                let (id, from) = (id.clone(), StartFrom::Earliest);
-                self.control(ControlRequest::Subscribe { id, topics, from, delivery }).await;
+                let id = id.clone();
+                self.control(ControlRequest::Subscribe {
+                    id,
+                    topics,
+                    from: StartFrom::Earliest,
+                    delivery,
+                })
+                .await;
             }
         }
     }

@@ -175,7 +175,9 @@ impl Client {
         records: &[NewRecord],
     ) -> ProduceRequest {
         let next = session.sequences.entry(partition).or_insert(0);
-        let (sequence, producer, compression) = (*next, session.producer, self.pick_compression());
+        let sequence = *next;
+        let producer = session.producer;
+        let compression = self.pick_compression();
         *next += records.len() as i32;
         let header =
             BatchHeader { partition, producer, sequence, is_transactional: true, compression };
@@ -201,7 +203,8 @@ impl Client {
     }
 
     async fn add_offset(&mut self, session: &Session, transaction: TransactionIndex) -> Option<()> {
-        let (group, outsider) = (transactional_id(session.number), Membership::default());
+        let group = transactional_id(session.number);
+        let outsider = Membership::default();
         let offset = (INPUT, transaction.offset());
         self.send_offset(session, (&group, &outsider), offset).await.filter(|code| *code == 0)?;
         self.shared.state().records.on_offset_added(transaction, elapsed());
@@ -252,7 +255,8 @@ impl Client {
         if self.is_kafka_4 {
             session.producer =
                 ProducerEpoch { id: response.producer_id.0, epoch: response.producer_epoch };
-            (session.sequences, session.last_end) = (BTreeMap::new(), Some(request));
+            session.sequences = BTreeMap::new();
+            session.last_end = Some(request);
         }
         Some(())
     }
@@ -285,7 +289,8 @@ impl Client {
 
     /// Returns the group's offset after the transaction.
     async fn overtake(&mut self, pending: i64) -> Option<i64> {
-        let (group, outsider) = (transactional_id(OVERTAKER), Membership::default());
+        let group = transactional_id(OVERTAKER);
+        let outsider = Membership::default();
         let mut session = self.init_session(OVERTAKER).await?;
         self.send_offset(&session, (&group, &outsider), (INPUT, pending))
             .await

@@ -51,7 +51,8 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(shared: LifecycleWorkload, number: u64, is_calm: bool) -> Self {
-        let (rng, seen) = (SimRng::new(shared.seed, number), shared.observer.newest_view().version);
+        let rng = SimRng::new(shared.seed, number);
+        let seen = shared.observer.newest_view().version;
         Self { shared, number, rng, is_calm, is_in_doubt: false, names: 0, lives: 0, seen }
     }
 
@@ -106,7 +107,8 @@ impl Client {
         let Some((machine, node)) = self.pick_node() else {
             return Response::Refused(Refused::NotReady);
         };
-        let (sent, findings) = (node.request(request), &self.shared.findings);
+        let sent = node.request(request);
+        let findings = &self.shared.findings;
         let response = native::await_response(&machine, self.number, findings, sent).await;
         let response = response.unwrap_or(Response::Unknown);
         self.is_in_doubt |= matches!(response, Response::Unknown);
@@ -118,7 +120,8 @@ impl Client {
         let Some((machine, node)) = self.pick_node() else {
             return ControlResponse::Refused(Refused::NotReady);
         };
-        let (sent, findings) = (node.control(request.clone()), &self.shared.findings);
+        let sent = node.control(request.clone());
+        let findings = &self.shared.findings;
         let response = native::await_response(&machine, self.number, findings, sent).await;
         let response = response.unwrap_or(ControlResponse::Unknown);
         self.log(&format!("machine {}: {request:?}: {response:?}", machine.number));
@@ -176,7 +179,8 @@ impl Client {
         token: AckToken,
         verdict: Settlement,
     ) -> Option<bool> {
-        let (subscription, tokens) = (subscription.clone(), vec![token]);
+        let subscription = subscription.clone();
+        let tokens = vec![token];
         let response = self.request(Request::Settle { subscription, tokens, verdict }).await;
         self.log(&format!("{verdict:?} of {token:?}: {response:?}"));
         let Response::Settled { expired, .. } = response else { return None };

@@ -32,7 +32,8 @@ impl Client {
             self.subscribe(topic, StartFrom::Earliest, delivery(ack_wait)).await;
         } else {
             self.subscribe(topic, StartFrom::Earliest, delivery(ack_wait * 5)).await;
-            let (id, patch) = (self.subscription(), delivery(ack_wait));
+            let id = self.subscription();
+            let patch = delivery(ack_wait);
             self.change(ControlRequest::UpdateSubscription { id, patch }).await;
             // The partition's leader may learn of the change later than the node that made it.
             tokio::time::sleep(PULL_WAIT).await;
@@ -72,7 +73,8 @@ impl Client {
                     options: PrefetchOptions::of_stream(stream),
                 },
             };
-            let (sent, leaders) = (elapsed(), self.leaders(&topic.name));
+            let sent = elapsed();
+            let leaders = self.leaders(&topic.name);
             if let Some(token) = self.pull_offset(request, offset).await {
                 return Lease { token, timer: Some(Timer::started(sent, ack_wait)), leaders };
             }
@@ -95,7 +97,8 @@ impl Client {
         stream: Option<StreamId>,
         ack_wait: Duration,
     ) {
-        let (subscription, longer) = (self.subscription(), ack_wait + Duration::from_secs(1));
+        let subscription = self.subscription();
+        let longer = ack_wait + Duration::from_secs(1);
         if let Some(stream) = stream {
             let held = self.settle(&subscription, lease.token, Settlement::Probe(stream)).await;
             if held == Some(false) && self.is_calm && self.is_held(lease) {

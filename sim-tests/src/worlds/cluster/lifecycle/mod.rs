@@ -160,7 +160,8 @@ impl LifecycleWorkload {
         is_calm: bool,
         run: impl FnOnce(Client) -> F,
     ) {
-        let (shared, number) = (self.clone(), FIRST_STREAM + self.progress().tasks.len() as u64);
+        let shared = self.clone();
+        let number = FIRST_STREAM + self.progress().tasks.len() as u64;
         self.progress().steps.insert(number, "its first episode".to_owned());
         let running = run(Client::new(self.clone(), number, is_calm));
         let task = tokio::spawn(async move {

@@ -31,8 +31,12 @@ impl Client {
         from: StartFrom,
         delivery: DeliveryPatch,
     ) {
-        let (id, topics) = (self.subscription(), vec![topic.name.clone().into()]);
-        let mut request = ControlRequest::Subscribe { id, topics, from, delivery };
+        let mut request = ControlRequest::Subscribe {
+            id: self.subscription(),
+            topics: vec![topic.name.clone().into()],
+            from,
+            delivery,
+        };
         if self.rng.percent(30) {
             request = ControlRequest::CreatingOnly(Vec::new(), Box::new(request));
         }
@@ -141,11 +145,13 @@ impl Client {
         earlier: Vec<&Message>,
         leaders: &Leaders,
     ) -> Vec<AckToken> {
-        let (subscription, mut tokens) = (self.subscription(), Vec::new());
+        let subscription = self.subscription();
+        let mut tokens = Vec::new();
         let mut missing: BTreeSet<_> = due.into_iter().map(|one| one.id).collect();
         while !missing.is_empty() {
             for delivered in self.pull(pull_request(&subscription, 10)).await {
-                let (id, token) = (id_of(&delivered.record), delivered.token);
+                let id = id_of(&delivered.record);
+                let token = delivered.token;
                 let is_this = |one: &&Message| {
                     (one.partition, one.offset) == (delivered.partition, token.offset)
                 };

@@ -43,7 +43,8 @@ impl Client {
         self.await_expiry(created, &silent).await;
         let successor = self.join_and_pull(created).await;
         self.return_after_expiry(created, &silent).await;
-        let (id, topics) = (self.subscription(), vec![topic.name.clone().into()]);
+        let id = self.subscription();
+        let topics = vec![topic.name.clone().into()];
         let config = GroupConfig { session_timeout: timeout * 2, ..GroupConfig::default() };
         let delivery = DeliveryPatch::default();
         self.change(ControlRequest::ConfigureGroup { id, topics, delivery, config }).await;
@@ -82,14 +83,16 @@ impl Client {
     /// Joins under new ids until a member receives a message.
     async fn join_and_pull(&mut self, created: ChangeIndex) -> Member {
         loop {
-            let (id, began) = (MemberId(self.rng.range(1, u64::MAX >> 1)), elapsed());
+            let id = MemberId(self.rng.range(1, u64::MAX >> 1));
+            let began = elapsed();
             let session_timeout = self.rng.pick(&[None, Some(Duration::from_millis(1_500))]);
             // Each member is static, and so replaces the one whose patience has ended.
             let instance = Some(self.subscription());
             let mut action = GroupAction::Join { member: id, instance, session_timeout };
             let mut token = None;
             while token.is_some() || elapsed() - began < MEMBER_PATIENCE {
-                let (sent, coordinators) = (elapsed(), self.leaders(&groups_topic()));
+                let sent = elapsed();
+                let coordinators = self.leaders(&groups_topic());
                 match (self.call(created, action.clone()).await, token) {
                     (Some(GroupReply::Member(_, member)), Some(token)) => {
                         let session = Timer::started(sent, member.session_timeout);

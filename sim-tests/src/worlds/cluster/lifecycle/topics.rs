@@ -64,7 +64,8 @@ impl Client {
     /// Creates a topic, under the name of the previous one if no request for that one is in doubt.
     pub(super) async fn create_topic(&mut self, partitions: u32) -> Topic {
         if std::mem::take(&mut self.is_in_doubt) {
-            (self.names, self.lives) = (self.names + 1, 0);
+            self.names = self.names + 1;
+            self.lives = 0;
         }
         let name: TopicName = self.name().parse().expect("the topic name is valid");
         let routing = self.rng.pick(&[Routing::Range, Routing::Range, Routing::Modulo]);
@@ -85,7 +86,8 @@ impl Client {
             self.shared.count("topics re-created");
         }
         self.lives += 1;
-        let (prefix, first) = (format!("{name}-{}-", self.lives), first.unwrap_or(known));
+        let prefix = format!("{name}-{}-", self.lives);
+        let first = first.unwrap_or(known);
         Topic { name, first, prefix, messages: Vec::new(), published: 0 }
     }
 
@@ -158,8 +160,9 @@ impl Client {
     }
 
     async fn fetch(&mut self, topic: &Topic, partition: u32, from: FetchFrom) -> Response {
-        let (topic, wait) = (topic.name.clone(), Duration::ZERO);
-        self.request(Request::Fetch { topic, partition, from, count_max: 10, wait }).await
+        let topic = topic.name.clone();
+        self.request(Request::Fetch { topic, partition, from, count_max: 10, wait: Duration::ZERO })
+            .await
     }
 
     /// Makes random changes between publishes, and reads all messages back.
@@ -195,9 +198,11 @@ impl Client {
             pinned: Some(self.rng.pick(&[None, Some(Tier::Memory), Some(Tier::Disk)])),
             ..ConfigPatch::default()
         };
-        let (name, reset) = (topic.name.clone(), self.rng.percent(50));
+        let name = topic.name.clone();
+        let reset = self.rng.percent(50);
         self.change(ControlRequest::ConfigureTopic { name, patch: patch.clone(), reset }).await;
-        let (key, value) = (label(&topic.name), SettingValue::Number(topic.published));
+        let key = label(&topic.name);
+        let value = SettingValue::Number(topic.published);
         self.change(ControlRequest::Set(vec![(key.clone(), Some(value.clone()))])).await;
         let view = self.view();
         let config = view.topics.get(&topic.name).map(|topic| &topic.config);
@@ -241,7 +246,8 @@ impl Client {
 
     /// Removes the messages of a partition up to and including `last`.
     pub(super) async fn purge(&mut self, topic: &mut Topic, last: &Message) {
-        let (partition, below) = (last.partition, last.offset.next());
+        let partition = last.partition;
+        let below = last.offset.next();
         topic.messages.retain(|one| one.partition != partition || one.offset >= below);
         loop {
             let leaders = self.leaders(&topic.name);
@@ -277,7 +283,8 @@ impl Client {
     async fn back_up(&mut self, topic: &Topic, message: &Message) {
         let archive = self.pick_node().and_then(|(_, node)| node.archive().cloned());
         let Some(archive) = archive else { return };
-        let (mut command, at) = (BackupCommand::Start, (&topic.name, message.partition));
+        let mut command = BackupCommand::Start;
+        let at = (&topic.name, message.partition);
         loop {
             let response = self.command(at, Command::Backup(command)).await;
             let CommandResponse::Backup(progress) = response else {

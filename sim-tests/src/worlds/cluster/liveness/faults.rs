@@ -106,7 +106,8 @@ impl Damage {
     }
 
     fn can_spare(&self, world: &World, machine: &Machine) -> bool {
-        let (observer, view) = (&world.observer, world.observer.newest_view());
+        let observer = &world.observer;
+        let view = world.observer.newest_view();
         let others = self.healthy.iter().filter(|other| other.number != machine.number);
         let others: BTreeSet<NodeId> =
             others.filter_map(|one| observer.raft_id(one.number)).collect();
@@ -151,7 +152,8 @@ impl Damage {
     fn cut_controller(&mut self, world: &World) {
         let mut nodes = self.healthy.iter().filter_map(Machine::handle);
         let Some(node) = nodes.find(|node| node.group().is_leader_ready) else { return };
-        let (view, voters) = (node.view(), node.group().voters);
+        let view = node.view();
+        let voters = node.group().voters;
         let voters: Vec<DiskId> = voters.iter().filter_map(|id| view.disk_of(*id)).collect();
         self.cut_between(world, node.identity().disk, &voters);
     }
@@ -169,7 +171,8 @@ impl Damage {
     }
 
     fn cut_at_random(&mut self, world: &World, draw: u64) {
-        let (numbers, mut rng) = (self.numbers(), SimRng::new(draw, 0));
+        let numbers = self.numbers();
+        let mut rng = SimRng::new(draw, 0);
         let links = numbers.iter().flat_map(|from| numbers.iter().map(move |to| (*from, *to)));
         let links = rng.shuffled(links.filter(|(from, to)| from != to));
         // Each pair is listed twice.

@@ -162,7 +162,8 @@ fn workload_progress(world: &World) -> Vec<(String, u64)> {
         }
     };
     if let Some((groups, plan)) = world.groups.as_ref().zip(world.plan.groups.as_ref()) {
-        let (publishes, appends) = (plan.publishers > 0, plan.appenders > 0);
+        let publishes = plan.publishers > 0;
+        let appends = plan.appenders > 0;
         let events =
             [("keyed messages", publishes), ("deliveries", publishes), ("batches", appends)];
         add("groups", groups.counts(), &events);

@@ -52,7 +52,9 @@ impl LastingFault {
     }
 
     fn sample(rng: &mut SimRng) -> Self {
-        let (node, other, flag) = (rng.range(0, 999), rng.range(0, 999), rng.percent(50));
+        let node = rng.range(0, 999);
+        let other = rng.range(0, 999);
+        let flag = rng.percent(50);
         let link = Self::Link { node, other, one_way: flag };
         rng.pick(&[
             Self::Dead { node, power: flag },

@@ -111,8 +111,15 @@ impl Probe {
                 ..DeliveryPatch::default()
             };
             let topics = topics.iter().cloned().map(Into::into).collect();
-            let (id, from) = (id.clone(), StartFrom::Latest);
-            response = self.control(ControlRequest::Subscribe { id, topics, from, delivery }).await;
+            let id = id.clone();
+            response = self
+                .control(ControlRequest::Subscribe {
+                    id,
+                    topics,
+                    from: StartFrom::Latest,
+                    delivery,
+                })
+                .await;
             if matches!(response, Some(ControlResponse::Subscribed { .. })) {
                 return Ok(());
             }
@@ -122,7 +129,8 @@ impl Probe {
     async fn publish(&self, topics: &[TopicName], suffix: &str) -> Result<(), Stalled> {
         let mut pending: Vec<_> =
             topics.iter().map(|one| (self.message_id(one) + suffix, one.clone())).collect();
-        let (mut uncertain, source) = (BTreeSet::new(), FIRST_SOURCE + self.machine.number as u64);
+        let mut uncertain = BTreeSet::new();
+        let source = FIRST_SOURCE + self.machine.number as u64;
         self.messages.begin_publish(&pending);
         let mut result = Ok(());
         while pending.iter().any(|(_, topic)| self.availability.of_topic(topic)) {
@@ -144,7 +152,8 @@ impl Probe {
         id: &SubscriptionId,
         topics: &[TopicName],
     ) -> Result<Positions, Stalled> {
-        let (mut positions, mut pulls) = (Positions::new(), 0);
+        let mut positions = Positions::new();
+        let mut pulls = 0;
         loop {
             let is_due =
                 |one: &&TopicName| !positions.contains_key(*one) && self.availability.of_topic(one);
@@ -181,7 +190,8 @@ impl Probe {
             if batch.is_empty() {
                 return Ok(());
             }
-            let (subscription, tokens) = (id.clone(), batch.iter().map(|one| one.token).collect());
+            let subscription = id.clone();
+            let tokens = batch.iter().map(|one| one.token).collect();
             let response = self
                 .request(Request::Settle { subscription, tokens, verdict: Settlement::Ack })
                 .await;

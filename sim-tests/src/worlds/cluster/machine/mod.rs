@@ -262,8 +262,9 @@ impl Machine {
     /// Returns why the process exited on its own, if it did. Cleared by the next kill or start.
     pub(super) fn exit(&self) -> Option<ProcessExit> {
         let inner = self.lock();
-        let ((cause, reason), leaves, is_old) =
-            (inner.exit.clone()?, inner.decommissioning, inner.old.0);
+        let (cause, reason) = inner.exit.clone()?;
+        let leaves = inner.decommissioning;
+        let is_old = inner.old.0;
         Some(ProcessExit { machine: self.number, reason, cause, decommissioning: leaves, is_old })
     }
 
@@ -273,7 +274,8 @@ impl Machine {
         let id = {
             let mut inner = self.lock();
             inner.state = MachineState::Up;
-            (inner.exit, inner.shutting_down) = (None, false);
+            inner.exit = None;
+            inner.shutting_down = false;
             inner.old.0 = inner.old.1;
             inner.disruptions += 1;
             inner.disk_at_boot = inner.disk.image();
@@ -313,7 +315,8 @@ impl Machine {
         self.observer.log_process(self.number, status, what);
         let (id, disk) = {
             let mut inner = self.lock();
-            (inner.handle, inner.exit) = (None, None);
+            inner.handle = None;
+            inner.exit = None;
             inner.disruptions += 1;
             (inner.id, inner.disk.clone())
         };
@@ -374,7 +377,8 @@ impl Machine {
         let mut rng = inner.rng.clone();
         let observers = (self.observer.for_machine(self.number), self.sync_trigger.clone());
         inner.disk = empty_disk(&self.plan, &mut rng, observers);
-        (inner.rng, inner.disk_defect) = (rng, None);
+        inner.rng = rng;
+        inner.disk_defect = None;
         drop(inner);
         self.observer.on_wipe(self.number);
     }
@@ -423,7 +427,8 @@ impl Machine {
 
     /// Leaves the disk as a start does that fails before it reaches a peer.
     pub(super) fn fail_a_start(&self) {
-        let (disk, name) = (self.disk(), data_dir::Name::Default(String::new()));
+        let disk = self.disk();
+        let name = data_dir::Name::Default(String::new());
         // An encrypted directory refuses this start, and stays unchanged.
         let _ = data_dir::enter(&disk, &name, 0).now_or_never();
     }

@@ -44,7 +44,8 @@ impl Machine {
         self.observer.log_process(self.number, MachineStatus::Stopped, &reason);
         {
             let mut inner = self.lock();
-            (inner.handle, inner.exit) = (None, Some((cause, reason)));
+            inner.handle = None;
+            inner.exit = Some((cause, reason));
             inner.disruptions += 1;
         }
         // The world kills the remaining tasks of the process.
@@ -93,7 +94,8 @@ impl Machine {
     async fn serve(&self) -> (ExitCause, String) {
         let clock = SimClock::start(self.began, self.wall_error.clone()).with_drift(self.drift());
         let address: SocketAddr = (self.address(), PEER_PORT).into();
-        let (disk, mut options) = (self.disk(), self.options(address));
+        let disk = self.disk();
+        let mut options = self.options(address);
         self.deployment.iter().for_each(|deployment| deployment.configure(&mut options));
         let overrides = self.lock().overrides.clone();
         if let Some(overrides) = &overrides {

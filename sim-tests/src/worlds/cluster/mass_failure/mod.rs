@@ -107,7 +107,8 @@ async fn execute(
         return;
     }
     stats.placement = Some(Placement::of(world, &written_topics(plan)));
-    let (damage, struck) = (Damage::of(world, plan), world.began.elapsed());
+    let damage = Damage::of(world, plan);
+    let struck = world.began.elapsed();
     clients.writers.on_failure();
     clients.probes.on_failure(&damage);
     inject_failure(world, plan);

@@ -34,7 +34,8 @@ pub(super) async fn start_clients(
     create_topics(world, plan, topics).await?;
     writers.start(plan.partitions, Duration::from_millis(plan.pause_ms), plan.cluster.seed);
     let idle_writers = |world: &World| {
-        let (active, all) = (writers.active_partitions() as u64, plan.partitions);
+        let active = writers.active_partitions() as u64;
+        let all = plan.partitions;
         let idle = (active < all).then(|| format!("{active} of {all} partitions have a message"));
         idle.or_else(|| lacks_replicas(world))
     };
@@ -63,7 +64,9 @@ async fn create_topics(
             return None;
         }
         for ((name, patch), (_, node)) in topics.iter().zip(running_nodes(world).iter().cycle()) {
-            let (name, patch, node) = (name.clone(), plan.replicated(patch.clone()), node.clone());
+            let name = name.clone();
+            let patch = plan.replicated(patch.clone());
+            let node = node.clone();
             let request = ControlRequest::ConfigureTopic { name, patch, reset: false };
             tokio::spawn(async move { node.control(request).await });
         }

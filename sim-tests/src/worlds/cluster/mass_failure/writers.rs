@@ -106,7 +106,8 @@ impl Writers {
             }
             let tried = Instant::now();
             let mut open = vec![(format!("w{number}-{turn}"), topic(number))];
-            let (mut uncertain, mut wait) = (BTreeSet::new(), BACKOFF_MIN);
+            let mut uncertain = BTreeSet::new();
+            let mut wait = BACKOFF_MIN;
             self.messages.begin_publish(&open);
             while !open.is_empty() && !self.endpoints.is_closed() {
                 let arrived =
@@ -127,7 +128,8 @@ impl Writers {
     fn on_acknowledged(&self, number: u64, tried: Instant) {
         let mut stats = self.lock();
         *stats.acknowledged.entry(number).or_default() += 1;
-        let (now, failed_at) = (Instant::now(), stats.failed_at);
+        let now = Instant::now();
+        let failed_at = stats.failed_at;
         let before = stats.last_ack.insert(number, now);
         if let Some(since) = before.max(failed_at).filter(|_| failed_at.is_some()) {
             let longest = stats.longest_gap.entry(number).or_default();
@@ -151,7 +153,8 @@ impl Writers {
             sleep(CONNECT_TIMEOUT).await;
             return false;
         }
-        let (until, disruptions) = (Instant::now() + RESPONSE_TIMEOUT, machine.disruptions());
+        let until = Instant::now() + RESPONSE_TIMEOUT;
+        let disruptions = machine.disruptions();
         let tried =
             timeout(RESPONSE_TIMEOUT, self.messages.attempt(machine, number, open, uncertain))
                 .await;

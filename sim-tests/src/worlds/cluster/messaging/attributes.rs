@@ -64,7 +64,9 @@ impl MessageHistory {
         if terms.ttl_ms.is_some_and(|ttl_ms| ttl_ms < LONG_TTL_MS) {
             self.lock().expiring.insert(id.to_owned(), topic.clone());
         }
-        let (topic, payload, sent_ms) = (topic_number(topic), id.into(), now_ms());
+        let topic = topic_number(topic);
+        let payload = id.into();
+        let sent_ms = now_ms();
         let message = PublishedMessage {
             topic,
             payload,
@@ -106,7 +108,8 @@ impl MessageHistory {
     ) -> Option<ObservedMessage> {
         add_record(record, found, &self.findings);
         let Ok(Body::Message(Draft { envelope, .. })) = record.body() else { return None };
-        let (id, offset) = (envelope.id.to_string(), record.header().offset);
+        let id = envelope.id.to_string();
+        let offset = record.header().offset;
         let seen = ObservedMessage {
             id,
             topic: topic_number(topic),

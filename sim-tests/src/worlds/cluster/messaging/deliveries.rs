@@ -103,7 +103,8 @@ impl MessageHistory {
         // A suspect is a redelivery, although it keeps its attempt number.
         let attempt = u64::from(one.token.attempt_number()) + u64::from(one.token.is_suspect());
         let seen = ObservedMessage { attempt, ..seen };
-        let (partition, newest) = (one.token.partition, self.observer.newest_view());
+        let partition = one.token.partition;
+        let newest = self.observer.newest_view();
         let asked = RequestWindow {
             from_ms: pull.asked_ms,
             to_ms: now_ms(),
@@ -138,9 +139,10 @@ impl MessageHistory {
             found.map(|(_, value)| value.to_string())
         };
         let topic: TopicName = header("Topic")?.parse().ok()?;
-        let (id, subscription) = (header("Id")?, header("Subscription")?);
-        let (partition, offset) =
-            (header("Partition")?.parse().ok()?, header("Offset")?.parse().ok()?);
+        let id = header("Id")?;
+        let subscription = header("Subscription")?;
+        let partition = header("Partition")?.parse().ok()?;
+        let offset = header("Offset")?.parse().ok()?;
         let mut history = self.history();
         if let Some(message) = history.published.get(&id) {
             let original =

@@ -148,7 +148,8 @@ impl MessageHistory {
             let Some(machine) = self.endpoints.pick(&mut rng) else { continue };
             configure(&machine, &mut wanted, &min_retention).await;
             let ids = (0..AGED_TOPICS).map(|at| (format!("old-{number}-{at}"), topic(at)));
-            let (mut pending, mut uncertain): (Vec<_>, _) = (ids.collect(), BTreeSet::new());
+            let mut pending: Vec<_> = ids.collect();
+            let mut uncertain = BTreeSet::new();
             self.lock().attempted.extend(pending.iter().map(|(id, _)| id.clone()));
             self.attempt(&machine, AGING_STREAM, &mut pending, &mut uncertain).await;
             self.lock().unknown.append(&mut uncertain);
@@ -344,7 +345,8 @@ impl MessageHistory {
     pub(super) fn probe(&self, name: &'static str, seed: u64) -> Arc<Probe> {
         let probe = Arc::new(Probe { begun: Instant::now(), took: Mutex::default() });
         for number in 0..TOPICS {
-            let (messages, probe) = (self.clone(), probe.clone());
+            let messages = self.clone();
+            let probe = probe.clone();
             let mut rng = SimRng::new(seed, PROBE_STREAM + number);
             tokio::spawn(async move {
                 let mut pending = vec![(format!("{name}-{number}"), topic(number))];
@@ -367,7 +369,8 @@ impl MessageHistory {
 async fn configure(machine: &Machine, wanted: &mut BTreeSet<TopicName>, patch: &ConfigPatch) {
     let Some(node) = machine.handle() else { return };
     for name in wanted.clone() {
-        let (topic, patch) = (name.clone(), patch.clone());
+        let topic = name.clone();
+        let patch = patch.clone();
         let request = ControlRequest::ConfigureTopic { name: topic, patch, reset: false };
         let sent_at = tokio::time::timeout(RESPONSE_TIMEOUT, node.control(request)).await;
         if matches!(sent_at, Ok(ControlResponse::Done)) {

@@ -54,7 +54,8 @@ impl MessageHistory {
         );
         self.lock().pipelined.push(id.clone());
         let request = Request::Publish(self.publish_request(CLIENT, &id, &topic));
-        let (mut pending, mut uncertain) = (vec![(id, topic)], BTreeSet::new());
+        let mut pending = vec![(id, topic)];
+        let mut uncertain = BTreeSet::new();
         self.begin_publish(&pending);
         let responses = async { vec![node.request(request).await] };
         self.record_responses(&machine, responses, &mut pending, &mut uncertain).await;

@@ -40,7 +40,8 @@ impl MessageHistory {
             let wait = Duration::from_millis(rng.range(0, FETCH_WAIT_MS_MAX));
             let node = self.endpoints.pick(&mut rng).and_then(|machine| machine.handle());
             let Some(node) = node else { continue };
-            let (request, asked_ms) = (fetch(&topic, 0, from, FETCH_COUNT, wait), now_ms());
+            let request = fetch(&topic, 0, from, FETCH_COUNT, wait);
+            let asked_ms = now_ms();
             let response = tokio::time::timeout(RESPONSE_TIMEOUT, node.request(request)).await;
             let Ok(Response::Fetched { records, partition, next: next_offset, .. }) = response
             else {
@@ -78,7 +79,8 @@ impl MessageHistory {
             for (machine, node) in [&live[turn % live.len()], &live[(turn + 1) % live.len()]] {
                 let read = self.read(node, &partition.topic, partition.number, limit).await;
                 let Some(read) = read else {
-                    let (topic, number) = (&partition.topic, machine.number);
+                    let topic = &partition.topic;
+                    let number = machine.number;
                     let stands = describe_partition(live, partition).await;
                     let detail =
                         format!("failed to read '{topic}' through machine {number}: {stands}");
@@ -119,7 +121,8 @@ impl MessageHistory {
         limit: Duration,
     ) -> Option<OffsetsById> {
         let mut progressed = Instant::now();
-        let (mut all, mut from) = (OffsetsById::new(), Offset(0));
+        let mut all = OffsetsById::new();
+        let mut from = Offset(0);
         while progressed.elapsed() < limit {
             let request = fetch(topic, partition, from, PAGE, Duration::ZERO);
             let asked_ms = now_ms();
@@ -133,7 +136,8 @@ impl MessageHistory {
                         all.retain(|_, at| *at >= start);
                     }
                     if next > from {
-                        (from, progressed) = (next, Instant::now());
+                        from = next;
+                        progressed = Instant::now();
                     }
                     if next >= end {
                         self.lock().finish_read(topic, &mut all, &self.findings);
@@ -178,8 +182,13 @@ pub(crate) fn fetch(
     count_max: usize,
     wait: Duration,
 ) -> Request {
-    let (topic, from) = (topic.clone(), FetchFrom::Offset(from));
-    Request::Fetch { topic, partition, from, count_max, wait }
+    Request::Fetch {
+        topic: topic.clone(),
+        partition,
+        from: FetchFrom::Offset(from),
+        count_max,
+        wait,
+    }
 }
 
 /// Describes a partition's state in the metadata and on its replicas, for violation reports.
@@ -196,7 +205,8 @@ pub(crate) async fn describe_partition(
         let status = node.describe().await.unwrap_or_default();
         let held = status.iter().flat_map(|shard| &shard.partitions);
         for held in held.filter(|held| held.partition == *id) {
-            let (number, disk) = (machine.number, node.identity().disk);
+            let number = machine.number;
+            let disk = node.identity().disk;
             let PartitionStatus { epoch, serving, persisted, commit, followers, .. } = held;
             text += &format!(
                 "; machine {number} is {disk}: epoch {epoch}, serving {serving}, commit {commit} \

@@ -175,7 +175,8 @@ impl Subscribers {
     ) -> Vec<(&'static str, String)> {
         let sent = self.messages.lock();
         let mut inner = self.lock();
-        let (mut outstanding, mut exempt) = (Vec::new(), 0);
+        let mut outstanding = Vec::new();
+        let mut exempt = 0;
         for (name, one) in &inner.subscriptions {
             let topics = &inner.topics[name];
             for ((topic, partition), messages) in &sent.found {
@@ -368,8 +369,13 @@ impl SubscriberClient {
         let asked_ms = self.shared.now_ms();
         let pull = self.shared.messages.begin_pull(now_ms() < self.overlaps_until_ms);
         let request = if self.plan.prefetches {
-            let (received, options) = (Vec::new(), PrefetchOptions::default());
-            Request::Prefetch { subscription, count_max, wait, received, options }
+            Request::Prefetch {
+                subscription,
+                count_max,
+                wait,
+                received: Vec::new(),
+                options: PrefetchOptions::default(),
+            }
         } else {
             Request::Pull { subscription, count_max, wait }
         };
@@ -403,8 +409,8 @@ impl SubscriberClient {
                     format!("{} received {id}, which was never published", self.name),
                 );
             }
-            let (position, attempt) =
-                ((one.topic.clone(), one.partition, *offset), one.token.attempt_number());
+            let position = (one.topic.clone(), one.partition, *offset);
+            let attempt = one.token.attempt_number();
             messages.observer.log_client_in(
                 &one.topic,
                 one.partition,
@@ -439,7 +445,8 @@ impl SubscriberClient {
         if self.rng.chance(self.plan.forgets_percent) {
             return;
         }
-        let (mut good, mut rejected) = (Vec::new(), Vec::new());
+        let mut good = Vec::new();
+        let mut rejected = Vec::new();
         for one in batch {
             match self.rng.chance(self.plan.nacks_percent) {
                 true => nacked.push(one.token),
@@ -463,7 +470,8 @@ impl SubscriberClient {
         if let Some(history) = self.shared.lock().subscriptions.get_mut(&self.name) {
             history.nacked.extend(tokens.iter().map(|token| (token.partition, token.offset)));
         }
-        let (subscription, settlement) = (self.id.clone(), Settlement::Nack { delay, dead_letter });
+        let subscription = self.id.clone();
+        let settlement = Settlement::Nack { delay, dead_letter };
         let response =
             self.request(Request::Settle { subscription, tokens, verdict: settlement }).await;
         if let Some(Response::Settled { count, .. }) = response {
@@ -476,7 +484,8 @@ impl SubscriberClient {
             return;
         }
         let tokens = batch.iter().map(|one| one.token).collect();
-        let (subscription, settlement) = (self.id.clone(), Settlement::Ack);
+        let subscription = self.id.clone();
+        let settlement = Settlement::Ack;
         let request = Request::Settle { subscription, tokens, verdict: settlement };
         let (response, leaders) = self.request_of_leaders(request).await;
         let now_ms = self.shared.now_ms();
@@ -489,7 +498,8 @@ impl SubscriberClient {
             // The request was rejected, so nothing was acknowledged.
             return;
         };
-        let (taken, of) = (at_ms.is_some(), batch.len());
+        let taken = at_ms.is_some();
+        let of = batch.len();
         self.shared
             .messages
             .observer

@@ -107,7 +107,8 @@ impl Client {
         partition: PartitionKey,
         from: u64,
     ) -> Option<Page> {
-        let (topic, wait) = (topic_name(partition.0), Duration::ZERO);
+        let topic = topic_name(partition.0);
+        let wait = Duration::ZERO;
         let request = fetch(&topic, partition.1, Offset(from), PAGE_MESSAGES_MAX, wait);
         let response = self.request(side, request).await?;
         self.record_page(side, (partition, from), response)

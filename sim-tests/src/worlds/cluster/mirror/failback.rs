@@ -114,7 +114,8 @@ impl Client {
         let mut logs = Logs::new();
         for (topic, _) in TOPICS {
             let name = topic_name(&format!("{topic}{suffix}"));
-            let (mut number, mut from) = (0, Offset(0));
+            let mut number = 0;
+            let mut from = Offset(0);
             let observer = self.world.cluster(side).observer.clone();
             while observer.newest_view().partition_number(&name, number).is_some() {
                 let request = fetch(&name, number, from, PAGE_MESSAGES_MAX, Duration::ZERO);

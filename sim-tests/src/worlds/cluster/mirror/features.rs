@@ -46,7 +46,8 @@ impl MirrorWorld {
 impl Client {
     /// Returns the settings by which a topic removes messages.
     pub(super) fn cleanup_of(&self, topic: &str) -> ConfigPatch {
-        let (plan, is_last) = (&self.world.plan, topic == PARTITION.0);
+        let plan = &self.world.plan;
+        let is_last = topic == PARTITION.0;
         let retention = plan.retention_ms.filter(|_| is_last).map(Duration::from_millis);
         let compaction = (is_last && plan.compacts).then_some(true);
         ConfigPatch { compaction, retention: retention.map(Some), ..ConfigPatch::default() }
@@ -98,7 +99,8 @@ impl Client {
             if self.world.state().is_publishing_paused {
                 continue;
             }
-            let (producer, commits) = (KafkaProducer { id, epoch: 0 }, self.rng.percent(60));
+            let producer = KafkaProducer { id, epoch: 0 };
+            let commits = self.rng.percent(60);
             self.world.state().has_open_transaction = true;
             if self.mark(producer, MarkerKind::Begin).await {
                 self.produce(producer, commits).await;

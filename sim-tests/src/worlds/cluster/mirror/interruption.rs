@@ -102,7 +102,8 @@ impl Client {
         let revisions = || {
             [&world.source, &world.target].map(|one| one.observer.newest_view().catalog_revision())
         };
-        let (mut seen, mut changes) = (revisions(), 0);
+        let mut seen = revisions();
+        let mut changes = 0;
         let mut http = HttpClient::of(format!("{}:{HTTP_PORT}", ip(asked.number)));
         tokio::spawn(async move { drop(http.post(path, &body, STEP_LIMIT).await) });
         let started = Instant::now();

@@ -61,7 +61,8 @@ pub(crate) type MirrorCounts = BTreeMap<MirrorEvent, u64>;
 
 /// Runs the mirror world on this thread, including the final checks.
 pub(crate) fn run(plan: &MirrorPlan, options: RunOptions) -> (Outcome, MirrorCounts) {
-    let (plan, until) = (plan.clone(), options.until);
+    let plan = plan.clone();
+    let until = options.until;
     simulate(plan.seed, options, |findings, observer| async move {
         // The clients and the relay need a madsim node with an address.
         let node = Handle::current().create_node().name("clients").ip(link::NEAR).build();
@@ -119,7 +120,8 @@ impl Cluster {
         (plan, net): (&Arc<ClusterPlan>, &SimNetwork),
         (observer, findings): (ClusterObserver, Findings),
     ) -> Self {
-        let (endpoints, began) = (Endpoints::default(), Instant::now());
+        let endpoints = Endpoints::default();
+        let began = Instant::now();
         for number in first..first + NODES {
             let machine = Machine::new(number, plan, (net, &None, &observer), None, began);
             let machine = machine.with_first_peer(first);

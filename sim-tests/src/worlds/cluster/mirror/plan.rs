@@ -144,7 +144,8 @@ impl MirrorPlan {
             let at = rng.range(min_ms, CHAOS_MS);
             rng.percent(percent).then_some(at)
         };
-        let (growth_ms, promotion_ms) = (time(50, 0), time(60, PROMOTION_MS_MIN));
+        let growth_ms = time(50, 0);
+        let promotion_ms = time(60, PROMOTION_MS_MIN);
         let features = &mut SimRng::new(seed, FEATURES_STREAM);
         let fault_pause_ms = rng.log_range(600, 3_000);
         let mut plan = Self {

@@ -87,7 +87,8 @@ impl Client {
             priority: Priority::new(self.rng.range(0, 2) as u8).unwrap_or_default(),
             ..PublishOptions::default()
         };
-        let (draft, source) = (self.draft(side, key, fate), Source(self.number));
+        let draft = self.draft(side, key, fate);
+        let source = Source(self.number);
         let messages = vec![draft.clone().into()];
         let request = PublishRequest { source, topic: topic_name(topic), draft, terms };
         (messages, self.request(side, Request::Publish(request)).await)

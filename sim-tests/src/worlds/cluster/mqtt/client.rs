@@ -117,7 +117,8 @@ impl Client {
     ) -> Option<Link> {
         let address = SocketAddr::new(ip(machine), MQTT_PORT);
         let connection = Connection::open(address, options.is_v5).await?;
-        let (shared, client_id) = (self.shared.clone(), self.id.clone());
+        let shared = self.shared.clone();
+        let client_id = self.id.clone();
         let opened = elapsed();
         let index = shared.state().connections.add(&client_id, opened);
         let mut link = Link {
@@ -156,7 +157,8 @@ impl Client {
             return;
         }
         let any = self.pick_machine();
-        let (number, how) = (self.rng.pick(&[connected, any]), self.rng.range(0, 2));
+        let number = self.rng.pick(&[connected, any]);
+        let how = self.rng.range(0, 2);
         let delay = Duration::from_millis(self.rng.range(1, FAULT_DELAY_MS_MAX));
         let down = Duration::from_millis(self.rng.range(10, DOWN_MS_MAX));
         let MqttWorkload { endpoints, observer, .. } = self.shared.clone();

@@ -194,8 +194,10 @@ impl Message {
         let labels = if self.is_labelled { self.labels() } else { Default::default() };
         let message_expiry_interval = self.expiry_secs.and_then(NonZeroU32::new);
         let properties = Some(v5::PublishProperties { message_expiry_interval, ..labels });
-        let (payload, Self { topic, qos, retain, is_duplicate: dup, .. }) = (self.payload(), self);
-        let (topic, packet_id) = (topic.into(), Some(id).filter(|_| qos != QoS::AtMostOnce));
+        let payload = self.payload();
+        let Self { topic, qos, retain, is_duplicate: dup, .. } = self;
+        let topic = topic.into();
+        let packet_id = Some(id).filter(|_| qos != QoS::AtMostOnce);
         Box::new(Publish { dup, retain, qos, topic, packet_id, payload, properties })
     }
 }
@@ -209,7 +211,9 @@ impl Outgoing {
     fn into_v3(self) -> v3::Packet {
         match self {
             Self::Connect { client_id, token, options, will } => {
-                let (message, qos, topic) = (will.payload(), will.qos, will.topic.into());
+                let message = will.payload();
+                let qos = will.qos;
+                let topic = will.topic.into();
                 let will = v3::LastWill { qos, retain: false, topic, message };
                 v3::Packet::Connect(Box::new(v3::Connect {
                     clean_session: options.is_clean_start,
@@ -371,7 +375,8 @@ impl Incoming {
             String::from_utf8_lossy(&publish.payload).parse().expect("the payload is a number")
         });
         let mut message = Message::new(publish.topic.to_string(), publish.qos, number);
-        (message.retain, message.is_duplicate) = (publish.retain, publish.dup);
+        message.retain = publish.retain;
+        message.is_duplicate = publish.dup;
         let mut properties = publish.properties.clone().unwrap_or_default();
         message.expiry_secs = properties.message_expiry_interval.take().map(NonZeroU32::get);
         message.identifiers = properties.subscription_ids.drain(..).map(NonZeroU32::get).collect();

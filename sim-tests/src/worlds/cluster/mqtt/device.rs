@@ -65,7 +65,8 @@ impl Client {
     async fn end_without_faults(mut self) {
         for (id, is_normal) in [("leaves", true), ("fails", false)] {
             self.id = id.to_owned();
-            let (is_persistent, will_delay) = (self.rng.percent(50), self.rng.pick(&[0, 1]));
+            let is_persistent = self.rng.percent(50);
+            let will_delay = self.rng.pick(&[0, 1]);
             let options =
                 SessionOptions { will_delay: Some(will_delay), ..self.options(is_persistent) };
             let mut link = self.connect(options).await;
@@ -81,7 +82,8 @@ impl Client {
     async fn operate(&mut self, link: &mut Link) -> Option<()> {
         for _ in 0..self.rng.range(0, 3) {
             self.next_round().await;
-            let (filter, sent) = (self.rng.pick(&["commands/a", "commands/b"]), elapsed());
+            let filter = self.rng.pick(&["commands/a", "commands/b"]);
+            let sent = elapsed();
             link.send(Outgoing::Subscribe(vec![filter], QoS::AtLeastOnce, NonZeroU16::MIN)).await?;
             if let Incoming::SubAck { is_granted: true, .. } = link.response().await? {
                 link.on_acted(sent);

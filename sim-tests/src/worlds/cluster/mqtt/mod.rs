@@ -108,7 +108,8 @@ impl MqttWorkload {
         let events = COUNTED.into_iter().chain(plan.fleet.iter().flat_map(|_| fleet::COUNTED));
         let counts = events.map(|event| (event, 0)).collect();
         let state = Arc::new(Mutex::new(WorkloadState { counts, ..WorkloadState::default() }));
-        let (seed, token) = (cluster.seed, cluster.security.is_some().then_some(ADMIN_TOKEN));
+        let seed = cluster.seed;
+        let token = cluster.security.is_some().then_some(ADMIN_TOKEN);
         Self {
             plan: Arc::new(plan.clone()),
             seed,
@@ -146,7 +147,8 @@ impl MqttWorkload {
     where
         F: Future + Send + 'static,
     {
-        let (shared, stream) = (self.clone(), client.stream);
+        let shared = self.clone();
+        let stream = client.stream;
         self.state().running.insert(stream, client.id.clone());
         let running = run(client);
         self.clients.spawn(async move {
@@ -196,7 +198,8 @@ impl MqttWorkload {
 
     /// Starts a client that reads the retained values through a machine.
     pub(super) fn read_retained(&self, machine: usize) {
-        let (id, stream) = (format!("reader-{machine}"), FIRST_READER_STREAM + machine as u64);
+        let id = format!("reader-{machine}");
+        let stream = FIRST_READER_STREAM + machine as u64;
         self.state().values.insert(stream, (id.clone(), RetainedValues::new()));
         self.clients.spawn(Client::new(self, id, stream).read_retained(machine));
     }

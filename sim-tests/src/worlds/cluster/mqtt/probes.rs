@@ -74,8 +74,12 @@ impl Session {
         let open = Connection::open(SocketAddr::new(ip(machine), MQTT_PORT), true);
         let mut connection = self.probe.exchange(machine, open).await?;
         let options = SessionOptions::new(true, true);
-        let (client_id, will) = (self.client_id.clone(), self.message());
-        let mut outgoing = Some(Outgoing::Connect { client_id, token: None, options, will });
+        let mut outgoing = Some(Outgoing::Connect {
+            client_id: self.client_id.clone(),
+            token: None,
+            options,
+            will: self.message(),
+        });
         let mut is_connected = false;
         loop {
             let is_idle = is_connected && self.is_subscribed && self.awaited.is_none();

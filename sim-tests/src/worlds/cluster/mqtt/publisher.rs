@@ -32,7 +32,8 @@ struct InFlight {
 impl Client {
     /// Publishes until the workload stops and every message has been acknowledged.
     pub(super) async fn run_publisher(mut self) {
-        let (options, mut window) = (self.options(true), Vec::new());
+        let options = self.options(true);
+        let mut window = Vec::new();
         loop {
             let mut link = self.resume(options).await;
             if self.publish_on(&mut link, &mut window).await.is_some() {
@@ -86,7 +87,8 @@ impl Client {
         let is_free = |id: &NonZeroU16| window.iter().all(|flight| flight.id != *id);
         let id = (1..).filter_map(NonZeroU16::new).find(is_free).expect("a packet id is free");
         let qos = self.rng.pick(&[QoS::AtLeastOnce, QoS::ExactlyOnce]);
-        let (retain, sent) = (self.rng.percent(RETAINED_PERCENT), elapsed());
+        let retain = self.rng.percent(RETAINED_PERCENT);
+        let sent = elapsed();
         let is_deletion = retain && self.rng.percent(DELETIONS_PERCENT);
         let topic = format!("{}{}/{}", if retain { STATE } else { DATA }, self.id, qos as u8);
         let number = match retain {
@@ -120,7 +122,8 @@ impl Client {
 impl InFlight {
     /// Returns the packet that continues the exchange.
     fn packet(&self) -> Outgoing {
-        let (id, is_duplicate) = (self.id, self.is_resent);
+        let id = self.id;
+        let is_duplicate = self.is_resent;
         match self.is_received {
             true => Outgoing::Ack(Ack::Release, id),
             false => Outgoing::Publish(Message { is_duplicate, ..self.message.clone() }, id),

@@ -57,7 +57,8 @@ impl Client {
     }
 
     async fn wake_up(mut self, machine: usize, due: BTreeSet<usize>) {
-        let (mut received, mut silences) = (BTreeSet::new(), 0);
+        let mut received = BTreeSet::new();
+        let mut silences = 0;
         let mut link = loop {
             self.next_round().await;
             if let Some(link) = self.connect_to(machine, SessionOptions::new(true, true)).await {

@@ -50,7 +50,8 @@ impl Client {
     pub(super) async fn run_subscriber(mut self, qos: QoS) {
         let wills = (qos == QoS::ExactlyOnce).then_some(WILLS_FILTER);
         let filters = [DATA_FILTER].into_iter().chain(wills).collect();
-        let (options, mut session) = (self.options(true), self.new_session(filters, qos));
+        let options = self.options(true);
+        let mut session = self.new_session(filters, qos);
         loop {
             let mut link = self.resume(options).await;
             self.consume(&mut link, &mut session).await;
@@ -78,7 +79,8 @@ impl Client {
     /// Consumes the wills and stays connected, so that it sees them when they are published.
     pub(super) async fn run_monitor(mut self) {
         let session = self.new_session(vec![WILLS_FILTER], QoS::ExactlyOnce);
-        let (options, mut session) = (self.options(true), Session { is_reliable: true, ..session });
+        let options = self.options(true);
+        let mut session = Session { is_reliable: true, ..session };
         loop {
             let mut link = self.resume(options).await;
             self.consume(&mut link, &mut session).await;
@@ -192,7 +194,8 @@ impl Client {
     }
 
     fn deliver(&self, link: &Link, session: &mut Session, message: &Message) {
-        let (topic, findings) = (message.topic.as_str(), &self.shared.findings);
+        let topic = message.topic.as_str();
+        let findings = &self.shared.findings;
         let mut state = self.shared.state();
         let event = match message.number {
             Some(number) if topic.starts_with(DATA) => {

@@ -260,7 +260,8 @@ impl ClusterObserver {
     /// own partitions.
     pub(super) fn for_second_cluster(&self, name: &'static str) -> (Self, Findings) {
         let state = self.lock();
-        let (timeline, event_log) = (state.timeline.clone(), state.event_log.fork());
+        let timeline = state.timeline.clone();
+        let event_log = state.event_log.fork();
         let findings = state.findings.for_cluster(name);
         (Self::new(findings.clone(), event_log, timeline), findings)
     }
@@ -537,7 +538,8 @@ impl ObserverState {
                     self.trusted.insert(*id, elapsed());
                 }
             }
-            (*newest, *down) = (view.clone(), found);
+            *newest = view.clone();
+            *down = found;
         }
     }
 }

@@ -113,13 +113,15 @@ impl Client {
 
     /// Publishes a message, or configures the topic if the node knows of no requirement.
     async fn publish(&mut self, schema: TestSchema, id: u32) -> Option<()> {
-        let (machine, topic) = (self.pick_machine()?, schema.topic.0);
+        let machine = self.pick_machine()?;
+        let topic = schema.topic.0;
         let view = machine.handle()?.view();
         if !requires_schema(&view, topic) {
             let body = json!({"partitions": 1, "schema": {"subject": schema.topic.subject()}});
             return self.call("PUT", &format!("/topics/{topic}"), &body).await.map(drop);
         }
-        let (path, is_valid) = (format!("/topics/{topic}/messages"), self.rng.percent(70));
+        let path = format!("/topics/{topic}/messages");
+        let is_valid = self.rng.percent(70);
         let body = schema.message(id, is_valid).into();
         let (status, _) = self.send(&machine, "POST", &path, body).await?;
         self.shared.state().history.on_published(id, is_valid, status, &self.shared.findings);
@@ -149,8 +151,8 @@ impl Client {
             state.scratch_schemas += 1;
             VARIANTS + state.scratch_schemas
         };
-        let (subject, schema) =
-            (format!("scratch{variant}"), TestSchema { topic, is_text: false, variant });
+        let subject = format!("scratch{variant}");
+        let schema = TestSchema { topic, is_text: false, variant };
         let id = self.register(&subject, schema).await?;
         self.shared.state().history.on_id(id, schema, &self.shared.findings);
         for query in ["", "?permanent=true"] {
@@ -177,7 +179,8 @@ impl Client {
     ) -> Option<(u16, Value)> {
         let mut http = self.shared.endpoints.admin_client(machine.number);
         let result = http.request(method, path, &[], body, RESPONSE_TIMEOUT).await;
-        let (client, machine) = (self.number, machine.number);
+        let client = self.number;
+        let machine = machine.number;
         let event = format!("client {client}: {method} {path} at {machine}: {result:?}");
         self.shared.observer.log_client(&event);
         match result {

@@ -200,7 +200,8 @@ mod tests {
     #[test]
     fn neighbouring_steps_accept_each_others_first_key() {
         for step in 0..ROOT_STEPS_MAX {
-            let (one, next) = (generations(step), generations(step + 1));
+            let one = generations(step);
+            let next = generations(step + 1);
             assert!(one.contains(&next[0]) && next.contains(&one[0]), "{one:?}, {next:?}");
         }
         assert_eq!(generations(ROOT_STEPS_MAX), [ROOT_KEYS_MAX as u64 - 1]);

@@ -75,7 +75,8 @@ impl SecureProcess {
     ) -> Self {
         let seed = u64::from_le_bytes(*options.entropy.first_chunk().expect("it has 32 bytes"));
         let tls = SimTls(Mutex::new(SimRng::new(seed, RngStream::Tls as u64)));
-        let (mode, tls): (_, Arc<dyn PeerTls>) = (deployment.tls_mode(), Arc::new(tls));
+        let mode = deployment.tls_mode();
+        let tls: Arc<dyn PeerTls> = Arc::new(tls);
         deployment.on_applied(Setting::Tls, trace.machine, deployment.step(Setting::Tls));
         let process = Self {
             deployment: deployment.clone(),
@@ -99,7 +100,8 @@ impl SecureProcess {
         sockets: SimSockets,
         options: Options,
     ) -> Result<NodeHandle, String> {
-        let (deployment, machine) = (self.deployment.clone(), self.trace.machine);
+        let deployment = self.deployment.clone();
+        let machine = self.trace.machine;
         let mut rng = SimRng::new(self.seed, RngStream::Start as u64);
         let sockets = sockets.secured(self.peers.clone(), self.tap());
         disk.require_encryption(self.deployment.all_root_keys(0), move || {
@@ -112,7 +114,8 @@ impl SecureProcess {
             && self.disk_defect.is_none()
             && is_encrypted(&disk).await.is_ok_and(|is_encrypted| is_encrypted)
         {
-            let (before, wrong) = (disk.fingerprint(), self.deployment.wrong_root_key());
+            let before = disk.fingerprint();
+            let wrong = self.deployment.wrong_root_key();
             let unlocked = EncryptedDisk::unlock(disk.clone(), wrong, rng.entropy(), clock.clone());
             let is_refused = matches!(unlocked.await, Err(EncryptionError::WrongRootKey { .. }))
                 && start_on(EncryptedDisk::plain(disk.clone())).await.is_err();
@@ -140,8 +143,10 @@ impl SecureProcess {
 
     /// Returns the checker of the bytes that the process sends to other nodes.
     fn tap(&self) -> impl Fn(Traffic, &[u8]) + Send + Sync + 'static {
-        let (deployment, findings) = (self.deployment.clone(), self.findings.clone());
-        let (machine, mode) = (self.trace.machine, self.peers.tls_mode());
+        let deployment = self.deployment.clone();
+        let findings = self.findings.clone();
+        let machine = self.trace.machine;
+        let mode = self.peers.tls_mode();
         let must_encrypt_gossip = self.must_encrypt_gossip.clone();
         move |traffic: Traffic, bytes: &[u8]| match (traffic, mode) {
             (Traffic::Datagram, _) if must_encrypt_gossip.load(Ordering::Relaxed) => {

@@ -33,7 +33,8 @@ impl Client {
     /// request with an unknown outcome is not retried, and may take effect at any later time.
     pub(super) async fn administer(mut self, slot: u64) {
         let plan = self.shared.deployment.plan.clone();
-        let (mut has_role, mut token) = (false, None);
+        let mut has_role = false;
+        let mut token = None;
         for round in 0_u64.. {
             let is_set_up = has_role && token.is_some();
             if !self.pause(if is_set_up { plan.change_pause_ms } else { BACKOFF_MS }).await {
@@ -50,12 +51,14 @@ impl Client {
                 (Some(_), 5) => {
                     let path = format!("/auth/roles/{}", role_name(slot));
                     self.send_as_admin("DELETE", &path, &Value::Null).await;
-                    (has_role, token) = (false, None);
+                    has_role = false;
+                    token = None;
                 }
                 (Some(id), _) => {
                     let path = format!("/auth/tokens/{id}");
                     if success(&self.send_as_admin("DELETE", &path, &Value::Null).await).is_some() {
-                        let (shared, newest) = (&self.shared, self.shared.observer.newest_view());
+                        let shared = &self.shared;
+                        let newest = self.shared.observer.newest_view();
                         shared.checks.lock().on_revoked(*id, &newest, &shared.findings);
                         self.count("tokens revoked");
                     }
@@ -104,7 +107,8 @@ impl Client {
                 return;
             }
             if let Some(topic) = missing.last() {
-                let (path, body) = (format!("/topics/{topic}"), json!({ "partitions": 1 }));
+                let path = format!("/topics/{topic}");
+                let body = json!({ "partitions": 1 });
                 let result = self.send_as_admin("PUT", &path, &body).await;
                 missing.pop_if(|_| success(&result).is_some());
                 continue;

@@ -61,7 +61,8 @@ impl Client {
         body: &Value,
     ) -> HttpResult {
         let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
-        let (mut http, headers) = (http_client(machine), authorization(token));
+        let mut http = http_client(machine);
+        let headers = authorization(token);
         let result = http.request(method, path, &headers, body, REQUEST_TIMEOUT).await;
         self.log(machine, (method, path), &result);
         result

@@ -52,7 +52,8 @@ impl Client {
         let owner = json!({ "name": format!("{NAME}-{}", elapsed().as_millis()), "roles": [NAME] });
         let created = self.send_as_admin("POST", "/auth/tokens", &owner).await;
         let token = success(&created)?["token"].as_str()?;
-        let (path, change) = (format!("/topics/{NAME}"), json!({ "dead_letter_topic": TARGET }));
+        let path = format!("/topics/{NAME}");
+        let change = json!({ "dead_letter_topic": TARGET });
         let machine = self.pick_machine()?.number;
         success(&self.send(machine, token, ("PATCH", &path), &change).await)?;
         let view = self.shared.observer.newest_view();

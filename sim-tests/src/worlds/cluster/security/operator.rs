@@ -38,7 +38,8 @@ impl SecurityWorkload {
     pub(crate) fn unfinished_rotation(&self) -> Option<String> {
         let keys = [(Setting::ClusterKey, "cluster key"), (Setting::RootKey, "root key")];
         keys.into_iter().find_map(|(setting, name)| {
-            let (step, lagging) = (self.deployment.step(setting), self.lagging(setting));
+            let step = self.deployment.step(setting);
+            let lagging = self.lagging(setting);
             let lagging = lagging.map(|machine| machine.number);
             (self.is_rotating(setting) || lagging.is_some()).then(|| {
                 let machine = lagging.map(|number| format!("machine {number}"));
@@ -120,8 +121,8 @@ impl Client {
             let Some(machine) = self.pick_machine() else { continue };
             let process = machine.id().and_then(|id| Handle::current().get_node(id));
             let Some((process, node)) = process.zip(machine.handle()) else { continue };
-            let (deployment, with_archive) =
-                (self.shared.deployment.clone(), self.rng.percent(ARCHIVE_PERCENT));
+            let deployment = self.shared.deployment.clone();
+            let with_archive = self.rng.percent(ARCHIVE_PERCENT);
             // The rotation must die with the node's process.
             process.spawn(async move {
                 let keyring = node.encryption().expect("the node has a root key");

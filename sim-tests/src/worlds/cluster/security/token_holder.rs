@@ -110,7 +110,9 @@ impl Client {
 
     async fn publish(&self, target: &(BearerToken, Machine), need: Need, number: u64) {
         let id = format!("{CANARY}-{}-{number}", self.number);
-        let (machine, token, sent) = (target.1.number, target.0.id, elapsed());
+        let machine = target.1.number;
+        let token = target.0.id;
+        let sent = elapsed();
         self.shared.checks.lock().on_publish(
             &id,
             sent,
@@ -140,10 +142,12 @@ impl Client {
         while self.pause(BACKOFF_MS).await {
             let Some(target) = self.pick_target(slot) else { continue };
             let (id, need) = self.subscribe(&target).await;
-            let ((token, machine), path) = (target, format!("/subscriptions/{id}/stream"));
+            let (token, machine) = target;
+            let path = format!("/subscriptions/{id}/stream");
             let request =
                 Request { machine: machine.number, token: token.id, need, sent: elapsed() };
-            let (mut http, headers) = (http_client(machine.number), authorization(&token.text));
+            let mut http = http_client(machine.number);
+            let headers = authorization(&token.text);
             let opened = http.send("GET", &path, &headers, Bytes::new());
             let Ok(Some(response)) = tokio::time::timeout(REQUEST_TIMEOUT, opened).await else {
                 continue;
@@ -159,7 +163,8 @@ impl Client {
 
     async fn read_stream(&mut self, request: &Request, machine: &Machine, mut body: Incoming) {
         let until = elapsed() + Duration::from_millis(self.rng.range(500, STREAM_MS_MAX));
-        let (disruptions, mut text) = (machine.disruptions(), String::new());
+        let disruptions = machine.disruptions();
+        let mut text = String::new();
         let was_up = machine.state() == MachineState::Up;
         while elapsed() < until && !self.shared.progress().is_stopped {
             match tokio::time::timeout(STREAM_POLL, body.frame()).await {
@@ -182,7 +187,8 @@ impl Client {
     fn on_event(&self, request: &Request, event: &str) {
         let data = event.lines().find_map(|line| line.strip_prefix("data: "));
         let Some(Ok(data)) = data.map(serde_json::from_str::<Value>) else { return };
-        let (id, status) = (&data["id"], &data["status"]);
+        let id = &data["id"];
+        let status = &data["status"];
         self.shared.observer.log_client(&format!("client {}: event {id} {status}", self.number));
         if matches!(status.as_u64(), Some(401 | 403)) {
             self.count("streams revoked");

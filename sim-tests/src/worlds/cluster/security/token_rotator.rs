@@ -23,10 +23,13 @@ impl Client {
     }
 
     async fn rotate_new_token(&mut self, name: &str) -> Option<()> {
-        let (mut secrets, path) = (Vec::new(), format!("/auth/tokens/{name}"));
-        let (creation, rotation) = (json!({ "name": name }), json!({ "overlap": OVERLAP }));
+        let mut secrets = Vec::new();
+        let path = format!("/auth/tokens/{name}");
+        let creation = json!({ "name": name });
+        let rotation = json!({ "overlap": OVERLAP });
         self.change_secrets(name, ("POST", "/auth/tokens"), &creation, &mut secrets).await?;
-        let (rotate, end) = (format!("{path}/rotate"), format!("{path}/previous-secrets"));
+        let rotate = format!("{path}/rotate");
+        let end = format!("{path}/previous-secrets");
         for _ in 0..self.rng.range(1, 3) {
             if self.change_secrets(name, ("POST", &rotate), &rotation, &mut secrets).await.is_some()
             {

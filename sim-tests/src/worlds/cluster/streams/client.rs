@@ -113,7 +113,8 @@ impl Client {
         let view = self.shared.observer.newest_view();
         let mut requests = Vec::new();
         for (topic, partitions) in EVENT_TOPICS.into_iter().chain([(CUSTOMERS, 2), (CHANGES, 2)]) {
-            let (partitions, compaction) = (Some(partitions), Some(topic == CUSTOMERS));
+            let partitions = Some(partitions);
+            let compaction = Some(topic == CUSTOMERS);
             let patch = ConfigPatch { partitions, compaction, ..ConfigPatch::default() };
             let name = topic_name(topic);
             if !view.topics.contains_key(&name) {

@@ -59,7 +59,8 @@ impl Client {
 
     /// Returns the kind of a job, and its statement from the name on.
     fn definition(&self, JobPlan { query, parallelism }: JobPlan) -> (&'static str, String) {
-        let (name, kind) = (query.name(), if query.is_table() { "TABLE" } else { "STREAM" });
+        let name = query.name();
+        let kind = if query.is_table() { "TABLE" } else { "STREAM" };
         let mut options = format!("parallelism = {parallelism}, start = 'earliest'");
         if query.uses_event_time() {
             let grace_ms = self.shared.plan.grace_ms;
@@ -72,7 +73,8 @@ impl Client {
     }
 
     async fn create_job(&mut self, job: JobPlan) {
-        let (name, (kind, mut rest)) = (job.query.name(), self.definition(job));
+        let name = job.query.name();
+        let (kind, mut rest) = self.definition(job);
         if job.query == Query::ReplacedTotals {
             rest = rest.replace("SELECT customer", "SELECT amount AS customer");
             rest = rest.replace("BY customer", "BY amount");
@@ -94,7 +96,8 @@ impl Client {
         let job = self.get(&format!("/jobs/{}", query.name())).await.ok()?.clone();
         // A replaced job builds its watermark anew.
         if job["status"] == "running" && !query.is_replaced() {
-            let (shared, watermark) = (&self.shared, job["watermark"].as_i64());
+            let shared = &self.shared;
+            let watermark = job["watermark"].as_i64();
             shared.state().watermarks.on_report(query.name(), watermark, &shared.findings);
             shared.count("watermarks", watermark.is_some().into());
             let mut state = shared.state();

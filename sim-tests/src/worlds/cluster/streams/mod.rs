@@ -103,8 +103,16 @@ impl StreamsWorkload {
         let counts = COUNTED.into_iter().map(|event| (event, 0)).collect();
         let uncreated = plan.jobs.iter().map(|job| (job.query.name(), String::new())).collect();
         let state = WorkloadState { counts, uncreated, ..WorkloadState::default() };
-        let (plan, state) = (Arc::new(plan.clone()), Arc::new(Mutex::new(state)));
-        Self { plan, seed, has_upgrades, endpoints, findings, observer, clients, state }
+        Self {
+            plan: Arc::new(plan.clone()),
+            seed,
+            has_upgrades,
+            endpoints,
+            findings,
+            observer,
+            clients,
+            state: Arc::new(Mutex::new(state)),
+        }
     }
 
     /// Starts all clients.
@@ -139,7 +147,8 @@ impl StreamsWorkload {
 
     /// Returns the partitions of a topic in the newest view, by number.
     fn partitions(&self, topic: &str) -> Vec<Arc<Partition>> {
-        let (view, topic) = (self.observer.newest_view(), topic_name(topic));
+        let view = self.observer.newest_view();
+        let topic = topic_name(topic);
         (0..).map_while(|number| view.partition_number(&topic, number).cloned()).collect()
     }
 
@@ -154,7 +163,8 @@ impl StreamsWorkload {
     pub(super) fn rows_read(&self) -> Vec<(&'static str, u64)> {
         let queries = self.plan.jobs.iter().map(|job| job.query);
         let rising = queries.filter(|query| *query != Query::Tiers && !query.is_replaced());
-        let (names, state) = (rising.map(Query::name), self.state());
+        let names = rising.map(Query::name);
+        let state = self.state();
         names.map(|name| (name, state.rows_read.get(name).copied().unwrap_or(0))).collect()
     }
 

@@ -51,7 +51,8 @@ impl Client {
     }
 
     fn sample_payload(&mut self, partition: u32) -> String {
-        let (plan, rng) = (&self.shared.plan, &mut self.rng);
+        let plan = &self.shared.plan;
+        let rng = &mut self.rng;
         let skew_ms = if partition == 0 { plan.skew_ms } else { 0 };
         let now = FIRST_TIME + elapsed().as_millis() as u64 - skew_ms;
         let ts = match rng.range(0, 99) {
@@ -77,7 +78,8 @@ impl Client {
         while self.shared.partitions(CUSTOMERS).is_empty() {
             self.pause(BACKOFF_MS).await;
         }
-        let (view, topic) = (self.shared.observer.newest_view(), topic_name(CUSTOMERS));
+        let view = self.shared.observer.newest_view();
+        let topic = topic_name(CUSTOMERS);
         for partition in self.shared.partitions(CUSTOMERS) {
             let mut changes = CUSTOMER_CHANGES.map(customer_change).to_vec();
             changes.retain(|change| {
@@ -102,7 +104,8 @@ impl Client {
         messages: Vec<ExtendedMessage>,
         expected_offset: Option<Offset>,
     ) -> bool {
-        let (source, topic) = (Source(self.number), topic_name(topic));
+        let source = Source(self.number);
+        let topic = topic_name(topic);
         let batch =
             AppendBatch { source, messages, writer: None, expected_offset, leader_epoch: None };
         let command = PartitionCommand { topic, partition, command: Command::Append(batch) };

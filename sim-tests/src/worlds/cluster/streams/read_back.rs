@@ -37,7 +37,9 @@ impl Client {
     /// Checks everything until it passes twice in a row, or reports the violations that remain
     /// after `limit`. Then drops the jobs.
     pub(super) async fn read_back(mut self, limit: Duration) {
-        let (limit, mut reading, mut passes) = (elapsed() + limit, Reading::default(), 0);
+        let limit = elapsed() + limit;
+        let mut reading = Reading::default();
+        let mut passes = 0;
         self.resume_jobs(limit).await;
         while passes < 2 {
             sleep(CHECK_INTERVAL).await;
@@ -108,7 +110,8 @@ impl Client {
             return Err(format!("{name} has not read all of its input: {job}"));
         }
         self.read(&[name, &query.errors_topic()], reading).await?;
-        let (topics, grace_ms) = (&reading.topics, self.shared.plan.grace_ms);
+        let topics = &reading.topics;
+        let grace_ms = self.shared.plan.grace_ms;
         let excluded = check_error_rows(query, grace_ms, topics, findings);
         let batch = if self.shared.has_old_plan(query) {
             query.evaluate_old_plan(topics, &excluded)
@@ -196,7 +199,8 @@ impl Client {
         number: u32,
         mut from: Offset,
     ) -> (Vec<Page>, Result<(), String>) {
-        let (mut pages, mut failures) = (Vec::new(), 0);
+        let mut pages = Vec::new();
+        let mut failures = 0;
         while failures < ATTEMPTS_MAX {
             let Some(page) = self.fetch((&topic, number), from).await else {
                 failures += 1;

@@ -14,7 +14,8 @@ use crate::invariants::streams::{Query, Topics, check_key_order};
 impl Client {
     /// Splits the topic in two, or merges it again, whatever the outcome.
     pub(super) async fn resize_keyed_topic(&mut self) {
-        let (view, topic) = (self.shared.observer.newest_view(), topic_name(Query::Keyed.name()));
+        let view = self.shared.observer.newest_view();
+        let topic = topic_name(Query::Keyed.name());
         let resize = match view.key_range(&topic, 1) {
             Some(_) => Resize::Merge { partition: 1, into: None },
             None => Resize::Split { partition: 0 },
@@ -32,7 +33,8 @@ impl Client {
         topics: &Topics,
         findings: &Findings,
     ) -> Result<(), String> {
-        let (view, topic) = (self.shared.observer.newest_view(), topic_name(name));
+        let view = self.shared.observer.newest_view();
+        let topic = topic_name(name);
         let mut order = KeyOrder::default();
         for ((partition, offset), _) in topics.messages(name) {
             order.on_fetched(&view, &topic, partition, Offset(offset + 1));

@@ -31,7 +31,8 @@ impl Client {
                 if !self.commit(&commit).await {
                     break;
                 }
-                (state.version, state.checkpoint) = (state.version + 1, commit.checkpoint);
+                state.version = state.version + 1;
+                state.checkpoint = commit.checkpoint;
             }
         }
     }
@@ -44,7 +45,8 @@ impl Client {
     }
 
     fn next_commit(&mut self, state: &ConnectorState) -> ConnectorCommit {
-        let (first, count) = (next_position(state), self.rng.range(1, BATCH_MAX));
+        let first = next_position(state);
+        let count = self.rng.range(1, BATCH_MAX);
         let message = |position: u64| {
             let key = Some(format!("k{}", position % KEYS).into());
             let payload = Some(position.to_string().into());

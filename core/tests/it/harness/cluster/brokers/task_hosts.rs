@@ -138,10 +138,10 @@ impl BrokerCluster {
     /// Cuts a partition's leader off, and replaces it without its knowledge. Returns that node.
     pub(crate) fn cut_off_leader(&mut self, topic: &str, number: u32) -> u128 {
         let before = self.partition(topic, number);
-        let (old, at) = (before.leader, WallTime(9));
+        let old = before.leader;
         self.isolated = Some(old);
         let rulings = vec![Self::election(&before, vec![old])];
-        self.append(Change::Fail { nodes: vec![(old, Boot(1))], at, rulings });
+        self.append(Change::Fail { nodes: vec![(old, Boot(1))], at: WallTime(9), rulings });
         for disk in self.disks().into_iter().filter(|disk| *disk != old) {
             self.catch_up(disk);
         }
@@ -188,7 +188,8 @@ impl BrokerCluster {
     /// Returns the table of a partition's task, after checking that it is the fold of the log, and
     /// that each batch was committed in the leader epoch of the task that wrote it.
     pub(crate) fn table(&self, topic: &str, number: u32) -> Table {
-        let (partition, task) = (self.partition(topic, number), self.loaded(topic, number));
+        let partition = self.partition(topic, number);
+        let task = self.loaded(topic, number);
         let mut fold = Table::default();
         for (header, message) in self.messages(&partition) {
             assert!(header.offset < task.end, "offset {} is not in the table", header.offset);

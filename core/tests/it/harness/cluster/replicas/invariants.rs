@@ -32,7 +32,8 @@ impl Checker {
     /// Records a replica's write.
     pub(crate) fn on_write(&mut self, store: &WriteBatch) {
         for record in &store.records {
-            let (epoch, index) = (record.header().epoch, record.header().index);
+            let epoch = record.header().epoch;
+            let index = record.header().index;
             let entry =
                 self.entries.entry((epoch, index)).or_insert_with(|| record.bytes().clone());
             if entry != record.bytes() {

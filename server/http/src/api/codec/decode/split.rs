@@ -47,7 +47,8 @@ pub(crate) fn split_batch(body: &[u8], max: usize) -> Result<Vec<&[u8]>, Problem
 /// Returns the lines of a body if each looks like an object, and there are 1 to `max` of them. If
 /// each also is valid JSON, they are what [`split_batch`] returns.
 pub(crate) fn object_lines(body: &[u8], max: usize) -> Option<Vec<&[u8]>> {
-    let (mut lines, mut start) = (Vec::new(), 0);
+    let mut lines = Vec::new();
+    let mut start = 0;
     let body = body.trim_ascii_end();
     for end in memchr::memchr_iter(b'\n', body).chain([body.len()]) {
         let line = body[start..end].trim_ascii();

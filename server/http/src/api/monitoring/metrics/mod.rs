@@ -164,7 +164,8 @@ pub(super) async fn snapshot(
     let service = &state.service;
     let stats = service.node_stats(caller).await?;
     let groups = service.group_metrics(caller);
-    let (sessions, jobs) = (mqtt::session_totals(state, caller), state.jobs.led_jobs(caller));
+    let sessions = mqtt::session_totals(state, caller);
+    let jobs = state.jobs.led_jobs(caller);
     let (groups, sessions, jobs) = future::try_join3(groups, sessions, jobs).await?;
     let Metrics { cluster, router, storage, object_store, system, memory, node_id, pending } =
         &gather(state, stats).await;

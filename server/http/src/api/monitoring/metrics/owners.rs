@@ -8,7 +8,8 @@ use super::writer::{Gauge, MetricWriter};
 
 impl MetricWriter {
     pub(super) fn owners(&mut self, service: &Service) {
-        let (mut suspended, mut ownerless) = (BTreeMap::new(), BTreeMap::new());
+        let mut suspended = BTreeMap::new();
+        let mut ownerless = BTreeMap::new();
         // A series that starts at zero lets a dashboard tell "none" from "no data".
         for kind in ["job", "connector", "mirror"] {
             ownerless.insert(kind, 0);

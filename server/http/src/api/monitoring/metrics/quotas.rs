@@ -11,7 +11,8 @@ impl MetricWriter {
         if rejections.is_empty() {
             return;
         }
-        let (name, help) = ("sprawl_pool_rejections", "Requests beyond a principal's fair share");
+        let name = "sprawl_pool_rejections";
+        let help = "Requests beyond a principal's fair share";
         let samples = rejections.iter().map(|(pool, count)| ([("pool", *pool)], Counter(*count)));
         self.declared((name, help), samples);
     }
@@ -33,7 +34,8 @@ impl MetricWriter {
         write("sprawl_quota_connections", help, |info| {
             info.quota.limits.connections.map(|_| info.connections)
         });
-        let (name, help) = ("sprawl_quota_throttled", "Rejections and stream pauses, by limit");
+        let name = "sprawl_quota_throttled";
+        let help = "Rejections and stream pauses, by limit";
         let samples = quotas.iter().flat_map(|info| {
             info.throttled.iter().map(|(limit, count)| {
                 ([("quota", info.quota.name.as_str()), ("limit", limit.name())], Counter(*count))

@@ -59,7 +59,8 @@ fn start(flags: &str) -> (Node, TempDir) {
 #[test]
 fn p521_and_version_1_clients_need_a_trusted_signature_and_their_key() {
     let (node, folder) = start("--tls-client-ca clients.crt");
-    let (url, path) = (format!("https://{}", node.address), |name| folder.path().join(name));
+    let url = format!("https://{}", node.address);
+    let path = |name| folder.path().join(name);
     let client = |program, flags: String| -> Output {
         run(&mut with_flags(command(program), folder.path(), &flags))
     };

@@ -125,7 +125,8 @@ impl Probe {
         exchange: impl Future<Output = Option<T>>,
     ) -> Option<T> {
         let machines = self.endpoints.all();
-        let (machine, mut exchange) = (&machines[number], pin!(exchange));
+        let machine = &machines[number];
+        let mut exchange = pin!(exchange);
         let disruptions = machine.disruptions();
         let is_up = || machine.handle().is_some() && machine.disruptions() == disruptions;
         while is_up() {
@@ -183,7 +184,8 @@ impl Probe {
     /// Repeats a change of the metadata until it is done.
     pub(super) async fn control(&mut self, request: ControlRequest) {
         loop {
-            let (node, request) = (self.endpoints.all()[self.entry].handle(), request.clone());
+            let node = self.endpoints.all()[self.entry].handle();
+            let request = request.clone();
             let exchange = async move { Some(node?.control(request).await) };
             match self.exchange(self.entry, exchange).await {
                 Some(ControlResponse::Refused(refused)) => {

@@ -45,11 +45,16 @@ struct Consumer {
 pub(super) async fn subscribe(probe: Probe, number: u32, partitions: u64) {
     let name = format!("subscriber-{number}");
     let mut consumer = Consumer::new(probe, &name, topics_of(number, partitions), None);
-    let (id, from) = (consumer.id.clone(), StartFrom::Earliest);
+    let id = consumer.id.clone();
     let topics = consumer.sources.iter().map(|source| source.topic.clone().into()).collect();
     consumer
         .probe
-        .control(ControlRequest::Subscribe { id, topics, from, delivery: delivery() })
+        .control(ControlRequest::Subscribe {
+            id,
+            topics,
+            from: StartFrom::Earliest,
+            delivery: delivery(),
+        })
         .await;
     consumer.run().await;
 }

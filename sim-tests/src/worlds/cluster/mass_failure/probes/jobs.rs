@@ -39,11 +39,13 @@ pub(super) fn topics(number: u32) -> [(TopicName, ConfigPatch); 2] {
 /// Runs the probe.
 pub(super) async fn feed(mut probe: Probe, number: u32) {
     let (input, job) = names(number);
-    let (events, counts) = (partition(&input, 0), partition(&job, 0));
+    let events = partition(&input, 0);
+    let counts = partition(&job, 0);
     let task = partition(&format!("{JOB_PREFIX}{job}"), 0);
     probe.track((Feature::Jobs, &job), vec![events.clone(), counts.clone()], vec![task]);
     create(&mut probe, &job, &input).await;
-    let (mut published, mut next) = (0, Offset(0));
+    let mut published = 0;
+    let mut next = Offset(0);
     while probe.next_round().await {
         published += 1;
         probe.request(&publish(&events.0, number, published)).await;
@@ -81,7 +83,8 @@ async fn create(probe: &mut Probe, job: &str, input: &str) {
 
 /// Records an error if the job's status says that it does not run.
 async fn ask_for_status(probe: &mut Probe, job: &str) {
-    let (mut http, path) = (http_of(probe), format!("/jobs/{job}"));
+    let mut http = http_of(probe);
+    let path = format!("/jobs/{job}");
     let exchange = async move { http.get(&path, SETTLE_LIMIT).await.ok().cloned() };
     if let Some(found) = probe.exchange(probe.entry, exchange).await
         && found["status"] != "running"

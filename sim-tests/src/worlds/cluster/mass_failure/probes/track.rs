@@ -157,7 +157,8 @@ impl TracksState {
         if !self.is_measured {
             track.outage = track.outage_at(now, self.failed_at);
         }
-        (track.last_progress, track.error) = (Some(now), None);
+        track.last_progress = Some(now);
+        track.error = None;
     }
 
     fn end_measurement(&mut self, now: Duration, findings: &Findings) {
@@ -165,7 +166,8 @@ impl TracksState {
         for track in &mut self.all {
             track.outage = track.outage_at(now, self.failed_at);
             if let Some(limit) = track.outlook.limit().filter(|_| track.is_too_slow()) {
-                let (probe, outage) = (track.describe(), track.outage);
+                let probe = track.describe();
+                let outage = track.outage;
                 let detail =
                     format!("{probe} made no progress for {outage:.2?}; the limit is {limit:?}");
                 findings.violated("ResumesWithin", detail);
@@ -242,7 +244,8 @@ mod tests {
     /// Returns the violations of a probe that makes progress at these seconds. The failure is at
     /// 10 s, and the measurement ends at 20 s.
     fn violations(outlook: Outlook, progress: &[u64]) -> Vec<&'static str> {
-        let (tracks, findings) = (Tracks::default(), Findings::default());
+        let tracks = Tracks::default();
+        let findings = Findings::default();
         let track = Track::new(Feature::Jobs, "job".to_owned(), Vec::new(), Vec::new());
         let mut state = tracks.lock();
         state.all.push(Track { outlook, is_verified: true, ..track });

@@ -74,7 +74,8 @@ impl Client {
 
     /// Reads all pages of a list, and returns one field of each item.
     async fn list(&mut self, path: &str, (items, field): (&str, &str)) -> Option<Vec<String>> {
-        let (mut all, mut after) = (Vec::new(), String::new());
+        let mut all = Vec::new();
+        let mut after = String::new();
         loop {
             let result = self.http("GET", &format!("{path}?limit={PAGE_ITEMS}{after}")).await;
             let page = result.ok()?;
@@ -87,7 +88,8 @@ impl Client {
 
     /// Returns the numbers of sessions and of retained messages.
     async fn read_statistics(&mut self) -> Option<(u64, u64)> {
-        let (node, mut totals) = (self.pick_running()?.handle()?, (0, 0));
+        let node = self.pick_running()?.handle()?;
+        let mut totals = (0, 0);
         for partition in 0..SESSIONS_PARTITIONS {
             let request = node.request(SessionRequest::Statistics(partition).to_request());
             let response = timeout(RESPONSE_TIMEOUT, request).await.ok()?;

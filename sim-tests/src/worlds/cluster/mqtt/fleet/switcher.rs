@@ -45,10 +45,12 @@ struct Switcher {
 impl Client {
     /// Switches until the workload stops, or the session is lost. Another client id then goes on.
     pub(super) async fn run_switcher(mut self) {
-        let (is_v5, is_persistent) = (self.rng.percent(75), self.rng.percent(75));
+        let is_v5 = self.rng.percent(75);
+        let is_persistent = self.rng.percent(75);
         let receive_max = NonZeroU16::new(self.rng.pick(&[0, 1, 2]));
         let options = SessionOptions { receive_max, ..SessionOptions::new(is_v5, is_persistent) };
-        let (shared, stream) = (self.shared.clone(), self.stream);
+        let shared = self.shared.clone();
+        let stream = self.stream;
         shared.state().fleet.echoes.insert(stream, EchoHistory::new(&self.id, is_persistent));
         let mut switcher = Switcher {
             client: self,
@@ -86,10 +88,12 @@ impl Switcher {
     }
 
     async fn subscribe(&mut self) -> Option<()> {
-        let (filter, rng) = (self.pick_topic(&FILTERS), &mut self.client.rng);
+        let filter = self.pick_topic(&FILTERS);
+        let rng = &mut self.client.rng;
         let mut options = SubscriptionOptions { qos: rng.pick(&LEVELS), ..Default::default() };
         if self.options.is_v5 {
-            (options.no_local, options.retain_as_published) = (rng.percent(20), rng.percent(50));
+            options.no_local = rng.percent(20);
+            options.retain_as_published = rng.percent(50);
             options.retain_handling = rng.pick(&RETAIN_HANDLINGS);
         }
         self.identifier += 1;
@@ -197,7 +201,8 @@ impl Switcher {
 
     /// Registers a message. Also returns its number, and the QoS with which it must arrive.
     fn new_message(&mut self, qos: QoS, is_own: bool) -> (Message, usize, Option<QoS>) {
-        let (topic, retain) = (self.pick_topic(&NAMES), self.client.rng.percent(30));
+        let topic = self.pick_topic(&NAMES);
+        let retain = self.client.rng.percent(30);
         let echo = Echo { topic: topic.clone(), qos, retain, is_own };
         let (number, due) = self.history(|history| history.add_message(echo));
         let is_labelled = self.options.is_v5 && self.client.rng.percent(50);

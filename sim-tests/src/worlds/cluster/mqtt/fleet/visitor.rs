@@ -66,9 +66,11 @@ impl Client {
             receive_max: NonZeroU16::new(2),
             ..SessionOptions::new(is_v5, false)
         };
-        let (is_steady, is_watched) = (self.shared.is_steady(), self.shared.is_set_up());
+        let is_steady = self.shared.is_steady();
+        let is_watched = self.shared.is_set_up();
         let link = self.try_connect(options).await?;
-        let (index, heard) = (link.index, link.opened);
+        let index = link.index;
+        let heard = link.opened;
         let mut visit = Visit { link, is_steady, heard, served: heard };
         let departure = match self.stay(&mut visit).await {
             Some(()) => self.depart(&mut visit).await,
@@ -157,12 +159,13 @@ impl Client {
         let keeps_will = options.is_v5 && self.rng.percent(40);
         let changes_expiry = options.is_persistent() && self.rng.percent(75);
         let expiry_secs = changes_expiry.then(|| self.rng.pick(&EXPIRIES));
-        let (sent, expiry) = (elapsed(), seconds(expiry_secs.unwrap_or(options.expiry_secs)));
+        let sent = elapsed();
+        let expiry = seconds(expiry_secs.unwrap_or(options.expiry_secs));
         _ = visit.link.send(Outgoing::Disconnect { expiry_secs, keeps_will }).await;
         // A node closes the connection once it has stored the DISCONNECT, or has given up.
         if timeout(RESPONSE_TIMEOUT, visit.closed()).await.is_ok() && visit.is_steady {
-            let (ended, expiry) =
-                (Window::between(sent, elapsed()), Window::between(expiry, expiry));
+            let ended = Window::between(sent, elapsed());
+            let expiry = Window::between(expiry, expiry);
             return Departure { ended, expiry, keeps_will: Some(keeps_will) };
         }
         Departure {
