@@ -34,7 +34,7 @@ pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
 /// follow it. `whole` is their checksum now; `old` and `new` are those of the two prefixes.
 ///
 /// `crc_fast::checksum_combine` builds its factors on each call, which costs more than the reading.
-pub(crate) fn crc32c_with_prefix(whole: u32, (old, new): (u32, u32), rest: u32) -> u32 {
+pub(crate) fn crc32c_with_prefix(whole: u32, old: u32, new: u32, rest: u32) -> u32 {
     let shifts = SHIFTS.iter().enumerate().filter(|(bit, _)| rest >> bit & 1 == 1);
     whole ^ shifts.fold(old ^ new, |difference, (_, shift)| multiply(difference, *shift))
 }
@@ -61,7 +61,7 @@ mod tests {
         let new = crc32c(b"Kafka's");
         for length in [0, 1, 2, 7, 16_500, (1 << 20) - 1] {
             let [whole, wanted] = [old, new].map(|it| crc32c_append(it, &bytes[..length]));
-            assert_eq!(crc32c_with_prefix(whole, (old, new), length as u32), wanted, "{length}");
+            assert_eq!(crc32c_with_prefix(whole, old, new, length as u32), wanted, "{length}");
         }
     }
 

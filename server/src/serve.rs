@@ -131,7 +131,7 @@ pub async fn serve_with_options(
     let origins = features.origins.clone();
     let shutdown = CancellationToken::new();
     let service = Service::new(node, settings, features, shutdown.clone());
-    let ports = describe(&listeners.api, &protocols, (&kafka, &mqtt), &security);
+    let ports = describe(&listeners.api, &protocols, &kafka, &mqtt, &security);
     let state = start_features(&service, ports, shown);
     #[cfg(not(madsim))]
     let metric_export = api::start_metric_export(&state);
@@ -223,7 +223,8 @@ async fn drain(service: &Service, slots: &ConnectionSlots, mqtt_slots: &Connecti
 fn describe(
     api: &TcpListener,
     protocols: &ProtocolListeners,
-    (kafka, mqtt): (&KafkaOptions, &MqttOptions),
+    kafka: &KafkaOptions,
+    mqtt: &MqttOptions,
     security: &SecuritySettings,
 ) -> Vec<ClientListener> {
     #[cfg(not(madsim))]

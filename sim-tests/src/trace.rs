@@ -207,7 +207,7 @@ impl Trace<Shard> for SimTrace {
         for effect in effects {
             Phase::of_effect(effect, view, |phase| coverage.on_phase(phase, elapsed()));
         }
-        explain::record_shard_effects(&state.timeline, (NODE, shard.id()), effects);
+        explain::record_shard_effects(&state.timeline, NODE, shard.id(), effects);
         let TraceState { commits, findings, .. } = &mut *state;
         shard.touched().for_each(|one| commits.on_step(one.id(), one.commit(), findings));
         state.findings.on_shard_step(shard);

@@ -48,7 +48,9 @@ pub(super) fn key_of(
 /// `from`. Also returns that key.
 pub(super) fn next_candidate(
     kind: JoinKind,
-    (side, key, time): (Side, &[u8], i64),
+    side: Side,
+    key: &[u8],
+    time: i64,
     from: &[u8],
     state: &State<'_>,
 ) -> Option<(Bytes, Result<SourceRow, String>)> {

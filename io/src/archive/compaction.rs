@@ -146,7 +146,7 @@ impl ArchiveClient {
                     let next =
                         |ends: SegmentBound| SegmentBound { entry: ends.entry.next(), ..ends };
                     packer.start = full.end.map(next);
-                    self.upload_rewritten((home, generation), full, compacted).await?;
+                    self.upload_rewritten(home, generation, full, compacted).await?;
                 }
                 for survivor in &kept {
                     if packer.add(survivor) {
@@ -157,14 +157,15 @@ impl ArchiveClient {
             tokio::task::yield_now().await;
         }
         packer.end = segments.last().map(SegmentBound::last);
-        self.upload_rewritten((home, generation), packer, compacted).await
+        self.upload_rewritten(home, generation, packer, compacted).await
     }
 
     /// Uploads a rewritten segment. It is added to `compacted` first, because an upload that
     /// reports failure may still have succeeded.
     pub(super) async fn upload_rewritten(
         &self,
-        (home, generation): (RemotePartition, (Epoch, u64)),
+        home: RemotePartition,
+        generation: (Epoch, u64),
         packer: SegmentBuilder,
         compacted: &mut Vec<Segment>,
     ) -> Result<(), String> {

@@ -139,6 +139,6 @@ impl ArchiveClient {
         let snapshot = view.snapshot();
         let name = format!("{prefix}{version:016x}");
         let older = Superseded::From(prefix.clone());
-        self.replace(cluster, (&prefix, &name), snapshot.into(), older).await
+        self.replace(cluster, &prefix, &name, snapshot.into(), older).await
     }
 }

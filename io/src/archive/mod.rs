@@ -328,7 +328,7 @@ impl ArchiveClient {
                 compacted.await.map(ArchiveDone::Compacted)
             }
             ArchiveWork::Sweep { epoch, named: referenced } => {
-                let swept = self.sweep((cluster, partition), epoch, &referenced).await;
+                let swept = self.sweep(cluster, partition, epoch, &referenced).await;
                 swept.map_err(|error| format!("object store request failed: {error}"))?;
                 Ok(ArchiveDone::Done)
             }
@@ -338,7 +338,7 @@ impl ArchiveClient {
             }
             ArchiveWork::PutSurvivors { blocks, bounds, runs } => {
                 let home = RemotePartition { cluster, partition };
-                self.put_survivors(storage, (home, number), (&blocks, &bounds), &runs).await
+                self.put_survivors(storage, home, number, &blocks, &bounds, &runs).await
             }
             ArchiveWork::Remove { segments } => {
                 let names = segments.iter().map(|one| one.name(cluster, partition));
@@ -351,7 +351,7 @@ impl ArchiveClient {
                     .map_or(Superseded::From(first.name()), |one| Superseded::Object(one.name()));
                 let prefix = Origin::prefix(origin.home);
                 let name = origin.name();
-                self.replace(cluster, (&prefix, &name), state, older)
+                self.replace(cluster, &prefix, &name, state, older)
                     .await
                     .map(|()| ArchiveDone::Done)
             }
@@ -394,7 +394,8 @@ impl ArchiveClient {
     async fn replace(
         &self,
         cluster: ClusterId,
-        (prefix, name): (&str, &str),
+        prefix: &str,
+        name: &str,
         content: Bytes,
         older: Superseded,
     ) -> Result<(), String> {
@@ -509,7 +510,8 @@ impl ArchiveClient {
     /// the same lineage as `epoch`.
     async fn sweep(
         &self,
-        (cluster, partition): (ClusterId, PartitionId),
+        cluster: ClusterId,
+        partition: PartitionId,
         epoch: Epoch,
         referenced: &[Segment],
     ) -> Result<(), ObjectError> {

@@ -190,7 +190,7 @@ impl ArchiveClient {
         let is_compacted = location.segment.compaction > 0;
         let unpacked = rows.iter().map(|row| {
             let block = &all[(row.at - begin) as usize..][..row.bytes as usize];
-            let records = unpack(location.home.partition, (row, is_compacted), block);
+            let records = unpack(location.home.partition, row, is_compacted, block);
             records.map_err(|error| {
                 ArchiveReadError::Damaged(format!("failed to read the object {name}: {error}"))
             })

@@ -262,7 +262,8 @@ impl SegmentIndex {
 /// Decodes the entries of a block. Gaps between indexes are allowed only in a compacted segment.
 pub(super) fn unpack(
     partition: PartitionId,
-    (row, is_compacted): (&IndexRow, bool),
+    row: &IndexRow,
+    is_compacted: bool,
     block: &[u8],
 ) -> Result<Vec<Record>, SegmentError> {
     if crc32c(block) != row.checksum {
@@ -352,7 +353,7 @@ mod tests {
         let mut read = Vec::new();
         for row in &index.rows {
             let block = &object[row.at as usize..][..row.bytes as usize];
-            read.extend(unpack(PARTITION, (row, false), block).expect("block decodes"));
+            read.extend(unpack(PARTITION, row, false, block).expect("block decodes"));
         }
         assert_eq!(read, records);
         let block_number = index.block_of(Offset(60));
@@ -379,7 +380,7 @@ mod tests {
                     .rfind(|row| row.at as usize <= at)
                     .expect("byte is in a block");
                 let block = &bad[row.at as usize..][..row.bytes as usize];
-                unpack(PARTITION, (row, false), block).is_err()
+                unpack(PARTITION, row, false, block).is_err()
             };
             assert!(is_detected, "byte {at} of {}", object.len());
         }

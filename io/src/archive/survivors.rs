@@ -16,8 +16,10 @@ impl ArchiveClient {
     pub(super) async fn put_survivors<S: Storage>(
         &self,
         storage: &S,
-        (home, number): (RemotePartition, u64),
-        (blocks, bounds): (&[EntryIndex], &Segment),
+        home: RemotePartition,
+        number: u64,
+        blocks: &[EntryIndex],
+        bounds: &Segment,
         replicas: &[(DiskId, Boot)],
     ) -> Result<ArchiveDone, String> {
         if let Some(disk) = self.find_unmarked_node(home.cluster, replicas).await? {
@@ -27,7 +29,7 @@ impl ArchiveClient {
         let mut from = bounds.start;
         packer.start = Some(SegmentBound::first(bounds));
         for &index in blocks {
-            let messages = match read_block(storage, (home.partition, index), from).await {
+            let messages = match read_block(storage, home.partition, index, from).await {
                 Ok(messages) => messages,
                 Err(ReadError::Unreadable(failure)) => return Ok(ArchiveDone::Unread(failure)),
                 Err(ReadError::Failed(reason)) => return Err(reason),
@@ -42,7 +44,7 @@ impl ArchiveClient {
         packer.end = Some(SegmentBound::last(bounds));
         let generation = (bounds.epoch, number);
         let mut uploaded = Vec::new();
-        let mut result = self.upload_rewritten((home, generation), packer, &mut uploaded).await;
+        let mut result = self.upload_rewritten(home, generation, packer, &mut uploaded).await;
         if let (Ok(()), Some(&segment)) = (&result, uploaded.first()) {
             result = self.check(home, segment).await.map(drop).map_err(String::from);
         }
@@ -54,7 +56,8 @@ impl ArchiveClient {
 /// Reads and verifies the messages of one block from offset `from` on.
 async fn read_block<S: Storage>(
     storage: &S,
-    (partition, index): (PartitionId, EntryIndex),
+    partition: PartitionId,
+    index: EntryIndex,
     from: Offset,
 ) -> Result<Vec<Record>, ReadError> {
     let failure = |reason: String| ReadFailure { partition, index, reason };

@@ -58,7 +58,7 @@ impl ArchiveClient {
         let prefix = prefix(cluster, disk);
         let name = name(cluster, (disk, boot));
         let content = disk.to_string().into();
-        self.replace(cluster, (&prefix, &name), content, Superseded::From(prefix.clone())).await?;
+        self.replace(cluster, &prefix, &name, content, Superseded::From(prefix.clone())).await?;
         self.node_markers.insert((disk, boot), true);
         Ok(())
     }
@@ -119,7 +119,7 @@ impl ArchiveClient {
                 Err(ArchiveReadError::Damaged(why)) => {
                     self.check_store(home.cluster).await?;
                     tracing::warn!(%why, "segment is missing or corrupt; uploading it again");
-                    return self.reupload((storage, begins), (home, generation), segment).await;
+                    return self.reupload(storage, begins, home, generation, segment).await;
                 }
             }
             verified = Some(segment);
@@ -130,8 +130,10 @@ impl ArchiveClient {
     /// Uploads a replacement for `segment`, built from its entries that are still retained on disk.
     async fn reupload<S: Storage>(
         &self,
-        (storage, begins): (&S, EntryIndex),
-        (home, generation): (RemotePartition, (Epoch, u64)),
+        storage: &S,
+        begins: EntryIndex,
+        home: RemotePartition,
+        generation: (Epoch, u64),
         segment: Segment,
     ) -> Result<ArchiveDone, String> {
         let range = (segment.first.max(begins), segment.last.next());
@@ -142,7 +144,7 @@ impl ArchiveClient {
         packer.start = Some(SegmentBound::first(&segment));
         packer.end = Some(SegmentBound::last(&segment));
         let mut uploaded = Vec::new();
-        let result = self.upload_rewritten((home, generation), packer, &mut uploaded).await;
+        let result = self.upload_rewritten(home, generation, packer, &mut uploaded).await;
         self.clean_up_on_error(home, result, uploaded).await.map(ArchiveDone::Compacted)
     }
 }

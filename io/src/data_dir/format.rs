@@ -84,7 +84,7 @@ impl<D: Disk> Directory<D> {
         run: u64,
     ) -> Result<Self, IdentityError> {
         let (identity, format, history) =
-            next_boot(disk.files(), name, (fresh, run), disk.keyring().is_some()).await?;
+            next_boot(disk.files(), name, fresh, run, disk.keyring().is_some()).await?;
         Ok(Self { disk, identity, history, format: format.max(D::FORMAT_MIN).into() })
     }
 

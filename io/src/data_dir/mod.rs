@@ -111,7 +111,7 @@ pub async fn enter<F: Files>(
     name: &Name,
     fresh: u128,
 ) -> Result<Identity, IdentityError> {
-    Ok(next_boot(files, name, (fresh, fresh as u64), false).await?.0)
+    Ok(next_boot(files, name, fresh, fresh as u64, false).await?.0)
 }
 
 /// Whether a node has ever started from the directory with a root key.
@@ -132,7 +132,8 @@ fn declares_encryption(content: &[u8]) -> bool {
 async fn next_boot<F: Files>(
     files: &F,
     name: &Name,
-    (fresh, run): (u128, u64),
+    fresh: u128,
+    run: u64,
     has_keys: bool,
 ) -> Result<(Identity, u32, BootHistory), IdentityError> {
     if let Some(why) = files.read(REFUSED_FILE).await? {

@@ -174,7 +174,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
             match effect {
                 ControlEffect::Propose(change) => self.raft.propose(change, false),
                 ControlEffect::Decide(change) => self.raft.propose(change, true),
-                ControlEffect::Send { to, run: boot, message } => self.send((to, boot), &message),
+                ControlEffect::Send { to, run: boot, message } => self.send(to, boot, &message),
                 ControlEffect::AskShards { asker, ask } => {
                     self.broadcast_to_shards(&ControlUpdate::LogEndsRequest { by: asker, ask });
                 }
@@ -218,7 +218,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
 
     /// Sends a message to another node's control state machine, or responds to its pending join
     /// request.
-    fn send(&mut self, (to, boot): (DiskId, Option<Boot>), message: &ControlMessage) {
+    fn send(&mut self, to: DiskId, boot: Option<Boot>, message: &ControlMessage) {
         if let ControlMessage::JoinAnswer { disk, answer, .. } = message
             && *disk == to
             && let Some(join) = self.pending_joins.remove(&to)

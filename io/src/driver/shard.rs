@@ -386,7 +386,7 @@ where
                     self.archive((cluster, partition), number, work);
                 }
                 ShardEffect::Recall { read, partition, home, segment, wanted } => {
-                    self.read_remote((read, partition), SegmentLocation { home, segment }, wanted);
+                    self.read_remote(read, partition, SegmentLocation { home, segment }, wanted);
                 }
                 ShardEffect::Erase { partition } => self.erased.push(partition),
                 ShardEffect::Send { to, message } => {
@@ -529,7 +529,8 @@ where
     /// Reads evicted messages from the object store.
     fn read_remote(
         &self,
-        (read, partition): (ReadId, PartitionId),
+        read: ReadId,
+        partition: PartitionId,
         place: SegmentLocation,
         wanted: RemoteRead,
     ) {

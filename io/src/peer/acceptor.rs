@@ -227,7 +227,7 @@ async fn serve_connection<S: Sockets>(
     let ended = tokio::select! {
         biased;
         _ = close_signal.wait_for(|close| *close) => CloseReason::Replaced,
-        ended = read_and_drain(hub, (&caller, serial), frames, &outbox) => ended,
+        ended = read_and_drain(hub, &caller, serial, frames, &outbox) => ended,
         ended = framed::write(&outbox, writer, settings, counters, should_send, pending()) => ended,
     };
     drop(guard);
@@ -264,7 +264,8 @@ fn on_handshake_failed<S: Sockets>(hub: &Hub<S>, from: SocketAddr, failed: &Hand
 /// Reads a dialer's frames until it drains the connection, or its key has been removed.
 async fn read_and_drain<S: Sockets, R: tokio::io::AsyncRead + Unpin>(
     hub: &Hub<S>,
-    (caller, serial): (&Caller, u64),
+    caller: &Caller,
+    serial: u64,
     mut frames: FrameReader<'_, R>,
     outbox: &Arc<Outbox>,
 ) -> CloseReason {

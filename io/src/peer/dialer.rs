@@ -200,8 +200,7 @@ async fn reconnect_loop<S: Sockets>(hub: &Arc<Hub<S>>, link: &Arc<Link>) {
             Ok((channel, dialed)) => {
                 failure_log.connected(link, &dialed.peer);
                 let connected_at = Instant::now();
-                let ended =
-                    run_connection(hub, link, channel, (&dialed, route), &mut identity).await;
+                let ended = run_connection(hub, link, channel, &dialed, route, &mut identity).await;
                 on_closed(hub, link, route, &ended);
                 match ended {
                     CloseReason::Idle
@@ -303,7 +302,8 @@ async fn run_connection<S: Sockets>(
     hub: &Arc<Hub<S>>,
     link: &Arc<Link>,
     Channel { stream: PeerStream { reader, mut writer }, binding }: Channel,
-    (Dialed { peer, keys: proved, .. }, route): (&Dialed, Route),
+    Dialed { peer, keys: proved, .. }: &Dialed,
+    route: Route,
     identity: &mut WatchReceiver<PeerIdentity>,
 ) -> CloseReason {
     let _guard = (hub.counters.outbound.increment_scoped(), hub.security.count(binding.is_some()));

@@ -129,7 +129,7 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
         let log = LogStore::new(&mut stored, disk.clone(), events.clone());
         let version = ChangeIndex(applied.view.log_index());
         let metadata =
-            MetadataStateMachine::new(applied, snapshot, decide, (disk.clone(), events.clone()));
+            MetadataStateMachine::new(applied, snapshot, decide, disk.clone(), events.clone());
         let status = WatchSender::new(RaftStatus { applied: version, ..RaftStatus::default() });
         let wait_reason = WatchSender::new(Some("the node has just started".to_owned()));
         let group = RaftHandle {

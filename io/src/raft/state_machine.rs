@@ -52,7 +52,8 @@ impl MetadataStateMachine {
         applied: AppliedState,
         snapshot: Option<StoredSnapshot>,
         decisions: mpsc::UnboundedSender<Decision>,
-        (writer, events): (MetadataWriter, EventReporter),
+        writer: MetadataWriter,
+        events: EventReporter,
     ) -> Self {
         let applied = Arc::new(Mutex::new(applied));
         let snapshot = Arc::new(Mutex::new(snapshot));

@@ -99,7 +99,7 @@ impl Work {
         let object = copier.write(manifest::seal(&manifest).await).await?;
         let all = manifest.objects().chain([&object]).cloned().collect();
         self.check_presence(copier, all).await?;
-        Ok(self.summarize((&snapshot, time), (&manifest, object), copier.uploaded()))
+        Ok(self.summarize(&snapshot, time, &manifest, object, copier.uploaded()))
     }
 
     /// Checks that the store has all objects, including those of earlier backups.
@@ -126,8 +126,10 @@ impl Work {
 
     fn summarize(
         &self,
-        (snapshot, time): (&Snapshot, WallTime),
-        (contents, manifest): (&Manifest, ObjectRef),
+        snapshot: &Snapshot,
+        time: WallTime,
+        contents: &Manifest,
+        manifest: ObjectRef,
         uploaded_bytes: u64,
     ) -> Summary {
         let view = &snapshot.view;

@@ -121,13 +121,13 @@ impl<'a> Copier<'a> {
         while let Some((segment, _)) = copy.holder_of(next) {
             next = segment.last.next();
         }
-        copy.chunks = self.reusable_chunks(partition, (next, last)).await?;
+        copy.chunks = self.reusable_chunks(partition, next, last).await?;
         copy.chunks.iter().for_each(|chunk| self.work.advance(chunk.segment.log_bytes));
         next = copy.chunks.last().map_or(next, |chunk| chunk.segment.last.next());
         let chunk_bytes = image.local_bytes().min(CHUNK_BYTES as u64);
         while next <= last {
             let _room = self.work.budget.reserve(chunk_bytes).await;
-            let chunk = self.copy_chunk(partition, (next, last)).await?;
+            let chunk = self.copy_chunk(partition, next, last).await?;
             self.work.advance(chunk.segment.log_bytes);
             next = chunk.segment.last.next();
             self.known().chunks.insert((partition.id, chunk.segment.first), chunk.clone());
@@ -190,7 +190,7 @@ impl<'a> Copier<'a> {
         let mut entries = Vec::<Record>::new();
         let mut next = segment.first;
         while next <= segment.last {
-            entries.extend(self.read(partition, (next, segment.last)).await.ok()?);
+            entries.extend(self.read(partition, next, segment.last).await.ok()?);
             next = entries.last()?.header().index.next();
         }
         let (rebuilt, object) = pack_entries(partition.id, &entries).await?;
@@ -201,9 +201,10 @@ impl<'a> Copier<'a> {
     async fn reusable_chunks(
         &self,
         partition: &Partition,
-        (first, last): (EntryIndex, EntryIndex),
+        first: EntryIndex,
+        last: EntryIndex,
     ) -> Result<Vec<Chunk>, Setback> {
-        let mut chunks = self.known().run(partition.id, (first, last));
+        let mut chunks = self.known().run(partition.id, first, last);
         chunks.pop_if(|it| {
             it.segment.log_bytes < Limit::BackupKeptChunkBytes.get(SMALL_CHUNK_BYTES)
                 && it.segment.last < last
@@ -211,7 +212,7 @@ impl<'a> Copier<'a> {
         let Some(newest) = chunks.last() else { return Ok(chunks) };
         // An unclean election or an unsafe recovery may have replaced the entries. If the last one
         // is the same, so are all before it (rule P2).
-        let entry = self.read(partition, (newest.segment.last, newest.segment.last)).await?;
+        let entry = self.read(partition, newest.segment.last, newest.segment.last).await?;
         if entry[0].checksum() != newest.last_checksum {
             self.known().forget_chunks(partition.id);
             chunks.clear();
@@ -222,7 +223,8 @@ impl<'a> Copier<'a> {
     async fn copy_chunk(
         &self,
         partition: &Partition,
-        (mut next, last): (EntryIndex, EntryIndex),
+        mut next: EntryIndex,
+        last: EntryIndex,
     ) -> Result<Chunk, Setback> {
         let mut entries = Vec::<Record>::new();
         let mut bytes = 0;
@@ -231,7 +233,7 @@ impl<'a> Copier<'a> {
             && (bytes < Limit::BackupChunkBytes.get(CHUNK_BYTES)
                 || entries.last().is_some_and(Record::is_continued))
         {
-            for entry in self.read(partition, (next, last)).await? {
+            for entry in self.read(partition, next, last).await? {
                 next = entry.header().index.next();
                 bytes = bytes + entry.len();
                 let is_end =
@@ -252,7 +254,8 @@ impl<'a> Copier<'a> {
     async fn read(
         &self,
         partition: &Partition,
-        (from, until): (EntryIndex, EntryIndex),
+        from: EntryIndex,
+        until: EntryIndex,
     ) -> Result<Vec<Record>, Setback> {
         let retry = |reason: &dyn std::fmt::Display| Setback::Retry(failure(partition, reason));
         let read = Command::Cut(CutCommand::ReadEntries { partition: partition.id, from, until });
@@ -287,7 +290,7 @@ impl Known {
     }
 
     /// Returns the consecutive chunks from the one that has `first`, as far as they end by `last`.
-    fn run(&self, id: PartitionId, (first, last): (EntryIndex, EntryIndex)) -> Vec<Chunk> {
+    fn run(&self, id: PartitionId, first: EntryIndex, last: EntryIndex) -> Vec<Chunk> {
         let mut run = Vec::new();
         let mut next = first;
         while let Some((_, chunk)) = self.chunks.range((id, EntryIndex(0))..=(id, next)).next_back()

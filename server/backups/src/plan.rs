@@ -81,7 +81,7 @@ impl Backups {
             all.split_at(all.partition_point(|it| until.is_none_or(|at| it.time <= at)));
         if let Some(newest) = earlier.last() {
             let backup = (newest, repository.contents(newest).await?.1);
-            self.choose_sources(&mut sources, (&backup, archive.as_ref()), topics, until).await?;
+            self.choose_sources(&mut sources, &backup, archive.as_ref(), topics, until).await?;
         }
         let is_archived =
             |name: &TopicName| archive.as_ref().is_some_and(|it| it.view.topics.contains_key(name));
@@ -135,7 +135,8 @@ impl Backups {
     async fn choose_sources(
         &self,
         sources: &mut RestoreSources,
-        ((backup, metadata), archive): (&(&Summary, View), Option<&Archive<'_>>),
+        (backup, metadata): &(&Summary, View),
+        archive: Option<&Archive<'_>>,
         named: &[TopicName],
         until: Option<WallTime>,
     ) -> Result<(), ServiceError> {

@@ -56,7 +56,7 @@ impl Work {
             true => self.restore_cluster(&source, plan).boxed().await?,
             false => self.restore_topics(&source, plan).boxed().await?,
         };
-        problems.extend(self.find_shortfalls((&source, &summary), plan, &before).boxed().await?);
+        problems.extend(self.find_shortfalls(&source, &summary, plan, &before).boxed().await?);
         Ok(problems)
     }
 
@@ -111,8 +111,7 @@ impl Work {
         for (name, target) in &plan.topics {
             if !source.view.topics.contains_key(name) {
                 problems.push(format!("the backup has no topic '{name}'"));
-            } else if view.topics.contains_key(target) && !source.is_restored(name, (&view, target))
-            {
+            } else if view.topics.contains_key(target) && !source.is_restored(name, &view, target) {
                 problems
                     .push(format!("topic '{target}' exists; delete it, or choose another name"));
             } else {
@@ -126,12 +125,12 @@ impl Work {
         let committed = self.committed_transactions(source, &all).await?;
         let mut loads = Vec::new();
         for (name, target) in wanted {
-            if let Err(error) = self.create_topic(source, (name, target), plan).await {
+            if let Err(error) = self.create_topic(source, name, target, plan).await {
                 problems.push(format!("topic '{target}' was not restored: {error}"));
                 continue;
             }
             let view = self.service.view();
-            let (resumed, taken) = source.subscriptions(name, (&view, target));
+            let (resumed, taken) = source.subscriptions(name, &view, target);
             problems.extend(taken.iter().map(|id| {
                 format!("{target}: subscription {id} was not restored because its name is in use")
             }));
@@ -181,7 +180,8 @@ impl Work {
     async fn create_topic(
         &self,
         source: &Source,
-        (name, target): (&TopicName, &TopicName),
+        name: &TopicName,
+        target: &TopicName,
         plan: &RestorePlan,
     ) -> Result<(), ServiceError> {
         let mut topic = ArchivedTopic::of(&source.view, &source.view.topics[name], Vec::new());
@@ -192,7 +192,7 @@ impl Work {
         }
         let origins = source.partitions(name).into_iter().map(|(old, _)| Some(source.origin(&old)));
         let request = topic.request_from(origins.collect());
-        let commit = self.commit(request, |view| source.is_restored(name, (view, target)));
+        let commit = self.commit(request, |view| source.is_restored(name, view, target));
         match &self.caller {
             Some(caller) => {
                 self.service.within_topic_quota(caller, vec![target.clone()], commit).await
@@ -272,11 +272,7 @@ impl Source {
     }
 
     /// Whether the topic `target` of this cluster is restored from the backup's topic `name`.
-    pub(crate) fn is_restored(
-        &self,
-        name: &TopicName,
-        (view, target): (&View, &TopicName),
-    ) -> bool {
+    pub(crate) fn is_restored(&self, name: &TopicName, view: &View, target: &TopicName) -> bool {
         let pair = self.view.partition_number(name, 0).zip(view.partition_number(target, 0));
         pair.is_some_and(|(old, new)| new.origin == Some(self.origin(old)))
     }
@@ -286,7 +282,8 @@ impl Source {
     fn subscriptions(
         &self,
         name: &TopicName,
-        (view, target): (&View, &TopicName),
+        view: &View,
+        target: &TopicName,
     ) -> (Vec<(SubscriptionId, ChangeIndex)>, Vec<SubscriptionId>) {
         let mut resumed = Vec::new();
         let mut taken = Vec::new();

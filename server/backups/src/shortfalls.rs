@@ -17,7 +17,8 @@ impl Work {
     /// that have changed since. Also describes the named topics that retention is about to empty.
     pub(crate) async fn find_shortfalls(
         &self,
-        (source, summary): (&Source, &Summary),
+        source: &Source,
+        summary: &Summary,
         plan: &RestorePlan,
         before: &View,
     ) -> Outcome {
@@ -28,7 +29,7 @@ impl Work {
         let named = plan.topics.iter().filter_map(|(name, new)| Some((summary.topic(name)?, new)));
         let all: Vec<_> = of_clients.map(|it| (it, &it.name)).chain(named).collect();
         for (topic, target) in all {
-            let is_restored = |view| source.is_restored(&topic.name, (view, target));
+            let is_restored = |view| source.is_restored(&topic.name, view, target);
             // A resumed operation has no caller.
             let is_repeat = self.caller.is_some()
                 && (is_restored(before) || is_whole && before.is_restored_from(&source.view));
@@ -40,7 +41,7 @@ impl Work {
                 is_repeat.then_some("was deleted after an earlier restore; restore it by name")
             } else if is_repeat && plan.retention.is_some_and(|wanted| wanted != retention) {
                 Some("was restored earlier, with another retention; delete it first")
-            } else if is_repeat && self.has_lost_messages(topic, (&view, target)).await? {
+            } else if is_repeat && self.has_lost_messages(topic, &view, target).await? {
                 Some("has lost messages since an earlier restore; delete it first")
             } else {
                 let is_expired = !is_whole && expiry.is_some_and(|at| at < self.service.now().0);
@@ -55,7 +56,8 @@ impl Work {
     async fn has_lost_messages(
         &self,
         topic: &TopicSummary,
-        (view, target): (&View, &TopicName),
+        view: &View,
+        target: &TopicName,
     ) -> Result<bool, ServiceError> {
         for (number, &(start, end)) in (0..).zip(&topic.offsets) {
             let Some(partition) = view.partition_number(target, number) else { continue };

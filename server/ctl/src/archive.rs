@@ -183,7 +183,7 @@ async fn restore_archive(
         return restore_access(client, archive, format).await;
     }
     let mut is_complete =
-        catalog || restore_topics(client, (archive, restored), arguments, format).await?;
+        catalog || restore_topics(client, archive, restored, arguments, format).await?;
     if catalog || !lost && topics.is_empty() && archive["has_catalog"] == true {
         is_complete &= restore_catalog(client, archive, until.as_deref(), format).await?;
     }
@@ -192,7 +192,8 @@ async fn restore_archive(
 
 async fn restore_topics(
     client: &RetryingClient,
-    (archive, restored): (&Value, &Value),
+    archive: &Value,
+    restored: &Value,
     arguments: &Arguments,
     format: Format,
 ) -> anyhow::Result<bool> {

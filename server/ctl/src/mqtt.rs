@@ -69,7 +69,7 @@ pub(crate) async fn mqtt(
 ) -> anyhow::Result<bool> {
     match command {
         Command::Sessions(range) => {
-            let sessions = range.read(client, ("sessions", "sessions"), None).await?;
+            let sessions = range.read(client, "sessions", "sessions", None).await?;
             let titles = ["CLIENT ID", "CONNECTED", "NODE", "EXPIRY", "QUEUED"];
             let fields = ["client_id", "connected", "node", "expiry", "queued"];
             print(sessions, titles, fields, format)?;
@@ -82,7 +82,7 @@ pub(crate) async fn mqtt(
             show::delete(client, &path, &format!("deleted session {client_id}"), format).await?;
         }
         Command::Retained { filter, range } => {
-            let messages = range.read(client, ("retained", "messages"), Some(&filter)).await?;
+            let messages = range.read(client, "retained", "messages", Some(&filter)).await?;
             messages.iter().for_each(warn_if_unmapped);
             let titles = ["NAME", "TOPIC", "QOS", "BYTES", "EXPIRES"];
             print(messages, titles, ["name", "topic", "qos", "bytes", "expires_at"], format)?;
@@ -106,7 +106,8 @@ impl Range {
     async fn read(
         self,
         client: &Client,
-        (resource, field): (&str, &str),
+        resource: &str,
+        field: &str,
         filter: Option<&str>,
     ) -> anyhow::Result<Vec<Value>> {
         let mut items = Vec::new();

@@ -68,7 +68,7 @@ pub(crate) async fn serve(State(service): State<Service>, request: Request) -> R
     if !matches!(class, Class::Probe | Class::Reflect) {
         observation.trace(grpc_service, &head.headers);
     }
-    let progress = begin(&service, (class, handler), &head, body);
+    let progress = begin(&service, class, handler, &head, body);
     let responses = match progress.with_context(observation.context.clone()).await {
         Ok(Progress::Answered(response)) => {
             observation.end(Code::Ok);
@@ -92,7 +92,8 @@ pub(crate) async fn serve(State(service): State<Service>, request: Request) -> R
 /// Admits a call, and completes it if it is unary.
 async fn begin(
     service: &Service,
-    (class, handler): (Class, Handler),
+    class: Class,
+    handler: Handler,
     head: &Parts,
     body: Body,
 ) -> CallResult<Progress> {

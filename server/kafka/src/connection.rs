@@ -243,7 +243,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         };
         let response = tokio::select! {
             biased;
-            parts = dispatch::handle(&ctx, (key, head, body), reader, &mut share) => Ok(parts?),
+            parts = dispatch::handle(&ctx, key, head, body, reader, &mut share) => Ok(parts?),
             () = sleep(REQUEST_WAIT_MAX), if !is_barrier => Err(Closed::Ended),
             () = shutdown => Err(Closed::Ended),
             () = self.permit.connection.closed() => Err(Closed::Ended),

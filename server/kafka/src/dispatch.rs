@@ -20,7 +20,9 @@ macro_rules! call {
 /// precede authentication are handled by the connection.
 pub(crate) async fn handle(
     ctx: &RequestContext<'_>,
-    (key, head, body): (ApiKey, &RequestHead, Bytes),
+    key: ApiKey,
+    head: &RequestHead,
+    body: Bytes,
     reader: fetch::Reader<'_>,
     share: &mut Option<share::ShareSession>,
 ) -> Result<Vec<Bytes>, CodecError> {

@@ -242,7 +242,7 @@ async fn commit_in_transaction(
     if ctx.version >= IMPLICIT_ADD_VERSION {
         let group = ctx.kafka.group_participant(ctx.caller, &request.group_id).await;
         let group = BTreeSet::from([group.map_err(|error| group_error(&error))?]);
-        add_implicitly(ctx, (&request.transactional_id, producer), group).await?;
+        add_implicitly(ctx, &request.transactional_id, producer, group).await?;
     }
     let mut offsets = BTreeMap::new();
     for topic in &request.topics {

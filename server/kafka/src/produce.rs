@@ -116,7 +116,7 @@ pub(crate) async fn submit(
     producers: &Producers,
 ) -> PendingProduce {
     let view = ctx.service.view();
-    let added = add_to_transaction(ctx, (&request, &view), producers).await;
+    let added = add_to_transaction(ctx, &request, &view, producers).await;
     let deadline = Instant::now() + duration(request.timeout_ms).min(WAIT_MAX);
     let acks = request.acks;
     let throttle = Duration::ZERO;
@@ -165,7 +165,8 @@ pub(crate) async fn submit(
 /// out those whose batches will be rejected.
 async fn add_to_transaction(
     ctx: &RequestContext<'_>,
-    (request, view): (&ProduceRequest, &View),
+    request: &ProduceRequest,
+    view: &View,
     producers: &Producers,
 ) -> Result<(), ResponseError> {
     let id = request.transactional_id.as_ref().filter(|_| ctx.version >= IMPLICIT_ADD_VERSION);
@@ -185,7 +186,7 @@ async fn add_to_transaction(
     if missing.is_empty() {
         return Ok(());
     }
-    let added = Box::pin(add_implicitly(ctx, (id, producer), missing.clone())).await;
+    let added = Box::pin(add_implicitly(ctx, id, producer, missing.clone())).await;
     // Producers do not expect the errors of a coordinator here.
     added.map_err(
         |error| if error.is_retriable() { ResponseError::NotEnoughReplicas } else { error },
@@ -299,7 +300,7 @@ impl Submitter<'_> {
                 code => Rejection::new(code, &error),
             }
         })?;
-        let records = kafka.new_records(target, (opened, sent_bytes), self.acks == -1);
+        let records = kafka.new_records(target, opened, sent_bytes, self.acks == -1);
         let footprint = records.footprint();
         if footprint > kafka.footprint_max() {
             let reason = format!("a decoded batch takes {footprint} bytes; raise --memory-limit");

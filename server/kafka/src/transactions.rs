@@ -83,7 +83,8 @@ pub(crate) async fn end_txn(ctx: &RequestContext<'_>, request: EndTxnRequest) ->
 /// Adds participants for a producer that writes to them without doing so itself (KIP-890).
 pub(crate) async fn add_implicitly(
     ctx: &RequestContext<'_>,
-    (id, producer): (&str, KafkaProducer),
+    id: &str,
+    producer: KafkaProducer,
     participants: BTreeSet<Participant>,
 ) -> Result<(), ResponseError> {
     let reply = ctx.kafka.add_to_transaction(authorize(ctx, id)?, producer, participants).await;
@@ -178,8 +179,7 @@ async fn end_transaction(
     let id = authorize(ctx, request.transactional_id.as_str())?;
     let producer = parse_producer(request.producer_id, request.producer_epoch)?;
     let outcome = if request.committed { Outcome::Commit } else { Outcome::Abort };
-    match ctx.kafka.end_transaction(id, (producer, outcome), ctx.version >= END_EPOCH_VERSION).await
-    {
+    match ctx.kafka.end_transaction(id, producer, outcome, ctx.version >= END_EPOCH_VERSION).await {
         Ok(TransactionReply::Producer(next)) => Ok(Some(next)),
         reply => completion(ctx, reply).map(|()| None),
     }

@@ -180,7 +180,7 @@ async fn store(
     }
     let records = page.entries.iter().map(|entry| Record::open(page.partition, entry.clone()));
     let Ok(records) = records.collect::<Result<Vec<_>, _>>() else { return Some((index, None)) };
-    let commands = match plan(worker, partition, from, (&page, &records)) {
+    let commands = match plan(worker, partition, from, &page, &records) {
         Ok(commands) => commands,
         Err(failure) => {
             if let Some(reason) = failure {
@@ -219,7 +219,8 @@ fn plan(
     worker: &Worker,
     partition: &Followed,
     from: Offset,
-    (page, records): (&SourcePage, &[Record]),
+    page: &SourcePage,
+    records: &[Record],
 ) -> Result<Vec<MirrorCommand>, Option<String>> {
     let number = partition.number;
     if page.partition != partition.source {

@@ -167,7 +167,7 @@ impl Mirrors {
         let mut links = mirror.links(&view);
         let promotion = Promotion::of(&mirror, &links);
         links.retain(|link| view.topics.contains_key(&link.topic));
-        let describe = |link| self.topic_info(&view, (&mirror, link), &latest);
+        let describe = |link| self.topic_info(&view, &mirror, link, &latest);
         let topics: Vec<TopicInfo> = join_all(links.into_iter().map(describe)).await;
         let failed =
             topics.iter().find_map(|one| Some(format!("{}: {}", one.topic, one.failure.as_ref()?)));
@@ -209,7 +209,8 @@ impl Mirrors {
     async fn topic_info(
         &self,
         view: &View,
-        (mirror, link): (&Mirror, TopicLink),
+        mirror: &Mirror,
+        link: TopicLink,
         latest: &Latest,
     ) -> TopicInfo {
         let TopicLink { topic, failure, promoted, .. } = link;

@@ -110,7 +110,7 @@ impl Watcher {
             stats.retain(|_, one| one.serving);
             let topics = self.topics.check(now, &view, &stats);
             let stalled = self.consumers.check(now, &view, &stats);
-            let behind = self.readers.check((now, time), &view, &stats, &readers);
+            let behind = self.readers.check(now, time, &view, &stats, &readers);
             (self, topics, (stalled, behind), (view, stats))
         };
         let (mut watcher, (mut all, skewed), (stalled, behind), (view, stats)) =
@@ -126,7 +126,7 @@ impl Watcher {
         all.extend(hot.into_iter().chain(stalled).chain(behind));
         let reporters: Vec<DiskId> = reports.iter().map(|(disk, _)| *disk).collect();
         all.extend(reports.into_iter().flat_map(|(_, one)| one.warnings));
-        watcher.hold(now, (&*view, &stats, &reporters[..]), earlier, &mut all);
+        watcher.hold(now, &*view, &stats, &reporters[..], earlier, &mut all);
         let report = Report::new(all, earlier);
         let report = Report { is_partial: is_partial || report.is_partial, watched, ..report };
         service.offer_warnings(Scope::Cluster, wire::encode(&report));
@@ -138,7 +138,9 @@ impl Watcher {
     fn hold(
         &mut self,
         now: Duration,
-        (view, stats, reporters): (&View, &StatsByPartition, &[DiskId]),
+        view: &View,
+        stats: &StatsByPartition,
+        reporters: &[DiskId],
         earlier: &Report,
         all: &mut Vec<Warning>,
     ) {

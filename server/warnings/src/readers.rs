@@ -51,7 +51,8 @@ impl Readers {
     /// Records the positions that are known, and returns the warnings of all.
     pub(crate) fn check(
         &mut self,
-        (now, time): (Duration, WallTime),
+        now: Duration,
+        time: WallTime,
         view: &View,
         stats: &StatsByPartition,
         readers: &[Reader],

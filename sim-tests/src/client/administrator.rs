@@ -70,7 +70,7 @@ pub(crate) async fn run_admin(ctx: ClientContext, plan: AdminPlan, topics: u32, 
 async fn purge(ctx: &ClientContext, http: &mut HttpClient, topic: u32, rng: &mut SimRng) {
     let (response, asked) = fetch(ctx, http, topic, "max=1", REQUEST_TIMEOUT).await;
     let Some(body) = response.ok() else { return };
-    let page = observe_page(ctx, (topic, None), body, asked);
+    let page = observe_page(ctx, topic, None, body, asked);
     let before = page.start + rng.range(0, (page.end - page.start.min(page.end)) / 2);
     // From now on the messages may be gone, regardless of the response.
     let asked = Offset(before);

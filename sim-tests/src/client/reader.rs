@@ -39,7 +39,7 @@ async fn by_offset(ctx: &ClientContext, http: &mut HttpClient, topic: u32, rng: 
     let query = format!("offset={from}&max={max}&wait={wait}");
     let (response, window) = fetch(ctx, http, topic, &query, REQUEST_TIMEOUT).await;
     if let Some(body) = response.ok() {
-        observe_page(ctx, (topic, Some(from)), body, window);
+        observe_page(ctx, topic, Some(from), body, window);
     } else if matches!(response, HttpResult::NoResponse) && rng.percent(20) {
         await_restart(ctx, http).await;
     }
@@ -54,7 +54,7 @@ async fn await_restart(ctx: &ClientContext, http: &mut HttpClient) {
         found.map(|(id, message)| (id.clone(), message.topic))
     };
     let Some((id, topic)) = newest else { return };
-    while ctx.phase() == RunPhase::Chaos && !look_up(ctx, http, (&id, topic)).await {
+    while ctx.phase() == RunPhase::Chaos && !look_up(ctx, http, &id, topic).await {
         tokio::time::sleep(RESTART_POLL).await;
     }
 }
@@ -66,7 +66,7 @@ async fn by_time(ctx: &ClientContext, http: &mut HttpClient, topic: u32, rng: &m
     let query = format!("at={at}&max=10");
     let (response, window) = fetch(ctx, http, topic, &query, REQUEST_TIMEOUT).await;
     let Some(body) = response.ok() else { return };
-    let page = observe_page(ctx, (topic, None), body, window);
+    let page = observe_page(ctx, topic, None, body, window);
     let mut history = ctx.history();
     let start = Offset(page.start);
     let found = Offset(page.from);
@@ -84,11 +84,11 @@ async fn by_id(ctx: &ClientContext, http: &mut HttpClient, rng: &mut SimRng) {
         found.map(|(id, message)| (id.clone(), message.topic))
     };
     let Some((id, topic)) = candidate else { return };
-    look_up(ctx, http, (&id, topic)).await;
+    look_up(ctx, http, &id, topic).await;
 }
 
 /// Checks the lookup of a stored message. Returns whether the node has answered.
-async fn look_up(ctx: &ClientContext, http: &mut HttpClient, (id, topic): (&str, u32)) -> bool {
+async fn look_up(ctx: &ClientContext, http: &mut HttpClient, id: &str, topic: u32) -> bool {
     let (response, window) = fetch(ctx, http, topic, &format!("id={id}"), REQUEST_TIMEOUT).await;
     match &response {
         HttpResult::Response(404, _) => {
@@ -126,7 +126,8 @@ pub(super) async fn fetch(
 /// first message.
 pub(super) fn observe_page(
     ctx: &ClientContext,
-    (topic, from): (u32, Option<u64>),
+    topic: u32,
+    from: Option<u64>,
     body: &Value,
     window: RequestWindow,
 ) -> FetchPage {

@@ -68,7 +68,7 @@ pub(crate) async fn read_back(ctx: &ClientContext, topic: u32) -> ReadBack {
             }
             return back;
         };
-        let page = observe_page(ctx, (topic, Some(from)), body, window);
+        let page = observe_page(ctx, topic, Some(from), body, window);
         back.messages.extend(page.messages);
         back.start = Offset(page.start);
         back.at_ms = window.to_ms;
@@ -99,7 +99,7 @@ pub(crate) async fn refresh_start_offset(ctx: &ClientContext, topic: u32) {
     let mut http = HttpClient::default();
     let (response, window) = fetch(ctx, &mut http, topic, "max=1", HEALED_TIMEOUT).await;
     if let Some(body) = response.ok() {
-        observe_page(ctx, (topic, None), body, window);
+        observe_page(ctx, topic, None, body, window);
     }
 }
 

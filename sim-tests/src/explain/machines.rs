@@ -26,7 +26,8 @@ pub(crate) fn record_shard_input(timeline: &Timeline, at: (Lane, ShardId), input
 /// Records a shard's effects.
 pub(crate) fn record_shard_effects(
     timeline: &Timeline,
-    (lane, shard): (Lane, ShardId),
+    lane: Lane,
+    shard: ShardId,
     effects: &[ShardEffect],
 ) {
     for effect in effects {
@@ -35,10 +36,10 @@ pub(crate) fn record_shard_effects(
             (requests.on_shard_effect(shard, effect), requests.cluster(), data.flights.len())
         });
         let Some((subject, cluster, flights)) = before else { return };
-        record_effect(timeline, (lane, shard), effect, &subject);
+        record_effect(timeline, lane, shard, effect, &subject);
         timeline.with_data(|data, _| {
             let flight = (data.flights.len() > flights).then_some(flights);
-            data.paths.on_effect((Place { lane, flight }, cluster), effect, &subject);
+            data.paths.on_effect(Place { lane, flight }, cluster, effect, &subject);
         });
     }
 }
@@ -105,7 +106,8 @@ fn record_input(
 
 fn record_effect(
     timeline: &Timeline,
-    (at, shard): (Lane, ShardId),
+    at: Lane,
+    shard: ShardId,
     effect: &ShardEffect,
     subject: &Subject,
 ) {
@@ -128,7 +130,7 @@ fn record_effect(
         }
         ShardEffect::Answer { id, answer } => {
             let text = || subject.describe(&answer.response);
-            timeline.on_response((at, (shard, *id)), subject.partition(), answer, text);
+            timeline.on_response(at, (shard, *id), subject.partition(), answer, text);
         }
         ShardEffect::Reply { response: Response::Described(_), .. } => {}
         ShardEffect::Reply { id, response } => {

@@ -238,7 +238,8 @@ impl Timeline {
     /// Records the sending of the response to a peer request.
     fn on_response(
         &self,
-        (at, id): (Lane, (ShardId, RequestId)),
+        at: Lane,
+        id: (ShardId, RequestId),
         partition: Option<PartitionId>,
         response: &impl Hash,
         text: impl FnOnce() -> String,

@@ -107,7 +107,8 @@ impl Paths {
 
     pub(super) fn on_effect(
         &mut self,
-        (at, cluster): (Place, Option<ClusterId>),
+        at: Place,
+        cluster: Option<ClusterId>,
         effect: &ShardEffect,
         subject: &Subject,
     ) {
@@ -296,7 +297,7 @@ mod tests {
         let records = vec![Record::seal(PARTITION, header, &body)];
         let batch = WriteBatch { number: 7, records, cut_after, ..WriteBatch::of(PARTITION) };
         let at = Place { lane: Lane::Machine(machine), flight: None };
-        paths.on_effect((at, None), &ShardEffect::Store(batch), &Subject::default());
+        paths.on_effect(at, None, &ShardEffect::Store(batch), &Subject::default());
     }
 
     fn texts<'a>(paths: &'a Paths, name: &str) -> Vec<&'a str> {

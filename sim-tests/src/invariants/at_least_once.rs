@@ -25,7 +25,7 @@ pub(crate) fn check_subscriptions(
             for seen in
                 read.messages.iter().filter(|seen| blocked.is_none_or(|at| seen.offset < at))
             {
-                check_message(history, (name, subscription), seen, now_ms, findings);
+                check_message(history, name, subscription, seen, now_ms, findings);
             }
         }
     }
@@ -48,7 +48,8 @@ fn first_blocked(history: &History, topic: u32, read: &ReadBack) -> Option<Offse
 
 fn check_message(
     history: &History,
-    (name, subscription): (&str, &SubscriptionRecord),
+    name: &str,
+    subscription: &SubscriptionRecord,
     seen: &ObservedMessage,
     now_ms: u64,
     findings: &Findings,

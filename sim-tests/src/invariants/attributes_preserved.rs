@@ -16,7 +16,8 @@ const LOG_AHEAD_MS_MAX: u64 = 60_000;
 /// difference between the clocks of the run.
 pub(crate) fn check_attributes(
     published: &PublishRequest,
-    (header, envelope): (&Header, &Envelope),
+    header: &Header,
+    envelope: &Envelope,
     skew_ms: u64,
     findings: &Findings,
 ) {
@@ -102,7 +103,7 @@ mod tests {
         let check = |timing, envelope: &Envelope| {
             let plain = *sealed(1, 1, 0, published.draft.clone()).header();
             let header = Header { time: WallTime(100), timing, ..plain };
-            violations_of(|findings| check_attributes(&published, (&header, envelope), 0, findings))
+            violations_of(|findings| check_attributes(&published, &header, envelope, 0, findings))
         };
         let right =
             Timing { due: WallTime(120), expires: Some(WallTime(150)), priority: Priority::MAX };

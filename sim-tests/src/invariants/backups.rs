@@ -23,7 +23,8 @@ impl Chain {
 /// Checks that a backup has all that was acknowledged before it began.
 pub(crate) fn check_holds<T: Ord + std::fmt::Debug>(
     what: &str,
-    (due, restored): (&BTreeSet<T>, &BTreeSet<T>),
+    due: &BTreeSet<T>,
+    restored: &BTreeSet<T>,
     findings: &Findings,
 ) {
     if let Some(lost) = due.difference(restored).next() {
@@ -52,8 +53,8 @@ mod tests {
     #[test]
     fn backup_may_have_more_than_is_due_but_not_less() {
         let [few, many] = [BTreeSet::from([1]), BTreeSet::from([1, 2])];
-        assert_eq!(violations_of(|findings| check_holds("it", (&few, &many), findings)), HOLDS);
-        let lost = violations_of(|findings| check_holds("it", (&many, &few), findings));
+        assert_eq!(violations_of(|findings| check_holds("it", &few, &many, findings)), HOLDS);
+        let lost = violations_of(|findings| check_holds("it", &many, &few, findings));
         assert_eq!(lost, ["BackupHoldsAcknowledged"]);
     }
 }

@@ -83,7 +83,8 @@ impl PublishHistory {
     pub(crate) fn check_reads_agree(
         &self,
         topic: &TopicName,
-        (before, after): (&OffsetsById, &OffsetsById),
+        before: &OffsetsById,
+        after: &OffsetsById,
         findings: &Findings,
     ) {
         let first = self.first_kept(topic, after);
@@ -99,7 +100,8 @@ impl PublishHistory {
     pub(crate) fn compare(
         &self,
         found: &ByPartition<OffsetsById>,
-        (trusted, gone): (&ByPartition<Duration>, &BTreeSet<TopicName>),
+        trusted: &ByPartition<Duration>,
+        gone: &BTreeSet<TopicName>,
         findings: &Findings,
     ) -> MessageOutcomes {
         let mut outcomes = MessageOutcomes::default();
@@ -250,7 +252,7 @@ mod tests {
     ) -> Vec<&'static str> {
         let found = [((topic(), 0), letters(back))].into();
         let trusted = trusted.map(|at| ((topic(), 0), at)).into_iter().collect();
-        violations_of(|findings| sent.compare(&found, (&trusted, &BTreeSet::new()), findings))
+        violations_of(|findings| sent.compare(&found, &trusted, &BTreeSet::new(), findings))
     }
 
     #[test]
@@ -317,7 +319,7 @@ mod tests {
         let none = BTreeMap::new();
         sent.on_read((&topic(), 0), letters("a"), &Findings::default());
         let violations =
-            |gone| violations_of(|all| sent.compare(&none, (&BTreeMap::new(), &gone), all));
+            |gone| violations_of(|all| sent.compare(&none, &BTreeMap::new(), &gone, all));
         assert_eq!(violations([topic()].into()), HOLDS);
         assert_eq!(violations(BTreeSet::new()), ["NothingAckedIsLost", "NothingObservedIsLost"]);
     }
@@ -327,7 +329,7 @@ mod tests {
         let trimmed = PublishHistory { trimmed: [topic()].into(), ..PublishHistory::default() };
         let violations = |sent: &PublishHistory, after| {
             violations_of(|all| {
-                sent.check_reads_agree(&topic(), (&letters("ab"), &letters(after)), all)
+                sent.check_reads_agree(&topic(), &letters("ab"), &letters(after), all)
             })
         };
         assert_eq!([violations(&sent(""), "ab"), violations(&trimmed, ".b")], [HOLDS; 2]);

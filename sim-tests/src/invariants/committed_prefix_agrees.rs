@@ -20,7 +20,8 @@ impl CommittedPrefixAgrees {
     pub(crate) fn on_applied(
         &mut self,
         machine: usize,
-        (partition, commit): (PartitionId, EntryIndex),
+        partition: PartitionId,
+        commit: EntryIndex,
         chain: u64,
         findings: &Findings,
     ) {
@@ -50,7 +51,7 @@ mod tests {
         let mut prefixes = CommittedPrefixAgrees::default();
         let mut applied = |machine, commit, chain| {
             violations_of(|findings| {
-                prefixes.on_applied(machine, (P, EntryIndex(commit)), chain, findings)
+                prefixes.on_applied(machine, P, EntryIndex(commit), chain, findings)
             })
         };
         assert_eq!([applied(0, 5, 0xa), applied(1, 4, 0xb), applied(1, 5, 0xa)], [HOLDS; 3]);

@@ -184,14 +184,14 @@ impl MirrorHistory {
         let latest = WallTime(page.received_at.0 + CLOCK_TOLERANCE_MS);
         for (at, id) in self.source_ids.range(covered) {
             let is_served = page.records.iter().any(|one| one.header().offset.0 == at.1);
-            if !is_served && !self.may_be_gone((at, id), latest) {
+            if !is_served && !self.may_be_gone(at, id, latest) {
                 let detail = format!("the target skips {id} at {}", wording::topic_position(*at));
                 findings.violated("MirrorIsPrefix", detail);
             }
         }
     }
 
-    fn may_be_gone(&self, (at, id): (&Position, &String), now: WallTime) -> bool {
+    fn may_be_gone(&self, at: &Position, id: &String, now: WallTime) -> bool {
         let Some(attempt) = self.attempts.get(id) else { return false };
         match attempt.fate {
             Fate::Lasts | Fate::Aborted => false,

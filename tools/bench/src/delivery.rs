@@ -37,7 +37,7 @@ impl Subscribers {
     }
 
     /// Records the scheduled send time of a request.
-    pub(crate) fn expect(&self, (writer, number): (usize, usize), due_at: Instant) {
+    pub(crate) fn expect(&self, writer: usize, number: usize, due_at: Instant) {
         let mut due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
         due.insert(format!("{writer}-{number}"), due_at);
     }

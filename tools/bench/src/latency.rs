@@ -134,7 +134,7 @@ pub(crate) async fn open_loop<S: System>(
                 }
                 let due_at = started + interval.mul_f64(sequence as f64);
                 if let Some(subscribers) = &subscribers {
-                    subscribers.expect((load.first + writer, number), due_at);
+                    subscribers.expect(load.first + writer, number, due_at);
                 }
                 client.exchange().await?;
                 latencies.record(due_at.elapsed().as_micros() as u64)?;

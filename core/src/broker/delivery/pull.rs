@@ -60,7 +60,7 @@ impl Deliveries {
             return None;
         }
         let log = LogIndex { end, delayed: self.delays.offsets(), priorities: &self.priorities };
-        let ranges = subscriber.reserve(log, (count_max, origin), now);
+        let ranges = subscriber.reserve(log, count_max, origin, now);
         self.touched.insert(id.clone());
         subscriber.read_ahead(is_read_ahead.then_some(ranges.first()?.from));
         let deadline = now + subscriber.ack_wait();

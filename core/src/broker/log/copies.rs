@@ -67,7 +67,7 @@ impl Replica {
                 Copied::Message(body) => body,
                 Copied::Pack(pack) => {
                     next = Offset(next.0 + u64::from(pack.count()));
-                    records.push(self.append_copied_pack(pack, (first.timing, time)));
+                    records.push(self.append_copied_pack(pack, first.timing, time));
                     continue;
                 }
             };
@@ -80,7 +80,7 @@ impl Replica {
                 run.push(detached(body));
                 next = next.next();
             }
-            match self.append_packed_copies(&run, packing, (first.timing, time)) {
+            match self.append_packed_copies(&run, packing, first.timing, time) {
                 Some(pack) => records.push(pack),
                 None => records.extend(
                     run.into_iter()
@@ -104,7 +104,7 @@ impl Replica {
         let time = WallTime(0);
         if gap > 1 && packing.is_on() {
             let pack = Pack::of_lost(gap.min(PACK_MESSAGES_MAX) as u32);
-            return self.append_copied_pack(pack, (timing, time));
+            return self.append_copied_pack(pack, timing, time);
         }
         let body = Body::Extended(ExtendedMessage::default(), BatchPosition::Last(None));
         self.append_copy((body, None), timing, time, buffer)

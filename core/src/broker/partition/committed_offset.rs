@@ -15,7 +15,8 @@ impl Partition {
     pub(super) fn record_offset(
         &mut self,
         command: &CursorCommand,
-        (stamp, commit): (CommitStamp, Option<CommittedOffset>),
+        stamp: CommitStamp,
+        commit: Option<CommittedOffset>,
         ctx: &mut Context<'_>,
     ) -> Result<bool, Refused> {
         let id = &command.subscription;

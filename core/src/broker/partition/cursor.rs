@@ -261,7 +261,7 @@ impl Partition {
             | CursorAction::ReadAcks => Ok(false),
             CursorAction::Acknowledge(ref ranges) => self.acknowledge_ranges(id, ranges, ctx),
             CursorAction::RecordOffset(stamp, ref commit) => {
-                self.record_offset(command, (stamp, commit.clone()), ctx)
+                self.record_offset(command, stamp, commit.clone(), ctx)
             }
             CursorAction::Commit { offset, generation, member } => {
                 self.check_committer(id, generation, member).map_err(Refused::Group)?;
@@ -281,7 +281,7 @@ impl Partition {
                 Err(Refused::Group(GroupError::NotAGroup(id.clone())))
             }
             CursorAction::Assign { generation, owner, handoff } => {
-                self.assign(id, (generation, owner), handoff, ctx)
+                self.assign(id, generation, owner, handoff, ctx)
             }
         }
     }
@@ -355,7 +355,8 @@ impl Partition {
     fn assign(
         &mut self,
         id: &SubscriptionId,
-        (generation, target): (Generation, Option<MemberId>),
+        generation: Generation,
+        target: Option<MemberId>,
         handoff: Handoff,
         ctx: &mut Context<'_>,
     ) -> Result<bool, Refused> {

@@ -47,7 +47,7 @@ impl Partition {
         }
         let result = match command {
             CutCommand::Hold { cut, lapses } => self.hold(cut, lapses, ctx).map(CutResponse::Held),
-            CutCommand::Release { cut, point } => return self.release(reply, (cut, point), ctx),
+            CutCommand::Release { cut, point } => return self.release(reply, cut, point, ctx),
             CutCommand::ReadState { cut, at } => self.read_state(cut, at),
             CutCommand::ReadEntries { partition, .. } if partition != self.view.id => Err(broken()),
             CutCommand::ReadEntries { from, until, .. } => {
@@ -100,7 +100,8 @@ impl Partition {
 
     pub(super) fn on_cut_entries_read(
         &mut self,
-        (reply, wanted): (ReplyTo, RangeInclusive<EntryIndex>),
+        reply: ReplyTo,
+        wanted: RangeInclusive<EntryIndex>,
         result: Result<Vec<Record>, ReadFailure>,
         ctx: &mut Context<'_>,
     ) {
@@ -148,7 +149,7 @@ impl Partition {
         Ok(point)
     }
 
-    fn release(&mut self, reply: ReplyTo, (id, point): (CutId, CutPoint), ctx: &mut Context<'_>) {
+    fn release(&mut self, reply: ReplyTo, id: CutId, point: CutPoint, ctx: &mut Context<'_>) {
         let Some(held) = self.cut.as_mut().filter(|held| (held.id, held.point) == (id, point))
         else {
             return ctx.refuse(reply, broken());

@@ -23,7 +23,8 @@ impl Partition {
     pub(in crate::broker) fn fetch_at_replica(
         &mut self,
         reply: ReplyTo,
-        (from, count_max): (Offset, usize),
+        from: Offset,
+        count_max: usize,
         wait: Duration,
         ctx: &mut Context<'_>,
     ) {

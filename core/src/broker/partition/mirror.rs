@@ -20,7 +20,7 @@ impl Partition {
     ) {
         let outcome = self.check_leading().and_then(|()| match command {
             MirrorCommand::Copy(copy) => self.copy(reply, &copy, ctx),
-            MirrorCommand::Skip { token, from, to } => self.skip(reply, token, (from, to), ctx),
+            MirrorCommand::Skip { token, from, to } => self.skip(reply, token, from, to, ctx),
             MirrorCommand::End => self.report_end(reply, ctx),
         });
         if let Err(refused) = outcome {
@@ -72,7 +72,8 @@ impl Partition {
         &mut self,
         reply: ReplyTo,
         token: u64,
-        (from, to): (Offset, Offset),
+        from: Offset,
+        to: Offset,
         ctx: &mut Context<'_>,
     ) -> Result<(), Refused> {
         self.check_mirror(token, from, ctx)?;

@@ -107,7 +107,7 @@ impl Partition {
             messages.iter().map(|(_, one)| one.draft.envelope.id.hash()).collect();
         self.replica.state.dedup.prefetch(ids.iter().copied());
         for ((reply, submission), id) in messages.into_iter().zip(ids) {
-            match self.accept(reply, (submission, id), filter.as_ref(), &mut accepted, ctx) {
+            match self.accept(reply, submission, id, filter.as_ref(), &mut accepted, ctx) {
                 Ok(()) => {}
                 Err(refused @ Refused::OffsetMoved { expected, end }) if expected > end => {
                     self.respond_fenced(reply, Response::Refused(refused), ctx);
@@ -136,7 +136,8 @@ impl Partition {
     fn accept(
         &mut self,
         reply: ReplyTo,
-        (submission, id): (PublishRequest, IdHash),
+        submission: PublishRequest,
+        id: IdHash,
         filter: Option<&SlotFilter>,
         accepted: &mut Accepted,
         ctx: &mut Context<'_>,

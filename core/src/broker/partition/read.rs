@@ -391,7 +391,7 @@ impl Partition {
             return self.on_entries_read((to, from), result, ctx);
         }
         if let ReadPurpose::Backup(reply, wanted) = purpose {
-            return self.on_cut_entries_read((reply, wanted), result, ctx);
+            return self.on_cut_entries_read(reply, wanted, result, ctx);
         }
         if let ReadPurpose::Ahead(stream) = purpose {
             return ctx.resources.read_ahead.on_read_done(stream, result.unwrap_or_default());
@@ -422,7 +422,7 @@ impl Partition {
         {
             self.read_ahead(&records, ctx);
         }
-        self.use_records(purpose, records, (is_remote, is_sparse), ctx);
+        self.use_records(purpose, records, is_remote, is_sparse, ctx);
     }
 
     /// Continues the work that a successful read was started for.
@@ -430,7 +430,8 @@ impl Partition {
         &mut self,
         purpose: ReadPurpose,
         records: Vec<Record>,
-        (is_remote, is_sparse): (bool, bool),
+        is_remote: bool,
+        is_sparse: bool,
         ctx: &mut Context<'_>,
     ) {
         match purpose {

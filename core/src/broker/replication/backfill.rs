@@ -179,7 +179,8 @@ impl Replication {
     pub(super) fn on_backfill_request(
         &mut self,
         to: DiskId,
-        (from, bytes_max): (EntryIndex, u32),
+        from: EntryIndex,
+        bytes_max: u32,
         ctx: &mut ReplicationContext<'_>,
     ) {
         let partition = self.id;
@@ -257,7 +258,8 @@ impl Replication {
     pub(super) fn on_backfill_response(
         &mut self,
         source: DiskId,
-        (from, records): (EntryIndex, Vec<Bytes>),
+        from: EntryIndex,
+        records: Vec<Bytes>,
         ctx: &mut ReplicationContext<'_>,
     ) {
         if self.fetcher.requested != Some(from) {

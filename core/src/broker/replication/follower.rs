@@ -66,7 +66,8 @@ impl Follower {
 
 /// Builds the response to a `Match` request.
 pub(super) fn match_response(
-    (epoch, round): (Epoch, u64),
+    epoch: Epoch,
+    round: u64,
     matched: MatchOutcome,
     replica: &Replica,
 ) -> ReplicaMessage {
@@ -107,7 +108,8 @@ impl Replication {
     fn follower_in(
         &mut self,
         leader: DiskId,
-        (epoch, round): (Epoch, u64),
+        epoch: Epoch,
+        round: u64,
     ) -> Option<Option<&mut Follower>> {
         match &mut self.role {
             ReplicationRole::Follower(follower)
@@ -125,7 +127,8 @@ impl Replication {
     pub(super) fn on_match(
         &mut self,
         leader: DiskId,
-        (epoch, round): (Epoch, u64),
+        epoch: Epoch,
+        round: u64,
         starts: &[(Epoch, EntryIndex)],
         ctx: &mut ReplicationContext<'_>,
     ) {
@@ -139,10 +142,10 @@ impl Replication {
         let partition = self.id;
         let is_overruled = self.is_overruled(ctx);
         let mut send = |matched| {
-            let message = match_response((epoch, round), matched, ctx.replica);
+            let message = match_response(epoch, round, matched, ctx.replica);
             ctx.duties.push(Action::Send { partition, to: leader, message });
         };
-        match self.follower_in(leader, (epoch, round)) {
+        match self.follower_in(leader, epoch, round) {
             // The request belongs to an earlier round.
             Some(None) => return,
             // Respond to a repeated request with the current state; never truncate twice.
@@ -177,11 +180,11 @@ impl Replication {
             Divergence::Unknown => {
                 send(MatchOutcome::Forgotten);
                 rare_branch("follower-diverged", Some(partition));
-                self.follow(leader, (epoch, round), FollowerStage::Diverged, ctx);
+                self.follow(leader, epoch, round, FollowerStage::Diverged, ctx);
             }
             Divergence::After(at) if at < commit => {
                 send(MatchOutcome::Ahead { commit });
-                self.follow(leader, (epoch, round), FollowerStage::Ahead, ctx);
+                self.follow(leader, epoch, round, FollowerStage::Ahead, ctx);
                 if self.is_in_isr(ctx) {
                     // This log is verified up to its commit index, so the leader's is at fault.
                     let report = ReplicaReport::Damaged { partition, epoch, member: leader };
@@ -197,7 +200,7 @@ impl Replication {
                 let batch =
                     WriteBatch { accepted: Some(epoch), cut_after, ..WriteBatch::of(partition) };
                 let number = self.write(batch, Vec::new(), ctx);
-                self.follow(leader, (epoch, round), FollowerStage::Truncating(number), ctx);
+                self.follow(leader, epoch, round, FollowerStage::Truncating(number), ctx);
             }
         }
         self.keep_leader_starts(starts, ctx);
@@ -228,7 +231,8 @@ impl Replication {
     fn follow(
         &mut self,
         leader: DiskId,
-        (epoch, round): (Epoch, u64),
+        epoch: Epoch,
+        round: u64,
         stage: FollowerStage,
         ctx: &mut ReplicationContext<'_>,
     ) {
@@ -260,7 +264,7 @@ impl Replication {
         let is_in_isr = self.is_in_isr(ctx);
         let is_overruled = self.is_overruled(ctx);
         let mut send = |message| ctx.duties.push(Action::Send { partition, to: from, message });
-        let follower = match self.follower_in(from, (epoch, round)) {
+        let follower = match self.follower_in(from, epoch, round) {
             Some(Some(follower)) => follower,
             Some(None) => return,
             None => return send(ReplicaMessage::Unmatched { epoch, round }),
@@ -292,7 +296,7 @@ impl Replication {
             }
             FollowerStage::Reconciled => {
                 let matched = MatchOutcome::At(ctx.replica.persisted());
-                send(match_response((epoch, round), matched, ctx.replica));
+                send(match_response(epoch, round, matched, ctx.replica));
             }
             FollowerStage::Truncating(_) | FollowerStage::Ahead | FollowerStage::Diverged => {}
         }
@@ -361,7 +365,7 @@ impl Replication {
         let partition = self.id;
         let last = ctx.replica.last();
         let mut send = |message| ctx.duties.push(Action::Send { partition, to: from, message });
-        let follower = match self.follower_in(from, (epoch, round)) {
+        let follower = match self.follower_in(from, epoch, round) {
             // If the round is newer, the `Match` or `Install` that started it was lost.
             Some(Some(follower)) if follower.round == round => follower,
             Some(None) => return,

@@ -358,7 +358,7 @@ impl Replication {
                 let message = match follower.stage {
                     FollowerStage::Truncating(cut) if cut <= number => {
                         follower.stage = FollowerStage::Reconciled;
-                        match_response((epoch, round), MatchOutcome::At(durable), ctx.replica)
+                        match_response(epoch, round, MatchOutcome::At(durable), ctx.replica)
                     }
                     FollowerStage::Reconciled => append_response(follower, false, ctx.replica),
                     FollowerStage::Truncating(_)
@@ -399,7 +399,7 @@ impl Replication {
                 } else if self.created_version.is_none_or(|begun| begun <= version)
                     && !self.reject_if_stale(from.0, epoch, ctx)
                 {
-                    self.on_match(from.0, (epoch, round), starts, ctx);
+                    self.on_match(from.0, epoch, round, starts, ctx);
                 }
             }
             ReplicaMessage::Append { epoch, round, previous, records, commit } => {
@@ -413,7 +413,7 @@ impl Replication {
                 }
             }
             ReplicaMessage::Lacks { from: first, bytes_max } => {
-                self.on_backfill_request(from.0, (first, bytes_max), ctx);
+                self.on_backfill_request(from.0, first, bytes_max, ctx);
             }
             ReplicaMessage::Older { from: first, records } if self.awaits_patch(from.0, first) => {
                 self.on_patch(from.0, records, ctx);
@@ -422,7 +422,7 @@ impl Replication {
                 self.on_catch_up_response(records, ctx);
             }
             ReplicaMessage::Older { from: first, records } => {
-                self.on_backfill_response(from.0, (first, records), ctx);
+                self.on_backfill_response(from.0, first, records, ctx);
             }
             ReplicaMessage::MatchAnswer { epoch, round, matched, lacks } => {
                 if let Some(leader) = self.leader_in(epoch) {

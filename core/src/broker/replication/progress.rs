@@ -267,7 +267,8 @@ impl Progress {
     /// `lacks` on. `commit` is the leader's commit index.
     pub(super) fn on_reconciled(
         &mut self,
-        (at, lacks): (EntryIndex, Option<EntryIndex>),
+        at: EntryIndex,
+        lacks: Option<EntryIndex>,
         commit: EntryIndex,
         now: Time,
     ) {
@@ -539,7 +540,7 @@ mod tests {
         assert!(!progress.can_send(), "nothing is sent before reconciliation");
         assert!(progress.observe_boot(Boot(1), START));
         assert_eq!(progress.ensure_round(&mut 0), 1);
-        progress.on_reconciled((EntryIndex(4), None), EntryIndex(0), START);
+        progress.on_reconciled(EntryIndex(4), None, EntryIndex(0), START);
         let mut sent = 0;
         while progress.can_send() {
             progress.on_entries_sent(progress.next, IN_FLIGHT_BYTES_MAX / 8 + 1, START);
@@ -562,7 +563,7 @@ mod tests {
     fn new_boot_restarts_reconciliation_and_old_boot_is_ignored() {
         let mut progress = Progress::new(START);
         assert!(progress.observe_boot(Boot(2), START));
-        progress.on_reconciled((EntryIndex(4), None), EntryIndex(0), START);
+        progress.on_reconciled(EntryIndex(4), None, EntryIndex(0), START);
         assert!(!progress.observe_boot(Boot(1), START));
         assert!(progress.observe_boot(Boot(3), START));
         assert_eq!((progress.stage, progress.durable), (ProgressStage::Reconciling, EntryIndex(4)));

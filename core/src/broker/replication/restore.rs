@@ -100,9 +100,11 @@ impl State {
 /// The subscription must be no newer than the partition and, when restoring into the source
 /// cluster, must not have been recreated.
 fn resumed_subscription(
-    (view, partition): (&View, &Partition),
+    view: &View,
+    partition: &Partition,
     home: RemotePartition,
-    (id, created): (&SubscriptionId, ChangeIndex),
+    id: &SubscriptionId,
+    created: ChangeIndex,
 ) -> Option<ChangeIndex> {
     let subscription = view.subscriptions.get(id)?;
     let is_same = view.cluster != Some(home.cluster) || subscription.created == created;
@@ -202,9 +204,7 @@ impl Replication {
         {
             state.cut(end, cut.until);
         }
-        state.inherit(home, |id, created| {
-            resumed_subscription((view, partition), home, (id, created))
-        });
+        state.inherit(home, |id, created| resumed_subscription(view, partition, home, id, created));
         let begins = state.first_required();
         let stored = state.checkpoint(self.id);
         self.replace_log(state, begins, stored.bytes, ctx);

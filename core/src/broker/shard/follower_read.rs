@@ -17,7 +17,7 @@ impl Shard {
         let ReplicaFetch { partition: id, replica, from, count_max, wait } = fetch;
         if replica == self.node.0 {
             let served = self.with_partition(id, ctx, |partition, ctx| {
-                partition.fetch_at_replica(reply, (from, count_max), wait, ctx);
+                partition.fetch_at_replica(reply, from, count_max, wait, ctx);
             });
             return served.unwrap_or_else(|| self.reject(reply, Refused::NotReady, ctx));
         }

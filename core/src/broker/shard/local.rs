@@ -105,12 +105,12 @@ impl Shard {
         }
         match request {
             LocalRequest::Produce(id, batch) => {
-                self.admit_produced(reply, (id, Box::new((batch, None))), false, ctx);
+                self.admit_produced(reply, id, Box::new((batch, None)), false, ctx);
             }
             LocalRequest::ProducePack(id, packed) => {
-                self.admit_produced(reply, (id, Box::new((packed.0, Some(packed.1)))), false, ctx);
+                self.admit_produced(reply, id, Box::new((packed.0, Some(packed.1))), false, ctx);
             }
-            LocalRequest::Resume(id, batch) => self.admit_produced(reply, (id, batch), true, ctx),
+            LocalRequest::Resume(id, batch) => self.admit_produced(reply, id, batch, true, ctx),
             LocalRequest::Producers(id) => {
                 match self.partitions.get(id).and_then(|it| it.producers()) {
                     Some(all) => {
@@ -124,7 +124,7 @@ impl Shard {
                 }
             }
             LocalRequest::Acquire(id, subscription, count_max) => {
-                self.acquire(reply, (id, ConsumerId::of(&subscription)), count_max, ctx);
+                self.acquire(reply, id, ConsumerId::of(&subscription), count_max, ctx);
             }
             LocalRequest::Read(id, read) => self.read_log(reply, (id, read, false), false, ctx),
             LocalRequest::ReplicaRead(id, read) => {
@@ -150,7 +150,8 @@ impl Shard {
     fn acquire(
         &mut self,
         reply: ReplyTo,
-        (id, consumer): (PartitionId, ConsumerId),
+        id: PartitionId,
+        consumer: ConsumerId,
         count_max: usize,
         ctx: &mut InputContext<'_>,
     ) {
@@ -169,7 +170,8 @@ impl Shard {
     fn admit_produced(
         &mut self,
         reply: ReplyTo,
-        (id, batch): (PartitionId, Box<(ProducerBatch, Option<Pack>)>),
+        id: PartitionId,
+        batch: Box<(ProducerBatch, Option<Pack>)>,
         resumes: bool,
         ctx: &mut InputContext<'_>,
     ) {

@@ -98,10 +98,10 @@ impl Control {
             ControlRequest::Subscribe { .. }
             | ControlRequest::CreateGroup { .. }
             | ControlRequest::ConfigureGroup { .. } => {
-                self.define_subscription((id, since), request, None, now, effects)
+                self.define_subscription(id, since, request, None, now, effects)
             }
             ControlRequest::CreatingOnly(topics, request) => {
-                self.define_subscription((id, since), *request, Some(topics), now, effects)
+                self.define_subscription(id, since, *request, Some(topics), now, effects)
             }
             ControlRequest::ExtendGroup { id: group, topics } => {
                 self.propose_valid(id, self.group_extension(group, topics, now), since, effects)
@@ -168,7 +168,8 @@ impl Control {
     /// Serves a request that gives a subscription or group its topics.
     fn define_subscription(
         &mut self,
-        (id, since): (RequestId, Time),
+        id: RequestId,
+        since: Time,
         request: ControlRequest,
         creatable: Option<Vec<TopicName>>,
         now: Now,
@@ -177,16 +178,16 @@ impl Control {
         let creatable = creatable.filter(|_| self.view.level >= OWNERS_LEVEL);
         if let ControlRequest::Subscribe { id: subscription, topics, from, delivery } = request {
             let requested = PendingSubscribe::new(subscription, topics, delivery, None, since);
-            self.subscribe(id, requested, (from, creatable), now, effects)
+            self.subscribe(id, requested, from, creatable, now, effects)
         } else if let ControlRequest::CreateGroup { id: group, topics, from, delivery, config } =
             request
         {
             let requested = PendingSubscribe::new(group, topics, delivery, Some(config), since);
-            self.subscribe(id, requested, (from, creatable), now, effects)
+            self.subscribe(id, requested, from, creatable, now, effects)
         } else if let ControlRequest::ConfigureGroup { id: group, topics, delivery, config } =
             request
         {
-            let change = self.group_change(group, topics, (delivery, config), now);
+            let change = self.group_change(group, topics, delivery, config, now);
             let change = change.map(|change| change.creating_only(creatable));
             self.propose_valid(id, change, since, effects)
         } else {

@@ -262,10 +262,10 @@ impl Control {
                 self.on_heartbeat_response(from.0, &answer, now, effects);
             }
             ControlMessage::Join { said: registration, cluster, via } => {
-                self.on_join_request(from, registration, (cluster, via), now, effects);
+                self.on_join_request(from, registration, cluster, via, now, effects);
             }
             ControlMessage::JoinAnswer { disk, boot, answer } => {
-                self.on_join_response((disk, boot), answer, now, effects);
+                self.on_join_response(disk, boot, answer, now, effects);
             }
             ControlMessage::AskBegun(request) => {
                 self.on_starts_request(from.0, request, now, effects)

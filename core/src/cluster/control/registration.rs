@@ -156,7 +156,8 @@ impl Control {
         &mut self,
         from: (DiskId, Boot),
         registration: Registration,
-        (cluster, via): (Option<ClusterId>, Option<DiskId>),
+        cluster: Option<ClusterId>,
+        via: Option<DiskId>,
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) {
@@ -166,7 +167,8 @@ impl Control {
         if let Some(outcome) = outcome_if_registered(&view, &registration, time) {
             return self.respond_to_join(
                 requester,
-                (registration.disk, registration.boot),
+                registration.disk,
+                registration.boot,
                 outcome,
                 now,
                 effects,
@@ -180,7 +182,8 @@ impl Control {
             let copied = JoinOutcome::Refused(JoinError::Copied(mine.address));
             return self.respond_to_join(
                 requester,
-                (registration.disk, registration.boot),
+                registration.disk,
+                registration.boot,
                 copied,
                 now,
                 effects,
@@ -193,7 +196,8 @@ impl Control {
             {
                 self.respond_to_join(
                     requester,
-                    (registration.disk, registration.boot),
+                    registration.disk,
+                    registration.boot,
                     outcome,
                     now,
                     effects,
@@ -224,14 +228,15 @@ impl Control {
         let time = self.known_time(now);
         for (disk, boot, requester, outcome) in self.controller.take_decided_joins(&self.view, time)
         {
-            self.respond_to_join(requester, (disk, boot), outcome, now, effects);
+            self.respond_to_join(requester, disk, boot, outcome, now, effects);
         }
     }
 
     fn respond_to_join(
         &mut self,
         requester: JoinRequester,
-        (disk, boot): (DiskId, Boot),
+        disk: DiskId,
+        boot: Boot,
         outcome: JoinOutcome,
         now: Now,
         effects: &mut Vec<ControlEffect>,
@@ -252,7 +257,8 @@ impl Control {
     /// Handles a join response for this node, or relays it to the node whose request was forwarded.
     pub(super) fn on_join_response(
         &mut self,
-        (disk, boot): (DiskId, Boot),
+        disk: DiskId,
+        boot: Boot,
         response: JoinResponse,
         now: Now,
         effects: &mut Vec<ControlEffect>,

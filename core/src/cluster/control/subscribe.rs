@@ -86,7 +86,8 @@ impl Control {
         &mut self,
         id: RequestId,
         requested: PendingSubscribe,
-        (from, creatable): (StartFrom, Option<Vec<TopicName>>),
+        from: StartFrom,
+        creatable: Option<Vec<TopicName>>,
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) -> Option<Refused> {
@@ -174,12 +175,13 @@ impl Control {
         &self,
         id: SubscriptionId,
         topics: Vec<TopicPattern>,
-        (delivery, config): (DeliveryPatch, GroupConfig),
+        delivery: DeliveryPatch,
+        config: GroupConfig,
         now: Now,
     ) -> Result<Change, Refused> {
         self.check_group(&config)?;
         self.check_named_topics(&topics)?;
-        let change = self.view.group_update(&id, topics, (delivery, config), self.clock.at(now));
+        let change = self.view.group_update(&id, topics, delivery, config, self.clock.at(now));
         change.ok_or(Refused::Group(GroupError::NoGroup(id)))
     }
 

@@ -53,7 +53,8 @@ impl View {
         &self,
         id: &SubscriptionId,
         topics: Vec<TopicPattern>,
-        (delivery, config): (DeliveryPatch, GroupConfig),
+        delivery: DeliveryPatch,
+        config: GroupConfig,
         at: WallTime,
     ) -> Option<Change> {
         let created = self.subscriptions.get(id).filter(|_| self.is_group(id))?.created;
@@ -76,9 +77,11 @@ impl View {
 
     pub(super) fn configure_group(
         &mut self,
-        (id, created): (&SubscriptionId, ChangeIndex),
+        id: &SubscriptionId,
+        created: ChangeIndex,
         topics: RequestedTopics<'_>,
-        (delivery, config): (&DeliveryPatch, &GroupConfig),
+        delivery: &DeliveryPatch,
+        config: &GroupConfig,
         at: WallTime,
     ) {
         let is_target = self.subscriptions.get(id).is_some_and(|found| found.created == created);

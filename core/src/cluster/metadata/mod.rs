@@ -170,7 +170,7 @@ impl View {
         match change {
             Change::Found { cluster } => self.cluster = self.cluster.or(Some(*cluster)),
             Change::Register(registration) => self.register(registration),
-            Change::Replace { disk, boot, by } => self.replace((*disk, *boot), by),
+            Change::Replace { disk, boot, by } => self.replace(*disk, *boot, by),
             Change::Retire { disk, boot } => self.retire(*disk, *boot),
             Change::Decommission { disk, how } => self.decommission(*disk, *how),
             Change::Fail { nodes, at, rulings: changes } => {

@@ -223,7 +223,7 @@ impl View {
     }
 
     /// Retires a node and registers its replacement in one step.
-    pub(super) fn replace(&mut self, (disk, boot): (DiskId, Boot), by: &Registration) {
+    pub(super) fn replace(&mut self, disk: DiskId, boot: Boot, by: &Registration) {
         let is_former = |node: &Arc<Node>| node.boot == boot && node.name == by.name;
         if self.nodes.contains_key(&by.disk)
             || !self.nodes.get(&disk).is_some_and(is_former)

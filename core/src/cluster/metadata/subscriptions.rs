@@ -24,7 +24,7 @@ impl View {
             self.create_group(id, (topics, None), *from, (delivery, config), *at);
         } else if let Change::ConfigureGroup { id, created, topics, delivery, config, at } = change
         {
-            self.configure_group((id, *created), (topics, None), (delivery, config), *at);
+            self.configure_group(id, *created, (topics, None), delivery, config, *at);
         } else if let Change::SubscribeCreating {
             id,
             topics,
@@ -51,7 +51,7 @@ impl View {
         } = change
         {
             let topics = (topics.as_slice(), Some(creatable.as_slice()));
-            self.configure_group((id, *created), topics, (delivery, config), *at);
+            self.configure_group(id, *created, topics, delivery, config, *at);
         }
     }
 

@@ -246,7 +246,7 @@ impl<'a> Evaluation<'a, '_> {
         let second = new_second.as_ref().unwrap_or(second);
         let order = typed::compare(first, second, left.tests_equality)?;
         if !left.is_literal && !matches!(right, Expr::Literal(_)) {
-            typed::check_unambiguous((first, second), order, left.tests_equality)?;
+            typed::check_unambiguous(first, second, order, left.tests_equality)?;
         }
         Ok(order)
     }

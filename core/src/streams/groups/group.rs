@@ -80,7 +80,7 @@ impl Group {
             if let (Accumulator::DistinctCount(count), false) = (&mut *own, form.is_retractable) {
                 values::insert(count, prefix, value, state);
             } else {
-                values::update(own, &prefix, (value, sign), state);
+                values::update(own, &prefix, value, sign, state);
             }
         }
     }

@@ -87,16 +87,16 @@ impl Groups {
     ) {
         let groups_before = self.changed.len();
         match self.form.layout {
-            Layout::Unbounded => self.update_window(UNBOUNDED, aggregation, (row, sign), state),
+            Layout::Unbounded => self.update_window(UNBOUNDED, aggregation, row, sign, state),
             Layout::Windows(hop) => {
                 for window in hop.open_windows(row.time, watermark) {
-                    self.update_window(window, aggregation, (row, sign), state);
+                    self.update_window(window, aggregation, row, sign, state);
                 }
             }
             // The row's slice is also part of windows that are due, but may not be written yet.
             Layout::Slices(hop) if hop.first_end(row.time) <= watermark => {
                 for window in hop.open_windows(row.time, watermark) {
-                    self.update_window(window, aggregation, (row, sign), state);
+                    self.update_window(window, aggregation, row, sign, state);
                     set_timer(&row.key, window.1, state);
                 }
             }
@@ -166,7 +166,8 @@ impl Groups {
         &mut self,
         window: (i64, i64),
         aggregation: &Aggregation,
-        (row, sign): (&Contribution, Sign),
+        row: &Contribution,
+        sign: Sign,
         state: &mut State<'_>,
     ) {
         let key = self.state_key(&row.key, window.1);

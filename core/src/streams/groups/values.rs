@@ -24,7 +24,8 @@ pub(super) fn insert(count: &mut i64, mut key: Vec<u8>, value: &Value, state: &m
 pub(super) fn update(
     accumulator: &mut Accumulator,
     prefix: &[u8],
-    (value, sign): (&Value, Sign),
+    value: &Value,
+    sign: Sign,
     state: &mut State<'_>,
 ) {
     let mut key = prefix.to_vec();

@@ -69,19 +69,19 @@ impl Step<'_> {
             version.arrival = self.progress.arrivals;
         }
         let evaluated = row.and_then(|row| match row {
-            Some(row) => self.admit((&identity, &mut version), row, input),
+            Some(row) => self.admit(&identity, &mut version, row, input),
             None => Ok(Vec::new()),
         });
         if version.join_key.is_some() || evaluated.iter().flatten().any(|one| self.owns(one)) {
             self.touch(|| (identity.clone(), Subject::Input));
         }
-        self.replace((&identity, version), evaluated, self.origin(input))
+        self.replace(&identity, version, evaluated, self.origin(input))
     }
 
     /// Retracts a row whose time to live has passed.
     pub(super) fn forget_input(&mut self, identity: &[u8]) {
         let version = self.outdate(identity);
-        if let Err(error) = self.replace((identity, version), Ok(Vec::new()), (None, 0)) {
+        if let Err(error) = self.replace(identity, version, Ok(Vec::new()), (None, 0)) {
             self.reject_values(error, &[]);
         }
     }
@@ -111,9 +111,9 @@ impl Step<'_> {
             return true;
         }
         let version = self.state.read(&Section::Input.key(&[identity])).unwrap_or_default();
-        let evaluated = self.join_version(join, (&entry[1..], identity), &row);
+        let evaluated = self.join_version(join, &entry[1..], identity, &row);
         let origin = (row.message_key, row.partition);
-        if let Err(error) = self.replace((identity, version), evaluated, origin) {
+        if let Err(error) = self.replace(identity, version, evaluated, origin) {
             self.reject_values(error, &row.values);
         }
         true
@@ -145,7 +145,8 @@ impl Step<'_> {
     /// Evaluates a new version, and stores it if changes of the joined table can affect it.
     fn admit(
         &mut self,
-        (identity, version): (&[u8], &mut Version),
+        identity: &[u8],
+        version: &mut Version,
         mut row: SourceRow,
         input: &InputMessage,
     ) -> Result<Vec<Evaluated>, Rejection> {
@@ -161,13 +162,14 @@ impl Step<'_> {
             return self.evaluate_unmatched(join, &row).map(Vec::from_iter).map_err(failed);
         };
         self.state.write(Section::Left.key(&[join_key, identity]), &row);
-        self.join_version(join, (join_key, identity), &row)
+        self.join_version(join, join_key, identity, &row)
     }
 
     /// Replaces the effects of a version, and stores it.
     pub(super) fn replace(
         &mut self,
-        (identity, mut version): (&[u8], Version),
+        identity: &[u8],
+        mut version: Version,
         evaluated: Result<Vec<Evaluated>, Rejection>,
         origin: Origin,
     ) -> Result<(), Rejection> {

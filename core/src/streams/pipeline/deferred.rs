@@ -58,7 +58,7 @@ impl Step<'_> {
         let from = deferred.from.as_slice();
         let handled = match &mut deferred.row {
             DeferredRow::Appended { side, join_key, row } => {
-                self.join_next(join, (*side, join_key.as_slice()), row, from)
+                self.join_next(join, *side, join_key.as_slice(), row, from)
             }
             DeferredRow::Changed { identity } => self.update_next_pair(join, identity, from),
         };
@@ -84,11 +84,12 @@ impl Step<'_> {
     fn join_next(
         &mut self,
         join: &Join,
-        (side, join_key): (Side, &[u8]),
+        side: Side,
+        join_key: &[u8],
         row: &mut SourceRow,
         from: &[u8],
     ) -> Option<Vec<u8>> {
-        let next = join::next_candidate(join.kind, (side, join_key, row.time), from, &self.state);
+        let next = join::next_candidate(join.kind, side, join_key, row.time, from, &self.state);
         let Some((key, other)) = next else {
             if let Err(error) = self.finish_row(join, side, Some(join_key), row) {
                 self.reject_values(failed(error), &row.values);
@@ -96,9 +97,8 @@ impl Step<'_> {
             return None;
         };
         let mut matches = Matches::default();
-        let outcome = other.and_then(|other| {
-            self.add_match(join, (side, &*row), (key.clone(), other), &mut matches)
-        });
+        let outcome = other
+            .and_then(|other| self.add_match(join, side, &*row, key.clone(), other, &mut matches));
         row.is_matched |= matches.count > 0;
         match outcome {
             Ok(()) => self.apply_matches(join, matches, row.time),

@@ -48,7 +48,7 @@ impl Step<'_> {
         // In a join of a topic with itself, the right row must meet the left row of its message.
         let matches = match &key {
             Some(_) if self.has_deferred() => None,
-            Some(key) => self.find_matches(join, (side, key, &row)).map_err(failed)?,
+            Some(key) => self.find_matches(join, side, key, &row).map_err(failed)?,
             None => Some(Matches::default()),
         };
         let time = row.time;
@@ -144,7 +144,7 @@ impl Step<'_> {
         key: &[u8],
         row: &SourceRow,
     ) -> Result<Option<Vec<Evaluated>>, String> {
-        Ok(match self.find_matches(join, (Side::Left, key, row))? {
+        Ok(match self.find_matches(join, Side::Left, key, row)? {
             Some(matches) if matches.count > 0 => Some(matches.evaluated),
             Some(_) => Some(Vec::from_iter(self.evaluate_unmatched(join, row)?)),
             None => None,
@@ -170,8 +170,10 @@ impl Step<'_> {
     pub(super) fn add_match(
         &self,
         join: &Join,
-        (side, row): (Side, &SourceRow),
-        (state_key, other): (Bytes, SourceRow),
+        side: Side,
+        row: &SourceRow,
+        state_key: Bytes,
+        other: SourceRow,
         matches: &mut Matches,
     ) -> Result<(), String> {
         let (left, right) = if side == Side::Left { (row, &other) } else { (&other, row) };
@@ -196,7 +198,9 @@ impl Step<'_> {
     fn find_matches(
         &self,
         join: &Join,
-        (side, key, row): (Side, &[u8], &SourceRow),
+        side: Side,
+        key: &[u8],
+        row: &SourceRow,
     ) -> Result<Option<Matches>, String> {
         let follows = self.plan.follows_changes() && self.mode != Mode::Batch;
         let is_change_stream = follows && self.keeps_message_keys();
@@ -207,14 +211,14 @@ impl Step<'_> {
         let mut from = Vec::new();
         let mut seen = 0;
         while let Some((state_key, other)) =
-            join::next_candidate(join.kind, (side, key, row.time), &from, &self.state)
+            join::next_candidate(join.kind, side, key, row.time, &from, &self.state)
         {
             if may_defer && Limit::JobJoinCandidates.is_reached(seen, candidates_max) {
                 return Ok(None);
             }
             seen += 1;
             from = successor(&state_key);
-            self.add_match(join, (side, row), (state_key, other?), &mut matches)?;
+            self.add_match(join, side, row, state_key, other?, &mut matches)?;
             if matches.evaluated.len().max(matches.first_matched.len()) > FAN_OUT_MAX
                 || matches.bytes > FAN_OUT_BYTES_MAX
                 || self.env.fuel() - fuel_before > FAN_OUT_FUEL_MAX

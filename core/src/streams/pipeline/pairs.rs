@@ -31,7 +31,8 @@ impl Step<'_> {
     pub(super) fn join_version(
         &mut self,
         join: &Join,
-        (join_key, identity): (&[u8], &[u8]),
+        join_key: &[u8],
+        identity: &[u8],
         row: &SourceRow,
     ) -> Result<Vec<Evaluated>, Rejection> {
         if !self.has_deferred()
@@ -124,8 +125,7 @@ impl Step<'_> {
         if let Some((join_key, row)) = &left.current {
             let key = Section::Right.key(&[join_key, right_key]);
             if let Some(right) = self.state.read::<SourceRow>(&key) {
-                outcome =
-                    self.add_match(join, (Side::Left, row), (key.into(), right), &mut matches);
+                outcome = self.add_match(join, Side::Left, row, key.into(), right, &mut matches);
             }
         }
         let key = Section::Pair.key(&[left.identity, right_key]);
@@ -157,7 +157,7 @@ impl Step<'_> {
             self.state.delete(&Section::Wide.key(&[&join_key, left.identity]));
             evaluated = self.evaluate_unmatched(join, &row).map(Vec::from_iter).map_err(failed);
         }
-        if let Err(error) = self.replace((left.identity, left.version), evaluated, (None, 0)) {
+        if let Err(error) = self.replace(left.identity, left.version, evaluated, (None, 0)) {
             self.reject_values(error, &row.values);
         }
     }

@@ -81,7 +81,8 @@ impl JobInputs {
     /// delivered their results (rule V10).
     pub(super) fn ask_other_tasks(
         &mut self,
-        (own, share): (&TopicPartition, Share),
+        own: &TopicPartition,
+        share: Share,
         revision: u64,
         ctx: &mut TaskContext<'_>,
     ) {

@@ -117,7 +117,7 @@ impl Job {
         let now = ctx.now.since_start;
         let Some(extensions) = ctx.extensions else { return now + TICK };
         let env = Environment::new(ctx.view, extensions).of_task(ctx.term().0);
-        self.inputs.ask_other_tasks((&self.own, self.shares.0), self.revision.number, ctx);
+        self.inputs.ask_other_tasks(&self.own, self.shares.0, self.revision.number, ctx);
         self.survey_upstreams(&env, ctx);
         let has_worked = self.step(&env, ctx);
         self.answer_calls(&env, ctx);
@@ -198,7 +198,7 @@ impl Job {
             let joined = fetched.filter(|_| plan.joined_table() == Some(&upstream.topic));
             let complete_until = joined.or(rebuilt);
             let need = Need { complete_until, fetched_until, asked_at, idle_timeout };
-            upstream.poll(need, (&mut self.pipeline, env), ctx);
+            upstream.poll(need, &mut self.pipeline, env, ctx);
         }
     }
 }

@@ -27,14 +27,15 @@ pub(super) fn payload_bytes_max(view: &View, topic: &TopicName) -> usize {
 /// Returns the messages of a step for each destination, in order.
 pub(super) fn by_destination(
     output: Output,
-    (definition, routes): (&JobDefinition, Option<&RangeTable>),
+    definition: &JobDefinition,
+    routes: Option<&RangeTable>,
     view: &View,
 ) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
     let results = output.results.into_iter().map(result_message);
     let bytes_max = payload_bytes_max(view, &definition.errors);
     let errors = output.rejected.into_iter().map(|row| error_message(row, bytes_max));
     let mut all = route_output(results, (definition, routes), view);
-    all.extend(route(errors, (&definition.errors, None), view));
+    all.extend(route(errors, &definition.errors, None, view));
     all
 }
 
@@ -67,14 +68,15 @@ fn route_output(
         }
         (message, input_partition)
     });
-    route(flagged, (&definition.output, routes), view)
+    route(flagged, &definition.output, routes, view)
 }
 
 /// Sends each message to the owner of its key in `routes`, or else in the view. Messages without a
 /// key follow the number of their input partition.
 fn route(
     messages: impl Iterator<Item = (ExtendedMessage, u32)>,
-    (topic, routes): (&TopicName, Option<&RangeTable>),
+    topic: &TopicName,
+    routes: Option<&RangeTable>,
     view: &View,
 ) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
     let count = view.topics.get(topic).map_or(1, |topic| topic.partitions.len() as u32);

@@ -33,7 +33,8 @@ impl Job {
 
     pub(super) fn scan(
         &self,
-        (from, before): (&[u8], &[u8]),
+        from: &[u8],
+        before: &[u8],
         count_max: usize,
         ctx: &TaskContext<'_>,
     ) -> JobReply {

@@ -254,7 +254,7 @@ impl Job {
             rows.extend(keys.map(|key| (leftover_key(&key), None)));
         }
         let routes = self.routes.current.as_ref();
-        let messages = by_destination(output, (&self.definition, routes), ctx.view);
+        let messages = by_destination(output, &self.definition, routes, ctx.view);
         rows.extend(self.pipeline.take_changes());
         if is_planted("job-state-not-stored") {
             // Only updates are lost, because the operators remember which rows exist.

@@ -38,7 +38,7 @@ impl JobTask {
         let reply = match (&mut self.job, wire::decode(request)) {
             (Some(job), Ok(JobRequest::Status)) => job.status(ctx),
             (Some(job), Ok(JobRequest::Scan { from, before, count_max })) => {
-                job.scan((&from, &before), count_max as usize, ctx)
+                job.scan(&from, &before, count_max as usize, ctx)
             }
             (Some(job), Ok(JobRequest::Report)) => {
                 self.wakeup = Some(Time(0));

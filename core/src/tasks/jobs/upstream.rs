@@ -145,7 +145,8 @@ impl Upstream {
     pub(super) fn poll(
         &mut self,
         need: Need,
-        (pipeline, env): (&mut Pipeline, &Environment<'_>),
+        pipeline: &mut Pipeline,
+        env: &Environment<'_>,
         ctx: &mut TaskContext<'_>,
     ) {
         let now = ctx.now.since_start;

@@ -293,7 +293,7 @@ impl SessionCoordinator {
         if !self.holds_retained
             && let Ok(fanout) = wire::decode(&row)
         {
-            self.sessions.enqueue((&key, fanout), true, ctx);
+            self.sessions.enqueue(&key, fanout, true, ctx);
             return;
         }
         rows::delete(&key, ctx);

@@ -51,14 +51,15 @@ impl Sessions {
 
     /// Queues a message for the sessions without cursors, and stores the work that does not fit.
     pub(super) fn fan_out(&mut self, fanout: Fanout, ctx: &mut TaskContext<'_>) {
-        self.fanout = self.enqueue((rows::FANOUT, fanout), false, ctx);
+        self.fanout = self.enqueue(rows::FANOUT, fanout, false, ctx);
     }
 
     /// Queues a message for as many sessions as fit in the step. Its row then holds the rest of
     /// the work, which is also returned, or is deleted.
     pub(super) fn enqueue(
         &mut self,
-        (key, mut fanout): (&[u8], Fanout),
+        key: &[u8],
+        mut fanout: Fanout,
         is_delayed: bool,
         ctx: &mut TaskContext<'_>,
     ) -> Option<Fanout> {

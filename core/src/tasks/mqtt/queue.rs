@@ -79,7 +79,8 @@ impl Queue {
     /// sent. Those below `resend_below` were given to an earlier connection.
     pub(super) fn receive(
         &mut self,
-        (from, count_max): (u64, u32),
+        from: u64,
+        count_max: u32,
         resend_below: u64,
         ctx: &mut TaskContext<'_>,
     ) -> Updated {

@@ -51,7 +51,7 @@ impl Session {
         }
         let result = match self.row.last_update.1 {
             Some(error) => Err(error),
-            None => Ok(self.queue.receive((receive_from, receive_max), self.row.resend_below, ctx)),
+            None => Ok(self.queue.receive(receive_from, receive_max, self.row.resend_below, ctx)),
         };
         self.save(ctx);
         result

@@ -64,7 +64,8 @@ impl Calls {
     pub(super) fn hold(
         &mut self,
         call: CallId,
-        (reply, freshness): (TaskReply, Freshness),
+        reply: TaskReply,
+        freshness: Freshness,
         batch: BatchNumber,
         now: Time,
     ) {

@@ -198,14 +198,14 @@ impl TaskContext<'_> {
     /// Replies to a call once all writes so far are committed, and the node is confirmed to lead.
     pub fn reply(&mut self, call: CallId, reply: TaskReply) {
         let batch = self.state.journal.last_batch();
-        self.state.calls.hold(call, (reply, Freshness::Current), batch, self.now.since_start);
+        self.state.calls.hold(call, reply, Freshness::Current, batch, self.now.since_start);
     }
 
     /// Replies to a call once the row `key` is committed, without waiting for later writes. The
     /// reply must reveal nothing that was written after that row.
     pub fn reply_from(&mut self, key: &[u8], call: CallId, reply: TaskReply, freshness: Freshness) {
         let batch = self.state.journal.batch_of(&Section::Task.key(key));
-        self.state.calls.hold(call, (reply, freshness), batch, self.now.since_start);
+        self.state.calls.hold(call, reply, freshness, batch, self.now.since_start);
     }
 
     /// Rejects a call at once. The task must not have written anything for it.

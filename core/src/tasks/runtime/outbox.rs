@@ -82,7 +82,7 @@ impl Outbox {
         let value = wire::encode(message);
         journal.check_put(&key, &value)?;
         journal.write(key, Some(value.into()));
-        self.advance(to, (writer, chunk), 1, journal);
+        self.advance(to, writer, chunk, 1, journal);
         Ok(())
     }
 
@@ -96,7 +96,7 @@ impl Outbox {
     ) {
         let (writer, chunk) = self.next_position(to, journal);
         journal.write(message_key(to, &[chunk, writer.count, count]), Some(pack));
-        self.advance(to, (writer, chunk), count, journal);
+        self.advance(to, writer, chunk, count, journal);
     }
 
     /// The writer for a destination, and the chunk of its next message.
@@ -115,7 +115,8 @@ impl Outbox {
     fn advance(
         &mut self,
         to: &TopicPartition,
-        (writer, chunk): (WriterRow, u64),
+        writer: WriterRow,
+        chunk: u64,
         count: u64,
         journal: &mut Journal,
     ) {

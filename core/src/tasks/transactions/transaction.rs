@@ -179,7 +179,7 @@ impl Transaction {
             TransactionAction::Add(producer, added) => self.add(producer, added, markers, ctx),
             TransactionAction::End(producer, outcome) => self.end(producer, outcome, markers, ctx),
             TransactionAction::EndEpoch(producer, outcome, fresh_id) => {
-                self.end_epoch((producer, outcome, fresh_id), markers, ctx)
+                self.end_epoch(producer, outcome, fresh_id, markers, ctx)
             }
             TransactionAction::Describe | TransactionAction::List(_) => {
                 unreachable!("the coordinator answers queries")
@@ -266,7 +266,9 @@ impl Transaction {
 
     fn end_epoch(
         &mut self,
-        (mut producer, outcome, fresh_id): (KafkaProducer, Outcome, u64),
+        mut producer: KafkaProducer,
+        outcome: Outcome,
+        fresh_id: u64,
         markers: &mut Markers,
         ctx: &mut TaskContext<'_>,
     ) -> Result<Progress, Refused> {

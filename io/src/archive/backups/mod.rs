@@ -74,7 +74,7 @@ impl BackupStore {
     /// Fails if the store stays unavailable.
     pub async fn put(&self, name: &str, content: Bytes) -> Result<(), ArchiveReadError> {
         let put = || self.objects.put(name, content.clone());
-        request(("write", name), upload_time(content.len()), put).await
+        request("write", name, upload_time(content.len()), put).await
     }
 
     /// Reads an object of about `size` bytes.
@@ -92,7 +92,7 @@ impl BackupStore {
     ///
     /// Fails if the store stays unavailable.
     pub async fn size(&self, name: &str) -> Result<Option<u64>, ArchiveReadError> {
-        match request(("read", name), Duration::ZERO, || self.objects.get(name, 0..1)).await {
+        match request("read", name, Duration::ZERO, || self.objects.get(name, 0..1)).await {
             Ok((_, size)) => Ok(Some(size)),
             Err(ArchiveReadError::Damaged(_)) => Ok(None),
             Err(error @ ArchiveReadError::Away(_)) => Err(error),
@@ -128,7 +128,7 @@ impl BackupStore {
         loop {
             let after = all.last().cloned().unwrap_or_default();
             let list = || self.objects.list(prefix, &after);
-            let page = request(("list", prefix), Duration::ZERO, list).await?;
+            let page = request("list", prefix, Duration::ZERO, list).await?;
             let is_last = !Limit::ListedObjects.is_reached(page.len(), LISTED_MAX);
             if page.first().is_some_and(|first| *first <= after) {
                 return Err(ArchiveReadError::Away(format!("the listing of {prefix} repeats")));
@@ -146,7 +146,7 @@ impl BackupStore {
     ///
     /// Fails if the store stays unavailable.
     pub async fn remove(&self, name: &str) -> Result<(), ArchiveReadError> {
-        request(("delete", name), Duration::ZERO, || self.objects.remove(name)).await
+        request("delete", name, Duration::ZERO, || self.objects.remove(name)).await
     }
 
     /// Checks that the default location is the cluster's object store, not an empty mount point.
@@ -159,7 +159,7 @@ impl BackupStore {
         let check = || -> ObjectFuture<'_, ()> {
             Box::pin(async move { archive.check_store(cluster).await.map_err(ObjectError::Failed) })
         };
-        request(("find", "the store's marker"), Duration::ZERO, check).await
+        request("find", "the store's marker", Duration::ZERO, check).await
     }
 }
 
@@ -181,12 +181,13 @@ async fn download(
             }
         })
     };
-    request(("read", name), upload_time(size as usize), get).await
+    request("read", name, upload_time(size as usize), get).await
 }
 
 /// Repeats a request until it succeeds, finds its object or key missing, or has failed for long.
 async fn request<'a, T>(
-    (verb, name): (&str, &str),
+    verb: &str,
+    name: &str,
     transfer: Duration,
     send: impl Fn() -> ObjectFuture<'a, T>,
 ) -> Result<T, ArchiveReadError> {

@@ -36,7 +36,7 @@ pub async fn unpack_entries(
     let mut entries = Vec::new();
     for row in index_of(partition, object).map_err(damaged)?.rows {
         let block = &object[row.at as usize..][..row.bytes as usize];
-        entries.extend(unpack(partition, (&row, segment.compaction > 0), block).map_err(damaged)?);
+        entries.extend(unpack(partition, &row, segment.compaction > 0, block).map_err(damaged)?);
         yield_now().await;
     }
     Ok(entries)
@@ -95,7 +95,7 @@ impl ArchiveClient {
             let upload = self.upload_verified(home.cluster, &name, object.clone(), tail);
             Box::pin(async move { upload.await.map_err(ObjectError::Failed) })
         };
-        request(("write", &name), upload_time(object.len()), upload).await?;
+        request("write", &name, upload_time(object.len()), upload).await?;
         Ok(object.len() as u64)
     }
 }

@@ -124,7 +124,7 @@ impl ArchiveKeys {
             |(ids, due): &(Vec<KeyId>, Instant)| *ids == roots.ids() && Instant::now() < *due;
         let is_due = !self.state().checked.as_ref().is_some_and(is_fresh);
         if is_due {
-            self.sync((cluster, sources()), &roots, OtherRoots::Keep).await?;
+            self.sync(cluster, sources(), &roots, OtherRoots::Keep).await?;
         }
         let state = self.state();
         match &state.problem {
@@ -141,7 +141,7 @@ impl ArchiveKeys {
     ) -> Result<(), String> {
         let _syncing = self.syncing.lock().await;
         let roots = self.keyring.root_keys();
-        self.sync((cluster, sources), &roots, OtherRoots::Remove).await?;
+        self.sync(cluster, sources, &roots, OtherRoots::Remove).await?;
         self.create(cluster, &roots).await
     }
 
@@ -167,13 +167,14 @@ impl ArchiveKeys {
     pub(super) async fn confirm(&self, cluster: ClusterId, key: &DataKey) -> Result<(), String> {
         let name = name(cluster, key.id());
         let wrapped = self.download(&name).await?;
-        self.rewrap((&name, key), wrapped, &self.keyring.root_keys(), OtherRoots::Keep).await?;
+        self.rewrap(&name, key, wrapped, &self.keyring.root_keys(), OtherRoots::Keep).await?;
         Ok(())
     }
 
     async fn sync(
         &self,
-        (cluster, sources): (ClusterId, BTreeSet<ClusterId>),
+        cluster: ClusterId,
+        sources: BTreeSet<ClusterId>,
         roots: &RootKeys,
         others: OtherRoots,
     ) -> Result<(), String> {
@@ -222,7 +223,7 @@ impl ArchiveKeys {
         for key in &keys {
             let name = name(cluster, key.id());
             let wrapped = stored.remove(&name).unwrap_or_default();
-            wrapped_under.extend(self.rewrap((&name, key), wrapped, roots, others).await?);
+            wrapped_under.extend(self.rewrap(&name, key, wrapped, roots, others).await?);
         }
         Ok(wrapped_under)
     }
@@ -231,7 +232,7 @@ impl ArchiveKeys {
     async fn sync_source(&self, source: ClusterId, roots: &RootKeys) -> Result<(), String> {
         for (name, wrapped) in self.download_all(source).await? {
             if let Ok(Some(key)) = unwrap_any(&name, &wrapped, roots) {
-                self.rewrap((&name, &key), wrapped, roots, OtherRoots::Keep).await?;
+                self.rewrap(&name, &key, wrapped, roots, OtherRoots::Keep).await?;
             }
         }
         Ok(())
@@ -249,7 +250,7 @@ impl ArchiveKeys {
         }
         // The new key must be the newest, whatever the clocks of other nodes say.
         key.created = key.created.max(WallTime(newest.map_or(0, |newest| newest.0 + 1)));
-        self.rewrap((&name(cluster, key.id()), &key), Vec::new(), roots, OtherRoots::Keep).await?;
+        self.rewrap(&name(cluster, key.id()), &key, Vec::new(), roots, OtherRoots::Keep).await?;
         tracing::info!(key = %key.id(), "created an archive key");
         self.state().own.insert(key.id(), key);
         Ok(())
@@ -259,7 +260,8 @@ impl ArchiveKeys {
     /// the root keys that then wrap the key.
     async fn rewrap(
         &self,
-        (name, key): (&str, &DataKey),
+        name: &str,
+        key: &DataKey,
         stored: Vec<WrappedKey>,
         roots: &RootKeys,
         others: OtherRoots,

@@ -27,7 +27,7 @@ pub(super) async fn append(
         body["expected_offset"] = offset.into();
     }
     let path = format!("/topics/{topic}/partitions/{partition}/append");
-    let response = send(client, (&path, &body), "the batch", arguments.patience).await?;
+    let response = send(client, &path, &body, "the batch", arguments.patience).await?;
     let first = response["first_offset"].as_u64().context("the node's response has no offset")?;
     let last = first.saturating_add(count - 1);
     let note = if response["duplicate"] == true { " duplicate" } else { "" };

@@ -176,7 +176,7 @@ pub(crate) async fn publish(
             }
             let message = message(template, arguments, item)?;
             let subject = format!("message {}", output::plain(&message["id"]));
-            let sent = send(client, ("/publish", &message), &subject, arguments.patience).await;
+            let sent = send(client, "/publish", &message, &subject, arguments.patience).await;
             match arguments.unit() {
                 Some(unit) => sent.with_context(|| format!("{unit} {number}")),
                 None => sent,
@@ -347,7 +347,8 @@ fn payload(arguments: &Arguments) -> anyhow::Result<Vec<u8>> {
 /// Posts a message or a batch, with retries for up to `retry_timeout`. Errors name `subject`.
 async fn send(
     client: &Client,
-    (path, body): (&str, &Value),
+    path: &str,
+    body: &Value,
     subject: &str,
     retry_timeout: Duration,
 ) -> anyhow::Result<Value> {

@@ -265,7 +265,7 @@ impl<'a> Sink<'a> {
         let positions = &self.positions;
         let scope = ReadScope { end, batching, is_exact, order: &mut self.order, positions };
         let read = match connectors.service.view().partition_number(topic, number) {
-            Some(_) => connectors.read_sink_batch((topic, number), &mut position, scope).await,
+            Some(_) => connectors.read_sink_batch(topic, number, &mut position, scope).await,
             None => Err(ReadFailure::Lost("was deleted".to_owned())),
         };
         self.positions.partitions[number as usize] = position;

@@ -126,7 +126,8 @@ impl Connectors {
     /// as `batching` allows. Moves the position past removed messages, if it may skip them.
     pub(super) async fn read_sink_batch(
         &self,
-        (topic, number): (&TopicName, u32),
+        topic: &TopicName,
+        number: u32,
         position: &mut Position,
         ReadScope { end, batching, is_exact, order, positions }: ReadScope<'_>,
     ) -> Result<InputBatch, ReadFailure> {

@@ -230,7 +230,8 @@ async fn alter(
             let altered = ctx.kafka.alter_group_configs(
                 ctx.caller,
                 &resource.1,
-                (mode, changes),
+                mode,
+                changes,
                 validate_only,
             );
             altered.await.map_err(|error| Failure::of(error, Scope::Group))
@@ -238,7 +239,7 @@ async fn alter(
         (BROKER, Ok(changes)) => {
             let id = resource.1.as_str();
             let altered =
-                ctx.kafka.alter_broker_configs(ctx.caller, id, (mode, changes), validate_only);
+                ctx.kafka.alter_broker_configs(ctx.caller, id, mode, changes, validate_only);
             altered.await.map_err(|error| Failure::of(error, Scope::Cluster))
         }
         (other, Ok(_)) => Err(unsupported_type(other)),

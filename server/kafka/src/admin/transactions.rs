@@ -132,7 +132,7 @@ pub(crate) async fn write_txn_markers(
         for topic in &marker.topics {
             let mut own = WritableTxnMarkerTopicResult::default().with_name(topic.name.clone());
             for &index in &topic.partition_indexes {
-                let error = abort(ctx, marker, (&topic.name, index)).await.err();
+                let error = abort(ctx, marker, &topic.name, index).await.err();
                 let partition =
                     WritableTxnMarkerPartitionResult::default().with_partition_index(index);
                 own.partitions.push(partition.with_error_code(error.map_or(0, |it| it.code())));
@@ -147,7 +147,8 @@ pub(crate) async fn write_txn_markers(
 async fn abort(
     ctx: &RequestContext<'_>,
     marker: &WritableTxnMarker,
-    (topic, index): (&str, i32),
+    topic: &str,
+    index: i32,
 ) -> Result<(), ResponseError> {
     // Only coordinators commit, and they do not use this API.
     if marker.transaction_result {
@@ -155,7 +156,7 @@ async fn abort(
     }
     let (topic, number) = parse_partition(topic, index)?;
     let producer = parse_producer(marker.producer_id, marker.producer_epoch)?;
-    let aborted = ctx.kafka.abort_hanging(ctx.caller, (&topic, number), producer).await;
+    let aborted = ctx.kafka.abort_hanging(ctx.caller, &topic, number, producer).await;
     aborted.map_err(|it| {
         classify(&it, if it.is_access_error() { Scope::Cluster } else { Scope::Read })
     })

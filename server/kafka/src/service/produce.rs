@@ -131,7 +131,8 @@ impl Kafka {
     pub(crate) fn new_records(
         &self,
         target: &ProduceTarget,
-        (batch, sent_bytes): (OpenedBatch, usize),
+        batch: OpenedBatch,
+        sent_bytes: usize,
         needs_replicas: bool,
     ) -> NewRecords {
         let OpenedBatch { records, producer, is_transactional } = batch;

@@ -60,7 +60,8 @@ impl Kafka {
         &self,
         view: &View,
         partition: &Partition,
-        (reader, rack): (u64, &str),
+        reader: u64,
+        rack: &str,
     ) -> Option<i32> {
         let follower = follower_in_zone(view, partition, rack, self.service.identity().disk)?;
         listening_broker(&self.listener, view, follower)

@@ -112,7 +112,7 @@ impl Kafka {
     ) -> FetchOutcome {
         let deadline = Instant::now() + limits.wait.min(WAIT_MAX);
         let mut throttle = Duration::ZERO;
-        let start = |position| self.start_read(caller, position, (limits, rack), &mut throttle);
+        let start = |position| self.start_read(caller, position, limits, rack, &mut throttle);
         let mut slots: Vec<Slot> = positions.iter().map(start).collect();
         let reader = (limits.reader, limits.isolation, limits.accepts_follower);
         let mut bytes = 0;
@@ -266,7 +266,8 @@ impl Kafka {
         &self,
         caller: &Caller,
         position: &LogPosition,
-        (limits, rack): (FetchLimits, &str),
+        limits: FetchLimits,
+        rack: &str,
         throttle: &mut Duration,
     ) -> Slot {
         let LogPosition { topic, partition, offset, bytes_max } = position;
@@ -278,7 +279,7 @@ impl Kafka {
             None => self.led_partition(&view, topic, *partition)?,
         };
         if !limits.accepts_follower
-            && let Some(follower) = self.preferred_follower(&view, found, (limits.reader, rack))
+            && let Some(follower) = self.preferred_follower(&view, found, limits.reader, rack)
         {
             return Err(ReadError::Redirected(follower));
         }

@@ -76,7 +76,8 @@ impl Kafka {
         &self,
         caller: &Caller,
         group: &SubscriptionId,
-        (topic, number): (&TopicName, u32),
+        topic: &TopicName,
+        number: u32,
     ) -> Result<Option<CursorPosition>, ServiceError> {
         self.service.authorize(caller, Need::DescribeTopic(topic.as_str()))?;
         let view = self.service.view();
@@ -85,7 +86,7 @@ impl Kafka {
         if view.partition_number(topic, number).is_none() || !has_position {
             return Ok(None);
         }
-        self.share_cursor(group, (topic, number), CursorAction::Report).await.map(Some)
+        self.share_cursor(group, topic, number, CursorAction::Report).await.map(Some)
     }
 
     /// Restarts the deliveries of a share group at an offset.
@@ -93,7 +94,8 @@ impl Kafka {
         &self,
         caller: &Caller,
         group: &SubscriptionId,
-        (topic, number): (&TopicName, u32),
+        topic: &TopicName,
+        number: u32,
         offset: Offset,
     ) -> Result<(), ServiceError> {
         self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
@@ -111,7 +113,7 @@ impl Kafka {
                 (0..count).map(|it| (unstarted_key(&id, it), Some(SettingValue::Flag(true))));
             self.service.change_metadata(ControlRequest::Set(marks.collect())).await?;
         }
-        let result = self.set_share_position(group, (topic, number), offset).await;
+        let result = self.set_share_position(group, topic, number, offset).await;
         let detail = Some(format!("topic {topic}, partition {number}, offset {offset}"));
         self.audit_change(
             caller,
@@ -148,7 +150,7 @@ impl Kafka {
         // An offset found after another fetch had started the partition would skip records.
         self.service.sync_catalog().await?;
         if is_unstarted() {
-            self.set_share_position(group, (topic, *number), offset).await?;
+            self.set_share_position(group, topic, *number, offset).await?;
         }
         Ok(())
     }
@@ -156,11 +158,12 @@ impl Kafka {
     async fn set_share_position(
         &self,
         group: &SubscriptionId,
-        (topic, number): (&TopicName, u32),
+        topic: &TopicName,
+        number: u32,
         offset: Offset,
     ) -> Result<(), ServiceError> {
         let reset = CursorAction::Reset(CursorTarget::Offset(offset));
-        self.share_cursor(group, (topic, number), reset).await?;
+        self.share_cursor(group, topic, number, reset).await?;
         let mark = unstarted_key(&share_id(group, topic)?, number);
         if self.service.view().settings.contains_key(&mark) {
             self.service.change_metadata(ControlRequest::Set(vec![(mark, None)])).await?;
@@ -235,7 +238,8 @@ impl Kafka {
     async fn share_cursor(
         &self,
         group: &SubscriptionId,
-        (topic, partition): (&TopicName, u32),
+        topic: &TopicName,
+        partition: u32,
         action: CursorAction,
     ) -> Result<CursorPosition, ServiceError> {
         let build = |view: &View| {

@@ -126,7 +126,8 @@ impl Kafka {
     pub(crate) async fn end_transaction(
         &self,
         id: AuthorizedId,
-        (producer, outcome): (KafkaProducer, Outcome),
+        producer: KafkaProducer,
+        outcome: Outcome,
         ends_epoch: bool,
     ) -> Result<TransactionReply, ServiceError> {
         let action = if ends_epoch {

@@ -39,7 +39,7 @@ pub(crate) async fn share_fetch(
 ) -> ShareFetchResponse {
     let mut response = ShareFetchResponse::default();
     let epoch = request.share_session_epoch;
-    let session = match enter(ctx, slot, (request.group_id, request.member_id), epoch).await {
+    let session = match enter(ctx, slot, request.group_id, request.member_id, epoch).await {
         Ok(session) => session,
         Err(error) => return response.with_error_code(error.code()),
     };
@@ -94,7 +94,7 @@ pub(crate) async fn share_acknowledge(
     if epoch == INITIAL_EPOCH {
         return response.with_error_code(ResponseError::InvalidShareSessionEpoch.code());
     }
-    let session = match enter(ctx, slot, (request.group_id, request.member_id), epoch).await {
+    let session = match enter(ctx, slot, request.group_id, request.member_id, epoch).await {
         Ok(session) => session,
         Err(error) => return response.with_error_code(error.code()),
     };
@@ -128,7 +128,8 @@ pub(crate) async fn share_acknowledge(
 async fn enter<'a>(
     ctx: &RequestContext<'_>,
     slot: &'a mut Option<ShareSession>,
-    (group, member): (Option<GroupId>, Option<StrBytes>),
+    group: Option<GroupId>,
+    member: Option<StrBytes>,
     epoch: i32,
 ) -> Result<&'a mut ShareSession, ResponseError> {
     let (group, member) = group.zip(member).ok_or(ResponseError::InvalidRequest)?;
@@ -138,7 +139,7 @@ async fn enter<'a>(
         return Ok(slot.insert(ShareSession::new(group, &member)));
     }
     let session = slot.as_mut().ok_or(ResponseError::ShareSessionNotFound)?;
-    session.advance((&group, &member), epoch)?;
+    session.advance(&group, &member, epoch)?;
     Ok(session)
 }
 

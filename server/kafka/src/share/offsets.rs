@@ -58,7 +58,7 @@ pub(crate) async fn alter_share_group_offsets(
                 let offset =
                     one.start_offset.try_into().map_err(|_| ResponseError::OffsetOutOfRange)?;
                 let reset =
-                    ctx.kafka.reset_share(ctx.caller, &group, (&name, number), Offset(offset));
+                    ctx.kafka.reset_share(ctx.caller, &group, &name, number, Offset(offset));
                 reset.await.map_err(|error| classify(&error, Scope::Topic))
             };
             let code = reset.await.err().map_or(0, |error| error.code());
@@ -118,7 +118,7 @@ async fn describe_group(
         for index in indexes {
             let found = async {
                 let (topic, number) = parse_partition(&name, index)?;
-                let found = ctx.kafka.share_offset(ctx.caller, &group, (&topic, number)).await;
+                let found = ctx.kafka.share_offset(ctx.caller, &group, &topic, number).await;
                 found.map_err(|error| classify(&error, Scope::Topic))
             };
             let found = found.await;

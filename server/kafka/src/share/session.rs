@@ -63,7 +63,8 @@ impl ShareSession {
     /// Checks that a request is the session's next one.
     pub(super) fn advance(
         &mut self,
-        (group, member): (&SubscriptionId, &str),
+        group: &SubscriptionId,
+        member: &str,
         epoch: i32,
     ) -> Result<(), ResponseError> {
         if self.group != *group || self.member != member {

@@ -81,7 +81,8 @@ impl Mqtt {
     /// Logs and publishes the start of a connection or, with a reason, its end.
     pub(super) fn announce(
         &self,
-        (caller, client): (&Caller, &str),
+        caller: &Caller,
+        client: &str,
         epoch: SessionEpoch,
         reason: Option<&str>,
     ) {

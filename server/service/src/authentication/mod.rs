@@ -140,7 +140,7 @@ impl Service {
                     return Err(error.clone());
                 }
             };
-            self.audit_failure(&caller, ("authenticate", method), claimed, error);
+            self.audit_failure(&caller, "authenticate", method, claimed, error);
         }
         Ok(Caller { identity: Some(Arc::new(result?)), ..caller })
     }
@@ -172,7 +172,8 @@ impl Service {
     fn audit_failure(
         &self,
         caller: &Caller,
-        (action, method): (&str, Method),
+        action: &str,
+        method: Method,
         claimed: Option<Principal>,
         error: &ServiceError,
     ) {

@@ -105,7 +105,7 @@ impl Service {
         self.0.authenticator.counters.record(Method::Password, result.as_ref().err());
         if let Err(error) = &result {
             let claimed = self.password_principal(user);
-            self.audit_failure(&caller, ("authenticate", Method::Password), claimed, error);
+            self.audit_failure(&caller, "authenticate", Method::Password, claimed, error);
         }
         let (identity, signature) = result?;
         Ok((Caller { identity: Some(Arc::new(identity)), ..caller }, signature))

@@ -81,7 +81,7 @@ impl Service {
                 let principal = Some(token.principal.to_string());
                 self.audit(caller, AuditEvent { principal, ..event });
             }
-            Err(error) => self.audit_failure(caller, ("login", method), claimed, error),
+            Err(error) => self.audit_failure(caller, "login", method, claimed, error),
         }
         session
     }

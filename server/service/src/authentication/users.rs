@@ -139,7 +139,7 @@ impl Service {
         self.0.authenticator.counters.record(Method::Password, verified.as_ref().err());
         if let Err(error) = &verified {
             let claimed = self.password_principal(name.as_str());
-            self.audit_failure(caller, ("authenticate", Method::Password), claimed, error);
+            self.audit_failure(caller, "authenticate", Method::Password, claimed, error);
         }
         match verified {
             Ok(identity) => {

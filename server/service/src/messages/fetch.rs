@@ -108,7 +108,7 @@ impl Service {
         };
         self.authorize(caller, need)?;
         let mut page = response::fetched(response)?;
-        self.hide_marked(&topic, (from.clone(), count_max), &mut page).await?;
+        self.hide_marked(&topic, from.clone(), count_max, &mut page).await?;
         check_position(&topic, &from, partition_id, &page)?;
         // An offset that is assigned but not committed is valid, but a failover may reassign it.
         page.next = page.next.min(page.end);

@@ -138,7 +138,8 @@ impl RecencySearch {
     pub(super) async fn advance(
         &mut self,
         service: &Service,
-        (number, end): (u32, Offset),
+        number: u32,
+        end: Offset,
     ) -> Result<Offset, ServiceError> {
         let first = self.first_end(number);
         let (_, known) = self.unread.entry(number).or_insert((first, first));

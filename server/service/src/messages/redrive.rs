@@ -186,7 +186,7 @@ impl Service {
         let is_oldest = from <= page.start;
         let mut letters = records.clone();
         letters.retain(|it| !marks.covers(it) && choice.is_none_or(|all| all.has(&page, it)));
-        let mut steps = self.plan_redrive(caller, (topic, partition), &letters, max, to).await?;
+        let mut steps = self.plan_redrive(caller, topic, partition, &letters, max, to).await?;
         let searches = self.start_searches(&mut steps).await?;
         let held = if choice.is_none() { stop_at_unverified(&mut steps) } else { 0 };
         let mut outcome = RedriveOutcome::of(&steps, held);
@@ -265,7 +265,8 @@ impl Service {
     pub(super) async fn plan_redrive(
         &self,
         caller: &Caller,
-        (topic, partition): (&TopicName, u32),
+        topic: &TopicName,
+        partition: u32,
         records: &[Record],
         max: usize,
         to: Recipients,
@@ -375,7 +376,7 @@ impl Service {
         for (topic, origins) in topics {
             let mut search =
                 RecencySearch::start(self, &topic, origins, |_| Offset(u64::MAX)).await?;
-            search.advance(self, (0, Offset(0))).await?;
+            search.advance(self, 0, Offset(0)).await?;
             searches.insert(topic, search);
         }
         for step in steps {
@@ -471,7 +472,7 @@ impl Service {
             Original::Appended(_, number, _) => number % self.partition_count(topic),
         };
         for _ in 0..CATCH_UPS_MAX {
-            let searched = Some(search.advance(self, (number, end)).await?);
+            let searched = Some(search.advance(self, number, end).await?);
             match search.verify(self, index, &message).await? {
                 Recency::Newest => {}
                 Recency::Outdated => return Ok(false),

@@ -109,7 +109,7 @@ impl Service {
                 .first()
                 .is_some_and(|it| it.header().offset == offset && !marks.covers(it))
             {
-                self.plan_redrive(caller, (topic, partition), &page.records[..1], 1, to).await?;
+                self.plan_redrive(caller, topic, partition, &page.records[..1], 1, to).await?;
                 offsets.insert(offset);
             }
         }

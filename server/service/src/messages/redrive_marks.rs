@@ -67,7 +67,8 @@ impl Service {
     pub(super) async fn hide_marked(
         &self,
         topic: &TopicName,
-        (mut from, wanted): (FetchFrom, usize),
+        mut from: FetchFrom,
+        wanted: usize,
         page: &mut Page,
     ) -> Result<(), ServiceError> {
         let partition = page.partition;

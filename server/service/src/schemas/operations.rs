@@ -200,7 +200,7 @@ impl Service {
             let subject = registry.subject(&name)?;
             subject.listed(with_deleted)?;
             let candidate = Candidate::parse(registry, &new, with_deleted)?;
-            let version = candidate.find((registry, cache), &subject, &new, with_deleted)?;
+            let version = candidate.find(registry, cache, &subject, &new, with_deleted)?;
             let version = version.ok_or_else(|| RegistryError::NotRegistered(name.to_string()))?;
             describe_version(registry, cache, (name, version), form)
         })
@@ -224,7 +224,7 @@ impl Service {
                 None => None,
             };
             let candidate = Candidate::parse(registry, &new, false)?;
-            candidate.incompatibilities((registry, cache), &subject, only)
+            candidate.incompatibilities(registry, cache, &subject, only)
         })
         .await
     }

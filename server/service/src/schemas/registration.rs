@@ -83,7 +83,8 @@ impl Candidate {
     /// Returns the newest version of a subject that has this schema, preferring an exact match.
     pub(super) fn find(
         &self,
-        (registry, cache): (Registry<'_>, &SchemaCache),
+        registry: Registry<'_>,
+        cache: &SchemaCache,
         subject: &Subject,
         new: &NewSchema,
         with_deleted: bool,
@@ -118,7 +119,8 @@ impl Candidate {
     /// subject's compatibility level covers. They describe the newest version that conflicts.
     pub(super) fn incompatibilities(
         &self,
-        (registry, cache): (Registry<'_>, &SchemaCache),
+        registry: Registry<'_>,
+        cache: &SchemaCache,
         subject: &Subject,
         only: Option<Version>,
     ) -> Result<Vec<String>, RegistryError> {
@@ -163,7 +165,7 @@ pub(super) fn register(
     let registry = edit.registry;
     let mut subject = registry.subject(name)?;
     let mut candidate = Candidate::parse(registry, new, false)?;
-    let existing = candidate.find((registry, cache), &subject, new, false)?;
+    let existing = candidate.find(registry, cache, &subject, new, false)?;
     if let Some(existing) = existing.filter(|one| new.is_satisfied_by(one.id, one.number)) {
         return Ok(existing.id);
     }
@@ -190,7 +192,7 @@ pub(super) fn register(
             return refuse(&format!("expects version {next} next, not {number}"));
         }
         (Mode::ReadWrite, None) => {
-            let reasons = candidate.incompatibilities((registry, cache), &subject, None)?;
+            let reasons = candidate.incompatibilities(registry, cache, &subject, None)?;
             if !reasons.is_empty() {
                 return Err(RegistryError::Incompatible(name.to_string(), reasons));
             }

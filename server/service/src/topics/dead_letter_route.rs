@@ -33,7 +33,8 @@ impl Service {
     pub(super) async fn claim_dead_letter_route(
         &self,
         caller: &Caller,
-        (topic, target): (&TopicName, &TopicName),
+        topic: &TopicName,
+        target: &TopicName,
         mode: ConfigureMode,
     ) -> Result<Option<SettingUpdate>, ServiceError> {
         if dead_letters(topic).as_ref() == Some(target) {

@@ -172,7 +172,7 @@ impl Service {
         }
         let mut ownership = None;
         if let Some(Some(target)) = &patch.dead_letter_topic {
-            ownership = self.claim_dead_letter_route(caller, (&name, target), mode).await?;
+            ownership = self.claim_dead_letter_route(caller, &name, target, mode).await?;
             check_dead_letter_route(&self.view(), &name, target)?;
         }
         let reset = mode == ConfigureMode::Replace;

@@ -24,7 +24,9 @@ impl Binder<'_> {
     pub(super) fn quantified(
         &mut self,
         quantifier: fn(Comparison) -> Operation,
-        (left, operator, array): (&Ast, &BinaryOperator, &Ast),
+        left: &Ast,
+        operator: &BinaryOperator,
+        array: &Ast,
     ) -> Result<Expr> {
         self.check_extended("ANY or ALL")?;
         let comparison = match operator {

@@ -20,7 +20,8 @@ pub(super) fn plan_join(
     binder: &mut Binder<'_>,
     clause: &JoinClause,
     left: &mut Source,
-    (topic, is_compacted): (TopicName, bool),
+    topic: TopicName,
+    is_compacted: bool,
 ) -> Result<Join> {
     let on = binder.bind(&clause.on, Clause::On)?;
     let at = clause.on.at;
@@ -158,8 +159,8 @@ fn time_bound<'e>(
     // The condition is now: the sum of the terms, plus the constant, is at most zero.
     let mut sum = Sum { terms: Vec::new(), constant: if binder.is_typed() { 0 } else { gap } };
     let unit = if counts_days(binder, first) || counts_days(binder, second) { DAY } else { 1 };
-    sum.add(binder, smaller, (1, unit));
-    sum.add(binder, larger, (-1, unit));
+    sum.add(binder, smaller, 1, unit);
+    sum.add(binder, larger, -1, unit);
     sum.terms.sort_by_key(|(term, _)| binder.only_source(term));
     let [(left, left_sign), (right, right_sign)] = sum.terms[..] else { return None };
     let is_pair = binder.only_source(left) == Some(0) && binder.only_source(right) == Some(1);
@@ -179,7 +180,7 @@ struct Sum<'e> {
 
 impl<'e> Sum<'e> {
     /// `unit` is the number of milliseconds that a plain number stands for.
-    fn add(&mut self, binder: &Binder<'_>, expr: &'e Expr, (sign, unit): (i128, i128)) {
+    fn add(&mut self, binder: &Binder<'_>, expr: &'e Expr, sign: i128, unit: i128) {
         let term = match without_time_cast(expr) {
             Expr::Typed(Operation::Cast(DataType::SmallInt | DataType::Int), checked)
                 if checked[0].operator().is_some() && binder.type_of(&checked[0]).is_integer() =>
@@ -192,11 +193,12 @@ impl<'e> Sum<'e> {
             term.operator()
         {
             let unit = if counts_days(binder, term) { DAY } else { 1 };
-            self.add(binder, &both[0], (sign, unit));
+            self.add(binder, &both[0], sign, unit);
             return self.add(
                 binder,
                 &both[1],
-                (if op == Arithmetic::Add { sign } else { -sign }, unit),
+                if op == Arithmetic::Add { sign } else { -sign },
+                unit,
             );
         }
         let value = constant(term);

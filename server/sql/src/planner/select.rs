@@ -74,9 +74,10 @@ pub(super) fn plan_select(
     let array = select.unnest.as_ref().map(|unnest| bind_unnest(binder, unnest)).transpose()?;
     let output = Output::bind(binder, select, names, is_job)?;
     let mut source = Source { topic: left.topic, columns: Vec::new(), time: None };
-    let join = select.join.as_ref().zip(right).map(|(clause, right)| {
-        plan_join(binder, clause, &mut source, (right.topic, right.is_table))
-    });
+    let join =
+        select.join.as_ref().zip(right).map(|(clause, right)| {
+            plan_join(binder, clause, &mut source, right.topic, right.is_table)
+        });
     let join = join.transpose()?;
     if is_job && catalog.is_typed() && join.iter().any(|join| join.kind != JoinKind::Table) {
         // A result has the timestamp of its left row, which may wait in the state.

@@ -375,10 +375,7 @@ impl DurableState {
     }
 
     /// Fails if the entry or checkpoint is on a bad sector.
-    fn check_sector(
-        &self,
-        (partition, index): (PartitionId, EntryIndex),
-    ) -> Result<(), ReadFailure> {
+    fn check_sector(&self, partition: PartitionId, index: EntryIndex) -> Result<(), ReadFailure> {
         let reason = || "input/output error".to_owned();
         let is_bad = self.bad_sectors.contains(&(partition, index));
         if is_bad { Err(ReadFailure { partition, index, reason: reason() }) } else { Ok(()) }
@@ -388,7 +385,7 @@ impl DurableState {
         let unreadable = |reason: String| ReadFailure { partition, index, reason };
         let stored = self.log.get(&(partition, index));
         let stored = stored.ok_or_else(|| unreadable("the entry is missing".to_owned()))?;
-        self.check_sector((partition, index))?;
+        self.check_sector(partition, index)?;
         let record = Record::open(partition, stored.clone())
             .map_err(|error| unreadable(error.to_string()))?;
         if record.header().index != index {

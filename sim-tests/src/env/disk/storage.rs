@@ -174,7 +174,7 @@ impl Storage for SimStorage {
             return store.query(move |store| store.checkpoint(partition)).await;
         }
         let durable = &self.disk.lock().durable;
-        durable.check_sector((partition, CHECKPOINT_INDEX))?;
+        durable.check_sector(partition, CHECKPOINT_INDEX)?;
         Ok(durable.checkpoints.get(&partition).cloned())
     }
 
@@ -203,7 +203,7 @@ impl Storage for SimStorage {
         let mut bytes = 0;
         let all = (partition, from)..=(partition, EntryIndex(u64::MAX));
         for (&(_, index), record) in state.durable.log.range(all) {
-            let readable = state.durable.check_sector((partition, index));
+            let readable = state.durable.check_sector(partition, index);
             if (bytes >= bytes_max || readable.is_err()) && !found.is_empty() {
                 break;
             }

@@ -155,7 +155,8 @@ impl NetworkState {
     /// queue for longer than `wait_max` and are dropped.
     fn transmission_delay(
         &mut self,
-        (from, to): (SocketAddr, SocketAddr),
+        from: SocketAddr,
+        to: SocketAddr,
         LinkConfig { bytes_per_ms, .. }: LinkConfig,
         bytes: usize,
         wait_max: Duration,
@@ -212,7 +213,7 @@ impl NetworkState {
     pub(super) fn send_datagram(&mut self, from: SocketAddr, to: SocketAddr, body: &[u8]) {
         self.counts.datagrams += 1;
         let link = self.link(from, to);
-        let transmission = self.transmission_delay((from, to), link, body.len(), QUEUE_MAX);
+        let transmission = self.transmission_delay(from, to, link, body.len(), QUEUE_MAX);
         let transmission = transmission.filter(|_| !link.cut && !link.sample_loss(&mut self.rng));
         let Some(transmission) = transmission else {
             self.counts.lost += 1;
@@ -261,7 +262,7 @@ impl NetworkState {
         let link = self.link(from, to);
         let bytes = if let Segment::Data(bytes) = &segment { bytes.len() } else { 0 };
         let transmission =
-            self.transmission_delay((from, to), link, bytes, Duration::MAX).unwrap_or_default();
+            self.transmission_delay(from, to, link, bytes, Duration::MAX).unwrap_or_default();
         let mut due = Instant::now() + transmission + link.delay(&mut self.rng);
         if link.sample_loss(&mut self.rng) {
             due += retransmit_delay();

@@ -141,7 +141,8 @@ mod tests {
 
     fn pulled(
         order: KeyOrder,
-        (acked, continued): (&[Position], &[Position]),
+        acked: &[Position],
+        continued: &[Position],
         positions: &[Position],
     ) -> Vec<&'static str> {
         violations_of(|findings| {
@@ -157,17 +158,17 @@ mod tests {
 
     #[test]
     fn group_gets_a_key_only_behind_its_unsettled_messages() {
-        assert_eq!(pulled(KeyOrder::Full, (&[], &[]), &[A, B]), HOLDS);
-        assert_eq!(pulled(KeyOrder::Full, (&[A], &[]), &[B]), HOLDS);
-        assert_eq!(pulled(KeyOrder::Full, (&[], &[A]), &[B]), HOLDS);
-        assert_eq!(pulled(KeyOrder::AcrossMoves, (&[], &[]), &[B]), HOLDS);
-        assert_eq!(pulled(KeyOrder::Full, (&[], &[]), &[B, A]), ["GroupKeyOrder"]);
-        assert_eq!(pulled(KeyOrder::Full, (&[A], &[]), &[A]), ["CursorNeverRegresses"]);
+        assert_eq!(pulled(KeyOrder::Full, &[], &[], &[A, B]), HOLDS);
+        assert_eq!(pulled(KeyOrder::Full, &[A], &[], &[B]), HOLDS);
+        assert_eq!(pulled(KeyOrder::Full, &[], &[A], &[B]), HOLDS);
+        assert_eq!(pulled(KeyOrder::AcrossMoves, &[], &[], &[B]), HOLDS);
+        assert_eq!(pulled(KeyOrder::Full, &[], &[], &[B, A]), ["GroupKeyOrder"]);
+        assert_eq!(pulled(KeyOrder::Full, &[A], &[], &[A]), ["CursorNeverRegresses"]);
     }
 
     #[test]
     fn moved_key_waits_for_all_acks_at_the_donor() {
-        assert_eq!(pulled(KeyOrder::AcrossMoves, (&[A, B], &[]), &[MOVED]), HOLDS);
-        assert_eq!(pulled(KeyOrder::AcrossMoves, (&[B], &[]), &[MOVED]), ["MoveKeepsKeyOrder"]);
+        assert_eq!(pulled(KeyOrder::AcrossMoves, &[A, B], &[], &[MOVED]), HOLDS);
+        assert_eq!(pulled(KeyOrder::AcrossMoves, &[B], &[], &[MOVED]), ["MoveKeepsKeyOrder"]);
     }
 }

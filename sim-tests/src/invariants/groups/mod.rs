@@ -109,12 +109,7 @@ impl GroupHistory {
             let committed = self.logs.advance(partition.id, replica.commit(), epoch_at, findings);
             batches::check_boundary("the commit index", committed.last(), findings);
             for record in &committed {
-                self.on_commit(
-                    &partition.topic,
-                    (partition.id, partition.number),
-                    record,
-                    findings,
-                );
+                self.on_commit(&partition.topic, partition.id, partition.number, record, findings);
             }
         }
     }
@@ -122,7 +117,8 @@ impl GroupHistory {
     fn on_commit(
         &mut self,
         topic: &TopicName,
-        (id, number): (PartitionId, u32),
+        id: PartitionId,
+        number: u32,
         record: &Record,
         findings: &Findings,
     ) {

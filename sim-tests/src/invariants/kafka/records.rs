@@ -167,7 +167,8 @@ impl RecordHistory {
     /// Records the offsets that a fetch has passed, and the start of the log that it reported.
     pub(crate) fn on_page(
         &mut self,
-        (partition, start): (TopicPartition, i64),
+        partition: TopicPartition,
+        start: i64,
         passed: Range<i64>,
         page: &[FetchedRecord],
     ) {
@@ -267,7 +268,7 @@ impl RecordHistory {
             };
             if !present.contains(&id) {
                 let log = logs.get(&record.partition).map(Vec::as_slice).unwrap_or_default();
-                self.check_missing((&name(), offset), record, log, findings);
+                self.check_missing(&name(), offset, record, log, findings);
             }
             if record.is_skipped {
                 findings.violated("NoSkip", format!("a fetch skipped the committed {}", name()));
@@ -312,7 +313,8 @@ impl RecordHistory {
     /// Checks that the absence of a committed record from the final log has a reason.
     fn check_missing(
         &self,
-        (name, offset): (&str, i64),
+        name: &str,
+        offset: i64,
         record: &ProducedRecord,
         log: &[FetchedRecord],
         findings: &Findings,
@@ -431,9 +433,9 @@ mod tests {
         let (mut history, transaction) = written(&[partition; 2]);
         history.on_commit_sent(transaction);
         assert_eq!(read_back(&mut history, partition, &[1]), ["TransactionIsAtomic"]);
-        history.on_page((partition, 1), 1..1, &[]);
+        history.on_page(partition, 1, 1..1, &[]);
         assert_eq!(read_back(&mut history, partition, &[1]), HOLDS);
-        history.on_page((partition, 1), 1..2, &[]);
+        history.on_page(partition, 1, 1..2, &[]);
         assert_eq!(read_back(&mut history, partition, &[1]), ["NoSkip"]);
     }
 

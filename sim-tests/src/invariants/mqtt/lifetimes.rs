@@ -75,7 +75,8 @@ impl Absence {
     /// Checks the Session Present flag of a CONNECT that took effect within `returned`.
     pub(crate) fn on_returned(
         self,
-        (client_id, returned): (&str, Window),
+        client_id: &str,
+        returned: Window,
         is_present: bool,
         findings: &Findings,
     ) {
@@ -115,7 +116,7 @@ mod tests {
 
     fn returns(absence: Absence, at: u64, is_present: bool) -> Vec<&'static str> {
         let returned = Window::between(AT(at), AT(at + 1));
-        violations_of(|all| absence.on_returned(("a", returned), is_present, all))
+        violations_of(|all| absence.on_returned("a", returned, is_present, all))
     }
 
     #[test]

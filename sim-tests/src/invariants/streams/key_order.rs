@@ -9,7 +9,8 @@ use crate::invariants::{Findings, wording};
 /// Checks the copies of the orders in a topic. `waits` tells whether a barrier keeps readers from
 /// its second position until they have passed its first.
 pub(crate) fn check_key_order(
-    (topic, topics): (&str, &Topics),
+    topic: &str,
+    topics: &Topics,
     waits: impl Fn(Position, Position) -> bool,
     findings: &Findings,
 ) {
@@ -44,7 +45,7 @@ mod tests {
             for (partition, id) in copies {
                 topics = topics.with("copies", partition, &[event_at(id)]);
             }
-            violations_of(|findings| check_key_order(("copies", &topics), |_, _| waits, findings))
+            violations_of(|findings| check_key_order("copies", &topics, |_, _| waits, findings))
         };
         assert_eq!(check([(0, 1), (0, 2)], false), HOLDS);
         assert_eq!(check([(0, 1), (1, 2)], true), HOLDS);

@@ -217,7 +217,7 @@ impl World {
     fn all_at_once(&mut self, draw: u64, duration: Duration) -> Option<()> {
         self.pick(draw)?.restart(false, duration / 2);
         let alone = ip(self.pick(draw >> 8)?.number);
-        self.isolate(&[alone], duration, (true, true));
+        self.isolate(&[alone], duration, true, true);
         self.decommission(&self.pick(draw >> 16)?, false)
     }
 
@@ -226,7 +226,7 @@ impl World {
         let machine = self.machines.first().cloned()?;
         (machine.state() == MachineState::Up).then_some(())?;
         self.wipe(&machine)?;
-        self.isolate(&[ip(0)], duration, (true, true));
+        self.isolate(&[ip(0)], duration, true, true);
         machine.start_after(Duration::from_millis(50));
         Some(())
     }

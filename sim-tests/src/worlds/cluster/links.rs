@@ -21,15 +21,15 @@ impl World {
             Event::CutLeader { pick, for_ms } => self.cut_leader(pick, ms(for_ms))?,
             Event::Halves { draw, for_ms } => {
                 let some: Vec<IpAddr> = self.subset(draw).iter().map(|m| ip(m.number)).collect();
-                self.isolate(&some, ms(for_ms), (true, true));
+                self.isolate(&some, ms(for_ms), true, true);
             }
             Event::Isolate { node, for_ms } => {
                 let one = ip(self.pick(node)?.number);
-                self.isolate(&[one], ms(for_ms), (true, true));
+                self.isolate(&[one], ms(for_ms), true, true);
             }
             Event::OneWay { node, deaf, for_ms } => {
                 let one = ip(self.pick(node)?.number);
-                self.isolate(&[one], ms(for_ms), (deaf, !deaf));
+                self.isolate(&[one], ms(for_ms), deaf, !deaf);
             }
             Event::Ragged { draw, for_ms } => self.ragged(draw, ms(for_ms)),
             Event::Ring { draw, for_ms } => {
@@ -44,11 +44,11 @@ impl World {
             Event::Lossy { permille, for_ms } => {
                 let usual = self.plan.link.loss_permille;
                 let set = |knobs: &mut LinkConfig, to| knobs.loss_permille = to;
-                self.degrade_all_links(set, (permille, usual), ms(for_ms));
+                self.degrade_all_links(set, permille, usual, ms(for_ms));
             }
             Event::Narrow { bytes_per_ms, for_ms } => {
                 let set = |knobs: &mut LinkConfig, to| knobs.bytes_per_ms = to;
-                self.degrade_all_links(set, (bytes_per_ms, 0), ms(for_ms));
+                self.degrade_all_links(set, bytes_per_ms, 0, ms(for_ms));
             }
             _ => return None,
         }
@@ -77,12 +77,7 @@ impl World {
     }
 
     /// Drops traffic to a group of machines, from it, or both, for a while.
-    pub(super) fn isolate(
-        &mut self,
-        some: &[IpAddr],
-        duration: Duration,
-        (to, from): (bool, bool),
-    ) {
+    pub(super) fn isolate(&mut self, some: &[IpAddr], duration: Duration, to: bool, from: bool) {
         let mut links = Vec::new();
         for other in self.machines.iter().map(|machine| ip(machine.number)) {
             if !some.contains(&other) {
@@ -165,7 +160,8 @@ impl World {
     fn degrade_all_links(
         &mut self,
         set: fn(&mut LinkConfig, u64),
-        (worse, usual): (u64, u64),
+        worse: u64,
+        usual: u64,
         duration: Duration,
     ) {
         let net = self.net.clone();

@@ -109,7 +109,7 @@ impl ReplicaChecker {
             }
             let known = committed.entry(*partition).or_default();
             *known = (*known).max(*commit);
-            chains.on_applied(machine, (*partition, *commit), *chain, &self.findings);
+            chains.on_applied(machine, *partition, *commit, *chain, &self.findings);
         }
     }
 

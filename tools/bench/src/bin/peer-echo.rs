@@ -78,8 +78,8 @@ async fn compare(peer: SocketAddr, plain: SocketAddr, duration: Duration) {
         let mut ours = Vec::new();
         let mut theirs = Vec::new();
         for _ in 0..ROUNDS {
-            ours.push(call(&peers, peer, (bytes, window), duration).await);
-            theirs.push(echo(plain, (bytes, window), duration).await);
+            ours.push(call(&peers, peer, bytes, window, duration).await);
+            theirs.push(echo(plain, bytes, window, duration).await);
         }
         let ours = median(ours);
         let theirs = median(theirs);
@@ -100,7 +100,8 @@ fn median(mut values: Vec<f64>) -> f64 {
 async fn call(
     peers: &Peers<TcpSockets>,
     to: SocketAddr,
-    (bytes, window): (usize, usize),
+    bytes: usize,
+    window: usize,
     duration: Duration,
 ) -> f64 {
     let body = Bytes::from(vec![7; bytes]);
@@ -127,7 +128,7 @@ async fn call(
 }
 
 /// Measures plain TCP echoes per second with `window` bodies in flight.
-async fn echo(to: SocketAddr, (bytes, window): (usize, usize), duration: Duration) -> f64 {
+async fn echo(to: SocketAddr, bytes: usize, window: usize, duration: Duration) -> f64 {
     let stream = TcpStream::connect(to).await.expect("connect");
     stream.set_nodelay(true).expect("set TCP_NODELAY");
     let (mut reader, mut writer) = stream.into_split();

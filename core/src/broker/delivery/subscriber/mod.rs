@@ -285,7 +285,8 @@ impl Subscriber {
     pub(super) fn reserve(
         &mut self,
         log: LogIndex<'_>,
-        (count_max, origin): (usize, PullOrigin),
+        count_max: usize,
+        origin: PullOrigin,
         now: Time,
     ) -> Vec<OffsetRange> {
         let deadline = now + self.ack_wait();

@@ -285,7 +285,7 @@ mod tests {
             let mut below = 0;
             for trim in trims {
                 let log = LogIndex { end, delayed, priorities: &priorities };
-                for range in subscriber.reserve(log, (1, PullOrigin::default()), Time(0)) {
+                for range in subscriber.reserve(log, 1, PullOrigin::default(), Time(0)) {
                     delivered.push(range.from.0);
                     subscriber.acknowledge(range.from);
                 }

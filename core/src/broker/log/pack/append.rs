@@ -160,18 +160,20 @@ impl Replica {
         &mut self,
         messages: &[(Body, Option<IdHash>)],
         packing: Packing,
-        (timing, time): (Timing, WallTime),
+        timing: Timing,
+        time: WallTime,
     ) -> Option<Record> {
         let bytes = messages.iter().map(|(body, _)| body.estimated_size()).sum();
         let compression = packing.choose(messages.len(), bytes).filter(|_| is_plain(timing))?;
-        Some(self.append_copied_pack(Pack::of_messages(messages, compression), (timing, time)))
+        Some(self.append_copied_pack(Pack::of_messages(messages, compression), timing, time))
     }
 
     /// Appends a mirror's pack, with the time and the expiry that it has at its source.
     pub(in crate::broker::log) fn append_copied_pack(
         &mut self,
         pack: Pack,
-        (timing, time): (Timing, WallTime),
+        timing: Timing,
+        time: WallTime,
     ) -> Record {
         let record = pack.seal(self.id, self.next_header(Some(timing), time));
         let delta = StateDelta::of_pack(&record, pack.frame);

@@ -41,7 +41,7 @@ impl Record {
     pub fn batch_checksum(&self, partition: PartitionId, head: &[u8], batch: &KafkaBatch) -> u32 {
         let rest = batch.records.len();
         let own = checksum(partition, &self.bytes()[..self.len() - rest]);
-        crc32c_with_prefix(self.checksum(), (own, crc32c(head)), rest as u32)
+        crc32c_with_prefix(self.checksum(), own, crc32c(head), rest as u32)
     }
 
     /// Returns a record for each message of a pack, all with the pack's index. Any other entry is

@@ -41,7 +41,7 @@ impl Leader {
         let joins = |(disk, progress): &(&DiskId, &Progress)| {
             near(progress)
                 && progress.may_rejoin(ctx.now)
-                && state_on_join(partition, (**disk, progress), ctx.view).is_some()
+                && state_on_join(partition, **disk, progress, ctx.view).is_some()
         };
         self.all_progress().filter(joins).map(|(disk, _)| *disk).collect()
     }
@@ -165,7 +165,7 @@ impl Leader {
         let followers = self.all_progress();
         let ready = followers.filter(|(_, progress)| self.may_join(partition, progress, ctx));
         let ready = ready.filter_map(|(&disk, progress)| {
-            let standing = state_on_join(partition, (disk, progress), ctx.view)?;
+            let standing = state_on_join(partition, disk, progress, ctx.view)?;
             Some(IsrAddition { disk, boot: progress.boot, standing })
         });
         ready.collect()
@@ -209,7 +209,8 @@ impl Leader {
 /// or is ineligible.
 fn state_on_join(
     partition: &Partition,
-    (disk, progress): (DiskId, &Progress),
+    disk: DiskId,
+    progress: &Progress,
     view: &View,
 ) -> Option<IsrState> {
     // A backfilling replica joins, but cannot lead. Topics that acknowledge before syncing exclude

@@ -287,7 +287,7 @@ impl Leader {
                 false
             }
             MatchOutcome::At(at) if at <= last => {
-                progress.on_reconciled((at, lacks), commit, now);
+                progress.on_reconciled(at, lacks, commit, now);
                 self.ahead.remove(&from);
                 at < commit || lacks.is_some() && is_complete
             }

@@ -128,7 +128,8 @@ impl Balancer {
     pub(super) fn plan(
         &mut self,
         elector: &Elector<'_>,
-        (now, time): (Time, WallTime),
+        now: Time,
+        time: WallTime,
         out: &mut Vec<FailoverAction>,
     ) -> BTreeMap<PartitionId, Preference> {
         let view = elector.view;

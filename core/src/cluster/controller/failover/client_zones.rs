@@ -128,14 +128,14 @@ impl ClientZones {
 /// Returns a transfer alone, or with one of `back` in exchange, and applies them to `led`. Returns
 /// nothing if neither keeps the balance.
 fn within_balance(one: Transfer, back: &[Transfer], led: &mut NodeLoads) -> Vec<Transfer> {
-    if led.try_exchange((one.from, one.demand), (one.to, 0)) {
+    if led.try_exchange(one.from, one.demand, one.to, 0) {
         return vec![one];
     }
     // A partition that gains from the exchange goes first. None may undo over half of the saving.
     for saving_min in [1, -one.saving / 2] {
         let others = back.iter().filter(|other| other.saving >= saving_min);
         if let Some(other) = others.min_by_key(|other| other.demand.abs_diff(one.demand))
-            && led.try_exchange((one.from, one.demand), (one.to, other.demand))
+            && led.try_exchange(one.from, one.demand, one.to, other.demand)
         {
             return vec![one, *other];
         }

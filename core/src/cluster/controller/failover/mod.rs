@@ -269,13 +269,13 @@ impl Failover {
                 if let Some(retry) = self.requery_short_logs(&after, &round, now, out) {
                     self.round = Some(retry);
                 } else {
-                    self.decide_partitions(&after, &round, (now, time), out);
+                    self.decide_partitions(&after, &round, now, time, out);
                 }
             }
             None => {
-                self.plan_rebalance(&after, (now, time), out);
+                self.plan_rebalance(&after, now, time, out);
                 if !self.query_log_ends(&after, now, out) {
-                    self.decide_partitions(&after, &QueryRound::default(), (now, time), out);
+                    self.decide_partitions(&after, &QueryRound::default(), now, time, out);
                 }
             }
         }
@@ -296,7 +296,8 @@ impl Failover {
     fn plan_rebalance(
         &mut self,
         view: &View,
-        (now, time): (Time, WallTime),
+        now: Time,
+        time: WallTime,
         out: &mut Vec<FailoverAction>,
     ) {
         if self.to_check.is_empty() && self.failing.is_empty() {
@@ -306,7 +307,7 @@ impl Failover {
                 pins: &self.stored.pins,
                 moves: &self.moves,
             };
-            self.preferences = self.balance.plan(&elector, (now, time), out);
+            self.preferences = self.balance.plan(&elector, now, time, out);
             self.to_check.extend(self.preferences.keys());
         }
     }
@@ -523,7 +524,8 @@ impl Failover {
         &mut self,
         view: &View,
         round: &QueryRound,
-        (now, time): (Time, WallTime),
+        now: Time,
+        time: WallTime,
         out: &mut Vec<FailoverAction>,
     ) {
         self.drop_stale_reports(view);

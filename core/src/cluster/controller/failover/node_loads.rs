@@ -155,8 +155,10 @@ impl NodeLoads {
     /// taking stop, or no further out than the pair was. `shed` thus has no cause to undo it.
     pub(super) fn try_exchange(
         &mut self,
-        (one, given): (DiskId, u64),
-        (other, taken): (DiskId, u64),
+        one: DiskId,
+        given: u64,
+        other: DiskId,
+        taken: u64,
     ) -> bool {
         let Some((first, second)) = self.nodes.get(&one).zip(self.nodes.get(&other)) else {
             return false;

@@ -57,7 +57,8 @@ pub(crate) fn literal_for(literal: &Value, other: &Value) -> Option<Value> {
 /// Fails if the `order` of two values of rows holds only because text was read as a time. Joins,
 /// groups and sorting take it as text, and would silently disagree.
 pub(crate) fn check_unambiguous(
-    (left, right): (&Value, &Value),
+    left: &Value,
+    right: &Value,
     order: Ordering,
     tests_equality: bool,
 ) -> Result<(), ValueError> {

@@ -57,7 +57,7 @@ pub(crate) fn call(
         (Operation::AtTimeZone, [time, zone]) => times::at_zone(time, zone)?,
         (Operation::Regex(function), [text, pattern, rest @ ..]) => {
             let rest = rest.iter().map(|one| expect(one)).collect::<Result<Vec<_>, _>>()?;
-            regexes.call(function, (expect(text)?, expect(pattern)?), &rest, charge)?
+            regexes.call(function, expect(text)?, expect(pattern)?, &rest, charge)?
         }
         (Operation::ToArray(data_type), [array]) => match &**array {
             Value::Text(text) => {

@@ -52,7 +52,8 @@ impl RegexCache {
     pub(super) fn call(
         &self,
         function: RegexFunction,
-        (text, pattern): (&str, &str),
+        text: &str,
+        pattern: &str,
         rest: &[&str],
         charge: Charge<'_>,
     ) -> Result<Value, String> {

@@ -267,7 +267,8 @@ impl ClassicGroups {
     /// Checks that a client that claims to be a member may commit offsets (rule Q5).
     pub(in crate::tasks::groups) fn check_commit(
         &mut self,
-        (id, view): (&SubscriptionId, &View),
+        id: &SubscriptionId,
+        view: &View,
         from: &Committer,
         is_transactional: bool,
         now: Time,

@@ -133,7 +133,7 @@ impl ConsumerGroup {
         self.is_outdated |= is_changed;
         self.put(&id, member.clone());
         self.update_targets(view);
-        self.reconcile((&id, &mut member), owned.as_ref(), now);
+        self.reconcile(&id, &mut member, owned.as_ref(), now);
         self.put(&id, member);
         self.report(&id)
     }
@@ -287,7 +287,8 @@ impl ConsumerGroup {
     /// and those of its target that no other member holds.
     fn reconcile(
         &mut self,
-        (id, member): (&str, &mut ConsumerMember),
+        id: &str,
+        member: &mut ConsumerMember,
         owned: Option<&PartitionSet>,
         now: Time,
     ) {

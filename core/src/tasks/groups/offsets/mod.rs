@@ -94,7 +94,7 @@ impl Offsets {
     ) -> Result<(OffsetsReply, Written), Refused> {
         let result = match action {
             OffsetsAction::Read(partitions) => {
-                return Ok((self.read((group, vacancy), &partitions, ctx), vec![]));
+                return Ok((self.read(group, vacancy, &partitions, ctx), vec![]));
             }
             OffsetsAction::Forget { partitions, .. }
                 if partitions.len() > OFFSETS_PER_REQUEST_MAX =>
@@ -230,7 +230,8 @@ impl Offsets {
 
     fn read(
         &mut self,
-        (group, vacancy): (&GroupId, Vacancy),
+        group: &GroupId,
+        vacancy: Vacancy,
         partitions: &[PartitionId],
         ctx: &TaskContext<'_>,
     ) -> OffsetsReply {

@@ -104,7 +104,7 @@ pub(crate) fn describe_all(cluster: &ClusterSnapshot) -> Vec<NodeShown> {
     }
     let shown = |(disk, node): (&DiskId, &std::sync::Arc<Node>)| {
         let leads = led.get(disk).copied().unwrap_or_default();
-        let shown = describe(view, raft, &membership.members, (*disk, node), leads);
+        let shown = describe(view, raft, &membership.members, *disk, node, leads);
         let own = own_kafka.clone().filter(|(own, _)| own == disk).map(|(_, address)| address);
         NodeShown { kafka_address: own.or(shown.kafka_address), ..shown }
     };
@@ -115,7 +115,8 @@ fn describe(
     view: &View,
     raft: &RaftStatus,
     members: &Members,
-    (disk, node): (DiskId, &Node),
+    disk: DiskId,
+    node: &Node,
     leads: usize,
 ) -> NodeShown {
     let member = members.find(disk);

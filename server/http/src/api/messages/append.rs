@@ -216,21 +216,18 @@ fn parse_message(body: &Bytes, json: &[u8]) -> Result<ExtendedMessage, Problem> 
     let id = message.id.map(|id| id.0.parse().map_err(|error| invalid_field("id", &error)));
     Ok(ExtendedMessage {
         id: id.transpose()?,
-        key: either(
-            ("key", message.key.map(|key| key.0.into())),
-            ("key_base64", message.key_base64),
-        )?,
+        key: either("key", message.key.map(|key| key.0.into()), "key_base64", message.key_base64)?,
         content_type: message.content_type,
         headers,
         created: message.create_time.as_deref().map(parse_create_time).transpose()?,
-        payload: either(("payload", payload), ("payload_base64", message.payload_base64))?,
+        payload: either("payload", payload, "payload_base64", message.payload_base64)?,
     })
 }
 
 fn parse_header(json: &[u8]) -> Result<(String, Option<Bytes>), Problem> {
     let AppendHeader { name, value, value_base64 } = decode::parse(json)?;
     let text = value.map(|value| value.0.into());
-    Ok((name, either(("value", text), ("value_base64", value_base64))?))
+    Ok((name, either("value", text, "value_base64", value_base64)?))
 }
 
 fn parse_writer(json: &RawValue) -> Result<WriterSequence, Problem> {
@@ -250,8 +247,10 @@ fn parse_create_time(text: &str) -> Result<WallTime, Problem> {
 
 /// Returns the bytes of a value that has a text field and a base64 field.
 fn either(
-    (text_name, text): (&str, Option<Bytes>),
-    (base64_name, base64): (&str, Option<&RawValue>),
+    text_name: &str,
+    text: Option<Bytes>,
+    base64_name: &str,
+    base64: Option<&RawValue>,
 ) -> Result<Option<Bytes>, Problem> {
     match (text, base64) {
         (Some(_), Some(_)) => Err(exclusive(text_name, base64_name)),

@@ -101,7 +101,7 @@ pub(crate) async fn fetch(
         let id: MessageId =
             id.parse().map_err(|error| Problem::new(Kind::Impossible, format!("id: {error}")))?;
         let page = service.find_message(&caller, &topic, &id, partition).await?;
-        return page_response(&service, &caller, (format, decode), &topic, &page).await;
+        return page_response(&service, &caller, format, decode, &topic, &page).await;
     }
     let partition = query.number("partition", 0)?;
     let from = match (query.take("at"), query.offset("offset")?) {
@@ -136,7 +136,7 @@ pub(crate) async fn fetch(
     let page = service.fetch_in_zone(&caller, request, zone.as_deref(), Some(&mut share)).await?;
     service.count_fetched(page.partition_id, &page.records);
     drop(expected);
-    let response = page_response(&service, &caller, (format, decode), &topic, &page).await?;
+    let response = page_response(&service, &caller, format, decode, &topic, &page).await?;
     #[cfg(not(madsim))]
     let response = (axum::Extension(ChargedTo { budget, client }), response).into_response();
     hold_until_sent(response, share).await
@@ -161,7 +161,8 @@ async fn hold_until_sent(response: Response, share: BudgetShare) -> Result<Respo
 async fn page_response(
     service: &Service,
     caller: &Caller,
-    (format, decode): (ResponseFormat, bool),
+    format: ResponseFormat,
+    decode: bool,
     topic: &TopicName,
     page: &Page,
 ) -> Result<Response, Problem> {

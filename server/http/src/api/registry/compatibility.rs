@@ -37,7 +37,7 @@ pub(in crate::api) async fn check_subject(
     query: Query,
     request: Request,
 ) -> Reply {
-    check(&service, &caller, (subject, None), query, request).await
+    check(&service, &caller, subject, None, query, request).await
 }
 
 /// Checks a schema against one version, under the subject's compatibility level.
@@ -58,13 +58,14 @@ pub(in crate::api) async fn check_subject_version(
     query: Query,
     request: Request,
 ) -> Reply {
-    check(&service, &caller, (subject, Some(version)), query, request).await
+    check(&service, &caller, subject, Some(version), query, request).await
 }
 
 async fn check(
     service: &Service,
     caller: &Caller,
-    (subject, version): (SubjectName, Option<VersionSelector>),
+    subject: SubjectName,
+    version: Option<VersionSelector>,
     mut query: Query,
     request: Request,
 ) -> Reply {

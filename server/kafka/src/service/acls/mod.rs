@@ -38,7 +38,7 @@ impl Kafka {
         validate(acl).map_err(invalid)?;
         self.view_at_level(KAFKA_4_LEVEL).await?;
         let add = |policy: &AccessPolicy| edit(policy, acl, roles::remove(policy, acl).is_none());
-        self.change_acl(caller, ("CreateAcls", acl), add).await
+        self.change_acl(caller, "CreateAcls", acl, add).await
     }
 
     /// Removes an ACL, if it exists.
@@ -46,13 +46,14 @@ impl Kafka {
         let remove = |policy: &AccessPolicy| {
             roles::remove(policy, acl).map_or_else(|| edit(policy, acl, false), Ok)
         };
-        self.change_acl(caller, ("DeleteAcls", acl), remove).await
+        self.change_acl(caller, "DeleteAcls", acl, remove).await
     }
 
     async fn change_acl(
         &self,
         caller: &Caller,
-        (api, acl): (&str, &Acl),
+        api: &str,
+        acl: &Acl,
         decide: impl Fn(&AccessPolicy) -> Result<AccessEdit, ServiceError> + Sync,
     ) -> Result<(), ServiceError> {
         let result =

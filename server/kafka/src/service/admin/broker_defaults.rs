@@ -70,7 +70,8 @@ impl Kafka {
         &self,
         caller: &Caller,
         id: &str,
-        (mode, changes): (AlterMode, Vec<ConfigChange>),
+        mode: AlterMode,
+        changes: Vec<ConfigChange>,
         validate_only: bool,
     ) -> Result<(), AdminError> {
         self.service.authorize(caller, Need::on_cluster(Operation::AlterConfigs))?;

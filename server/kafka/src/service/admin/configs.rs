@@ -191,7 +191,7 @@ impl Kafka {
         }
         let result = self.commit_configs(updates, is_changed.then_some(change)).await;
         let names: Vec<&str> = changes.iter().map(|change| change.name.as_str()).collect();
-        self.audit_topic_change(caller, (api, name), Some(names.join(", ")), &result);
+        self.audit_topic_change(caller, api, name, Some(names.join(", ")), &result);
         Ok(result?)
     }
 

@@ -70,7 +70,8 @@ impl Kafka {
         &self,
         caller: &Caller,
         group: &str,
-        (mode, changes): (AlterMode, Vec<ConfigChange>),
+        mode: AlterMode,
+        changes: Vec<ConfigChange>,
         validate_only: bool,
     ) -> Result<(), AdminError> {
         let id = parse_group(group)?;

@@ -37,7 +37,8 @@ impl Kafka {
     fn audit_topic_change<T>(
         &self,
         caller: &Caller,
-        (api, topic): (&str, &TopicName),
+        api: &str,
+        topic: &TopicName,
         detail: Option<String>,
         result: &Result<T, ServiceError>,
     ) {

@@ -41,7 +41,7 @@ impl Kafka {
         let change = TopicChange::plan(&view, name.clone(), (patch, partitioning), false)?;
         let result = self.service.change_topic(change).await;
         let detail = Some(format!("{factor} replicas"));
-        self.audit_topic_change(caller, ("AlterPartitionReassignments", name), detail, &result);
+        self.audit_topic_change(caller, "AlterPartitionReassignments", name, detail, &result);
         Ok(result?)
     }
 }

@@ -83,7 +83,7 @@ impl Kafka {
         updates.extend(overrides.get(RETENTION_MS).map(|_| DeletionRule::CreateTime.turn_on(name)));
         let creation = self.commit_creation(name, config, updates);
         let result = self.service.within_topic_quota(caller, vec![name.clone()], creation).await;
-        self.audit_topic_change(caller, ("CreateTopics", name), None, &result);
+        self.audit_topic_change(caller, "CreateTopics", name, None, &result);
         Ok(result.map(|()| created)?)
     }
 
@@ -107,7 +107,7 @@ impl Kafka {
         check_not_internal(name)?;
         let result =
             self.service.change_metadata(ControlRequest::DeleteTopic { name: name.clone() }).await;
-        self.audit_topic_change(caller, ("DeleteTopics", name), None, &result);
+        self.audit_topic_change(caller, "DeleteTopics", name, None, &result);
         result
     }
 
@@ -146,7 +146,7 @@ impl Kafka {
         }
         let result = self.service.start_resize(name, growth).await;
         let detail = Some(format!("{partitions} partitions"));
-        self.audit_topic_change(caller, ("CreatePartitions", name), detail, &result);
+        self.audit_topic_change(caller, "CreatePartitions", name, detail, &result);
         let moves = result?;
         self.service.await_moves(name, &moves).await;
         Ok(())
@@ -172,7 +172,7 @@ impl Kafka {
         }
         let result = self.service.trim(topic, number, below).await;
         let detail = Some(format!("partition {number}, before offset {}", below.0));
-        self.audit_topic_change(caller, ("DeleteRecords", topic), detail, &result);
+        self.audit_topic_change(caller, "DeleteRecords", topic, detail, &result);
         Ok(result?)
     }
 

@@ -72,7 +72,8 @@ impl Kafka {
     pub(crate) async fn abort_hanging(
         &self,
         caller: &Caller,
-        (topic, number): (&TopicName, u32),
+        topic: &TopicName,
+        number: u32,
         producer: KafkaProducer,
     ) -> Result<(), ServiceError> {
         self.service.authorize(caller, Need::on_cluster(Operation::Alter))?;
@@ -105,7 +106,7 @@ impl Kafka {
         let result =
             self.service.run_command(Instant::now() + CHANGE_WAIT, &build, |_| Ok(())).await;
         let detail = Some(format!("partition {number}, producer {}", producer.id));
-        self.audit_topic_change(caller, ("WriteTxnMarkers", topic), detail, &result);
+        self.audit_topic_change(caller, "WriteTxnMarkers", topic, detail, &result);
         result
     }
 

@@ -94,7 +94,7 @@ impl Mqtt {
                 return Err(error.into());
             }
         };
-        self.announce((&context.caller, &context.client), epoch, None);
+        self.announce(&context.caller, &context.client, epoch, None);
         let session =
             MqttSession::new(Arc::new(context), registration, (accepted, ends), receive_max);
         Ok((session, session_present))
@@ -164,7 +164,7 @@ impl MqttSession {
     /// Logs and publishes the end of the connection.
     pub(crate) fn announce_end(&self, reason: &str) {
         let SessionContext { mqtt, caller, client, epoch, .. } = &*self.context;
-        mqtt.announce((caller, client), *epoch, Some(reason));
+        mqtt.announce(caller, client, *epoch, Some(reason));
     }
 
     /// Carries out the remaining requests, and ends the connection. Unless the end `is_normal`, the

@@ -260,7 +260,7 @@ impl Outbound {
         match if self.has_queued {
             None
         } else {
-            stream.poll(task, subscriptions, (free, has_retained))?
+            stream.poll(task, subscriptions, free, has_retained)?
         } {
             Some(Batch::Resends(deliveries)) => self.queued.extend(deliveries),
             Some(Batch::Messages(messages)) => self.overdue.merge(messages, &mut self.ready),

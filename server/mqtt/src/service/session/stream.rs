@@ -107,7 +107,8 @@ impl Stream {
         &mut self,
         task: &mut Context<'_>,
         subscriptions: &Subscriptions,
-        (free, is_backlog_only): (usize, bool),
+        free: usize,
+        is_backlog_only: bool,
     ) -> Result<Option<Batch>, SessionFailure> {
         if !self.resends.is_empty() {
             let is_due = self.cursor.is_saved();

@@ -216,7 +216,7 @@ async fn check_chain(
     let chain = chain.map_err(|_| UNREADABLE_CHAIN)?;
     backups.state().chain.check_cut(&chain, &world.findings);
     let due = &promise.chain.0 & &backups.state().chain.0;
-    check_holds("the write", (&due, &chain), &world.findings);
+    check_holds("the write", &due, &chain, &world.findings);
     Ok(())
 }
 

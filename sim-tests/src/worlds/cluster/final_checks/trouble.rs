@@ -41,7 +41,7 @@ impl Trouble {
         }
         if let Some(victim) = machines.first() {
             let duration = Duration::from_millis(rng.range(500, SPAN_MS));
-            world.isolate(&[ip(victim.number)], duration, (true, true));
+            world.isolate(&[ip(victim.number)], duration, true, true);
         }
         trouble
     }

@@ -108,7 +108,7 @@ impl Client {
         let response = self.call(&coordinator(), &consumer.heartbeat()).await;
         let error = response.as_ref().and_then(|it| ResponseError::try_from_code(it.error_code));
         match (response, error) {
-            (Some(response), None) => self.on_assignment((slot, consumer), response, valid_until),
+            (Some(response), None) => self.on_assignment(slot, consumer, response, valid_until),
             (_, Some(error)) if !error.is_retriable() => {
                 if error == ResponseError::UnknownMemberId && elapsed() < consumer.kept_until {
                     let detail = format!("{} was removed within its session", consumer.id);
@@ -124,7 +124,7 @@ impl Client {
         if let Some(generation) = consumer.revoked_in.take_if(|old| *old < consumer.epoch) {
             let stale = Membership { member: text(&consumer.id), instance: None, generation };
             if self
-                .attempt(&coordinator(), &commit_request((GROUP, &stale), (INPUT, 0)))
+                .attempt(&coordinator(), &commit_request(GROUP, &stale, INPUT, 0))
                 .await
                 .is_some()
             {
@@ -137,7 +137,8 @@ impl Client {
 
     fn on_assignment(
         &mut self,
-        (slot, consumer): (u64, &mut Consumer),
+        slot: u64,
+        consumer: &mut Consumer,
         response: ConsumerGroupHeartbeatResponse,
         valid_until: Duration,
     ) {

@@ -57,7 +57,7 @@ impl Client {
 
     /// Commits an offset without being a member, as a tool that resets offsets does.
     async fn commit_outside_group(&mut self, group: &str, topic: &'static str) -> Option<()> {
-        let request = commit_request((group, &Membership::default()), ((topic, 0), OFFSET));
+        let request = commit_request(group, &Membership::default(), (topic, 0), OFFSET);
         self.change(&Target::GroupCoordinator(group.to_owned()), &request, None).await?;
         let found = self.stable_offset(group, (topic, 0)).await;
         self.has_unknown_attempt |= found.is_none();

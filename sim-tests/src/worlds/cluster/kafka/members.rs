@@ -75,7 +75,7 @@ impl Client {
 
     async fn commit_offset(&mut self, from: &Membership) {
         let offset = self.shared.state().generations.add_commit(from.generation, elapsed());
-        let request = commit_request((GROUP, from), (INPUT, offset));
+        let request = commit_request(GROUP, from, INPUT, offset);
         let Some(response) = self.call(&coordinator(), &request).await else { return };
         let code = OffsetCommitRequest::error_code(&response);
         if code == ResponseError::IllegalGeneration.code()
@@ -98,8 +98,10 @@ fn coordinator() -> Target {
 }
 
 pub(super) fn commit_request(
-    (group, from): (&str, &Membership),
-    ((topic, index), offset): (TopicPartition, i64),
+    group: &str,
+    from: &Membership,
+    (topic, index): TopicPartition,
+    offset: i64,
 ) -> OffsetCommitRequest {
     let partition = OffsetCommitRequestPartition::default()
         .with_partition_index(index)

@@ -107,7 +107,7 @@ pub(crate) async fn produce(probe: Probe, number: u32) {
     let producer = client.call(&Target::Leader(0), &init).await;
     let mut written = 0;
     while client.probe.next_round().await {
-        client.write(0, (&producer, None), written).await;
+        client.write(0, &producer, None, written).await;
         written += 1;
         client.probe.on_progress(0);
     }
@@ -156,7 +156,7 @@ pub(crate) async fn transact(probe: Probe, number: u32) {
     let producer = client.call(&Target::Transaction(id.clone()), &init).await;
     let mut committed = 0;
     while client.probe.next_round().await {
-        client.run_transaction(&producer, (&id, &group), committed).await;
+        client.run_transaction(&producer, &id, &group, committed).await;
         committed += 1;
         client.probe.on_progress(0);
     }
@@ -176,7 +176,8 @@ impl Client {
     async fn run_transaction(
         &mut self,
         producer: &InitProducerIdResponse,
-        (id, group): (&str, &str),
+        id: &str,
+        group: &str,
         number: u64,
     ) {
         let coordinator = Target::Transaction(id.to_owned());
@@ -194,7 +195,7 @@ impl Client {
             .with_v3_and_below_topics(vec![outputs]);
         self.call(&coordinator, &add_partitions).await;
         for index in OUTPUTS {
-            self.write(index, (producer, Some(id.clone())), number).await;
+            self.write(index, producer, Some(id.clone()), number).await;
         }
         let add_offsets = AddOffsetsToTxnRequest::default()
             .with_transactional_id(id.clone())
@@ -303,7 +304,8 @@ impl Client {
     async fn write(
         &mut self,
         index: i32,
-        (producer, id): (&InitProducerIdResponse, Option<TransactionalId>),
+        producer: &InitProducerIdResponse,
+        id: Option<TransactionalId>,
         number: u64,
     ) {
         let record = Record {

@@ -235,7 +235,7 @@ impl Processor {
         let mut session = self.session.take()?;
         self.owned.as_mut()?.insert(partition, None);
         self.client.has_unknown_attempt = false;
-        let next = self.transact(&mut session, (partition, from), &page, conduct).await?;
+        let next = self.transact(&mut session, partition, from, &page, conduct).await?;
         self.owned.as_mut()?.insert(partition, Some(next));
         self.session = (!self.client.has_unknown_attempt).then_some(session);
         self.draining = (!is_active && next < page.end).then_some(partition);
@@ -257,7 +257,8 @@ impl Processor {
     async fn transact(
         &mut self,
         session: &mut Session,
-        (partition, from): (TopicPartition, i64),
+        partition: TopicPartition,
+        from: i64,
         page: &FetchedPage,
         conduct: Conduct,
     ) -> Option<i64> {

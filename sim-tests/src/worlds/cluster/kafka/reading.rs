@@ -109,7 +109,7 @@ impl Client {
         if ![RESULTS, EVEN_IDS].contains(&partition.0) {
             let history = &mut self.shared.state().records;
             history.on_read(partition, &records, &self.shared.findings);
-            history.on_page((partition, data.log_start_offset), from..next, &records);
+            history.on_page(partition, data.log_start_offset, from..next, &records);
         }
         self.shared.count("records read", records.len());
         Some(FetchedPage {

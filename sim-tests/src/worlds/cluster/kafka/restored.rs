@@ -53,7 +53,7 @@ impl Client {
             present.extend(self.read_log(*partition).await.iter().map(|record| record.id));
         }
         let findings = &self.shared.findings;
-        check_holds("the record", (&due, &present), findings);
+        check_holds("the record", &due, &present, findings);
         self.shared.state().records.check_restored((&partitions, &present), &offsets, findings);
     }
 

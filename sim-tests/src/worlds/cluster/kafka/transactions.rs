@@ -295,7 +295,7 @@ impl Client {
         self.send_offset(&session, (&group, &outsider), (INPUT, pending))
             .await
             .filter(|code| *code == 0)?;
-        let direct = commit_request((&group, &outsider), (INPUT, pending + 1));
+        let direct = commit_request(&group, &outsider, INPUT, pending + 1);
         self.retry(&Target::GroupCoordinator(group.clone()), &direct).await?;
         self.end_transaction(&mut session, true).await?;
         self.stable_offset(&group, INPUT).await

@@ -73,10 +73,10 @@ impl Damage {
             LastingFault::Paused { node } => {
                 self.take(world, node, fault).iter().for_each(|machine| machine.pause(true));
             }
-            LastingFault::Deaf { node } => self.isolate(world, (node, 1), (true, false), fault),
-            LastingFault::Mute { node } => self.isolate(world, (node, 1), (false, true), fault),
+            LastingFault::Deaf { node } => self.isolate(world, node, 1, true, false, fault),
+            LastingFault::Mute { node } => self.isolate(world, node, 1, false, true, fault),
             LastingFault::Minority { node, size } => {
-                self.isolate(world, (node, size), (true, true), fault);
+                self.isolate(world, node, size, true, true, fault);
             }
             LastingFault::Link { node, other, one_way } => {
                 let mut numbers = self.numbers();
@@ -127,8 +127,10 @@ impl Damage {
     fn isolate(
         &mut self,
         world: &World,
-        (node, size): (u64, u64),
-        (to, from): (bool, bool),
+        node: u64,
+        size: u64,
+        to: bool,
+        from: bool,
         fault: LastingFault,
     ) {
         let group = (0..size).filter_map(|_| self.take(world, node, fault));

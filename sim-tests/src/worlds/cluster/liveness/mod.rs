@@ -96,9 +96,9 @@ async fn check_progress(world: &mut World, healthy: &[Machine]) -> Result<(), St
     let nodes = healthy.iter().filter_map(|one| Some((one.number, disk_of(world, one)?)));
     let availability =
         Arc::new(Availability { observer: world.observer.clone(), nodes: nodes.collect() });
-    probe_all(world, (healthy, &availability), "recovered", RECOVERY_LIMIT).await?;
+    probe_all(world, healthy, &availability, "recovered", RECOVERY_LIMIT).await?;
     await_workloads(world, &availability).await?;
-    probe_all(world, (healthy, &availability), "steady", STEADY_LIMIT).await?;
+    probe_all(world, healthy, &availability, "steady", STEADY_LIMIT).await?;
     health::check(world, healthy).await;
     Ok(())
 }
@@ -106,7 +106,8 @@ async fn check_progress(world: &mut World, healthy: &[Machine]) -> Result<(), St
 /// Runs a probe through each healthy machine.
 async fn probe_all(
     world: &mut World,
-    (healthy, availability): (&[Machine], &Arc<Availability>),
+    healthy: &[Machine],
+    availability: &Arc<Availability>,
     round: &str,
     limit: Duration,
 ) -> Result<(), String> {

@@ -101,7 +101,8 @@ impl MessageHistory {
     /// Checks a record that a request sent at `asked_ms` returned, and adds it to `found`.
     pub(super) fn check_record(
         &self,
-        (topic, partition): (&TopicName, u32),
+        topic: &TopicName,
+        partition: u32,
         record: &Record,
         asked_ms: u64,
         found: &mut OffsetsById,
@@ -125,12 +126,7 @@ impl MessageHistory {
         if let Some(message) = history.published.get_mut(&seen.id) {
             message.mark_known(now_ms());
             let published = build_request(Source::NODE, &seen.id, topic, &message.attributes);
-            check_attributes(
-                &published,
-                (record.header(), &envelope),
-                tolerance_ms,
-                &self.findings,
-            );
+            check_attributes(&published, record.header(), &envelope, tolerance_ms, &self.findings);
         }
         Some(seen)
     }

@@ -97,8 +97,7 @@ impl MessageHistory {
         pull: &Pull,
         found: &mut OffsetsById,
     ) {
-        let seen =
-            self.check_record((&one.topic, one.partition), &one.record, pull.asked_ms, found);
+        let seen = self.check_record(&one.topic, one.partition, &one.record, pull.asked_ms, found);
         let Some(seen) = seen else { return };
         // A suspect is a redelivery, although it keeps its attempt number.
         let attempt = u64::from(one.token.attempt_number()) + u64::from(one.token.is_suspect());

@@ -49,7 +49,7 @@ impl MessageHistory {
             };
             let mut found = OffsetsById::new();
             for record in &records {
-                self.check_record((&topic, partition), record, asked_ms, &mut found);
+                self.check_record(&topic, partition, record, asked_ms, &mut found);
             }
             self.lock().on_read((&topic, partition), found, &self.findings);
             next.insert(topic, next_offset.max(known));
@@ -88,13 +88,13 @@ impl MessageHistory {
                 };
                 reads.push(read);
             }
-            self.lock().check_reads_agree(&partition.topic, (&reads[0], &reads[1]), &self.findings);
+            self.lock().check_reads_agree(&partition.topic, &reads[0], &reads[1], &self.findings);
             let position = (partition.topic.clone(), partition.number);
             trusted.extend(self.observer.trusted_at(partition.id).map(|at| (position.clone(), at)));
             found.insert(position, reads.swap_remove(0));
         }
         let mut sent = self.lock();
-        sent.outcomes = sent.compare(&found, (&trusted, gone), &self.findings);
+        sent.outcomes = sent.compare(&found, &trusted, gone, &self.findings);
         sent.found = found;
         sent.trusted = trusted;
         check_pipeline(&sent.pipelined, &sent, &self.findings);
@@ -129,7 +129,7 @@ impl MessageHistory {
             match tokio::time::timeout(limit, node.request(request)).await {
                 Ok(Response::Fetched { records, next, start, end, .. }) => {
                     for record in records {
-                        self.check_record((topic, partition), &record, asked_ms, &mut all);
+                        self.check_record(topic, partition, &record, asked_ms, &mut all);
                     }
                     if self.may_remove(topic) {
                         // Retention may have advanced since the previous page.

@@ -34,7 +34,7 @@ impl MessageHistory {
             let first = restored.values().min().filter(|_| self.may_remove(&topic));
             original.retain(|_, at| first.is_none_or(|first| *at >= *first));
             let [due, restored] = [original, restored].map(BTreeSet::from_iter);
-            check_holds(&format!("in '{topic}' the message"), (&due, &restored), &self.findings);
+            check_holds(&format!("in '{topic}' the message"), &due, &restored, &self.findings);
         }
         Ok(())
     }

@@ -111,7 +111,7 @@ impl Client {
         let wait = Duration::ZERO;
         let request = fetch(&topic, partition.1, Offset(from), PAGE_MESSAGES_MAX, wait);
         let response = self.request(side, request).await?;
-        self.record_page(side, (partition, from), response)
+        self.record_page(side, partition, from, response)
     }
 
     /// Reads a page from any follower, even one that is out of sync, and adds it to the history.
@@ -134,7 +134,7 @@ impl Client {
         };
         let response = node.submit_local(LocalRequest::ReplicaFetch(fetch));
         let response = timeout(RESPONSE_TIMEOUT, response).await.ok()?;
-        let page = self.record_page(side, (partition, from), response)?;
+        let page = self.record_page(side, partition, from, response)?;
         self.world.count(MirrorEvent::FollowerRead, page.records.len() as u64);
         Some(page)
     }
@@ -142,7 +142,8 @@ impl Client {
     fn record_page(
         &self,
         side: Side,
-        (partition, from): (PartitionKey, u64),
+        partition: PartitionKey,
+        from: u64,
         response: Response,
     ) -> Option<Page> {
         let Response::Fetched { records, next, start, end, .. } = response else { return None };

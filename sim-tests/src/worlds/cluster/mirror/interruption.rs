@@ -43,7 +43,7 @@ impl Client {
         }
         self.world.state().history.is_promotion_requested = true;
         let body = json!({"timeout": format!("{}s", plan.timeout_s)});
-        self.request_and_kill(Side::Target, ("/mirrors/dr/promote", body), plan).await;
+        self.request_and_kill(Side::Target, "/mirrors/dr/promote", body, plan).await;
     }
 
     /// Returns whether the former source has accepted the failback.
@@ -53,7 +53,7 @@ impl Client {
         plan: Interruption,
     ) -> bool {
         let body = json!({"source": source, "diverged": "keep"});
-        self.request_and_kill(Side::Source, ("/mirrors/dr/failback", body), plan).await;
+        self.request_and_kill(Side::Source, "/mirrors/dr/failback", body, plan).await;
         let view = self.world.source.observer.newest_view();
         view.settings_with_prefix(&SettingScope::Cluster, "mirrors.").count() > 0
     }
@@ -93,7 +93,8 @@ impl Client {
     async fn request_and_kill(
         &mut self,
         side: Side,
-        (path, body): (&'static str, Value),
+        path: &'static str,
+        body: Value,
         plan: Interruption,
     ) {
         let world = self.world.clone();

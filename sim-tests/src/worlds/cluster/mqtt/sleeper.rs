@@ -78,7 +78,7 @@ impl Client {
             received.extend(message.number);
             _ = link.send(Outgoing::Ack(Ack::Accepted, id)).await;
         }
-        check_holds("the queued MQTT message", (&due, &received), findings);
+        check_holds("the queued MQTT message", &due, &received, findings);
     }
 }
 

@@ -203,7 +203,7 @@ impl Trace<Shard> for NodeTrace {
             }
             Phase::of_effect(effect, &newest.0, |phase| phases.on_phase(self.machine, phase));
         }
-        explain::record_shard_effects(&state.timeline, (self.lane(), shard.id()), effects);
+        explain::record_shard_effects(&state.timeline, self.lane(), shard.id(), effects);
         FeatureLevels::on_shard_effects(effects, &state.findings);
         state.findings.on_shard_step(shard);
         if let Some(groups) = &state.groups {

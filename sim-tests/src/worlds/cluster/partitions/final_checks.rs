@@ -149,7 +149,7 @@ impl World {
             trusted.extend(self.observer.trusted_at(partition.id).map(|at| (key, at)));
         }
         let history = &mut self.clients.history;
-        history.outcomes = history.compare(&found, (&trusted, &BTreeSet::new()), &self.findings);
+        history.outcomes = history.compare(&found, &trusted, &BTreeSet::new(), &self.findings);
         history.found = found;
         Some(())
     }

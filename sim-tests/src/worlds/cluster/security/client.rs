@@ -64,11 +64,11 @@ impl Client {
         let mut http = http_client(machine);
         let headers = authorization(token);
         let result = http.request(method, path, &headers, body, REQUEST_TIMEOUT).await;
-        self.log(machine, (method, path), &result);
+        self.log(machine, method, path, &result);
         result
     }
 
-    pub(super) fn log(&self, machine: usize, (method, path): (&str, &str), result: &HttpResult) {
+    pub(super) fn log(&self, machine: usize, method: &str, path: &str, result: &HttpResult) {
         let outcome = match result {
             HttpResult::Response(status, body) => format!("{status} {}", body["detail"]),
             HttpResult::NoResponse => "no response".to_owned(),

@@ -153,7 +153,7 @@ impl Client {
                 continue;
             };
             let result = HttpResult::Response(response.status().as_u16(), Value::Null);
-            self.log(machine.number, ("GET", &path), &result);
+            self.log(machine.number, "GET", &path, &result);
             self.check_response(&request, &result);
             if success(&result).is_some() {
                 self.read_stream(&request, &machine, response.into_body()).await;

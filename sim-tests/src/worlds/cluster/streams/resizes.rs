@@ -49,7 +49,7 @@ impl Client {
             let done = |number: u32| Offset(if number == earlier.0 { earlier.1 } else { u64::MAX });
             order.limit(later.0, done) <= Offset(later.1)
         };
-        check_key_order((name, topics), waits, findings);
+        check_key_order(name, topics, waits, findings);
         Ok(())
     }
 }

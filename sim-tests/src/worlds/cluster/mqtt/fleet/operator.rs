@@ -66,14 +66,14 @@ impl Client {
     async fn take_inventory(&mut self) -> Option<Inventory> {
         Some(Inventory {
             began: elapsed(),
-            sessions: self.list("/mqtt/sessions", ("sessions", "client_id")).await?,
-            retained: self.list("/mqtt/retained", ("messages", "name")).await?,
+            sessions: self.list("/mqtt/sessions", "sessions", "client_id").await?,
+            retained: self.list("/mqtt/retained", "messages", "name").await?,
             counted: self.read_statistics().await?,
         })
     }
 
     /// Reads all pages of a list, and returns one field of each item.
-    async fn list(&mut self, path: &str, (items, field): (&str, &str)) -> Option<Vec<String>> {
+    async fn list(&mut self, path: &str, items: &str, field: &str) -> Option<Vec<String>> {
         let mut all = Vec::new();
         let mut after = String::new();
         loop {

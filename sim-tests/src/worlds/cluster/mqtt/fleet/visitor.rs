@@ -199,7 +199,7 @@ impl Client {
         let options = SessionOptions { is_clean_start: false, ..SessionOptions::new(true, false) };
         let Some(link) = self.try_connect(options).await else { return true };
         let returned = Window::between(link.opened, elapsed());
-        absence.on_returned((&self.id, returned), link.is_resumed, &self.shared.findings);
+        absence.on_returned(&self.id, returned, link.is_resumed, &self.shared.findings);
         if returned.latest < absence.will_due().earliest {
             self.expect_will(index, Window::NEVER);
         }

@@ -74,7 +74,7 @@ impl Departure {
         // A busy task may answer before it runs a timer that is due, so presence proves nothing.
         if found.is_none() {
             cluster.count("session expired");
-            self.absence.on_returned((client, asked), false, &cluster.findings());
+            self.absence.on_returned(client, asked, false, &cluster.findings());
         }
     }
 
@@ -87,7 +87,7 @@ impl Departure {
         run: &Run,
     ) {
         self.on_ended_by(returned.latest);
-        self.absence.on_returned((client, returned), is_present, &run.cluster.findings());
+        self.absence.on_returned(client, returned, is_present, &run.cluster.findings());
         if is_present && self.absence.expiry.latest.is_zero() {
             let detail = format!("the session of {client} has outlived its expiry interval of 0");
             run.cluster.violated("SessionExpires", detail);
