@@ -6,6 +6,7 @@
 //! of Cargo.toml and in the `.clippy.toml` files instead.
 
 mod architecture;
+mod bindings;
 mod cycles;
 mod dependencies;
 mod forbidden_patterns;
