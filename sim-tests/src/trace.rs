@@ -195,7 +195,7 @@ impl Trace<Shard> for SimTrace {
         if let Some(phase) = Phase::of_input(input) {
             state.coverage.on_phase(phase, elapsed());
         }
-        explain::record_shard_input(&state.timeline, (NODE, shard.id()), input);
+        explain::record_shard_input(&state.timeline, NODE, shard.id(), input);
         state.event_log.print_shard_input(0, shard.id(), input);
     }
 

@@ -167,8 +167,10 @@ pub(super) fn hash_twice(
     let hash = |output: Output| {
         let hash = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         // Two crashed processes would print equal, empty hashes.
-        let failed = || std::io::Error::other(format!("a run exited with {}", output.status));
-        output.status.success().then_some(hash).ok_or_else(failed)
+        if !output.status.success() {
+            return Err(std::io::Error::other(format!("a run exited with {}", output.status)));
+        }
+        Ok(hash)
     };
     let [first, second] = run_twice(with, &[run, &["--hash"]].concat(), more)?;
     Ok((hash(first)?, hash(second)?))

@@ -125,7 +125,10 @@ pub(crate) fn main() -> ExitCode {
     crate::panics::install_hook();
     let code = std::panic::catch_unwind(|| run_command(Cli::parse().command));
     // A panic on another thread may not have reached this one.
-    ExitCode::from(code.ok().filter(|_| !crate::panics::has_panicked()).unwrap_or(exit::PANIC))
+    if crate::panics::has_panicked() {
+        return ExitCode::from(exit::PANIC);
+    }
+    ExitCode::from(code.unwrap_or(exit::PANIC))
 }
 
 fn run_command(command: Command) -> u8 {

@@ -203,8 +203,10 @@ impl RunArgs {
         let calm = self.profile == Profile::Calm;
         let chaos = self.chaos;
         // With `--world both`, `--nodes` applies only to the cluster.
-        let nodes =
-            |kind| nodes.filter(|_| kind != WorldKind::Node || self.world == WorldSelection::Node);
+        let nodes = |kind| {
+            let applies = kind != WorldKind::Node || self.world == WorldSelection::Node;
+            if applies { nodes } else { None }
+        };
         let spec = |kind| SeedSpec {
             seed,
             kind,

@@ -85,7 +85,7 @@ impl ShrinkArgs {
         let small: TestCase =
             serde_json::from_value(small).expect("the shrunk plan was run, so it is valid");
         let after = small.run(RunOptions::quiet(), plant);
-        print_comparison((&case, &result), (&small, &after));
+        print_comparison(sizes(&case, &result), sizes(&small, &after));
         if !dropped.is_empty() {
             println!("dropped: {}", Vec::from_iter(dropped).join(", "));
         }
@@ -138,14 +138,16 @@ impl ShrinkArgs {
     }
 }
 
-fn print_comparison(before: (&TestCase, &RunResult), after: (&TestCase, &RunResult)) {
-    let sizes = |(case, result): (&TestCase, &RunResult)| {
-        let (faults, nodes) = case.size();
-        let faults = result.drawn_faults().unwrap_or(faults as u64);
-        [faults, nodes as u64, result.operations(), result.chain().1]
-    };
+/// Returns the numbers of faults, nodes, operations and events of a run.
+fn sizes(case: &TestCase, result: &RunResult) -> [u64; 4] {
+    let (faults, nodes) = case.size();
+    let faults = result.drawn_faults().unwrap_or(faults as u64);
+    [faults, nodes as u64, result.operations(), result.chain().1]
+}
+
+fn print_comparison(before: [u64; 4], after: [u64; 4]) {
     println!("{:<12} {:>10} {:>10} {:>8}", "", "before", "after", "left");
-    let rows = sizes(before).into_iter().zip(sizes(after));
+    let rows = before.into_iter().zip(after);
     for (what, (was, is)) in ["faults", "nodes", "operations", "events"].into_iter().zip(rows) {
         if was > 0 {
             println!("{what:<12} {was:>10} {is:>10} {:>6.1} %", 100.0 * is as f64 / was as f64);

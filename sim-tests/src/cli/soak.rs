@@ -55,8 +55,8 @@ impl SoakArgs {
         let pools: Vec<WorldPool> =
             kinds.into_iter().map(|kind| (kind, Mutex::default())).collect();
         let run_seed = |seed: u64| {
-            let run = |world_pool: &WorldPool| {
-                let (spec, case) = next_case(world_pool, seed);
+            let run = |(kind, pool): &WorldPool| {
+                let (spec, case) = next_case(*kind, pool, seed);
                 let result = run_watched(&case, RunOptions::quiet(), &self.bug);
                 (spec, case, result)
             };
@@ -86,12 +86,14 @@ impl SoakArgs {
 
 /// Returns the next plan: a mutation for odd seeds if the pool has a plan, and otherwise the seed's
 /// own plan.
-fn next_case((kind, pool): &WorldPool, seed: u64) -> (Option<SeedSpec>, TestCase) {
-    let mutated = (seed % 2 == 1).then(|| lock(pool).mutate(seed)).flatten();
-    mutated.map(|case| (None, case)).unwrap_or_else(|| {
-        let spec = SeedSpec::new(seed, *kind);
-        (Some(spec), spec.case())
-    })
+fn next_case(kind: WorldKind, pool: &Mutex<PlanPool>, seed: u64) -> (Option<SeedSpec>, TestCase) {
+    if seed % 2 == 1
+        && let Some(case) = lock(pool).mutate(seed)
+    {
+        return (None, case);
+    }
+    let spec = SeedSpec::new(seed, kind);
+    (Some(spec), spec.case())
 }
 
 fn lock(pool: &Mutex<PlanPool>) -> MutexGuard<'_, PlanPool> {

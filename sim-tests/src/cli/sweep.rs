@@ -111,8 +111,10 @@ pub(super) fn run_parallel<T: Send>(
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     let late = budget.is_some_and(|budget| started.elapsed() > budget);
-                    let late = late && !seeds.is_mandatory(number);
-                    let Some(seed) = seeds.nth(number).filter(|_| !late) else { return };
+                    if late && !seeds.is_mandatory(number) {
+                        return;
+                    }
+                    let Some(seed) = seeds.nth(number) else { return };
                     let outcome = catch_unwind(AssertUnwindSafe(|| on_new_thread(|| run(seed))));
                     let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);
                     let (callback, keep_going) = &mut *done;

@@ -268,7 +268,9 @@ impl ObjectStore for SimObjectStore {
                 self.report(name, ObjectState::Stored);
             }
             let RequestOutcome::ResponseLost(again) = outcome else { return Ok(()) };
-            if let Some(span) = again.filter(|_| !self.is_wrong_store(&inner)) {
+            if let Some(span) = again
+                && !self.is_wrong_store(&inner)
+            {
                 inner.delayed_puts.push((Instant::now() + span, name.to_owned(), content));
             }
             unavailable()

@@ -108,7 +108,9 @@ impl ClientHistory {
         // "An MQTT client is stuck" names only a protocol: show where each of its clients stands.
         let words: Vec<_> = words(detail).collect();
         let protocol = words.windows(2).find(|pair| pair[1] == "client").map(|pair| pair[0]);
-        if let Some(protocol) = protocol.filter(|_| found.is_empty()) {
+        if let Some(protocol) = protocol
+            && found.is_empty()
+        {
             let mut seen = BTreeSet::new();
             let events = newest_first().filter(|(_, text)| text.starts_with(protocol));
             let last = events.filter(|&(_, text)| seen.insert(self.ids.client(text)));

@@ -33,7 +33,7 @@ impl Subject {
 
     /// Returns the partition, if there is exactly one.
     pub(crate) fn partition(&self) -> Option<PartitionId> {
-        self.partitions.first().copied().filter(|_| self.partitions.len() == 1)
+        if self.partitions.len() == 1 { self.partitions.first().copied() } else { None }
     }
 
     fn of_request(view: &View, request: &Request) -> Self {

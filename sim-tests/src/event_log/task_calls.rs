@@ -47,7 +47,7 @@ pub(super) fn shorten_bytes(mut text: &str) -> String {
         short.extend([before, "b\""]);
         let literal = &text[before.len()..];
         // The marker also occurs at the end of a string, such as "job".
-        let parsed = before.ends_with([' ', '(', '[']).then(|| parse_bytes(literal)).flatten();
+        let parsed = if before.ends_with([' ', '(', '[']) { parse_bytes(literal) } else { None };
         text = after;
         if let Some((bytes, rest)) = parsed.filter(|(bytes, _)| bytes.len() > SHOWN_BYTES_MAX) {
             let shown = format!("{:?}", Bytes::copy_from_slice(&bytes[..SHOWN_BYTES_MAX]));

@@ -12,14 +12,19 @@ use super::{EventCategory, Lane, Timeline, machine_at};
 use crate::event_log::Subject;
 
 /// Records a shard's input.
-pub(crate) fn record_shard_input(timeline: &Timeline, at: (Lane, ShardId), input: &ShardInput) {
+pub(crate) fn record_shard_input(
+    timeline: &Timeline,
+    at: Lane,
+    shard: ShardId,
+    input: &ShardInput,
+) {
     let subject = timeline.with_data(|data, _| {
-        let subject = data.requests.entry(at.0).or_default().on_shard_input(at.1, input);
-        data.paths.on_input(at.0, input, &subject);
+        let subject = data.requests.entry(at).or_default().on_shard_input(shard, input);
+        data.paths.on_input(at, input, &subject);
         subject
     });
     if let Some(subject) = subject {
-        record_input(timeline, at, input, &subject);
+        record_input(timeline, at, shard, input, &subject);
     }
 }
 
@@ -46,7 +51,8 @@ pub(crate) fn record_shard_effects(
 
 fn record_input(
     timeline: &Timeline,
-    (at, shard): (Lane, ShardId),
+    at: Lane,
+    shard: ShardId,
     input: &ShardInput,
     subject: &Subject,
 ) {
@@ -115,8 +121,10 @@ fn record_effect(
         ShardEffect::Tell { address, partition, message, .. } => {
             if let Some(to) = machine_at(*address) {
                 timeline.on_send_with_text(
-                    (at, to),
-                    (EventCategory::Replica, Some(*partition)),
+                    at,
+                    to,
+                    EventCategory::Replica,
+                    Some(*partition),
                     &(partition, message),
                     || describe_message(message),
                 );
@@ -124,8 +132,9 @@ fn record_effect(
         }
         ShardEffect::Call { address, ask, .. } => {
             if let Some(to) = machine_at(*address) {
-                let kind = (EventCategory::Call, subject.partition());
-                timeline.on_send_with_text((at, to), kind, ask, || subject.describe(&ask.request));
+                let partition = subject.partition();
+                let text = || subject.describe(&ask.request);
+                timeline.on_send_with_text(at, to, EventCategory::Call, partition, ask, text);
             }
         }
         ShardEffect::Answer { id, answer } => {

@@ -182,19 +182,22 @@ impl Timeline {
     /// Records a sent message, described by its `Debug` output.
     pub(crate) fn on_send(
         &self,
-        route: (Lane, Lane),
+        from: Lane,
+        to: Lane,
         kind: EventCategory,
         partition: Option<PartitionId>,
         message: &(impl Hash + std::fmt::Debug),
     ) {
-        self.on_send_with_text(route, (kind, partition), message, || format!("{message:?}"));
+        self.on_send_with_text(from, to, kind, partition, message, || format!("{message:?}"));
     }
 
     /// Records a sent message with a custom description.
     fn on_send_with_text(
         &self,
-        (from, to): (Lane, Lane),
-        (kind, partition): (EventCategory, Option<PartitionId>),
+        from: Lane,
+        to: Lane,
+        kind: EventCategory,
+        partition: Option<PartitionId>,
         message: &impl Hash,
         text: impl FnOnce() -> String,
     ) {
@@ -218,8 +221,8 @@ impl Timeline {
             let flight = &mut data.flights[waiting.pop_front()?];
             flight.came_us = Some(came_us);
             Some(flight.from)
-        })??;
-        Some(match from {
+        });
+        Some(match from.flatten()? {
             0 => Lane::World,
             1 => Lane::Clients,
             machine => Lane::Machine(machine - 2),
@@ -246,12 +249,7 @@ impl Timeline {
     ) {
         let requester = self.with_data(|data, _| data.requesters.remove(&(at.number(), id)));
         if let Some(requester) = requester.flatten() {
-            self.on_send_with_text(
-                (at, requester),
-                (EventCategory::Call, partition),
-                response,
-                text,
-            );
+            self.on_send_with_text(at, requester, EventCategory::Call, partition, response, text);
         }
     }
 }

@@ -138,7 +138,12 @@ impl Paths {
     pub(super) fn on_exit(&mut self, lane: Lane, loses_power: bool) {
         let logs = self.logs.iter_mut().filter(|((own, _), _)| *own == lane);
         let unsynced = logs.map(|((_, id), log)| (*id, std::mem::take(&mut log.unsynced)));
-        for (partition, entries) in Vec::from_iter(unsynced).into_iter().filter(|_| loses_power) {
+        // Collecting empties every log's unsynced entries, also if the power stays on.
+        let unsynced = Vec::from_iter(unsynced);
+        if !loses_power {
+            return;
+        }
+        for (partition, entries) in unsynced {
             let at = Place { lane, flight: None };
             let entries = entries.into_keys().collect();
             self.add_for_entries(at, partition, entries, StepKind::Loss, "has not synced");
@@ -247,7 +252,7 @@ impl Paths {
 
 /// Returns the id of a record's message, or else its payload if that is short text.
 fn name_of(record: &Record) -> Option<String> {
-    let message = record.message().ok()??;
+    let Ok(Some(message)) = record.message() else { return None };
     let payload = message.payload.filter(|payload| payload.len() <= NAME_BYTES_MAX);
     let text = payload.and_then(|payload| String::from_utf8(payload.to_vec()).ok());
     let text = text.filter(|text| !text.is_empty() && !text.contains(char::is_control));

@@ -64,11 +64,11 @@ impl PublishHistory {
     /// Records a read, and checks that each position holds the same message as in earlier reads.
     pub(crate) fn on_read(
         &mut self,
-        of: (&TopicName, u32),
+        topic: &TopicName,
+        number: u32,
         found: OffsetsById,
         findings: &Findings,
     ) {
-        let (topic, number) = of;
         for (id, offset) in found {
             let position = (topic.clone(), number, offset);
             let known = self.seen.entry(position).or_insert_with(|| id.clone());
@@ -306,7 +306,7 @@ mod tests {
     fn observed_message_keeps_its_offset() {
         let mut sent = sent("");
         let mut sees =
-            |log| violations_of(|findings| sent.on_read((&topic(), 0), letters(log), findings));
+            |log| violations_of(|findings| sent.on_read(&topic(), 0, letters(log), findings));
         assert_eq!([sees("a"), sees("ab")], [HOLDS; 2]);
         assert_eq!(sees("ac"), ["CommittedIsImmutable"]);
         assert_eq!(violations(&sent, "abc", None), HOLDS);
@@ -317,7 +317,7 @@ mod tests {
     fn topic_may_be_missing_only_if_all_its_disks_are_lost() {
         let mut sent = sent("a");
         let none = BTreeMap::new();
-        sent.on_read((&topic(), 0), letters("a"), &Findings::default());
+        sent.on_read(&topic(), 0, letters("a"), &Findings::default());
         let violations =
             |gone| violations_of(|all| sent.compare(&none, &BTreeMap::new(), &gone, all));
         assert_eq!(violations([topic()].into()), HOLDS);

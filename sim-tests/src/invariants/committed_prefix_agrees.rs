@@ -36,8 +36,8 @@ impl CommittedPrefixAgrees {
     }
 
     /// Returns the first machine that was seen to have applied a partition's log up to an index.
-    pub(crate) fn first_at(&self, position: (PartitionId, EntryIndex)) -> Option<usize> {
-        self.chains.get(&position).map(|(_, first)| *first)
+    pub(crate) fn first_at(&self, partition: PartitionId, index: EntryIndex) -> Option<usize> {
+        self.chains.get(&(partition, index)).map(|(_, first)| *first)
     }
 }
 
@@ -56,6 +56,6 @@ mod tests {
         };
         assert_eq!([applied(0, 5, 0xa), applied(1, 4, 0xb), applied(1, 5, 0xa)], [HOLDS; 3]);
         assert_eq!(applied(2, 5, 0xb), ["CommittedPrefixAgrees"]);
-        assert_eq!(prefixes.first_at((P, EntryIndex(5))), Some(0));
+        assert_eq!(prefixes.first_at(P, EntryIndex(5)), Some(0));
     }
 }

@@ -79,7 +79,8 @@ pub(crate) fn check_redrives(origins: &[u64], findings: &Findings) {
     }
 }
 
-fn describe_place(((partition, start, end), offset): (ObjectName, u64)) -> String {
+fn describe_place(place: (ObjectName, u64)) -> String {
+    let ((partition, start, end), offset) = place;
     format!(
         "from offset {offset} to the object for offsets {start} to {end} of partition {partition}"
     )

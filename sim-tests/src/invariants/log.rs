@@ -73,7 +73,10 @@ impl LogChecker {
         is_destroyed: bool,
     ) {
         let header = record.header();
-        let Some(held) = self.durable.get_mut(&partition).filter(|_| header.is_message) else {
+        if !header.is_message {
+            return;
+        }
+        let Some(held) = self.durable.get_mut(&partition) else {
             return;
         };
         if is_destroyed {

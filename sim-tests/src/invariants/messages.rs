@@ -24,8 +24,8 @@ pub(crate) struct ReadBack {
 
 impl ReadBack {
     /// Returns the message at a partition and offset.
-    pub(super) fn at(&self, (partition, offset): (u32, Offset)) -> Option<&ObservedMessage> {
-        self.messages.iter().find(|seen| (seen.partition, seen.offset) == (partition, offset))
+    pub(super) fn at(&self, position: (u32, Offset)) -> Option<&ObservedMessage> {
+        self.messages.iter().find(|seen| (seen.partition, seen.offset) == position)
     }
 }
 

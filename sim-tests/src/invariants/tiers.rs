@@ -38,8 +38,10 @@ impl NewestManifest {
     fn agrees(&self, other: &Manifest, segments: impl Iterator<Item = Segment>) -> bool {
         let own = &self.manifest;
         let is_monotonic = |from: &Manifest, to: &Manifest| {
-            let seam = |of: &Manifest| of.seam.map(|seam| seam.first);
-            from.version <= to.version && from.start <= to.start && seam(from) <= seam(to)
+            let first_local = |of: &Manifest| of.seam.map(|local_start| local_start.first);
+            from.version <= to.version
+                && from.start <= to.start
+                && first_local(from) <= first_local(to)
         };
         let known = self.versions.range(..=other.applied).next_back();
         known.is_none_or(|(_, known)| other.version >= *known)
@@ -121,8 +123,10 @@ impl TierChecker {
         segments: impl Iterator<Item = (Segment, Option<RemotePartition>)> + Clone,
     ) {
         let Manifest { partition, applied, version, .. } = manifest;
-        let cluster = self.view.cluster.filter(|_| !is_exempt(&self.view, partition));
-        let Some(cluster) = cluster else { return };
+        let Some(cluster) = self.view.cluster else { return };
+        if is_exempt(&self.view, partition) {
+            return;
+        }
         let named = |(segment, home): (Segment, Option<RemotePartition>)| {
             let home = home.unwrap_or(RemotePartition { cluster, partition });
             (segment, segment.name(home.cluster, home.partition))
@@ -194,21 +198,22 @@ impl TierChecker {
 
     /// Checks that the local log starts exactly where a segment ends, and that everything before it
     /// is in the object store.
-    fn check_local_log_start(&mut self, &Manifest { partition, start, seam, .. }: &Manifest) {
-        let Some(seam) = seam.filter(|seam| seam.offset > start) else { return };
+    fn check_local_log_start(&mut self, manifest: &Manifest) {
+        let Manifest { partition, start, seam: local_start, .. } = *manifest;
+        let Some(local_start) = local_start.filter(|it| it.offset > start) else { return };
         let mut ends = self.newest[&partition].segments.iter().map(|(one, _)| (one.last, one.end));
-        if !ends.any(|(last, end)| (last.next(), end) == (seam.first, seam.offset)) {
+        if !ends.any(|(last, end)| (last.next(), end) == (local_start.first, local_start.offset)) {
             self.violated(
                 "SeamExact",
                 partition,
                 &format!(
                     "no segment ends where the local log starts, at entry {} and offset {}: \
-                     {seam:?}",
-                    seam.first, seam.offset
+                     {local_start:?}",
+                    local_start.first, local_start.offset
                 ),
             );
         }
-        self.on_evict(partition, seam.offset);
+        self.on_evict(partition, local_start.offset);
     }
 }
 
@@ -249,16 +254,27 @@ mod tests {
     }
 
     /// Applies a step in epoch 2, with the index and offset of the local log start.
-    fn step(tiers: &mut TierChecker, applied: u64, segments: &[Segment], seam: Option<(u64, u64)>) {
-        let seam = seam.map(|(first, offset)| LocalLogStart {
+    fn step(
+        tiers: &mut TierChecker,
+        applied: u64,
+        segments: &[Segment],
+        local_start: Option<(u64, u64)>,
+    ) {
+        let local_start = local_start.map(|(first, offset)| LocalLogStart {
             first: EntryIndex(first),
             offset: Offset(offset),
             time: WallTime(0),
         });
         let applied = EntryIndex(applied);
         let version = segments.len() as u64;
-        let manifest =
-            Manifest { partition: P, applied, epoch: Epoch(2), version, start: Offset(0), seam };
+        let manifest = Manifest {
+            partition: P,
+            applied,
+            epoch: Epoch(2),
+            version,
+            start: Offset(0),
+            seam: local_start,
+        };
         tiers.on_step(manifest, segments.iter().map(|one| (*one, None)));
     }
 

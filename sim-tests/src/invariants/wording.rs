@@ -20,17 +20,20 @@ pub(crate) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
 }
 
 /// Returns "offset 9 of partition 3".
-pub(crate) fn position((partition, offset): (impl Display, impl Display)) -> String {
+pub(crate) fn position(position: (impl Display, impl Display)) -> String {
+    let (partition, offset) = position;
     format!("offset {offset} of partition {partition}")
 }
 
 /// Returns "partition 3 of 'orders'". The quotes tell the log that the topic is not a message id.
-pub(crate) fn topic_partition((topic, number): (impl Display, impl Display)) -> String {
+pub(crate) fn topic_partition(partition: (impl Display, impl Display)) -> String {
+    let (topic, number) = partition;
     format!("partition {number} of '{topic}'")
 }
 
 /// Returns "offset 9 of partition 3 of 'orders'".
-pub(crate) fn topic_position((partition, offset): ((&str, impl Display), impl Display)) -> String {
+pub(crate) fn topic_position(position: ((&str, impl Display), impl Display)) -> String {
+    let (partition, offset) = position;
     format!("offset {offset} of {}", topic_partition(partition))
 }
 

@@ -14,7 +14,8 @@ pub(crate) fn schedule<F>(
     seed: u64,
     stream: u64,
     classes: &[FaultClass<F>],
-    (first_ms, last_ms): (u64, u64),
+    first_ms: u64,
+    last_ms: u64,
 ) -> Vec<(u64, F)> {
     let mut faults = Vec::new();
     for (stream, FaultClass { count_max, sample }) in (stream..).zip(classes) {

@@ -189,8 +189,7 @@ fn disk_latency(rng: &mut SimRng) -> DiskLatency {
 }
 
 pub(super) fn faults(seed: u64) -> Vec<Fault> {
-    let times = (FIRST_FAULT_MS, CHAOS_MS);
-    let faults = schedule(seed, RngStream::Faults as u64, &CLASSES, times);
+    let faults = schedule(seed, RngStream::Faults as u64, &CLASSES, FIRST_FAULT_MS, CHAOS_MS);
     faults.into_iter().map(|(at_ms, what)| Fault { at_ms, what }).collect()
 }
 

@@ -151,7 +151,10 @@ fn sequence_numbers(plan: &mut NodePlan, rng: &mut SimRng) {
 fn outage(plan: &mut NodePlan, rng: &mut SimRng) {
     let longer_ms = rng.log_range(120_000, 900_000);
     let crash = plan.faults.iter().rposition(|fault| matches!(fault.what, FaultKind::Crash { .. }));
-    let Some(crash) = crash.filter(|_| rng.percent(50)) else { return };
+    let Some(crash) = crash else { return };
+    if !rng.percent(50) {
+        return;
+    }
     if let FaultKind::Crash { down_ms } = &mut plan.faults[crash].what {
         *down_ms += longer_ms;
     }

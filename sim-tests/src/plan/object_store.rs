@@ -46,7 +46,9 @@ impl ObjectStorePlan {
         chaos_ms: u64,
         keep_ms_max: u64,
     ) -> Option<Self> {
-        rng.percent(OBJECT_STORE_PERCENT).then_some(())?;
+        if !rng.percent(OBJECT_STORE_PERCENT) {
+            return None;
+        }
         let mut plan = Self {
             segment_bytes: rng.log_range(500, 20_000),
             segment_age_ms: rng.log_range(500, 20_000),

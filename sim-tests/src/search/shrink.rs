@@ -126,7 +126,10 @@ impl<O: Oracle> Shrinker<'_, O> {
     fn with(&self, pointer: &str, value: Value) -> Option<Value> {
         let mut plan = self.plan.clone();
         let target = plan.pointer_mut(pointer)?;
-        (*target != value).then(|| *target = value)?;
+        if *target == value {
+            return None;
+        }
+        *target = value;
         Some(plan)
     }
 
@@ -173,7 +176,9 @@ impl<O: Oracle> Shrinker<'_, O> {
             let all = self.elements(pointer);
             let without = |at: usize| {
                 let removed = at..all.len().min(at + size);
-                (all.len() - removed.len() >= min).then_some(())?;
+                if all.len() - removed.len() < min {
+                    return None;
+                }
                 let mut left = self.plan.pointer(pointer)?.clone();
                 let mut positions = 0..;
                 let mut is_kept = || positions.next().is_some_and(|at| !removed.contains(&at));

@@ -64,9 +64,11 @@ impl NodeSummary {
 
     /// Returns the kinds of activity that never occurred, if enough seeds ran to expect them all.
     fn missing(&self) -> Vec<&'static str> {
-        let enough = self.seeds >= SEEDS_FOR_ALL_KINDS;
+        if self.seeds < SEEDS_FOR_ALL_KINDS {
+            return Vec::new();
+        }
         let never = |kind: &&'static str| self.activity.get(kind).is_none_or(|times| *times == 0);
-        KINDS.into_iter().filter(|_| enough).filter(never).collect()
+        KINDS.into_iter().filter(never).collect()
     }
 
     pub(super) fn print(&mut self, elapsed: Option<Duration>) {

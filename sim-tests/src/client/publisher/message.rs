@@ -31,7 +31,8 @@ impl OutgoingMessage {
     pub(super) fn generate(
         ctx: &ClientContext,
         plan: &PublisherPlan,
-        (id, number): (String, Option<ProducerSequence>),
+        id: String,
+        number: Option<ProducerSequence>,
         rng: &mut SimRng,
     ) -> Self {
         let payload = payload(ctx, plan, rng);

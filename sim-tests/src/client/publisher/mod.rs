@@ -74,8 +74,9 @@ pub(crate) async fn publish(
             (format!("p{number}-{message}"), own)
         };
         let names = (next..next + count).map(name);
-        let messages: Vec<OutgoingMessage> =
-            names.map(|name| OutgoingMessage::generate(&ctx, &plan, name, &mut rng)).collect();
+        let messages: Vec<OutgoingMessage> = names
+            .map(|(id, sequence)| OutgoingMessage::generate(&ctx, &plan, id, sequence, &mut rng))
+            .collect();
         next += count;
         let format =
             if rng.chance(plan.lines_percent) { BatchFormat::Lines } else { BatchFormat::Array };
@@ -99,7 +100,9 @@ pub(crate) async fn publish(
         }
         before = last.clone();
         starts = ctx.starts();
-        if let Some(last) = last.filter(|_| rng.chance(plan.again_percent)) {
+        if let Some(last) = last
+            && rng.chance(plan.again_percent)
+        {
             client.resend_with_new_id(last, format, &mut rng).await;
         }
     }
@@ -136,8 +139,7 @@ impl PublisherClient {
                     return;
                 }
                 let id = format!("g{number}-{time}-{message}");
-                let outgoing =
-                    OutgoingMessage::generate(&self.ctx, &self.plan, (id, None), &mut rng);
+                let outgoing = OutgoingMessage::generate(&self.ctx, &self.plan, id, None, &mut rng);
                 self.publish_with_retry(vec![outgoing], BatchFormat::Array, &mut rng).await;
             }
         }
@@ -314,7 +316,7 @@ fn parse_result(response: &HttpResult, at: usize, numbered: bool) -> MessageResu
         Some("no") => {
             let kind = body.get("type").and_then(Value::as_str).unwrap_or_default();
             let shed = SHEDDING.contains(&kind);
-            let after = number("retry_after").filter(|_| shed).unwrap_or(0);
+            let after = if shed { number("retry_after").unwrap_or(0) } else { 0 };
             // The expected offset does not match and never will, or retention would remove the
             // message before it is due.
             let end = matches!(number("status"), Some(409 | 422));

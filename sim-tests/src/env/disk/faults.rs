@@ -209,7 +209,11 @@ impl SimDisk {
 
     /// Returns a synced entry, decrypted, unless its sector is unreadable.
     pub(crate) fn readable_entry(&self, key: EntryKey) -> Option<Bytes> {
-        self.entry(key.0, key.1).filter(|_| !self.lock().durable.bad_sectors.contains(&key))
+        let entry = self.entry(key.0, key.1)?;
+        if self.lock().durable.bad_sectors.contains(&key) {
+            return None;
+        }
+        Some(entry)
     }
 
     /// Deletes a file.
@@ -225,7 +229,7 @@ impl SimDisk {
         let DurableState { cells, changes, .. } = &mut state.durable;
         let bit = pick.rotate_left(17);
         let at = (pick >> 2) as usize % (cells.len() + changes.len()).max(1);
-        let snapshot = cells.get_key_value(&Cell::Snapshot).filter(|_| pick & 3 < 2);
+        let snapshot = if pick & 3 < 2 { cells.get_key_value(&Cell::Snapshot) } else { None };
         let (what, step) = match snapshot.or(cells.iter().nth(at)) {
             Some((&cell, bytes)) => {
                 let flipped = flip_bit(bytes, bit);
@@ -246,7 +250,9 @@ impl SimDisk {
 
 impl DiskState {
     fn corrupt_entry(&mut self, key: EntryKey, kind: Corruption, bit: u64) -> Option<()> {
-        self.is_settled(key).then_some(())?;
+        if !self.is_settled(key.0, key.1) {
+            return None;
+        }
         let DurableState { log, bad_sectors, lost_writes, .. } = &mut self.durable;
         let intact = log[&key].clone();
         let damage = match kind {
@@ -261,7 +267,10 @@ impl DiskState {
             Corruption::Lost => {
                 let neighbours = [EntryIndex(key.1.0.checked_sub(1)?), key.1.next()];
                 let is_inside = neighbours.iter().all(|at| log.contains_key(&(key.0, *at)));
-                is_inside.then(|| log.remove(&key))?;
+                if !is_inside {
+                    return None;
+                }
+                log.remove(&key);
                 lost_writes.insert(key);
                 EntryDamage::Zeroed
             }

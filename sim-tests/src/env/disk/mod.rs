@@ -192,7 +192,9 @@ impl SimDisk {
     /// partition has not been trimmed.
     pub(crate) fn trimmed_replica(&self, partition: PartitionId) -> Option<Arc<Replica>> {
         let mut state = self.lock();
-        state.durable.trimmed.contains(&partition).then_some(())?;
+        if !state.durable.trimmed.contains(&partition) {
+            return None;
+        }
         if let Some(found) = state.recovered.get(&partition) {
             return Some(found.clone());
         }
@@ -238,11 +240,12 @@ impl SimDisk {
     }
 
     /// Waits for a random latency in the given range, and then until any stall ends.
-    async fn delay(&self, (us_min, us_max): (u64, u64)) {
+    async fn delay(&self, latency_us: (u64, u64)) {
         // A world without a runtime delays the operations itself.
         if madsim::time::TimeHandle::try_current().is_none() {
             return;
         }
+        let (us_min, us_max) = latency_us;
         let latency = Duration::from_micros(self.lock().rng.range(us_min, us_max));
         tokio::time::sleep(latency).await;
         loop {

@@ -17,7 +17,7 @@ impl DiskState {
     pub(super) fn replay(&self, of: PartitionId, mut recovery: Recovery, skips: bool) -> Replica {
         let log = &self.durable.log;
         for (&(_, at), stored) in log.range((of, recovery.from())..=(of, EntryIndex(u64::MAX))) {
-            while let Some(list) = recovery.wanted_list().filter(|_| skips) {
+            while skips && let Some(list) = recovery.wanted_list() {
                 recovery.feed_list(log.get(&(of, list)).map(|it| self.plain_entry(of, it)));
             }
             if !recovery.feed(at, self.plain_entry(of, stored)) {
@@ -37,9 +37,11 @@ impl DiskState {
         let entries = self.durable.log.range((of, recovery.from())..=(of, EntryIndex(u64::MAX)));
         let records = entries.flat_map(|(_, it)| Record::open(of, self.plain_entry(of, it)));
         let messages = records.flat_map(|record| record.expand(of).unwrap_or_default());
-        let mut ids = messages.filter_map(|record| record.message().ok()??.id);
+        let mut ids = messages.filter_map(|record| record.message().ok().flatten()?.id);
         let lost = ids.find(|id| replayed.remembers(id.hash()) && !listed.remembers(id.hash()));
-        if let Some(id) = lost.filter(|_| replayed.damaged().is_none()) {
+        if let Some(id) = lost
+            && replayed.damaged().is_none()
+        {
             let detail = format!("only a replay of partition {of} finds the id {id}");
             self.findings.violated("IdListsAreComplete", detail);
         }

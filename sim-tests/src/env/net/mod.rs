@@ -58,7 +58,7 @@ impl SimNetwork {
 
     /// Changes the settings of the link from one machine to another.
     pub(crate) fn set(&self, from: IpAddr, to: IpAddr, change: impl FnOnce(&mut LinkConfig)) {
-        change(self.lock().link_mut((from, to)));
+        change(self.lock().link_mut(from, to));
     }
 
     /// Cuts the link from one machine to another until it is healed. The reverse link is

@@ -115,8 +115,8 @@ impl NetworkState {
         self.last_serial
     }
 
-    pub(super) fn link_mut(&mut self, link: (IpAddr, IpAddr)) -> &mut LinkConfig {
-        self.links.entry(link).or_insert(self.default_link)
+    pub(super) fn link_mut(&mut self, from: IpAddr, to: IpAddr) -> &mut LinkConfig {
+        self.links.entry((from, to)).or_insert(self.default_link)
     }
 
     pub(super) fn cut_links(&self) -> Vec<(IpAddr, IpAddr)> {
@@ -214,10 +214,12 @@ impl NetworkState {
         self.counts.datagrams += 1;
         let link = self.link(from, to);
         let transmission = self.transmission_delay(from, to, link, body.len(), QUEUE_MAX);
-        let transmission = transmission.filter(|_| !link.cut && !link.sample_loss(&mut self.rng));
-        let Some(transmission) = transmission else {
-            self.counts.lost += 1;
-            return;
+        let transmission = match transmission {
+            Some(delay) if !link.cut && !link.sample_loss(&mut self.rng) => delay,
+            Some(_) | None => {
+                self.counts.lost += 1;
+                return;
+            }
         };
         let duplicate = link.sample_duplicate(&mut self.rng);
         self.counts.duplicated += u64::from(duplicate);
@@ -230,7 +232,7 @@ impl NetworkState {
 
     fn deliver_datagram(&mut self, from: SocketAddr, to: SocketAddr, body: Bytes) {
         let cut = self.link(from, to).cut;
-        let host = self.hosts.get_mut(&to).filter(|_| !cut);
+        let host = if cut { None } else { self.hosts.get_mut(&to) };
         match host.filter(|host| host.datagrams.len() < DATAGRAMS_MAX) {
             None => self.counts.lost += 1,
             Some(host) => {
@@ -240,7 +242,8 @@ impl NetworkState {
         }
     }
 
-    pub(super) fn end(&mut self, (connection, side): EndId) -> Option<&mut ConnectionEnd> {
+    pub(super) fn end(&mut self, id: EndId) -> Option<&mut ConnectionEnd> {
+        let (connection, side) = id;
         self.connections[connection].as_mut().map(|connection| connection.end(side))
     }
 

@@ -90,7 +90,9 @@ impl Inode {
 
     /// Keeps an arbitrary part of the unsynced changes, and drops the cache.
     pub(super) fn lose_power(&mut self, rng: &mut SimRng) {
-        if let Some(length) = self.truncated_to.take().filter(|_| rng.percent(50)) {
+        if let Some(length) = self.truncated_to.take()
+            && rng.percent(50)
+        {
             self.durable.truncate(length);
         }
         let old = self.durable.len() as u64;

@@ -55,18 +55,31 @@ pub(crate) struct Consumption {
     confirmed: BTreeMap<Position, (Duration, Epoch)>,
 }
 
+/// A pull and the messages that it returned.
+#[derive(Clone, Copy)]
+pub(crate) struct Pull<'a> {
+    pub(crate) exchange: &'a Exchange,
+    /// The unsettled messages of the pulls that this one continues.
+    pub(crate) continued: &'a [Position],
+    pub(crate) positions: &'a [Position],
+}
+
 impl Consumption {
-    /// Checks the messages of a pull. `continued` holds the unsettled messages of the pulls that it
-    /// continues.
+    /// Checks the messages of a pull.
     pub(crate) fn on_pull(
         &mut self,
-        (name, order): (&str, KeyOrder),
-        (pull, continued): (&Exchange, &[Position]),
-        positions: &[Position],
-        (log, findings): (&KeyedLog, &Findings),
+        name: &str,
+        order: KeyOrder,
+        pull: Pull<'_>,
+        log: &KeyedLog,
+        findings: &Findings,
     ) {
+        let Pull { exchange, continued, positions } = pull;
         self.delivered.extend(positions);
-        for (at, &position) in positions.iter().enumerate().filter(|_| order != KeyOrder::None) {
+        if order == KeyOrder::None {
+            return;
+        }
+        for (at, &position) in positions.iter().enumerate() {
             for earlier in log.before(position).filter(|one| self.last_ack(*one).is_none()) {
                 let detail = || {
                     format!(
@@ -83,8 +96,8 @@ impl Consumption {
                 }
             }
             if let Some(&(time, epoch)) = self.confirmed.get(&position)
-                && time < pull.sent
-                && pull.leader(position.0) == Some(epoch)
+                && time < exchange.sent
+                && exchange.leader(position.0) == Some(epoch)
             {
                 let detail = format!(
                     "{name} got {} again after its ack at {time:?}",
@@ -152,7 +165,8 @@ mod tests {
                 history.on_ack_sent(position, Duration::ZERO);
                 history.on_ack_confirmed(position, &exchange(1));
             }
-            history.on_pull(("g", order), (&exchange(2), continued), positions, (&log, findings));
+            let pull = Pull { exchange: &exchange(2), continued, positions };
+            history.on_pull("g", order, pull, &log, findings);
         })
     }
 

@@ -41,7 +41,8 @@ impl CursorMoves {
     pub(crate) fn on_sent(
         &mut self,
         partition: PartitionId,
-        (target, is_reset): (RangeInclusive<Offset>, bool),
+        target: RangeInclusive<Offset>,
+        is_reset: bool,
         sent: Duration,
     ) -> u64 {
         self.count += 1;
@@ -66,7 +67,8 @@ impl CursorMoves {
     }
 
     /// Checks a delivery, or a committed offset, that the current leader returned.
-    pub(crate) fn check(&self, (partition, offset): Position, read: &Exchange, found: &Findings) {
+    pub(crate) fn check(&self, position: Position, read: &Exchange, found: &Findings) {
+        let (partition, offset) = position;
         let is_before = |one: &&CursorMove| one.acknowledged.is_some_and(|at| at < read.sent);
         let Some(last) = self.of(partition).rfind(is_before) else { return };
         let later = self.of(partition).filter(|one| one.may_apply_after(last.sent));
@@ -83,7 +85,8 @@ impl CursorMoves {
 
     /// Whether a message needs no further delivery: it was acknowledged at `acked`, or a move may
     /// have passed it, and no reset has rewound to it since.
-    pub(crate) fn is_done(&self, (partition, offset): Position, acked: Option<Duration>) -> bool {
+    pub(crate) fn is_done(&self, position: Position, acked: Option<Duration>) -> bool {
+        let (partition, offset) = position;
         let rewinds = |one: &&CursorMove| {
             one.is_reset && one.acknowledged.is_some() && *one.target.end() <= offset
         };
@@ -111,7 +114,7 @@ mod tests {
     fn after(resets: &[(u64, bool)]) -> CursorMoves {
         let mut moves = CursorMoves::default();
         for (second, &(offset, is_acknowledged)) in (1..).zip(resets) {
-            let number = moves.on_sent(P, (Offset(offset)..=Offset(offset), true), at(second).sent);
+            let number = moves.on_sent(P, Offset(offset)..=Offset(offset), true, at(second).sent);
             if is_acknowledged {
                 moves.on_acknowledged(number, &at(second));
             }

@@ -32,7 +32,8 @@ impl Fences {
     /// Checks a member's assignment, as the coordinator reported it at `time`.
     pub(crate) fn on_assignment(
         &mut self,
-        (generation, time): (Generation, Duration),
+        generation: Generation,
+        time: Duration,
         member: MemberId,
         partitions: &[(TopicName, u32)],
         findings: &Findings,
@@ -59,7 +60,8 @@ impl Fences {
     pub(crate) fn on_commit_accepted(
         &self,
         of: Option<PartitionId>,
-        (given, sent): (Generation, Duration),
+        given: Generation,
+        sent: Duration,
         findings: &Findings,
     ) {
         let mut later = self.generations.range((of, given.next())..=(of, Generation(u64::MAX)));
@@ -83,7 +85,8 @@ impl Fences {
     pub(crate) fn on_delivery(
         &mut self,
         member: MemberId,
-        (token, pull): (&AckToken, &Exchange),
+        token: &AckToken,
+        pull: &Exchange,
         findings: &Findings,
     ) {
         let key = (token.partition, cursor_epoch(token));
@@ -111,10 +114,11 @@ impl Fences {
         &mut self,
         member: MemberId,
         of: PartitionId,
-        pull: (&Exchange, Duration),
+        pull: &Exchange,
+        until: Duration,
     ) {
-        if pull.0.leader(of).is_some() {
-            self.held.insert(of, (member, pull.0.clone(), pull.1));
+        if pull.leader(of).is_some() {
+            self.held.insert(of, (member, pull.clone(), until));
         }
     }
 
@@ -163,8 +167,8 @@ mod tests {
     fn after_lease(then: impl FnOnce(&mut Fences, &Findings)) -> Vec<&'static str> {
         violations_of(|findings| {
             let mut fences = Fences::default();
-            fences.on_delivery(MemberId(1), (&token(2), &at(1)), findings);
-            fences.on_lease(MemberId(1), P, (&at(1), at(5).sent));
+            fences.on_delivery(MemberId(1), &token(2), &at(1), findings);
+            fences.on_lease(MemberId(1), P, &at(1), at(5).sent);
             fences.on_generation(Some(P), Generation(2), at(1).sent);
             then(&mut fences, findings);
         })
@@ -173,9 +177,7 @@ mod tests {
     #[test]
     fn next_owner_needs_a_later_epoch_and_the_end_of_the_leases() {
         let other_gets = |epoch, second| {
-            after_lease(|it, found| {
-                it.on_delivery(MemberId(2), (&token(epoch), &at(second)), found)
-            })
+            after_lease(|it, found| it.on_delivery(MemberId(2), &token(epoch), &at(second), found))
         };
         assert_eq!(other_gets(3, 6), HOLDS);
         assert_eq!([other_gets(2, 6), other_gets(1, 6), other_gets(3, 4)], [["OneOwner"]; 3]);
@@ -186,8 +188,9 @@ mod tests {
         let ack = |epoch| after_lease(|it, found| it.on_ack_accepted(&token(epoch), &at(2), found));
         assert_eq!([ack(2), ack(1)], [vec![], vec!["StaleAckIsRefused"]]);
         let commit = |given| {
-            let commit = (Generation(given), at(2).sent);
-            after_lease(|fences, findings| fences.on_commit_accepted(Some(P), commit, findings))
+            after_lease(|fences, findings| {
+                fences.on_commit_accepted(Some(P), Generation(given), at(2).sent, findings)
+            })
         };
         assert_eq!([commit(2), commit(1)], [vec![], vec!["StaleCommitIsRefused"]]);
     }

@@ -56,7 +56,8 @@ impl KeyedLog {
 
     pub(super) fn on_commit(
         &mut self,
-        (partition, number): (PartitionId, u32),
+        partition: PartitionId,
+        number: u32,
         record: &Record,
         findings: &Findings,
     ) {
@@ -158,7 +159,7 @@ pub(super) mod tests {
             let mut message = draft(id, None, id);
             message.envelope.key = Some("key".to_owned());
             let record = sealed(1, offset + 1, offset, message);
-            log.on_commit((PartitionId(number.into()), number), &record, findings);
+            log.on_commit(PartitionId(number.into()), number, &record, findings);
         }
         log
     }

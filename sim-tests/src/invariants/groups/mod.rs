@@ -24,7 +24,7 @@ use sprawl_core::tasks::TaskHost;
 use batches::BatchChecker;
 pub(crate) use batches::BatchTag;
 pub(crate) use committed_log::CommittedLogs;
-pub(crate) use consumption::{Consumption, Exchange, KeyOrder};
+pub(crate) use consumption::{Consumption, Exchange, KeyOrder, Pull};
 pub(crate) use cursor_moves::CursorMoves;
 pub(crate) use fences::Fences;
 pub(crate) use key_ranges::KeyedLog;
@@ -123,7 +123,7 @@ impl GroupHistory {
         findings: &Findings,
     ) {
         match topic.as_str() {
-            KEYED_TOPIC => self.keyed.on_commit((id, number), record, findings),
+            KEYED_TOPIC => self.keyed.on_commit(id, number, record, findings),
             BATCH_TOPIC => self.batches.on_commit(id, record, findings),
             _ if topic.is_internal() => tasks::check_writer(id, record, findings),
             _ => {}

@@ -26,8 +26,10 @@ pub(crate) fn newest_offsets(committed: &[Record]) -> BTreeMap<Bytes, (Offset, b
 /// number of messages that were left out.
 pub(crate) fn check_page(
     name: &str,
-    (committed, is_compacted): (&[Record], bool),
-    (range, page): (Range<Offset>, &[Record]),
+    committed: &[Record],
+    is_compacted: bool,
+    range: Range<Offset>,
+    page: &[Record],
     findings: &Findings,
 ) -> u64 {
     let newest = if is_compacted { newest_offsets(committed) } else { BTreeMap::new() };
@@ -90,7 +92,7 @@ mod tests {
             (0..).zip([("a", "1"), ("b", "1"), ("a", "2"), ("b", "")]).map(keyed).collect();
         let page: Vec<_> = offsets.iter().map(|&offset| log[offset].clone()).collect();
         let range = Offset(0)..Offset(4);
-        violations_of(|findings| check_page("t", (&log, is_compacted), (range, &page), findings))
+        violations_of(|findings| check_page("t", &log, is_compacted, range, &page, findings))
     }
 
     #[test]

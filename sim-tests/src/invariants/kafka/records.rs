@@ -215,7 +215,8 @@ impl RecordHistory {
     pub(crate) fn on_stable_offset(
         &mut self,
         producer: u64,
-        (offset, sent): (i64, Duration),
+        offset: i64,
+        sent: Duration,
         findings: &Findings,
     ) {
         let next = usize::try_from(offset).unwrap_or(0);
@@ -285,13 +286,17 @@ impl RecordHistory {
     /// the records of `partitions`, and `offsets` the stable offset of each producer's group.
     pub(crate) fn check_restored(
         &self,
-        (partitions, present): (&[TopicPartition], &BTreeSet<u64>),
+        partitions: &[TopicPartition],
+        present: &BTreeSet<u64>,
         offsets: &BTreeMap<u64, i64>,
         findings: &Findings,
     ) {
         let of_transactions = (0_u64..).zip(&self.records).filter_map(|(id, record)| {
             let is_read = record.offset.is_some() && partitions.contains(&record.partition);
-            Some((id, record.transaction.filter(|_| is_read)?))
+            if !is_read {
+                return None;
+            }
+            Some((id, record.transaction?))
         });
         let (kept, lost): (Vec<_>, Vec<_>) =
             of_transactions.partition(|it| present.contains(&it.0));
@@ -393,7 +398,7 @@ mod tests {
         let check = |ids: &[u64], offset| {
             let present = ids.iter().copied().collect();
             let offsets = BTreeMap::from([(0, offset)]);
-            violations_of(|it| history.check_restored((&[partition], &present), &offsets, it))
+            violations_of(|it| history.check_restored(&[partition], &present, &offsets, it))
         };
         assert_eq!(check(&[], -1), HOLDS);
         assert_eq!(check(&[0, 1], 1), HOLDS);
@@ -443,7 +448,7 @@ mod tests {
     fn stable_fetch_may_ignore_only_offsets_that_do_not_commit() {
         let (mut history, transaction) = written(&[]);
         history.on_offset_added(transaction, Duration::ZERO);
-        history.on_stable_offset(0, (-1, Duration::from_secs(1)), &Findings::default());
+        history.on_stable_offset(0, -1, Duration::from_secs(1), &Findings::default());
         assert_eq!(read_back(&mut history, (OUTPUTS, 0), &[]), HOLDS);
         history.on_committed(transaction);
         assert_eq!(read_back(&mut history, (OUTPUTS, 0), &[]), ["StableOffsetIsCurrent"]);

@@ -122,7 +122,8 @@ impl ConnectionHistory {
     pub(crate) fn on_will(
         &mut self,
         index: ConnectionIndex,
-        (subscriber, now): (&str, Duration),
+        subscriber: &str,
+        now: Duration,
         findings: &Findings,
     ) {
         if !self.wills.insert((index, subscriber.to_owned())) {
@@ -207,7 +208,7 @@ mod tests {
         let mut history = connected(&[("a", 0, 1)]);
         history.on_failed(0);
         assert!(history.missing_will().is_some());
-        let mut receive = |by| violations_of(|all| history.on_will(0, (by, AT(2)), all));
+        let mut receive = |by| violations_of(|all| history.on_will(0, by, AT(2), all));
         assert_eq!([receive("s"), receive("t")], [HOLDS; 2]);
         assert_eq!(receive("s"), ["WillAtMostOnce"]);
         assert_eq!(history.missing_will(), None);
@@ -218,7 +219,7 @@ mod tests {
         let window = Window { earliest: AT(4), latest: AT(6) };
         let arrives_at = |secs| {
             let mut history = connected(&[("a", 0, 1)]);
-            history.on_will(0, ("s", AT(secs)), &Findings::default());
+            history.on_will(0, "s", AT(secs), &Findings::default());
             violations_of(|all| history.expect_will(0, window, all))
         };
         assert_eq!(arrives_at(5), HOLDS);
@@ -229,7 +230,7 @@ mod tests {
     fn will_contradicts_a_disconnect_or_a_later_operation() {
         let mut history = connected(&[("a", 0, 1), ("b", 0, 1), ("c", 0, 1)]);
         history.on_disconnected(0, &Findings::default());
-        let mut receive = |index| violations_of(|all| history.on_will(index, ("s", AT(3)), all));
+        let mut receive = |index| violations_of(|all| history.on_will(index, "s", AT(3), all));
         assert_eq!(receive(0), ["WillOnlyAfterFailure"]);
         assert_eq!([receive(1), receive(2)], [HOLDS; 2]);
         assert_eq!(violations_of(|all| history.on_disconnected(1, all)), ["WillOnlyAfterFailure"]);

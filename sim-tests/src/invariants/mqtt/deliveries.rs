@@ -100,7 +100,9 @@ impl DeliveryHistory {
     pub(crate) fn on_received(
         &mut self,
         index: SubscriptionIndex,
-        (topic, qos, number): (&str, QoS, usize),
+        topic: &str,
+        qos: QoS,
+        number: usize,
         findings: &Findings,
     ) -> bool {
         let subscription = &mut self.subscriptions[index];
@@ -169,7 +171,7 @@ mod tests {
 
     fn receive(history: &mut DeliveryHistory, qos: QoS, numbers: &[usize]) -> Vec<&'static str> {
         violations_of(|all| {
-            numbers.iter().for_each(|number| _ = history.on_received(0, ("t", qos, *number), all));
+            numbers.iter().for_each(|number| _ = history.on_received(0, "t", qos, *number, all));
         })
     }
 

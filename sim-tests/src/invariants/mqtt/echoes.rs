@@ -186,7 +186,8 @@ impl EchoHistory {
         let qos_max = if self.is_persistent { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
         let explains = |(position, state): &(usize, &State)| {
             let may_be_retained = echo.retain && *position > message.state;
-            let retained = echo.form(state.reads_retained.iter()).filter(|_| may_be_retained);
+            let retained =
+                if may_be_retained { echo.form(state.reads_retained.iter()) } else { None };
             let retained =
                 retained.map(|(qos, _, identifiers)| (qos.min(qos_max), true, identifiers));
             *position >= message.state.max(self.session_start)

@@ -46,8 +46,10 @@ impl RetainedHistory {
     /// Checks a value for a subscriber that sent its SUBSCRIBE at `subscribed`, and applies it.
     pub(crate) fn on_received(
         &self,
-        (values, subscribed): (&mut RetainedValues, Duration),
-        (topic, number): (&str, usize),
+        values: &mut RetainedValues,
+        subscribed: Duration,
+        topic: &str,
+        number: usize,
         findings: &Findings,
     ) {
         if self.writes.get(number).is_none_or(|write| write.topic != topic || write.is_deletion) {
@@ -117,7 +119,7 @@ mod tests {
         let subscribed = Duration::from_secs(subscribed);
         violations_of(|all| {
             for number in numbers {
-                history.on_received((&mut values, subscribed), ("t", *number), all);
+                history.on_received(&mut values, subscribed, "t", *number, all);
             }
         })
     }

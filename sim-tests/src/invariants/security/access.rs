@@ -73,7 +73,8 @@ impl AccessHistory {
     /// Records and checks the view that a machine has from `now` on.
     pub(crate) fn on_view(
         &mut self,
-        (machine, now): (usize, Duration),
+        machine: usize,
+        now: Duration,
         view: &View,
         findings: &Findings,
     ) {
@@ -156,7 +157,8 @@ impl AccessHistory {
     pub(crate) fn on_delivery(
         &self,
         request: &Request,
-        (id, now): (&str, Duration),
+        id: &str,
+        now: Duration,
         findings: &Findings,
     ) {
         self.on_stored(id, now, findings);
@@ -172,15 +174,15 @@ impl AccessHistory {
 
     /// Checks DeadLetterNeedsGrant for the dead letter of a message. Any node may have sent it, so
     /// one of them must have known a grant of the owner's role since the message was published.
-    pub(crate) fn on_dead_letter(&self, copy: (&str, Duration), role: &str, findings: &Findings) {
-        if let Some(detail) = self.check_copy(copy, role, findings) {
+    pub(crate) fn on_dead_letter(&self, id: &str, now: Duration, role: &str, findings: &Findings) {
+        if let Some(detail) = self.check_copy(id, now, role, findings) {
             findings.violated("DeadLetterNeedsGrant", detail);
         }
     }
 
     /// Checks JobNeedsGrant for a job's result of a message, in the same way.
-    pub(crate) fn on_job_result(&self, copy: (&str, Duration), role: &str, findings: &Findings) {
-        if let Some(detail) = self.check_copy(copy, role, findings) {
+    pub(crate) fn on_job_result(&self, id: &str, now: Duration, role: &str, findings: &Findings) {
+        if let Some(detail) = self.check_copy(id, now, role, findings) {
             findings.violated("JobNeedsGrant", detail);
         }
     }
@@ -188,7 +190,8 @@ impl AccessHistory {
     /// Describes a copy that no grant allowed.
     fn check_copy(
         &self,
-        (id, now): (&str, Duration),
+        id: &str,
+        now: Duration,
         role: &str,
         findings: &Findings,
     ) -> Option<String> {
@@ -259,7 +262,7 @@ mod tests {
         let copied = |published| {
             let mut history = history();
             history.on_publish("m", second(published), None);
-            violations_of(|findings| history.on_dead_letter(("m", second(22)), "role", findings))
+            violations_of(|findings| history.on_dead_letter("m", second(22), "role", findings))
         };
         assert_eq!(copied(19), HOLDS);
         assert_eq!(copied(21), ["DeadLetterNeedsGrant"]);
@@ -282,7 +285,7 @@ mod tests {
         let delivered = |published| {
             let mut history = history();
             history.on_publish("m", second(published), None);
-            violations_of(|findings| history.on_delivery(&request(11), ("m", second(22)), findings))
+            violations_of(|findings| history.on_delivery(&request(11), "m", second(22), findings))
         };
         let open = |now| {
             violations_of(|findings| history().on_open_stream(&request(11), second(now), findings))

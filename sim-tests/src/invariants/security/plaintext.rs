@@ -43,7 +43,8 @@ impl GossipNonces {
             [_, ENCRYPTED_GOSSIP, rest @ ..] => rest.first_chunk().zip(rest.last_chunk()),
             _ => None,
         };
-        let wrong = match parts.filter(|_| !has_canary(bytes)) {
+        let wrong = match parts {
+            Some(_) if has_canary(bytes) => "unencrypted gossip",
             None => "unencrypted gossip",
             Some((nonce, tag)) if self.0.entry(*nonce).or_insert(*tag) != tag => "a reused nonce",
             Some(_) => return,

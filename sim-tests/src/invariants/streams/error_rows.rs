@@ -99,7 +99,8 @@ fn is_once_per_statement(offsets: &[u64]) -> bool {
     }
 }
 
-fn describe((topic, (partition, offset)): (&str, Position)) -> String {
+fn describe(source: (&str, Position)) -> String {
+    let (topic, (partition, offset)) = source;
     format!("the row at offset {offset} of {topic}/{partition}")
 }
 

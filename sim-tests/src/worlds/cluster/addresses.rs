@@ -22,7 +22,9 @@ impl World {
         };
         let stays = |other: &&Machine| moved.iter().all(|one| one.number != other.number);
         let are_seeds_needed = self.machines.iter().filter(stays).any(needs_its_seeds);
-        (!moved.is_empty() && !are_seeds_needed).then_some(())?;
+        if moved.is_empty() || are_seeds_needed {
+            return None;
+        }
         moved.iter().for_each(|machine| machine.restart(silent, Duration::from_millis(down_ms)));
         let mut old: Vec<_> = moved.iter().map(Machine::address).collect();
         old.rotate_left(1);

@@ -144,9 +144,13 @@ impl BackupWorkload {
         if self.has_faults && rng.percent(AIMED_PERCENT) {
             tokio::spawn(self.clone().aim_fault(machine.number, rng.range(0, u32::MAX.into())));
         }
-        let request = ("POST", "/backups", json!({"name": name}));
-        let result = perform((&self.endpoints, &self.observer), machine.number, request, rng).await;
-        self.state().complete.extend(result.is_ok().then_some(name));
+        let body = json!({"name": name});
+        let result =
+            perform(&self.endpoints, &self.observer, machine.number, "POST", "/backups", body, rng)
+                .await;
+        if result.is_ok() {
+            self.state().complete.insert(name);
+        }
         result
     }
 
@@ -161,12 +165,24 @@ impl BackupWorkload {
     async fn delete_one(&self, rng: &mut SimRng) {
         let complete = Vec::from_iter(self.state().complete.clone());
         let kept = rng.range(1, KEPT_MAX) as usize;
-        let Some(machine) = self.pick(rng).filter(|_| complete.len() > kept) else { return };
+        let Some(machine) = self.pick(rng) else { return };
+        if complete.len() <= kept {
+            return;
+        }
         let name = &complete[rng.range(0, complete.len() as u64 - 1) as usize];
         self.state().complete.remove(name);
         self.state().requested.remove(name);
-        let request = ("DELETE", &*format!("/backups/{name}"), Value::Null);
-        let result = perform((&self.endpoints, &self.observer), machine.number, request, rng).await;
+        let path = format!("/backups/{name}");
+        let result = perform(
+            &self.endpoints,
+            &self.observer,
+            machine.number,
+            "DELETE",
+            &path,
+            Value::Null,
+            rng,
+        )
+        .await;
         self.state().deleted += u64::from(result.is_ok());
     }
 
@@ -228,20 +244,26 @@ fn pick_server(endpoints: &Endpoints, rng: &mut SimRng) -> Option<Machine> {
 
 /// Starts an operation, and waits for its outcome.
 async fn perform(
-    cluster: (&Endpoints, &ClusterObserver),
+    endpoints: &Endpoints,
+    observer: &ClusterObserver,
     machine: usize,
-    request: (&str, &str, Value),
+    method: &str,
+    path: &str,
+    body: Value,
     rng: &mut SimRng,
 ) -> Result<(), String> {
-    let number = begin(cluster, machine, request).await?;
-    await_outcome(cluster, number, rng).await
+    let number = begin(endpoints, observer, machine, method, path, body).await?;
+    await_outcome(endpoints, observer, number, rng).await
 }
 
 /// Starts an operation, and returns its number.
 pub(super) async fn begin(
-    (endpoints, observer): (&Endpoints, &ClusterObserver),
+    endpoints: &Endpoints,
+    observer: &ClusterObserver,
     machine: usize,
-    (method, path, body): (&str, &str, Value),
+    method: &str,
+    path: &str,
+    body: Value,
 ) -> Result<u64, String> {
     let body = if body.is_null() { String::new() } else { body.to_string() };
     let mut http = endpoints.admin_client(machine);
@@ -256,7 +278,8 @@ pub(super) async fn begin(
 
 /// Waits until an operation has ended. The error describes its failure.
 pub(super) async fn await_outcome(
-    (endpoints, observer): (&Endpoints, &ClusterObserver),
+    endpoints: &Endpoints,
+    observer: &ClusterObserver,
     number: u64,
     rng: &mut SimRng,
 ) -> Result<(), String> {

@@ -21,16 +21,16 @@ impl World {
         self.until_healed(async move {
             tokio::time::sleep(BASELINE_TIME).await;
             while let [one, other, ..] = rng.shuffled(0..count)[..] {
-                set_latency(&net, (one, other), CONGESTED_US);
+                set_latency(&net, one, other, CONGESTED_US);
                 tokio::time::sleep(Duration::from_secs(rng.range(10, 30))).await;
-                set_latency(&net, (one, other), usual);
+                set_latency(&net, one, other, usual);
             }
         });
     }
 }
 
 /// Sets the latency between two machines, in both directions.
-pub(super) fn set_latency(net: &SimNetwork, (one, other): (usize, usize), latency_us: (u64, u64)) {
+pub(super) fn set_latency(net: &SimNetwork, one: usize, other: usize, latency_us: (u64, u64)) {
     net.set(ip(one), ip(other), |link| link.latency_us = latency_us);
     net.set(ip(other), ip(one), |link| link.latency_us = latency_us);
 }

@@ -8,9 +8,14 @@ use super::secure_process::{ADMIN_TOKEN, HTTP_PORT};
 use crate::client::HttpClient;
 use crate::plan::SimRng;
 
-/// A restored cluster, its observer, and the machine for its clients.
-pub(super) type Restored<'a> =
-    (&'a Endpoints, &'a ClusterObserver, &'a madsim::runtime::NodeHandle);
+/// A cluster that was restored from a backup.
+#[derive(Clone, Copy)]
+pub(super) struct RestoredCluster<'a> {
+    pub(super) endpoints: &'a Endpoints,
+    pub(super) observer: &'a ClusterObserver,
+    /// The machine on which its clients run.
+    pub(super) clients: &'a madsim::runtime::NodeHandle,
+}
 
 /// The machines of a run, shared by all clients. Clones share the state.
 #[derive(Clone, Default)]
@@ -70,7 +75,7 @@ impl Endpoints {
     /// Finds a running node that a client may aim a fault at. There is none after healing.
     pub(super) fn aim(&self, is_target: impl Fn(&Machine) -> bool) -> Option<Machine> {
         let target = self.up().into_iter().find(|one| one.handle().is_some() && is_target(one));
-        target.filter(|_| !self.is_closed())
+        if self.is_closed() { None } else { target }
     }
 
     /// Stops the workload: clients send no new requests and no retries.

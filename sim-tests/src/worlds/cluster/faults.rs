@@ -76,7 +76,10 @@ impl World {
             Event::Crash { node, down_ms } => self.pick(node)?.restart(false, ms(down_ms)),
             Event::Stop { node, down_ms } => {
                 let machine = self.pick(node)?;
-                self.may_shut_down(&machine).then(|| machine.stop(ms(down_ms)))?;
+                if !self.may_shut_down(&machine) {
+                    return None;
+                }
+                machine.stop(ms(down_ms));
             }
             Event::PowerFailure { node, down_ms } => self.pick(node)?.restart(true, ms(down_ms)),
             Event::PowerSome { draw, down_ms } => self.power_off_subset(draw, down_ms),
@@ -113,7 +116,9 @@ impl World {
             | Event::LostWrite { node, .. }
             | Event::Misdirect { node, .. }
             | Event::BadSector { node, .. } => {
-                self.corrupt_replica(&self.pick(node)?, what.corruption()?)?
+                let machine = self.pick(node)?;
+                let (how, pick) = what.corruption()?;
+                self.corrupt_replica(&machine, how, pick)?
             }
             Event::FileGone { node, down_ms } => {
                 self.delete_identity(&self.pick(node)?, ms(down_ms))?
@@ -133,7 +138,9 @@ impl World {
             | Event::Lossy { .. }
             | Event::Narrow { .. } => self.inject_link_fault(what)?,
             Event::Join => {
-                (self.machines.len() < NODES_MAX).then_some(())?;
+                if self.machines.len() >= NODES_MAX {
+                    return None;
+                }
                 self.add_machine().start();
             }
             Event::Leave { node, at_once } => self.decommission(&self.pick(node)?, at_once)?,
@@ -224,7 +231,9 @@ impl World {
     /// Replaces the first node's disk by an empty one, and isolates the node for a while.
     fn wipe_first(&mut self, duration: Duration) -> Option<()> {
         let machine = self.machines.first().cloned()?;
-        (machine.state() == MachineState::Up).then_some(())?;
+        if machine.state() != MachineState::Up {
+            return None;
+        }
         self.wipe(&machine)?;
         self.isolate(&[ip(0)], duration, true, true);
         machine.start_after(Duration::from_millis(50));
@@ -280,7 +289,7 @@ impl World {
     /// At most one replica per partition is corrupted, and only if the minimum ISR is at least two.
     /// In a topic that acknowledges early, a power failure can remove all other replicas from the
     /// ISR, so such topics are corrupted only after healing.
-    fn corrupt_replica(&self, machine: &Machine, (how, pick): (Corruption, u64)) -> Option<()> {
+    fn corrupt_replica(&self, machine: &Machine, how: Corruption, pick: u64) -> Option<()> {
         let view = self.observer.newest_view();
         let corrupt = self.observer.corrupt_partitions();
         let allowed = |partition| {
@@ -309,8 +318,8 @@ impl World {
     pub(super) fn repeat_corruptions(&self) {
         let up = self.endpoints.up();
         let corruptions = self.plan.faults.iter().filter_map(|fault| fault.what.corruption());
-        for (corruption, machine) in corruptions.zip(up.iter().cycle()) {
-            let _ = self.corrupt_replica(machine, corruption);
+        for ((how, pick), machine) in corruptions.zip(up.iter().cycle()) {
+            let _ = self.corrupt_replica(machine, how, pick);
         }
     }
 
@@ -421,7 +430,9 @@ impl World {
         };
         let own = self.observer.raft_id(machine.number).is_some_and(|id| voters.contains(&id));
         let others = self.machines.iter().filter(|other| other.number != machine.number);
-        (others.filter(knows).count() + usize::from(own) == voters.len()).then_some(())?;
+        if others.filter(knows).count() + usize::from(own) != voters.len() {
+            return None;
+        }
         self.destroy(machine)?;
         machine.roll_back();
         // Earlier releases compare only boot numbers.
@@ -443,7 +454,7 @@ impl World {
     fn destroy(&mut self, machine: &Machine) -> Option<()> {
         // A sole seed lists only itself, so with an empty disk it would bootstrap a new cluster.
         let names_itself = machine.number == 0 && self.plan.starts_ms.len() == 1;
-        let member = self.observer.raft_id(machine.number).filter(|_| !names_itself);
+        let member = if names_itself { None } else { self.observer.raft_id(machine.number) };
         let mut destroyed = self.destroyed.clone();
         destroyed.extend(member);
         let sets = self.observer.voters();
@@ -459,7 +470,9 @@ impl World {
         let unnoticed = seem_up.filter(|node| destroyed.contains(&node.id)).count();
         let is_noticed = unnoticed <= UNNOTICED_MAX;
         let allowed = majority_lives && is_known && is_noticed && self.may_lose(machine.number);
-        (allowed && self.has_other_seed(machine.number)).then_some(())?;
+        if !allowed || !self.has_other_seed(machine.number) {
+            return None;
+        }
         self.destroyed = destroyed;
         machine.set_state(MachineState::Faulted);
         machine.kill(true);
@@ -492,7 +505,9 @@ impl World {
         let staying = view.nodes.values().filter(|node| node.leaving.is_none()).count();
         let allowed = !at_once || self.may_lose(machine.number);
         let allowed = allowed && self.has_other_seed(machine.number);
-        (allowed && staying > NODES_MIN && view.nodes.contains_key(&disk)).then_some(())?;
+        if !allowed || staying <= NODES_MIN || !view.nodes.contains_key(&disk) {
+            return None;
+        }
         machine.mark_decommissioning();
         let how = if at_once { Leaving::AtOnce } else { Leaving::Empty };
         let request = ControlRequest::Decommission { disk, how };

@@ -61,11 +61,13 @@ impl GroupsPlan {
     pub(super) fn of_seed(seed: u64, has_faults: bool) -> Self {
         let rng = &mut SimRng::new(seed, STREAM);
         let ack_wait_ms = rng.pick(&[300, 1_000, 3_000]);
-        let mut members = |min, max| {
+        let mut sample_members = |min, max| {
             let count = rng.range(min, max);
             (0..count).map(|_| MemberPlan::sample(rng, ack_wait_ms)).collect()
         };
-        let (members, committers, plain) = (members(2, 4), members(1, 2), members(1, 2));
+        let members = sample_members(2, 4);
+        let committers = sample_members(1, 2);
+        let plain = sample_members(1, 2);
         Self {
             partitions: rng.pick(&[1, 2, 3, 4]),
             publishers: rng.range(1, 3),

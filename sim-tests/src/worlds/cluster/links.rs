@@ -34,7 +34,10 @@ impl World {
             Event::Ragged { draw, for_ms } => self.ragged(draw, ms(for_ms)),
             Event::Ring { draw, for_ms } => {
                 let links = ring_cuts(&self.running(), draw);
-                (!links.is_empty()).then(|| self.cut(links, ms(for_ms)))?;
+                if links.is_empty() {
+                    return None;
+                }
+                self.cut(links, ms(for_ms));
             }
             Event::Swizzle { draw, for_ms } => self.swizzle(draw, ms(for_ms))?,
             Event::Flap { node, times, each_ms } => {

@@ -204,7 +204,9 @@ pub(crate) fn run_mass_failure(
     if plan.core_only {
         return mass_failure::core_only::run(plan, options);
     }
-    let (plan, seed, until) = (plan.clone(), plan.cluster.seed, options.until);
+    let plan = plan.clone();
+    let seed = plan.cluster.seed;
+    let until = options.until;
     let run_world = |findings, observer| mass_failure::run(plan, findings, observer, until);
     simulate(seed, options, run_world)
 }

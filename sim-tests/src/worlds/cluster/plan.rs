@@ -355,7 +355,8 @@ impl ClusterPlan {
     pub(crate) fn with_prefetch(mut self) -> Self {
         if self.upgrades_ms.is_empty() {
             for one in &mut self.subscribers {
-                (one.prefetches, one.forgets_percent) = (true, one.forgets_percent.max(10));
+                one.prefetches = true;
+                one.forgets_percent = one.forgets_percent.max(10);
             }
         }
         self
@@ -365,8 +366,8 @@ impl ClusterPlan {
     fn with_faster_backfill(mut self) -> Self {
         // Once is enough, because several workloads share the work of one.
         if self.workloads() == 1 {
-            (self.older_bytes, self.older_rate) =
-                (self.older_bytes.max(1_000) * 10, self.older_rate * 100);
+            self.older_bytes = self.older_bytes.max(1_000) * 10;
+            self.older_rate *= 100;
         }
         self
     }
@@ -523,8 +524,7 @@ pub(super) fn disk_latency(rng: &mut SimRng) -> DiskLatency {
 }
 
 fn faults(seed: u64) -> Vec<ClusterFault> {
-    let times = (0, CHAOS_MS);
-    let faults = schedule(seed, RngStream::Faults as u64, &CLASSES, times);
+    let faults = schedule(seed, RngStream::Faults as u64, &CLASSES, 0, CHAOS_MS);
     faults.into_iter().map(|(at_ms, what)| ClusterFault { at_ms, what }).collect()
 }
 

@@ -119,7 +119,7 @@ impl ReplicaChecker {
         let mut applied = self.lock();
         let AppliedState { chains, committed, entries } = &mut *applied;
         for (&partition, &at) in &*committed {
-            let is_first = chains.first_at((partition, at)) == Some(machine);
+            let is_first = chains.first_at(partition, at) == Some(machine);
             let is_intact = !self.observer.is_corrupt(machine, partition);
             if is_first && is_intact && !entries.contains_key(&(partition, at)) {
                 let entry = disk.entry(partition, at);
@@ -142,7 +142,7 @@ impl ReplicaChecker {
             let trimmed = disk.trimmed_replica(partition);
             // A backfilling replica holds everything that its snapshot covers, and the entries
             // after it.
-            let snapshot = trimmed.as_ref().filter(|_| member.standing == IsrState::Tail);
+            let snapshot = if member.standing == IsrState::Tail { trimmed.as_ref() } else { None };
             let end = disk.log_end(partition).max(snapshot.map(|snapshot| snapshot.commit()));
             let held = ReplicaOnDisk {
                 machine,

@@ -93,8 +93,8 @@ impl ScriptedWorld {
             SimObjectStore::new(STORE_PLAN, rng, began, findings.clone())
         });
         for number in 0..setup.machines {
-            let environment = (&net, &store, &observer);
-            endpoints.add(&Machine::new(number, &plan, environment, deployment.clone(), began));
+            let deployment = deployment.clone();
+            endpoints.add(&Machine::new(number, &plan, &net, &store, &observer, deployment, began));
         }
         tokio::spawn(ReplicaChecker::new(findings, observer.clone()).run(endpoints.clone()));
         Self { net, observer, machines: endpoints.all(), endpoints }

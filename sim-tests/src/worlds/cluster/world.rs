@@ -140,38 +140,44 @@ impl World {
         let lifecycle = plan.lifecycle.as_ref().map(|lifecycle| {
             let endpoints = endpoints.clone();
             let findings = findings.clone();
-            LifecycleWorkload::new((lifecycle, plan.seed), endpoints, findings, observer.clone())
+            LifecycleWorkload::new(lifecycle, plan.seed, endpoints, findings, observer.clone())
         });
         let security = plan.security.as_ref().map(|security| {
-            let env = (endpoints.clone(), object_store.clone());
-            SecurityWorkload::new((security, plan.seed), env, findings.clone(), observer.clone())
+            SecurityWorkload::new(
+                security,
+                plan.seed,
+                endpoints.clone(),
+                object_store.clone(),
+                findings.clone(),
+                observer.clone(),
+            )
         });
         let kafka = plan.kafka.as_ref().map(|kafka| {
             let endpoints = endpoints.clone();
             let findings = findings.clone();
-            KafkaWorkload::new((kafka, &plan), endpoints, findings, observer.clone())
+            KafkaWorkload::new(kafka, &plan, endpoints, findings, observer.clone())
         });
         let mqtt = plan.mqtt.as_ref().map(|mqtt| {
             let endpoints = endpoints.clone();
             let findings = findings.clone();
-            MqttWorkload::new((mqtt, &plan), endpoints, findings, observer.clone())
+            MqttWorkload::new(mqtt, &plan, endpoints, findings, observer.clone())
         });
         let streams = plan.streams.as_ref().map(|streams| {
             let endpoints = endpoints.clone();
             let findings = findings.clone();
             let has_upgrades = !plan.upgrades_ms.is_empty();
             let observer = observer.clone();
-            StreamsWorkload::new((streams, plan.seed), has_upgrades, endpoints, findings, observer)
+            StreamsWorkload::new(streams, plan.seed, has_upgrades, endpoints, findings, observer)
         });
         let connectors = plan.connectors.as_ref().map(|connectors| {
             let endpoints = endpoints.clone();
             let findings = findings.clone();
-            ConnectorsWorkload::new((connectors, plan.seed), endpoints, findings, observer.clone())
+            ConnectorsWorkload::new(connectors, plan.seed, endpoints, findings, observer.clone())
         });
         let schemas = plan.schemas.as_ref().map(|schemas| {
             let endpoints = endpoints.clone();
             let findings = findings.clone();
-            SchemasWorkload::new((schemas, plan.seed), endpoints, findings, observer.clone())
+            SchemasWorkload::new(schemas, plan.seed, endpoints, findings, observer.clone())
         });
         Self {
             plan,
@@ -255,9 +261,16 @@ impl World {
 
     /// Creates a machine that reports to `observer`.
     pub(super) fn new_machine(&self, number: usize, observer: &ClusterObserver) -> Machine {
-        let env = (&self.net, &self.object_store, observer);
         let deployment = self.security.as_ref().map(|security| security.deployment.clone());
-        Machine::new(number, &self.plan, env, deployment, self.began)
+        Machine::new(
+            number,
+            &self.plan,
+            &self.net,
+            &self.object_store,
+            observer,
+            deployment,
+            self.began,
+        )
     }
 
     /// Starts the initial machines.

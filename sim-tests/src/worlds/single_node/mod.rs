@@ -133,8 +133,15 @@ impl World {
             .bucket
             .clone()
             .map(|plan| SimObjectStore::new(plan, store_rng, started_at, findings.clone()));
-        let env = (disk.clone(), net.clone(), object_store.clone());
-        let process = Process::new(env, trace.clone(), plan.knobs.clone(), rng, started_at);
+        let process = Process::new(
+            disk.clone(),
+            net.clone(),
+            object_store.clone(),
+            trace.clone(),
+            plan.knobs.clone(),
+            rng,
+            started_at,
+        );
         let running = process.clone();
         let node = Handle::current()
             .create_node()

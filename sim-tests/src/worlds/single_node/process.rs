@@ -45,7 +45,9 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn new(
-        (disk, net, object_store): (SimDisk, SimNetwork, Option<SimObjectStore>),
+        disk: SimDisk,
+        net: SimNetwork,
+        object_store: Option<SimObjectStore>,
         trace: SimTrace,
         config: NodeConfig,
         rng: SimRng,

@@ -73,7 +73,10 @@ impl World {
     /// Counts the round if it has copied an entry that was deleted before the copy was installed.
     fn on_round_finished(&self, round: &mut Round) {
         let deleted = std::mem::take(&mut round.deleted);
-        let Some(file) = round.file.take().filter(|_| !deleted.is_empty()) else { return };
+        let Some(file) = round.file.take() else { return };
+        if deleted.is_empty() {
+            return;
+        }
         let mut copies = self.volume.entries_in(&file, &PARTITIONS).into_iter();
         if copies.any(|copy| deleted.contains(&(copy.partition, copy.record))) {
             self.count(StorageEvent::ChangedRowSkipped);

@@ -97,7 +97,8 @@ impl Process {
     }
 
     /// Adds a thread for an operation, unless all threads of its role are busy.
-    fn try_spawn(&mut self, (role, work): Operation) -> bool {
+    fn try_spawn(&mut self, operation: Operation) -> bool {
+        let (role, work) = operation;
         let limit = if role == Role::Reader { READERS_MAX } else { 1 };
         if self.threads.tags().filter(|other| other.place.0 == role).count() >= limit {
             return false;

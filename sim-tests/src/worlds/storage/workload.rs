@@ -108,9 +108,12 @@ impl Workload {
         let end = log.entries.last_key_value().map_or(head, |(last, _)| head.max(last + 1));
         let epoch = log.accepted.unwrap_or(Epoch(1));
         let empty = WriteBatch::of(partition);
-        let previous = |index: u64| log.entries.get(&(index - 1)).filter(|_| index > head);
+        let previous = |index: u64| if index > head { log.entries.get(&(index - 1)) } else { None };
         let missing = (start..head).find(|index| !log.entries.contains_key(index));
-        if let Some(first) = missing.filter(|_| !deletes && self.rng.percent(50)) {
+        if let Some(first) = missing
+            && !deletes
+            && self.rng.percent(50)
+        {
             let indexes = first..head.min(first + self.rng.range(1, 4));
             let headers = indexes.map(|index| fixed_header(epoch, index));
             let records = headers.map(|header| self.record(partition, header)).collect();

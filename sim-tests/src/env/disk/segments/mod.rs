@@ -65,7 +65,7 @@ impl SimDisk {
     /// Returns a description, or `None` without a segment store. The process must be dead.
     pub(crate) fn lose_syncs(&self, pick: u64) -> Option<String> {
         let mut state = self.lock();
-        let store = state.recover_offline().ok()??;
+        let Ok(Some(store)) = state.recover_offline() else { return None };
         // The newest file may be one that recovery skips, unless a frame follows the last flush.
         let vote = state.durable.cells.get(&Cell::Vote)?.clone();
         state.write_offline(&store, MetadataWrite::Cell(Cell::Vote, vote));
@@ -139,7 +139,7 @@ impl DiskState {
 
     /// Whether recovery would take damage to a synced entry for corruption. In a frame after the
     /// sync marker it is a torn write, and all later frames are dropped (rule X4).
-    pub(super) fn is_settled(&self, (partition, index): (PartitionId, EntryIndex)) -> bool {
+    pub(super) fn is_settled(&self, partition: PartitionId, index: EntryIndex) -> bool {
         let Some(segments) = &self.segments else { return true };
         let mut rewritten = self.durable.unsynced_stores(partition).flat_map(|one| &one.records);
         segments.volume.synced_frames() >= self.durable.frames

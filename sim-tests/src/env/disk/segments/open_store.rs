@@ -164,7 +164,10 @@ impl OpenStore {
         let is_certain = !model.corrupt.contains(&partition)
             && model.unsynced_stores(partition).next().is_none()
             && !model.unsynced.iter().any(|batch| batch.erased.contains(&partition));
-        is_certain.then(|| model.messages(range).ok())?.filter(|found| !found.is_empty())
+        if !is_certain {
+            return None;
+        }
+        model.messages(range).ok().filter(|found| !found.is_empty())
     }
 
     /// Runs a read on a thread of its own.

@@ -78,7 +78,9 @@ impl Database {
         let mut sweeps = Vec::<Sweep>::new();
         let scope = ("table".to_owned(), SWEPT.to_owned());
         let mark = |statement: u64| (STATEMENT_HEADER.to_owned(), statement.to_string());
-        while let Some(&entry) = self.log.get(position.lsn as usize).filter(|_| sweeps.is_empty()) {
+        while sweeps.is_empty()
+            && let Some(&entry) = self.log.get(position.lsn as usize)
+        {
             match entry {
                 LogEntry::Row { key, statement } => messages.push(SourceMessage {
                     key: Some(key.to_string()),

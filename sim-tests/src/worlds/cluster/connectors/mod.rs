@@ -80,7 +80,8 @@ struct WorkloadState {
 
 impl ConnectorsWorkload {
     pub(super) fn new(
-        (plan, seed): (&ConnectorsPlan, u64),
+        plan: &ConnectorsPlan,
+        seed: u64,
         endpoints: Endpoints,
         findings: Findings,
         observer: ClusterObserver,

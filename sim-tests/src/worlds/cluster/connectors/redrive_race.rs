@@ -50,7 +50,10 @@ pub(super) async fn race_redrives(shared: ConnectorsWorkload, stream: u64) {
 
 /// Returns the offset that a message first had. The substitute of a lost message has no key.
 fn origin(message: &Value) -> Option<u64> {
-    let offset = message["offset"].as_u64().filter(|_| message["key"].is_string())?;
+    if !message["key"].is_string() {
+        return None;
+    }
+    let offset = message["offset"].as_u64()?;
     match message["headers"]["Sprawl-Redriven-From"].as_str() {
         Some(from) => from.rsplit('/').next()?.parse().ok().filter(|first| *first < offset),
         None => Some(offset),

@@ -64,7 +64,10 @@ impl SystemClient {
             return Err(ConnectorError::retryable("another worker has ended the session"));
         }
         let waits = !state.is_stopped && state.rng.percent(WAITING_PERCENT);
-        Ok(batch.messages.first().filter(|_| waits).map(|first| change_of(first) % ROWS))
+        if !waits {
+            return Ok(None);
+        }
+        Ok(batch.messages.first().map(|first| change_of(first) % ROWS))
     }
 
     fn write_ledger(&self, batch: &SinkBatch, ready: &[&SinkMessage]) {

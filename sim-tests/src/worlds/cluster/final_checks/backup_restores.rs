@@ -12,11 +12,11 @@ use sprawl_io::handle::NodeHandle;
 use tokio::time::{sleep, timeout};
 
 use super::trouble::Trouble;
-use super::{CONVERGE_LIMIT, DRAIN_LIMIT, poll_until, running_nodes};
+use super::{CONVERGE_LIMIT, DRAIN_LIMIT, running_nodes, wait_until};
 use crate::invariants::backups::check_holds;
 use crate::plan::SimRng;
 use crate::worlds::cluster::backups::{BackupWorkload, CHAIN, Promise, await_outcome, begin};
-use crate::worlds::cluster::endpoints::Endpoints;
+use crate::worlds::cluster::endpoints::{Endpoints, RestoredCluster};
 use crate::worlds::cluster::machine::{Machine, MachineState};
 use crate::worlds::cluster::messaging::fetch;
 use crate::worlds::cluster::observer::ClusterObserver;
@@ -49,14 +49,14 @@ pub(super) async fn begin_last_backup(world: &mut World) {
     let Some(backups) = world.backups.clone() else { return };
     backups.state().is_ending = true;
     let limit = world.began.elapsed() + HEALED_ACTIVITY;
-    poll_until(world, limit, |_| backups.state().has_ended.then_some(())).await;
+    wait_until(world, limit, |_| backups.state().has_ended).await;
 }
 
 /// Waits for the last backup. No cut succeeds while a workload keeps key ranges moving.
 pub(super) async fn await_last_backup(world: &mut World) {
     let Some(backups) = world.backups.clone() else { return };
     let limit = world.began.elapsed() + OPERATION_LIMIT;
-    if poll_until(world, limit, |_| backups.state().has_ended.then_some(())).await.is_none() {
+    if !wait_until(world, limit, |_| backups.state().has_ended).await {
         let detail =
             format!("the healed cluster makes no backup: {}", backups.state().latest_error);
         return world.findings.violated("BackupCompletes", detail);
@@ -71,7 +71,10 @@ pub(super) async fn await_last_backup(world: &mut World) {
 
 /// Restores the chain under another name into the running cluster, while that is in trouble.
 pub(super) async fn restore_beside_clients(world: &mut World) {
-    let Some(backups) = world.backups.clone().filter(|_| world.plan.overlap) else { return };
+    if !world.plan.overlap {
+        return;
+    }
+    let Some(backups) = world.backups.clone() else { return };
     let Some(name) = backups.state().complete.last().cloned() else { return };
     let promise = backups.state().requested[&name].clone();
     // An early backup may precede the topic.
@@ -97,7 +100,7 @@ async fn restore_copy(
     let endpoints = world.endpoints.clone();
     let observer = world.observer.clone();
     let begun = backups.clients.spawn(async move {
-        begin((&endpoints, &observer), machine.number, ("POST", &path, body)).await
+        begin(&endpoints, &observer, machine.number, "POST", &path, body).await
     });
     let number = begun.await.expect("the clients are not killed")?;
     sleep(Duration::from_millis(rng.log_range(10, 1_000))).await;
@@ -107,7 +110,7 @@ async fn restore_copy(
     let observer = world.observer.clone();
     let ended = backups
         .clients
-        .spawn(async move { await_outcome((&endpoints, &observer), number, &mut rng).await });
+        .spawn(async move { await_outcome(&endpoints, &observer, number, &mut rng).await });
     let ended = timeout(OPERATION_LIMIT, ended).await.map_err(|_| "the restore does not end")?;
     ended.expect("the clients are not killed")?;
     let (_, node) = running_nodes(world).pop().ok_or("no node runs")?;
@@ -161,14 +164,15 @@ impl NewCluster {
             sleep(RETRY_INTERVAL).await;
         }
         sleep(Duration::from_secs(1)).await;
-        let cluster = (&self.endpoints, &self.observer);
         let path = format!("/backups/{name}/restore");
-        let number = begin(cluster, self.machine.number, ("POST", &path, json!({}))).await?;
+        let number =
+            begin(&self.endpoints, &self.observer, self.machine.number, "POST", &path, json!({}))
+                .await?;
         if rng.percent(INTERRUPTED_PERCENT) {
             sleep(Duration::from_millis(rng.log_range(10, 10_000))).await;
             self.machine.restart(true, RETRY_INTERVAL);
         }
-        await_outcome(cluster, number, &mut rng).await
+        await_outcome(&self.endpoints, &self.observer, number, &mut rng).await
     }
 
     async fn check(
@@ -180,7 +184,11 @@ impl NewCluster {
         let node = self.machine.handle().ok_or("the node has stopped")?;
         check_chain(world, backups, promise, &node, CHAIN).await?;
         world.messages.check_restored(&node, &promise.messages, CONVERGE_LIMIT).await?;
-        let cluster = (&self.endpoints, &self.observer, &backups.clients);
+        let cluster = RestoredCluster {
+            endpoints: &self.endpoints,
+            observer: &self.observer,
+            clients: &backups.clients,
+        };
         let checks = [
             (
                 "transactions",
@@ -234,7 +242,7 @@ async fn read_chain(node: &NodeHandle, name: &str) -> BTreeSet<u64> {
             continue;
         };
         all.extend(records.iter().filter_map(|record| {
-            let payload = record.message().ok()??.payload?;
+            let payload = record.message().ok().flatten()?.payload?;
             str::from_utf8(&payload).ok()?.parse::<u64>().ok()
         }));
         (number, from) = if next < end { (number, next) } else { (number + 1, Offset(0)) };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{poll_until, running_nodes};
+use super::{running_nodes, wait_until};
 use crate::worlds::cluster::congestion::{CONGESTED_US, set_latency};
 use crate::worlds::cluster::world::World;
 
@@ -22,20 +22,19 @@ pub(super) async fn congest_a_link(world: &mut World) {
         node.view().nodes.get(&node.identity().disk).is_some_and(|own| own.takes_partitions())
     });
     let [(one, near), (other, far), _, ..] = &nodes[..] else { return };
-    let link = (one.number, other.number);
     for (latency_us, is_expected) in [(CONGESTED_US, true), (world.plan.link.latency_us, false)] {
-        set_latency(&world.net, link, latency_us);
+        set_latency(&world.net, one.number, other.number, latency_us);
         let is_reached = |_: &World| {
             let is_bypassed = [(near, far), (far, near)]
                 .map(|(from, to)| from.relays_by_peer().contains_key(&to.identity().disk));
-            (is_bypassed == [is_expected; 2]).then_some(())
+            is_bypassed == [is_expected; 2]
         };
         let limit = world.began.elapsed() + CHANGE_LIMIT;
-        if poll_until(world, limit, is_reached).await.is_none() {
+        if !wait_until(world, limit, is_reached).await {
             let state = if is_expected { "congested and in use" } else { "fast and bypassed" };
             let detail = format!(
                 "after {CHANGE_LIMIT:?}, the link of machines {} and {} is {state}",
-                link.0, link.1
+                one.number, other.number
             );
             world.findings.violated("CongestionIsBypassed", detail);
         }

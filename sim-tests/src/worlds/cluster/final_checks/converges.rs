@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sprawl_io::handle::NodeHandle;
 
-use super::{poll_until, running_nodes};
+use super::{running_nodes, wait_until};
 use crate::worlds::cluster::machine::MachineState;
 use crate::worlds::cluster::world::World;
 
@@ -13,7 +13,7 @@ use crate::worlds::cluster::world::World;
 /// in the violation.
 pub(super) async fn within(world: &mut World, span: Duration, after: &str) -> bool {
     let limit = world.began.elapsed() + span;
-    poll_until(world, limit, |world| divergence(world).is_none().then_some(())).await;
+    wait_until(world, limit, |world| divergence(world).is_none()).await;
     let Some(why) = divergence(world) else { return true };
     world.findings.violated("Converges", format!("not converged {span:.0?} after {after}: {why}"));
     false

@@ -11,7 +11,7 @@ use sprawl_core::cluster::metadata::{Partition, Pins, View};
 use sprawl_core::cluster::placement::Candidates;
 use sprawl_core::ids::DiskId;
 
-use super::{CONVERGE_LIMIT, poll_until, running_nodes};
+use super::{CONVERGE_LIMIT, running_nodes, wait_until};
 use crate::invariants::wording;
 use crate::worlds::cluster::messaging;
 use crate::worlds::cluster::world::World;
@@ -38,7 +38,7 @@ async fn await_replicas(world: &mut World, imbalance: fn(&World) -> Option<Strin
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
     let unsettled = |world: &World| first_under_replicated(world).or_else(|| first_moving(world));
     let ready = |world: &World| unsettled(world).is_none() && imbalance(world).is_none();
-    poll_until(world, limit, |world| ready(world).then_some(())).await;
+    wait_until(world, limit, ready).await;
     if let Some(partition) = unsettled(world) {
         let stands = messaging::describe_partition(&running_nodes(world), &partition).await;
         world.findings.violated(

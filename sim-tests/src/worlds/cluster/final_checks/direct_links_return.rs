@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{poll_until, running_nodes};
+use super::{running_nodes, wait_until};
 use crate::worlds::cluster::world::World;
 
 /// Time limit for several consecutive probes of a link that may be lossy.
@@ -10,7 +10,7 @@ const RETURN_LIMIT: Duration = Duration::from_secs(30);
 
 pub(super) async fn wait(world: &mut World) {
     let limit = world.began.elapsed() + RETURN_LIMIT;
-    poll_until(world, limit, |world| first_relayed(world).is_none().then_some(())).await;
+    wait_until(world, limit, |world| first_relayed(world).is_none()).await;
     if let Some(detail) = first_relayed(world) {
         world.findings.violated("DirectLinksReturn", format!("after {RETURN_LIMIT:?}, {detail}"));
     }

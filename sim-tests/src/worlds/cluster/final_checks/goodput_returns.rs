@@ -54,8 +54,8 @@ pub(super) async fn publish_concurrently(world: &mut World) {
         for partition in view.partitions.values() {
             let leader = partition.led_by().filter(|disk| *disk != node.identity().disk);
             let is_writable = is_workload_partition(partition) && !partition.frozen;
-            let Some(leader) = leader.filter(|_| is_writable) else { continue };
-            if !measured.insert(leader) {
+            let Some(leader) = leader else { continue };
+            if !is_writable || !measured.insert(leader) {
                 continue;
             }
             let mut worst = None;

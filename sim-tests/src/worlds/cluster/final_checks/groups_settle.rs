@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::drain::Drain;
-use super::{CONVERGE_LIMIT, DRAIN_LIMIT, poll_until};
+use super::{CONVERGE_LIMIT, DRAIN_LIMIT, wait_until};
 use crate::worlds::cluster::groups::Stage;
 use crate::worlds::cluster::world::World;
 
@@ -17,7 +17,7 @@ pub(super) async fn drain_workload(world: &mut World) {
     let Some(groups) = world.groups.clone() else { return };
     let findings = world.findings.clone();
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
-    if poll_until(world, limit, |_| groups.is_set_up().then_some(())).await.is_none() {
+    if !wait_until(world, limit, |_| groups.is_set_up()).await {
         findings.violated("GroupsSettle", "the groups were never created".to_owned());
         return groups.enter(Stage::Finished);
     }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{CONVERGE_LIMIT, DRAIN_LIMIT, poll_until};
+use super::{CONVERGE_LIMIT, DRAIN_LIMIT, wait_until};
 use crate::worlds::cluster::streams::StreamsWorkload;
 use crate::worlds::cluster::world::World;
 
@@ -20,15 +20,20 @@ pub(super) async fn stop_workload(world: &mut World) {
 
 async fn drain(world: &mut World, streams: &StreamsWorkload) -> Result<(), String> {
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
-    poll_until(world, limit, |_| streams.uncreated_job().is_none().then_some(())).await;
-    streams.uncreated_job().map_or(Ok(()), Err)?;
+    wait_until(world, limit, |_| streams.uncreated_job().is_none()).await;
+    if let Some(detail) = streams.uncreated_job() {
+        return Err(detail);
+    }
     super::keep_active(world, HEALED_ACTIVITY).await;
     streams.stop();
     let limit = world.began.elapsed() + DRAIN_LIMIT;
-    let idle = poll_until(world, limit, |_| streams.is_idle().then_some(())).await;
-    idle.ok_or("a publisher cannot store its last event")?;
+    if !wait_until(world, limit, |_| streams.is_idle()).await {
+        return Err("a publisher cannot store its last event".to_owned());
+    }
     let reader = streams.read_back(DRAIN_LIMIT);
     let limit = world.began.elapsed() + DRAIN_LIMIT * 2;
-    let finished = poll_until(world, limit, |_| reader.is_finished().then_some(())).await;
-    Ok(finished.ok_or("the jobs cannot be read back and dropped")?)
+    if !wait_until(world, limit, |_| reader.is_finished()).await {
+        return Err("the jobs cannot be read back and dropped".to_owned());
+    }
+    Ok(())
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{CONVERGE_LIMIT, converges, poll_until, running_nodes};
+use super::{CONVERGE_LIMIT, converges, running_nodes, wait_until};
 use crate::worlds::cluster::machine::MachineState;
 use crate::worlds::cluster::world::World;
 
@@ -16,7 +16,7 @@ pub(super) async fn wait(world: &mut World, after: &str) -> Duration {
     let since = world.began.elapsed();
     let leads =
         |world: &World| running_nodes(world).iter().any(|(_, node)| node.group().is_leader_ready);
-    if poll_until(world, since + LEADER_LIMIT, |world| leads(world).then_some(())).await.is_none() {
+    if !wait_until(world, since + LEADER_LIMIT, leads).await {
         let detail = format!("no metadata leader {LEADER_LIMIT:?} after {after}");
         world.findings.violated("LeaderWithin", detail);
     }

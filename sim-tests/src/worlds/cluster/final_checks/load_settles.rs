@@ -12,7 +12,7 @@ use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::ids::{DiskId, PartitionId};
 
 use super::copies_are_made::first_under_replicated;
-use super::{poll_until, running_nodes};
+use super::{running_nodes, wait_until};
 use crate::invariants::wording;
 use crate::worlds::cluster::load_reports::steady_rate;
 use crate::worlds::cluster::world::World;
@@ -44,9 +44,9 @@ pub(super) async fn await_balance(world: &mut World) {
         }
         // A node that was slow during the faults gets leaderships again only after its cooldown.
         let has_cooled = now - began >= SLOW_NODE_COOLDOWN + LOAD_STALE_AFTER;
-        (has_cooled && now - moved_at >= QUIET_PERIOD).then_some(())
+        has_cooled && now - moved_at >= QUIET_PERIOD
     };
-    let has_settled = poll_until(world, began + SETTLE_LIMIT, is_quiet).await.is_some();
+    let has_settled = wait_until(world, began + SETTLE_LIMIT, is_quiet).await;
     reports.abort();
     if !has_settled {
         let detail = format!("partitions still move after {SETTLE_LIMIT:?} of steady load");

@@ -149,6 +149,15 @@ async fn drain(world: &mut World) {
     }
 }
 
+/// Advances time until a condition holds. Returns false if the run's clock reaches `limit` first.
+pub(super) async fn wait_until(
+    world: &mut World,
+    limit: Duration,
+    mut condition: impl FnMut(&World) -> bool,
+) -> bool {
+    poll_until(world, limit, |world| condition(world).then_some(())).await.is_some()
+}
+
 /// Advances time until the closure returns a value, or the run's clock reaches `limit`.
 pub(super) async fn poll_until<T>(
     world: &mut World,

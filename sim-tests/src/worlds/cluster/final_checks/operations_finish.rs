@@ -1,14 +1,14 @@
 //! OperationsFinish: the clients of a `--lifecycle` plan finish what they began during the faults,
 //! and the cluster finishes or drops what they abandoned.
 
-use super::{DRAIN_LIMIT, poll_until};
+use super::{DRAIN_LIMIT, wait_until};
 use crate::worlds::cluster::world::World;
 
 /// Waits for the episodes that the faults have held up.
 pub(super) async fn await_clients(world: &mut World) {
     let Some(lifecycle) = world.lifecycle.clone() else { return };
     let limit = world.began.elapsed() + DRAIN_LIMIT;
-    poll_until(world, limit, |_| lifecycle.unfinished().is_none().then_some(())).await;
+    wait_until(world, limit, |_| lifecycle.unfinished().is_none()).await;
     if let Some(detail) = lifecycle.unfinished() {
         world.findings.violated("OperationsFinish", detail);
         world.outcome.lifecycle = lifecycle.finish();

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{CONVERGE_LIMIT, poll_until};
+use super::{CONVERGE_LIMIT, wait_until};
 use crate::worlds::cluster::world::World;
 
 /// Time for which the workload goes on in the healed cluster.
@@ -14,7 +14,7 @@ pub(super) async fn stop_workload(world: &mut World) {
     super::keep_active(world, HEALED_ACTIVITY).await;
     let reader = schemas.read_back();
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
-    if poll_until(world, limit, |_| reader.is_finished().then_some(())).await.is_none() {
+    if !wait_until(world, limit, |_| reader.is_finished()).await {
         let detail = "the registry accepts no change, or does not return an acknowledged schema";
         world.findings.violated("RegistryServes", detail.to_owned());
     }

@@ -100,7 +100,10 @@ fn damage(world: &World, rng: &mut SimRng) -> Originals {
     for &id in world.observer.newest_view().partitions.keys().filter(|id| !earlier.contains(id)) {
         let all = holders(world, id);
         let last = all.iter().map(|machine| machine.log_end(id)).min().flatten();
-        let Some(last) = last.filter(|_| all.len() > 1) else { continue };
+        let Some(last) = last else { continue };
+        if all.len() < 2 {
+            continue;
+        }
         // A short span puts damage next to each other, into one batch, or above the checkpoint.
         let span = rng.pick(&[8, 40, last.0]).min(last.0);
         for turn in 0..rng.range(all.len() as u64, DAMAGED_MAX.max(all.len() as u64)) {
@@ -144,7 +147,8 @@ fn scrub(world: &World) {
 }
 
 /// Whether a replica still has to hold an entry.
-fn retains(machine: &Machine, (partition, index): (PartitionId, EntryIndex)) -> bool {
+fn retains(machine: &Machine, entry: (PartitionId, EntryIndex)) -> bool {
+    let (partition, index) = entry;
     machine.trimmed_replica(partition).is_none_or(|replica| replica.first() <= index)
 }
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::copies_are_made::{await_full_replication, first_under_replicated};
-use super::{poll_until, running_nodes};
+use super::{running_nodes, wait_until};
 use crate::invariants::wording;
 use crate::worlds::cluster::world::World;
 
@@ -56,9 +56,9 @@ pub(super) async fn fill_a_disk(world: &mut World) {
         was_full |= world.observer.newest_view().is_full(own);
         let is_replicated = probe.took().is_some() && first_under_replicated(world).is_none();
         let below = if was_full { RECOVERED } else { FULL };
-        (is_replicated && disk.log_bytes() * 100 < bound * below).then_some(())
+        is_replicated && disk.log_bytes() * 100 < bound * below
     };
-    if poll_until(world, limit, has_recovered).await.is_none() {
+    if !wait_until(world, limit, has_recovered).await {
         let holds = disk.log_bytes_by_partition();
         let lacks = first_under_replicated(world);
         let used = holds.iter().map(|(id, bytes)| format!("{bytes} bytes of partition {id}"));

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{CONVERGE_LIMIT, poll_until};
+use super::{CONVERGE_LIMIT, wait_until};
 use crate::worlds::cluster::world::World;
 
 /// Time for which the workload goes on in the healed cluster.
@@ -16,7 +16,7 @@ pub(super) async fn stop_workload(world: &mut World) {
     let reader = security.read_back();
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
     let is_done = || reader.is_finished() && security.unfinished_rotation().is_none();
-    poll_until(world, limit, |_| is_done().then_some(())).await;
+    wait_until(world, limit, |_| is_done()).await;
     if let Some(detail) = security.unfinished_rotation() {
         world.findings.violated("RotationFinishes", detail);
     }

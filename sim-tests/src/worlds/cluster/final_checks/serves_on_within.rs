@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::copies_are_made::await_full_replication;
-use super::{CONVERGE_LIMIT, FAILOVER_LIMIT, converges, poll_until, running_nodes};
+use super::{CONVERGE_LIMIT, FAILOVER_LIMIT, converges, poll_until, running_nodes, wait_until};
 use crate::worlds::cluster::machine::MachineState;
 use crate::worlds::cluster::world::World;
 
@@ -30,7 +30,7 @@ pub(super) async fn shut_down_one(world: &mut World) {
         async move { machine.shut_down().await }
     });
     let limit = world.began.elapsed() + FAILOVER_LIMIT;
-    if poll_until(world, limit, |_| shutdown.is_finished().then_some(())).await.is_none() {
+    if !wait_until(world, limit, |_| shutdown.is_finished()).await {
         let detail =
             format!("machine {} did not shut down within {FAILOVER_LIMIT:?}", machine.number);
         world.findings.violated("ServesOnWithin", detail);

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::{CONVERGE_LIMIT, DRAIN_LIMIT, poll_until, running_nodes};
+use super::{CONVERGE_LIMIT, DRAIN_LIMIT, running_nodes, wait_until};
 use crate::invariants::Findings;
 use crate::worlds::cluster::mqtt::MqttWorkload;
 use crate::worlds::cluster::world::World;
@@ -24,15 +24,14 @@ pub(super) async fn stop_workload(world: &mut World) {
 async fn drain(world: &mut World, mqtt: &MqttWorkload) {
     mqtt.on_recovered();
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
-    let set_up = poll_until(world, limit, |_| mqtt.is_set_up().then_some(())).await;
-    if set_up.is_none() {
+    if !wait_until(world, limit, |_| mqtt.is_set_up()).await {
         let detail = "an MQTT client cannot subscribe".to_owned();
         return world.findings.violated("EveryRequestResolves", detail);
     }
     super::keep_active(world, HEALED_ACTIVITY).await;
     mqtt.stop();
     let limit = world.began.elapsed() + DRAIN_LIMIT;
-    if poll_until(world, limit, |_| mqtt.is_idle().then_some(())).await.is_none() {
+    if !wait_until(world, limit, |_| mqtt.is_idle()).await {
         return mqtt.report_stuck();
     }
     mqtt.take_inventories();
@@ -40,11 +39,11 @@ async fn drain(world: &mut World, mqtt: &MqttWorkload) {
     let is_drained = |_: &World| {
         let pending = Findings::default();
         mqtt.check_drained(&pending);
-        pending.violations().is_empty().then_some(())
+        pending.violations().is_empty()
     };
     let limit = world.began.elapsed() + DRAIN_LIMIT;
-    poll_until(world, limit, is_drained).await;
+    wait_until(world, limit, is_drained).await;
     world.run_until(world.began.elapsed() + LINGER).await;
-    poll_until(world, limit, is_drained).await;
+    wait_until(world, limit, is_drained).await;
     mqtt.check_drained(&world.findings);
 }

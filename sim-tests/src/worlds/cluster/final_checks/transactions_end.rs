@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::drain::Drain;
-use super::{CONVERGE_LIMIT, DRAIN_LIMIT, poll_until};
+use super::{CONVERGE_LIMIT, DRAIN_LIMIT, wait_until};
 use crate::worlds::cluster::kafka_plan::KafkaPlan;
 use crate::worlds::cluster::world::World;
 
@@ -16,7 +16,7 @@ pub(super) async fn stop_workload(world: &mut World) {
     let Some(kafka) = world.kafka.clone() else { return };
     let findings = world.findings.clone();
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
-    let is_set_up = poll_until(world, limit, |_| kafka.is_set_up().then_some(())).await.is_some();
+    let is_set_up = wait_until(world, limit, |_| kafka.is_set_up()).await;
     super::keep_active(world, HEALED_ACTIVITY).await;
     if world.plan.kafka.as_ref().is_some_and(KafkaPlan::has_deadlines) {
         world.make_links_reliable();
@@ -27,13 +27,13 @@ pub(super) async fn stop_workload(world: &mut World) {
         return findings.violated("WritableWithin", detail.to_owned());
     }
     let limit = world.began.elapsed() + DRAIN_LIMIT;
-    if poll_until(world, limit, |_| kafka.is_idle().then_some(())).await.is_none() {
+    if !wait_until(world, limit, |_| kafka.is_idle()).await {
         return findings.violated("EveryRequestResolves", "a Kafka client is stuck".to_owned());
     }
     let reader = kafka.read_back();
     let mut drain = Drain::new(world, DRAIN_LIMIT);
-    poll_until(world, drain.limit(), |world| {
-        (reader.is_finished() || drain.is_stuck(kafka.progress(), world)).then_some(())
+    wait_until(world, drain.limit(), |world| {
+        reader.is_finished() || drain.is_stuck(kafka.progress(), world)
     })
     .await;
     if !reader.is_finished() {

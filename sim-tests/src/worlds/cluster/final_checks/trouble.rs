@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::goodput_returns::publish;
-use super::{CONVERGE_LIMIT, FAILOVER_LIMIT, converges, no_oscillation, poll_until, running_nodes};
+use super::{CONVERGE_LIMIT, FAILOVER_LIMIT, converges, no_oscillation, running_nodes, wait_until};
 use crate::plan::SimRng;
 use crate::worlds::cluster::machine::{Machine, ip};
 use crate::worlds::cluster::messaging::{TOPICS, topic};
@@ -49,8 +49,8 @@ impl Trouble {
     /// Waits until no request can take effect any more.
     pub(super) async fn end(self, world: &mut World) {
         // Every request has a timeout.
-        let have_ended = |_: &World| self.0.iter().all(JoinHandle::is_finished).then_some(());
-        poll_until(world, Duration::MAX, have_ended).await;
+        let have_ended = |_: &World| self.0.iter().all(JoinHandle::is_finished);
+        wait_until(world, Duration::MAX, have_ended).await;
         no_oscillation::settle(world).await;
         converges::within(world, CONVERGE_LIMIT, "the return of an isolated node").await;
     }

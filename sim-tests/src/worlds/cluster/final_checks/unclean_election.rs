@@ -74,7 +74,10 @@ async fn play(world: &mut World, mut publisher: Publisher) -> Result<(), &'stati
 async fn create(world: &mut World, topic: &TopicName) -> Option<()> {
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
     while !world.observer.newest_view().allows_unclean_election(topic) {
-        let (_, node) = running_nodes(world).pop().filter(|_| world.began.elapsed() < limit)?;
+        if world.began.elapsed() >= limit {
+            return None;
+        }
+        let (_, node) = running_nodes(world).pop()?;
         let patch = ConfigPatch { replication: Some(2), ..ConfigPatch::default() };
         node.control(ControlRequest::ConfigureTopic { name: topic.clone(), patch, reset: false })
             .await;
@@ -111,7 +114,10 @@ impl Publisher {
         let limit = world.began.elapsed() + CONVERGE_LIMIT;
         let end = self.sent + count;
         while self.sent < end {
-            let (_, node) = running_nodes(world).pop().filter(|_| world.began.elapsed() < limit)?;
+            if world.began.elapsed() >= limit {
+                return None;
+            }
+            let (_, node) = running_nodes(world).pop()?;
             let response = tokio::time::timeout(RESPONSE_TIMEOUT, node.request(self.next())).await;
             let Ok(Response::Published { offset, .. }) = response else {
                 world.run_until(world.began.elapsed() + RETRY_INTERVAL).await;

@@ -107,7 +107,8 @@ impl Client {
         let Response::Fetched { records, next, .. } = response else { return None };
         let history = self.shared.checks.lock();
         let name = format!("{topic}/{number}");
-        let log = (history.logs.messages(*id), config.compaction);
-        Some((next, check_page(&name, log, (from..next, &records), &self.shared.findings)))
+        let log = history.logs.messages(*id);
+        let findings = &self.shared.findings;
+        Some((next, check_page(&name, log, config.compaction, from..next, &records, findings)))
     }
 }

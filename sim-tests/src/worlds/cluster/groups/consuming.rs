@@ -9,7 +9,7 @@ use sprawl_core::ids::{MemberId, SubscriptionId};
 use super::client::{BACKOFF_MS, Client};
 use super::membership::Session;
 use super::{Consumer, ORDERED, SEEKING};
-use crate::invariants::groups::{Exchange, GroupHistory, Position};
+use crate::invariants::groups::{Exchange, GroupHistory, Position, Pull};
 use crate::invariants::wording;
 use crate::time::elapsed;
 use crate::worlds::cluster::groups_plan::MemberPlan;
@@ -116,20 +116,20 @@ impl Puller {
             }
             let Some((member, session)) = &self.member else { continue };
             let fences = fences.entry(name).or_default();
-            fences.on_delivery(*member, (token, pull), findings);
+            fences.on_delivery(*member, token, pull, findings);
             // Only then can nothing but this member's next request end the lease early.
             let is_undisturbed = self.consumer == ORDERED && !self.plan.is_static;
             if is_undisturbed && self.held.is_empty() && !history.was_delivered(position(token)) {
                 let lease = Duration::from_millis(shared.plan.ack_wait_ms * 9 / 10);
                 let until = (pull.sent + lease).min(session.lock().valid_until());
-                fences.on_lease(*member, token.partition, (pull, until));
+                fences.on_lease(*member, token.partition, pull, until);
             }
         }
         let positions =
             |all: &[Delivered]| Vec::from_iter(all.iter().map(|one| position(&one.token)));
         let continued = positions(&self.held);
-        let checkers = (&*keyed, findings);
-        history.on_pull((name, order), (pull, &continued), &positions(batch), checkers);
+        let pull = Pull { exchange: pull, continued: &continued, positions: &positions(batch) };
+        history.on_pull(name, order, pull, keyed, findings);
     }
 
     /// Acks the held messages in order. After a nack, it leaves out the later ones of that key.
@@ -149,7 +149,8 @@ impl Puller {
                 acked.push(one.token);
             }
         }
-        if let Some(last) = acked.last().filter(|_| self.consumer == SEEKING).copied()
+        if self.consumer == SEEKING
+            && let Some(last) = acked.last().copied()
             && self.misbehaves(20)
         {
             self.commit((last.partition, last.offset.next())).await;
@@ -263,7 +264,9 @@ impl Puller {
             if !self.client.pause(self.client.shared.plan.session_timeout_ms).await {
                 return;
             }
-            if let Some(first) = self.held.first().filter(|_| self.consumer == SEEKING) {
+            if self.consumer == SEEKING
+                && let Some(first) = self.held.first()
+            {
                 self.commit(position(&first.token)).await;
             }
             self.ack(&self.last_acked.clone()).await;

@@ -136,9 +136,9 @@ impl Client {
         }
         let mut history = self.shared.checks.lock();
         let fences = history.fences.entry(group.name);
-        let seen = (generation, exchange.answered);
         fences.or_default().on_assignment(
-            seen,
+            generation,
+            exchange.answered,
             member.id,
             &member.partitions,
             &self.shared.findings,

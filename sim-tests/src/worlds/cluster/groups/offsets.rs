@@ -68,10 +68,11 @@ impl Client {
     /// can stall between the two, so the partition gets the commit even if the coordinator refuses.
     pub(super) async fn commit(
         &mut self,
-        (id, offset): Position,
+        position: Position,
         generation: Option<Generation>,
         member: Option<MemberId>,
     ) {
+        let (id, offset) = position;
         let (reply, asked) = self.call(SEEKING, GroupAction::Validate { generation, member }).await;
         let partition = self.shared.observer.newest_view().partitions[&id].clone();
         let action = CursorAction::Commit { offset, generation, member };
@@ -84,7 +85,7 @@ impl Client {
             let findings = &self.shared.findings;
             let fences = history.fences.entry(SEEKING.name).or_default();
             if let Some(generation) = generation {
-                fences.on_commit_accepted(of, (generation, sent), findings);
+                fences.on_commit_accepted(of, generation, sent, findings);
             }
             if member == Some(STRANGER) {
                 let partition = of.map(|id| format!("partition {id}"));
@@ -104,8 +105,9 @@ impl Client {
         action: CursorAction,
         target: RangeInclusive<Offset>,
     ) -> Option<Exchange> {
-        let target = (target, matches!(action, CursorAction::Reset(_)));
-        let number = self.shared.checks.lock().moves.on_sent(partition.id, target, elapsed());
+        let is_reset = matches!(action, CursorAction::Reset(_));
+        let number =
+            self.shared.checks.lock().moves.on_sent(partition.id, target, is_reset, elapsed());
         let (result, exchange) = self.cursor(SEEKING, partition, action).await;
         let moves = &mut self.shared.checks.lock().moves;
         match &result {

@@ -49,8 +49,7 @@ impl GroupWorkload {
             let history = self.checks.lock();
             let log = history.logs.messages(old.id);
             let name = format!("restored {topic}/{number}");
-            let page = (Offset(0)..end, &records[..]);
-            check_page(&name, (log, old.config.compaction), page, &self.findings);
+            check_page(&name, log, old.config.compaction, Offset(0)..end, &records, &self.findings);
             if log.iter().take(end.0 as usize).next_back().is_some_and(Record::is_continued) {
                 self.findings.violated("BatchIsAtomic", format!("{name} ends inside a batch"));
             }

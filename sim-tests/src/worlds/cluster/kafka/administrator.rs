@@ -95,7 +95,9 @@ impl Client {
         let steps = [Purge, Configure, Grow, DeleteOffset, DeleteGroup, EditAcls];
         for step in self.rng.shuffled(steps.into_iter()) {
             let is_active = self.pause(self.shared.plan.pause_ms / 2).await;
-            (is_active && !self.rng.percent(GIVES_UP_PERCENT)).then_some(())?;
+            if !is_active || self.rng.percent(GIVES_UP_PERCENT) {
+                return None;
+            }
             self.has_unknown_attempt = false;
             self.forget(&Target::Any);
             match step {
@@ -111,7 +113,9 @@ impl Client {
         self.shared.state().scratch.remove(topic);
         let missing = ResponseError::UnknownTopicOrPartition;
         // A node that does not know the topic yet gives this answer too.
-        self.change(&Target::Any, &deletion_request(topic), Some(missing)).await?.then_some(())?;
+        if !self.change(&Target::Any, &deletion_request(topic), Some(missing)).await? {
+            return None;
+        }
         self.shared.count("deleted topics", 1);
         if is_creation_over {
             self.expect(topic, true, |state| *state = TopicState::default()).await;
@@ -184,7 +188,9 @@ impl Client {
             topics.is_some_and(|topics| topics.keys().any(|name| name.as_str() == topic))
         };
         while self.shared.endpoints.all().iter().any(has_topic) {
-            self.pause(BACKOFF_MS).await.then_some(())?;
+            if !self.pause(BACKOFF_MS).await {
+                return None;
+            }
         }
         self.shared.state().scratch.remove(topic);
         self.create(topic).await?;
@@ -192,7 +198,11 @@ impl Client {
         let end = loop {
             match self.list_offset((topic, 0), LATEST).await {
                 Some(end) => break end,
-                None => self.pause(BACKOFF_MS).await.then_some(())?,
+                None => {
+                    if !self.pause(BACKOFF_MS).await {
+                        return None;
+                    }
+                }
             }
         };
         self.check_kept(&format!("the end of the re-created {topic}"), Some(end), 0);
@@ -292,7 +302,9 @@ impl Client {
         let described = self.call(&Target::Any, &metadata_request(topic)).await?.topics.pop()?;
         let mut found = TopicState::default();
         if described.error_code != ResponseError::UnknownTopicOrPartition.code() {
-            (described.error_code == 0).then_some(())?;
+            if described.error_code != 0 {
+                return None;
+            }
             let resource = DescribeConfigsResource::default()
                 .with_resource_type(TOPIC_RESOURCE)
                 .with_resource_name(text(topic))

@@ -155,7 +155,7 @@ impl Connection {
 
     /// Like `receive`, with another timeout.
     pub(super) async fn receive_within<R: Api>(&mut self, limit: Duration) -> Option<R::Response> {
-        let mut frame = timeout(limit, self.read_frame()).await.ok()??;
+        let mut frame = timeout(limit, self.read_frame()).await.ok().flatten()?;
         let version = <R::Response as HeaderVersion>::header_version(self.version::<R>());
         let header = ResponseHeader::decode(&mut frame, version).expect("the header is valid");
         assert_eq!(header.correlation_id, self.received, "responses are in request order");

@@ -153,7 +153,7 @@ impl Client {
             consumer.owned.clone_from(&assigned);
         } else if self.rng.percent(40) {
             // A member that got the next epoch early may commit in it.
-            consumer.revoked_in = Some(consumer.epoch).filter(|_| consumer.unanswered.is_none());
+            consumer.revoked_in = consumer.unanswered.is_none().then_some(consumer.epoch);
             consumer.owned.clone_from(&assigned);
             self.release(slot, &assigned);
             self.shared.count("revocations", 1);

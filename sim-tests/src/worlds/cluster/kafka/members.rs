@@ -100,9 +100,10 @@ fn coordinator() -> Target {
 pub(super) fn commit_request(
     group: &str,
     from: &Membership,
-    (topic, index): TopicPartition,
+    partition: TopicPartition,
     offset: i64,
 ) -> OffsetCommitRequest {
+    let (topic, index) = partition;
     let partition = OffsetCommitRequestPartition::default()
         .with_partition_index(index)
         .with_committed_offset(offset);

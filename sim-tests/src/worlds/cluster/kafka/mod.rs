@@ -120,7 +120,8 @@ struct WorkloadState {
 
 impl KafkaWorkload {
     pub(super) fn new(
-        (plan, cluster): (&KafkaPlan, &ClusterPlan),
+        plan: &KafkaPlan,
+        cluster: &ClusterPlan,
         endpoints: Endpoints,
         findings: Findings,
         observer: ClusterObserver,

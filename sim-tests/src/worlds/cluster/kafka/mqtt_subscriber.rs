@@ -88,13 +88,17 @@ impl Client {
                         .await?;
                 }
                 Packet::SubscribeAck { status, .. } => {
-                    (!status.contains(&SubscribeReturnCode::Failure)).then_some(())?;
+                    if status.contains(&SubscribeReturnCode::Failure) {
+                        return None;
+                    }
                     self.log("has subscribed over MQTT");
                     let state = &mut *self.shared.state();
                     state.mqtt_subscribed_at = Some(state.records.next_id());
                 }
                 Packet::Publish(publish) => {
-                    (!self.breaks_connection()).then_some(())?;
+                    if self.breaks_connection() {
+                        return None;
+                    }
                     self.on_received(Reader::Mqtt, record_id(&publish.payload));
                     self.shared.count("MQTT deliveries", 1);
                     if let Some(packet_id) = publish.packet_id {

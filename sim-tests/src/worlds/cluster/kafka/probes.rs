@@ -102,7 +102,7 @@ pub(crate) async fn produce(probe: Probe, number: u32) {
     let mut client = Client::new(probe, records_topic(number));
     let name = format!("producer-{number}");
     let partitions = vec![partition(&client.topic, 0)];
-    client.probe.track((Feature::KafkaProducers, &name), partitions, Vec::new());
+    client.probe.track(Feature::KafkaProducers, &name, partitions, Vec::new());
     let init = InitProducerIdRequest::default().with_transactional_id(None);
     let producer = client.call(&Target::Leader(0), &init).await;
     let mut written = 0;
@@ -121,7 +121,7 @@ pub(crate) async fn consume(probe: Probe, number: u32) {
     let group = name_for_coordinator("kafka-group", number, GroupRequest::partition_of);
     let partitions = vec![partition(&client.topic, 0)];
     let coordinators = vec![partition(GROUPS_TOPIC, number)];
-    client.probe.track((Feature::KafkaGroups, &group), partitions, coordinators);
+    client.probe.track(Feature::KafkaGroups, &group, partitions, coordinators);
     let coordinator = Target::Group(group.clone());
     let mut committed = 0;
     let mut heartbeat = client.join(&group, text("")).await;
@@ -149,7 +149,7 @@ pub(crate) async fn transact(probe: Probe, number: u32) {
     let group = name_for_coordinator("transactor-group", number, GroupRequest::partition_of);
     let partitions = OUTPUTS.map(|index| partition(&client.topic, index as u32)).into();
     let coordinators = [TRANSACTIONS_TOPIC, GROUPS_TOPIC].map(|topic| partition(topic, number));
-    client.probe.track((Feature::Transactions, &id), partitions, coordinators.into());
+    client.probe.track(Feature::Transactions, &id, partitions, coordinators.into());
     let init = InitProducerIdRequest::default()
         .with_transactional_id(Some(TransactionalId(text(&id))))
         .with_transaction_timeout_ms(TRANSACTION_TIMEOUT_MS);

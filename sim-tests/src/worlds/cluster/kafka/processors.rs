@@ -175,12 +175,16 @@ impl Processor {
         if [0, ResponseError::MemberIdRequired.code()].contains(&joined.error_code) {
             self.membership.member = joined.member_id.clone();
         }
-        self.on_group_response(joined.error_code).then_some(())?;
+        if !self.on_group_response(joined.error_code) {
+            return None;
+        }
         self.membership.generation = joined.generation_id;
         let id = self.client.rng.range(0, u64::MAX - 1);
         let request = PROCESSORS.sync_request(&self.membership, &joined, id);
         let synced = self.client.call(&coordinator(), &request).await?;
-        self.on_group_response(synced.error_code).then_some(())?;
+        if !self.on_group_response(synced.error_code) {
+            return None;
+        }
         let (partitions, id) = PROCESSORS.decode_assignment(synced.assignment)?;
         self.client.log(&format!("{:?} owns {partitions:?}", self.membership));
         self.owned = Some(partitions.into_iter().map(|partition| (partition, None)).collect());
@@ -271,8 +275,9 @@ impl Processor {
             let request = client.transactional_request(session, output, &results);
             client.retry(&Target::Leader(output), &request).await?;
         }
-        let member = (PROCESSORS.name, &self.membership);
-        let code = client.send_offset(session, member, (partition, page.next)).await?;
+        let code = client
+            .send_offset(session, PROCESSORS.name, &self.membership, partition, page.next)
+            .await?;
         if code != 0 {
             let is_zombie = conduct == Conduct::Zombie;
             client.shared.count("zombie transactions refused", is_zombie.into());

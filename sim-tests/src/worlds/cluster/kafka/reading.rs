@@ -65,8 +65,7 @@ impl Client {
         let group = transactional_id(producer);
         let sent = elapsed();
         let Some(offset) = self.stable_offset(&group, INPUT).await else { return false };
-        let fetched = (offset, sent);
-        self.shared.state().records.on_stable_offset(producer, fetched, &self.shared.findings);
+        self.shared.state().records.on_stable_offset(producer, offset, sent, &self.shared.findings);
         true
     }
 

@@ -8,7 +8,7 @@ use super::client::{BACKOFF_MS, Client};
 use super::{FIRST_STREAM, INPUT, KafkaWorkload, transactional_id};
 use crate::invariants::backups::check_holds;
 use crate::invariants::kafka::{RECENT, TABLE, TopicPartition};
-use crate::worlds::cluster::endpoints::Restored;
+use crate::worlds::cluster::endpoints::RestoredCluster;
 
 impl KafkaWorkload {
     /// Returns the records that are known to be committed, and that nothing removes.
@@ -21,9 +21,10 @@ impl KafkaWorkload {
     /// Starts a client that checks a restored cluster, which must have the records `due`.
     pub(in crate::worlds::cluster) fn check_restored(
         &self,
-        (endpoints, observer, clients): Restored<'_>,
+        cluster: RestoredCluster<'_>,
         due: &BTreeSet<u64>,
     ) -> JoinHandle<()> {
+        let RestoredCluster { endpoints, observer, clients } = cluster;
         let restored =
             Self { endpoints: endpoints.clone(), observer: observer.clone(), ..self.clone() };
         clients.spawn(Client::new(&restored, FIRST_STREAM).check_restored(due.clone()))
@@ -54,7 +55,7 @@ impl Client {
         }
         let findings = &self.shared.findings;
         check_holds("the record", &due, &present, findings);
-        self.shared.state().records.check_restored((&partitions, &present), &offsets, findings);
+        self.shared.state().records.check_restored(&partitions, &present, &offsets, findings);
     }
 
     async fn await_stable_offset(&mut self, producer: u64) -> i64 {

@@ -205,8 +205,10 @@ impl Client {
     async fn add_offset(&mut self, session: &Session, transaction: TransactionIndex) -> Option<()> {
         let group = transactional_id(session.number);
         let outsider = Membership::default();
-        let offset = (INPUT, transaction.offset());
-        self.send_offset(session, (&group, &outsider), offset).await.filter(|code| *code == 0)?;
+        let offset = transaction.offset();
+        self.send_offset(session, &group, &outsider, INPUT, offset)
+            .await
+            .filter(|code| *code == 0)?;
         self.shared.state().records.on_offset_added(transaction, elapsed());
         Some(())
     }
@@ -215,9 +217,12 @@ impl Client {
     pub(super) async fn send_offset(
         &mut self,
         session: &Session,
-        (group, from): (&str, &Membership),
-        ((topic, index), offset): (TopicPartition, i64),
+        group: &str,
+        from: &Membership,
+        partition: TopicPartition,
+        offset: i64,
     ) -> Option<i16> {
+        let (topic, index) = partition;
         let request = AddOffsetsToTxnRequest::default()
             .with_transactional_id(session.id())
             .with_producer_id(ProducerId(session.producer.id))
@@ -278,7 +283,8 @@ impl Client {
         while self.pause(OVERTAKER_PAUSE_MS).await {
             pending += 2;
             self.has_unknown_attempt = false;
-            let found = self.overtake(pending).await.filter(|_| !self.has_unknown_attempt);
+            let found = self.overtake(pending).await;
+            let found = if self.has_unknown_attempt { None } else { found };
             self.shared.count("overtaken offsets", found.iter().len());
             if found == Some(pending) {
                 let detail = format!("a transaction moved the offset {} back", pending + 1);
@@ -292,7 +298,7 @@ impl Client {
         let group = transactional_id(OVERTAKER);
         let outsider = Membership::default();
         let mut session = self.init_session(OVERTAKER).await?;
-        self.send_offset(&session, (&group, &outsider), (INPUT, pending))
+        self.send_offset(&session, &group, &outsider, INPUT, pending)
             .await
             .filter(|code| *code == 0)?;
         let direct = commit_request(&group, &outsider, INPUT, pending + 1);

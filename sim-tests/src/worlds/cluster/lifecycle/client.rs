@@ -144,7 +144,8 @@ impl Client {
     /// Repeats a command until it succeeds.
     pub(super) async fn command(
         &mut self,
-        (topic, partition): (&TopicName, u32),
+        topic: &TopicName,
+        partition: u32,
         command: Command,
     ) -> CommandResponse {
         let command = PartitionCommand { topic: topic.clone(), partition, command };

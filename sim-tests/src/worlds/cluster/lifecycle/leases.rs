@@ -41,7 +41,8 @@ impl Client {
         for _ in 0..3 {
             let offset = self.publish(topic).await.offset;
             let streams = self.view().level >= OWNERS_LEVEL && self.rng.percent(40);
-            let stream = StreamId::new(self.rng.range(1, 1 << 60)).filter(|_| streams);
+            let stream_number = self.rng.range(1, 1 << 60);
+            let stream = if streams { StreamId::new(stream_number) } else { None };
             let mut lease = self.lease(topic, offset, stream, ack_wait).await;
             self.change_lease(&mut lease, stream, ack_wait).await;
             let rival = self.take_over(&lease).await;

@@ -120,7 +120,8 @@ struct Progress {
 
 impl LifecycleWorkload {
     pub(super) fn new(
-        (plan, seed): (&LifecyclePlan, u64),
+        plan: &LifecyclePlan,
+        seed: u64,
         endpoints: Endpoints,
         findings: Findings,
         observer: ClusterObserver,

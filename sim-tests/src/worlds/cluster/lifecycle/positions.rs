@@ -128,7 +128,7 @@ impl Client {
         };
         let leaders = self.leaders(&topic.name);
         let command = CursorCommand { subscription: subscription.clone(), created, action };
-        self.command((&topic.name, partition), Command::Cursor(command)).await;
+        self.command(&topic.name, partition, Command::Cursor(command)).await;
         self.shared.count("seeks");
         for token in stale {
             self.settle(&subscription, token, Settlement::Ack).await;

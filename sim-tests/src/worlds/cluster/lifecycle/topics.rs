@@ -284,9 +284,9 @@ impl Client {
         let archive = self.pick_node().and_then(|(_, node)| node.archive().cloned());
         let Some(archive) = archive else { return };
         let mut command = BackupCommand::Start;
-        let at = (&topic.name, message.partition);
         loop {
-            let response = self.command(at, Command::Backup(command)).await;
+            let response =
+                self.command(&topic.name, message.partition, Command::Backup(command)).await;
             let CommandResponse::Backup(progress) = response else {
                 panic!("a backup got an unexpected response: {response:?}");
             };
@@ -302,7 +302,9 @@ impl Client {
         let view = self.view();
         let partition = view.partition_number(&topic.name, message.partition);
         // A faulty store may lose what it has confirmed.
-        if let Some((cluster, partition)) = view.cluster.zip(partition).filter(|_| self.is_calm) {
+        if self.is_calm
+            && let Some((cluster, partition)) = view.cluster.zip(partition)
+        {
             let home = RemotePartition { cluster, partition: partition.id };
             if let Ok(point) = archive.find_restore_point(home, None).await
                 && point.as_ref().is_none_or(|point| point.end <= message.offset)

@@ -240,7 +240,7 @@ fn only_with_corruption(truth: &Truth) -> Option<bool> {
 }
 
 fn only_provoked(truth: &Truth) -> Option<bool> {
-    only_in_outage(truth).filter(|_| !truth.provokes_failures)
+    if truth.provokes_failures { None } else { only_in_outage(truth) }
 }
 
 #[cfg(test)]

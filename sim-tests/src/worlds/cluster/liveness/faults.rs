@@ -183,7 +183,8 @@ impl Damage {
         }
     }
 
-    fn break_link(&mut self, world: &World, (from, to): Link, one_way: bool) {
+    fn break_link(&mut self, world: &World, link: Link, one_way: bool) {
+        let (from, to) = link;
         let security = world.security.as_ref();
         if security.is_some_and(|it| it.lacks_relays(from) || it.lacks_relays(to)) {
             return;

@@ -12,7 +12,7 @@ use sprawl_core::ids::{Offset, PartitionId};
 use sprawl_io::handle::NodeHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::worlds::cluster::final_checks::poll_until;
+use crate::worlds::cluster::final_checks::wait_until;
 use crate::worlds::cluster::machine::Machine;
 use crate::worlds::cluster::world::World;
 
@@ -27,7 +27,7 @@ pub(super) async fn check(world: &mut World, healthy: &[Machine]) {
         let stuck = join_all(all.iter().map(|id| is_silently_stuck(&nodes, *id))).await;
         all.into_iter().zip(stuck).find_map(|(id, is_stuck)| is_stuck.then_some(id))
     });
-    poll_until(world, Duration::MAX, |_| task.is_finished().then_some(())).await;
+    wait_until(world, Duration::MAX, |_| task.is_finished()).await;
     if let Some(id) = task.await.expect("the check is not cancelled") {
         let detail = format!("partition {id} was down for {REPORT_LIMIT:?}, and no node said so");
         world.findings.violated("HealthReportsOutages", detail);

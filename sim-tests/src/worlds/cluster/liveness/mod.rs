@@ -24,7 +24,7 @@ use faults::{Damage, disk_of};
 pub(crate) use plan::LastingFault;
 use probe::Probe;
 
-use super::final_checks::{divergence, poll_until};
+use super::final_checks::{divergence, wait_until};
 use super::machine::{Machine, MachineState};
 use super::observer::ClusterObserver;
 use super::world::World;
@@ -45,7 +45,7 @@ pub(super) async fn run(world: &mut World) {
         return;
     }
     let limit = world.began.elapsed() + READY_LIMIT;
-    poll_until(world, limit, |world| obstacle(world).is_none().then_some(())).await;
+    wait_until(world, limit, |world| obstacle(world).is_none()).await;
     if let Some(why) = obstacle(world) {
         return world
             .findings
@@ -125,8 +125,8 @@ async fn probe_all(
     };
     let probes: Vec<_> = healthy.iter().map(start).collect();
     // Every request of a probe has a timeout.
-    let have_ended = |_: &World| probes.iter().all(|(_, task)| task.is_finished()).then_some(());
-    poll_until(world, Duration::MAX, have_ended).await;
+    let have_ended = |_: &World| probes.iter().all(|(_, task)| task.is_finished());
+    wait_until(world, Duration::MAX, have_ended).await;
     world.observer.log_world(&format!("the {round} probes took {:.1?}", began.elapsed()));
     for (number, task) in probes {
         if let Err(step) = task.await.expect("a probe is not cancelled") {
@@ -144,13 +144,15 @@ async fn await_workloads(world: &mut World, availability: &Availability) -> Resu
     let before = workload_progress(world);
     let stalled = |world: &World| {
         let mut counters = workload_progress(world).into_iter().zip(&before);
-        let stalled = counters.find(|(now, before)| now == *before).map(|((name, _), _)| name);
-        stalled.filter(|_| availability.of_optional_workloads(world))
+        let ((name, _), _) = counters.find(|(now, before)| now == *before)?;
+        availability.of_optional_workloads(world).then_some(name)
     };
     let limit = world.began.elapsed() + WORKLOAD_LIMIT;
-    poll_until(world, limit, |world| stalled(world).is_none().then_some(())).await;
-    stalled(world)
-        .map_or(Ok(()), |name| Err(format!("there were no {name} for {WORKLOAD_LIMIT:?}")))
+    wait_until(world, limit, |world| stalled(world).is_none()).await;
+    match stalled(world) {
+        Some(name) => Err(format!("there were no {name} for {WORKLOAD_LIMIT:?}")),
+        None => Ok(()),
+    }
 }
 
 /// Returns the counters that must advance, for the clients that the plan has.

@@ -21,7 +21,7 @@ use super::faults::Damage;
 use super::health::find_unserved;
 use crate::client::{HttpClient, HttpResult};
 use crate::invariants::wording;
-use crate::worlds::cluster::final_checks::poll_until;
+use crate::worlds::cluster::final_checks::wait_until;
 use crate::worlds::cluster::machine::Machine;
 use crate::worlds::cluster::world::World;
 
@@ -136,7 +136,7 @@ async fn find_truth(world: &mut World, healthy: &[Machine], rejected_before: u64
 
 /// Supervises the machines until a task has ended.
 async fn finish<T: Send + Sync + 'static>(world: &mut World, task: JoinHandle<T>) -> T {
-    poll_until(world, Duration::MAX, |_| task.is_finished().then_some(())).await;
+    wait_until(world, Duration::MAX, |_| task.is_finished()).await;
     task.await.expect("the check is not cancelled")
 }
 
@@ -149,7 +149,7 @@ async fn ask(mut http: HttpClient) -> Option<Report> {
         let body = response.into_body().collect().await.ok()?.to_bytes();
         Some(Scrape::parse(&String::from_utf8_lossy(&body)))
     };
-    let metrics = timeout(RESPONSE_TIMEOUT, scrape).await.ok()??;
+    let metrics = timeout(RESPONSE_TIMEOUT, scrape).await.ok().flatten()?;
     Some(Report { health, metrics })
 }
 

@@ -126,13 +126,15 @@ impl Machine {
     pub(super) fn new(
         number: usize,
         plan: &Arc<ClusterPlan>,
-        (net, object_store, observer): (&SimNetwork, &Option<SimObjectStore>, &ClusterObserver),
+        net: &SimNetwork,
+        object_store: &Option<SimObjectStore>,
+        observer: &ClusterObserver,
         deployment: Option<Deployment>,
         began: tokio::time::Instant,
     ) -> Self {
         let mut rng = SimRng::new(plan.seed, RngStream::Machine as u64 + number as u64);
         let sync_trigger = SyncTrigger::default();
-        let disk = empty_disk(plan, &mut rng, (observer.for_machine(number), sync_trigger.clone()));
+        let disk = empty_disk(plan, &mut rng, observer.for_machine(number), sync_trigger.clone());
         let inner = Inner {
             state: MachineState::New,
             id: None,
@@ -208,7 +210,7 @@ impl Machine {
     /// Returns the running node, if there is one and it is not hidden.
     pub(super) fn handle(&self) -> Option<NodeHandle> {
         let inner = self.lock();
-        inner.handle.clone().filter(|_| !inner.is_hidden)
+        if inner.is_hidden { None } else { inner.handle.clone() }
     }
 
     /// Returns the running node, even if it is hidden.
@@ -375,8 +377,8 @@ impl Machine {
     pub(super) fn wipe(&self) {
         let mut inner = self.lock();
         let mut rng = inner.rng.clone();
-        let observers = (self.observer.for_machine(self.number), self.sync_trigger.clone());
-        inner.disk = empty_disk(&self.plan, &mut rng, observers);
+        let observer = self.observer.for_machine(self.number);
+        inner.disk = empty_disk(&self.plan, &mut rng, observer, self.sync_trigger.clone());
         inner.rng = rng;
         inner.disk_defect = None;
         drop(inner);
@@ -512,7 +514,8 @@ impl Machine {
 fn empty_disk(
     plan: &ClusterPlan,
     rng: &mut SimRng,
-    (observer, sync_trigger): (NodeTrace, SyncTrigger),
+    observer: NodeTrace,
+    sync_trigger: SyncTrigger,
 ) -> SimDisk {
     let own = SimRng::new(plan.seed, rng.range(1 << 20, 1 << 40));
     let disk = SimDisk::new(plan.disk.clone(), own, observer.findings()).replicated();

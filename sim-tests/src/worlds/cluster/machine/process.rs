@@ -102,10 +102,14 @@ impl Machine {
             (overrides.configure)(&mut options);
         }
         // The old version has only the cluster key.
-        let secure = self.deployment.as_ref().filter(|_| !self.is_old()).map(|deployment| {
+        let secure = if let Some(deployment) = &self.deployment
+            && !self.is_old()
+        {
             let trace = self.observer.for_machine(self.number);
-            SecureProcess::new(deployment, trace, &options, self.disk_defect())
-        });
+            Some(SecureProcess::new(deployment, trace, &options, self.disk_defect()))
+        } else {
+            None
+        };
         let mut bound = self.net.bind(address);
         if bound.is_err() {
             // The runtime drops a killed task only at its next turn, which may come after this one.

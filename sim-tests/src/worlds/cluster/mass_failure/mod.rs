@@ -29,7 +29,7 @@ use survivors::Damage;
 pub(crate) use survivors::{OUTAGE_LIMIT, Placement, Survivors};
 use writers::Writers;
 
-use super::final_checks::{poll_until, running_nodes, under_replicated};
+use super::final_checks::{running_nodes, under_replicated, wait_until};
 use super::machine::MachineState;
 use super::messaging::topic;
 use super::observer::ClusterObserver;
@@ -124,9 +124,9 @@ async fn execute(
     } else {
         let after = await_rereplication(world, plan, &damage, struck).await;
         // Restarted machines catch up long before this point, so the time would be meaningless.
-        stats.restored_after = after.filter(|_| plan.is_permanent());
+        stats.restored_after = if plan.is_permanent() { after } else { None };
     }
-    poll_until(world, stopped + SETTLE_LIMIT, |_| tracks.are_settled().then_some(())).await;
+    wait_until(world, stopped + SETTLE_LIMIT, |_| tracks.are_settled()).await;
     stats.recoveries.extend(tracks.check_settled(&world.findings));
     read_back(world, plan, &damage).await;
 }
@@ -167,9 +167,9 @@ async fn await_resumption(
     let has_resumed = |_: &World| {
         let are_writable = served.iter().all(|&number| writers.gap(number).is_some());
         let is_enough = writers.acknowledged() >= acknowledged_min;
-        (are_writable && is_enough && probes.tracks.are_active_within(ACTIVE_WITHIN)).then_some(())
+        are_writable && is_enough && probes.tracks.are_active_within(ACTIVE_WITHIN)
     };
-    poll_until(world, struck + WAIT_MAX, has_resumed).await;
+    wait_until(world, struck + WAIT_MAX, has_resumed).await;
     stats.acknowledged = writers.acknowledged();
     stats.is_vacuous = stats.acknowledged < acknowledged_min;
 }
@@ -222,8 +222,8 @@ async fn await_rereplication(
         let found = lacking.find(|one| !damage.is_lost(&(one.topic.clone(), one.number)));
         found.map(|one| Partition::clone(one))
     };
-    let replicated = |world: &World| lacks(world).is_none().then_some(());
-    if poll_until(world, struck + REREPLICATE_LIMIT, replicated).await.is_some() {
+    let replicated = |world: &World| lacks(world).is_none();
+    if wait_until(world, struck + REREPLICATE_LIMIT, replicated).await {
         return Some(world.began.elapsed() - struck);
     }
     let description = messaging::describe_partition(&running_nodes(world), &lacks(world)?).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sprawl_io::raft::recover::{recover as recover_metadata, survey};
 
-use crate::worlds::cluster::final_checks::{divergence, poll_until, running_nodes};
+use crate::worlds::cluster::final_checks::{divergence, running_nodes, wait_until};
 use crate::worlds::cluster::machine::{Machine, MachineState};
 use crate::worlds::cluster::world::World;
 
@@ -35,7 +35,7 @@ pub(super) async fn recover(world: &mut World) {
     }
     survivors.iter().for_each(Machine::start);
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
-    if poll_until(world, limit, |world| divergence(world).is_none().then_some(())).await.is_none() {
+    if !wait_until(world, limit, |world| divergence(world).is_none()).await {
         let why = divergence(world).unwrap_or_default();
         world.findings.violated(
             "Converges",

@@ -10,7 +10,7 @@ use super::plan::MassFailurePlan;
 use super::probes::Probes;
 use super::{CONVERGE_LIMIT, Clients, written_topics};
 use crate::worlds::cluster::final_checks::{
-    divergence, poll_until, running_nodes, under_replicated,
+    divergence, running_nodes, under_replicated, wait_until,
 };
 use crate::worlds::cluster::world::World;
 
@@ -91,7 +91,7 @@ async fn await_clear(
     obstacle: impl Fn(&World) -> Option<String>,
 ) -> Option<()> {
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
-    poll_until(world, limit, |world| obstacle(world).is_none().then_some(())).await;
+    wait_until(world, limit, |world| obstacle(world).is_none()).await;
     let Some(what) = obstacle(world) else { return Some(()) };
     world
         .findings

@@ -131,7 +131,9 @@ impl Writers {
         let now = Instant::now();
         let failed_at = stats.failed_at;
         let before = stats.last_ack.insert(number, now);
-        if let Some(since) = before.max(failed_at).filter(|_| failed_at.is_some()) {
+        if failed_at.is_some()
+            && let Some(since) = before.max(failed_at)
+        {
             let longest = stats.longest_gap.entry(number).or_default();
             *longest = (*longest).max(now - since);
         }

@@ -92,7 +92,10 @@ impl Probe {
     /// message.
     pub(super) fn took(&self) -> Option<Duration> {
         let took = self.lock();
-        (took.len() as u64 == TOPICS).then(|| took.iter().copied().max().unwrap_or_default())
+        if took.len() as u64 != TOPICS {
+            return None;
+        }
+        Some(took.iter().copied().max().unwrap_or_default())
     }
 }
 

@@ -51,7 +51,7 @@ impl MessageHistory {
             for record in &records {
                 self.check_record(&topic, partition, record, asked_ms, &mut found);
             }
-            self.lock().on_read((&topic, partition), found, &self.findings);
+            self.lock().on_read(&topic, partition, found, &self.findings);
             next.insert(topic, next_offset.max(known));
         }
     }

@@ -31,8 +31,11 @@ impl MessageHistory {
             let restored = self.read(node, &topic, number, limit).await;
             let restored = restored.ok_or_else(|| format!("'{topic}' cannot be read"))?;
             // Retention goes on in the restored cluster.
-            let first = restored.values().min().filter(|_| self.may_remove(&topic));
-            original.retain(|_, at| first.is_none_or(|first| *at >= *first));
+            if let Some(first) = restored.values().min()
+                && self.may_remove(&topic)
+            {
+                original.retain(|_, at| *at >= *first);
+            }
             let [due, restored] = [original, restored].map(BTreeSet::from_iter);
             check_holds(&format!("in '{topic}' the message"), &due, &restored, &self.findings);
         }

@@ -184,13 +184,14 @@ impl Subscribers {
                     continue;
                 }
                 let trusted_at = sent.trusted.get(&(topic.clone(), *partition));
-                let trusted_at = trusted_at.filter(|_| sent.early.contains(topic));
+                let trusted_at = if sent.early.contains(topic) { trusted_at } else { None };
                 let start = starts.get(&(topic.clone(), *partition)).copied().unwrap_or_default();
                 for (id, &offset) in messages.iter().filter(|(_, offset)| **offset >= start) {
                     let position = (topic.clone(), *partition, offset);
-                    let invariant =
-                        one.outstanding(&position, id).filter(|_| self.messages.wants(name, id));
-                    let Some(invariant) = invariant else { continue };
+                    let Some(invariant) = one.outstanding(&position, id) else { continue };
+                    if !self.messages.wants(name, id) {
+                        continue;
+                    }
                     let count =
                         one.deliveries.get(&(position.clone(), id.clone())).map_or(0, |g| g.count);
                     if dead_lettered.contains(&(name.clone(), position)) {
@@ -265,9 +266,11 @@ impl Subscribers {
         let outstanding = self.outstanding(&dead_lettered, &starts);
         let count = outstanding.len();
         self.lock().finished = count == 0 || is_last;
-        for (invariant, detail) in outstanding.into_iter().filter(|_| is_last) {
-            let detail = format!("{detail} ({count} in total)");
-            self.messages.findings.violated(invariant, detail);
+        if is_last {
+            for (invariant, detail) in outstanding {
+                let detail = format!("{detail} ({count} in total)");
+                self.messages.findings.violated(invariant, detail);
+            }
         }
         count == 0
     }
@@ -426,7 +429,7 @@ impl SubscriberClient {
                 messages.findings.violated(invariant, format!("{}: {detail}", self.name));
             }
         }
-        messages.lock().on_read((&one.topic, one.partition), found, &messages.findings);
+        messages.lock().on_read(&one.topic, one.partition, found, &messages.findings);
     }
 
     /// Processes a batch as the plan says: acks, nacks, dead-letters or drops its messages.

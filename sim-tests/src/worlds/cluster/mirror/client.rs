@@ -59,9 +59,10 @@ impl Client {
     pub(super) async fn command(
         &mut self,
         side: Side,
-        (topic, partition): PartitionKey,
+        key: PartitionKey,
         command: Command,
     ) -> Option<Response> {
+        let (topic, partition) = key;
         let command = PartitionCommand { topic: topic_name(topic), partition, command };
         self.request(side, Request::Command(Box::new(command))).await
     }

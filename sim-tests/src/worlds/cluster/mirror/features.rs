@@ -48,7 +48,7 @@ impl Client {
     pub(super) fn cleanup_of(&self, topic: &str) -> ConfigPatch {
         let plan = &self.world.plan;
         let is_last = topic == PARTITION.0;
-        let retention = plan.retention_ms.filter(|_| is_last).map(Duration::from_millis);
+        let retention = if is_last { plan.retention_ms.map(Duration::from_millis) } else { None };
         let compaction = (is_last && plan.compacts).then_some(true);
         ConfigPatch { compaction, retention: retention.map(Some), ..ConfigPatch::default() }
     }
@@ -75,9 +75,12 @@ impl Client {
     }
 
     fn unkeyed_fate(&self, topic: &str) -> Fate {
-        let retention_ms = self.world.plan.retention_ms.filter(|_| topic == PARTITION.0);
-        let until = |retention_ms| wall(elapsed().as_millis() as u64 + retention_ms);
-        retention_ms.map(until).map_or(Fate::Lasts, Fate::RetainedUntil)
+        match self.world.plan.retention_ms {
+            Some(retention_ms) if topic == PARTITION.0 => {
+                Fate::RetainedUntil(wall(elapsed().as_millis() as u64 + retention_ms))
+            }
+            Some(_) | None => Fate::Lasts,
+        }
     }
 
     /// Makes both clusters compact their copies, each at its own times.

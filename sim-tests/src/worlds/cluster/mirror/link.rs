@@ -46,18 +46,18 @@ async fn serve_near_end(sockets: SimSockets, port: u16) {
     while let Ok((stream, _)) = listener.accept().await {
         let sockets = sockets.clone();
         tokio::spawn(async move {
-            if let Ok(halves) = sockets.connect(SocketAddr::new(FAR, port)).await {
-                splice(stream, halves).await;
+            if let Ok((reader, writer)) = sockets.connect(SocketAddr::new(FAR, port)).await {
+                splice(stream, reader, writer).await;
             }
         });
     }
 }
 
 async fn serve_far_end(sockets: SimSockets, node: SocketAddr) {
-    while let Ok((_, halves)) = sockets.accept().await {
+    while let Ok((_, (reader, writer))) = sockets.accept().await {
         tokio::spawn(async move {
             if let Ok(stream) = TcpStream::connect(node).await {
-                splice(stream, halves).await;
+                splice(stream, reader, writer).await;
             }
         });
     }
@@ -66,7 +66,8 @@ async fn serve_far_end(sockets: SimSockets, node: SocketAddr) {
 /// Forwards bytes in both directions. Closes both connections when one of them ends or fails.
 async fn splice(
     stream: TcpStream,
-    (reader, writer): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
+    reader: impl AsyncRead + Unpin,
+    writer: impl AsyncWrite + Unpin,
 ) {
     let (stream_reader, stream_writer) = tokio::io::split(stream);
     tokio::select! {

@@ -117,13 +117,15 @@ impl Cluster {
     /// Starts the machines with the numbers from `first` on.
     fn start(
         first: usize,
-        (plan, net): (&Arc<ClusterPlan>, &SimNetwork),
-        (observer, findings): (ClusterObserver, Findings),
+        plan: &Arc<ClusterPlan>,
+        net: &SimNetwork,
+        observer: ClusterObserver,
+        findings: Findings,
     ) -> Self {
         let endpoints = Endpoints::default();
         let began = Instant::now();
         for number in first..first + NODES {
-            let machine = Machine::new(number, plan, (net, &None, &observer), None, began);
+            let machine = Machine::new(number, plan, net, &None, &observer, None, began);
             let machine = machine.with_first_peer(first);
             machine.start();
             endpoints.add(&machine);
@@ -154,9 +156,9 @@ impl MirrorWorld {
         let nodes = Arc::new(ClusterPlan { shards: plan.shards, ..nodes });
         let local_link = LinkConfig::reliable(nodes.link.latency_us);
         let net = SimNetwork::new(local_link, SimRng::new(seed, NET_STREAM));
-        let target =
-            Cluster::start(NODES, (&nodes, &net), observer.for_second_cluster("the target"));
-        let source = Cluster::start(0, (&nodes, &net), (observer, findings.clone()));
+        let (target_observer, target_findings) = observer.for_second_cluster("the target");
+        let target = Cluster::start(NODES, &nodes, &net, target_observer, target_findings);
+        let source = Cluster::start(0, &nodes, &net, observer, findings.clone());
         let source_urls = link::start(&net, plan.link, 0..NODES);
         Self { plan, net, source, target, source_urls, findings, state: Mutex::default() }
     }

@@ -180,7 +180,8 @@ impl MirrorPlan {
             plan.overtaken_ms = Some(features.range(0, CHAOS_MS / 2));
             plan.retention_ms = plan.retention_ms.or(Some(4 * CHAOS_MS));
         }
-        let interruption = Interruption::of_seed(seed).filter(|_| plan.promotion_kind != Forced);
+        let interruption =
+            if plan.promotion_kind == Forced { None } else { Interruption::of_seed(seed) };
         Self { interruption, ..plan }
     }
 

@@ -35,7 +35,9 @@ impl Client {
             self.pause(if side == Side::Source { PUBLISH_PAUSE_MS } else { PAUSE_MS }).await;
             let is_paused = self.world.state().is_publishing_paused;
             // A publish to a missing topic would create it.
-            if let Some(partition) = self.pick_partition(side).filter(|_| !is_paused) {
+            if let Some(partition) = self.pick_partition(side)
+                && !is_paused
+            {
                 self.send(side, partition).await;
             }
         }

@@ -197,7 +197,7 @@ impl Message {
         let payload = self.payload();
         let Self { topic, qos, retain, is_duplicate: dup, .. } = self;
         let topic = topic.into();
-        let packet_id = Some(id).filter(|_| qos != QoS::AtMostOnce);
+        let packet_id = if qos == QoS::AtMostOnce { None } else { Some(id) };
         Box::new(Publish { dup, retain, qos, topic, packet_id, payload, properties })
     }
 }

@@ -39,7 +39,9 @@ impl Client {
             let options = SessionOptions { will_delay, ..SessionOptions::new(true, true) };
             let is_due = will_delay == Some(0) && self.shared.is_set_up();
             let mut link = self.connect(options).await;
-            if let Some(index) = disconnected.take().filter(|_| !link.is_resumed) {
+            if let Some(index) = disconnected.take()
+                && !link.is_resumed
+            {
                 self.shared.state().connections.on_disconnected(index, &self.shared.findings);
                 self.shared.count("normal disconnects", 1);
             }

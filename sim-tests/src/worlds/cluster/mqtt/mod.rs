@@ -99,7 +99,8 @@ struct WorkloadState {
 
 impl MqttWorkload {
     pub(super) fn new(
-        (plan, cluster): (&MqttPlan, &ClusterPlan),
+        plan: &MqttPlan,
+        cluster: &ClusterPlan,
         endpoints: Endpoints,
         findings: Findings,
         observer: ClusterObserver,

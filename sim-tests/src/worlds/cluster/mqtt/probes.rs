@@ -51,7 +51,7 @@ pub(crate) async fn keep_session(mut probe: Probe, number: u32) {
     let partition_of = |id: &String| SessionRequest::partition_of(id);
     let client_id = name_for_coordinator("device", number, partition_of);
     let coordinators = vec![partition(SESSIONS_TOPIC, number)];
-    probe.track((Feature::MqttSessions, &client_id), vec![(topic(), 0)], coordinators);
+    probe.track(Feature::MqttSessions, &client_id, vec![(topic(), 0)], coordinators);
     let mut session = Session {
         probe,
         client_id,
@@ -135,7 +135,8 @@ impl Session {
             }
             // A repeated PUBREL may find the packet id already released.
             Incoming::Ack { kind: Ack::Complete, .. } => {
-                (self.awaited, self.published) = (None, self.published + 1);
+                self.awaited = None;
+                self.published += 1;
                 None
             }
             Incoming::Ack { kind: Ack::Release, id, .. } => {

@@ -13,7 +13,7 @@ use super::connection::{Ack, Incoming, Outgoing, SessionOptions};
 use super::subscriber::DATA_FILTER;
 use crate::invariants::backups::check_holds;
 use crate::time::elapsed;
-use crate::worlds::cluster::endpoints::Restored;
+use crate::worlds::cluster::endpoints::RestoredCluster;
 
 const ID: &str = "sleeper";
 const STREAM: u64 = 72_900;
@@ -34,9 +34,10 @@ impl MqttWorkload {
     /// Starts the sleeper against a restored cluster, from which it must receive `due`.
     pub(in crate::worlds::cluster) fn check_restored(
         &self,
-        (endpoints, observer, clients): Restored<'_>,
+        cluster: RestoredCluster<'_>,
         due: &BTreeSet<usize>,
     ) -> JoinHandle<()> {
+        let RestoredCluster { endpoints, observer, clients } = cluster;
         let restored =
             Self { endpoints: endpoints.clone(), observer: observer.clone(), ..self.clone() };
         let machine = endpoints.all()[0].number;

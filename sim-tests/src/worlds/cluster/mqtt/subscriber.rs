@@ -145,7 +145,10 @@ impl Client {
             }
             let response = match packet {
                 Incoming::SubAck { is_granted, .. } => {
-                    is_granted.then(|| self.on_granted(session))?;
+                    if !is_granted {
+                        return None;
+                    }
+                    self.on_granted(session);
                     None
                 }
                 Incoming::Publish(message, id) => self.on_publish(link, session, &message, id),
@@ -199,20 +202,26 @@ impl Client {
         let mut state = self.shared.state();
         let event = match message.number {
             Some(number) if topic.starts_with(DATA) => {
-                let received = (topic, message.qos, number);
-                match state.deliveries.on_received(session.subscription, received, findings) {
+                let subscription = session.subscription;
+                let qos = message.qos;
+                match state.deliveries.on_received(subscription, topic, qos, number, findings) {
                     true => "redeliveries",
                     false if session.is_shared() => "shared deliveries",
                     false => "deliveries",
                 }
             }
             Some(index) if topic.starts_with(WILLS) => {
-                state.connections.on_will(index, (&self.id, elapsed()), findings);
+                state.connections.on_will(index, &self.id, elapsed(), findings);
                 "wills"
             }
             Some(number) => {
-                let subscriber = (&mut session.values, session.subscribed);
-                state.retained.on_received(subscriber, (topic, number), findings);
+                state.retained.on_received(
+                    &mut session.values,
+                    session.subscribed,
+                    topic,
+                    number,
+                    findings,
+                );
                 if message.retain { "retained values read" } else { "retained values replaced" }
             }
             None => {
@@ -221,10 +230,13 @@ impl Client {
             }
         };
         // Shared messages do not pass through the session, so they prove nothing about it.
-        let data = message.number.filter(|_| topic.starts_with(DATA) && !session.is_shared());
+        let data =
+            if topic.starts_with(DATA) && !session.is_shared() { message.number } else { None };
         let published = data.map(|number| state.deliveries.sent(number));
         drop(state);
-        published.into_iter().for_each(|published| link.on_acted(published));
+        if let Some(published) = published {
+            link.on_acted(published);
+        }
         if topic.starts_with(STATE) {
             self.report_values(session);
         }

@@ -493,7 +493,7 @@ impl ObserverState {
 
     fn on_access_policy(&self, machine: usize, view: &View) {
         if let Some(access) = &self.access {
-            access.lock().on_view((machine, elapsed()), view, &self.findings);
+            access.lock().on_view(machine, elapsed(), view, &self.findings);
         }
     }
 

@@ -127,7 +127,8 @@ impl Trace<Control> for NodeTrace {
                     let node = state.newest.0.nodes.get(to);
                     if let Some(to) = node.and_then(|node| machine_at(node.address)) {
                         state.timeline.on_send(
-                            (self.lane(), to),
+                            self.lane(),
+                            to,
                             EventCategory::Control,
                             None,
                             message,
@@ -181,7 +182,7 @@ impl Trace<Shard> for NodeTrace {
         {
             state.cut_steps.notify_waiters();
         }
-        explain::record_shard_input(&state.timeline, (self.lane(), shard.id()), input);
+        explain::record_shard_input(&state.timeline, self.lane(), shard.id(), input);
     }
 
     fn handled(&self, shard: &Shard, effects: &[ShardEffect]) {

@@ -286,7 +286,7 @@ impl World {
     fn on_read(&mut self, topic: &TopicName, records: &[Record]) -> OffsetsById {
         let mut found = OffsetsById::new();
         records.iter().for_each(|record| add_record(record, &mut found, &self.findings));
-        self.clients.history.on_read((topic, 0), found.clone(), &self.findings);
+        self.clients.history.on_read(topic, 0, found.clone(), &self.findings);
         found
     }
 
@@ -310,7 +310,9 @@ impl World {
             }
         }
         // During the faults, some leases are left to expire.
-        receipts.retain(|_| self.is_healed || self.rng.percent(90));
+        if !self.is_healed {
+            receipts.retain(|_| self.rng.percent(90));
+        }
         if !receipts.is_empty() {
             self.send_request(Operation::Acknowledge(receipts));
         }

@@ -114,7 +114,10 @@ impl World {
                 continue;
             }
             let corrupt = Vec::from_iter(self.damage.iter().filter(|it| !it.is_intact_on(node)));
-            let Some(process) = node.process.as_mut().filter(|_| !corrupt.is_empty()) else {
+            if corrupt.is_empty() {
+                continue;
+            }
+            let Some(process) = node.process.as_mut() else {
                 continue;
             };
             for &Damage { partition, index, .. } in corrupt {
@@ -183,7 +186,9 @@ impl World {
                 self.inspect_replicas();
                 let partition = self.partition_of(topic);
                 let damaged = (0..entries).filter_map(|_| self.damage_entry(&partition)).count();
-                (damaged > 0).then_some(())?;
+                if damaged == 0 {
+                    return None;
+                }
             }
             FaultKind::Scrub => self.scrub(),
             FaultKind::Wipe { node, down_ms } => self.wipe(node % count, ms(down_ms))?,
@@ -219,7 +224,9 @@ impl World {
     }
 
     fn pause(&mut self, machine: usize, duration: Duration) -> Option<()> {
-        self.nodes[machine].is_responsive().then_some(())?;
+        if !self.nodes[machine].is_responsive() {
+            return None;
+        }
         self.process(machine).held = Some(Vec::new());
         self.observer.log_pause(machine, true);
         self.schedule(duration, Event::Recover(Recovery::Resume(self.nodes[machine].address())));
@@ -280,7 +287,9 @@ impl World {
     fn damage_entry(&mut self, partition: &Partition) -> Option<()> {
         // The decision to drop a surplus replica may already be on its way.
         let wanted = self.metadata.view().replicas_wanted(&partition.config);
-        (partition.replicas.len() <= wanted).then_some(())?;
+        if partition.replicas.len() > wanted {
+            return None;
+        }
         let committed = self.replicas.committed(partition.id).0;
         // A short span puts damage next to each other, or above the checkpoint.
         let span = self.rng.pick(&[3, 8, 40, committed]).min(committed);
@@ -288,7 +297,9 @@ impl World {
         let key = (partition.id, index);
         let keeper = self.rng.pick(&partition.in_sync);
         let is_new = self.damage.iter().all(|known| (known.partition, known.index) != key);
-        (is_new && keeper.holds_committed()).then_some(())?;
+        if !is_new || !keeper.holds_committed() {
+            return None;
+        }
         let keeper = self.nodes.iter().find(|node| node.id == keeper.disk)?;
         let original = keeper.disk.readable_entry(key)?;
         let damage = Damage { partition: partition.id, index, original };

@@ -208,9 +208,10 @@ impl World {
     fn replicate_metadata(&mut self, leader: usize) {
         for machine in 0..self.nodes.len() {
             let node = &self.nodes[machine];
-            let Some(process) = node.process.as_ref().filter(|_| node.is_responsive()) else {
+            let Some(process) = &node.process else { continue };
+            if !node.is_responsive() {
                 continue;
-            };
+            }
             let MetadataLog { voters, learners, term, .. } = &self.metadata;
             let count = self.metadata.len();
             let is_member = |id: NodeId| voters.contains(&id) || learners.contains(&id);

@@ -266,7 +266,10 @@ impl World {
     pub(super) fn deliver(&mut self, to: Address, input: NodeInput) {
         let machine = to.machine;
         let node = &mut self.nodes[machine];
-        let Some(process) = node.process.as_mut().filter(|_| node.starts == to.start) else {
+        if node.starts != to.start {
+            return;
+        }
+        let Some(process) = node.process.as_mut() else {
             return;
         };
         if let Some(held) = &mut process.held {

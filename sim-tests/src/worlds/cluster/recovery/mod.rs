@@ -156,8 +156,8 @@ impl<'a> Scenario<'a> {
         self.next_machine += nodes;
         let mut machines = Vec::new();
         for number in first..first + nodes {
-            let environment = (&self.net, &store, &observer);
-            let machine = Machine::new(number, &plan, environment, None, self.world.began);
+            let machine =
+                Machine::new(number, &plan, &self.net, &store, &observer, None, self.world.began);
             let machine =
                 if nodes == 1 { machine.bootstrapping() } else { machine.with_first_peer(first) };
             machine.start();

@@ -179,7 +179,7 @@ impl Workload {
         let records = cluster.read(self.end()).await?;
         for (offset, message) in (0_u64..).zip(&mut self.log) {
             let record = records.iter().find(|record| record.header().offset.0 == offset);
-            let found = record.and_then(|record| record.message().ok()??.payload);
+            let found = record.and_then(|record| record.message().ok().flatten()?.payload);
             if found.as_ref() != message.is_visible().then_some(&message.payload) {
                 return Err(format!("a reader gets {found:?} at offset {offset} for {message:?}"));
             }

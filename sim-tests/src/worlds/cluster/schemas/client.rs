@@ -74,7 +74,10 @@ impl Client {
 
     async fn use_earlier_schema(&mut self) -> Option<()> {
         let registered = self.shared.state().history.registered();
-        let (schema, id) = (!registered.is_empty()).then(|| self.rng.pick(&registered))?;
+        if registered.is_empty() {
+            return None;
+        }
+        let (schema, id) = self.rng.pick(&registered);
         self.use_schema(schema, id).await
     }
 

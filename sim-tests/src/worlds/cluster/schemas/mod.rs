@@ -59,7 +59,8 @@ struct WorkloadState {
 
 impl SchemasWorkload {
     pub(super) fn new(
-        (plan, seed): (&SchemasPlan, u64),
+        plan: &SchemasPlan,
+        seed: u64,
         endpoints: Endpoints,
         findings: Findings,
         observer: ClusterObserver,

@@ -131,8 +131,10 @@ impl Deployment {
     /// Returns the current cluster keys. `None` stands for no key.
     pub(super) fn cluster_keys(&self) -> Vec<Option<ClusterKey>> {
         let key = |generation: u64| {
-            let has_key = generation > 0 || !self.plan.starts_keyless;
-            ClusterKey::new(format!("cluster key {generation}").as_bytes()).filter(|_| has_key)
+            if generation == 0 && self.plan.starts_keyless {
+                return None;
+            }
+            ClusterKey::new(format!("cluster key {generation}").as_bytes())
         };
         generations(self.step(Setting::ClusterKey)).into_iter().map(key).collect()
     }

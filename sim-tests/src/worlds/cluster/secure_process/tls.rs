@@ -44,7 +44,10 @@ impl PeerTls for SimTls {
 async fn read_record_start(stream: &mut PeerStream) -> io::Result<()> {
     let mut start = [0; RECORD_START.len()];
     stream.reader.read_exact(&mut start).await?;
-    (start == RECORD_START).then_some(()).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    if start != RECORD_START {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    Ok(())
 }
 
 fn masked(PeerStream { reader, writer }: PeerStream) -> PeerStream {

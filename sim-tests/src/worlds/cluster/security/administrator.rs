@@ -24,7 +24,7 @@ impl Client {
         body: &Value,
     ) -> HttpResult {
         match self.pick_machine() {
-            Some(machine) => self.send(machine.number, ADMIN_TOKEN, (method, path), body).await,
+            Some(machine) => self.send(machine.number, ADMIN_TOKEN, method, path, body).await,
             None => HttpResult::NoResponse,
         }
     }

@@ -57,7 +57,8 @@ impl Client {
         &self,
         machine: usize,
         token: &str,
-        (method, path): (&str, &str),
+        method: &str,
+        path: &str,
         body: &Value,
     ) -> HttpResult {
         let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };

@@ -38,7 +38,7 @@ impl Client {
             offset = page["next_offset"].as_u64().unwrap_or(offset);
             for id in fields(page, "payload") {
                 let findings = &self.shared.findings;
-                self.shared.checks.lock().on_dead_letter((id, elapsed()), NAME, findings);
+                self.shared.checks.lock().on_dead_letter(id, elapsed(), NAME, findings);
             }
         }
     }
@@ -46,7 +46,9 @@ impl Client {
     /// Makes a token the owner of the target. Fails until the cluster records owners.
     async fn set_up_route(&mut self) -> Option<()> {
         let created = self.send_as_admin("POST", "/auth/roles", &role(true)).await;
-        matches!(created, HttpResult::Response(201 | 409, _)).then_some(())?;
+        if !matches!(created, HttpResult::Response(201 | 409, _)) {
+            return None;
+        }
         let subscription = json!({ "id": NAME, "topics": [NAME], "ack_wait": "2s" });
         success(&self.send_as_admin("POST", "/subscribe", &subscription).await)?;
         let owner = json!({ "name": format!("{NAME}-{}", elapsed().as_millis()), "roles": [NAME] });
@@ -55,7 +57,7 @@ impl Client {
         let path = format!("/topics/{NAME}");
         let change = json!({ "dead_letter_topic": TARGET });
         let machine = self.pick_machine()?.number;
-        success(&self.send(machine, token, ("PATCH", &path), &change).await)?;
+        success(&self.send(machine, token, "PATCH", &path, &change).await)?;
         let view = self.shared.observer.newest_view();
         DeadLetterRoute::of(&view, &NAME.parse().ok()?)?.owner.map(drop)
     }
@@ -76,7 +78,8 @@ impl Client {
 
 fn role(is_granted: bool) -> Value {
     let grant = json!({ "actions": ["admin"], "topics": [NAME, TARGET] });
-    json!({ "name": NAME, "grants": Vec::from_iter(is_granted.then_some(grant)) })
+    let grants = if is_granted { vec![grant] } else { Vec::new() };
+    json!({ "name": NAME, "grants": grants })
 }
 
 /// Returns one text field of each message in a response.

@@ -39,14 +39,16 @@ impl Client {
             for message in page["messages"].as_array().into_iter().flatten() {
                 let id = message["key"].as_str().expect("the job gives each result a key");
                 let findings = &self.shared.findings;
-                self.shared.checks.lock().on_job_result((id, elapsed()), TEAM, findings);
+                self.shared.checks.lock().on_job_result(id, elapsed(), TEAM, findings);
             }
         }
     }
 
     async fn create_job(&mut self) -> Option<()> {
         let created = self.send_as_admin("POST", "/auth/roles", &role(true)).await;
-        matches!(created, HttpResult::Response(201 | 409, _)).then_some(())?;
+        if !matches!(created, HttpResult::Response(201 | 409, _)) {
+            return None;
+        }
         success(&self.send_as_admin("PUT", &format!("/topics/{TEAM}.in"), &json!({})).await)?;
         let owner = json!({ "name": format!("{TEAM}-{}", elapsed().as_millis()), "roles": [TEAM] });
         let created = self.send_as_admin("POST", "/auth/tokens", &owner).await;
@@ -56,8 +58,7 @@ impl Client {
              SELECT v FROM \"{TEAM}.in\""
         );
         let machine = self.pick_machine()?.number;
-        success(&self.send(machine, token, ("POST", "/sql"), &json!({ "sql": sql })).await)
-            .map(drop)
+        success(&self.send(machine, token, "POST", "/sql", &json!({ "sql": sql })).await).map(drop)
     }
 }
 

@@ -58,8 +58,10 @@ struct Progress {
 
 impl SecurityWorkload {
     pub(super) fn new(
-        (plan, seed): (&SecurityPlan, u64),
-        (endpoints, object_store): (Endpoints, Option<SimObjectStore>),
+        plan: &SecurityPlan,
+        seed: u64,
+        endpoints: Endpoints,
+        object_store: Option<SimObjectStore>,
         findings: Findings,
         observer: ClusterObserver,
     ) -> Self {

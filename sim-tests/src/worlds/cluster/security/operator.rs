@@ -108,8 +108,11 @@ impl Client {
                 if shared.may_advance(setting, is_active) {
                     let step = shared.deployment.advance(setting);
                     shared.observer.log_world(&format!("{setting:?} moves to step {step}"));
-                    let completed = event.filter(|_| !shared.is_rotating(setting));
-                    completed.into_iter().for_each(|event| self.count(event));
+                    if let Some(event) = event
+                        && !shared.is_rotating(setting)
+                    {
+                        self.count(event);
+                    }
                 }
             }
         }

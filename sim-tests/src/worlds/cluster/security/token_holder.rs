@@ -50,13 +50,15 @@ impl Client {
     /// Sends a request that has a need, and checks that it had a grant if it succeeds.
     async fn attempt(
         &self,
-        (token, machine): &(BearerToken, Machine),
+        target: &(BearerToken, Machine),
         need: Need,
-        line: (&str, &str),
+        method: &str,
+        path: &str,
         body: &Value,
     ) -> (Request, HttpResult) {
+        let (token, machine) = target;
         let request = Request { machine: machine.number, token: token.id, need, sent: elapsed() };
-        let result = self.send(machine.number, &token.text, line, body).await;
+        let result = self.send(machine.number, &token.text, method, path, body).await;
         self.check_response(&request, &result);
         (request, result)
     }
@@ -74,7 +76,7 @@ impl Client {
     }
 
     fn check_delivery(&self, request: &Request, id: &str) {
-        self.shared.checks.lock().on_delivery(request, (id, elapsed()), &self.shared.findings);
+        self.shared.checks.lock().on_delivery(request, id, elapsed(), &self.shared.findings);
     }
 
     /// Publishes, fetches and pulls until the workload stops.
@@ -101,7 +103,7 @@ impl Client {
                     (need, format!("/subscriptions/{id}/messages?wait=1s"))
                 }
             };
-            let (request, result) = self.attempt(&target, need, ("GET", &path), &Value::Null).await;
+            let (request, result) = self.attempt(&target, need, "GET", &path, &Value::Null).await;
             for id in success(&result).into_iter().flat_map(message_ids) {
                 self.check_delivery(&request, id);
             }
@@ -119,7 +121,7 @@ impl Client {
             Some(Request { machine, token, need, sent }),
         );
         let body = json!({ "topic": need.topics, "id": id, "payload": id });
-        let (_, result) = self.attempt(target, need, ("POST", "/publish"), &body).await;
+        let (_, result) = self.attempt(target, need, "POST", "/publish", &body).await;
         if let HttpResult::Response(status @ (200 | 401 | 403), _) = result {
             self.shared.checks.lock().on_publish_response(&id, elapsed(), status != 200);
         }
@@ -130,7 +132,7 @@ impl Client {
         let (id, topics) = self.rng.pick(&SUBSCRIPTIONS);
         let need = Need { action: Action::Consume, topics, subscription: Some(id) };
         let body = json!({ "id": id, "topics": [topics] });
-        let (_, result) = self.attempt(target, need, ("POST", "/subscribe"), &body).await;
+        let (_, result) = self.attempt(target, need, "POST", "/subscribe", &body).await;
         if success(&result).is_some() && !TOPICS.contains(&topics) {
             self.count("wildcard subscriptions");
         }

@@ -27,19 +27,20 @@ impl Client {
         let path = format!("/auth/tokens/{name}");
         let creation = json!({ "name": name });
         let rotation = json!({ "overlap": OVERLAP });
-        self.change_secrets(name, ("POST", "/auth/tokens"), &creation, &mut secrets).await?;
+        self.change_secrets(name, "POST", "/auth/tokens", &creation, &mut secrets).await?;
         let rotate = format!("{path}/rotate");
         let end = format!("{path}/previous-secrets");
         for _ in 0..self.rng.range(1, 3) {
-            if self.change_secrets(name, ("POST", &rotate), &rotation, &mut secrets).await.is_some()
-            {
+            if self.change_secrets(name, "POST", &rotate, &rotation, &mut secrets).await.is_some() {
                 self.count("tokens rotated");
             }
-            self.pause(BACKOFF_MS).await.then_some(())?;
+            if !self.pause(BACKOFF_MS).await {
+                return None;
+            }
         }
         // A rotation whose response was lost may have replaced the last known secret, or not.
         secrets.pop();
-        self.change_secrets(name, ("DELETE", &end), &Value::Null, &mut secrets).await?;
+        self.change_secrets(name, "DELETE", &end, &Value::Null, &mut secrets).await?;
         self.count("overlaps ended");
         Some(())
     }
@@ -49,18 +50,19 @@ impl Client {
     async fn change_secrets(
         &mut self,
         name: &str,
-        line: (&str, &str),
+        method: &str,
+        path: &str,
         body: &Value,
         secrets: &mut Vec<String>,
     ) -> Option<()> {
         let machine = self.pick_machine()?;
         let disruptions = machine.disruptions();
-        let result = self.send(machine.number, ADMIN_TOKEN, line, body).await;
+        let result = self.send(machine.number, ADMIN_TOKEN, method, path, body).await;
         let added = success(&result)?["token"].as_str();
         secrets.extend(added.map(str::to_owned));
         for secret in secrets.iter() {
             let result =
-                self.send(machine.number, secret, ("GET", "/auth/whoami"), &Value::Null).await;
+                self.send(machine.number, secret, "GET", "/auth/whoami", &Value::Null).await;
             // A node that has restarted may have an older view.
             if let HttpResult::Response(status, _) = result
                 && machine.disruptions() == disruptions

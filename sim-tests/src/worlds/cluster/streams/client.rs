@@ -71,8 +71,13 @@ impl Client {
         timeout(self.timeout(), node.request(request)).await.ok()
     }
 
-    pub(super) async fn fetch(&mut self, partition: (&str, u32), from: Offset) -> Option<Page> {
-        let request = fetch(&topic_name(partition.0), partition.1, from, PAGE, Duration::ZERO);
+    pub(super) async fn fetch(
+        &mut self,
+        topic: &str,
+        partition: u32,
+        from: Offset,
+    ) -> Option<Page> {
+        let request = fetch(&topic_name(topic), partition, from, PAGE, Duration::ZERO);
         let Response::Fetched { records, next, end, .. } = self.request(request).await? else {
             return None;
         };

@@ -93,7 +93,8 @@ struct WorkloadState {
 
 impl StreamsWorkload {
     pub(super) fn new(
-        (plan, seed): (&StreamsPlan, u64),
+        plan: &StreamsPlan,
+        seed: u64,
         has_upgrades: bool,
         endpoints: Endpoints,
         findings: Findings,

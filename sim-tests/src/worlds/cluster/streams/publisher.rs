@@ -36,14 +36,14 @@ impl Client {
             }
             let count = self.rng.range(1, BATCH_MAX);
             let messages = (0..count).map(|_| message(self.sample_payload(partition))).collect();
-            if self.append((topic, partition), messages, None).await {
+            if self.append(topic, partition, messages, None).await {
                 self.shared.count("events", count as usize);
             }
         }
         loop {
             // No event of another topic has this customer, so it joins nothing.
             let closing = message(self.event(topic.to_owned(), Some(CLOSING_TIME)));
-            if self.append((topic, partition), vec![closing], None).await {
+            if self.append(topic, partition, vec![closing], None).await {
                 return;
             }
             self.pause(BACKOFF_MS).await;
@@ -81,16 +81,19 @@ impl Client {
         let view = self.shared.observer.newest_view();
         let topic = topic_name(CUSTOMERS);
         for partition in self.shared.partitions(CUSTOMERS) {
-            let mut changes = CUSTOMER_CHANGES.map(customer_change).to_vec();
+            let mut changes =
+                CUSTOMER_CHANGES.map(|(number, tier)| customer_change(number, tier)).to_vec();
             changes.retain(|change| {
                 let key = change.key.as_deref();
                 let slot = || IdHash::of(key.unwrap_or_default()).slot();
                 view.partition_for(&topic, key, slot) == Some(partition.id)
             });
-            let to = (CUSTOMERS, partition.number);
             while !changes.is_empty()
-                && !self.append(to, changes.clone(), Some(Offset(0))).await
-                && self.fetch(to, Offset(0)).await.is_none_or(|page| page.end == Offset(0))
+                && !self.append(CUSTOMERS, partition.number, changes.clone(), Some(Offset(0))).await
+                && self
+                    .fetch(CUSTOMERS, partition.number, Offset(0))
+                    .await
+                    .is_none_or(|page| page.end == Offset(0))
             {
                 self.pause(BACKOFF_MS).await;
             }
@@ -100,7 +103,8 @@ impl Client {
     /// Appends messages atomically. Returns whether they were acknowledged.
     async fn append(
         &mut self,
-        (topic, partition): (&str, u32),
+        topic: &str,
+        partition: u32,
         messages: Vec<ExtendedMessage>,
         expected_offset: Option<Offset>,
     ) -> bool {
@@ -119,7 +123,7 @@ fn message(payload: String) -> ExtendedMessage {
     ExtendedMessage { payload: Some(payload.into()), ..ExtendedMessage::default() }
 }
 
-fn customer_change((number, tier): (u64, Option<u64>)) -> ExtendedMessage {
+fn customer_change(number: u64, tier: Option<u64>) -> ExtendedMessage {
     let id = format!("c{number}");
     let payload = tier.map(|tier| Bytes::from(json!({"id": id, "tier": tier}).to_string()));
     ExtendedMessage { key: Some(id.into()), payload, ..ExtendedMessage::default() }

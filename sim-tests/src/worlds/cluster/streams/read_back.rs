@@ -125,8 +125,10 @@ impl Client {
         if query == Query::Totals {
             // An answer of several pages reports only the positions of its oldest page.
             let is_one_page = !Limit::JobTablePageBytes.was_reached();
-            for answer in self.shared.state().lookups.iter().filter(|_| is_one_page) {
-                check_lookup_positions(answer, topics, findings);
+            if is_one_page {
+                for answer in &self.shared.state().lookups {
+                    check_lookup_positions(answer, topics, findings);
+                }
             }
             self.check_table(name, &batch, findings).await?;
         }
@@ -202,7 +204,7 @@ impl Client {
         let mut pages = Vec::new();
         let mut failures = 0;
         while failures < ATTEMPTS_MAX {
-            let Some(page) = self.fetch((&topic, number), from).await else {
+            let Some(page) = self.fetch(&topic, number, from).await else {
                 failures += 1;
                 self.pause(BACKOFF_MS).await;
                 continue;

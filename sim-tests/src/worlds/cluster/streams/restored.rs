@@ -12,15 +12,16 @@ use super::{
     CHANGES, CONNECTOR_TOPIC, EVENT_TOPICS, READER_STREAM, StreamsWorkload, WorkloadState,
 };
 use crate::invariants::streams::Query;
-use crate::worlds::cluster::endpoints::Restored;
+use crate::worlds::cluster::endpoints::RestoredCluster;
 
 impl StreamsWorkload {
     /// Starts a client that closes all windows in a restored cluster, and reads everything back.
     pub(in crate::worlds::cluster) fn check_restored(
         &self,
-        (endpoints, observer, clients): Restored<'_>,
+        cluster: RestoredCluster<'_>,
         limit: Duration,
     ) -> JoinHandle<()> {
+        let RestoredCluster { endpoints, observer, clients } = cluster;
         let counts = self.counts().into_iter().collect();
         let last_id = self.state().last_id;
         let state = WorkloadState { is_stopped: true, last_id, counts, ..WorkloadState::default() };
@@ -41,14 +42,15 @@ impl StreamsWorkload {
         restored.plan = Arc::new(plan);
         clients.spawn(async move {
             let client = || Client::new(&restored, READER_STREAM);
-            for (topic, partitions) in EVENT_TOPICS.into_iter().filter(|_| is_set_up) {
+            if !is_set_up {
+                return;
+            }
+            for (topic, partitions) in EVENT_TOPICS {
                 for number in 0..partitions {
                     client().run_publisher(topic, number).await;
                 }
             }
-            if is_set_up {
-                client().read_back(limit).await;
-            }
+            client().read_back(limit).await;
         })
     }
 }

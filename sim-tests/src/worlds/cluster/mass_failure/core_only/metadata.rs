@@ -181,7 +181,10 @@ impl World {
     }
 
     pub(super) fn commit(&mut self, term: u64, count: usize) {
-        let Some(leader) = self.metadata.leader.filter(|_| term == self.metadata.term) else {
+        if term != self.metadata.term {
+            return;
+        }
+        let Some(leader) = self.metadata.leader else {
             return;
         };
         let mut entries = Vec::new();

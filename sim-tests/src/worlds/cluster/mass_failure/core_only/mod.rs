@@ -170,7 +170,7 @@ impl World {
         }
         self.now = end;
         set_elapsed(end);
-        (!self.until.holds(&self.findings)).then_some(())
+        if self.until.holds(&self.findings) { None } else { Some(()) }
     }
 
     fn handle(&mut self, event: Event) {

@@ -59,7 +59,8 @@ impl Probe {
     /// Adds a track, whose progress needs these partitions. Tracks are numbered from 0.
     pub(crate) fn track(
         &mut self,
-        (feature, name): (Feature, &str),
+        feature: Feature,
+        name: &str,
         partitions: Vec<PartitionName>,
         coordinators: Vec<PartitionName>,
     ) {
@@ -198,7 +199,8 @@ impl Probe {
     }
 
     /// Returns the id of a partition that exists.
-    pub(super) fn id_of(&self, (topic, number): &PartitionName) -> PartitionId {
+    pub(super) fn id_of(&self, partition: &PartitionName) -> PartitionId {
+        let (topic, number) = partition;
         let view = self.observer.newest_view();
         view.partition_number(topic, *number).expect("the partition exists").id
     }

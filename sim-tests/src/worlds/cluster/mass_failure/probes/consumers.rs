@@ -99,7 +99,7 @@ impl Consumer {
                 partition: probe.id_of(&only),
                 delivered: BTreeSet::new(),
             });
-            probe.track((feature, name), vec![only], coordinators.clone());
+            probe.track(feature, name, vec![only], coordinators.clone());
         }
         Self { probe, id: name.parse().expect("the name is valid"), sources, heartbeat: None }
     }

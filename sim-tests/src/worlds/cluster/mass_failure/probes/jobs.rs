@@ -42,7 +42,7 @@ pub(super) async fn feed(mut probe: Probe, number: u32) {
     let events = partition(&input, 0);
     let counts = partition(&job, 0);
     let task = partition(&format!("{JOB_PREFIX}{job}"), 0);
-    probe.track((Feature::Jobs, &job), vec![events.clone(), counts.clone()], vec![task]);
+    probe.track(Feature::Jobs, &job, vec![events.clone(), counts.clone()], vec![task]);
     create(&mut probe, &job, &input).await;
     let mut published = 0;
     let mut next = Offset(0);

@@ -165,7 +165,9 @@ impl TracksState {
         self.is_measured = true;
         for track in &mut self.all {
             track.outage = track.outage_at(now, self.failed_at);
-            if let Some(limit) = track.outlook.limit().filter(|_| track.is_too_slow()) {
+            if let Some(limit) = track.outlook.limit()
+                && track.is_too_slow()
+            {
                 let probe = track.describe();
                 let outage = track.outage;
                 let detail =

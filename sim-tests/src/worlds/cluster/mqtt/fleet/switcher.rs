@@ -256,9 +256,12 @@ impl Switcher {
             false => link.response().await,
         };
         let connected = link.opened;
-        let Some(packet) = packet.filter(|_| !self.client.loses_connection()) else {
-            self.drop_link();
-            return None;
+        let packet = match packet {
+            Some(packet) if !self.client.loses_connection() => packet,
+            Some(_) | None => {
+                self.drop_link();
+                return None;
+            }
         };
         let receipt = match packet {
             Incoming::Publish(message, id) => {
@@ -301,7 +304,9 @@ impl Switcher {
 
     /// Gives the connection up. That of a persistent session may live on as a zombie.
     fn drop_link(&mut self) {
-        if let Some(link) = self.link.take().filter(|_| self.options.is_persistent()) {
+        if let Some(link) = self.link.take()
+            && self.options.is_persistent()
+        {
             self.client.abandon(link);
         }
     }

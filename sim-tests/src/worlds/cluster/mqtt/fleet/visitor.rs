@@ -113,14 +113,16 @@ impl Client {
             };
             let sent = elapsed();
             visit.link.send(request).await?;
-            let response = timeout(RESPONSE_TIMEOUT, visit.next_response()).await.ok()??;
+            let response = timeout(RESPONSE_TIMEOUT, visit.next_response()).await.ok().flatten()?;
             visit.heard = sent;
             if let Incoming::SubAck { is_granted: true, .. } = response {
                 visit.served = sent;
                 visit.link.on_acted(sent);
             }
             // After a slow response, the next packet might come too late for the keep-alive.
-            (elapsed() - sent < visit.silence_max() / 2).then_some(())?;
+            if elapsed() - sent >= visit.silence_max() / 2 {
+                return None;
+            }
         }
         Some(())
     }

@@ -65,7 +65,7 @@ impl<'a> Batch<'a> {
     /// The rows of a side, as a hopping window with this end sees them, or else any other operator.
     fn input(&self, side: Side, window_end: Option<i64>) -> Vec<&'a Message> {
         let query = &self.plan.query;
-        let window_end = window_end.filter(|_| query.interval().is_none());
+        let window_end = if query.interval().is_none() { window_end } else { None };
         let mut rows: Vec<&Message> = Vec::new();
         let mut closed = BTreeSet::new();
         for message in self.messages.iter().filter(|message| message.side == side) {

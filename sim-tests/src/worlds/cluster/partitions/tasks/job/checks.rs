@@ -77,7 +77,10 @@ impl JobPlan {
             let name = key.clone().unwrap_or_default();
             let payload = message.payload.as_ref();
             let row = payload.map(row_text);
-            if let Some(payload) = payload.filter(|_| shows_order && !is_rebuilt) {
+            if let Some(payload) = payload
+                && shows_order
+                && !is_rebuilt
+            {
                 let id = parse(payload)["c0"].as_i64();
                 let input = self.messages.iter().find(|one| is_divided && Some(one.id) == id);
                 let join_key = input.and_then(Message::row).map(|row| (row.k, row.v, &row.s));
@@ -145,7 +148,8 @@ impl JobPlan {
         let rows = earlier.filter(|one| one.lane(self.partitions) == lane).filter_map(Message::row);
         let newest = rows.map(|row| row.ts).filter(|time| *time <= END_TIME).max();
         let time = message.row().map_or(0, |row| row.ts);
-        let lowest = match self.query.window().filter(|_| self.query.interval().is_none()) {
+        let window = if self.query.interval().is_none() { self.query.window() } else { None };
+        let lowest = match window {
             // The version that the message replaces can be the late one.
             _ if self.query.left_changes => i64::MIN,
             Some(Window::Hop { slide, size }) => time + 1 + (size - time - 1).rem_euclid(slide),

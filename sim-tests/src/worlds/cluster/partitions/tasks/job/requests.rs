@@ -101,7 +101,8 @@ pub(super) async fn scan(cluster: &Cluster, task: u32, from: Vec<u8>, count_max:
             Page { rows: values(rows), next, inputs, stale }
         }
         JobReply::Rows { rows, has_more, inputs } => {
-            let next = rows.last().filter(|_| has_more).map(|(key, _)| [&key[..], &[0]].concat());
+            let next =
+                if has_more { rows.last().map(|(key, _)| [&key[..], &[0]].concat()) } else { None };
             Page { rows: values(rows), next, inputs, stale: None }
         }
         other => panic!("a scan is answered with {other:?}"),

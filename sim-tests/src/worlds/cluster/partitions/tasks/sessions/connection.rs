@@ -340,7 +340,9 @@ impl<'a> Connection<'a> {
             }
             self.session.inbox.on_attempted(number, Stage::Finished);
             batch.discards += u64::from(is_undeliverable);
-            if let Some(cursor) = self.cursor.as_mut().filter(|_| !is_queued(&delivery)) {
+            if let Some(cursor) = self.cursor.as_mut()
+                && !is_queued(&delivery)
+            {
                 cursor.finish(packet_id);
                 cursor.discard(DiscardReason::Undeliverable, is_undeliverable.into());
             } else if is_undeliverable {

@@ -295,7 +295,9 @@ impl<'a> Device<'a> {
             run.connections.borrow_mut().on_disconnected(old.index(), &run.cluster.findings());
         }
         let before = old.absence.expiry.latest;
-        if let Some(after) = expiry_secs.map(seconds).filter(|_| !before.is_zero()) {
+        if let Some(after) = expiry_secs.map(seconds)
+            && !before.is_zero()
+        {
             old.absence.expiry =
                 Window::between(after, if has_taken_effect { after } else { before });
         }

@@ -149,8 +149,8 @@ impl Ledger {
                 cluster.violated("WillIsTimely", detail);
             }
             self.stored_wills += 1;
-            let arrival = ("the topic", cluster.now());
-            run.connections.borrow_mut().on_will(connection, arrival, &cluster.findings());
+            let now = cluster.now();
+            run.connections.borrow_mut().on_will(connection, "the topic", now, &cluster.findings());
         } else if entry.stored.is_some() {
             cluster.violated("MqttExactlyOnce", format!("message {number} was stored twice"));
         }

@@ -131,7 +131,8 @@ impl<'a> ConsumerClient<'a> {
         beat.rebalance_timeout = is_join.then(|| self.scene.plan.rebalance_timeout());
         beat.owned = (self.is_shared || self.rng.percent(75)).then(|| self.owned.clone());
         if !self.is_shared {
-            beat.instance = from.instance.filter(|_| is_join || self.rng.percent(70));
+            let sends_instance = from.instance.is_some() && (is_join || self.rng.percent(70));
+            beat.instance = if sends_instance { from.instance } else { None };
             beat.regex = self.rng.percent(change_percent).then(|| self.draw_regex());
             let assignor = self.rng.pick(&[Assignor::Uniform, Assignor::Range]);
             beat.assignor = self.rng.percent(change_percent).then_some(assignor);

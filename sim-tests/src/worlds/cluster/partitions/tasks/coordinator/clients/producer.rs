@@ -62,8 +62,8 @@ impl<'a> ProducerClient<'a> {
 
     pub(crate) async fn run(mut self) {
         while self.scene.next_turn(&mut self.rng).await {
-            let Some(producer) = self.identities.last().copied().filter(|_| !self.needs_init)
-            else {
+            let identity = if self.needs_init { None } else { self.identities.last().copied() };
+            let Some(producer) = identity else {
                 self.init().await;
                 continue;
             };
@@ -123,7 +123,8 @@ impl<'a> ProducerClient<'a> {
     }
 
     async fn init(&mut self) {
-        let current = pick_recent(&self.identities, &mut self.rng).filter(|_| self.rng.percent(50));
+        let recent = pick_recent(&self.identities, &mut self.rng);
+        let current = if recent.is_some() && self.rng.percent(50) { recent } else { None };
         let init = self.draw_init(current);
         self.request(init).await;
     }

@@ -132,8 +132,10 @@ impl<'a> ClassicRules<'a> {
         }
         ensure(group.generation >= self.newest_generation, "the generation has gone back")?;
         self.newest_generation = group.generation;
-        for (id, member) in group.members.iter().filter(|_| group.state == Stable) {
-            self.on_assignment(group.generation, id, &member.assignment.data)?;
+        if group.state == Stable {
+            for (id, member) in &group.members {
+                self.on_assignment(group.generation, id, &member.assignment.data)?;
+            }
         }
         self.joins.check_state(group)
     }
@@ -169,10 +171,12 @@ impl<'a> ClassicRules<'a> {
             "a rebalance outlasts its timeout",
         )?;
         self.held.retain(|(held, _)| held.answered_at > call.at);
-        for (held, phase) in self.held.iter().filter(|_| call.is_punctual) {
-            let is_overdue =
-                *phase != group.phase() || Timer::started(held.at).must_have_fired(HOLD, call);
-            ensure(!is_overdue, "a join or a sync still waits for its reply")?;
+        if call.is_punctual {
+            for (held, phase) in &self.held {
+                let is_overdue =
+                    *phase != group.phase() || Timer::started(held.at).must_have_fired(HOLD, call);
+                ensure(!is_overdue, "a join or a sync still waits for its reply")?;
+            }
         }
         Ok(())
     }
@@ -226,12 +230,14 @@ impl<'a> ClassicRules<'a> {
         }
         ensure(is_over || !gone.is_empty(), "the state has changed without a cause")?;
         ensure(new.state != Stable, "the group has become stable without a sync")?;
-        for (id, member) in new.members.iter().filter(|_| new.state == CompletingRebalance) {
-            let is_excused = is_over && member.instance.is_some();
-            ensure(
-                self.arrived.contains_key(id) || is_excused,
-                "a generation has an absent member",
-            )?;
+        if new.state == CompletingRebalance {
+            for (id, member) in &new.members {
+                let is_excused = is_over && member.instance.is_some();
+                ensure(
+                    self.arrived.contains_key(id) || is_excused,
+                    "a generation has an absent member",
+                )?;
+            }
         }
         self.phase = Timer { earliest, latest: call.at };
         self.arrived.clear();
@@ -342,7 +348,7 @@ impl<'a> ClassicRules<'a> {
         let mut left = call.before.classic.clone();
         let mut errors = Vec::new();
         for (id, instance) in members {
-            let named = left.with_instance(instance.as_ref()).filter(|_| id.is_empty());
+            let named = if id.is_empty() { left.with_instance(instance.as_ref()) } else { None };
             let id = named.map_or(id, |member| &member.id).clone();
             let error = left.identity_error(&id, instance.as_ref());
             if error.is_none() {

@@ -175,7 +175,7 @@ impl ConsumerRules<'_> {
         )))?;
         // A new process consumes nothing. Any other join may be a delayed copy, and proves nothing.
         let is_new = old.epoch <= ConsumerHeartbeat::JOIN;
-        let owned = beat.owned.as_ref().filter(|_| beat.epoch != ConsumerHeartbeat::JOIN);
+        let owned = if beat.epoch == ConsumerHeartbeat::JOIN { None } else { beat.owned.as_ref() };
         let has_released = |partitions: &PartitionSet| {
             is_new || partitions.is_empty() || owned.is_some_and(|it| it.is_disjoint(partitions))
         };

@@ -162,7 +162,9 @@ impl MixedRules {
         };
         for number in numbers {
             let other = self.owners.insert(number, member.clone()).filter(|id| id != member);
-            if let Some(other) = other.filter(|_| !call.after.consumers.is_empty()) {
+            if let Some(other) = other
+                && !call.after.consumers.is_empty()
+            {
                 return Err(format!("{member} gets partition {number}, which {other} still has"));
             }
         }
