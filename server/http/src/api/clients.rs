@@ -115,7 +115,8 @@ pub(super) async fn list_clients(
     query.finish("node, protocol, principal, address, name, sort, after, limit")?;
     let is_paged = selection.order != ClientOrder::Rate;
     let (found, missing_nodes) = service.list_clients(&caller, node.as_deref(), selection).await?;
-    let last = found.clients.last().filter(|_| is_paged && found.total > found.clients.len());
+    let has_more = is_paged && found.total > found.clients.len();
+    let last = if has_more { found.clients.last() } else { None };
     let total = found.total;
     let next = last.map(|client| client.id.clone());
     let clients = found.clients.into_iter().map(Into::into).collect();

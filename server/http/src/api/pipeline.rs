@@ -1,5 +1,8 @@
 //! The steps that every request passes through, before and after authentication.
 //!
+//! From the outside in, they are: tracing, metrics and CORS; authentication; the route's
+//! permission; compression, the audit log and connection quotas; and the handler.
+//!
 //! Each axum layer costs several allocations per request, so the steps share two layers, or one if
 //! no access check lies between them.
 
@@ -12,7 +15,7 @@ use axum::response::{IntoResponse, Response};
 use sprawl_server_service::origins::AllowedOrigins;
 use tokio::time::Instant;
 
-use super::{ApiState, audit, cors, quotas, registry};
+use super::{ApiState, audit, cors, quotas, registry, routes};
 use crate::problem::Problem;
 
 /// The state of the outer layer.
@@ -60,19 +63,33 @@ pub(super) async fn inner(State(state): State<ApiState>, request: Request, next:
     let service = &state.service;
     #[cfg(not(madsim))]
     let coding = super::compress::accepted_coding(request.headers());
-    let pending = audit::record::begin(service, &request);
-    let joining = service
-        .check_joined()
-        .err()
-        .filter(|_| request.extensions().get::<MatchedPath>().is_some());
+    let pending = if service.is_auditing()
+        && let Some(route) = request.extensions().get::<MatchedPath>()
+        && let Some(action) = routes::audit_action(request.method(), route.as_str())
+    {
+        audit::record::begin(service, &request, &action)
+    } else {
+        None
+    };
+    let joining = match service.check_joined() {
+        Err(error) if request.extensions().get::<MatchedPath>().is_some() => Some(error),
+        Ok(()) | Err(_) => None,
+    };
+
     let mut response = match quotas::limit_connections(service, &request) {
         Some(rejection) => rejection,
         None => next.run(request).await,
     };
-    if let Some(error) = joining.filter(|_| response.status() == StatusCode::NOT_FOUND) {
+
+    // A joining node may not know yet what exists, so the client must retry and not trust a 404.
+    if let Some(error) = joining
+        && response.status() == StatusCode::NOT_FOUND
+    {
         response = Problem::from(error).into_response();
     }
-    if let Some(pending) = pending.filter(|_| response.status() != StatusCode::METHOD_NOT_ALLOWED) {
+    if let Some(pending) = pending
+        && response.status() != StatusCode::METHOD_NOT_ALLOWED
+    {
         response = Box::pin(pending.finish(response)).await;
     }
     // Simulated clients never request compression.

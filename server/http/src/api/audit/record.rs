@@ -1,13 +1,12 @@
 //! Records administrative requests in the audit log.
 //!
-//! Every request that can change something is recorded unless it is listed as message traffic, so a
-//! new route is covered by default. Request bodies are never recorded.
+//! The route table names the action of each route. Request bodies are never recorded.
 
 use std::collections::BTreeMap;
 
 use axum::body::{Body, HttpBody as _};
-use axum::extract::{MatchedPath, Request};
-use axum::http::{Method, StatusCode};
+use axum::extract::Request;
+use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::value::RawValue;
 use sprawl_server_service::audit::{AuditEvent, AuditOutcome};
@@ -18,91 +17,6 @@ use crate::api::codec::decode;
 
 /// The largest response from which details are taken.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
-
-/// The `POST` routes that carry message traffic or only read; the login, which the service records;
-/// and SQL, whose handler records the statements that change a job.
-const UNRECORDED: [&str; 19] = [
-    "/publish",
-    "/publish/batch",
-    "/topics/{topic}/messages",
-    "/topics/{topic}/partitions/{partition}/append",
-    "/subscriptions/{id}/ack",
-    "/subscriptions/{id}/nack",
-    "/subscriptions/{id}/release",
-    "/subscriptions/{id}/extend",
-    "/subscriptions/{id}/heartbeat",
-    "/offsets",
-    "/auth/login",
-    "/auth/sso",
-    "/sql",
-    "/mirror-source",
-    "/store/archives/plan-restore",
-    "/registry/schemas/ids/{id}/encode",
-    "/registry/subjects/{subject}",
-    "/registry/compatibility/subjects/{subject}/versions",
-    "/registry/compatibility/subjects/{subject}/versions/{version}",
-];
-
-/// The kind of object of each route that creates, updates or deletes one.
-const OBJECTS: [(&str, &str); 33] = [
-    ("/topics/{topic}", "topic"),
-    ("/subscribe", "subscription"),
-    ("/subscriptions/{id}", "subscription"),
-    ("/consumer-groups", "group"),
-    ("/consumer-groups/{id}", "group"),
-    ("/auth/tokens", "token"),
-    ("/auth/tokens/{id}", "token"),
-    ("/auth/users", "user"),
-    ("/auth/users/{name}", "user"),
-    ("/auth/roles", "role"),
-    ("/auth/roles/{name}", "role"),
-    ("/quotas", "quota"),
-    ("/quotas/{name}", "quota"),
-    ("/ai/thresholds", "thresholds"),
-    ("/cluster/defaults", "defaults"),
-    ("/mqtt/sessions/{client_id}", "mqtt.session"),
-    ("/mqtt/retained", "mqtt.retained"),
-    ("/jobs/{name}", "job"),
-    ("/functions/{name}", "function"),
-    ("/connectors", "connector"),
-    ("/connectors/{name}", "connector"),
-    ("/backups", "backup"),
-    ("/backups/{name}", "backup"),
-    ("/backup-schedules/{name}", "backup.schedule"),
-    ("/mirrors", "mirror"),
-    ("/mirrors/{name}", "mirror"),
-    ("/registry/subjects/{subject}", "subject"),
-    ("/registry/subjects/{subject}/versions", "schema"),
-    ("/registry/subjects/{subject}/versions/{version}", "schema"),
-    ("/registry/config", "registry.config"),
-    ("/registry/config/{subject}", "registry.config"),
-    ("/registry/mode", "registry.mode"),
-    ("/registry/mode/{subject}", "registry.mode"),
-];
-
-/// The actions whose name does not follow from their route.
-const SPECIAL_ACTIONS: [(&str, &str); 20] = [
-    ("/topics/{topic}/messages", "topic.purge"),
-    ("/offsets/{topic}/{group}", "offsets.reset"),
-    ("/clients/{id}", "client.close"),
-    ("/auth/logout", "logout"),
-    ("/auth/tokens/{id}/rotate", "token.rotate"),
-    ("/auth/tokens/{id}/previous-secrets", "token.overlap.end"),
-    ("/jobs/{name}/pause", "job.pause"),
-    ("/jobs/{name}/take-ownership", "job.take_ownership"),
-    ("/jobs/{name}/resume", "job.resume"),
-    ("/connectors/{name}/pause", "connector.pause"),
-    ("/connectors/{name}/take-ownership", "connector.take_ownership"),
-    ("/connectors/{name}/resume", "connector.resume"),
-    ("/mirrors/{name}/pause", "mirror.pause"),
-    ("/mirrors/{name}/take-ownership", "mirror.take_ownership"),
-    ("/mirrors/{name}/resume", "mirror.resume"),
-    ("/mirrors/{name}/promote", "mirror.promote"),
-    ("/mirrors/{name}/failback", "mirror.failback"),
-    ("/mirror-source/seal", "topic.seal"),
-    ("/backups/{name}/verify", "backup.verify"),
-    ("/backups/{name}/restore", "backup.restore"),
-];
 
 /// The actions whose query string, once the handler has accepted it, only selects what is deleted.
 const SELECTED_BY_QUERY: [&str; 2] = ["topic.purge", "mqtt.retained.delete"];
@@ -144,15 +58,18 @@ const RECORDED_FIELDS: [&str; 30] = [
 /// The top-level fields of a response.
 type Fields = BTreeMap<String, Box<RawValue>>;
 
-/// Starts the event of a request. Returns `None` unless the request is administrative.
-pub(crate) fn begin(service: &Service, request: &Request) -> Option<Box<PendingEvent>> {
-    let route: &MatchedPath = request.extensions().get().filter(|_| service.is_auditing())?;
-    let action = action_name(request.method(), route.as_str())?;
+/// Starts the event of an administrative request. Returns `None` if the audit log is off.
+pub(crate) fn begin(
+    service: &Service,
+    request: &Request,
+    action: &str,
+) -> Option<Box<PendingEvent>> {
     let caller = caller(request.extensions());
     let uri = request.uri();
-    let mut pending = begin_action(service, &caller, &action, uri.path())?;
-    let selects = SELECTED_BY_QUERY.contains(&action.as_str());
-    pending.range = uri.query().filter(|_| selects).map(str::to_owned);
+    let mut pending = begin_action(service, &caller, action, uri.path())?;
+    if SELECTED_BY_QUERY.contains(&action) {
+        pending.range = uri.query().map(str::to_owned);
+    }
     Some(pending)
 }
 
@@ -163,14 +80,15 @@ pub(crate) fn begin_action(
     action: &str,
     resource: &str,
 ) -> Option<Box<PendingEvent>> {
-    service.is_auditing().then(|| {
-        let mut event = AuditEvent::new(action, resource, AuditOutcome::Failure);
-        event.detail = Some("the client disconnected; the action may have taken effect".to_owned());
-        event.may_have_effect = true;
-        let service = service.clone();
-        let caller = caller.clone();
-        Box::new(PendingEvent { service, caller, event: Some(event), range: None })
-    })
+    if !service.is_auditing() {
+        return None;
+    }
+    let mut event = AuditEvent::new(action, resource, AuditOutcome::Failure);
+    event.detail = Some("the client disconnected; the action may have taken effect".to_owned());
+    event.may_have_effect = true;
+    let service = service.clone();
+    let caller = caller.clone();
+    Some(Box::new(PendingEvent { service, caller, event: Some(event), range: None }))
 }
 
 /// An event that is recorded when it is dropped, so that a client cannot avoid it by disconnecting.
@@ -189,14 +107,20 @@ impl PendingEvent {
         // The service records denials, and a wrong method asks for no action.
         let skipped =
             [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::METHOD_NOT_ALLOWED];
-        self.event.take_if(|_| skipped.contains(&status));
+        if skipped.contains(&status) {
+            self.event = None;
+        }
         if let Some(event) = &mut self.event {
             let name =
                 ["name", "id"].into_iter().find_map(|field| decode::string(body.get(field)?));
-            if let Some(name) = name.filter(|_| event.action.ends_with(".create")) {
+            if let Some(name) = name
+                && event.action.ends_with(".create")
+            {
                 event.resource = format!("{}/{name}", event.resource);
             }
-            if let Some(range) = self.range.take().filter(|_| status.is_success()) {
+            if let Some(range) = self.range.take()
+                && status.is_success()
+            {
                 event.resource = format!("{}?{range}", event.resource);
             }
             event.may_have_effect = !status.is_client_error();
@@ -212,30 +136,6 @@ impl Drop for PendingEvent {
             self.service.audit(&self.caller, event);
         }
     }
-}
-
-/// Returns the name of an administrative action, such as `topic.delete` or `cluster.rebalance`.
-fn action_name(method: &Method, route: &str) -> Option<String> {
-    if method.is_safe() || *method == Method::POST && UNRECORDED.contains(&route) {
-        return None;
-    }
-    let named = |table: &[(&str, &'static str)]| {
-        table.iter().find(|(known, _)| *known == route).map(|(_, name)| *name)
-    };
-    if let Some(object) = named(&OBJECTS) {
-        let verb = match *method {
-            Method::POST => "create",
-            Method::DELETE => "delete",
-            _ => "update",
-        };
-        return Some(format!("{object}.{verb}"));
-    }
-    let derived = || {
-        let words = route.split('/').filter(|word| !word.is_empty() && !word.starts_with('{'));
-        let name = words.collect::<Vec<_>>().join(".");
-        name.replacen("topics.", "topic.", 1).replacen("subscriptions.", "subscription.", 1)
-    };
-    Some(named(&SPECIAL_ACTIONS).map_or_else(derived, str::to_owned))
 }
 
 /// Returns a response unchanged, with its fields if it is a small JSON object.
@@ -257,24 +157,6 @@ fn outcome(status: StatusCode, mut fields: Fields) -> (AuditOutcome, Option<Stri
         return (AuditOutcome::Failure, Some(format!("{} {title}", status.as_u16())));
     }
     fields.retain(|name, value| RECORDED_FIELDS.contains(&name.as_str()) && value.get() != "null");
-    (AuditOutcome::Success, serde_json::to_string(&fields).ok().filter(|_| !fields.is_empty()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn actions_are_named_after_their_routes() {
-        for (method, route, expected) in [
-            (Method::GET, "/topics/{topic}", None),
-            (Method::POST, "/topics/{topic}/messages", None),
-            (Method::DELETE, "/topics/{topic}/messages", Some("topic.purge")),
-            (Method::PATCH, "/auth/users/{name}", Some("user.update")),
-            (Method::POST, "/topics/{topic}/redrive", Some("topic.redrive")),
-            (Method::POST, "/cluster/nodes/{id}/decommission", Some("cluster.nodes.decommission")),
-        ] {
-            assert_eq!(action_name(&method, route).as_deref(), expected, "{method} {route}");
-        }
-    }
+    let detail = if fields.is_empty() { None } else { serde_json::to_string(&fields).ok() };
+    (AuditOutcome::Success, detail)
 }

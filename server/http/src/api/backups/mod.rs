@@ -2,22 +2,20 @@
 
 mod documents;
 
-use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{get, post, put};
 use serde::de::DeserializeOwned;
 use sprawl_core::cluster::backups::{Operation, RestorePlan};
 use sprawl_server_backups::{BackupAddress, Backups, NewBackup, NewSchedule};
 use sprawl_server_service::archive::restore::parse_until;
 use sprawl_server_service::{Caller, Service};
-use utoipa::{IntoParams, Modify, OpenApi, openapi};
+use utoipa::IntoParams;
 
 use crate::api::codec::query::{NoQuery, PathParam, Query};
 use crate::api::codec::schema::nullable_duration;
 use crate::api::codec::{body, decode, schema};
-use crate::api::{ApiState, json};
+use crate::api::json;
 use crate::problem::{Problem, ProblemDocument};
 use documents::{
     Backup, BackupEntry, BackupList, BackupOperation, BackupOperationList, BackupRequest,
@@ -28,47 +26,10 @@ use documents::{
 /// The number of its backups that a schedule keeps by default.
 const KEEP_DEFAULT: u32 = 7;
 
-pub(super) fn routes() -> Router<ApiState> {
-    Router::new()
-        .route("/backup", post(back_up))
-        .route("/backups", get(list_backups).post(start_backup))
-        .route("/backups/{name}", get(get_backup).delete(delete_backup))
-        .route("/backups/{name}/verify", post(verify_backup))
-        .route("/backups/{name}/restore", post(restore_backup))
-        .route("/backup-operations", get(list_backup_operations))
-        .route("/backup-schedules", get(list_backup_schedules))
-        .route("/backup-schedules/{name}", put(put_backup_schedule).delete(delete_backup_schedule))
-        .route("/store/archives/plan-restore", post(plan_restore))
-}
-
-/// Adds the endpoints to the OpenAPI document.
-#[derive(OpenApi)]
-#[openapi(paths(
-    back_up,
-    list_backups,
-    start_backup,
-    get_backup,
-    delete_backup,
-    verify_backup,
-    restore_backup,
-    list_backup_operations,
-    list_backup_schedules,
-    put_backup_schedule,
-    delete_backup_schedule,
-    plan_restore
-))]
-pub(super) struct BackupOperations;
-
-impl Modify for BackupOperations {
-    fn modify(&self, document: &mut openapi::OpenApi) {
-        document.merge(Self::openapi());
-    }
-}
-
 /// The query parameters that say where a backup is.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Place {
+struct LocationParams {
     /// `s3://BUCKET/PREFIX`, or the absolute path of a folder. Defaults to the object store. Needs
     /// a cluster administrator.
     location: Option<String>,
@@ -78,7 +39,8 @@ struct Place {
 }
 
 fn address(name: PathParam, mut query: Query) -> Result<BackupAddress, Problem> {
-    let place = Place { location: query.take("location"), cluster_id: query.take("cluster_id") };
+    let place =
+        LocationParams { location: query.take("location"), cluster_id: query.take("cluster_id") };
     query.finish("location, cluster_id")?;
     let cluster = place.cluster_id.map(|id| PathParam(id).parse()).transpose()?;
     Ok(BackupAddress { name: name.parse()?, location: place.location, cluster })
@@ -114,7 +76,7 @@ fn started(operation: Operation) -> Response {
         (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
-async fn back_up(
+pub(super) async fn back_up(
     State(backups): State<Backups>,
     caller: Caller,
     _: NoQuery,
@@ -134,7 +96,7 @@ async fn back_up(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn list_backups(
+pub(super) async fn list_backups(
     State(service): State<Service>,
     State(backups): State<Backups>,
     caller: Caller,
@@ -165,7 +127,7 @@ async fn list_backups(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn start_backup(
+pub(super) async fn start_backup(
     State(service): State<Service>,
     State(backups): State<Backups>,
     caller: Caller,
@@ -181,7 +143,7 @@ async fn start_backup(
 /// Returns the contents of a backup.
 #[utoipa::path(
     get, path = "/backups/{name}", tag = "store",
-    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), Place),
+    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), LocationParams),
     responses(
         (status = 200, description = "The backup", body = Backup),
         (status = 404, description = "The backup does not exist",
@@ -190,7 +152,7 @@ async fn start_backup(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn get_backup(
+pub(super) async fn get_backup(
     State(backups): State<Backups>,
     caller: Caller,
     name: PathParam,
@@ -203,7 +165,7 @@ async fn get_backup(
 /// Starts to delete a backup, and the objects that no other one uses.
 #[utoipa::path(
     delete, path = "/backups/{name}", tag = "store",
-    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), Place),
+    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), LocationParams),
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
         (status = 404, description = "The backup does not exist",
@@ -213,7 +175,7 @@ async fn get_backup(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn delete_backup(
+pub(super) async fn delete_backup(
     State(backups): State<Backups>,
     caller: Caller,
     name: PathParam,
@@ -225,7 +187,7 @@ async fn delete_backup(
 /// Starts to read and check every object of a backup.
 #[utoipa::path(
     post, path = "/backups/{name}/verify", tag = "store",
-    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), Place),
+    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), LocationParams),
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
         (status = 404, description = "The backup does not exist",
@@ -235,7 +197,7 @@ async fn delete_backup(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn verify_backup(
+pub(super) async fn verify_backup(
     State(backups): State<Backups>,
     caller: Caller,
     name: PathParam,
@@ -250,7 +212,7 @@ async fn verify_backup(
 /// Repeating the request completes a restore that has failed.
 #[utoipa::path(
     post, path = "/backups/{name}/restore", tag = "store",
-    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), Place),
+    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), LocationParams),
     request_body = RestoreRequest,
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
@@ -261,7 +223,7 @@ async fn verify_backup(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn restore_backup(
+pub(super) async fn restore_backup(
     State(service): State<Service>,
     State(backups): State<Backups>,
     caller: Caller,
@@ -291,7 +253,7 @@ async fn restore_backup(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn plan_restore(
+pub(super) async fn plan_restore(
     State(service): State<Service>,
     State(backups): State<Backups>,
     caller: Caller,
@@ -312,7 +274,7 @@ async fn plan_restore(
     get, path = "/backup-operations", tag = "store",
     responses((status = 200, description = "The operations", body = BackupOperationList))
 )]
-async fn list_backup_operations(
+pub(super) async fn list_backup_operations(
     State(backups): State<Backups>,
     caller: Caller,
     _: NoQuery,
@@ -327,7 +289,7 @@ async fn list_backup_operations(
     get, path = "/backup-schedules", tag = "store",
     responses((status = 200, description = "The schedules", body = BackupScheduleList))
 )]
-async fn list_backup_schedules(
+pub(super) async fn list_backup_schedules(
     State(backups): State<Backups>,
     caller: Caller,
     _: NoQuery,
@@ -349,7 +311,7 @@ async fn list_backup_schedules(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn put_backup_schedule(
+pub(super) async fn put_backup_schedule(
     State(service): State<Service>,
     State(backups): State<Backups>,
     caller: Caller,
@@ -375,7 +337,7 @@ async fn put_backup_schedule(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn delete_backup_schedule(
+pub(super) async fn delete_backup_schedule(
     State(backups): State<Backups>,
     caller: Caller,
     name: PathParam,

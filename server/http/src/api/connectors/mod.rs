@@ -2,52 +2,17 @@
 
 mod documents;
 
-use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use axum::routing::{get, post};
 use sprawl_server_jobs::Connectors;
 use sprawl_server_service::{Caller, Service};
-use utoipa::{Modify, OpenApi, openapi};
 
 use crate::api::codec::query::{NoQuery, PathParam, Query};
 use crate::api::codec::{body, decode};
-use crate::api::{ApiState, json};
+use crate::api::json;
 use crate::problem::{Problem, ProblemDocument};
 use documents::{Connector, ConnectorDefinition, ConnectorEdit, ConnectorList};
-
-pub(super) fn routes() -> Router<ApiState> {
-    Router::new()
-        .route("/connectors", get(list_connectors).post(create_connector))
-        .route(
-            "/connectors/{name}",
-            get(get_connector).patch(edit_connector).delete(delete_connector),
-        )
-        .route("/connectors/{name}/pause", post(pause_connector))
-        .route("/connectors/{name}/take-ownership", post(take_connector))
-        .route("/connectors/{name}/resume", post(resume_connector))
-}
-
-/// Adds the endpoints to the OpenAPI document.
-#[derive(OpenApi)]
-#[openapi(paths(
-    list_connectors,
-    create_connector,
-    get_connector,
-    edit_connector,
-    delete_connector,
-    pause_connector,
-    take_connector,
-    resume_connector
-))]
-pub(super) struct ConnectorOperations;
-
-impl Modify for ConnectorOperations {
-    fn modify(&self, document: &mut openapi::OpenApi) {
-        document.merge(Self::openapi());
-    }
-}
 
 /// Lists the connectors.
 #[utoipa::path(
@@ -56,7 +21,7 @@ impl Modify for ConnectorOperations {
         (status = 200, description = "The connectors", body = ConnectorList),
     )
 )]
-async fn list_connectors(
+pub(super) async fn list_connectors(
     State(connectors): State<Connectors>,
     caller: Caller,
     _: NoQuery,
@@ -80,7 +45,7 @@ async fn list_connectors(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn create_connector(
+pub(super) async fn create_connector(
     State(service): State<Service>,
     State(connectors): State<Connectors>,
     caller: Caller,
@@ -102,7 +67,7 @@ async fn create_connector(
         (status = 404, description = "The connector does not exist", body = ProblemDocument),
     )
 )]
-async fn get_connector(
+pub(super) async fn get_connector(
     State(connectors): State<Connectors>,
     caller: Caller,
     PathParam(name): PathParam,
@@ -124,7 +89,7 @@ async fn get_connector(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn edit_connector(
+pub(super) async fn edit_connector(
     State(service): State<Service>,
     State(connectors): State<Connectors>,
     caller: Caller,
@@ -155,7 +120,7 @@ async fn edit_connector(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn delete_connector(
+pub(super) async fn delete_connector(
     State(connectors): State<Connectors>,
     caller: Caller,
     PathParam(name): PathParam,
@@ -178,7 +143,7 @@ async fn delete_connector(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn take_connector(
+pub(super) async fn take_connector(
     State(connectors): State<Connectors>,
     caller: Caller,
     PathParam(name): PathParam,
@@ -197,7 +162,7 @@ async fn take_connector(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn pause_connector(
+pub(super) async fn pause_connector(
     State(connectors): State<Connectors>,
     caller: Caller,
     PathParam(name): PathParam,
@@ -219,7 +184,7 @@ async fn pause_connector(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn resume_connector(
+pub(super) async fn resume_connector(
     State(connectors): State<Connectors>,
     caller: Caller,
     PathParam(name): PathParam,

@@ -1,5 +1,12 @@
 //! Publishes one message: POST /publish takes JSON, and POST /topics/{topic}/messages takes the raw
 //! payload.
+//!
+//! A handler reads the whole body, waits for admission, decodes the message and hands it to the
+//! service. [`sprawl_server_service::messages::publish`] describes the way from there to the shard.
+//!
+//! Its response says in `stored` what became of the message: `yes`, `no` or `unknown`. With
+//! `unknown` it also has the message's id, even a generated one, so that the client can publish
+//! again with that id and let the partition recognize a duplicate.
 
 use std::time::Duration;
 
@@ -110,13 +117,21 @@ pub(crate) async fn publish_json_after(
     turn: impl Future<Output = ()>,
 ) -> Result<Published, Problem> {
     let body = &buffered.bytes;
-    let permit = service.admit(caller, body.len()).await;
-    let mut prepared = permit
-        .map_err(Problem::from)
-        .and_then(|permit| Ok((permit, submission::parse(service, caller, body, body)?)));
+
+    // Admission comes first, because parsing is part of the work that it limits.
+    let mut prepared = match service.admit(caller, body.len()).await {
+        Ok(permit) => {
+            submission::parse(service, caller, body, body).map(|message| (permit, message))
+        }
+        Err(error) => Err(Problem::from(error)),
+    };
+
+    // A schema check may wait. Left to `publish`, it would let a later message overtake this one.
     if let Ok((_, message)) = &mut prepared {
         service.check_schemas(std::slice::from_mut(message)).await;
     }
+
+    // A rejected message also waits, so that it does not finish before its turn.
     turn.await;
     let reject =
         |problem: Problem| problem.of_publish(submission::rejected_id(body, service), Stored::No);
@@ -191,9 +206,12 @@ pub(crate) async fn publish_raw(
     let reject = |problem: Problem| problem.of_publish(client_id.clone(), Stored::No);
     let topic = topic.map_err(reject)?;
     query.and_then(|query| query.finish("")).map_err(reject)?;
+
+    // The body is read before admission, so that a slow sender holds no part of the window.
     let buffered = body::read(&service, request).await.map_err(reject)?;
     let permit = service.admit(&caller, buffered.bytes.len()).await;
     let permit = permit.map_err(Problem::from).map_err(reject)?;
+
     let message = parse_headers(&headers).map_err(reject)?;
     let deliver_at = header_value(&headers, "sprawl-deliver-at").map_err(reject)?;
     let message = message.scheduled(deliver_at.as_deref(), &service);
@@ -203,7 +221,9 @@ pub(crate) async fn publish_raw(
     let payload = buffered.bytes.clone();
     let message = service.prepare(&caller, NewMessage { topic, id, payload, ..message });
     let message = message.map_err(Problem::from).map_err(reject)?;
-    Ok(json(StatusCode::OK, &outcome(service.publish(&caller, &permit, message).await)?))
+
+    let published = outcome(service.publish(&caller, &permit, message).await)?;
+    Ok(json(StatusCode::OK, &published))
 }
 
 /// Returns the value of a header that may appear at most once.

@@ -2,62 +2,22 @@
 
 mod documents;
 
-use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{get, post};
 use serde::Serialize;
 use sprawl_server_mirrors::{Failback, Mirrors, PromotionOptions, SealRequest, SourceRequest};
 use sprawl_server_service::{Caller, Service, ServiceError};
-use utoipa::{Modify, OpenApi, openapi};
 
 use crate::api::codec::query::{NoQuery, PathParam, Query};
 use crate::api::codec::{body, decode};
-use crate::api::{ApiState, json};
+use crate::api::json;
 use crate::problem::{Problem, ProblemDocument};
 use documents::{
     DivergedRange, FailbackOptions, FailbackReport, Mirror, MirrorChange, MirrorDefinition,
     MirrorList, PromoteOptions, PromotionReport,
 };
-
-pub(super) fn routes() -> Router<ApiState> {
-    Router::new()
-        .route("/mirrors", get(list_mirrors).post(create_mirror))
-        .route("/mirrors/{name}", get(get_mirror).patch(update_mirror).delete(delete_mirror))
-        .route("/mirrors/{name}/pause", post(pause_mirror))
-        .route("/mirrors/{name}/take-ownership", post(take_mirror))
-        .route("/mirrors/{name}/resume", post(resume_mirror))
-        .route("/mirrors/{name}/promote", post(promote_mirror))
-        .route("/mirrors/{name}/failback", post(fail_back))
-        .route("/mirror-source", post(answer_mirror))
-        .route("/mirror-source/seal", post(seal_topics))
-}
-
-/// Adds the endpoints to the OpenAPI document.
-#[derive(OpenApi)]
-#[openapi(paths(
-    list_mirrors,
-    create_mirror,
-    get_mirror,
-    update_mirror,
-    delete_mirror,
-    pause_mirror,
-    take_mirror,
-    resume_mirror,
-    promote_mirror,
-    fail_back,
-    answer_mirror,
-    seal_topics
-))]
-pub(super) struct MirrorOperations;
-
-impl Modify for MirrorOperations {
-    fn modify(&self, document: &mut openapi::OpenApi) {
-        document.merge(Self::openapi());
-    }
-}
 
 /// Lists the mirrors.
 #[utoipa::path(
@@ -66,7 +26,7 @@ impl Modify for MirrorOperations {
         (status = 200, description = "The mirrors", body = MirrorList),
     )
 )]
-async fn list_mirrors(
+pub(super) async fn list_mirrors(
     State(mirrors): State<Mirrors>,
     caller: Caller,
     _: NoQuery,
@@ -89,7 +49,7 @@ async fn list_mirrors(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn create_mirror(
+pub(super) async fn create_mirror(
     State(service): State<Service>,
     State(mirrors): State<Mirrors>,
     caller: Caller,
@@ -109,7 +69,7 @@ async fn create_mirror(
         (status = 404, description = "The mirror does not exist", body = ProblemDocument),
     )
 )]
-async fn get_mirror(
+pub(super) async fn get_mirror(
     State(mirrors): State<Mirrors>,
     caller: Caller,
     PathParam(name): PathParam,
@@ -131,7 +91,7 @@ async fn get_mirror(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn update_mirror(
+pub(super) async fn update_mirror(
     State(service): State<Service>,
     State(mirrors): State<Mirrors>,
     caller: Caller,
@@ -161,7 +121,7 @@ async fn update_mirror(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn delete_mirror(
+pub(super) async fn delete_mirror(
     State(mirrors): State<Mirrors>,
     caller: Caller,
     PathParam(name): PathParam,
@@ -184,7 +144,7 @@ async fn delete_mirror(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn take_mirror(
+pub(super) async fn take_mirror(
     State(mirrors): State<Mirrors>,
     caller: Caller,
     PathParam(name): PathParam,
@@ -205,7 +165,7 @@ async fn take_mirror(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn pause_mirror(
+pub(super) async fn pause_mirror(
     State(mirrors): State<Mirrors>,
     caller: Caller,
     PathParam(name): PathParam,
@@ -227,7 +187,7 @@ async fn pause_mirror(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn resume_mirror(
+pub(super) async fn resume_mirror(
     State(mirrors): State<Mirrors>,
     caller: Caller,
     PathParam(name): PathParam,
@@ -253,7 +213,7 @@ async fn resume_mirror(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn promote_mirror(
+pub(super) async fn promote_mirror(
     State(service): State<Service>,
     State(mirrors): State<Mirrors>,
     caller: Caller,
@@ -272,10 +232,10 @@ async fn promote_mirror(
     }
     if dry_run {
         let differences = mirrors.compare_mirror(&caller, &name).await?.summary();
-        return match differences.filter(|_| !allow_differences) {
-            Some(differences) => Err(ServiceError::Conflict(differences).into()),
-            None => Ok(StatusCode::NO_CONTENT.into_response()),
-        };
+        if !allow_differences && let Some(differences) = differences {
+            return Err(ServiceError::Conflict(differences).into());
+        }
+        return Ok(StatusCode::NO_CONTENT.into_response());
     }
     let mut options = PromotionOptions::default();
     options.is_forced = force;
@@ -301,7 +261,7 @@ async fn promote_mirror(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn fail_back(
+pub(super) async fn fail_back(
     State(service): State<Service>,
     State(mirrors): State<Mirrors>,
     caller: Caller,
@@ -353,7 +313,7 @@ fn refuse_failback(count: u64, diverged: Vec<DivergedRange>) -> Response {
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn answer_mirror(
+pub(super) async fn answer_mirror(
     State(service): State<Service>,
     State(mirrors): State<Mirrors>,
     caller: Caller,
@@ -380,7 +340,7 @@ async fn answer_mirror(
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
-async fn seal_topics(
+pub(super) async fn seal_topics(
     State(service): State<Service>,
     State(mirrors): State<Mirrors>,
     caller: Caller,

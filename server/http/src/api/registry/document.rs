@@ -5,64 +5,30 @@ use utoipa::openapi::schema::{ObjectBuilder, SchemaType};
 use utoipa::openapi::{self, Content, Ref, RefOr, ResponseBuilder};
 use utoipa::{Modify, OpenApi};
 
+use super::PREFIX;
 use super::response::{MEDIA_TYPE, RegistryErrorDocument};
-use super::{compatibility, encode, ids, search, settings, subjects, versions};
 use crate::problem;
 
 const JSON: &str = "application/json";
 
 #[derive(OpenApi)]
-#[openapi(
-    paths(
-        search::get_registry,
-        search::list_schemas,
-        search::get_schema_by_guid,
-        search::get_version_by_metadata,
-        ids::list_schema_types,
-        ids::get_schema,
-        ids::get_schema_text,
-        ids::list_schema_subjects,
-        ids::list_schema_versions,
-        encode::encode_payload,
-        subjects::list_subjects,
-        subjects::look_up_schema,
-        subjects::delete_subject,
-        versions::list_subject_versions,
-        versions::register_schema,
-        versions::get_subject_version,
-        versions::get_subject_version_text,
-        versions::list_referring_schemas,
-        versions::delete_subject_version,
-        compatibility::check_subject,
-        compatibility::check_subject_version,
-        settings::get_registry_config,
-        settings::put_registry_config,
-        settings::delete_registry_config,
-        settings::get_subject_config,
-        settings::put_subject_config,
-        settings::delete_subject_config,
-        settings::get_registry_mode,
-        settings::put_registry_mode,
-        settings::get_subject_mode,
-        settings::put_subject_mode,
-        settings::delete_subject_mode,
-    ),
-    components(schemas(RegistryErrorDocument))
-)]
+#[openapi(components(schemas(RegistryErrorDocument)))]
 struct Registry;
 
-/// Adds the registry's operations, with their media types and errors. It must precede the modifiers
-/// that apply to all operations.
-pub(in crate::api) struct RegistryOperations;
+/// Gives the registry's operations their media types and errors. It must precede the modifiers that
+/// apply to all operations.
+pub(in crate::api) struct RegistryRules;
 
-impl Modify for RegistryOperations {
+impl Modify for RegistryRules {
     fn modify(&self, document: &mut openapi::OpenApi) {
-        let mut registry = Registry::openapi();
-        for item in registry.paths.paths.values_mut() {
+        for (path, item) in &mut document.paths.paths {
+            if !path.starts_with(PREFIX) {
+                continue;
+            }
             let operations = [&mut item.get, &mut item.put, &mut item.post, &mut item.delete];
             operations.into_iter().flatten().for_each(complete);
         }
-        document.merge(registry);
+        document.merge(Registry::openapi());
     }
 }
 

@@ -15,7 +15,7 @@ mod slash;
 pub(super) mod subjects;
 pub(super) mod versions;
 
-pub(super) use document::RegistryOperations;
+pub(super) use document::RegistryRules;
 pub(super) use response::add_error_fields;
 pub(super) use slash::accept_trailing_slash;
 

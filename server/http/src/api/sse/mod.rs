@@ -101,8 +101,10 @@ pub(super) async fn stream(
     resume(&state, &caller, &subscription, last).await;
     let session = SessionGuard::open(&state, &caller, &subscription)?;
     let mut consumer = state.service.consume(&caller, source).with_prefetch(prefetch);
-    if let Some(last) = last.filter(|_| consumer.is_member()) {
-        let lost = state.sessions.replace(last, &subscription, &session.id);
+    if let Some((previous, last_event)) = last
+        && consumer.is_member()
+    {
+        let lost = state.sessions.replace(previous, last_event, &subscription, &session.id);
         if !lost.is_empty() {
             state.service.release(&subscription, lost).await;
         }

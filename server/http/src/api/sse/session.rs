@@ -122,7 +122,8 @@ impl Sessions {
     /// of the events that it missed: the later ones, and those of an earlier such reconnect.
     pub(crate) fn replace(
         &self,
-        (id, last): (&str, u64),
+        id: &str,
+        last: u64,
         subscription: &SubscriptionId,
         by: &str,
     ) -> Vec<AckToken> {
@@ -245,12 +246,12 @@ mod tests {
         for offset in 0..3 {
             sessions.record_sent("a", token(offset, 1), now);
         }
-        assert_eq!(sessions.replace(("a", 1), &subscription("other"), "b"), []);
+        assert_eq!(sessions.replace("a", 1, &subscription("other"), "b"), []);
         assert!(!sessions.is_replaced("a"));
-        assert_eq!(sessions.replace(("a", 1), &s, "b"), [token(1, 1), token(2, 1)]);
+        assert_eq!(sessions.replace("a", 1, &s, "b"), [token(1, 1), token(2, 1)]);
         assert!(sessions.is_replaced("a") && !sessions.is_replaced("b"));
         sessions.record_sent("b", token(1, 1), now);
-        assert_eq!(sessions.replace(("a", 1), &s, "c"), [token(1, 1)], "b delivered nothing");
+        assert_eq!(sessions.replace("a", 1, &s, "c"), [token(1, 1)], "b delivered nothing");
         assert_eq!((sessions.is_replaced("b"), sessions.lock().tokens), (true, 1));
     }
 

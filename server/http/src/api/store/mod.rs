@@ -147,8 +147,9 @@ impl Archive {
         let mut archive = Self::default();
         for ArchiveStatus { waiting_bytes, problem, .. } in partitions.map(|one| &one.archive) {
             archive.waiting_bytes += waiting_bytes;
-            let has_space = archive.problems.len() < PROBLEMS_MAX;
-            archive.problems.extend(problem.clone().filter(|_| has_space));
+            if archive.problems.len() < PROBLEMS_MAX {
+                archive.problems.extend(problem.clone());
+            }
         }
         archive
     }

@@ -56,7 +56,10 @@ pub(crate) fn parse_with_raw_fields<'de, T: Deserialize<'de>>(
 
 /// Returns the content of a JSON string, or `None` for other values and for invalid escapes.
 pub fn string(value: &RawValue) -> Option<String> {
-    value.get().starts_with('"').then(|| serde_json::from_str(value.get()).ok()).flatten()
+    if !value.get().starts_with('"') {
+        return None;
+    }
+    serde_json::from_str(value.get()).ok()
 }
 
 /// Returns the content of the string at the start of `json`, and the length of its JSON text.

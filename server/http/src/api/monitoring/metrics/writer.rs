@@ -80,9 +80,10 @@ impl MetricWriter {
     /// Like [`labelled`](Self::labelled), but declares the metric even without samples.
     pub(super) fn declared<S: Sample, const N: usize>(
         &mut self,
-        (name, help): Described,
+        described: Described,
         samples: impl Iterator<Item = ([(&'static str, impl Into<String>); N], S)>,
     ) {
+        let (name, help) = described;
         let series = samples.map(|(labels, sample)| {
             (labels.map(|(name, value)| (name, value.into())).into(), sample.number())
         });

@@ -3,11 +3,6 @@
 //! The middleware knows only the path, so it rejects what it can before the body is read. The
 //! service layer makes the full check.
 
-mod table;
-
-use std::collections::BTreeMap;
-use std::sync::LazyLock;
-
 use axum::Router;
 use axum::extract::{FromRequestParts as _, MatchedPath, RawPathParams, Request, State};
 use axum::http::request::Parts;
@@ -21,14 +16,15 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::Modify;
 use utoipa::openapi::OpenApi;
 
-use super::ApiState;
+use super::permission_of;
+use crate::api::ApiState;
 use crate::console;
 use crate::problem::{Kind, Problem, Stored};
 
 /// The permission that a route needs. It applies to the topic or group in the route's path or, if
 /// the path has none, to those in the body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Permission {
+pub(super) enum Permission {
     /// No credential.
     Public,
     /// No credential for the console's page, and otherwise any valid one.
@@ -67,7 +63,9 @@ impl Modify for DeclaredPermissions {
                 ("DELETE", &mut item.delete),
             ];
             for (method, operation) in operations {
-                if let Some((operation, declared)) = operation.as_mut().zip(find(method, path)) {
+                if let Some(operation) = operation
+                    && let Some(declared) = permission_of(method, path)
+                {
                     let extensions = operation.extensions.get_or_insert_default();
                     extensions.insert("x-permission".to_owned(), declared.name().into());
                 }
@@ -77,7 +75,7 @@ impl Modify for DeclaredPermissions {
 }
 
 /// Enforces the declared permissions on all routes of `router`, if authentication is on.
-pub(super) fn enforce(router: Router<ApiState>, state: &ApiState) -> Router<ApiState> {
+pub(in crate::api) fn enforce(router: Router<ApiState>, state: &ApiState) -> Router<ApiState> {
     if !state.service.checks_permissions() {
         return router;
     }
@@ -92,7 +90,7 @@ async fn check_route(
     next: Next,
 ) -> Result<Response, Problem> {
     let (mut parts, body) = request.into_parts();
-    let Some(permission) = find(parts.method.as_str(), route.as_str()) else {
+    let Some(permission) = permission_of(parts.method.as_str(), route.as_str()) else {
         let detail = format!("{} {} declares no permission", parts.method, route.as_str());
         return Err(Problem::new(Kind::PermissionDenied, detail));
     };
@@ -103,19 +101,6 @@ async fn check_route(
         _ => problem,
     })?;
     Ok(next.run(Request::from_parts(parts, body)).await)
-}
-
-/// Returns the permission of a route. HEAD needs that of GET.
-fn find(method: &str, path: &str) -> Option<Permission> {
-    static BY_PATH: LazyLock<BTreeMap<&str, Vec<(&str, Permission)>>> = LazyLock::new(|| {
-        let mut by_path = BTreeMap::<_, Vec<_>>::new();
-        for &(method, path, permission) in table::ROUTES {
-            by_path.entry(path).or_default().push((method, permission));
-        }
-        by_path
-    });
-    let method = if method == "HEAD" { "GET" } else { method };
-    BY_PATH.get(path)?.iter().find(|(one, _)| *one == method).map(|(_, permission)| *permission)
 }
 
 impl Permission {

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 use utoipa::openapi::path::{Operation, PathItem};
 
 use crate::api::codec::query::Query;
-use crate::api::{json, openapi};
+use crate::api::json;
 use crate::console;
 use crate::problem::Problem;
 
@@ -60,7 +60,7 @@ pub(crate) async fn index(query: Query, headers: HeaderMap) -> Result<Response, 
 }
 
 fn endpoints() -> Response {
-    let document = openapi::document();
+    let document = super::document();
     let endpoints = document.paths.paths.iter().flat_map(|(path, item)| {
         operations(item).map(|(method, operation)| Endpoint {
             method,
@@ -77,7 +77,9 @@ fn endpoints() -> Response {
     json(StatusCode::OK, &index)
 }
 
-fn operations(item: &PathItem) -> impl Iterator<Item = (&'static str, &Operation)> {
+pub(in crate::api::routes) fn operations(
+    item: &PathItem,
+) -> impl Iterator<Item = (&'static str, &Operation)> {
     let all = [
         ("GET", &item.get),
         ("PUT", &item.put),

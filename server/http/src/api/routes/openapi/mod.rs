@@ -13,25 +13,13 @@ use utoipa::openapi::schema::{Schema, SchemaType, Type};
 use utoipa::openapi::{self, Content, ContentBuilder, Ref, RefOr, Required, ResponseBuilder};
 use utoipa::{Modify, OpenApi};
 
-use super::auth::{SecuritySchemes, acls, roles, session, tokens, users};
-use super::backups::BackupOperations;
-use super::cluster::{admin, dht, membership, status};
-use super::codec::query::NoQuery;
-use super::connectors::ConnectorOperations;
-use super::console;
-use super::groups::{self, offsets};
-use super::insight::{self, thresholds};
-use super::messages::{append, batch, dead_letters, fetch, publish};
-use super::mirrors::MirrorOperations;
-use super::monitoring::{health, history, metrics};
 use super::permissions::DeclaredPermissions;
-use super::registry::RegistryOperations;
-use super::store::{archives, tiers};
-use super::streams::{functions, jobs, sql, tables};
-use super::subscriptions::subscribe::RequireTopicsOrGroup;
-use super::subscriptions::{ack, member, subscribe};
-use super::topics::{config, resize};
-use super::{cluster, json, sse, store, subscriptions, topics, ws};
+use super::table::Operations;
+use crate::api::auth::SecuritySchemes;
+use crate::api::codec::query::NoQuery;
+use crate::api::json;
+use crate::api::registry::RegistryRules;
+use crate::api::subscriptions::subscribe::RequireTopicsOrGroup;
 use crate::problem;
 use binary::BinaryBatches;
 
@@ -48,7 +36,7 @@ const OPTIONAL_BODIES: [&str; 7] = [
     "RestoreQuestion",
 ];
 
-/// The OpenAPI definition. It must list the same endpoints as the router.
+/// The OpenAPI definition. Its modifiers run in order, and the first adds the operations.
 #[derive(OpenApi)]
 #[openapi(
     info(
@@ -57,151 +45,18 @@ const OPTIONAL_BODIES: [&str; 7] = [
              subscribe and acknowledge over plain HTTP. Errors are returned as problem documents \
              (RFC 9457).",
     ),
-    paths(
-        index::index,
-        console::console_file,
-        publish::publish,
-        publish::publish_raw,
-        batch::publish_batch,
-        append::append,
-        subscribe::subscribe,
-        subscriptions::list,
-        subscriptions::one,
-        subscriptions::update,
-        subscriptions::delete,
-        subscriptions::pull,
-        sse::stream,
-        ws::socket,
-        ack::acknowledge,
-        ack::give_back,
-        ack::release,
-        ack::extend,
-        member::heartbeat,
-        groups::list_groups,
-        groups::create_group,
-        groups::get_group,
-        groups::put_group,
-        groups::delete_group,
-        offsets::list_offsets,
-        offsets::commit_offset,
-        offsets::get_offsets,
-        offsets::reset_offsets,
-        offsets::seek,
-        topics::list,
-        topics::one,
-        config::put,
-        config::patch,
-        config::delete,
-        config::purge,
-        resize::split_partition,
-        resize::merge_partition,
-        dead_letters::redrive,
-        fetch::fetch,
-        super::messages::search::search_messages,
-        super::clients::list_clients,
-        super::clients::close_client,
-        super::mqtt::list_mqtt_sessions,
-        super::mqtt::get_mqtt_session,
-        super::mqtt::delete_mqtt_session,
-        super::mqtt::list_mqtt_retained,
-        super::mqtt::get_mqtt_retained,
-        super::mqtt::delete_mqtt_retained,
-        sql::run_sql,
-        jobs::list_jobs,
-        jobs::get_job,
-        jobs::drop_job,
-        jobs::pause_job,
-        jobs::take_job,
-        super::owners::list_owners,
-        jobs::resume_job,
-        tables::table_rows,
-        functions::list_functions,
-        functions::get_function,
-        functions::put_function,
-        functions::delete_function,
-        session::whoami,
-        session::login,
-        super::auth::sign_on::list_sign_on,
-        super::auth::sign_on::sign_on,
-        session::logout,
-        tokens::list_tokens,
-        tokens::create_token,
-        tokens::get_token,
-        tokens::update_token,
-        tokens::rotate_token,
-        tokens::end_token_overlap,
-        tokens::revoke_token,
-        users::list_users,
-        users::create_user,
-        users::get_user,
-        users::update_user,
-        users::delete_user,
-        roles::list_roles,
-        roles::create_role,
-        roles::get_role,
-        roles::put_role,
-        roles::delete_role,
-        acls::list_acls,
-        health::health,
-        health::healthz,
-        health::load_balancer_check,
-        history::cluster_metrics,
-        super::monitoring::rates::visible_rates,
-        health::live,
-        health::ready,
-        membership::membership,
-        status::status,
-        super::cluster::config::start_options,
-        super::cluster::defaults::get_defaults,
-        super::cluster::defaults::update_defaults,
-        cluster::status,
-        admin::leave,
-        admin::decommission,
-        admin::rebalance,
-        dht::dht,
-        super::audit::search_audit,
-        store::store,
-        store::compact,
-        store::repair::list_damage,
-        store::repair::scrub,
-        store::repair::salvage,
-        store::encryption::encryption_status,
-        store::encryption::rotate_encryption_keys,
-        tiers::tiers,
-        tiers::pin,
-        archives::archives,
-        archives::adopt,
-        archives::restore,
-        store::access::restore_access,
-        store::catalog::restore_catalog,
-        archives::check,
-        super::quotas::list_quotas,
-        super::quotas::create_quota,
-        super::quotas::get_quota,
-        super::quotas::put_quota,
-        super::quotas::delete_quota,
-        insight::insight_overview,
-        insight::insight_status,
-        insight::predictions,
-        insight::anomalies,
-        super::monitoring::warnings::list_warnings,
-        insight::recommendations,
-        insight::train,
-        thresholds::get_thresholds,
-        thresholds::put_thresholds,
-        thresholds::reload_thresholds,
-        metrics::metrics,
-        openapi,
-    ),
     modifiers(
-        &RegistryOperations,
-        &ConnectorOperations,
-        &MirrorOperations,
-        &BackupOperations,
+        &Operations, &RegistryRules,
         &DeclaredPermissions, &CommonRules, &RequireTopicsOrGroup, &SecuritySchemes, &BinaryBatches
     )
 )]
 struct Api;
+
+impl Modify for Operations {
+    fn modify(&self, document: &mut openapi::OpenApi) {
+        document.merge(Self::openapi());
+    }
+}
 
 /// Applies the rules common to all operations: unique ids, non-null parameters, required bodies, a
 /// 4XX response, and the media type of problem documents.
