@@ -23,15 +23,27 @@ struct PendingEvent<'a> {
     event: Option<AuditEvent>,
 }
 
+/// An administrative action, as the audit log names it.
+pub(crate) struct AuditedAction {
+    name: &'static str,
+    resource: String,
+}
+
+impl AuditedAction {
+    pub(crate) fn new(name: &'static str, resource: String) -> Self {
+        Self { name, resource }
+    }
+}
+
 /// Runs an administrative action, and records its outcome. `describe` returns the detail of a
 /// success.
 pub(crate) async fn audited<T>(
     call: &Call,
-    (action, resource): (&'static str, String),
+    action: AuditedAction,
     work: impl Future<Output = CallResult<T>>,
     describe: impl FnOnce(&T) -> Option<Detail>,
 ) -> CallResult<T> {
-    let mut event = AuditEvent::new(action, resource, AuditOutcome::Failure);
+    let mut event = AuditEvent::new(action.name, action.resource, AuditOutcome::Failure);
     event.detail = Some("the call was interrupted; the action may have taken effect".to_owned());
     event.may_have_effect = true;
     let mut pending = PendingEvent { call, event: Some(event) };

@@ -7,7 +7,7 @@ use sprawl_proto::v1 as pb;
 use sprawl_server_service::groups::members::{JoinRequest, MemberInfo};
 use sprawl_server_service::groups::{GroupInfo, GroupSettings};
 
-use crate::audit::{Detail, audited};
+use crate::audit::{AuditedAction, Detail, audited};
 use crate::call::Call;
 use crate::delivery_settings::{self, describe_position, parse_position};
 use crate::error::CallResult;
@@ -18,7 +18,7 @@ pub(crate) async fn create(
     call: &Call,
     request: pb::CreateGroupRequest,
 ) -> CallResult<pb::CreateGroupResponse> {
-    let action = ("group.create", resource(&request.group));
+    let action = AuditedAction::new("group.create", resource(&request.group));
     let create = async {
         let id = Some(request.group).filter(|id| !id.is_empty());
         Ok(call.service.create_group(&call.caller, id, parse_settings(request.settings)?).await?)
@@ -31,7 +31,7 @@ pub(crate) async fn put(
     call: &Call,
     request: pb::PutGroupRequest,
 ) -> CallResult<pb::PutGroupResponse> {
-    let action = ("group.update", resource(&request.group));
+    let action = AuditedAction::new("group.update", resource(&request.group));
     let change = async {
         let id = fields::name("group", &request.group)?;
         let settings = parse_settings(request.settings)?;
@@ -67,14 +67,15 @@ pub(crate) async fn delete(
         call.service.delete_group(&call.caller, &id).await?;
         Ok(pb::DeleteGroupResponse {})
     };
-    audited(call, ("group.delete", resource(&request.group)), delete, |_| None).await
+    let action = AuditedAction::new("group.delete", resource(&request.group));
+    audited(call, action, delete, |_| None).await
 }
 
 pub(crate) async fn join(
     call: &Call,
     request: pb::JoinGroupRequest,
 ) -> CallResult<pb::JoinGroupResponse> {
-    let action = ("subscription.create", subscriptions::resource(&request.group));
+    let action = AuditedAction::new("subscription.create", subscriptions::resource(&request.group));
     let join = async {
         let join = JoinRequest {
             group: request.group,
@@ -116,7 +117,8 @@ pub(crate) async fn leave(
         call.service.leave_group(&call.caller, &id).await?;
         Ok(pb::LeaveGroupResponse {})
     };
-    let action = ("subscription.delete", subscriptions::resource(&request.member));
+    let action =
+        AuditedAction::new("subscription.delete", subscriptions::resource(&request.member));
     audited(call, action, leave, |_| None).await
 }
 

@@ -84,7 +84,7 @@ fn extended(message: ExtendedMessage) -> pb::Message {
         id: message.id.map(|id| id.to_string()).unwrap_or_default(),
         null_payload: message.payload.is_none(),
         payload: message.payload.unwrap_or_default(),
-        binary_key: message.key.filter(|_| key.is_none()),
+        binary_key: if key.is_none() { message.key } else { None },
         key,
         content_type: message.content_type,
         create_time: message.created.map(timestamp),

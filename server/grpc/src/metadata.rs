@@ -101,7 +101,10 @@ fn parse_timeout(text: &str) -> Option<Duration> {
         "n" => Duration::from_nanos(1),
         _ => return None,
     };
-    let count = digits.parse().ok().filter(|_| digits.len() <= TIMEOUT_DIGITS_MAX)?;
+    if digits.len() > TIMEOUT_DIGITS_MAX {
+        return None;
+    }
+    let count = digits.parse().ok()?;
     unit.checked_mul(count)
 }
 

@@ -5,7 +5,7 @@ use sprawl_proto::v1 as pb;
 use sprawl_server_service::groups::offsets::{CursorFilter, CursorReport, ResetPosition};
 use sprawl_server_service::messages::subscriptions::SubscriptionInfo;
 
-use crate::audit::{Detail, audited};
+use crate::audit::{AuditedAction, Detail, audited};
 use crate::call::Call;
 use crate::delivery_settings::{self, CLEARABLE, describe_position, parse_position};
 use crate::error::{CallError, CallResult};
@@ -16,7 +16,7 @@ pub(crate) async fn create(
     request: pb::CreateSubscriptionRequest,
 ) -> CallResult<pb::CreateSubscriptionResponse> {
     let Call { service, caller, .. } = call;
-    let action = ("subscription.create", resource(&request.subscription));
+    let action = AuditedAction::new("subscription.create", resource(&request.subscription));
     let create = async {
         let id = Some(request.subscription).filter(|id| !id.is_empty());
         let new = service.prepare_subscription(caller, id, &request.topics)?;
@@ -37,7 +37,7 @@ pub(crate) async fn update(
     call: &Call,
     request: pb::UpdateSubscriptionRequest,
 ) -> CallResult<pb::UpdateSubscriptionResponse> {
-    let action = ("subscription.update", resource(&request.subscription));
+    let action = AuditedAction::new("subscription.update", resource(&request.subscription));
     let update = async {
         let id = fields::name("subscription", &request.subscription)?;
         let cleared = Cleared::new(&request.clear, &CLEARABLE)?;
@@ -74,7 +74,7 @@ pub(crate) async fn delete(
         call.service.delete_subscription(&call.caller, &id).await?;
         Ok(pb::DeleteSubscriptionResponse {})
     };
-    let action = ("subscription.delete", resource(&request.subscription));
+    let action = AuditedAction::new("subscription.delete", resource(&request.subscription));
     audited(call, action, delete, |_| None).await
 }
 
@@ -89,7 +89,10 @@ pub(crate) async fn list_offsets(
 }
 
 pub(crate) async fn seek(call: &Call, request: pb::SeekRequest) -> CallResult<pb::SeekResponse> {
-    let action = ("subscription.seek", format!("{}/seek", resource(&request.subscription)));
+    let action = AuditedAction::new(
+        "subscription.seek",
+        format!("{}/seek", resource(&request.subscription)),
+    );
     let seek = async {
         let filter = select(&request.subscription, request.topic.as_deref(), request.partition)?;
         let to = parse_position("to", request.to)?;

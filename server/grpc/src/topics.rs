@@ -7,7 +7,7 @@ use sprawl_server_service::cluster::node_name;
 use sprawl_server_service::topics::topic_settings::{PartitioningSettings, TopicSettings};
 use sprawl_server_service::topics::{ConfigureMode, ConfigureOutcome, PartitionInfo, TopicInfo};
 
-use crate::audit::{Detail, audited};
+use crate::audit::{AuditedAction, Detail, audited};
 use crate::call::Call;
 use crate::error::{CallError, CallResult};
 use crate::fields::{self, Cleared, optional_duration, proto_duration};
@@ -27,8 +27,9 @@ pub(crate) async fn put(
     call: &Call,
     request: pb::PutTopicRequest,
 ) -> CallResult<pb::PutTopicResponse> {
-    let change = (ConfigureMode::Replace, Cleared::NONE);
-    let (settings, warnings) = configure(call, &request.topic, request.settings, change).await?;
+    let (settings, warnings) =
+        configure(call, &request.topic, request.settings, ConfigureMode::Replace, Cleared::NONE)
+            .await?;
     Ok(pb::PutTopicResponse { settings: Some(settings), warnings })
 }
 
@@ -36,8 +37,9 @@ pub(crate) async fn update(
     call: &Call,
     request: pb::UpdateTopicRequest,
 ) -> CallResult<pb::UpdateTopicResponse> {
-    let change = (ConfigureMode::Update, Cleared::new(&request.clear, &CLEARABLE)?);
-    let (settings, warnings) = configure(call, &request.topic, request.settings, change).await?;
+    let cleared = Cleared::new(&request.clear, &CLEARABLE)?;
+    let (settings, warnings) =
+        configure(call, &request.topic, request.settings, ConfigureMode::Update, cleared).await?;
     Ok(pb::UpdateTopicResponse { settings: Some(settings), warnings })
 }
 
@@ -67,7 +69,7 @@ pub(crate) async fn purge(
         let before = request.before.map(|before| fields::offset("before", before)).transpose()?;
         Ok(call.service.purge_topic(&call.caller, &name, request.partition, before).await?)
     };
-    let action = ("topic.purge", format!("/topics/{}/messages", request.topic));
+    let action = AuditedAction::new("topic.purge", format!("/topics/{}/messages", request.topic));
     let range = Some(Detail::Purge { partition: request.partition, before: request.before });
     let purged = audited(call, action, purge, |_| range).await?;
     let start_offsets = purged.iter().map(|one| (one.partition, one.start.0)).collect();
@@ -83,7 +85,7 @@ pub(crate) async fn delete(
         call.service.delete_topic(&call.caller, &name).await?;
         Ok(pb::DeleteTopicResponse {})
     };
-    let action = ("topic.delete", format!("/topics/{}", request.topic));
+    let action = AuditedAction::new("topic.delete", format!("/topics/{}", request.topic));
     audited(call, action, delete, |_| None).await
 }
 
@@ -92,7 +94,8 @@ async fn configure(
     call: &Call,
     topic: &str,
     given: Option<pb::TopicSettings>,
-    (mode, cleared): (ConfigureMode, Cleared<'_>),
+    mode: ConfigureMode,
+    cleared: Cleared<'_>,
 ) -> CallResult<(pb::TopicSettings, Vec<String>)> {
     let Call { service, caller, .. } = call;
     let change = async {
@@ -100,7 +103,7 @@ async fn configure(
         let (settings, partitioning) = parse_settings(given.unwrap_or_default(), &cleared)?;
         Ok(service.configure_topic(caller, target, settings, partitioning, None).await?)
     };
-    let action = ("topic.update", format!("/topics/{topic}"));
+    let action = AuditedAction::new("topic.update", format!("/topics/{topic}"));
     let detail =
         |outcome: &ConfigureOutcome| Some(Detail::Topic { config: outcome.topic.config.clone() });
     let ConfigureOutcome { view, topic, warnings } = audited(call, action, change, detail).await?;

@@ -189,7 +189,7 @@ impl ActorStatus {
 
     /// Returns the suspension, unless a user has paused the actor anyway.
     pub fn obstacle(&self) -> Option<&Suspension> {
-        self.suspension.as_ref().filter(|_| !self.is_paused)
+        if self.is_paused { None } else { self.suspension.as_ref() }
     }
 }
 

@@ -41,7 +41,8 @@ fn publish(at: &str, key: &str, payload: &[u8]) {
 #[test]
 fn keys_are_created_rotated_and_removed_but_never_printed() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let (folder, path) = (folder.path(), folder.path().join("keys"));
+    let folder = folder.path();
+    let path = folder.join("keys");
     let step = |arguments: &str, expected: &[&str]| {
         let output = keyring(folder, arguments);
         assert!(output.status.success(), "{arguments}: {}", stderr_of(&output));

@@ -53,7 +53,8 @@ fn drop_publish(offset: u64) -> Fault {
 fn skip_deduplication() -> Fault {
     let seen = Mutex::new(BTreeSet::new());
     Box::new(move |request, node| {
-        let (mut request, id) = (request.clone(), request.json()["id"].clone());
+        let mut request = request.clone();
+        let id = request.json()["id"].clone();
         let new = seen.lock().expect("the lock is not poisoned").insert(id.to_string());
         if request.publishes(10) && !new {
             let mut body = request.json();

@@ -218,10 +218,8 @@ pub(crate) fn archived_topic<'a>(
 ) -> Result<&'a Topic, ServiceError> {
     let not_found =
         || ServiceError::NotFound(format!("the archived cluster has no topic '{name}'"));
-    backup
-        .topics
-        .get(name)
-        .filter(|_| !name.is_internal())
-        .map(|topic| &**topic)
-        .ok_or_else(not_found)
+    if name.is_internal() {
+        return Err(not_found());
+    }
+    backup.topics.get(name).map(|topic| &**topic).ok_or_else(not_found)
 }

@@ -138,7 +138,10 @@ impl Service {
     /// Reports a destination that cannot be written.
     pub(crate) fn check_audit(&self) -> Option<HealthFinding> {
         let counters = self.audit_counters()?;
-        (counters.failing.load(Ordering::Relaxed) > 0).then(|| HealthFinding {
+        if counters.failing.load(Ordering::Relaxed) == 0 {
+            return None;
+        }
+        Some(HealthFinding {
             code: HealthCode::AuditLogUnwritable,
             subject: "audit",
             severity: Severity::Warning,

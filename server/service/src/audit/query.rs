@@ -89,7 +89,11 @@ impl Service {
                 let offset = entry.header().offset.0;
                 let payload = entry.message()?.and_then(|message| message.payload);
                 let record = payload.and_then(|payload| decode(&payload));
-                events.extend(record.filter(|_| offset < offsets.end).map(|it| (offset, it)));
+                if offset < offsets.end
+                    && let Some(record) = record
+                {
+                    events.push((offset, record));
+                }
             }
             if page.next.0 <= offsets.start {
                 break;

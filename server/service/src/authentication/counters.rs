@@ -71,7 +71,10 @@ impl Service {
     /// Returns the numbers of users, and of unexpired API tokens and sessions; `None` if
     /// authentication is off.
     pub fn credential_counts(&self) -> Option<[(&'static str, u64); 3]> {
-        let view = self.requires_authentication().then(|| self.view())?;
+        if !self.requires_authentication() {
+            return None;
+        }
+        let view = self.view();
         let policy = view.access();
         let now = self.now();
         let count = |kind| {

@@ -134,7 +134,8 @@ impl Service {
         state.user_guesses.check(&account, Instant::now()).map_err(throttled)?;
         let name = SecretHash::of(&state.keyed(user));
         let keyed = state.keyed(&password.0);
-        let cached = self.cached_password(&name).filter(|_| freshness == Freshness::Cached);
+        let cached = self.cached_password(&name);
+        let cached = if freshness == Freshness::Cached { cached } else { None };
         if let Some(verified) = cached.as_ref().filter(|cached| cached.password.verify(&keyed)) {
             return Ok(verified.identity.clone());
         }

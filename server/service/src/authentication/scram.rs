@@ -113,7 +113,8 @@ impl Service {
 
     /// Returns the time until the caller's credential expires, if it does.
     pub fn credential_lifetime(&self, caller: &Caller) -> Option<Duration> {
-        let expires = self.permissions(caller).ok()??.expires()?;
+        let Ok(Some(permissions)) = self.permissions(caller) else { return None };
+        let expires = permissions.expires()?;
         Some(Duration::from_millis(expires.0.saturating_sub(self.now().0)))
     }
 }

@@ -144,12 +144,14 @@ impl Service {
     pub(crate) fn authorize_if(
         &self,
         caller: &Caller,
-        (action, resource, remedy): (Action, String, &'static str),
+        action: Action,
+        resource: String,
+        remedy: &'static str,
         is_allowed: impl FnOnce(&View, &Permissions) -> bool,
     ) -> Result<(), ServiceError> {
         let denial = Denial { action: action.name(), resource, reason: Some(remedy) };
         self.enforce(caller, |rules| {
-            is_allowed(rules.view, rules.permissions).then_some(()).ok_or(denial)
+            if is_allowed(rules.view, rules.permissions) { Ok(()) } else { Err(denial) }
         })
     }
 

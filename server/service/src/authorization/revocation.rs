@@ -23,9 +23,9 @@ const TRACKED_LEASES_MAX: usize = 1_000;
 /// The continued authorization of one stream. Once access is lost, it stays lost, and the stream's
 /// leases are released. Clones share their state.
 #[derive(Clone)]
-pub struct AccessWatch(Arc<Watched>);
+pub struct AccessWatch(Arc<WatchedConsumer>);
 
-struct Watched {
+struct WatchedConsumer {
     service: Service,
     caller: Caller,
     subscription: SubscriptionId,
@@ -52,7 +52,7 @@ impl Service {
         }
         let next_check = Instant::now() + RECHECK_INTERVAL;
         let state = Mutex::new(WatchState { next_check, leases: VecDeque::new(), loss: None });
-        Some(AccessWatch(Arc::new(Watched {
+        Some(AccessWatch(Arc::new(WatchedConsumer {
             service: self.clone(),
             caller: caller.clone(),
             subscription: subscription.clone(),
@@ -146,7 +146,7 @@ impl AccessWatch {
     }
 
     fn check(&self, state: &mut WatchState, messages: &[Delivered]) {
-        let Watched { service, caller, subscription, .. } = &*self.0;
+        let WatchedConsumer { service, caller, subscription, .. } = &*self.0;
         state.next_check = Instant::now() + RECHECK_INTERVAL;
         if let Err(error) = service.authorize_deliveries(caller, subscription, messages) {
             state.loss = Some(error);

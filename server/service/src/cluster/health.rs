@@ -288,12 +288,15 @@ impl Service {
 
     fn check_seeds(&self) -> Option<HealthFinding> {
         let seeds: Vec<_> = self.0.node.foreign_seeds().iter().map(ToString::to_string).collect();
+        if seeds.is_empty() {
+            return None;
+        }
         let detail = format!(
             "these seeds belong to another cluster: {}; correct --seeds or --cluster-key, or if \
              this node is in the wrong cluster, start it with an empty data directory",
             seeds.join(", ")
         );
-        (!seeds.is_empty()).then(|| warning(HealthCode::ForeignSeeds, "seeds", detail))
+        Some(warning(HealthCode::ForeignSeeds, "seeds", detail))
     }
 
     fn check_certificates(&self) -> impl Iterator<Item = HealthFinding> {

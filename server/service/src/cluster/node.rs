@@ -40,6 +40,8 @@ impl Service {
     }
 
     /// Sends a request that may block for `wait` to the data plane.
+    ///
+    /// A timeout gives `Response::Unknown` and not a refusal, because the shard may still act.
     pub async fn request(&self, request: Request, wait: Duration) -> Response {
         let response = timeout(wait + RESPONSE_TIMEOUT, self.0.node.request(request)).await;
         response.unwrap_or(Response::Unknown)

@@ -98,7 +98,10 @@ impl Service {
     /// `--disk-max-size`. They are unknown in simulation, and without a data directory.
     #[doc(hidden)]
     pub fn disk_capacity(&self) -> Option<(u64, u64)> {
-        let reading = self.0.host.as_ref().filter(|_| !self.0.in_memory)?.read();
+        if self.0.in_memory {
+            return None;
+        }
+        let reading = self.0.host.as_ref()?.read();
         let limit = reading.data_bytes_max.unwrap_or(u64::MAX);
         let total = reading.disk_total_bytes.min(limit);
         let free = reading.disk_available_bytes.min(limit.saturating_sub(reading.data_bytes));

@@ -165,8 +165,10 @@ fn group_in<'a>(
     view: &'a View,
     id: &SubscriptionId,
 ) -> Result<&'a Arc<Subscription>, ServiceError> {
-    let found = view.subscriptions.get(id).filter(|_| view.is_group(id));
-    found.ok_or_else(|| GroupError::NoGroup(id.clone()).into())
+    match view.subscriptions.get(id) {
+        Some(group) if view.is_group(id) => Ok(group),
+        Some(_) | None => Err(GroupError::NoGroup(id.clone()).into()),
+    }
 }
 
 fn coordinator_reply(response: CommandResponse) -> Result<GroupReply, ServiceError> {

@@ -217,7 +217,7 @@ impl Service {
         };
         // Another node may have confirmed a change of the topics that has yet to arrive here.
         let view = self.await_view(|view| {
-            let found = view.subscriptions.get(id).filter(|_| view.is_group(id));
+            let found = if view.is_group(id) { view.subscriptions.get(id) } else { None };
             view.level >= GROUPS_LEVEL && found.is_none_or(|found| found.topics == topics)
         });
         let mut authorized = Vec::new();

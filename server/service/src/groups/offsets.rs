@@ -372,9 +372,9 @@ impl Service {
     ) -> Result<T, ServiceError> {
         let view = self.view();
         let is_coordinated = view.level >= REPAIR_LEVEL && view.is_group(id);
-        let Some(partition) = view.partition_number(topic, number).filter(|_| is_coordinated)
-        else {
-            return command.await;
+        let partition = match view.partition_number(topic, number) {
+            Some(partition) if is_coordinated => partition,
+            Some(_) | None => return command.await,
         };
         let forget = |has_moved| {
             let action = OffsetsAction::Forget { partitions: vec![partition.id], has_moved };

@@ -16,9 +16,15 @@ pub fn share_id(group: &str, topic: &TopicName) -> Option<SubscriptionId> {
 /// Returns the share group and the topic of a subscription, if it belongs to one.
 #[must_use]
 pub fn share_of<'a>(view: &View, id: &'a str) -> Option<(&'a str, TopicName)> {
-    let own: SubscriptionId = id.contains(INFIX).then(|| id.parse().ok())??;
-    let found = view.subscriptions.get(&own).filter(|_| !view.is_group(&own))?;
-    let topic = found.topics.first().filter(|_| found.topics.len() == 1)?.plain()?;
+    if !id.contains(INFIX) {
+        return None;
+    }
+    let own: SubscriptionId = id.parse().ok()?;
+    let found = view.subscriptions.get(&own)?;
+    if view.is_group(&own) || found.topics.len() != 1 {
+        return None;
+    }
+    let topic = found.topics.first()?.plain()?;
     let mut groups = id.match_indices('.').filter_map(|(at, _)| id.get(..at));
     let group = groups.find(|group| share_id(group, &topic).as_ref() == Some(&own))?;
     view.is_kafka_group(&group.parse().ok()?).then_some((group, topic))

@@ -80,7 +80,12 @@ impl Detectors {
         for (topic, rate) in rates {
             values.push((Owner::Topic(topic.clone()), Resource::MessageRate, rate));
         }
-        values.into_iter().filter_map(|value| self.detect(sample.time, value, view)).collect()
+        values
+            .into_iter()
+            .filter_map(|(owner, resource, value)| {
+                self.detect(sample.time, owner, resource, value, view)
+            })
+            .collect()
     }
 
     pub(super) fn recent(&self) -> Vec<AnomalyReport> {
@@ -110,7 +115,9 @@ impl Detectors {
     fn detect(
         &mut self,
         time: WallTime,
-        (owner, resource, value): (Owner, Resource, f64),
+        owner: Owner,
+        resource: Resource,
+        value: f64,
         view: &View,
     ) -> Option<AnomalyReport> {
         let detector = self.detectors.entry((owner.clone(), resource));

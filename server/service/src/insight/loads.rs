@@ -22,10 +22,10 @@ const IDLE_MILLIS_MAX: u64 = 3_600_000;
 
 /// The load models of the partitions that were recently active.
 #[derive(Debug, Default)]
-pub(super) struct PartitionLoads(BTreeMap<PartitionId, Tracked>);
+pub(super) struct PartitionLoads(BTreeMap<PartitionId, TrackedPartition>);
 
 #[derive(Debug, Default)]
-struct Tracked {
+struct TrackedPartition {
     tracker: PeakTracker,
     forecaster: Option<Box<Forecaster>>,
     active: WallTime,
@@ -60,7 +60,7 @@ impl PartitionLoads {
     }
 
     fn assign_forecasters(&mut self) {
-        let mut ranked: Vec<&mut Tracked> = self.0.values_mut().collect();
+        let mut ranked: Vec<&mut TrackedPartition> = self.0.values_mut().collect();
         ranked.sort_by(|a, b| b.tracker.peak().total_cmp(&a.tracker.peak()));
         for (rank, tracked) in ranked.into_iter().enumerate() {
             if rank >= 2 * FORECASTERS {
@@ -73,7 +73,7 @@ impl PartitionLoads {
     }
 }
 
-impl Tracked {
+impl TrackedPartition {
     /// Returns the forecast peak.
     fn observe(&mut self, time: WallTime, rate: f64) -> f64 {
         self.tracker.observe(time, rate);

@@ -144,7 +144,8 @@ impl SeriesModel {
         self.levels.iter().map(|level| {
             let status = level.forecaster.status();
             let is_ready = level.is_ready();
-            let members = status.models.iter().filter(|_| is_ready).map(|model| MemberModel {
+            let models = if is_ready { status.models.as_slice() } else { &[] };
+            let members = models.iter().map(|model| MemberModel {
                 name: model.name.to_owned(),
                 weight: model.weight,
                 error: model.error,

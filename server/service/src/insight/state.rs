@@ -9,7 +9,7 @@ use sprawl_core::insight::thresholds::Thresholds;
 use tokio::sync::{Mutex, Semaphore, watch};
 
 use super::analysis::{Analysis, advised_nodes};
-use super::warnings::Offers;
+use super::warnings::WarningLists;
 use crate::settings::InsightSettings;
 use crate::{Service, ServiceError};
 
@@ -27,7 +27,7 @@ pub(crate) struct Insight {
     pub(super) recommended_nodes: AtomicU32,
     /// The hot partitions, as the coordinator last reported them.
     pub(super) hot: watch::Sender<Arc<BTreeSet<PartitionId>>>,
-    pub(super) warnings: watch::Sender<Offers>,
+    pub(super) warnings: watch::Sender<WarningLists>,
     pub(super) counters: Arc<Counters>,
     analysis: Arc<Mutex<Analysis>>,
 }
@@ -49,7 +49,7 @@ impl Insight {
             fits: Arc::new(Semaphore::new(FITS_MAX)),
             recommended_nodes: AtomicU32::new(0),
             hot: watch::channel(Arc::default()).0,
-            warnings: watch::channel(Offers::default()).0,
+            warnings: watch::channel(WarningLists::default()).0,
             counters: Arc::default(),
             analysis: Arc::default(),
         }

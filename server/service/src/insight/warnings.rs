@@ -26,7 +26,7 @@ pub enum Scope {
 }
 
 /// The latest list of each scope, with its time.
-pub(super) type Offers = [Option<(Instant, Vec<u8>)>; 2];
+pub(super) type WarningLists = [Option<(Instant, Vec<u8>)>; 2];
 
 impl Service {
     /// Returns the source of host statistics, if there is one.
@@ -34,7 +34,7 @@ impl Service {
         self.0.host.clone()
     }
 
-    /// Offers a list to all nodes.
+    /// WarningLists a list to all nodes.
     pub fn offer_warnings(&self, scope: Scope, list: Vec<u8>) {
         let Some(insight) = &self.0.insight else { return };
         insight.warnings.send_modify(|all| all[scope as usize] = Some((Instant::now(), list)));

@@ -10,6 +10,7 @@ use reqwest::{Client, StatusCode};
 use rustls::RootCertStore;
 use sprawl_core::backoff::Backoff;
 use sprawl_io::tls::client_config;
+use sprawl_server_formats::text::root_cause;
 use tokio::sync::mpsc::Receiver;
 
 use super::state::Counters;
@@ -33,8 +34,9 @@ pub(super) async fn deliver(url: WebhookUrl, mut queue: Receiver<Bytes>, counter
         Err(error) => return tracing::error!(%error, "cannot create the client for the webhook"),
     };
     while let Some(body) = queue.recv().await {
-        if let Err(why) = post(&client, &url, body).await {
+        if let Err(error) = post(&client, &url, body).await {
             counters.webhook_failures.fetch_add(1, Ordering::Relaxed);
+            let why = error.to_string();
             tracing::warn!(why, "failed to post advice to the webhook");
         }
     }
@@ -50,25 +52,38 @@ async fn system_roots() -> RootCertStore {
     roots
 }
 
-async fn post(client: &Client, url: &WebhookUrl, body: Bytes) -> Result<(), String> {
-    let mut why = String::new();
+/// The reason why an attempt failed.
+#[derive(Debug, thiserror::Error)]
+enum PostError {
+    #[error("status {0}")]
+    Status(StatusCode),
+    #[error("timed out")]
+    TimedOut,
+    #[error("{cause}")]
+    Transport { cause: String },
+}
+
+async fn post(client: &Client, url: &WebhookUrl, body: Bytes) -> Result<(), PostError> {
+    let mut attempts = 0;
     let mut delay = Duration::ZERO;
-    for attempt in 0..ATTEMPTS_MAX {
-        if attempt > 0 {
-            delay = BACKOFF.after(delay);
-            tokio::time::sleep(delay).await;
-        }
+    loop {
         let request = client.post(&url.0).header(CONTENT_TYPE, "application/json");
-        why = match request.body(body.clone()).send().await.map(|response| response.status()) {
+        let error = match request.body(body.clone()).send().await.map(|response| response.status())
+        {
             Ok(status) if status.is_success() => return Ok(()),
-            Ok(status) if is_temporary(status) => format!("status {status}"),
-            Ok(status) => return Err(format!("status {status}")),
-            Err(error) if error.is_timeout() => "timed out".to_owned(),
+            Ok(status) if is_temporary(status) => PostError::Status(status),
+            Ok(status) => return Err(PostError::Status(status)),
+            Err(error) if error.is_timeout() => PostError::TimedOut,
             // The URL may contain a secret.
-            Err(error) => sprawl_server_formats::text::root_cause(&error.without_url()),
+            Err(error) => PostError::Transport { cause: root_cause(&error.without_url()) },
         };
+        attempts += 1;
+        if attempts == ATTEMPTS_MAX {
+            return Err(error);
+        }
+        delay = BACKOFF.after(delay);
+        tokio::time::sleep(delay).await;
     }
-    Err(why)
 }
 
 fn is_temporary(status: StatusCode) -> bool {

@@ -31,13 +31,20 @@ struct GateState {
     origin: Instant,
     window: AdmissionWindow,
     fair_queue: FairQueue<Source>,
-    queues: BTreeMap<Source, VecDeque<(usize, oneshot::Sender<Permit>)>>,
+    queues: BTreeMap<Source, VecDeque<Waiter>>,
     /// The number of permits per client that were granted to waiting requests but not yet picked
     /// up. While it is non-zero, the client's new requests queue, which keeps them in order.
     granted: BTreeMap<Source, usize>,
     /// The cumulative number of bytes admitted since the gate was created.
     admitted: u64,
     in_flight: usize,
+}
+
+/// A request that waits for admission. Cancelling the request closes `sender`.
+#[derive(Debug)]
+struct Waiter {
+    cost: usize,
+    sender: oneshot::Sender<Permit>,
 }
 
 /// Proof that a request was admitted. Dropping it returns the request's bytes to the admission
@@ -72,23 +79,28 @@ impl AdmissionGate {
         let cost = bytes.saturating_add(REQUEST_COST);
         let receiver = {
             let mut state = self.lock();
+            // A request may skip the queue only if it overtakes no waiter, and no earlier request
+            // of its own client.
             let is_free = state.queues.is_empty() && !state.granted.contains_key(&source);
             if is_free && state.window.is_open(state.in_flight) {
                 state.admit(cost);
                 return Permit { cost, granted: None, gate: self.clone() };
             }
+
             state.window.mark_saturated();
             state.fair_queue.join(source);
             let (sender, receiver) = oneshot::channel();
             let queue = state.queues.entry(source).or_default();
             // Drop cancelled waiters now, so that they do not pile up while the window is closed.
-            while queue.pop_front_if(|(_, sender)| sender.is_closed()).is_some() {}
-            queue.push_back((cost, sender));
+            while queue.pop_front_if(|waiter| waiter.sender.is_closed()).is_some() {}
+            queue.push_back(Waiter { cost, sender });
             receiver
         };
+
         let mut permit = receiver.await.expect("the gate grants every waiter a permit");
         if let Some(source) = permit.granted.take() {
             self.lock().clear_grant(source);
+            // The client's later requests may have queued behind this one in an open window.
             self.grant_permits();
         }
         permit
@@ -104,7 +116,7 @@ impl AdmissionGate {
         let mut state = self.lock();
         state.observe();
         while state.window.is_open(state.in_flight)
-            && let Some((source, cost, sender)) = state.next()
+            && let Some((source, Waiter { cost, sender })) = state.next()
         {
             if !sender.is_closed() {
                 state.admit(cost);
@@ -112,6 +124,8 @@ impl AdmissionGate {
                 granted.push((sender, Permit { cost, granted: Some(source), gate: self.clone() }));
             }
         }
+
+        // A failed send drops its permit, which takes the lock again.
         drop(state);
         for (sender, permit) in granted {
             // If the waiter was just cancelled, dropping its permit admits the next one.
@@ -141,19 +155,19 @@ impl GateState {
         }
     }
 
-    /// Dequeues the next waiter, with its client and cost.
-    fn next(&mut self) -> Option<(Source, usize, oneshot::Sender<Permit>)> {
+    /// Dequeues the next waiter, with its client.
+    fn next(&mut self) -> Option<(Source, Waiter)> {
         let source = self.fair_queue.next()?;
         let queue = self.queues.get_mut(&source).expect("a scheduled client has a queue");
         let first = queue.pop_front().expect("queues are never empty");
         // A cancelled request is not charged.
-        let cost = if first.1.is_closed() { 0 } else { first.0 };
+        let cost = if first.sender.is_closed() { 0 } else { first.cost };
         self.fair_queue.charge(source, cost as u64);
         if queue.is_empty() {
             self.queues.remove(&source);
             self.fair_queue.leave(source);
         }
-        Some((source, first.0, first.1))
+        Some((source, first))
     }
 }
 

@@ -1,4 +1,7 @@
 //! Atomic appends to one partition. Like a publish, an append is admitted before it is decoded.
+//!
+//! The client names the partition, and the batch travels to its leader as one command. Validation,
+//! schemas and quotas therefore accept or reject the whole batch before any of it is submitted.
 
 use std::time::Duration;
 
@@ -51,10 +54,12 @@ impl Service {
         let expected_offset = expected_offset.map(Offset::try_from).transpose();
         let expected_offset =
             expected_offset.map_err(|error| ServiceError::invalid("expected_offset", error))?;
+
         let source = caller.share_key();
         let mut batch =
             AppendBatch { source, messages, writer, expected_offset, leader_epoch: None };
         batch.validate_new().map_err(Refused::Append)?;
+
         let checks = self.schema_checks(Incoming::batch(&topic, &batch.messages));
         match self.run_schema_checks(checks).await.into_iter().next() {
             Some((at, ServiceError::Invalid(reason))) => {
@@ -63,12 +68,13 @@ impl Service {
             Some((_, error)) => return Err(error),
             None => {}
         }
+
         self.await_first_level().await;
         let charge = self.charge_writes(
             caller,
             std::iter::once_with(|| Write::atomic(&topic, &batch.messages)),
         )?;
-        let spans = self.trace_append(caller, (&topic, partition), &mut batch.messages);
+        let spans = self.trace_append(caller, &topic, partition, &mut batch.messages);
         let result = self.submit_append(topic, partition, batch).await;
         spans.end_atomic(&result);
         self.settle_writes(charge, [result.as_ref().err()]);

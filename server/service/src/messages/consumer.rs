@@ -314,7 +314,9 @@ impl Consumer {
     /// Allows `messages` more messages to be leased, up to [`CREDIT_MAX`] in total.
     pub fn add_credit(&mut self, messages: usize) {
         self.credit = self.credit.saturating_add(messages).min(CREDIT_MAX);
-        if let Some(prefetcher) = self.prefetcher.as_mut().filter(|_| messages > 0) {
+        if messages > 0
+            && let Some(prefetcher) = &mut self.prefetcher
+        {
             prefetcher.on_grant(self.credit);
         }
     }
@@ -427,9 +429,12 @@ impl Consumer {
     pub fn abandon(&mut self, tokens: impl Iterator<Item = AckToken>) {
         // A second release could take a message from the consumer that has leased it since.
         let is_released = self.access.as_ref().is_some_and(AccessWatch::is_lost);
-        if let Some(prefetcher) = self.prefetcher.as_mut().filter(|_| !is_released) {
+        if is_released {
+            return;
+        }
+        if let Some(prefetcher) = &mut self.prefetcher {
             prefetcher.abandon(tokens);
-        } else if let Some(member) = self.member.as_mut().filter(|_| !is_released) {
+        } else if let Some(member) = &mut self.member {
             member.unsent.extend(tokens);
         }
     }

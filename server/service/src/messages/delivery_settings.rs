@@ -82,7 +82,7 @@ pub(crate) fn differing_settings(patch: &DeliveryPatch, current: &Delivery) -> V
         ("filter", filter != current.filter),
         ("expires", expires != current.expires),
     ];
-    all.into_iter().filter_map(|(name, differs)| differs.then_some(name)).collect()
+    all.into_iter().filter(|(_, differs)| *differs).map(|(name, _)| name).collect()
 }
 
 /// Validates an optional setting, which may be omitted, reset, or set to a value.
@@ -108,11 +108,14 @@ pub(crate) fn check_duration(
 }
 
 fn check_max_deliver(number: u64) -> Result<u32, ServiceError> {
-    let valid = u32::try_from(number).ok().filter(|_| MAX_DELIVER.contains(&number));
+    if MAX_DELIVER.contains(&number)
+        && let Ok(valid) = u32::try_from(number)
+    {
+        return Ok(valid);
+    }
     let min = MAX_DELIVER.start();
     let max = MAX_DELIVER.end();
-    valid
-        .ok_or_else(|| ServiceError::invalid("max_deliver", format!("must be from {min} to {max}")))
+    Err(ServiceError::invalid("max_deliver", format!("must be from {min} to {max}")))
 }
 
 fn check_backoff(delays: Vec<Duration>) -> Result<Vec<Duration>, ServiceError> {

@@ -82,8 +82,12 @@ impl Service {
             let from = from.clone();
             self.read_from_leader(Request::Fetch { topic, partition, from, count_max, wait }, wait)
         };
-        let nearby = zone.filter(|_| !is_stale).and_then(|zone| {
-            let (view, FetchFrom::Offset(from)) = (self.view(), from.clone()) else { return None };
+        let nearby = zone.and_then(|zone| {
+            if is_stale {
+                return None;
+            }
+            let view = self.view();
+            let FetchFrom::Offset(from) = from.clone() else { return None };
             let of = view.partition_number(&topic, partition)?;
             let replica = follower_in_zone(&view, of, zone, self.identity().disk)?;
             Some(ReplicaFetch { partition: of.id, replica, from, count_max, wait })

@@ -167,9 +167,11 @@ impl RecencySearch {
         message: &ExtendedMessage,
     ) -> Result<Recency, ServiceError> {
         let recency = self.messages[index].0;
+        if recency != Recency::Newest {
+            return Ok(recency);
+        }
         let topic = &self.topic;
-        let origin = redriven_from(message, topic).filter(|_| recency == Recency::Newest);
-        let Some(origin) = origin else { return Ok(recency) };
+        let Some(origin) = redriven_from(message, topic) else { return Ok(recency) };
         let (number, offset) = self.copies.get(&origin).copied().unwrap_or(origin);
         let page = peek(service, topic, number, FetchFrom::Offset(offset)).await?;
         let record = page.records.first().filter(|record| record.header().offset == offset);

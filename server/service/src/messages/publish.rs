@@ -1,8 +1,19 @@
 //! Publishing, in three steps: [`Service::admit`], [`Service::prepare`], and [`Service::publish`]
 //! or [`Service::publish_batch`].
 //!
+//! 1. `admit` waits for room in the node's admission window. The front end keeps the permit until
+//!    it has the outcome, so the window covers all the work of a publish.
+//! 2. `prepare` validates and authorizes the decoded message, and gives it an id. It never waits.
+//! 3. `publish` checks the topic's schema, charges the caller's quotas, and calls
+//!    [`Service::request`]. That puts the message in the queue of a shard, usually the one of its
+//!    partition. From there the core routes it to the partition's leader, and responds.
+//!
 //! The steps are separate so that a front end decodes a request only after it was admitted, and
 //! can order the submissions of a pipelined connection itself.
+//!
+//! Success means that the message is stored with its topic's durability. An error means that it is
+//! not stored, unless [`ServiceError::may_be_stored`] is true: a timeout ends only the wait, and
+//! does not take the message back from the shard.
 
 use std::time::Duration;
 
@@ -119,6 +130,7 @@ impl Service {
         caller: &Caller,
         message: NewMessage,
     ) -> Result<PreparedMessage, ServiceError> {
+        // The id exists before the first attempt, so a client can retry after an unknown outcome.
         let id = message.id.unwrap_or_else(|| self.generate_id());
         let envelope = Envelope {
             id: id.parse().map_err(|error| ServiceError::invalid("id", error))?,
@@ -127,19 +139,24 @@ impl Service {
             content_type: message.content_type,
             headers: message.headers,
         };
+
         let expected = message.expected_offset.map(Offset::try_from).transpose();
         // Below that level, an expired retained message would not replace the older one.
-        let expiry =
-            message_expiry(&envelope.headers).filter(|_| self.view().level >= LARGE_TABLES_LEVEL);
+        let expiry = match message_expiry(&envelope.headers) {
+            Some(expiry) if self.view().level >= LARGE_TABLES_LEVEL => Some(expiry),
+            Some(_) | None => None,
+        };
         let terms = PublishOptions {
             ttl: message.ttl.into_iter().chain(expiry).min(),
             delay: message.delay,
             priority: message.priority.map_or(Ok(Priority::NORMAL), parse_priority)?,
             expected: expected.map_err(|error| ServiceError::invalid("expected_offset", error))?,
         };
+
         let topic = parse_topic(&message.topic)?;
         let source = self.publish_source(caller, &topic);
         self.authorize(caller, Need::Publish(&topic))?;
+
         if terms.ttl.is_some_and(|ttl| ttl.as_millis() == 0) {
             let reason = "must be at least 1 ms; omit it to use the topic's ttl";
             return Err(ServiceError::invalid("ttl", reason));
@@ -156,9 +173,10 @@ impl Service {
     pub(crate) fn publish_source(&self, caller: &Caller, topic: &TopicName) -> Source {
         let view = self.view();
         let is_checked = self.checks_permissions() || !view.access().quotas.is_empty();
-        match is_checked && view.topics.contains_key(topic) {
-            true => caller.share_key().without_creation(),
-            false => caller.share_key(),
+        if is_checked && view.topics.contains_key(topic) {
+            caller.share_key().without_creation()
+        } else {
+            caller.share_key()
         }
     }
 
@@ -193,14 +211,21 @@ impl Service {
         if let Some(Err(error)) = verdict {
             return PublishOutcome { id, topic, result: Err(*error) };
         }
+
+        // Charging first keeps concurrent publishes from all spending the same remaining quota.
         let charge = match self.charge_writes(caller, [&request].into_iter().map(Write::publish)) {
             Ok(charge) => charge,
             Err(error) => return PublishOutcome { id, topic, result: Err(error) },
         };
+
+        // Nothing may wait between the schema check and this request. Front ends rely on that to
+        // enqueue the messages of a connection in order.
         let spans = self.trace_publishes(caller, std::slice::from_mut(&mut request));
         let response = self.request(Request::Publish(request), Duration::ZERO).await;
         let result = response::published(response);
         spans.end(std::slice::from_ref(&result));
+
+        // The charge is refunded only if the message was certainly not stored.
         self.settle_writes(charge, [result.as_ref().err()]);
         PublishOutcome { id, topic, result }
     }
@@ -216,6 +241,8 @@ impl Service {
             return Err(ServiceError::invalid("messages", format!("more than {BATCH_ITEMS_MAX}")));
         }
         self.check_schemas(&mut messages).await;
+
+        // A message that fails its schema is not submitted, but keeps its place in the outcomes.
         let count = messages.len();
         let mut verdicts = Vec::with_capacity(count);
         let mut items = Vec::with_capacity(count);
@@ -227,10 +254,14 @@ impl Service {
             }
             verdicts.push((names, rejection));
         }
+
         let mut results = self.submit_within_quota(caller, items).await?.into_iter();
         let outcomes = verdicts.into_iter().map(|((id, topic), rejection)| {
-            let result = rejection.map(|error| Err(*error)).or_else(|| results.next());
-            PublishOutcome { id, topic, result: result.expect("every message has a result") }
+            let result = match rejection {
+                Some(error) => Err(*error),
+                None => results.next().expect("every message has a result"),
+            };
+            PublishOutcome { id, topic, result }
         });
         Ok(outcomes.collect())
     }

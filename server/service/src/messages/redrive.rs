@@ -22,8 +22,8 @@ use sprawl_core::level::QUEUES_LEVEL;
 use sprawl_server_formats::duration;
 
 use super::origin::{Recency, RecencySearch};
-use super::redrive_chosen::Choice;
-use super::redrive_claims::{ClaimDriver, Clearance, PlannedCopy};
+use super::redrive_chosen::ChosenLetters;
+use super::redrive_claims::{ClaimDriver, CopyPermit, PlannedCopy};
 use crate::authorization::Need;
 use crate::quotas::Write;
 use crate::schemas::Incoming;
@@ -73,8 +73,8 @@ impl RedriveOutcome {
         let mut outcome = Self { skipped: held, unverified: held, ..Self::default() };
         for reason in steps.iter().filter_map(|step| step.kept.as_ref()) {
             match reason {
-                Kept::Unverified => outcome.unverified += 1,
-                Kept::Missing(topic) => outcome.missing_topics.extend([topic.clone()]),
+                KeepReason::Unverified => outcome.unverified += 1,
+                KeepReason::Missing(topic) => outcome.missing_topics.extend([topic.clone()]),
             }
             outcome.skipped += 1;
         }
@@ -151,8 +151,8 @@ impl Service {
         let mut total = RedriveOutcome::default();
         let mut from = Offset(0);
         loop {
-            let (done, page) =
-                self.redrive_page(caller, (topic, partition), from, max, None, to).await?;
+            let start = PageStart { topic, partition, from };
+            let (done, page) = self.redrive_page(caller, start, max, None, to).await?;
             total.remaining = 0;
             total.include(done);
             let has_more = |page: &Page| page.next.0 < page.end.0.min(page.start.0 + PASSED_MAX);
@@ -163,16 +163,16 @@ impl Service {
         }
     }
 
-    /// Handles the page at `from`. Also returns it, if it advances and all of it was handled.
+    /// Handles the page at `start`. Also returns it, if it advances and all of it was handled.
     pub(super) async fn redrive_page(
         &self,
         caller: &Caller,
-        (topic, partition): (&TopicName, u32),
-        from: Offset,
+        start: PageStart<'_>,
         max: usize,
-        choice: Option<&Choice>,
+        choice: Option<&ChosenLetters>,
         to: Recipients,
     ) -> Result<(RedriveOutcome, Option<Page>), ServiceError> {
+        let PageStart { topic, partition, from } = start;
         let count_max = if max == 0 { 1 } else { REDRIVE_MAX };
         let wait = Duration::ZERO;
         let at = FetchFrom::Offset(from);
@@ -227,7 +227,7 @@ impl Service {
             };
             self.settle_writes(
                 charge,
-                (0..planned).map(|at| result.as_ref().err().filter(|_| at >= done)),
+                (0..planned).map(|at| if at < done { None } else { result.as_ref().err() }),
             );
             if done == 0 {
                 claim.finish(RedriveInput::Interrupted, page.start).await;
@@ -276,20 +276,20 @@ impl Service {
             let mut request = restore_original(caller.source, topic, partition, record)?;
             // The target comes from a header, which any publisher can write.
             let target = request.topic().clone();
-            if let Original::Published(publish) = &mut request {
+            if let RepublishRequest::Published(publish) = &mut request {
                 publish.source = self.publish_source(caller, &target);
             }
             self.follow_key(&mut request);
             let authorize = || self.authorize_origin(caller, topic, &target);
-            let is_created =
-                matches!(request, Original::Published(_)) && self.creates_implicitly(&target);
+            let is_created = matches!(request, RepublishRequest::Published(_))
+                && self.creates_implicitly(&target);
             if self.view().topics.contains_key(&target) {
                 authorize()?;
             } else if !is_created || authorize().is_err() {
                 return Ok(Step {
                     offset,
                     request,
-                    kept: Some(Kept::Missing(target)),
+                    kept: Some(KeepReason::Missing(target)),
                     search: None,
                 });
             }
@@ -301,7 +301,10 @@ impl Service {
         let mut steps = Vec::new();
         let mut left = max;
         let mut rejection = None;
-        for record in records.iter().filter(|_| max > 0) {
+        for record in records {
+            if max == 0 {
+                break;
+            }
             match plan(record) {
                 Ok(step) if left == 0 && step.kept.is_none() => break,
                 Ok(step) => {
@@ -320,11 +323,18 @@ impl Service {
             steps.truncate(at);
             rejection = Some(error);
         }
-        rejection.filter(|_| steps.iter().all(|step| step.kept.is_some())).map_or(Ok(steps), Err)
+        match rejection {
+            Some(error) if steps.iter().all(|step| step.kept.is_some()) => Err(error),
+            Some(_) | None => Ok(steps),
+        }
     }
 
     /// Limits a copy to the subscription that failed (rule S7b).
-    fn address_to_failed(&self, copy: &mut Original, offset: Offset) -> Result<(), ServiceError> {
+    fn address_to_failed(
+        &self,
+        copy: &mut RepublishRequest,
+        offset: Offset,
+    ) -> Result<(), ServiceError> {
         let message = copy.message();
         let Some(name) = header(&message, REDRIVEN_SUBSCRIPTION) else { return Ok(()) };
         let view = self.view();
@@ -341,16 +351,16 @@ impl Service {
                  longer reads '{topic}'; subscribe it again, or redrive to all subscriptions"
             )));
         }
-        copy.add_header((REDRIVEN_TO.to_owned(), name.to_owned()));
+        copy.add_header(REDRIVEN_TO.to_owned(), name.to_owned());
         Ok(())
     }
 
     /// Sends a sink's dead letter to the partition that has its key now, so that it precedes the
     /// key's next message for every reader.
-    fn follow_key(&self, original: &mut Original) {
+    fn follow_key(&self, original: &mut RepublishRequest) {
         let view = self.view();
         if let Some((key, _)) = original.origin()
-            && let Original::Appended(topic, partition, batch) = original
+            && let RepublishRequest::Appended(topic, partition, batch) = original
             && header(&batch.messages[0], REDRIVEN_CONNECTOR).is_some()
             && view.has_moved_ranges(topic)
             && let Some(id) = view.partition_for(topic, Some(&key), || IdHash::of(&key).slot())
@@ -384,7 +394,7 @@ impl Service {
             let search = &searches[step.request.topic()];
             let message = step.request.message();
             if search.verify(self, index, &message).await? == Recency::Unknown {
-                step.kept = Some(Kept::Unverified);
+                step.kept = Some(KeepReason::Unverified);
                 step.search = None;
             }
         }
@@ -400,7 +410,7 @@ impl Service {
         &self,
         steps: Vec<Step>,
         searches: Searches,
-        clearance: &Clearance,
+        clearance: &CopyPermit,
         done: &mut usize,
         outdated: &mut usize,
     ) -> Result<(), ServiceError> {
@@ -412,7 +422,8 @@ impl Service {
                 continue;
             }
             if let Some(period) = clearance.period {
-                step.request.add_header(period.to_header());
+                let (name, value) = period.to_header();
+                step.request.add_header(name, value);
             }
             needed.push(step);
             positions.push(position);
@@ -439,8 +450,8 @@ impl Service {
                     *outdated += usize::from(!self.store_if_newest(&request, search, index).await?);
                     *done += 1;
                 }
-                (None, Original::Published(request)) => published.push(request),
-                (None, Original::Appended(topic, partition, batch)) => {
+                (None, RepublishRequest::Published(request)) => published.push(request),
+                (None, RepublishRequest::Appended(topic, partition, batch)) => {
                     self.republish(std::mem::take(&mut published), done).await?;
                     // The topic may have been created again with fewer partitions.
                     let partition = partition % self.partition_count(&topic);
@@ -456,7 +467,7 @@ impl Service {
     /// unless it can rule that out for the messages that the search has not read.
     async fn store_if_newest(
         &self,
-        original: &Original,
+        original: &RepublishRequest,
         search: &mut RecencySearch,
         index: usize,
     ) -> Result<bool, ServiceError> {
@@ -468,8 +479,8 @@ impl Service {
         let owner = view.partition_for(topic, Some(key), || IdHash::of(key).slot());
         let owner = owner.and_then(|id| view.partitions.get(&id));
         let number = match original {
-            Original::Published(_) => owner.map_or(0, |partition| partition.number),
-            Original::Appended(_, number, _) => number % self.partition_count(topic),
+            RepublishRequest::Published(_) => owner.map_or(0, |partition| partition.number),
+            RepublishRequest::Appended(_, number, _) => number % self.partition_count(topic),
         };
         for _ in 0..CATCH_UPS_MAX {
             let searched = Some(search.advance(self, number, end).await?);
@@ -481,12 +492,12 @@ impl Service {
             let name = REDRIVEN_INTO.to_owned();
             let value = number.to_string();
             let result = match original.clone() {
-                Original::Published(mut request) => {
+                RepublishRequest::Published(mut request) => {
                     request.terms.expected = searched;
                     request.draft.envelope.headers.push((name, value));
                     self.republish(vec![request], &mut 0).await
                 }
-                Original::Appended(topic, _, mut batch) => {
+                RepublishRequest::Appended(topic, _, mut batch) => {
                     batch.expected_offset = searched;
                     batch.messages[0].headers.push((name, Some(value.into())));
                     self.submit_append(topic, number, batch).await.map(drop)
@@ -548,7 +559,7 @@ fn split_finished<'a>(
 
 /// Ends a plan before its first unverified dead letter, and returns the number of such letters.
 fn stop_at_unverified(steps: &mut Vec<Step>) -> usize {
-    let is_unverified = |step: &Step| matches!(step.kept, Some(Kept::Unverified));
+    let is_unverified = |step: &Step| matches!(step.kept, Some(KeepReason::Unverified));
     let first = steps.iter().position(is_unverified).unwrap_or(steps.len());
     steps.drain(first..).filter(is_unverified).count()
 }
@@ -556,18 +567,25 @@ fn stop_at_unverified(steps: &mut Vec<Step>) -> usize {
 /// The search of each compacted topic.
 type Searches = BTreeMap<TopicName, RecencySearch>;
 
+/// The position at which a page of dead letters is read.
+pub(super) struct PageStart<'a> {
+    pub(super) topic: &'a TopicName,
+    pub(super) partition: u32,
+    pub(super) from: Offset,
+}
+
 /// The handling of one dead letter, which is trimmed or marked once `request` is stored.
 pub(super) struct Step {
     offset: Offset,
-    request: Original,
+    request: RepublishRequest,
     /// Why the dead letter stays.
-    kept: Option<Kept>,
+    kept: Option<KeepReason>,
     /// The index of the message in the search of its topic, if that is compacted.
     search: Option<usize>,
 }
 
 /// The reason for which a dead letter is not redriven.
-enum Kept {
+enum KeepReason {
     /// Its original topic is gone.
     Missing(TopicName),
     /// Its compacted topic cannot show that it is the newest of its key.
@@ -576,13 +594,13 @@ enum Kept {
 
 /// The request that stores the original of a dead letter again.
 #[derive(Clone)]
-enum Original {
+enum RepublishRequest {
     Published(PublishRequest),
     /// An extended message, which returns to its partition.
     Appended(TopicName, u32, AppendBatch),
 }
 
-impl Original {
+impl RepublishRequest {
     /// Returns the key and the origin of a keyed message. An unknown origin is in no partition.
     fn origin(&self) -> Option<(Bytes, Origin)> {
         let message = self.message();
@@ -597,7 +615,7 @@ impl Original {
         }
     }
 
-    fn add_header(&mut self, (name, value): (String, String)) {
+    fn add_header(&mut self, name: String, value: String) {
         match self {
             Self::Published(request) => request.draft.envelope.headers.push((name, value)),
             Self::Appended(.., batch) => batch.messages[0].headers.push((name, Some(value.into()))),
@@ -632,7 +650,7 @@ fn restore_original(
     topic: &TopicName,
     partition: u32,
     record: &Record,
-) -> Result<Original, ServiceError> {
+) -> Result<RepublishRequest, ServiceError> {
     let offset = record.header().offset;
     let not_dead = || {
         let detail = format!("the message at offset {offset} of '{topic}' is not a dead letter");
@@ -657,7 +675,7 @@ fn restore_original(
             expected_offset: None,
             leader_epoch: None,
         };
-        return Ok(Original::Appended(origin, number, batch));
+        return Ok(RepublishRequest::Appended(origin, number, batch));
     };
     let ttl = header(&message, ORIGIN_TTL).and_then(|ttl| duration::parse(ttl).ok());
     let terms = PublishOptions {
@@ -667,7 +685,7 @@ fn restore_original(
     };
     restore_headers(&mut envelope.headers, from);
     let draft = Draft { envelope: Envelope { id, sequence: None, ..envelope }, payload };
-    Ok(Original::Published(PublishRequest { source, topic: origin, draft, terms }))
+    Ok(RepublishRequest::Published(PublishRequest { source, topic: origin, draft, terms }))
 }
 
 /// Derives an id from a dead letter's position, so that a retried redrive is deduplicated.
@@ -716,7 +734,8 @@ mod tests {
         let draft = Draft { envelope: envelope.clone(), payload: Bytes::new() };
         let record = Record::seal(PartitionId(1), header, &Body::Message(draft));
         let topic = "_dead.mail".parse().expect("a name");
-        let Ok(Original::Published(back)) = restore_original(Source(1), &topic, 0, &record) else {
+        let Ok(RepublishRequest::Published(back)) = restore_original(Source(1), &topic, 0, &record)
+        else {
             panic!("expected a publish");
         };
         let ttl = Some(Duration::from_secs(90));

@@ -10,17 +10,17 @@ use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::level::KAFKA_4_LEVEL;
 
 use super::origin::peek;
-use super::redrive::{REDRIVE_MAX, Recipients, RedriveOutcome};
+use super::redrive::{PageStart, REDRIVE_MAX, Recipients, RedriveOutcome};
 use crate::authorization::Need;
 use crate::{Caller, Page, Service, ServiceError};
 
 /// The chosen dead letters of one partition.
-pub(super) struct Choice {
+pub(super) struct ChosenLetters {
     partition_id: PartitionId,
     offsets: BTreeSet<Offset>,
 }
 
-impl Choice {
+impl ChosenLetters {
     pub(super) fn has(&self, page: &Page, record: &Record) -> bool {
         // In a topic that was created again, the offsets belong to other dead letters.
         page.partition_id == self.partition_id && self.offsets.contains(&record.header().offset)
@@ -64,13 +64,13 @@ impl Service {
         let choice = self.choose(caller, topic, partition, &offsets, to).await?;
         let not_found = offsets.difference(&choice.offsets).copied().collect();
         let mut total = RedriveOutcome { not_found, ..RedriveOutcome::default() };
-        let place = (topic, partition);
         let mut next = Offset(0);
         while let Some(&from) = choice.offsets.range(next..).next() {
             let stopped = |why: &str| {
                 ServiceError::Unavailable(format!("the redrive stopped after offset {from}: {why}"))
             };
-            match self.redrive_page(caller, place, from, REDRIVE_MAX, Some(&choice), to).await {
+            let start = PageStart { topic, partition, from };
+            match self.redrive_page(caller, start, REDRIVE_MAX, Some(&choice), to).await {
                 Ok((done, Some(page))) => {
                     total.include(done);
                     next = page.next;
@@ -98,7 +98,7 @@ impl Service {
         partition: u32,
         wanted: &BTreeSet<Offset>,
         to: Recipients,
-    ) -> Result<Choice, ServiceError> {
+    ) -> Result<ChosenLetters, ServiceError> {
         let marks = Marks::of(&self.view(), topic, partition);
         let log = peek(self, topic, partition, FetchFrom::Offset(Offset(0))).await?;
         let mut offsets = BTreeSet::new();
@@ -113,6 +113,6 @@ impl Service {
                 offsets.insert(offset);
             }
         }
-        Ok(Choice { partition_id: log.partition_id, offsets })
+        Ok(ChosenLetters { partition_id: log.partition_id, offsets })
     }
 }

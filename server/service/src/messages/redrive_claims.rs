@@ -23,7 +23,7 @@ pub(super) struct PlannedCopy {
 
 /// The permission to store copies. The default, for a cluster without claims, has no conditions.
 #[derive(Default)]
-pub(super) struct Clearance {
+pub(super) struct CopyPermit {
     /// The letters that must not be copied.
     pub(super) except: BTreeSet<Offset>,
     pub(super) period: Option<Period>,
@@ -57,11 +57,13 @@ impl<'a> ClaimDriver<'a> {
     pub(super) async fn begin(
         &mut self,
         copies: &[PlannedCopy],
-    ) -> Result<Clearance, ServiceError> {
+    ) -> Result<CopyPermit, ServiceError> {
         let view = self.service.view();
-        let ends = copies.first().zip(copies.last());
-        let Some((first, last)) = ends.filter(|_| view.level >= QUEUES_LEVEL) else {
-            return Ok(Clearance::default());
+        if view.level < QUEUES_LEVEL {
+            return Ok(CopyPermit::default());
+        }
+        let Some((first, last)) = copies.first().zip(copies.last()) else {
+            return Ok(CopyPermit::default());
         };
         let mut machine = Redrive::new(first.letter.header().offset..last.letter.end());
         let mut input = RedriveInput::Started(Claims::of(&view, self.topic, self.partition));
@@ -73,7 +75,7 @@ impl<'a> ClaimDriver<'a> {
                 RedriveEffect::Check => self.check(copies).await?,
                 RedriveEffect::Move { except, period } => {
                     self.machine = Some(machine);
-                    return Ok(Clearance { except, period: Some(period) });
+                    return Ok(CopyPermit { except, period: Some(period) });
                 }
                 RedriveEffect::Release(_) | RedriveEffect::Stop => {
                     panic!("a redrive ended before its move")

@@ -27,7 +27,9 @@ impl Service {
     /// Counts the records that a client has fetched as deliveries.
     pub fn count_fetched(&self, partition: PartitionId, records: &[Record]) {
         let count: u64 = records.iter().map(Record::count).sum();
-        if let Some(monitor) = self.0.monitor.as_ref().filter(|_| count > 0) {
+        if count > 0
+            && let Some(monitor) = &self.0.monitor
+        {
             let mut reads = lock(&monitor.reads);
             *reads.partitions.entry(partition).or_default() += count;
             reads.total.deliveries += count;

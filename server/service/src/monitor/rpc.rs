@@ -104,8 +104,10 @@ impl Service {
             return None;
         }
         let (sizes, missing) = self.ask_nodes(None, |disk| self.replica_sizes_of(disk)).await;
-        let is_complete = !missing.iter().any(|disk| view.is_up(*disk));
-        is_complete.then(|| sizes.into_values().flatten().collect())
+        if missing.iter().any(|disk| view.is_up(*disk)) {
+            return None;
+        }
+        Some(sizes.into_values().flatten().collect())
     }
 
     /// Returns some series from every node, or from the node that the query names.
@@ -145,7 +147,10 @@ impl Service {
         }
         let _turn = self.0.monitor.as_ref()?.version_query.lock().await;
         let (versions, missing) = self.ask_nodes(None, |disk| self.view_version_of(disk)).await;
-        versions.into_values().max().filter(|_| missing.is_empty())
+        if !missing.is_empty() {
+            return None;
+        }
+        versions.into_values().max()
     }
 
     /// Returns the version of the view of each node that responds.

@@ -308,7 +308,7 @@ fn merge(
     let count = fitting.count();
     let continues = has_full_page || count < items.len();
     items.truncate(count);
-    let next = items.last().filter(|_| continues).map(|last| last.client.clone());
+    let next = if continues { items.last().map(|last| last.client.clone()) } else { None };
     MqttPage { items, next }
 }
 

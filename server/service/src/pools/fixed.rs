@@ -24,7 +24,7 @@ type Claim = Result<Option<Place>, ServiceError>;
 impl Service {
     /// Takes a place in a pool of this node that has `limit` places.
     pub fn claim_place(&self, caller: &Caller, pool: Pool, limit: usize) -> Claim {
-        self.claim(caller, (pool, 0), FairShare::within(limit))
+        self.claim(caller, pool, 0, FairShare::within(limit))
     }
 
     /// Returns whether a new connection may stay while `used` of `limit` slots are taken. Until it
@@ -41,19 +41,24 @@ impl Service {
 
     /// Takes the place of a connection.
     pub(crate) fn claim_connection_place(&self, caller: &Caller) -> Claim {
-        match self.0.pools.mqtt_connections.get().filter(|_| caller.protocol == Protocol::Mqtt) {
-            Some(share) => self.claim(caller, (Pool::MQTT_CONNECTIONS, 0), *share),
-            None => self.claim_place(caller, Pool::CONNECTIONS, self.limits().connections_max),
+        if caller.protocol == Protocol::Mqtt
+            && let Some(share) = self.0.pools.mqtt_connections.get()
+        {
+            return self.claim(caller, Pool::MQTT_CONNECTIONS, 0, *share);
         }
+        self.claim_place(caller, Pool::CONNECTIONS, self.limits().connections_max)
     }
 
     /// Takes the place of a pull or a stream, in the shard in which its pulls wait.
     pub(crate) fn claim_consumer_place(&self, caller: &Caller, id: &SubscriptionId) -> Claim {
-        let Some(view) = caller.principal().map(|_| self.view()) else { return Ok(None) };
+        if caller.principal().is_none() {
+            return Ok(None);
+        }
+        let view = self.view();
         let subscription = view.subscriptions.get(&id.without_member());
         let first = subscription.and_then(|one| view.partitions_of(one).next());
         let shard = first.map_or(0, |partition| self.node().shard_of(partition.id).0);
-        self.claim(caller, (Pool::CONSUMERS, shard), FairShare::within(PULLS_MAX))
+        self.claim(caller, Pool::CONSUMERS, shard, FairShare::within(PULLS_MAX))
     }
 
     /// Returns whether `wanted` new topics could reach the reserve, or lack memory. This is cheap.
@@ -75,7 +80,10 @@ impl Service {
             self.check_memory_for_state()?;
         }
         let is_scarce = wanted > 0 && self.are_topics_scarce(caller, wanted);
-        let Some(tenant) = is_scarce.then(|| self.tenant(caller)).flatten() else { return Ok(()) };
+        if !is_scarce {
+            return Ok(());
+        }
+        let Some(tenant) = self.tenant(caller) else { return Ok(()) };
         let view = self.view();
         let share = FairShare::within(self.creation_policy().topics_max);
         let grants = tenant.grants().filter(|grant| grant.includes(Action::Manage));
@@ -103,7 +111,10 @@ impl Service {
         let share = FairShare::within(limit);
         let is_scarce =
             (share.open()..limit).contains(&used) && !view.subscriptions.contains_key(id);
-        let Some(tenant) = is_scarce.then(|| self.tenant(caller)).flatten() else { return Ok(()) };
+        if !is_scarce {
+            return Ok(());
+        }
+        let Some(tenant) = self.tenant(caller) else { return Ok(()) };
         let principal = tenant.principal().clone();
         let is_admitted = blocking(move || {
             let own = view.subscriptions.keys().filter(|id| uses_group(&tenant, id.as_str()));
@@ -115,14 +126,14 @@ impl Service {
         Err(self.over_share(&principal, Pool::SUBSCRIPTIONS, CAPACITY_RETRY_AFTER))
     }
 
-    fn claim(&self, caller: &Caller, key: (Pool, u16), share: FairShare) -> Claim {
+    fn claim(&self, caller: &Caller, pool: Pool, shard: u16, share: FairShare) -> Claim {
         let Some(principal) = caller.principal() else { return Ok(None) };
         let new = || Ledger::new(share);
-        let ledger = lock(&self.0.pools.ledgers).entry(key).or_insert_with(new).clone();
+        let ledger = lock(&self.0.pools.ledgers).entry((pool, shard)).or_insert_with(new).clone();
         match ledger.try_take(Some(principal)) {
             Some(place) => Ok(Some(place)),
             None if self.tenant(caller).is_none() => Ok(Some(ledger.force(principal))),
-            None => Err(self.over_share(principal, key.0, Duration::from_secs(1))),
+            None => Err(self.over_share(principal, pool, Duration::from_secs(1))),
         }
     }
 

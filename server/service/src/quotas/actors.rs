@@ -96,7 +96,10 @@ impl Service {
     }
 
     fn actor_budgets(&self, actor: &Actor) -> Vec<Budget> {
-        let caller = self.has_quotas().then(|| self.acting_caller(actor.owner.as_ref())).flatten();
+        if !self.has_quotas() {
+            return Vec::new();
+        }
+        let caller = self.acting_caller(actor.owner.as_ref());
         caller.map(|caller| self.budgets(&caller, &Limit::ALL)).unwrap_or_default()
     }
 

@@ -121,7 +121,7 @@ impl Budget {
             if kafka.selects(client_id)
                 && best.as_ref().is_none_or(|(rank, _)| kafka.rank() > *rank)
             {
-                let counted = client_id.filter(|_| kafka.client.is_some());
+                let counted = if kafka.client.is_some() { client_id } else { None };
                 budget.client = counted.map(|id| IdHash::of(id.as_bytes()).slot());
                 *best = Some((kafka.rank(), budget));
             }
@@ -131,7 +131,7 @@ impl Budget {
     }
 
     pub(super) fn key(&self) -> BudgetKey {
-        let owner = self.principal.clone().filter(|_| !self.quota.is_shared);
+        let owner = if self.quota.is_shared { None } else { self.principal.clone() };
         BudgetKey { quota: self.quota.name.clone(), owner, client: self.client }
     }
 

@@ -118,7 +118,8 @@ impl Usage {
         now: Time,
     ) -> Result<bool, ServiceError> {
         let limiting = budgets.iter().enumerate().filter_map(|(at, budget)| {
-            Some((at, budget, budget.limit(Limit::Topics).filter(|_| budget.covers(name))?))
+            let limit = budget.limit(Limit::Topics)?;
+            budget.covers(name).then_some((at, budget, limit))
         });
         if view.topics.contains_key(name) || limiting.clone().next().is_none() {
             return Ok(false);

@@ -7,6 +7,8 @@ use super::subject::{SubjectName, VersionSelector};
 use crate::authorization::Need;
 use crate::{Caller, Service, ServiceError};
 
+const SUBJECT_REMEDY: &str = "it needs a grant on that name, or on the subject's topic";
+
 type Verdict = Result<(), ServiceError>;
 
 impl Service {
@@ -29,7 +31,7 @@ impl Service {
         subject: &SubjectName,
         version: VersionSelector,
     ) -> Verdict {
-        self.authorize_if(caller, need(Action::Consume, subject), |view, granted| {
+        self.authorize_if(caller, Action::Consume, resource(subject), SUBJECT_REMEDY, |view, granted| {
             let reader = self.schemas().reader(view, Some(granted));
             reader.has_subject(subject)
                 || matches!(version, VersionSelector::Number(n) if reader.has_reference(subject, n))
@@ -38,16 +40,25 @@ impl Service {
 
     /// Checks that the caller may read a schema. The denial names no subject.
     pub(super) fn authorize_schema_read(&self, caller: &Caller, id: u32) -> Verdict {
-        let need = (Action::Consume, format!("schema {id}"), "it may read none of its subjects");
-        self.authorize_if(caller, need, |view, granted| {
-            self.schemas().reader(view, Some(granted)).has_schema(id)
-        })
+        let remedy = "it may read none of its subjects";
+        self.authorize_if(
+            caller,
+            Action::Consume,
+            format!("schema {id}"),
+            remedy,
+            |view, granted| self.schemas().reader(view, Some(granted)).has_schema(id),
+        )
     }
 
     /// Checks that the caller may add a version to a subject.
     pub(super) fn authorize_registration(&self, caller: &Caller, subject: &SubjectName) -> Verdict {
-        let need = need(Action::Publish, subject);
-        self.authorize_if(caller, need, |_, granted| may_register(granted, subject))
+        self.authorize_if(
+            caller,
+            Action::Publish,
+            resource(subject),
+            SUBJECT_REMEDY,
+            |_, granted| may_register(granted, subject),
+        )
     }
 
     /// Checks that the caller may delete or configure a subject or, without one, the registry.
@@ -57,8 +68,13 @@ impl Service {
         subject: Option<&SubjectName>,
     ) -> Verdict {
         let Some(subject) = subject else { return self.authorize(caller, Need::ADMIN) };
-        let need = need(Action::Manage, subject);
-        self.authorize_if(caller, need, |_, granted| allows(granted, Action::Manage, subject))
+        self.authorize_if(
+            caller,
+            Action::Manage,
+            resource(subject),
+            SUBJECT_REMEDY,
+            |_, granted| allows(granted, Action::Manage, subject),
+        )
     }
 
     /// Checks that the caller may make a topic require a subject, which shows the subject to all
@@ -68,7 +84,7 @@ impl Service {
     }
 }
 
-fn need(action: Action, subject: &SubjectName) -> (Action, String, &'static str) {
-    let remedy = "it needs a grant on that name, or on the subject's topic";
-    (action, format!("subject {subject} ({})", grant_name(subject)), remedy)
+/// Names a subject in a denial.
+fn resource(subject: &SubjectName) -> String {
+    format!("subject {subject} ({})", grant_name(subject))
 }

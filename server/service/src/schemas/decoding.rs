@@ -50,7 +50,7 @@ pub fn encoded_payloads<'a>(
     records: impl IntoIterator<Item = &'a Record>,
 ) -> Vec<Option<EncodedPayload>> {
     let of = |record: &Record| {
-        let message = record.message().ok()??;
+        let Ok(Some(message)) = record.message() else { return None };
         let header = value_header(&message.headers).cloned();
         let payload = message.payload?;
         let is_encoded = header.is_some() || schema_id(&payload).is_some();
@@ -98,7 +98,10 @@ impl Service {
                     (_, Ok(payload)) => cache
                         .check_payload(registry.0, granted.as_ref(), &payload)
                         .map_err(|error| error.to_string())
-                        .and_then(|()| decode_within(registry, cache, &payload, &mut room)),
+                        .and_then(|()| {
+                            decode_within(registry, cache, &payload, &mut room)
+                                .map_err(|error| error.to_string())
+                        }),
                 };
                 DecodedPayload { schema_id, json }
             };
@@ -108,20 +111,28 @@ impl Service {
     }
 }
 
+/// The reason why a response cannot show a payload as JSON.
+#[derive(Debug, thiserror::Error)]
+enum RenderError {
+    #[error("the response has {limit_mib} MiB of decoded messages; read fewer at once")]
+    ResponseFull { limit_mib: usize },
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+}
+
 fn decode_within(
     registry: Registry<'_>,
     cache: &SchemaCache,
     payload: &[u8],
     room: &mut usize,
-) -> Result<Box<RawValue>, String> {
+) -> Result<Box<RawValue>, RenderError> {
     if *room == 0 {
-        let limit = DECODED_BYTES_MAX >> 20;
-        return Err(format!(
-            "the response has {limit} MiB of decoded messages; read fewer at once"
-        ));
+        return Err(RenderError::ResponseFull { limit_mib: DECODED_BYTES_MAX >> 20 });
     }
-    let json = cache.to_json(registry.0, payload).map_err(|error| error.to_string())?;
+    let json = cache.to_json(registry.0, payload)?;
     *room = room.saturating_sub(json.len());
     // A JSON payload may have line breaks between its tokens, and an event must fit on one line.
-    RawValue::from_string(json.replace(['\r', '\n'], " ")).map_err(|error| error.to_string())
+    RawValue::from_string(json.replace(['\r', '\n'], " ")).map_err(RenderError::Json)
 }

@@ -17,7 +17,10 @@ const FILE_ENDINGS: [&str; 3] = [".proto", ".avsc", ".json"];
 pub(super) fn topic_of(subject: &SubjectName) -> Option<TopicName> {
     let (topic, rest) = subject.as_str().rsplit_once('-')?;
     let is_file = rest.contains('/') || FILE_ENDINGS.iter().any(|end| rest.ends_with(end));
-    TopicName::parse_any(topic).ok().filter(|_| !is_file)
+    if is_file {
+        return None;
+    }
+    TopicName::parse_any(topic).ok()
 }
 
 /// Returns the name under which a grant applies to a subject alone.

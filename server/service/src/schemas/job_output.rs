@@ -106,7 +106,7 @@ fn check_fit(row: &RowType, format: Option<Format>, schema: &Schema) -> Result<(
     }
     let is_json = schema.format() == Format::Json;
     let Some(known) = schema.columns() else {
-        return is_json.then_some(()).ok_or(Mismatch::NotRows);
+        return if is_json { Ok(()) } else { Err(Mismatch::NotRows) };
     };
     for Field { name, data_type: own, .. } in &row.fields {
         match known.columns.iter().find(|column| column.name == *name).map(data_type) {

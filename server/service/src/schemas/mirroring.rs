@@ -77,8 +77,9 @@ impl Service {
         let ExportedSchema(schema, text) = source;
         self.await_first_level().await;
         if self.view().level < KAFKA_4_LEVEL {
-            let copy = (schema.clone(), text.clone());
-            self.with_registry(Lane::Requests, move |own, _| check_old_form(own, id, copy))
+            let schema = schema.clone();
+            let text = text.clone();
+            self.with_registry(Lane::Requests, move |own, _| check_old_form(own, id, schema, text))
                 .await??;
         }
         let schema = StoredSchema { text_bytes: text.len(), ..schema.clone() };
@@ -155,7 +156,8 @@ pub fn count_schemas(view: &View) -> u64 {
 pub(super) fn check_old_form(
     own: Registry<'_>,
     id: u32,
-    (schema, text): (StoredSchema, String),
+    schema: StoredSchema,
+    text: String,
 ) -> Result<(), ServiceError> {
     let parsed = || parse(own, schema.schema_type, &text, &schema.references).map_err(into_error);
     if !matches!(Metadata::split(&text), Ok((None, _))) || parsed()?.0.has_extended_syntax(&text) {

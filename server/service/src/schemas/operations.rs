@@ -164,7 +164,7 @@ impl Service {
         }
         self.read_registry(move |registry, cache| {
             let version = registry.subject(&name)?.find(selector, with_deleted)?;
-            describe_version(registry, cache, (name, version), form)
+            describe_version(registry, cache, name, version, form)
         })
         .await
     }
@@ -202,7 +202,7 @@ impl Service {
             let candidate = Candidate::parse(registry, &new, with_deleted)?;
             let version = candidate.find(registry, cache, &subject, &new, with_deleted)?;
             let version = version.ok_or_else(|| RegistryError::NotRegistered(name.to_string()))?;
-            describe_version(registry, cache, (name, version), form)
+            describe_version(registry, cache, name, version, form)
         })
         .await
     }
@@ -397,7 +397,8 @@ fn describe_schema(
 pub(super) fn describe_version(
     registry: Registry<'_>,
     cache: &SchemaCache,
-    (subject, version): (SubjectName, Version),
+    subject: SubjectName,
+    version: Version,
     form: TextForm,
 ) -> Outcome<VersionInfo> {
     let schema = describe_schema(registry, cache, version.id, form)?;

@@ -27,13 +27,13 @@ struct Index {
     version: ChangeIndex,
     revision: u64,
     /// Shared by the views that have the same revision of the registry.
-    uses: Arc<OnceLock<Uses>>,
+    uses: Arc<OnceLock<SchemaUsage>>,
     /// The topics that require each subject.
     required: OnceLock<BTreeMap<String, Vec<TopicName>>>,
 }
 
 #[derive(Debug, Default)]
-struct Uses {
+struct SchemaUsage {
     subjects: BTreeMap<u32, Vec<SubjectName>>,
     /// The schemas that refer to each id, and to each version.
     referrers: BTreeMap<u32, Vec<u32>>,
@@ -114,14 +114,14 @@ impl Reader<'_> {
         false
     }
 
-    fn uses(&self) -> &Uses {
+    fn uses(&self) -> &SchemaUsage {
         // A corrupt registry grants nothing.
         self.index.uses.get_or_init(|| find_uses(Registry(self.view)).unwrap_or_default())
     }
 }
 
-fn find_uses(registry: Registry<'_>) -> Result<Uses, RegistryError> {
-    let mut uses = Uses::default();
+fn find_uses(registry: Registry<'_>) -> Result<SchemaUsage, RegistryError> {
+    let mut uses = SchemaUsage::default();
     for subject in registry.subjects()? {
         for version in &subject.versions {
             uses.subjects.entry(version.id).or_default().push(subject.name.clone());

@@ -27,7 +27,7 @@ impl SchemaCache {
         let subject = self.readable_subject(view, granted, topic)?;
         let mut versions =
             subject.live().rev().map(|one| self.get(Registry(view), one.id).ok()?.input_columns());
-        let newest = versions.next()??;
+        let newest = versions.next().flatten()?;
         let older: Vec<_> =
             versions.take(VERSIONS_MAX).flatten().flat_map(|one| one.columns).collect();
         let has_history = subject.versions.len() > 1;
@@ -65,7 +65,10 @@ impl SchemaCache {
         topic: &TopicName,
     ) -> Option<Subject> {
         let name = value_subject(view, topic).ok()?;
-        self.reader(view, granted).has_subject(&name).then(|| Registry(view).subject(&name).ok())?
+        if !self.reader(view, granted).has_subject(&name) {
+            return None;
+        }
+        Registry(view).subject(&name).ok()
     }
 }
 

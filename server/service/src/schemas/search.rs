@@ -69,7 +69,9 @@ impl Service {
                     "the list has more than {LISTED_BYTES_MAX} bytes; use offset and limit"
                 )));
             }
-            let describe = |one| describe_version(registry, cache, one, TextForm::Source);
+            let describe = |(name, version)| {
+                describe_version(registry, cache, name, version, TextForm::Source)
+            };
             page.into_iter().map(describe).collect()
         })
         .await
@@ -89,7 +91,7 @@ impl Service {
                 let found = registry.metadata(version.id)?.and_then(|one| one.properties);
                 let found = found.unwrap_or_default();
                 if wanted.iter().all(|(key, value)| found.get(key) == Some(value)) {
-                    return describe_version(registry, cache, (name, version), form);
+                    return describe_version(registry, cache, name, version, form);
                 }
             }
             Err(RegistryError::NotRegistered(name.to_string()))

@@ -269,7 +269,7 @@ fn full_registry_keeps_a_reserve_for_other_teams() {
 fn copy_below_level_9_refuses_metadata_and_new_syntax() {
     let needs_level = |schema_type, text: &str| {
         let stored = StoredSchema { schema_type, references: Vec::new(), digest: 0, text_bytes: 0 };
-        let copy = mirroring::check_old_form(Registry(&View::default()), 7, (stored, text.into()));
+        let copy = mirroring::check_old_form(Registry(&View::default()), 7, stored, text.into());
         copy.map_err(|error| error.to_string().contains("schema 7 needs feature level 9"))
     };
     assert_eq!(needs_level(SchemaType::Json, r#"{"pattern":"^a"}"#), Ok(()));

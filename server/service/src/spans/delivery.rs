@@ -6,12 +6,12 @@ use sprawl_core::broker::log::Record;
 use sprawl_core::broker::request::Delivered;
 use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
 
-use super::{BatchSpans, MessageSpan, header_pairs, own_context};
+use super::{BatchSpans, MessageSpan, Operation, header_pairs, own_context};
 use crate::Service;
 use crate::telemetry::context::TraceHeaders;
 use crate::telemetry::tracer;
 
-const DELIVER: (&str, &str) = ("deliver", "receive");
+const DELIVER: Operation = Operation { name: "deliver", kind: "receive" };
 
 /// The bytes of one page in which trace contexts are looked for.
 const TRACED_BYTES_MAX: usize = 16 << 20;
@@ -71,7 +71,7 @@ fn add_record<'a>(
     partition: u32,
     record: &Record,
 ) -> Option<&'a mut MessageSpan> {
-    let message = record.message().ok()??;
+    let Ok(Some(message)) = record.message() else { return None };
     let own = own_context(TraceHeaders::find(header_pairs(&message)))?;
     let at = batch.add(topic, Some(own), SpanKind::Consumer)?;
     let span = &mut batch.spans[at];

@@ -17,11 +17,17 @@ use crate::telemetry::context::TraceHeaders;
 /// The maximum number of publish or delivery spans for one batch.
 const BATCH_SPANS_MAX: usize = 32;
 
+/// The name and the type of an operation, in OpenTelemetry's conventions for messaging.
+#[derive(Clone, Copy)]
+struct Operation {
+    name: &'static str,
+    kind: &'static str,
+}
+
 /// The spans of one batch.
 struct BatchSpans {
     tracer: &'static SdkTracer,
-    /// The operation's name and its type in the conventions.
-    operation: (&'static str, &'static str),
+    operation: Operation,
     /// The span of the HTTP request, if there is one.
     request: Context,
     spans: Vec<MessageSpan>,
@@ -39,7 +45,7 @@ struct MessageSpan {
 }
 
 impl BatchSpans {
-    fn new(tracer: &'static SdkTracer, operation: (&'static str, &'static str)) -> Self {
+    fn new(tracer: &'static SdkTracer, operation: Operation) -> Self {
         Self { tracer, operation, request: Context::current(), spans: Vec::new() }
     }
 
@@ -85,7 +91,9 @@ impl BatchSpans {
 
 impl MessageSpan {
     fn set_id(&mut self, id: Option<&MessageId>) {
-        if let Some(id) = id.filter(|_| self.count == 1) {
+        if self.count == 1
+            && let Some(id) = id
+        {
             self.single.push(KeyValue::new("messaging.message.id", id.as_str().to_owned()));
         }
     }
@@ -112,7 +120,8 @@ impl MessageSpan {
     }
 }
 
-fn messaging_span((name, kind): (&'static str, &'static str), topic: &TopicName) -> SpanBuilder {
+fn messaging_span(operation: Operation, topic: &TopicName) -> SpanBuilder {
+    let Operation { name, kind } = operation;
     SpanBuilder::from_name(format!("{name} {topic}")).with_attributes([
         KeyValue::new("messaging.system", "sprawl"),
         KeyValue::new("messaging.operation.name", name),

@@ -11,7 +11,7 @@ use sprawl_core::broker::request::target_of;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{DiskId, Offset, PartitionId, TopicName};
 
-use super::{BATCH_SPANS_MAX, BatchSpans, header_pairs, messaging_span, own_context};
+use super::{BATCH_SPANS_MAX, BatchSpans, Operation, header_pairs, messaging_span, own_context};
 use crate::messages::publish::{HEADERS_BYTES_MAX, HEADERS_MAX, StoredAt};
 use crate::telemetry::context::{TRACESTATE, TraceHeaders, headers_of};
 use crate::telemetry::tracer;
@@ -72,7 +72,8 @@ impl Service {
     pub(crate) fn trace_append(
         &self,
         caller: &Caller,
-        (topic, partition): (&TopicName, u32),
+        topic: &TopicName,
+        partition: u32,
         messages: &mut [ExtendedMessage],
     ) -> PublishSpans {
         let Some(mut write) = self.begin_write(caller) else { return PublishSpans(None) };
@@ -120,7 +121,7 @@ impl Service {
     }
 
     fn begin_write(&self, caller: &Caller) -> Option<Box<TracedWrite>> {
-        let batch = BatchSpans::new(tracer()?, ("publish", "send"));
+        let batch = BatchSpans::new(tracer()?, Operation { name: "publish", kind: "send" });
         let api = caller.protocol.name();
         Some(Box::new(TracedWrite {
             service: self.clone(),
@@ -232,7 +233,7 @@ impl TracedWrite {
     /// Records the wait for another node's leader, as a child of a publish span.
     fn record_forward(&self, view: &View, at: usize, to: DiskId, error: Option<ErrorKind>) {
         let parent = &self.batch.spans[at];
-        let builder = messaging_span(("forward", "send"), &parent.topic);
+        let builder = messaging_span(Operation { name: "forward", kind: "send" }, &parent.topic);
         let builder = builder.with_kind(SpanKind::Client).with_start_time(self.began);
         let mut span = builder.start_with_context(self.batch.tracer, &parent.context);
         if let Some(node) = view.nodes.get(&to) {

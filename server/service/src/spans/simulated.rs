@@ -26,7 +26,8 @@ impl Service {
     pub(crate) fn trace_append(
         &self,
         _: &Caller,
-        _: (&TopicName, u32),
+        _: &TopicName,
+        _: u32,
         _: &mut [ExtendedMessage],
     ) -> PublishSpans {
         PublishSpans

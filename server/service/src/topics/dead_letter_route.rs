@@ -54,7 +54,8 @@ impl Service {
             return Ok(None);
         }
         self.authorize_dead_letter_target(caller, topic, target)?;
-        let owner = self.owner_for(caller)?.filter(|_| view.level >= OWNERS_LEVEL);
+        let owner = self.owner_for(caller)?;
+        let owner = if view.level >= OWNERS_LEVEL { owner } else { None };
         let update = DeadLetterRoute::ownership(topic, target, owner.as_ref());
         Ok(Some(update).filter(|(key, owner)| owner.is_some() || view.settings.contains_key(key)))
     }

@@ -51,7 +51,8 @@ impl TopicChange {
         let refuse = |error| Err(Refused::Resize(error).into());
         let existing = view.topics.get(&name).map(|topic| &topic.config);
         let default = view.topic_defaults(&name, patch.replication);
-        let config = patch.apply(existing.filter(|_| !reset).unwrap_or(&default));
+        let base = if reset { &default } else { existing.unwrap_or(&default) };
+        let config = patch.apply(base);
         let named_routing = partitioning.routing.as_deref().map(parse_routing).transpose()?;
         let routing = named_routing.unwrap_or(view.routing(&name));
         let count = patch.partitions.or(existing.map(|config| config.partitions));
@@ -63,7 +64,8 @@ impl TopicChange {
                 Some(limits.validate(floor.unwrap_or_else(|| keyed_count(view, &name, count)))?)
             }
             Some(None) => None,
-            None => current.filter(|_| !reset),
+            None if reset => None,
+            None => current,
         };
         if let Some((min_in_sync, replication)) = view.min_in_sync_conflict(&name, &patch, reset) {
             return Err(Refused::MinInSyncAboveReplication { min_in_sync, replication }.into());
@@ -93,8 +95,11 @@ impl TopicChange {
         if growth.is_some() {
             patch.partitions = None;
         }
-        let creation =
-            named_routing.filter(|_| existing.is_none()).map(|mode| (config.clone(), mode));
+        let creation = if existing.is_none() {
+            named_routing.map(|mode| (config.clone(), mode))
+        } else {
+            None
+        };
         Ok(Self {
             name,
             creation,
@@ -214,8 +219,10 @@ impl Service {
     /// Checks that no key can have values in two partitions, which are compacted separately.
     async fn check_compactable(&self, name: &TopicName) -> Result<(), ServiceError> {
         let view = self.view();
-        let topic = view.topics.get(name).filter(|topic| !topic.config.compaction);
-        let Some(topic) = topic.filter(|_| view.has_moved_ranges(name)) else { return Ok(()) };
+        let Some(topic) = view.topics.get(name) else { return Ok(()) };
+        if topic.config.compaction || !view.has_moved_ranges(name) {
+            return Ok(());
+        }
         let ids: Vec<_> = topic.partitions.iter().map(|range| range.partition).collect();
         let stats = self.partition_stats(ids.clone()).await?;
         let is_empty = |id| stats.get(id).is_some_and(|it| it.serving && it.messages == 0);
