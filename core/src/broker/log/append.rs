@@ -1,4 +1,12 @@
 //! Log operations of a leader: duplicate checks and appends.
+//!
+//! A message is recognized by its id, by its producer's sequence number, or by its writer's batch.
+//! Each check covers the committed state and the uncommitted entries, because a retry can arrive
+//! before its original commits. The result says which of the two it was: an uncommitted original
+//! can still be truncated.
+//!
+//! An append assigns the next index and offset, and returns the encoded entry for the caller to
+//! write and replicate. It does not change the partition's state.
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -15,7 +23,7 @@ use super::producers::LatestSequence;
 use super::survivor_block::compress_block;
 use super::survivors::CompactionRecord;
 use super::writers::TASK_WRITERS_MAX;
-use super::{Replica, Role};
+use super::{NextEntry, Replica, Role};
 use crate::error::AppendError;
 use crate::ids::{IdHash, Offset, ProducerId, Sequence};
 use crate::time::WallTime;
@@ -68,21 +76,18 @@ impl Replica {
     /// the message was stored or skipped.
     pub(crate) fn find_sequence(&self, sequence: &Sequence) -> Result<DedupStatus, u64> {
         let Sequence { producer, number } = sequence;
-        let known = |newest: LatestSequence, known: fn(Offset) -> DedupStatus| match newest
-            .number
-            .cmp(number)
-        {
-            Ordering::Less => Ok(DedupStatus::New),
-            Ordering::Equal => Ok(known(newest.offset)),
-            Ordering::Greater => Err(newest.number),
-        };
         let committed = self.state.producers.find(producer);
         // After a key range move, an uncommitted number can be the lower one (rule V4).
         let is_newest = |one: &LatestSequence| committed.is_none_or(|it| it.number <= one.number);
-        if let Some(newest) = self.uncommitted_sequences.find(producer).filter(is_newest) {
-            return known(newest, DedupStatus::Uncommitted);
+        let uncommitted = self.uncommitted_sequences.find(producer).filter(is_newest);
+        let Some(newest) = uncommitted.or(committed) else { return Ok(DedupStatus::New) };
+
+        match newest.number.cmp(number) {
+            Ordering::Less => Ok(DedupStatus::New),
+            Ordering::Equal if uncommitted.is_some() => Ok(DedupStatus::Uncommitted(newest.offset)),
+            Ordering::Equal => Ok(DedupStatus::Committed(newest.offset)),
+            Ordering::Greater => Err(newest.number),
         }
-        committed.map_or(Ok(DedupStatus::New), |newest| known(newest, DedupStatus::Committed))
     }
 
     /// The highest sequence number of a producer, committed or not.
@@ -99,6 +104,9 @@ impl Replica {
             let is_new =
                 |id: &&ProducerId| self.state.writers.get(id).is_none() && id.is_task_writer();
             let uncommitted = || self.uncommitted_writers.keys().filter(is_new).count();
+
+            // An unknown writer must start at 0. For any later batch there is no way to tell
+            // whether it is a duplicate, or whether an earlier one is missing.
             return if batch.writer.sequence > 0 && !is_planted("writer-gap-accepted") {
                 Err(AppendError::UnknownWriter)
             } else if id.is_task_writer()
@@ -168,7 +176,9 @@ impl Replica {
             let position = if records.len() + 1 < count {
                 BatchPosition::Continued
             } else {
-                writer.iter().for_each(|batch| self.track_writer(batch, offset));
+                if let Some(batch) = &writer {
+                    self.track_writer(batch, offset);
+                }
                 BatchPosition::Last(writer.take().map(Box::new))
             };
             let kind = DeltaKind::Message(id, timing, None);
@@ -188,8 +198,8 @@ impl Replica {
         now: WallTime,
     ) -> Timing {
         // Delays and TTLs do not wait for a time that a wrong clock left in the log (rule T6).
-        let is_ahead = crate::cluster::time::is_far_ahead(self.next.2, now);
-        Timing::of(options, ttl, if is_ahead { now } else { self.next.2.max(now) })
+        let is_ahead = crate::cluster::time::is_far_ahead(self.next.time, now);
+        Timing::of(options, ttl, if is_ahead { now } else { self.next.time.max(now) })
     }
 
     /// Appends a message in memory; it is not durable yet. `id` is the hash of its id, and `buffer`
@@ -210,7 +220,9 @@ impl Replica {
         let offset = self.log_end();
         let timing = self.timing(options, topic_ttl, now);
         let sequence = draft.envelope.sequence.clone();
-        sequence.iter().for_each(|sequence| self.uncommitted_sequences.insert(sequence, offset));
+        if let Some(sequence) = &sequence {
+            self.uncommitted_sequences.insert(sequence, offset);
+        }
         let kind = DeltaKind::Message(Some(id), timing, sequence);
         let record = self.append(&Body::Message(draft), kind, now, buffer);
         self.uncommitted_ids.push(id, offset);
@@ -230,16 +242,17 @@ impl Replica {
     /// Appends a block of survivors in memory, with its payload; it is not durable yet.
     pub(crate) fn append_block(
         &mut self,
-        (mut block, mut payload): NewBlock,
+        block: NewBlock,
         compresses: bool,
         now: WallTime,
     ) -> Record {
-        if compresses && let CompactionRecord::Block { summary, .. } = &mut block {
+        let NewBlock { mut record, mut payload } = block;
+        if compresses && let CompactionRecord::Block { summary, .. } = &mut record {
             payload = compress_block(payload);
             summary.bytes = payload.len() as u32;
         }
         let id = self.id;
-        let note = ControlRecord::Compaction(Box::new(block));
+        let note = ControlRecord::Compaction(Box::new(record));
         let kind = DeltaKind::Control(note.clone());
         let body = Body::Note(note);
         let seal = |header| Record::seal(id, header, &body).with_payload(id, &payload);
@@ -275,13 +288,14 @@ impl Replica {
         let Role::Leading { epoch, .. } = self.role else {
             panic!("only the leader may append to partition {}", self.id);
         };
-        let (index, offset, least) = self.next;
+        let NextEntry { index, offset, time: earliest } = self.next;
         let is_message = timing.is_some();
         Header {
             epoch,
             index,
             offset,
-            time: least.max(now),
+            // Followers and recovery reject an entry that is older than the one before it.
+            time: earliest.max(now),
             is_message,
             timing: timing.unwrap_or_default(),
         }
@@ -289,7 +303,11 @@ impl Replica {
 
     /// Makes an entry the last of the log.
     pub(super) fn push_entry(&mut self, record: &Record, delta: StateDelta) {
-        self.next = (delta.index.next(), delta.end(), delta.time);
+        // A leader takes the position from `next`, and a follower has checked it against `next`.
+        assert_eq!(delta.index, self.next.index, "entries must be appended in order");
+        assert!(delta.follows(self.next.offset), "{delta:?} must continue the log's offsets");
+
+        self.next = NextEntry::after(&delta);
         self.last_epoch = delta.epoch;
         self.checkpointed.bytes_since += record.len();
         self.pending_cursors.on_appended(&delta);

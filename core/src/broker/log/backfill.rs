@@ -154,7 +154,7 @@ impl Replica {
     }
 
     /// Whether entries below the snapshot are missing and still needed.
-    pub(super) fn is_partial(&self) -> bool {
+    pub(super) fn lacks_required_entries(&self) -> bool {
         self.backfill.as_ref().is_some_and(|backfill| !backfill.is_obsolete)
     }
 

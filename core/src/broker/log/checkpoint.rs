@@ -3,7 +3,15 @@
 //! A checkpoint is a frame, an eight-byte backfill marker and a CRC32C. Frame format 1 holds the
 //! fixed fields. Format 2 adds tagged parts, and is written only when there are any, because
 //! checkpoints are also sent to peers and to the object store. Format 3 has the layout of format 2,
-//! and marks a checkpoint with a part of feature level 4. Format 4 does the same for level 6.
+//! and marks a checkpoint with a part of feature level 4. Formats 4 and 5 do the same for levels 6
+//! and 7.
+//!
+//! A checkpoint holds only committed state, so a truncation never invalidates it. It does not hold
+//! the whole dedup window, but names the entry from which recovery rebuilds that.
+//!
+//! Decoding trusts nothing. The checksum covers the partition id, so another partition's checkpoint
+//! is rejected, and the decoded state is checked before it is used. Either failure is an error from
+//! which the caller can recover.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,7 +29,7 @@ use super::remote::RemoteLog;
 use super::state::{State, first_local};
 use super::survivors::Survivors;
 use super::time_index::TimeIndex;
-use super::transactions::Transactions;
+use super::transactions::{StoredTransactions, Transactions};
 use super::writers::Writers;
 use crate::checksum::{crc32c, crc32c_append};
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority, ProducerId, SubscriptionId};
@@ -156,9 +164,9 @@ impl StoredState {
     fn check(&self) -> Result<(), String> {
         let begins = [self.window_first, self.blocks.first(), self.epochs.first()];
         let next = self.applied.next();
-        let seam = self.archive.local_start();
-        if seam.is_some_and(|seam| seam.first > next || seam.offset > self.end) {
-            return Err(format!("local log start {seam:?} is beyond the next entry {next}"));
+        let local_start = self.archive.local_start();
+        if local_start.is_some_and(|start| start.first > next || start.offset > self.end) {
+            return Err(format!("local log start {local_start:?} is beyond the next entry {next}"));
         }
         let is_there = |index: &EntryIndex| (EntryIndex(1)..=self.applied).contains(index);
         if self.start > self.end || !begins.iter().flatten().all(is_there) {
@@ -207,7 +215,7 @@ impl State {
             parts.into_iter().filter(|(id, _)| [SAVED_IDS_PART, ID_LISTS_PART].contains(id));
         state.parts.extend(window);
         state.dedup = DedupWindow::after(state.time);
-        state.has_new_parts = true;
+        state.may_write_optional_parts = true;
         Ok((state, stored.window_first))
     }
 
@@ -235,6 +243,18 @@ impl State {
             archive: self.archive.clone(),
         };
         let from = stored.recovery_start();
+
+        let mut bytes = encode(&stored, &self.encode_parts());
+        let marker = if needs_backfill { MARKER_BACKFILLING } else { MARKER_COMPLETE };
+        bytes.extend_from_slice(&marker);
+        let checksum = checksum(partition, &bytes);
+        bytes.extend_from_slice(&checksum.to_le_bytes());
+        Checkpoint { applied: self.applied, from, bytes: bytes.into() }
+    }
+
+    /// Encodes the tagged parts. Unused features write none, because the highest tag decides the
+    /// frame format, and with it the feature level that a reader needs.
+    fn encode_parts(&self) -> Parts {
         let mut parts = super::leases::pack(&self.cursors, &self.parts);
         if !self.ranges.is_empty() {
             parts.insert(RANGES_PART, wire::encode_state(&self.ranges).into());
@@ -263,18 +283,12 @@ impl State {
         if let Some(lists) = self.dedup.stored_lists() {
             parts.insert(ID_LISTS_PART, wire::encode_state(&lists).into());
         }
-        if let Some(sizes) = self.time_index.stored_exempt_bytes().filter(|_| self.has_new_parts) {
+        if let Some(sizes) = self.time_index.stored_exempt_bytes()
+            && self.may_write_optional_parts
+        {
             parts.insert(CONSUMER_BYTES_PART, wire::encode_state(&sizes).into());
         }
-        let mut bytes = encode(&stored, &parts);
-        bytes.extend_from_slice(if needs_backfill {
-            &MARKER_BACKFILLING
-        } else {
-            &MARKER_COMPLETE
-        });
-        let checksum = checksum(partition, &bytes);
-        bytes.extend_from_slice(&checksum.to_le_bytes());
-        Checkpoint { applied: self.applied, from, bytes: bytes.into() }
+        parts
     }
 
     /// Decodes a checkpoint. Also returns the first entry that recovery must read: the start of the
@@ -296,6 +310,8 @@ impl State {
                 )));
             }
         };
+
+        // Each feature removes its part. The rest stay in the state and are written out again.
         let (mut stored, mut parts) = decode(&sealed[..sealed.len() - marker.len()])?;
         super::leases::unpack(&mut stored.cursors, &mut parts)?;
         super::cursor_change::unpack(&mut stored.cursors, &mut parts)?;
@@ -304,9 +320,14 @@ impl State {
         let carried = take_carried(&mut parts, stored.start)?;
         let writers = take_writers(&mut parts, stored.end)?;
         let survivors = take_survivors(&mut parts, &stored)?;
-        let retained = stored.first_local().max(survivors.released()).filter(|_| needs_backfill);
-        let from = retained
-            .map_or(stored.recovery_start(), |retained| retained.min(stored.recovery_start()));
+
+        // The checkpoint does not say how far a backfill got. Recovery finds that out by reading
+        // from the first retained entry on.
+        let mut from = stored.recovery_start();
+        if needs_backfill && let Some(retained) = stored.first_local().max(survivors.released()) {
+            from = from.min(retained);
+        }
+
         let state = Self {
             applied: stored.applied,
             epoch: stored.epoch,
@@ -333,7 +354,7 @@ impl State {
             survivors,
             priorities: stored.ranked,
             time_index: stored.blocks.with_exempt_bytes(take(&mut parts, CONSUMER_BYTES_PART)?),
-            has_new_parts: false,
+            may_write_optional_parts: false,
             may_pack: false,
             archive: if is_planted("manifest-not-rebuilt") {
                 RemoteLog::default()
@@ -375,12 +396,15 @@ fn take_carried(parts: &mut Parts, start: Offset) -> Result<Carried, BadCheckpoi
 fn take_ranges(parts: &mut Parts, end: Offset) -> Result<RangeState, BadCheckpoint> {
     let Some(part) = parts.remove(&RANGES_PART) else { return Ok(RangeState::default()) };
     let ranges: RangeState = wire::decode_state(&part)?;
-    ranges.check(end).map(|()| ranges).map_err(BadCheckpoint::Inconsistent)
+    ranges.check(end).map_err(BadCheckpoint::Inconsistent)?;
+    Ok(ranges)
 }
 
 fn take_transactions(parts: &mut Parts, end: Offset) -> Result<Transactions, BadCheckpoint> {
     let Some(part) = parts.remove(&TRANSACTIONS_PART) else { return Ok(Transactions::default()) };
-    Transactions::from_stored(wire::decode_state(&part)?, end).map_err(BadCheckpoint::Inconsistent)
+    let stored: StoredTransactions = wire::decode_state(&part)?;
+    stored.check(end).map_err(BadCheckpoint::Inconsistent)?;
+    Ok(Transactions::from_stored(stored))
 }
 
 fn take_create_times(
@@ -389,7 +413,8 @@ fn take_create_times(
 ) -> Result<Option<Box<CreateTimes>>, BadCheckpoint> {
     let Some(part) = parts.remove(&CREATE_TIMES_PART) else { return Ok(None) };
     let index: Box<CreateTimes> = wire::decode_state(&part)?;
-    index.check(end).map(|()| Some(index)).map_err(BadCheckpoint::Inconsistent)
+    index.check(end).map_err(BadCheckpoint::Inconsistent)?;
+    Ok(Some(index))
 }
 
 fn take_survivors(parts: &mut Parts, stored: &StoredState) -> Result<Survivors, BadCheckpoint> {
@@ -401,7 +426,9 @@ fn take_survivors(parts: &mut Parts, stored: &StoredState) -> Result<Survivors, 
 
 fn take_writers(parts: &mut Parts, end: Offset) -> Result<Writers, BadCheckpoint> {
     let Some(part) = parts.remove(&WRITERS_PART) else { return Ok(Writers::default()) };
-    Writers::from_stored(wire::decode_state(&part)?, end).map_err(BadCheckpoint::Inconsistent)
+    let writers = Writers::from_stored(wire::decode_state(&part)?);
+    writers.check_stored(end).map_err(BadCheckpoint::Inconsistent)?;
+    Ok(writers)
 }
 
 fn encode(stored: &StoredState, parts: &Parts) -> Vec<u8> {

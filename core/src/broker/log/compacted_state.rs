@@ -77,7 +77,7 @@ impl State {
 
     /// The first entry that is retained in any tier, itself or in a block of survivors.
     pub(super) fn first_retained(&self) -> EntryIndex {
-        let compacted = self.survivors.end().filter(|_| !self.survivors.has_blocks());
+        let compacted = if self.survivors.has_blocks() { None } else { self.survivors.end() };
         let first = self.time_index.first().max(compacted.map(|end| end.first));
         first.unwrap_or(EntryIndex(1))
     }
@@ -85,12 +85,19 @@ impl State {
     /// The block that serves a read from `offset`, if local compaction has passed that offset.
     pub(crate) fn survivor_block_at(&self, offset: Offset) -> Option<&SurvivorBlock> {
         let offset = offset.max(self.start);
-        self.survivors.block_at(offset).filter(|_| offset >= self.archive.end())
+        if offset < self.archive.end() {
+            return None;
+        }
+        self.survivors.block_at(offset)
     }
 
     /// The block that serves a seek for this time, if local compaction has passed it.
     pub(crate) fn survivor_block_since(&self, at: WallTime) -> Option<&SurvivorBlock> {
-        self.survivors.block_since(at).filter(|_| self.archive.evicted_segment_since(at).is_none())
+        let block = self.survivors.block_since(at)?;
+        if self.archive.evicted_segment_since(at).is_some() {
+            return None;
+        }
+        Some(block)
     }
 
     /// The number of retained offsets whose messages local compaction removed.

@@ -168,9 +168,12 @@ impl Compaction {
             return Ok(false);
         }
         let is_expired = forgets.is_some_and(|until| header.timing.is_over(until));
-        let Some((key, is_tombstone)) = key(record)?.filter(|_| !self.is_delayed(record)) else {
+        let Some((key, is_tombstone)) = key(record)? else {
             return Ok(!is_expired);
         };
+        if self.is_delayed(record) {
+            return Ok(!is_expired);
+        }
         // Keep a tombstone while its key has a delayed message, which may be older.
         let is_old_tombstone = is_tombstone
             && forgets.is_some_and(|until| header.time <= until)

@@ -33,7 +33,11 @@ const GROWTH_KEYS_MIN: u64 = 50_000;
 const PAGE_MAX: (usize, usize) = (4_096, 2 * BLOCK_BYTES);
 
 /// A block to append: its control record and its payload.
-pub(crate) type NewBlock = (CompactionRecord, Vec<u8>);
+#[derive(Debug)]
+pub(crate) struct NewBlock {
+    pub(super) record: CompactionRecord,
+    pub(super) payload: Vec<u8>,
+}
 
 /// The survivors that have not filled a block yet.
 #[derive(Debug, Default)]
@@ -249,7 +253,7 @@ impl CompactionRound {
         };
         let is_last = end == self.end;
         let horizon = (is_last && self.moves_horizon).then_some(self.now);
-        (CompactionRecord::Block { from, summary, is_last, horizon }, payload)
+        NewBlock { record: CompactionRecord::Block { from, summary, is_last, horizon }, payload }
     }
 }
 
@@ -277,7 +281,7 @@ mod tests {
         }
     }
 
-    fn message((offset, key): (u64, &str)) -> Record {
+    fn message(offset: u64, key: &str) -> Record {
         let envelope = Envelope {
             id: "id".parse().expect("an id"),
             key: Some(key.to_owned()),
@@ -308,8 +312,10 @@ mod tests {
         let mut ends = Vec::new();
         while let Some((from, _)) = round.next_page(Offset(0)) {
             let page = &log[from.0 as usize..][..1];
-            for (block, _) in round.on_page(PARTITION, page, &state).expect("valid messages") {
-                let CompactionRecord::Block { summary, .. } = block else { panic!("{block:?}") };
+            for block in round.on_page(PARTITION, page, &state).expect("valid messages") {
+                let CompactionRecord::Block { summary, .. } = block.record else {
+                    panic!("{block:?}")
+                };
                 ends.push((summary.end.first.0, summary.end.offset.0));
             }
         }
@@ -324,7 +330,10 @@ mod tests {
 
     #[test]
     fn round_ends_early_at_the_key_limit() {
-        let log: Vec<Record> = (0..).zip(["a", "a", "b", "c", "a", "d"]).map(message).collect();
+        let log: Vec<Record> = (0..)
+            .zip(["a", "a", "b", "c", "a", "d"])
+            .map(|(offset, key)| message(offset, key))
+            .collect();
         let state = State::default();
         let end = after(log[5].header());
         let mut round = CompactionRound::new(&state, end, WallTime(9), Duration::ZERO);
@@ -335,10 +344,11 @@ mod tests {
                 round.on_page(PARTITION, &log[from.0 as usize..], &state).expect("valid messages"),
             );
         }
-        let [(record @ CompactionRecord::Block { summary, is_last: true, .. }, payload)] =
-            &blocks[..]
-        else {
-            panic!("expected one last block, got {blocks:?}")
+        let [NewBlock { record, payload }] = &blocks[..] else {
+            panic!("expected one block, got {blocks:?}")
+        };
+        let CompactionRecord::Block { summary, is_last: true, .. } = record else {
+            panic!("expected the last block, got {record:?}")
         };
         assert_eq!((summary.end, round.removed), (after(log[3].header()), 1));
         let body = Body::Note(ControlRecord::Compaction(Box::new(record.clone())));

@@ -1,5 +1,7 @@
 //! The entries that a leader appends for a mirror.
 
+use std::ops::Range;
+
 use bytes::BytesMut;
 
 use super::control::ControlRecord;
@@ -40,22 +42,22 @@ impl Copied {
 }
 
 impl Replica {
-    /// Appends a source's messages, which ascend within `from..until`, with their times and
+    /// Appends a source's messages, which ascend within `offsets`, with their times and
     /// delivery options. Each other offset of the range gets an expired message (rule F13).
     pub(crate) fn append_copies(
         &mut self,
         messages: Vec<(Header, Copied)>,
-        (from, until): (Offset, Offset),
+        offsets: Range<Offset>,
         packing: Packing,
         now: WallTime,
     ) -> Vec<Record> {
         let mut messages = messages.into_iter().peekable();
         let mut buffer = BytesMut::new();
         let mut records = Vec::new();
-        let mut next = from;
-        while next < until {
+        let mut next = offsets.start;
+        while next < offsets.end {
             let Some((first, body)) = messages.next_if(|(header, _)| header.offset == next) else {
-                let end = messages.peek().map_or(until, |(header, _)| header.offset);
+                let end = messages.peek().map_or(offsets.end, |(header, _)| header.offset);
                 let filler = self.append_filler(end.0 - next.0, packing, &mut buffer);
                 next = Offset(next.0 + filler.count());
                 records.push(filler);
@@ -82,10 +84,11 @@ impl Replica {
             }
             match self.append_packed_copies(&run, packing, first.timing, time) {
                 Some(pack) => records.push(pack),
-                None => records.extend(
-                    run.into_iter()
-                        .map(|one| self.append_copy(one, first.timing, time, &mut buffer)),
-                ),
+                None => {
+                    for (body, id) in run {
+                        records.push(self.append_copy(body, id, first.timing, time, &mut buffer));
+                    }
+                }
             }
         }
         records
@@ -93,7 +96,7 @@ impl Replica {
 
     /// Appends the record that removes all messages and moves the end of the log to `to`.
     pub(crate) fn append_skip(&mut self, to: Offset) -> Record {
-        self.next.1 = to;
+        self.next.offset = to;
         self.append_note(ControlRecord::Skip, WallTime(0))
     }
 
@@ -107,12 +110,13 @@ impl Replica {
             return self.append_copied_pack(pack, timing, time);
         }
         let body = Body::Extended(ExtendedMessage::default(), BatchPosition::Last(None));
-        self.append_copy((body, None), timing, time, buffer)
+        self.append_copy(body, None, timing, time, buffer)
     }
 
     fn append_copy(
         &mut self,
-        (body, id): (Body, Option<IdHash>),
+        body: Body,
+        id: Option<IdHash>,
         timing: Timing,
         time: WallTime,
         buffer: &mut BytesMut,
@@ -120,7 +124,9 @@ impl Replica {
         let sequence =
             if let Body::Message(it) = &body { it.envelope.sequence.clone() } else { None };
         let offset = self.log_end();
-        sequence.iter().for_each(|one| self.uncommitted_sequences.insert(one, offset));
+        if let Some(sequence) = &sequence {
+            self.uncommitted_sequences.insert(sequence, offset);
+        }
         if let Some(known) = id.and_then(|id| self.uncommitted_ids.push(id, offset)) {
             *known = offset;
         }

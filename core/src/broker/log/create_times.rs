@@ -47,9 +47,12 @@ impl CreateTimes {
 
     /// Adds the next message.
     pub(super) fn push(&mut self, offset: Offset, created: WallTime, bytes: u64) {
-        match self.blocks.back_mut().filter(|_| self.room > 0) {
-            Some((_, highest)) => *highest = created.max(*highest),
-            None => self.start_block(offset, created),
+        if self.room > 0
+            && let Some((_, highest)) = self.blocks.back_mut()
+        {
+            *highest = created.max(*highest);
+        } else {
+            self.start_block(offset, created);
         }
         self.room = self.room.saturating_sub(bytes);
     }
@@ -58,7 +61,8 @@ impl CreateTimes {
         if Limit::CreateTimeBlocks.is_reached(self.blocks.len(), BLOCKS_MAX) {
             let (pairs, _) = self.blocks.make_contiguous().as_chunks::<2>();
             let merged = pairs.iter().map(|[one, next]| (one.0, one.1.max(next.1))).collect();
-            (self.blocks, self.block_bytes) = (merged, self.block_bytes.saturating_mul(2));
+            self.blocks = merged;
+            self.block_bytes = self.block_bytes.saturating_mul(2);
         }
         self.blocks.push_back((offset, created));
         self.room = self.block_bytes;
@@ -86,7 +90,10 @@ impl CreateTimes {
 
     /// The highest create time in the oldest block, unless the log has messages before the index.
     pub(crate) fn oldest_block(&self, start: Offset) -> Option<WallTime> {
-        self.blocks.front().filter(|_| self.origin.0 <= start).map(|(_, highest)| *highest)
+        if start < self.origin.0 {
+            return None;
+        }
+        self.blocks.front().map(|(_, highest)| *highest)
     }
 
     pub(super) fn check(&self, end: Offset) -> Result<(), String> {

@@ -235,14 +235,17 @@ impl Record {
         let bytes = if shared { buffer } else { &mut own };
         let (kind, payload) = body.kind_and_payload();
         let due = header.timing.due.0;
-        Self::write(bytes, partition, (header, kind, due), |to| body.put_frame(to), payload)
+        Self::write(bytes, partition, header, kind, due, |to| body.put_frame(to), payload)
     }
 
-    /// Writes an entry into an empty buffer, and splits it off.
+    /// Writes an entry into an empty buffer, and splits it off. A pack cannot be delayed, and
+    /// stores its number of messages in place of the due time.
     pub(super) fn write(
         bytes: &mut BytesMut,
         partition: PartitionId,
-        (header, kind, due): (Header, u8, u64),
+        header: Header,
+        kind: u8,
+        due_or_count: u64,
         put_frame: impl FnOnce(&mut BytesMut),
         payload: &[u8],
     ) -> Self {
@@ -250,7 +253,7 @@ impl Record {
         bytes.extend_from_slice(&[FORMAT, kind, 0, 0, 0, 0]);
         let Header { epoch, index, offset, time, timing, .. } = header;
         let expires = timing.expires.unwrap_or_default();
-        for number in [epoch.0, index.0, offset.0, time.0, due, expires.0] {
+        for number in [epoch.0, index.0, offset.0, time.0, due_or_count, expires.0] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
         bytes.extend_from_slice(&[timing.priority.number(), 0, 0, 0, 0]);
@@ -471,10 +474,13 @@ impl Record {
     ///
     /// As [`Record::body`].
     pub fn key(&self) -> Result<Option<MessageKey>, BadEntry> {
-        let (key, is_tombstone) = match self.header.is_message.then(|| self.body()).transpose()? {
-            Some(Body::Message(one)) => (one.envelope.key.map(Bytes::from), one.payload.is_empty()),
-            Some(Body::Extended(one, _)) => (one.key, one.payload.is_none()),
-            Some(Body::Note(_)) | None => (None, false),
+        if !self.header.is_message {
+            return Ok(None);
+        }
+        let (key, is_tombstone) = match self.body()? {
+            Body::Message(one) => (one.envelope.key.map(Bytes::from), one.payload.is_empty()),
+            Body::Extended(one, _) => (one.key, one.payload.is_none()),
+            Body::Note(_) => return Ok(None),
         };
         Ok(key.map(|key| MessageKey { key, is_tombstone }))
     }

@@ -1,5 +1,9 @@
 //! The first entry of each leader epoch, from which two replicas find where their logs diverge
 //! without comparing entries.
+//!
+//! Each epoch has one leader, so two entries with the same epoch and index are equal, and so are
+//! the logs up to them (rule P2). Two logs therefore agree up to the end of their latest common
+//! epoch, in whichever log that epoch ends first.
 
 use std::collections::VecDeque;
 
@@ -96,11 +100,15 @@ pub(crate) fn find_divergence(
             return Divergence::After(last);
         }
         if let Ok(at) = leaders.binary_search_by_key(&epoch, |&(epoch, _)| epoch) {
+            // The leader's own epoch is its last and was handled above, so `at + 1` exists.
             let leaders_end = EntryIndex(leaders[at + 1].1.0 - 1);
             return Divergence::After(end.min(leaders_end));
         }
         end = EntryIndex(start.0 - 1);
     }
+
+    // No epoch is shared. That proves that no entry is shared only if neither side has forgotten
+    // its oldest epochs.
     let begins = |starts: &[(Epoch, EntryIndex)]| starts[0].1 == EntryIndex(1);
     let from_the_beginning = !starts.is_empty() && begins(starts) && begins(leaders);
     if from_the_beginning { Divergence::After(EntryIndex(0)) } else { Divergence::Unknown }

@@ -1,12 +1,16 @@
 //! Log operations of a follower: appending the leader's entries, truncating divergent ones, and
 //! applying committed ones.
+//!
+//! An entry from the leader is checked against the end of the log, and rejected with an error if it
+//! does not continue it. Truncation removes only uncommitted entries, so it leaves the state as it
+//! is.
 
 use super::delta::StateDelta;
 use super::entry::{BadEntry, Record};
 use super::id_queue::IdQueue;
 use super::pending_cursors::PendingCursors;
 use super::producers::Producers;
-use super::{Replica, Role};
+use super::{NextEntry, Replica, Role};
 use crate::ids::{EntryIndex, Epoch};
 use crate::zoo::is_planted;
 
@@ -35,7 +39,7 @@ impl Replica {
     ///
     /// Returns [`BadEntry`], and changes nothing, if the entry does not follow the last one.
     pub(crate) fn append_replicated(&mut self, record: &Record) -> Result<(), BadEntry> {
-        let (index, offset, time) = self.next;
+        let NextEntry { index, offset, time } = self.next;
         let header = record.header();
         let delta = StateDelta::read(record)?;
         if header.index != index
@@ -45,10 +49,12 @@ impl Replica {
         {
             let found = format!(
                 "{header:?} does not follow epoch {} and position {:?}",
-                self.last_epoch, self.next
+                self.last_epoch,
+                (index, offset, time)
             );
             return Err(BadEntry::Malformed(found));
         }
+
         self.track_uncommitted(&delta);
         self.push_entry(record, delta);
         Ok(())
@@ -80,16 +86,21 @@ impl Replica {
             "cannot truncate to entry {last}, below commit {}",
             self.commit()
         );
+
         let kept = self.uncommitted.partition_point(|delta| delta.index <= last);
         self.uncommitted.truncate(kept);
-        self.next = (self.state.applied.next(), self.state.end, self.state.time);
+        self.next = NextEntry::after_applied(&self.state);
         self.last_epoch = self.state.epoch;
         if let Some(delta) = self.uncommitted.back() {
-            self.next = (delta.index.next(), delta.end(), delta.time);
+            self.next = NextEntry::after(delta);
             self.last_epoch = delta.epoch;
         }
+
+        // Other entries will take the removed indexes, and those are not durable yet.
         self.persisted = self.persisted.min(last);
         self.holes.remove(last.next()..EntryIndex(u64::MAX));
+
+        // If the removed messages stayed known, their retries would be dropped as duplicates.
         self.rebuild_uncommitted();
         self.cache.truncate_after(last)
     }

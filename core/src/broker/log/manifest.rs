@@ -18,7 +18,8 @@ pub struct Manifest {
     pub version: u64,
     /// The first retained offset.
     pub start: Offset,
-    /// The local log start, if older entries are only in the object store.
+    /// The local log start, if older entries are only in the object store. It is the seam at which
+    /// the two tiers meet.
     pub seam: Option<LocalLogStart>,
 }
 
@@ -28,8 +29,8 @@ impl Replica {
     pub fn manifest(&self) -> Manifest {
         let State { applied, epoch, start, ref archive, .. } = self.state;
         let version = archive.version();
-        let seam = archive.local_start();
-        Manifest { partition: self.id(), applied, epoch, version, start, seam }
+        let local_start = archive.local_start();
+        Manifest { partition: self.id(), applied, epoch, version, start, seam: local_start }
     }
 
     /// The manifest's segments, oldest first. An inherited segment comes with its location.

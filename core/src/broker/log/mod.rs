@@ -4,6 +4,27 @@
 //! node's disk), committed (every ISR member has it), and then applied. Only committed entries
 //! change the state. The ids and offsets of uncommitted entries are tracked separately, and rebuilt
 //! from the log. The `replication` module decides what is committed.
+//!
+//! ```text
+//!  deleted_below     first        commit      persisted       last
+//!        |  trimmed    |   applied   |   durable   |  in memory  |
+//!                                    |<----- uncommitted ------->|
+//! ```
+//!
+//! An index numbers every entry, from 1. An offset numbers only messages, from 0: a control record
+//! takes none, and a pack takes one for each of its messages.
+//!
+//! # Guarantees
+//!
+//! - Indexes are consecutive. Epochs, offsets and times never decrease along the log.
+//! - Truncation never removes a committed entry, so the state never has to be rolled back.
+//! - Old entries are deleted only together with a checkpoint that does not need them.
+//!
+//! # Where to read on
+//!
+//! `append` and `follower_log` add entries on a leader and on a follower. `state` applies them,
+//! `checkpoint` stores the result, and `recovery` loads it after a restart. Nothing here does I/O:
+//! changes reach the disk as a [`WriteBatch`].
 
 mod active_producers;
 mod append;
@@ -11,7 +32,6 @@ mod backfill;
 mod bounds;
 mod cache;
 mod carried;
-mod check;
 mod checkpoint;
 mod committed_offset;
 mod compacted_state;
@@ -158,8 +178,7 @@ pub struct Replica {
     is_rebuilt: bool,
     /// The last entry that is durable on this node.
     persisted: EntryIndex,
-    /// The next entry's index, offset and minimum time.
-    next: (EntryIndex, Offset, WallTime),
+    next: NextEntry,
     last_epoch: Epoch,
     uncommitted: VecDeque<StateDelta>,
     uncommitted_ids: IdQueue<Offset, UNCOMMITTED_CAPACITY>,
@@ -183,9 +202,29 @@ pub struct Replica {
     backfill: Option<BackfillState>,
 }
 
+/// The position of the next entry to be appended.
+#[derive(Clone, Copy, Debug, Hash)]
+struct NextEntry {
+    index: EntryIndex,
+    offset: Offset,
+    /// The earliest time that the entry may have.
+    time: WallTime,
+}
+
+impl NextEntry {
+    fn after(delta: &StateDelta) -> Self {
+        Self { index: delta.index.next(), offset: delta.end(), time: delta.time }
+    }
+
+    fn after_applied(state: &State) -> Self {
+        Self { index: state.applied.next(), offset: state.end, time: state.time }
+    }
+}
+
 /// Tracks when the next checkpoint is due.
 #[derive(Clone, Copy, Debug, Default)]
 struct CheckpointTracker {
+    /// The last entry that the last checkpoint covers.
     at: EntryIndex,
     bytes_since: usize,
     /// The size of the last checkpoint that this process wrote.
@@ -227,10 +266,16 @@ impl Replica {
         backfill: Option<BackfillState>,
     ) -> Self {
         let (next, last_epoch) = match deltas.last() {
-            Some(last) => ((last.index.next(), last.end(), last.time), last.epoch),
-            None => ((state.applied.next(), state.end, state.time), state.epoch),
+            Some(last) => (NextEntry::after(last), last.epoch),
+            None => (NextEntry::after_applied(&state), state.epoch),
         };
-        let last = EntryIndex(next.0.0 - 1);
+        let last = EntryIndex(next.index.0 - 1);
+        assert_eq!(
+            last.0,
+            state.applied.0 + deltas.len() as u64,
+            "the recovered log of partition {id} must continue its state without gaps"
+        );
+
         let bytes_since = deltas.iter().map(|delta| delta.bytes as usize).sum();
         let checkpointed =
             CheckpointTracker { at: state.applied, bytes_since, ..CheckpointTracker::default() };
@@ -279,13 +324,13 @@ impl Replica {
     /// The last entry of the log, committed or not.
     #[must_use]
     pub fn last(&self) -> EntryIndex {
-        EntryIndex(self.next.0.0 - 1)
+        EntryIndex(self.next.index.0 - 1)
     }
 
     /// The time of the last entry.
     #[must_use]
     pub fn time(&self) -> WallTime {
-        self.next.2
+        self.next.time
     }
 
     /// The last entry that this replica knows to be committed.
@@ -296,7 +341,7 @@ impl Replica {
 
     /// The offset of the next message to be appended.
     pub(crate) fn log_end(&self) -> Offset {
-        self.next.1
+        self.next.offset
     }
 
     /// Whether this replica leads and its `Start` entry is committed, so it may serve requests.
@@ -325,6 +370,9 @@ impl Replica {
         now: WallTime,
     ) -> Record {
         assert!(self.damaged.is_none(), "a corrupt replica cannot lead: {:?}", self.damaged);
+
+        // An epoch and an index must name one entry (rule P2). A leader that resumed an epoch could
+        // reuse the index of an entry that it lost in a crash, and that a follower still has.
         assert!(
             partition.epoch > self.last_epoch || is_planted("epoch-resumed"),
             "epoch {} of partition {} is not above its last entry's epoch {}",
@@ -332,7 +380,8 @@ impl Replica {
             self.id,
             self.last_epoch,
         );
-        self.role = Role::Leading { epoch: partition.epoch, start: self.next.0 };
+
+        self.role = Role::Leading { epoch: partition.epoch, start: self.next.index };
         self.append_note(note, now)
     }
 
@@ -371,6 +420,8 @@ impl Replica {
             self.state.dedup.prefetch(next.filter_map(StateDelta::id));
         }
         self.apply_to_state(&delta);
+
+        // The state now covers this entry, so the tables of uncommitted entries can forget it.
         self.untrack_writer(&delta);
         self.pending_cursors.on_applied(&delta);
         match &delta.kind {
@@ -400,11 +451,13 @@ impl Replica {
             }
             DeltaKind::Control(_) => {}
         }
+
         if delta.index == self.last_replayed {
             // A replay makes these buffers far larger than the partition's traffic does.
             self.uncommitted.shrink_to_fit();
             self.rebuild_uncommitted();
         }
+
         self.end_obsolete_backfill();
         if self.has_pending_deletion() && !self.is_pinned_by_dedup() && self.pinned().is_none() {
             // The dedup window no longer needs the removed entries.
@@ -437,13 +490,16 @@ impl Replica {
     fn checkpoint(&mut self, entries_max: u64) -> Option<Checkpoint> {
         let CheckpointTracker { at, bytes_since, state_bytes, due } = self.checkpointed;
         let entries = self.commit().0 - at.0;
-        let enough = entries >= entries_max
+        let has_grown = entries >= entries_max
             || Limit::CheckpointBytes.is_reached(bytes_since, CHECKPOINT_BYTES);
-        let enough =
-            enough && bytes_since + Limit::SmallStateBytes.get(SMALL_STATE_BYTES) >= state_bytes;
-        if !self.may_checkpoint() || !due && (entries == 0 || !enough) {
+        // A checkpoint rewrites the whole state, so a large state waits for as many bytes of log.
+        let is_worthwhile =
+            has_grown && bytes_since + Limit::SmallStateBytes.get(SMALL_STATE_BYTES) >= state_bytes;
+        let is_wanted = due || (entries > 0 && is_worthwhile);
+        if !self.may_checkpoint() || !is_wanted {
             return None;
         }
+
         let checkpoint = self.state.checkpoint(self.id);
         let at = self.commit();
         let state_bytes = checkpoint.bytes.len();
@@ -463,6 +519,7 @@ impl Replica {
 
     /// Whether the state is too large to accept more messages.
     pub(crate) fn is_state_full(&self) -> bool {
+        // The estimate notices that the state has shrunk since the last checkpoint.
         self.state_bytes() > STATE_BYTES_FULL && self.state.bytes_estimate() > STATE_BYTES_FULL
     }
 
@@ -476,6 +533,8 @@ impl Replica {
     /// Advances and returns the index below which entries can be deleted from disk, given what
     /// `checkpoint` and catching-up followers need. Returns `None` if the index is unchanged.
     fn advance_deletion(&mut self, checkpoint: &Checkpoint) -> Option<EntryIndex> {
+        // Recovery rebuilds the dedup window from `checkpoint.from` on, which may lie among the
+        // entries that retention has already trimmed.
         let cut = self.first().min(checkpoint.from);
         let cut = self.pinned().map_or(cut, |pinned| cut.min(pinned));
         if cut <= self.deleted_below.max(EntryIndex(1)) {
@@ -517,14 +576,14 @@ impl Replica {
     }
 
     pub(crate) fn set_feature_level(&mut self, level: u32) {
-        self.state.has_new_parts = level >= crate::level::REPAIR_LEVEL;
+        self.state.may_write_optional_parts = level >= crate::level::REPAIR_LEVEL;
         self.state.may_pack = level >= crate::level::PACKS_LEVEL;
     }
 
     /// Moves the ids of trimmed or evicted entries into the checkpoint, if that frees much more
     /// space than it takes, or if any space is needed.
     pub(crate) fn unpin_trimmed(&mut self, needs_space: bool) {
-        if !self.is_pinned_by_dedup() || !self.state.has_new_parts || self.is_filling() {
+        if !self.is_pinned_by_dedup() || !self.state.may_write_optional_parts || self.is_filling() {
             return;
         }
         let first = self.first();
@@ -547,18 +606,19 @@ impl Replica {
     }
 
     fn may_checkpoint(&self) -> bool {
-        !self.is_partial() && self.damaged.is_none()
+        // In both cases the dedup window may lack older entries. A checkpoint would record that
+        // shorter window as the one to rebuild.
+        !self.lacks_required_entries() && self.damaged.is_none()
     }
 
     /// Returns the corruption to report for an entry that is not on disk; `None` if the entry was
     /// removed on purpose.
     pub(crate) fn missing(&self, index: EntryIndex) -> Option<ReadFailure> {
         let is_kept = (self.begins()..=self.persisted).contains(&index);
-        (is_kept && !self.ignores_backfill()).then(|| ReadFailure {
-            partition: self.id,
-            index,
-            reason: "the entry is missing".to_owned(),
-        })
+        if !is_kept || self.ignores_backfill() {
+            return None;
+        }
+        Some(ReadFailure { partition: self.id, index, reason: "the entry is missing".to_owned() })
     }
 
     /// Whether a backfilling replica treats its missing entries as removed (a planted bug).
@@ -585,11 +645,8 @@ impl Replica {
     /// The approximate time of the oldest message on disk.
     pub(crate) fn oldest_local_time(&self) -> Option<WallTime> {
         let has_survivors = self.state.survivors.has_blocks();
-        self.state.time_index.time_at(if has_survivors {
-            self.next_archived()
-        } else {
-            self.first()
-        })
+        let oldest = if has_survivors { self.next_archived() } else { self.first() };
+        self.state.time_index.time_at(oldest)
     }
 
     /// Whether no retained entry is older than `at`.
@@ -625,5 +682,41 @@ impl Replica {
         use std::hash::Hash;
         (self.id, self.persisted, self.next, self.last_epoch, self.uncommitted.len()).hash(hash);
         self.state.digest(hash);
+    }
+
+    /// Checks the invariants. The simulator calls this after every step.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if let Some(backfill) = &self.backfill {
+            backfill.check().map_err(|kind| format!("(5) {kind}"))?;
+        }
+        if self.commit() > self.persisted {
+            return Err(format!(
+                "commit index {} exceeds the last persisted index {}",
+                self.commit(),
+                self.persisted
+            ));
+        }
+        let above = self.last().0 - self.commit().0;
+        if self.uncommitted.len() as u64 != above {
+            return Err(format!(
+                "expected one state delta per uncommitted entry, but found {} for {above} entries",
+                self.uncommitted.len()
+            ));
+        }
+        if self.uncommitted.front().is_some_and(|delta| delta.index != self.commit().next()) {
+            return Err(format!(
+                "the first uncommitted entry must directly follow commit index {}",
+                self.commit()
+            ));
+        }
+        self.uncommitted_ids.check()?;
+        self.state.dedup.check()?;
+        self.state.producers.check()?;
+        self.state.ranges.check(self.state.end)?;
+        self.state.writers.check()?;
+        self.state.time_index.check()?;
+        self.state.check_carried()?;
+        self.state.survivors.check(self.commit(), self.state.end)?;
+        self.state.cursors.values().try_for_each(Cursor::check)
     }
 }

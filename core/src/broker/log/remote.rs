@@ -461,9 +461,13 @@ impl RemoteLog {
 
     /// Drops the archived messages from offset `end` on, which are newer than `until`. `start` is
     /// the first retained offset.
-    pub(crate) fn cut(&mut self, (start, end): (Offset, Offset), until: WallTime) {
-        let kept = self.segments.iter().filter_map(|segment| segment.cut(end, until));
-        self.segments = kept.filter(|_| start < end).collect();
+    pub(crate) fn cut(&mut self, start: Offset, end: Offset, until: WallTime) {
+        if start < end {
+            let kept = self.segments.iter().filter_map(|segment| segment.cut(end, until));
+            self.segments = kept.collect();
+        } else {
+            self.segments.clear();
+        }
         // The restored partition uses the later indexes again, for segments of its own.
         let last = self.segments.back().map_or(EntryIndex(0), |newest| newest.last);
         self.inherited.iter_mut().for_each(|(until, _)| *until = last.min(*until));

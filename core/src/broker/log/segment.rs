@@ -54,8 +54,9 @@ impl Segment {
             let kept = end.0 - self.start.0;
             let all = self.end.0 - self.start.0;
             let bytes = u128::from(self.log_bytes) * u128::from(kept) / u128::from(all);
-            (self.end, self.messages, self.log_bytes) =
-                (end, self.messages.min(kept), bytes as u64);
+            self.end = end;
+            self.messages = self.messages.min(kept);
+            self.log_bytes = bytes as u64;
             self.to = self.to.min(until).max(self.from);
         }
         Some(self)

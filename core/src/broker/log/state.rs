@@ -1,4 +1,11 @@
 //! The partition state that results from applying committed entries.
+//!
+//! Applying an entry reads no clock: the only time is that of the entries. Decisions such as a trim
+//! or a consumer's progress are made by the leader and written to the log as control records. So
+//! all replicas reach the same state at the same index, and a new leader continues from it.
+//!
+//! Other entries may commit between a decision and its record. A record can therefore name a cursor
+//! or messages that no longer exist, and applying it must tolerate that.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
@@ -83,7 +90,7 @@ pub(crate) struct State {
     /// Whether the state came from a snapshot and the entries below it are still missing.
     pub(crate) needs_backfill: bool,
     /// Whether the feature level lets checkpoints have the optional parts of level 7.
-    pub(crate) has_new_parts: bool,
+    pub(crate) may_write_optional_parts: bool,
     /// Whether the feature level allows packs.
     pub(crate) may_pack: bool,
     /// Tagged state for features above the base feature level. Empty until the cluster enables such
@@ -97,21 +104,26 @@ impl State {
         assert_eq!(delta.index, self.applied.next(), "entries must be applied in order");
         assert!(delta.epoch >= self.epoch, "epoch of {delta:?} is below {}", self.epoch);
         assert!(delta.follows(self.end), "offsets must have no gaps after {}: {delta:?}", self.end);
+
+        // This moves the end only for a `Skip` record, which jumps over offsets.
         self.end = delta.offset;
         self.applied = delta.index;
         if delta.epoch > self.epoch {
             self.epoch = delta.epoch;
             self.epochs.push(delta.epoch, delta.index);
         }
+
         // Entry times repeat while they are ahead of cluster time, and then make nothing due.
         let has_advanced = delta.time > self.time;
         self.time = delta.time;
+
         let mut chain = Digest::default();
         // The chain is stored and compared between nodes, so it does not go through `Hash`.
         for word in [self.chain, delta.epoch.0, delta.index.0, delta.checksum.into()] {
             chain.write_u64(word);
         }
         self.chain = chain.finish();
+
         self.account_entry(delta);
         self.dedup.apply(delta);
         match &delta.kind {
@@ -119,10 +131,9 @@ impl State {
                 self.end = delta.end();
                 self.time_index.on_message(delta.time);
                 for message in delta.identified() {
-                    message
-                        .sequence
-                        .iter()
-                        .for_each(|it| self.producers.insert(it, message.offset));
+                    if let Some(sequence) = message.sequence {
+                        self.producers.insert(sequence, message.offset);
+                    }
                     self.producers.evict_excess();
                 }
                 if let Some(batch) = &delta.batch {
@@ -138,19 +149,28 @@ impl State {
             }
             DeltaKind::Control(note) => self.apply_control(note),
         }
+
+        if has_advanced {
+            self.mark_due(delta.time);
+        }
+        self.expire_recently_due(delta.time);
+    }
+
+    /// Moves the delayed messages that are due at `time` to `recently_due`.
+    fn mark_due(&mut self, time: WallTime) {
         while let Some(&(due, offset)) = self.delayed.first()
-            && due <= delta.time
-            && has_advanced
+            && due <= time
         {
             self.delayed.pop_first();
             self.recently_due.push_back((due, offset));
         }
-        let kept = delta.time.0.saturating_sub(DUE_KEPT.as_millis() as u64);
-        let is_expired = |recently_due: &VecDeque<_>| match recently_due.front() {
-            Some(&(due, _)) => recently_due.len() > RECENTLY_DUE_MAX || due <= WallTime(kept),
-            None => false,
-        };
-        while is_expired(&self.recently_due) {
+    }
+
+    fn expire_recently_due(&mut self, time: WallTime) {
+        let cutoff = WallTime(time.0.saturating_sub(DUE_KEPT.as_millis() as u64));
+        while let Some(&(due, _)) = self.recently_due.front()
+            && (self.recently_due.len() > RECENTLY_DUE_MAX || due <= cutoff)
+        {
             self.recently_due.pop_front();
         }
     }
@@ -168,8 +188,10 @@ impl State {
 
     /// The last stable offset: every message below it is committed or aborted for good.
     pub(crate) fn stable_end(&self) -> Offset {
-        let undecided = self.transactions.first_undecided();
-        undecided.filter(|_| !is_planted("stable-offset-ignored")).unwrap_or(self.end)
+        match self.transactions.first_undecided() {
+            Some(first) if !is_planted("stable-offset-ignored") => first,
+            Some(_) | None => self.end,
+        }
     }
 
     /// The first offset that a subscription can receive: a carried message, or the log's start.
@@ -310,6 +332,8 @@ impl State {
         self.carried.remove_below(below);
         self.delayed.retain(|&(_, offset)| offset >= below);
         self.recently_due.retain(|&(_, offset)| offset >= below);
+
+        // Trimmed messages can no longer be delivered, so no cursor may wait for them.
         let acked = if is_planted("trim-acknowledges-first-kept") { below.next() } else { below };
         self.cursors.values_mut().for_each(|cursor| cursor.acknowledge_range(Offset(0), acked));
         self.priorities = self.priorities.split_off(&below);
@@ -355,7 +379,9 @@ impl State {
             self.time_index.trim(below);
             self.ranges.trim(below);
             self.transactions.trim(below);
-            self.create_times.iter_mut().for_each(|index| index.trim(below));
+            if let Some(index) = &mut self.create_times {
+                index.trim(below);
+            }
             self.survivors.trim(below);
             self.archive.trim(below, self.time, self.time_index.bytes());
         }
@@ -441,9 +467,13 @@ impl State {
         if !self.transactions.is_empty() {
             self.transactions.hash(hash);
         }
-        self.create_times.iter().for_each(|index| index.hash(hash));
+        if let Some(index) = &self.create_times {
+            index.hash(hash);
+        }
         self.archive.hash(hash);
-        self.survivors.end().iter().for_each(|end| (end, self.survivors.bytes()).hash(hash));
+        if let Some(end) = self.survivors.end() {
+            (end, self.survivors.bytes()).hash(hash);
+        }
         self.carried.messages().for_each(|message| message.offset().hash(hash));
     }
 }

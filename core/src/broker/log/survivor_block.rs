@@ -89,7 +89,10 @@ pub fn move_entry(record: &Record, from: PartitionId, to: PartitionId) -> Result
 
 /// The bytes that follow the frame of a control record.
 fn control_payload(record: &Record) -> Option<&[u8]> {
-    let body = record.bytes().get(HEADER_BYTES..).filter(|_| !record.header().is_message)?;
+    if record.header().is_message {
+        return None;
+    }
+    let body = record.bytes().get(HEADER_BYTES..)?;
     let (frame_bytes, rest) = body.split_first_chunk::<4>()?;
     rest.get(u32::from_le_bytes(*frame_bytes) as usize..)
 }

@@ -3,6 +3,13 @@
 //!
 //! Markers are control records, and take no offset. Every batch that a writer appends between its
 //! two markers belongs to the transaction.
+//!
+//! The first offset of the oldest open transaction is the last stable offset, at which readers of
+//! committed data stop. A commit only forgets the transaction's offsets. An abort moves them to the
+//! aborted set: the messages stay in the log, and those readers skip them.
+//!
+//! Only committed entries change this state, so a new leader knows every open transaction. A marker
+//! that is late or repeated has no effect (rule Y3), so it is safe to send one again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,8 +73,9 @@ impl LatestTransaction {
     #[must_use]
     pub fn after(self, marker: &TransactionMarker) -> Option<Self> {
         let is_open = marker.kind == MarkerKind::Begin;
+        let ends_current = marker.number == self.number && self.is_open && !is_open;
         let is_new = marker.number > self.number
-            || marker.number == self.number && self.is_open && !is_open
+            || ends_current
             || self.number > 0 && is_planted("late-marker-applied");
         is_new.then_some(Self { epoch: marker.producer.epoch, number: marker.number, is_open })
     }
@@ -96,6 +104,19 @@ pub(super) struct StoredTransactions {
     aborted: RangeSet,
 }
 
+impl StoredTransactions {
+    /// Checks the invariants of a decoded value. `end` is the offset of the next message.
+    pub(super) fn check(&self, end: Offset) -> Result<(), String> {
+        for ranges in self.producers.values().map(|one| &one.written).chain([&self.aborted]) {
+            ranges.check()?;
+            if ranges.iter().any(|(_, range_end)| range_end > end) {
+                return Err(format!("a transaction has offsets beyond the end {end}"));
+            }
+        }
+        Ok(())
+    }
+}
+
 /// The transactions in a partition's committed entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Transactions {
@@ -109,18 +130,8 @@ pub(crate) struct Transactions {
 }
 
 impl Transactions {
-    /// Rebuilds the state from its checkpoint form. `end` is the offset of the next message.
-    pub(super) fn from_stored(stored: StoredTransactions, end: Offset) -> Result<Self, String> {
-        for ranges in stored.producers.values().map(|one| &one.written).chain([&stored.aborted]) {
-            ranges.check()?;
-            if ranges.iter().any(|(_, range_end)| range_end > end) {
-                return Err(format!("a transaction has offsets beyond the end {end}"));
-            }
-        }
-        Ok(Self::indexed(stored))
-    }
-
-    fn indexed(stored: StoredTransactions) -> Self {
+    /// Rebuilds the state from its checkpoint form.
+    pub(super) fn from_stored(stored: StoredTransactions) -> Self {
         let states = || stored.producers.values();
         let first_offsets = states().filter_map(|one| one.written.first()).collect();
         let open_ranges = states().map(|one| one.written.len()).sum();
@@ -176,6 +187,8 @@ impl Transactions {
     pub(super) fn on_batch(&mut self, batch: &WriterBatch, last: Offset) {
         let state = self.stored.producers.get_mut(&batch.writer.id);
         let Some(state) = state.filter(|state| state.latest.is_open) else { return };
+
+        // The batch may merge with the previous range, so the ranges are counted again.
         self.open_ranges -= state.written.len();
         state.written.insert(Offset(last.0 + 1 - u64::from(batch.count)), last.next());
         self.open_ranges += state.written.len();
@@ -187,6 +200,9 @@ impl Transactions {
         let id = marker.producer.writer_id();
         let before = self.latest(&id);
         let Some(latest) = before.after(marker) else { return };
+
+        // Any marker that takes effect ends the open transaction, even the `Begin` of a later one.
+        // Otherwise its offsets would hold back the last stable offset for ever.
         let state = ProducerState { latest, marked: index, written: RangeSet::default() };
         if let Some(old) = self.stored.producers.insert(id.clone(), state) {
             self.ended.remove(&old.marked);
@@ -196,6 +212,8 @@ impl Transactions {
                 old.written.iter().for_each(|(first, end)| self.stored.aborted.insert(first, end));
             }
         }
+
+        // An ended transaction is remembered, so that a late `Begin` cannot open it again.
         if !latest.is_open {
             self.ended.insert(index, id);
         }
@@ -213,15 +231,14 @@ impl Transactions {
 
     /// Forgets all offsets below the new start of the log.
     pub(super) fn trim(&mut self, start: Offset) {
-        self.forget_aborted(if is_planted("trim-forgets-aborted") {
-            Offset(u64::MAX)
-        } else {
-            start
-        });
+        let below = if is_planted("trim-forgets-aborted") { Offset(u64::MAX) } else { start };
+        self.forget_aborted(below);
+
+        // The last stable offset must not lie below the start of the log.
         if self.first_undecided().is_some_and(|first| first < start) {
             let mut stored = std::mem::take(&mut self.stored);
             stored.producers.values_mut().for_each(|one| one.written.remove_below(start));
-            *self = Self::indexed(stored);
+            *self = Self::from_stored(stored);
         }
     }
 
@@ -239,9 +256,11 @@ impl Transactions {
     /// Aborts the open transactions, and drops the offsets from `end` on. A restored partition has
     /// no coordinator that would end them.
     pub(crate) fn restore(&mut self, end: Offset) {
-        let StoredTransactions { producers, aborted } = std::mem::take(self).stored;
+        let StoredTransactions { mut producers, aborted } = std::mem::take(self).stored;
+        if is_planted("restore-commits-open-transactions") {
+            producers.clear();
+        }
         let open = producers.values().flat_map(|one| one.written.iter());
-        let open = open.filter(|_| !is_planted("restore-commits-open-transactions"));
         for (first, range_end) in aborted.iter().chain(open) {
             self.stored.aborted.insert(first, range_end.min(end));
         }

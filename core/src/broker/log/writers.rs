@@ -47,6 +47,7 @@ impl WriterState {
         if epoch < self.epoch {
             return Err(AppendError::WriterFenced { epoch, current: self.epoch });
         }
+
         let next = self.next_sequence(epoch);
         if sequence == next || sequence > next && is_planted("writer-gap-accepted") {
             return Ok(None);
@@ -54,6 +55,9 @@ impl WriterState {
         if sequence + u64::from(batch.count) > next {
             return Err(AppendError::OutOfSequence { sequence, next });
         }
+
+        // All of the batch's numbers are used, so it is a retry. Its offset is known only if the
+        // original is among the recent batches.
         let is_same = |one: &&RecentBatch| (one.sequence, one.count) == (sequence, batch.count);
         let original = self.batches.iter().find(is_same);
         original.map(|one| Some(one.last)).ok_or(AppendError::SequencePassed { next })
@@ -61,13 +65,17 @@ impl WriterState {
 
     /// The sequence number at which the writer's next batch in `epoch` starts.
     pub(super) fn next_sequence(&self, epoch: u64) -> u64 {
-        let newest = self.batches.back().filter(|_| epoch == self.epoch);
-        newest.map_or(0, |newest| newest.sequence + u64::from(newest.count))
+        if epoch != self.epoch {
+            return 0;
+        }
+        self.batches.back().map_or(0, |newest| newest.sequence + u64::from(newest.count))
     }
 
     /// Adds a batch whose last message is at `last`.
     pub(super) fn push(&mut self, batch: &WriterBatch, last: Offset) {
-        if std::mem::replace(&mut self.epoch, batch.writer.epoch) != batch.writer.epoch {
+        // Sequence numbers start again in each epoch.
+        if self.epoch != batch.writer.epoch {
+            self.epoch = batch.writer.epoch;
             self.batches.clear();
         }
         if self.batches.len() >= WRITER_BATCHES_MAX {
@@ -95,25 +103,8 @@ pub(crate) struct Writers {
 }
 
 impl Writers {
-    /// Rebuilds the table from its checkpoint form. `end` is the offset of the next message.
-    pub(super) fn from_stored(
-        states: BTreeMap<ProducerId, WriterState>,
-        end: Offset,
-    ) -> Result<Self, String> {
-        let is_valid = |batch: &RecentBatch| {
-            let counts = 1..=batch.last.0 + 1;
-            batch.last < end && batch.sequence <= NUMBER_MAX && counts.contains(&batch.count.into())
-        };
-        for (id, WriterState { batches, .. }) in &states {
-            if !(1..=WRITER_BATCHES_MAX).contains(&batches.len()) || !batches.iter().all(is_valid) {
-                return Err(format!("writer {id} has invalid batches"));
-            }
-        }
-        let writers = Self::indexed(states);
-        writers.check().map(|()| writers)
-    }
-
-    fn indexed(states: BTreeMap<ProducerId, WriterState>) -> Self {
+    /// Rebuilds the table from its checkpoint form.
+    pub(super) fn from_stored(states: BTreeMap<ProducerId, WriterState>) -> Self {
         let clients = states.iter().filter(|(id, _)| !id.is_task_writer());
         let order = clients.filter_map(|(id, state)| Some((state.last()?, id.clone()))).collect();
         Self { states, order }
@@ -168,7 +159,21 @@ impl Writers {
             state.batches.retain(|batch| batch.last < end);
             !state.batches.is_empty()
         });
-        *self = Self::indexed(states);
+        *self = Self::from_stored(states);
+    }
+
+    /// Checks the invariants of a decoded table. `end` is the offset of the next message.
+    pub(super) fn check_stored(&self, end: Offset) -> Result<(), String> {
+        let is_valid = |batch: &RecentBatch| {
+            let counts = 1..=batch.last.0 + 1;
+            batch.last < end && batch.sequence <= NUMBER_MAX && counts.contains(&batch.count.into())
+        };
+        for (id, WriterState { batches, .. }) in &self.states {
+            if !(1..=WRITER_BATCHES_MAX).contains(&batches.len()) || !batches.iter().all(is_valid) {
+                return Err(format!("writer {id} has invalid batches"));
+            }
+        }
+        self.check()
     }
 
     pub(super) fn check(&self) -> Result<(), String> {

@@ -306,7 +306,9 @@ mod tests {
             Some(number) => DeltaKind::Message(Some(id(number)), Timing::default(), None),
             None => DeltaKind::Control(ControlRecord::Start { leader: DiskId(1), boot: Boot(1) }),
         };
-        let (index, offset, time) = (EntryIndex(index), Offset(index), WallTime(time));
+        let offset = Offset(index);
+        let index = EntryIndex(index);
+        let time = WallTime(time);
         StateDelta {
             index,
             epoch: Epoch(1),

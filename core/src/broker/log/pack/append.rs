@@ -94,15 +94,16 @@ impl Replica {
     /// Gives a message the next offset, so that duplicate checks find it, and adds it to a run.
     pub(crate) fn stage(&mut self, run: &mut Run, draft: Draft, id: IdHash, timing: Timing) {
         if is_planted("offsets-by-commit") && run.messages.is_empty() {
-            self.next.1 = self.state.end;
+            self.next.offset = self.state.end;
         }
         let offset = self.log_end();
         if let Some(sequence) = &draft.envelope.sequence {
             self.uncommitted_sequences.insert(sequence, offset);
         }
         self.uncommitted_ids.push(id, offset);
-        self.next.1 = offset.next();
-        (run.timing, run.bytes) = (timing, run.bytes + draft.estimated_size());
+        self.next.offset = offset.next();
+        run.timing = timing;
+        run.bytes += draft.estimated_size();
         run.messages.push((Body::Message(draft), Some(id)));
     }
 
@@ -118,8 +119,12 @@ impl Replica {
         let count = run.messages.len();
         let mut bytes = std::mem::take(&mut run.bytes);
         let mut buffer = BytesMut::new();
-        self.next.1 = Offset(self.next.1.0 - count as u64);
-        if let Some(compression) = packing.choose(count, bytes).filter(|_| is_plain(timing)) {
+
+        // `stage` has already taken these offsets, and appending the entries takes them again.
+        self.next.offset = Offset(self.next.offset.0 - count as u64);
+        if let Some(compression) = packing.choose(count, bytes)
+            && is_plain(timing)
+        {
             let pack = Pack::of_messages(&run.messages, compression);
             run.messages.clear();
             return records.push(self.push_pack(pack, timing, now));
@@ -164,7 +169,10 @@ impl Replica {
         time: WallTime,
     ) -> Option<Record> {
         let bytes = messages.iter().map(|(body, _)| body.estimated_size()).sum();
-        let compression = packing.choose(messages.len(), bytes).filter(|_| is_plain(timing))?;
+        let compression = packing.choose(messages.len(), bytes)?;
+        if !is_plain(timing) {
+            return None;
+        }
         Some(self.append_copied_pack(Pack::of_messages(messages, compression), timing, time))
     }
 

@@ -27,7 +27,10 @@ impl Record {
     /// The producer's records, if the entry is the pack of a Kafka batch.
     #[must_use]
     pub fn kafka_batch(&self) -> Option<KafkaBatch> {
-        let (frame, records) = self.is_pack().then(|| PackFrame::open(self))?.ok()?;
+        if !self.is_pack() {
+            return None;
+        }
+        let (frame, records) = PackFrame::open(self).ok()?;
         let Encoding::Kafka { base_timestamp: base, is_append_time } = frame.encoding else {
             return None;
         };
@@ -104,9 +107,10 @@ impl Expansion {
         let mut part = || reader.unsigned_varint().and_then(|bytes| reader.take(bytes as usize));
         let frame = part()?;
         let payload = part()?;
-        let head = (self.reserve(HEADER_BYTES + 4 + frame.len() + payload.len()), kind, 0);
+        let header = self.reserve(HEADER_BYTES + 4 + frame.len() + payload.len());
         let put_frame = |to: &mut BytesMut| to.extend_from_slice(frame);
-        let record = Record::write(&mut self.buffer, self.partition, head, put_frame, payload);
+        let record =
+            Record::write(&mut self.buffer, self.partition, header, kind, 0, put_frame, payload);
         self.records.push(record);
         Some(())
     }

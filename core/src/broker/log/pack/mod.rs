@@ -210,8 +210,9 @@ impl Pack {
         let frame = wire::encode(&self.frame);
         let mut bytes =
             BytesMut::with_capacity(HEADER_BYTES + 4 + frame.len() + self.payload.len());
-        let head = (header, KIND_PACK, self.count.into());
-        Record::write(&mut bytes, partition, head, |to| to.extend_from_slice(&frame), &self.payload)
+        let count = u64::from(self.count);
+        let put_frame = |to: &mut BytesMut| to.extend_from_slice(&frame);
+        Record::write(&mut bytes, partition, header, KIND_PACK, count, put_frame, &self.payload)
     }
 }
 

@@ -1,24 +1,33 @@
 //! Recovers a partition from disk: loads its checkpoint, then replays the log.
+//!
+//! 1. `begin` decodes the checkpoint, which holds the state up to its applied index.
+//! 2. `feed` takes the entries in order. Those up to the applied index only rebuild the dedup
+//!    window. Later ones become uncommitted entries, because the disk does not say which of them
+//!    were committed.
+//! 3. `finish` returns the replica.
+//!
+//! Damage never causes a panic, and the log is not cut at a damaged entry: the entries from there
+//! on may have been acknowledged. The replay stops instead, and the replica is marked as damaged so
+//! that it cannot lead. The intact entries after the gap are kept, and `suspended` continues the
+//! replay once the gap is repaired.
 
-mod id_lists;
 mod suspended;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::Replica;
 use super::backfill::{BackfillState, LogPosition};
 use super::checkpoint::likely_needs_backfill;
 use super::dedup::DedupWindow;
 use super::delta::{DeltaKind, StateDelta};
-use super::entry::KIND_PACK;
-use super::entry::{BadEntry, Record};
+use super::entry::{BadEntry, KIND_PACK, Record};
 use super::holes::Holes;
 use super::id_queue::PREFETCHED_IDS;
 use super::producers::Producers;
 use super::range_set::RangeSet;
 use super::state::State;
+use super::{Body, ControlRecord, DedupRecord, Replica};
 use crate::error::ReadFailure;
 use crate::ids::{EntryIndex, IdHash, PartitionId};
 use crate::zoo::is_planted;
@@ -101,13 +110,13 @@ impl Recovery {
         };
         let has_corrupt_checkpoint = checkpoint.is_some() && stored.is_none();
         let (state, next) = stored.unwrap_or((State::default(), EntryIndex(1)));
-        let follows = (state.epoch, state.end, state.time);
+        let position = (state.epoch, state.end, state.time);
         Self {
             partition,
             has_packs: state.create_times.is_some(),
             state,
             next,
-            position: follows,
+            position,
             backfill_position: None,
             backfill_from: None,
             uncommitted: Vec::new(),
@@ -160,14 +169,49 @@ impl Recovery {
         self.damaged.is_none()
     }
 
+    /// An entry that can replace many of the unread ones. Passing it to [`Recovery::feed_list`] is
+    /// optional, and only saves time (rule D7).
+    #[must_use]
+    pub fn wanted_list(&self) -> Option<EntryIndex> {
+        // Only a replay finds the entry at which a backfill has stopped.
+        if self.damaged.is_some() || self.state.needs_backfill {
+            return None;
+        }
+        let at = self.state.dedup.list_at(self.next)?;
+        (at > self.last_list && at <= self.state.applied).then_some(at)
+    }
+
+    /// Processes the wanted list, or `None` if it is unreadable. Unless it is intact, its entries
+    /// stay unread.
+    pub fn feed_list(&mut self, entry: Option<Bytes>) {
+        let Some(at) = self.wanted_list() else { return };
+        self.last_list = at;
+        let record = entry.and_then(|bytes| Record::open(self.partition, bytes).ok());
+        let body = record.filter(|it| it.header().index == at).and_then(|it| it.body().ok());
+        if let Some(Body::Note(ControlRecord::Dedup(record))) = body
+            && let DedupRecord::Listed(list) = *record
+            && (list.first..=list.last).contains(&self.next)
+            && list.last < at
+        {
+            self.update_window();
+            self.state.dedup.load(&list, self.next);
+            self.has_packs |= list.has_packs();
+            self.next = list.last.next();
+            self.end = list.last.next();
+        }
+    }
+
     fn add(&mut self, index: EntryIndex, entry: Result<ReplayEntry, String>) {
         if !self.is_resumable {
             return;
         }
         self.end = self.end.max(index.next());
+
+        // During a backfill, a gap below the checkpoint is not damage: the backfill stopped there.
         if index > self.next || entry.is_err() {
             self.restart_backfill();
         }
+
         match entry {
             _ if index < self.next => {}
             Ok(entry) if index == self.next => self.replay(entry),
@@ -182,7 +226,8 @@ impl Recovery {
     /// Leaves the rest of the entries below the checkpoint to a backfill, if one was in progress.
     fn restart_backfill(&mut self) {
         if self.state.needs_backfill && self.next <= self.state.applied {
-            (self.backfill_from, self.next) = (Some(self.next), self.state.applied.next());
+            self.backfill_from = Some(self.next);
+            self.next = self.state.applied.next();
         }
     }
 
@@ -195,7 +240,12 @@ impl Recovery {
         self.is_resumable &= !(self.has_corrupt_checkpoint && index == EntryIndex(1));
     }
 
-    fn replay(&mut self, ReplayEntry { delta, is_continued }: ReplayEntry) {
+    fn replay(&mut self, entry: ReplayEntry) {
+        let ReplayEntry { delta, is_continued } = entry;
+        assert_eq!(delta.index, self.next, "entries must be replayed in order");
+
+        // An intact entry that does not continue the log must not reach the state, which asserts
+        // that it does. No entry is missing here, so there is no repair to wait for.
         let (epoch, offset, time) = self.position;
         let follows = delta.epoch >= epoch && delta.follows(offset) && delta.time >= time;
         if !follows && delta.index > self.state.applied {
@@ -207,6 +257,7 @@ impl Recovery {
             self.is_resumable = false;
             return;
         }
+
         self.is_in_batch = is_continued;
         self.next = delta.index.next();
         if delta.index > self.state.applied {
@@ -214,6 +265,9 @@ impl Recovery {
             self.uncommitted.push(delta);
             return;
         }
+
+        // The checkpoint already holds this entry's effects, except on the dedup window. Ids are
+        // added in groups, so that their places in the table can be prefetched.
         self.backfill_position = Some((delta.epoch, delta.end(), delta.time));
         self.replayed.push(delta);
         if self.replayed.len() == PREFETCHED_IDS {
@@ -237,6 +291,10 @@ impl Recovery {
         if self.is_waiting() {
             self.stop_replay(|| format!("the log ends before entry {applied}"));
         }
+
+        // A replay that waits for entries is kept, so that a repair can continue it. One that has
+        // reached the end is no longer damaged, and only the entries that it passed remain as
+        // holes.
         let suspended = self.is_waiting().then(|| Box::new(self.clone()));
         let reason = self.damaged.as_ref().map(|it| it.reason.clone()).unwrap_or_default();
         let mut holes = Holes::default();
@@ -246,6 +304,9 @@ impl Recovery {
             holes = Holes::new(self.passed, reason);
             self.damaged = None;
         }
+
+        // A window is built in log order. The backfill continues the older part, while the state
+        // collects the ids above the checkpoint in a window of its own.
         let backfill = self.backfill_from.map(|next| {
             let newer = DedupWindow::after(self.state.time);
             let window = std::mem::replace(&mut self.state.dedup, newer);
@@ -256,6 +317,7 @@ impl Recovery {
         if is_planted("producers-not-rebuilt") {
             self.state.producers = Producers::default();
         }
+
         let replica = Replica::recovered(
             self.partition,
             self.state,
@@ -285,7 +347,7 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::log::{Body, ControlRecord, Header, Timing};
+    use crate::broker::log::{Header, Timing};
     use crate::ids::{Epoch, Offset};
     use crate::time::WallTime;
 

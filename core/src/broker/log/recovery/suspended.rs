@@ -1,4 +1,8 @@
 //! Continues a recovery that has stopped at unreadable entries (rule P8a).
+//!
+//! Another replica's entry at the same index may belong to a divergent log, so a copy needs
+//! evidence: `proven` and `fits` judge it, and `supply` then replays it. Without a copy, the
+//! `pass_` methods go on past those gaps that cannot change the meaning of any later entry.
 
 use super::{Recovery, ReplayEntry};
 use crate::broker::log::range_set::RangeSet;
@@ -138,8 +142,12 @@ impl Recovery {
             let previous = delta(EntryIndex(first.0 - 1));
             let (epoch, start, time) =
                 previous.map_or(self.position, |it| (it.epoch, it.end(), it.time));
-            let each = if self.has_packs || delta(end).is_some() { PACK_MESSAGES_MAX } else { 1 };
-            let latest = Offset(start.0 + (end.0 - first.0) * each);
+
+            // The number of lost messages is unknown, so this is an upper bound. An intact entry
+            // after the gap gives the exact end.
+            let messages_per_entry =
+                if self.has_packs || delta(end).is_some() { PACK_MESSAGES_MAX } else { 1 };
+            let latest = Offset(start.0 + (end.0 - first.0) * messages_per_entry);
             let (epoch, next_offset) = match delta(end) {
                 Some(next) if next.is_start() => (epoch.max(Epoch(1)), next.offset),
                 Some(next) => (next.epoch, next.offset),
