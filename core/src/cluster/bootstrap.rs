@@ -124,7 +124,7 @@ impl Bootstrap {
     /// withholds its set of disk ids, so that no other node sees a matching set and bootstraps too.
     #[must_use]
     pub fn answer(&self) -> SeedResponse {
-        let set = self.set().filter(|_| !self.is_forced);
+        let set = if self.is_forced { None } else { self.set() };
         SeedResponse { disk: self.me, cluster: None, set }
     }
 

@@ -65,7 +65,8 @@ impl DeadLetterRoute {
             return Err(Suspension::IncompleteChange);
         }
         self.actor().check_grants(view.access(), now)?;
-        if let Some(owner) = self.owner.as_ref().filter(|_| !view.topics.contains_key(&self.target))
+        if let Some(owner) = &self.owner
+            && !view.topics.contains_key(&self.target)
         {
             let granted = owner.permissions(view.access(), now)?;
             let target = self.target.clone();

@@ -20,6 +20,9 @@ use crate::small_limits::Limit;
 /// The maximum number of cached routes.
 pub const ROUTES_MAX: usize = 16_384;
 
+/// A topic, and the number of one of its partitions.
+type RouteKey = (TopicName, u32);
+
 /// The leader and replicas of a partition in one leader epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Route {
@@ -62,8 +65,8 @@ pub struct Lookups {
 /// appears once in the insertion order.
 #[derive(Clone, Debug, Default)]
 pub struct Dht {
-    routes: BTreeMap<(TopicName, u32), Route>,
-    order: VecDeque<(TopicName, u32)>,
+    routes: BTreeMap<RouteKey, Route>,
+    order: VecDeque<RouteKey>,
     lookups: Lookups,
 }
 
@@ -135,7 +138,7 @@ impl Dht {
         Ok(())
     }
 
-    fn insert(&mut self, cache_key: (TopicName, u32), route: Route) {
+    fn insert(&mut self, cache_key: RouteKey, route: Route) {
         if self.routes.insert(cache_key.clone(), route).is_some() {
             return;
         }

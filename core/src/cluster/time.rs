@@ -250,10 +250,14 @@ impl VoterClocks {
     pub fn beginning(&mut self, now: Now, me: DiskId, voters: &[DiskId]) -> Option<u64> {
         let clocks = self.wall_clocks(now, me, voters);
         let majority = voters.len() / 2 + 1;
-        let from_clocks = || clocks.get(clocks.len().checked_sub(majority)?).copied();
         let reported = self.told(now.since_start);
-        let initial =
-            reported.or_else(|| from_clocks().filter(|_| voters.len() >= VOTERS_TRUSTED_MIN))?;
+        let initial = match reported {
+            Some(time) => time,
+            None if voters.len() >= VOTERS_TRUSTED_MIN => {
+                *clocks.get(clocks.len().checked_sub(majority)?)?
+            }
+            None => return None,
+        };
         let agrees = |clock: u64| Duration::from_micros(clock.abs_diff(initial)) <= CLOCK_OFF_MAX;
         let agreeing = clocks.iter().filter(|clock| agrees(**clock)).count();
         let is_confirmed = match reported {

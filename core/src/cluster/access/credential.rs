@@ -50,8 +50,10 @@ impl FromStr for TokenId {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let is_valid = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let id = u64::from_str_radix(text, 16).ok().filter(|_| is_valid);
-        id.map(Self).ok_or("a token id has 16 hexadecimal digits")
+        match u64::from_str_radix(text, 16) {
+            Ok(id) if is_valid => Ok(Self(id)),
+            Ok(_) | Err(_) => Err("a token id has 16 hexadecimal digits"),
+        }
     }
 }
 

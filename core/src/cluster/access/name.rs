@@ -74,7 +74,7 @@ impl FromStr for AccessName {
         let is_valid = text.len() <= ACCESS_NAME_BYTES_MAX
             && text.starts_with(|first: char| first.is_ascii_alphanumeric())
             && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-@+".contains(&byte));
-        is_valid.then(|| Self(text.into())).ok_or(AccessError::BadName)
+        if is_valid { Ok(Self(text.into())) } else { Err(AccessError::BadName) }
     }
 }
 
@@ -210,5 +210,5 @@ impl FromStr for Selector {
 fn check_principal_name(name: &str) -> Result<(), AccessError> {
     let is_valid =
         (1..=PRINCIPAL_NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control);
-    is_valid.then_some(()).ok_or(AccessError::BadPrincipal)
+    if is_valid { Ok(()) } else { Err(AccessError::BadPrincipal) }
 }

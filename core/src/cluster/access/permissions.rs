@@ -41,7 +41,8 @@ pub struct Permissions {
 impl Permissions {
     pub(super) fn new(
         principal: Principal,
-        (mut roles, acls): (Vec<Arc<Role>>, Vec<Arc<AclSet>>),
+        mut roles: Vec<Arc<Role>>,
+        acls: Vec<Arc<AclSet>>,
         expires: Option<WallTime>,
     ) -> Self {
         roles.sort_by(|one, other| one.name.cmp(&other.name));

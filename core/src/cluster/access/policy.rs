@@ -97,7 +97,7 @@ impl AccessPolicy {
         names.extend(prefixed.map(|(_, role)| role.as_str()));
         let roles = names.into_iter().filter_map(|name| self.role(name)).cloned().collect();
         let acls = identity.memberships().chain(["*"]).filter_map(|member| self.acls.get(member));
-        Some(Permissions::new(principal.clone(), (roles, acls.cloned().collect()), expires))
+        Some(Permissions::new(principal.clone(), roles, acls.cloned().collect(), expires))
     }
 
     /// Returns all writes that an edit causes. `None` removes the key.

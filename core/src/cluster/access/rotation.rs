@@ -76,8 +76,8 @@ impl AccessPolicy {
             return Err(RotationError::Expired);
         }
         let earlier = self.rotations(token.id);
-        let kept =
-            earlier.filter(|_| now < overlap_end && !is_planted("rotation-drops-secret-in-use"));
+        let keeps_earlier = now < overlap_end && !is_planted("rotation-drops-secret-in-use");
+        let kept = if keeps_earlier { earlier } else { None };
         let previous: Vec<_> = (kept.into_iter().flat_map(|kept| kept.previous.iter().copied()))
             .chain([(token.hash, overlap_end)])
             // The new expiry must not extend or revive an old secret.

@@ -175,7 +175,7 @@ impl Control {
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) -> Option<Refused> {
-        let creatable = creatable.filter(|_| self.view.level >= OWNERS_LEVEL);
+        let creatable = if self.view.level >= OWNERS_LEVEL { creatable } else { None };
         if let ControlRequest::Subscribe { id: subscription, topics, from, delivery } = request {
             let requested = PendingSubscribe::new(subscription, topics, delivery, None, since);
             self.subscribe(id, requested, from, creatable, now, effects)
@@ -515,7 +515,9 @@ impl Control {
 
     fn status(&self, now: Now) -> ControlStatus {
         let mut raft = self.controller.status().clone();
-        raft.leader = raft.leader.filter(|_| self.has_controller(now));
+        if !self.has_controller(now) {
+            raft.leader = None;
+        }
         ControlStatus {
             is_registered: self.registered(),
             acts: self.controller.is_active(&self.view, now),

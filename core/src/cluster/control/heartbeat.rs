@@ -75,17 +75,18 @@ impl Control {
     /// halts.
     pub(super) fn on_heartbeat(
         &mut self,
-        from: (DiskId, Boot),
+        from: DiskId,
+        boot: Boot,
         heartbeat: &Heartbeat,
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) {
-        if !self.controller.on_heartbeat(from, heartbeat, now) {
+        if !self.controller.on_heartbeat(from, boot, heartbeat, now) {
             self.ignored += 1;
         }
-        let known = match self.view.nodes.get(&from.0) {
+        let known = match self.view.nodes.get(&from) {
             Some(node) => RegistrationStatus::Run(node.boot),
-            None if self.view.retired.contains_key(&from.0) => RegistrationStatus::Retired,
+            None if self.view.retired.contains_key(&from) => RegistrationStatus::Retired,
             None => RegistrationStatus::Unknown,
         };
         let time = self.known_time(now);
@@ -95,7 +96,7 @@ impl Control {
         let response =
             HeartbeatResponse { sent, wall: now.wall, time, reached, known, acts: is_controller };
         let message = ControlMessage::HeartbeatAnswer(response);
-        effects.push(ControlEffect::Send { to: from.0, run: Some(from.1), message });
+        effects.push(ControlEffect::Send { to: from, run: Some(boot), message });
     }
 
     /// Handles a voter's response to a heartbeat.

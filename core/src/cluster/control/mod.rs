@@ -249,32 +249,33 @@ impl Control {
 
     fn on_message(
         &mut self,
-        from: (DiskId, Boot),
+        from: DiskId,
+        boot: Boot,
         message: ControlMessage,
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) {
         match message {
             ControlMessage::Heartbeat(heartbeat) => {
-                self.on_heartbeat(from, &heartbeat, now, effects)
+                self.on_heartbeat(from, boot, &heartbeat, now, effects)
             }
             ControlMessage::HeartbeatAnswer(answer) => {
-                self.on_heartbeat_response(from.0, &answer, now, effects);
+                self.on_heartbeat_response(from, &answer, now, effects);
             }
             ControlMessage::Join { said: registration, cluster, via } => {
-                self.on_join_request(from, registration, cluster, via, now, effects);
+                self.on_join_request((from, boot), registration, cluster, via, now, effects);
             }
             ControlMessage::JoinAnswer { disk, boot, answer } => {
                 self.on_join_response(disk, boot, answer, now, effects);
             }
             ControlMessage::AskBegun(request) => {
-                self.on_starts_request(from.0, request, now, effects)
+                self.on_starts_request(from, request, now, effects)
             }
             ControlMessage::Begun(begun) => self.on_starts_response(begun, now, effects),
-            ControlMessage::AskLogEnds(ask) => self.on_log_ends_request(from.0, ask, effects),
-            ControlMessage::LogEnds(ends) => self.on_log_ends_response(from.0, ends, now, effects),
-            ControlMessage::Complaint(report) => self.on_replica_report(from.0, &report),
-            ControlMessage::Farewell => self.controller.on_shutdown_announced(from, now),
+            ControlMessage::AskLogEnds(ask) => self.on_log_ends_request(from, ask, effects),
+            ControlMessage::LogEnds(ends) => self.on_log_ends_response(from, ends, now, effects),
+            ControlMessage::Complaint(report) => self.on_replica_report(from, &report),
+            ControlMessage::Farewell => self.controller.on_shutdown_announced(from, boot, now),
             ControlMessage::Rebalance => self.controller.failover().rebalance(),
         }
     }
@@ -367,7 +368,9 @@ impl Machine for Control {
                 }
                 self.tick(now, effects);
             }
-            ControlInput::Heard { from, message } => self.on_message(from, message, now, effects),
+            ControlInput::Heard { from: (disk, boot), message } => {
+                self.on_message(disk, boot, message, now, effects)
+            }
             ControlInput::Judged(liveness) => self.liveness = liveness,
             ControlInput::Reported { from: _, report } => {
                 self.on_shard_report(report, now, effects)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Control;
 use super::creation::propose_default_topic;
 use crate::cluster::controller::{
-    JoinOutcome, JoinRequester, is_registered, outcome_if_registered,
+    JoinContext, JoinOutcome, JoinRequester, is_registered, outcome_if_registered,
 };
 use crate::cluster::event::{ControlEffect, Halt};
 use crate::cluster::liveness::Liveness;
@@ -101,9 +101,9 @@ impl Control {
         let time = self.known_time(now);
         let view = self.view.clone();
         let registration = self.registration.clone();
-        let at = (&*view, now, time);
+        let ctx = JoinContext { view: &view, now, time };
         let outcome =
-            self.controller.join(&registration, Some(cluster), JoinRequester::Me, at, effects);
+            self.controller.join(&registration, Some(cluster), JoinRequester::Me, ctx, effects);
         if let Some(outcome) = outcome {
             self.on_join_outcome(outcome, now, effects);
         }
@@ -163,7 +163,8 @@ impl Control {
     ) {
         let time = self.known_time(now);
         let view = self.view.clone();
-        let requester = JoinRequester::Other(from.0, from.1);
+        let (sender, sender_boot) = from;
+        let requester = JoinRequester::Other(sender, sender_boot);
         if let Some(outcome) = outcome_if_registered(&view, &registration, time) {
             return self.respond_to_join(
                 requester,
@@ -190,9 +191,9 @@ impl Control {
             );
         }
         if self.controller.is_active(&self.view, now) {
-            let at = (&*view, now, time);
+            let ctx = JoinContext { view: &view, now, time };
             if let Some(outcome) =
-                self.controller.join(&registration, cluster, requester, at, effects)
+                self.controller.join(&registration, cluster, requester, ctx, effects)
             {
                 self.respond_to_join(
                     requester,
@@ -219,7 +220,7 @@ impl Control {
                     answer: JoinResponse::Elsewhere,
                 },
             };
-        effects.push(ControlEffect::Send { to: from.0, run: Some(from.1), message });
+        effects.push(ControlEffect::Send { to: sender, run: Some(sender_boot), message });
     }
 
     /// Responds to the pending join requests that the latest metadata view shows as accepted or
@@ -304,7 +305,9 @@ impl Control {
         }
         self.joining.rejected_since = None;
         self.joining.attempt_at = now.since_start + JOINED_WAIT;
-        if let Some(time) = joined.time.filter(|_| !self.joining.serving) {
+        if let Some(time) = joined.time
+            && !self.joining.serving
+        {
             self.clock.set(now.since_start, time);
             effects.push(ControlEffect::Tell(self.clock));
             self.joining.has_time = true;

@@ -50,7 +50,14 @@ impl ReplicaRequests {
     }
 
     /// Records the report of a corrupt ISR member, and returns whether to send it now.
-    fn note_corrupt(&mut self, key: (PartitionId, DiskId), epoch: Epoch, now: Time) -> bool {
+    fn note_corrupt(
+        &mut self,
+        partition: PartitionId,
+        member: DiskId,
+        epoch: Epoch,
+        now: Time,
+    ) -> bool {
+        let key = (partition, member);
         let known = self.corrupt.get(&key);
         if known.is_some_and(|(reported, retry_at)| *reported == epoch && *retry_at > now) {
             return false;
@@ -120,7 +127,10 @@ impl Control {
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) -> Option<Refused> {
-        match self.controller_node().filter(|_| self.has_controller(now)) {
+        if !self.has_controller(now) {
+            return Some(Refused::NotReady);
+        }
+        match self.controller_node() {
             Some(me) if me == self.registration.disk => self.controller.failover().rebalance(),
             Some(to) => {
                 let message = ControlMessage::Rebalance;
@@ -145,7 +155,7 @@ impl Control {
         effects: &mut Vec<ControlEffect>,
     ) {
         if let ReplicaReport::Damaged { partition, epoch, member } = report
-            && !self.replicas.note_corrupt((partition, member), epoch, self.now)
+            && !self.replicas.note_corrupt(partition, member, epoch, self.now)
         {
             return;
         }
@@ -270,9 +280,8 @@ mod tests {
     fn node_keeps_more_reports_than_the_controller_takes_at_once() {
         let mut requests = ReplicaRequests::default();
         for id in 0..=REPLICA_REPORTS_MAX as u64 {
-            let key = (PartitionId(id), DiskId(1));
-            assert!(requests.note_corrupt(key, Epoch(1), Time(1)));
-            assert!(!requests.note_corrupt(key, Epoch(1), Time(1)));
+            assert!(requests.note_corrupt(PartitionId(id), DiskId(1), Epoch(1), Time(1)));
+            assert!(!requests.note_corrupt(PartitionId(id), DiskId(1), Epoch(1), Time(1)));
         }
         assert_eq!(requests.corrupt.len(), REPLICA_REPORTS_MAX + 1);
     }

@@ -2,6 +2,8 @@
 //!
 //! The controller treats the node as failed without waiting for its session to time out. Before
 //! that, the shards commit their delivery state (rule S9).
+//!
+//! The request that starts it and the message that announces it are both named `Farewell`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -123,7 +125,7 @@ impl Control {
 
     fn announce_shutdown(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         let me = self.registration.disk;
-        self.controller.on_shutdown_announced((me, self.registration.boot), now);
+        self.controller.on_shutdown_announced(me, self.registration.boot, now);
         for to in self.voters().into_iter().filter(|voter| *voter != me) {
             let message = ControlMessage::Farewell;
             effects.push(ControlEffect::Send { to, run: None, message });

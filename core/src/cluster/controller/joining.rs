@@ -64,6 +64,15 @@ impl PendingJoins {
     }
 }
 
+/// What this node knows when it handles a registration request.
+#[derive(Clone, Copy)]
+pub(in crate::cluster) struct JoinContext<'a> {
+    pub(in crate::cluster) view: &'a View,
+    pub(in crate::cluster) now: Now,
+    /// Cluster time in microseconds, if it is known.
+    pub(in crate::cluster) time: Option<u64>,
+}
+
 impl Controller {
     /// Handles a registration request. Returns the outcome if it is known immediately; otherwise
     /// [`Controller::take_decided_joins`] returns it later.
@@ -72,9 +81,10 @@ impl Controller {
         registration: &Registration,
         cluster: Option<ClusterId>,
         requester: JoinRequester,
-        (view, now, time): (&View, Now, Option<u64>),
+        ctx: JoinContext<'_>,
         effects: &mut Vec<ControlEffect>,
     ) -> Option<JoinOutcome> {
+        let JoinContext { view, now, time } = ctx;
         if let Some(joined) = outcome_if_registered(view, registration, time) {
             return Some(joined);
         }

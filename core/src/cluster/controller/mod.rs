@@ -4,6 +4,13 @@
 //! It acts only while this node is the Raft leader, has applied an entry of its term, and was
 //! acknowledged by a quorum within the last 600 ms. A leader that is partitioned from the quorum
 //! cannot tell which nodes are alive.
+//!
+//! Every node sends heartbeats to every voter, so a new controller already has their `sessions`.
+//! When one expires, `failover` declares the node failed and elects new leaders for its partitions.
+//!
+//! The controller stores nothing and changes nothing directly. It compares the metadata with what
+//! it observes, and proposes changes through Raft. A proposal may be lost, so a decision is made
+//! again if it is still needed after a retry interval.
 
 mod failover;
 mod joining;
@@ -25,7 +32,9 @@ pub use failover::{
     UNPIN_IDLE_AFTER, UNPIN_UNREPORTED_AFTER,
 };
 pub use joining::JOINS_MAX;
-pub(super) use joining::{JoinOutcome, JoinRequester, is_registered, outcome_if_registered};
+pub(super) use joining::{
+    JoinContext, JoinOutcome, JoinRequester, is_registered, outcome_if_registered,
+};
 pub use sessions::{LATENESS_MAX, SILENCE_MAX, STEADY_MIN};
 pub use voters::{VOTERS_MAX, voters_wanted};
 
@@ -166,11 +175,12 @@ impl Controller {
     /// Records a heartbeat. Returns `false` if it is not from a registered boot.
     pub(super) fn on_heartbeat(
         &mut self,
-        from: (DiskId, Boot),
+        from: DiskId,
+        boot: Boot,
         heartbeat: &Heartbeat,
         now: Now,
     ) -> bool {
-        self.sessions.on_heartbeat(from, heartbeat, now)
+        self.sessions.on_heartbeat(from, boot, heartbeat, now)
     }
 
     /// Passes a traffic report to the balancer, if this node is the active controller.
@@ -202,7 +212,7 @@ impl Controller {
 
     /// Handles a controlled shutdown: declares the boot failed without waiting for its session to
     /// expire.
-    pub(super) fn on_shutdown_announced(&mut self, (disk, boot): (DiskId, Boot), now: Now) {
+    pub(super) fn on_shutdown_announced(&mut self, disk: DiskId, boot: Boot, now: Now) {
         if is_planted("farewell-unheard") {
             return;
         }
@@ -246,6 +256,9 @@ impl Controller {
     ) {
         self.pending.retain(|_, retry_at| *retry_at > now.since_start);
         self.joins.expire(now.since_start);
+
+        // A controller that its peers cannot reach receives no heartbeats, and would declare all of
+        // them failed. It hands over its leadership instead (rule C2a).
         let is_active = self.is_active(view, now) && view.nodes.contains_key(&self.me);
         if self.reachability.should_hand_over(is_active, now.since_start) {
             effects.push(ControlEffect::Reconfigure(RaftChange::HandOver));
@@ -253,6 +266,7 @@ impl Controller {
         if !is_active || self.reachability.is_unreachable() {
             return;
         }
+
         if self.reachability.has_settled(now.since_start) {
             self.detect_failures(view, now);
         }
@@ -288,15 +302,19 @@ impl Controller {
             .filter(|(_, _, age)| *age >= SILENCE_MAX)
             .map(|(disk, boot, _)| (*disk, *boot))
             .collect();
+
+        // Wait briefly for sessions that are about to expire too. Otherwise a partition could elect
+        // a node that failed together with its leader.
         let oldest = unresponsive.iter().map(|(_, _, age)| *age).max().unwrap_or_default();
-        if due.is_empty()
-            || due.len() < unresponsive.len() && oldest < SILENCE_MAX + FAILURE_BATCH_WINDOW
-        {
+        let awaits_others =
+            due.len() < unresponsive.len() && oldest < SILENCE_MAX + FAILURE_BATCH_WINDOW;
+        if due.is_empty() || awaits_others {
             return;
         }
         if is_planted("fails-when-replaced") && oldest < REPLACE_AFTER {
             return;
         }
+
         for &(disk, boot) in &due {
             self.mark_pending(Decision::Fail(disk, boot), now);
         }
@@ -330,9 +348,8 @@ impl Controller {
     /// Proposes a change for the nodes whose disks have become full or have free space again.
     fn update_full_disks(&mut self, view: &View, now: Now, effects: &mut Vec<ControlEffect>) {
         for is_full in [true, false] {
-            let reported = |disk| match disk == self.me {
-                true => Some(self.is_full),
-                false => self.sessions.is_full(disk),
+            let reported = |disk| {
+                if disk == self.me { Some(self.is_full) } else { self.sessions.is_full(disk) }
             };
             let others = view.nodes.iter().filter(|(_, node)| node.is_full != is_full);
             let changed = others.filter(|(disk, _)| reported(**disk) == Some(is_full));
@@ -347,6 +364,8 @@ impl Controller {
         }
     }
 
+    /// Marks nodes as up again once their heartbeats are steady. A single heartbeat is not enough,
+    /// because a flapping node would cause a failover each time.
     fn revive(&mut self, view: &View, now: Now, effects: &mut Vec<ControlEffect>) {
         let down = view.nodes.iter().filter(|(_, node)| node.down.is_some());
         let is_back = |(disk, boot): &(DiskId, Boot)| {
@@ -391,6 +410,7 @@ impl Controller {
     }
 
     fn raise_feature_level(&mut self, view: &View, now: Now, effects: &mut Vec<ControlEffect>) {
+        // Nodes that are down count too: they must be able to read the data when they return.
         let common = view.nodes.values().map(|node| node.level).min().unwrap_or(0);
         let level = common.min(FEATURE_LEVEL);
         if level > view.level && self.mark_pending(Decision::RaiseLevel(level), now) {
@@ -413,6 +433,8 @@ impl Controller {
             }
         }
         self.reconfiguring = None;
+
+        // Raft allows one membership change at a time.
         if self.status.is_joint {
             return;
         }
@@ -486,11 +508,13 @@ impl Controller {
 
     /// Returns the sessions for the status API.
     pub(super) fn session_statuses(&self, view: &View, now: Now) -> Vec<SessionStatus> {
-        let sessions = self.sessions.iter().filter(|_| self.is_voter);
-        let statuses = sessions.map(|(disk, session)| {
+        if !self.is_voter {
+            return Vec::new();
+        }
+        let statuses = self.sessions.iter().map(|(disk, session)| {
             // A node sends no heartbeats to itself.
             let is_me = *disk == self.me;
-            let age = self.sessions.age(*disk, now).filter(|_| !is_me);
+            let age = if is_me { None } else { self.sessions.age(*disk, now) };
             SessionStatus {
                 disk: *disk,
                 boot: session.boot,

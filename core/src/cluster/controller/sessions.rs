@@ -1,4 +1,9 @@
 //! Heartbeat sessions, from which the controller decides that a node has failed or recovered.
+//!
+//! A session belongs to one boot of a node. It is *live* until it times out, *fresh* while a
+//! heartbeat has just arrived, and *steady* once heartbeats have arrived for a while without a gap.
+//! A new or extended session is live but neither fresh nor steady. So the controller does not fail
+//! a node that it had no chance to hear, and does not rely on it either.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -67,18 +72,15 @@ impl Sessions {
         for (disk, node) in &view.nodes {
             let known = self.sessions.get(disk);
             if known.is_none_or(|session| session.boot < node.boot) {
-                let boot = node.boot;
-                let heard = clock(now);
-                let is_full = false;
                 let session = Session {
-                    boot,
-                    last_heartbeat: heard,
+                    boot: node.boot,
+                    last_heartbeat: clock(now),
                     since: None,
                     unreachable_since: None,
                     applied: ChangeIndex::default(),
                     wall: None,
                     shutting_down: false,
-                    is_full,
+                    is_full: false,
                 };
                 self.sessions.insert(*disk, session);
             }
@@ -107,7 +109,8 @@ impl Sessions {
     /// accepted: any other may be running on a copied data directory.
     pub(super) fn on_heartbeat(
         &mut self,
-        (disk, boot): (DiskId, Boot),
+        disk: DiskId,
+        boot: Boot,
         heartbeat: &Heartbeat,
         now: Now,
     ) -> bool {
@@ -115,32 +118,31 @@ impl Sessions {
         let Some(session) = self.sessions.get_mut(&disk).filter(|held| held.boot == boot) else {
             return false;
         };
-        let has_gap = at.since(session.last_heartbeat) >= SILENCE_MAX;
-        let since = session.since.filter(|_| !has_gap).unwrap_or(at);
-        let is_unbroken = at.since(session.last_heartbeat) < FRESH_MAX;
-        let unreachable_since = (heartbeat.sent & UNREACHABLE_BIT != 0)
-            .then(|| session.unreachable_since.filter(|_| is_unbroken).unwrap_or(at));
-        let wall = Some((heartbeat.wall, now.since_start));
-        let applied = heartbeat.applied;
-        let is_full = heartbeat.is_full;
-        let shutting_down = session.shutting_down;
-        *session = Session {
-            boot,
-            last_heartbeat: at,
-            since: Some(since),
-            unreachable_since,
-            applied,
-            wall,
-            shutting_down,
-            is_full,
-        };
+
+        // Both runs of heartbeats start again after a gap.
+        let silence = at.since(session.last_heartbeat);
+        if session.since.is_none() || silence >= SILENCE_MAX {
+            session.since = Some(at);
+        }
+        if heartbeat.sent & UNREACHABLE_BIT == 0 {
+            session.unreachable_since = None;
+        } else if session.unreachable_since.is_none() || silence >= FRESH_MAX {
+            session.unreachable_since = Some(at);
+        }
+
+        session.last_heartbeat = at;
+        session.applied = heartbeat.applied;
+        session.wall = Some((heartbeat.wall, now.since_start));
+        session.is_full = heartbeat.is_full;
         true
     }
 
     /// Records a controlled shutdown. Returns `false` if the boot is not the registered one.
     pub(super) fn mark_shutting_down(&mut self, disk: DiskId, boot: Boot) -> bool {
         let session = self.sessions.get_mut(&disk).filter(|session| session.boot == boot);
-        session.map(|session| session.shutting_down = true).is_some()
+        let Some(session) = session else { return false };
+        session.shutting_down = true;
+        true
     }
 
     /// Returns whether the node has announced a controlled shutdown.

@@ -56,6 +56,8 @@ pub(super) fn next_voters(nodes: usize, peers: &[Peer]) -> Option<BTreeSet<NodeI
     } else {
         resized
     };
+
+    // Raft commits a membership change only with a majority of the old and of the new voters.
     let is_confirmed = next.len() >= current.len() || planner.are_fresh(&next);
     let is_safe = is_confirmed && planner.has_majority(&current) && planner.has_majority(&next);
     (next != current && is_safe).then_some(next)
@@ -123,6 +125,8 @@ impl VoterPlanner<'_> {
     /// Adds eligible nodes as voters, up to `wanted`, stopping at an odd number of voters.
     fn grow(&self, mut voters: BTreeSet<NodeId>, wanted: usize) -> BTreeSet<NodeId> {
         let most = wanted.min(voters.len() + self.candidates(&voters).len());
+
+        // An even number of voters survives no more failures than one voter fewer does.
         let size = most - usize::from(most.is_multiple_of(2));
         while voters.len() < size {
             let Some(best) = self.best_candidate(&voters) else { break };
@@ -139,7 +143,8 @@ impl VoterPlanner<'_> {
         let worst = self.worst_voter(voters).filter(|worst| worst.is_gone || worst.is_lost)?;
         let mut unresponsive =
             self.peers.iter().filter(|one| !one.is_live && voters.contains(&one.id));
-        self.exchange(voters, unresponsive.next().filter(|_| worst.is_live).unwrap_or(worst).id)
+        let outgoing = if worst.is_live { unresponsive.next().unwrap_or(worst) } else { worst };
+        self.exchange(voters, outgoing.id)
     }
 
     fn exchange(&self, voters: &BTreeSet<NodeId>, out: NodeId) -> Option<BTreeSet<NodeId>> {
@@ -167,7 +172,8 @@ mod tests {
 
     fn peer(id: u64, zone: &str, votes: bool) -> Peer {
         let zone = zone.to_owned();
-        let (id, is_leader) = (NodeId(id), id == 0);
+        let is_leader = id == 0;
+        let id = NodeId(id);
         Peer {
             id,
             zone,

@@ -154,7 +154,10 @@ impl Envelope {
             KEYED => {
                 let (mac, frame) = rest.split_at_checked(MAC_BYTES).ok_or(DropReason::Malformed)?;
                 let is_valid = keys.any(|key| key.mac(frame).verify_truncated_left(mac).is_ok());
-                is_valid.then_some(frame).ok_or(DropReason::Forged)?
+                if !is_valid {
+                    return Err(DropReason::Forged);
+                }
+                frame
             }
             ENCRYPTED => {
                 let frame = keys.find_map(|key| key.cipher.decrypt(&ENCRYPTED_HEAD, rest).ok());

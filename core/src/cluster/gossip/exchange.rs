@@ -247,7 +247,7 @@ impl Gossip {
                 if !is_plausible_page(&members) {
                     return self.counters.record_drop(DropReason::Malformed);
                 }
-                let last = members.last().filter(|_| more).map(|update| update.disk);
+                let last = if more { members.last().map(|update| update.disk) } else { None };
                 for update in members {
                     self.apply_update(update, Urgency::Lazy, effects);
                 }

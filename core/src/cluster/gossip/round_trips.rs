@@ -64,7 +64,8 @@ impl RoundTrips {
     }
 
     pub(super) fn latency(&self, member: &Member) -> PeerLatency {
-        let estimate = self.estimates.get(&member.disk).filter(|_| member.state().is_live());
+        let estimate =
+            if member.state().is_live() { self.estimates.get(&member.disk) } else { None };
         PeerLatency {
             disk: member.disk,
             round_trip: estimate.and_then(LatencyEstimate::round_trip),

@@ -152,8 +152,11 @@ impl View {
         let last_partition = self.last_partition.max(source.last_partition);
         for topic in source.topics.values() {
             let mut topic = Topic::clone(topic);
-            let retention = retention.filter(|_| !topic.name.is_internal());
-            topic.config.retention = retention.unwrap_or(topic.config.retention);
+            if let Some(retention) = retention
+                && !topic.name.is_internal()
+            {
+                topic.config.retention = retention;
+            }
             let config = Arc::new(topic.config.clone());
             for old in topic.partitions.iter().map(|range| &source.partitions[&range.partition]) {
                 self.last_partition = PartitionId(old.id.0 - 1);

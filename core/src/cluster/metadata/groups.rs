@@ -57,7 +57,10 @@ impl View {
         config: GroupConfig,
         at: WallTime,
     ) -> Option<Change> {
-        let created = self.subscriptions.get(id).filter(|_| self.is_group(id))?.created;
+        if !self.is_group(id) {
+            return None;
+        }
+        let created = self.subscriptions.get(id)?.created;
         Some(Change::ConfigureGroup { id: id.clone(), created, topics, delivery, config, at })
     }
 
@@ -66,7 +69,8 @@ impl View {
         id: &SubscriptionId,
         topics: RequestedTopics<'_>,
         from: StartFrom,
-        (delivery, config): (&Delivery, &GroupConfig),
+        delivery: &Delivery,
+        config: &GroupConfig,
         at: WallTime,
     ) {
         if !self.subscriptions.contains_key(id) && self.validate_group(config).is_ok() {

@@ -46,7 +46,9 @@ impl View {
         ];
         let mut marks = Vec::new();
         for (setting, equals_default) in limits {
-            if let Some(config) = setting.topic_config().filter(|_| equals_default) {
+            if let Some(config) = setting.topic_config()
+                && equals_default
+            {
                 marks.push((config_key(name, config), Some(mark(setting.of_topic(&default)))));
             }
         }

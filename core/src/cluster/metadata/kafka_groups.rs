@@ -1,6 +1,7 @@
 //! The groups of Kafka clients, which name no topics in advance. A group gains a topic when one of
 //! its members subscribes to it or commits an offset for it.
 
+use super::subscriptions::RequestedTopics;
 use super::{SettingKey, SettingScope, SettingValue, View};
 use crate::cluster::group::{GROUP_TOPICS_MAX, GroupConfig};
 use crate::cluster::pattern::TopicPattern;
@@ -19,14 +20,17 @@ impl View {
     pub(super) fn extend_group(&mut self, id: &SubscriptionId, topics: &[TopicName], at: WallTime) {
         if !self.subscriptions.contains_key(id) {
             let delivery = self.defaults().group();
-            let settings = (&delivery, &GroupConfig::default());
-            self.create_group(id, (&[], None), StartFrom::Earliest, settings, at);
+            let config = GroupConfig::default();
+            let no_topics = RequestedTopics::unrestricted(&[]);
+            self.create_group(id, no_topics, StartFrom::Earliest, &delivery, &config, at);
             if self.is_group(id) {
                 self.put_setting(kafka_key(id), Some(SettingValue::Flag(true)));
             }
         }
-        let found = self.subscriptions.get(id).filter(|_| self.is_group(id));
-        let Some(old) = found.cloned() else { return };
+        if !self.is_group(id) {
+            return;
+        }
+        let Some(old) = self.subscriptions.get(id).cloned() else { return };
         let is_new = |name: &&TopicName| {
             self.topics.contains_key(*name) && !name.is_internal() && !old.matched.contains(*name)
         };

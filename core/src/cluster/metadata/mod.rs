@@ -190,8 +190,8 @@ impl View {
             }
             Change::Used { subscriptions, at } => self.record_uses(subscriptions, *at),
             Change::Rule { rulings: changes } => self.apply_partition_changes(changes),
-            Change::Adjust { by, adjustments: isr_changes } => {
-                self.apply_isr_changes(*by, isr_changes)
+            Change::Adjust { by: (leader, boot), adjustments: isr_changes } => {
+                self.apply_isr_changes(*leader, *boot, isr_changes)
             }
             Change::Fill { nodes, is_full } => self.set_disk_full(nodes, *is_full),
             Change::Succeed { lost } => self.force_recover(lost),

@@ -4,6 +4,14 @@
 //! has changed. Only the current leader adds ISR members, because only it knows which replicas have
 //! the entries that it acknowledged. The controller removes members, elects leaders and assigns
 //! replicas.
+//!
+//! Every node applies the same changes in the order of the Raft log. A proposal may be stale by
+//! then, so it is validated here, on a copy of the partition, and takes effect entirely or not at
+//! all. Whatever was proposed:
+//!
+//! - The leader is in the ISR, and every ISR member has a replica.
+//! - A new leader gets a new epoch, and so does a leader that has restarted.
+//! - A removal leaves at least `min_in_sync` live members, one of which is complete.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -136,8 +144,9 @@ impl Partition {
     }
 
     fn set_member_state(&mut self, disk: DiskId, standing: IsrState) {
-        let member = self.in_sync.iter_mut().find(|member| member.disk == disk);
-        member.into_iter().for_each(|member| member.standing = standing);
+        if let Some(member) = self.in_sync.iter_mut().find(|member| member.disk == disk) {
+            member.standing = standing;
+        }
     }
 }
 
@@ -226,6 +235,7 @@ impl View {
         }
     }
 
+    /// Returns the partition after a change, or `None` if the change is stale or invalid.
     fn with_partition_change(
         &self,
         change: &PartitionChange,
@@ -237,6 +247,8 @@ impl View {
         if (before.epoch, before.version) != (*epoch, *version) {
             return None;
         }
+
+        // Finished backfills come first, so that such a member counts as complete below.
         let mut next = Partition::clone(before);
         let is_backfilling =
             |disk| next.member(disk).is_some_and(|one| one.standing == IsrState::Tail);
@@ -244,6 +256,9 @@ impl View {
             return None;
         }
         filled.iter().for_each(|disk| next.set_member_state(*disk, IsrState::Whole));
+
+        // A node can be marked as down without a new partition version, so the remaining members
+        // are counted again here.
         next.in_sync.retain(|member| !removed.contains(&member.disk));
         lost.iter().for_each(|disk| next.set_member_state(*disk, IsrState::Lost));
         if removed.iter().chain(lost).any(|disk| before.member(*disk).is_none())
@@ -251,6 +266,8 @@ impl View {
         {
             return None;
         }
+
+        // A new replica starts outside the ISR. Its leader adds it once it has caught up.
         next.replicas.retain(|disk| !dropped.contains(disk));
         for disk in placed {
             if next.replicas.contains(disk) || !self.nodes.contains_key(disk) {
@@ -261,8 +278,10 @@ impl View {
                 next.in_sync.push(IsrMember::whole(*disk));
             }
         }
+
         if let Some(leader) = leader {
             if is_unclean {
+                // The log now continues from the new leader's, which the members may not match.
                 next.in_sync.iter_mut().for_each(|member| member.standing = IsrState::Lost);
             }
             if is_unclean || self.is_forsaken(before) && self.is_up(*leader) {
@@ -272,15 +291,19 @@ impl View {
                 next.in_sync.push(IsrMember::whole(*leader));
                 next.trusted += 1;
             }
-            let up = |member: &IsrMember| member.is_electable() && self.is_live(member);
-            next.member(*leader).filter(up)?;
+            let member = next.member(*leader)?;
+            if !member.is_electable() || !self.is_live(&member) {
+                return None;
+            }
             next.leader = *leader;
         }
+
         // A new epoch fences the deposed leader from members that do not know of the change yet.
         let is_new_leader = leader.is_some() || next.led_by() != before.led_by();
         if is_new_leader && !is_planted("epoch-inherited") {
             next.epoch = next.epoch.next();
         }
+
         let fits = next.members().all(|disk| next.replicas.contains(&disk))
             && next.member(next.leader).is_some()
             && next.replicas.len() <= REPLICAS_MAX;
@@ -288,16 +311,22 @@ impl View {
     }
 
     /// Applies a leader's ISR changes.
-    pub(super) fn apply_isr_changes(&mut self, by: (DiskId, Boot), isr_changes: &[IsrChange]) {
+    pub(super) fn apply_isr_changes(
+        &mut self,
+        leader: DiskId,
+        boot: Boot,
+        isr_changes: &[IsrChange],
+    ) {
         for isr_change in isr_changes.iter().take(ISR_CHANGES_MAX) {
             let Some(before) = self.partitions.get(&isr_change.partition) else { continue };
             let based_on = (isr_change.epoch, isr_change.version);
             if (before.epoch, before.version) != based_on
-                || before.led_by() != Some(by.0)
-                || !self.has_registered(by.0, by.1)
+                || before.led_by() != Some(leader)
+                || !self.has_registered(leader, boot)
             {
                 continue;
             }
+
             let next = self.with_isr_change(before, isr_change);
             // An invalid change still increments the version, so that the leader stops waiting for
             // it.
@@ -305,6 +334,7 @@ impl View {
         }
     }
 
+    /// Returns the partition after its leader's change, or `None` if the change is invalid.
     fn with_isr_change(&self, before: &Partition, isr_change: &IsrChange) -> Option<Partition> {
         let IsrChange { added, removed, .. } = isr_change;
         let mut next = Partition::clone(before);
@@ -314,6 +344,8 @@ impl View {
         next.in_sync.retain(|member| !removed.contains(&member.disk));
         for IsrAddition { disk, boot, standing } in added {
             let member = IsrMember { disk: *disk, standing: *standing };
+
+            // The leader saw this boot catch up. A later boot may have lost unsynced entries.
             let known = self.has_registered(*disk, *boot) && self.is_live(&member);
             // The change was proposed before early acknowledgements were enabled, so the replica
             // may lack some acknowledged messages.
@@ -329,6 +361,7 @@ impl View {
                 None => next.in_sync.push(member),
             }
         }
+
         let fits = removed.is_empty() || self.is_enough(&next.in_sync, next.min_in_sync);
         fits.then_some(next)
     }
@@ -337,6 +370,14 @@ impl View {
     pub(super) fn store_partition(&mut self, mut next: Partition) {
         let id = next.id;
         let before = self.partitions.get(&id).expect("a changed partition exists").clone();
+        // Two leaders in one epoch could write different entries with the same epoch and index.
+        assert!(
+            next.leader == before.leader
+                || next.epoch != before.epoch
+                || is_planted("epoch-inherited"),
+            "a new leader of partition {id} needs a new epoch"
+        );
+
         next.version = before.version + 1;
         self.refresh_isr_status(&mut next);
         if next.replicas != before.replicas || next.leader != before.leader {
@@ -396,21 +437,19 @@ impl View {
     pub(super) fn on_node_boot(&mut self, disk: DiskId, clean: bool) {
         let held: Vec<Partition> = self.held_by(disk).map(|held| Partition::clone(held)).collect();
         for mut next in held {
+            // The leader may have sent entries that it had not synced. In the same epoch, it could
+            // now write different ones at their indexes (rule P2).
             if next.leader == disk {
                 next.epoch = next.epoch.next();
             }
-            let standing = next.member(disk).map(|member| member.standing);
-            let standing = match standing {
-                Some(IsrState::Whole) => Some(IsrState::Unsure),
-                // With a backfilling member, only committed entries are acknowledged, and it has
-                // those.
-                Some(IsrState::Tail | IsrState::Lost | IsrState::Unsure) | None => None,
-            };
+
+            // With a backfilling member, only committed entries are acknowledged, and it has those.
+            let was_complete =
+                next.member(disk).is_some_and(|member| member.standing == IsrState::Whole);
             let may_lack_entries = next.early && !clean && !is_planted("unclean-run-counts");
-            standing
-                .filter(|_| may_lack_entries)
-                .into_iter()
-                .for_each(|now| next.set_member_state(disk, now));
+            if was_complete && may_lack_entries {
+                next.set_member_state(disk, IsrState::Unsure);
+            }
             self.store_partition(next);
         }
     }
@@ -422,9 +461,10 @@ impl View {
         let others: Vec<IsrMember> = others.collect();
         let can_remove = others.len() == next.in_sync.len()
             || next.leader != disk && self.is_enough(&others, next.min_in_sync);
-        match can_remove {
-            true => next.in_sync = others,
-            false => next.set_member_state(disk, IsrState::Lost),
+        if can_remove {
+            next.in_sync = others;
+        } else {
+            next.set_member_state(disk, IsrState::Lost);
         }
         can_remove
     }

@@ -21,6 +21,9 @@ const LAYOUT: &str = "layout";
 /// The `slot` of a partition that was added after its topic was created.
 const NO_INITIAL_RANGE: u64 = u64::MAX;
 
+/// The id of a topic's first partition, and the first and last slot of the range to split or merge.
+type ResizeBasis = (PartitionId, u64, u64);
+
 impl View {
     /// Returns the partition of `topic` for a message with this key and slot. Computing `slot`
     /// requires hashing, so it is called only if needed.
@@ -210,7 +213,7 @@ impl View {
     }
 
     /// Returns the state that a resize refers to; see [`Change::Resize`].
-    fn resize_basis(&self, name: &TopicName, resize: Resize) -> Option<(PartitionId, u64, u64)> {
+    fn resize_basis(&self, name: &TopicName, resize: Resize) -> Option<ResizeBasis> {
         let range = match resize {
             Resize::Grow { .. } => None,
             Resize::Split { partition } | Resize::Merge { partition, .. } => {
@@ -222,12 +225,7 @@ impl View {
     }
 
     /// Adds the partitions that a resize needs, and records its moves (rule V1).
-    pub(super) fn resize_topic(
-        &mut self,
-        name: &TopicName,
-        resize: Resize,
-        basis: (PartitionId, u64, u64),
-    ) {
+    pub(super) fn resize_topic(&mut self, name: &TopicName, resize: Resize, basis: ResizeBasis) {
         let Ok(moves) = self.plan_resize(name, &resize) else { return };
         if self.resize_basis(name, resize) != Some(basis) {
             return;

@@ -12,19 +12,34 @@ use crate::ids::{ChangeIndex, SubscriptionId, TopicName};
 use crate::level::Versioned as _;
 use crate::time::WallTime;
 
-/// The patterns of a subscription, and the named topics that may be created; `None` allows all.
-pub(super) type RequestedTopics<'a> = (&'a [TopicPattern], Option<&'a [TopicName]>);
+/// The topics that a subscription asks for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RequestedTopics<'a> {
+    patterns: &'a [TopicPattern],
+    /// The named topics that may be created; `None` allows all.
+    creatable: Option<&'a [TopicName]>,
+}
+
+impl<'a> RequestedTopics<'a> {
+    /// Requests these patterns, and allows every topic that they name to be created.
+    pub(super) fn unrestricted(patterns: &'a [TopicPattern]) -> Self {
+        Self { patterns, creatable: None }
+    }
+}
 
 impl View {
     /// Applies a change that gives a subscription or group its topics, and ignores any other.
     pub(super) fn define_subscription(&mut self, change: &Change) {
         if let Change::Subscribe { id, topics, from, delivery, at } = change {
-            self.subscribe(id, (topics, None), *from, delivery, *at);
+            let topics = RequestedTopics::unrestricted(topics);
+            self.subscribe(id, topics, *from, delivery, *at);
         } else if let Change::CreateGroup { id, topics, from, delivery, config, at } = change {
-            self.create_group(id, (topics, None), *from, (delivery, config), *at);
+            let topics = RequestedTopics::unrestricted(topics);
+            self.create_group(id, topics, *from, delivery, config, *at);
         } else if let Change::ConfigureGroup { id, created, topics, delivery, config, at } = change
         {
-            self.configure_group(id, *created, (topics, None), delivery, config, *at);
+            let topics = RequestedTopics::unrestricted(topics);
+            self.configure_group(id, *created, topics, delivery, config, *at);
         } else if let Change::SubscribeCreating {
             id,
             topics,
@@ -35,9 +50,10 @@ impl View {
             creatable,
         } = change
         {
-            let topics = (topics.as_slice(), Some(creatable.as_slice()));
+            let topics =
+                RequestedTopics { patterns: topics, creatable: Some(creatable.as_slice()) };
             match group {
-                Some(config) => self.create_group(id, topics, *from, (delivery, config), *at),
+                Some(config) => self.create_group(id, topics, *from, delivery, config, *at),
                 None => self.subscribe(id, topics, *from, delivery, *at),
             }
         } else if let Change::ConfigureGroupCreating {
@@ -50,7 +66,8 @@ impl View {
             creatable,
         } = change
         {
-            let topics = (topics.as_slice(), Some(creatable.as_slice()));
+            let topics =
+                RequestedTopics { patterns: topics, creatable: Some(creatable.as_slice()) };
             self.configure_group(id, *created, topics, delivery, config, *at);
         }
     }
@@ -58,7 +75,7 @@ impl View {
     pub(super) fn subscribe(
         &mut self,
         id: &SubscriptionId,
-        (topics, creatable): RequestedTopics<'_>,
+        requested: RequestedTopics<'_>,
         from: StartFrom,
         delivery: &Delivery,
         used: WallTime,
@@ -66,8 +83,8 @@ impl View {
         if self.subscriptions.contains_key(id) {
             return;
         }
-        self.create_named_topics((topics, creatable));
-        self.subscribe_only(id, topics, from, delivery, used);
+        self.create_named_topics(requested);
+        self.subscribe_only(id, requested.patterns, from, delivery, used);
     }
 
     /// Creates a subscription without creating its topics.
@@ -167,17 +184,16 @@ impl View {
     }
 
     /// Replaces the topics of a subscription, and creates the missing ones without wildcards.
-    pub(super) fn replace_topics(
-        &mut self,
-        id: &SubscriptionId,
-        (topics, creatable): RequestedTopics<'_>,
-    ) {
-        let mut topics = topics.to_vec();
+    pub(super) fn replace_topics(&mut self, id: &SubscriptionId, requested: RequestedTopics<'_>) {
+        let mut topics = requested.patterns.to_vec();
         topics.sort();
         topics.dedup();
         let found = self.subscriptions.get(id).filter(|found| found.topics != topics);
         let Some(old) = found.cloned() else { return };
-        self.create_named_topics((&topics, creatable));
+        self.create_named_topics(RequestedTopics {
+            patterns: &topics,
+            creatable: requested.creatable,
+        });
         // The subscription may match the new topics.
         let old = self.subscriptions.get(id).cloned().unwrap_or(old);
         self.replace_subscription(&old, Subscription { topics, ..Subscription::clone(&old) });
@@ -191,9 +207,9 @@ impl View {
         self.put_setting(started_key(&old.id), None);
     }
 
-    fn create_named_topics(&mut self, (topics, creatable): RequestedTopics<'_>) {
-        for name in topics.iter().filter_map(TopicPattern::plain) {
-            if creatable.is_none_or(|names| names.contains(&name)) {
+    fn create_named_topics(&mut self, requested: RequestedTopics<'_>) {
+        for name in requested.patterns.iter().filter_map(TopicPattern::plain) {
+            if requested.creatable.is_none_or(|names| names.contains(&name)) {
                 let config = self.topic_defaults(&name, None);
                 self.create_topic(&name, &config);
             }

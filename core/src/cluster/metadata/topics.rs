@@ -95,7 +95,8 @@ impl View {
     /// checkpoint, and the other replicas join the ISR once they have its state.
     pub(super) fn set_origin(&mut self, id: PartitionId, origin: Origin) {
         let mut next = Partition::clone(&self.partitions[&id]);
-        (next.origin, next.epoch) = (Some(origin), origin.epoch.next());
+        next.origin = Some(origin);
+        next.epoch = origin.epoch.next();
         next.in_sync = vec![IsrMember::whole(next.leader)];
         next.min_in_sync = 1;
         next.frozen = !self.is_up(next.leader);
@@ -218,7 +219,7 @@ impl View {
         if patch.min_in_sync.is_none() && patch.replication.is_none() {
             return None;
         }
-        let current = self.topics.get(name).filter(|_| !reset);
+        let current = if reset { None } else { self.topics.get(name) };
         let default = self.topic_defaults(name, patch.replication);
         let config = patch.apply(current.map_or(&default, |topic| &topic.config));
         let min_in_sync = config.min_in_sync.filter(|count| *count > config.replication)?;

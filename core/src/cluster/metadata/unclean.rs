@@ -1,4 +1,9 @@
 //! Unclean elections, and the reservations that keep their offsets from being reused (rule P4h).
+//!
+//! An unclean election makes a replica the leader although it may lack committed entries. It cannot
+//! know which offsets those had, and a reader that has passed them would skip new messages there.
+//! So the leaders of such a topic reserve offsets in the metadata before they use them. The
+//! election turns the reservation into a floor, at which the new leader's messages start.
 
 use super::{DeletionRule, IsrMember, IsrState, Partition, SettingKey, SettingScope};
 use super::{SettingValue, View, WriteMode};
@@ -23,19 +28,27 @@ impl View {
     /// Returns the epoch that the partition's latest unclean election began, if it had one.
     #[must_use]
     pub fn unclean_epoch(&self, partition: &Partition) -> Option<Epoch> {
-        (partition.trusted > 0).then(|| self.number(partition, EPOCH))?.map(Epoch)
+        if partition.trusted == 0 {
+            return None;
+        }
+        self.number(partition, EPOCH).map(Epoch)
     }
 
     /// Returns the offset below which the leaders before an unclean election may have written.
     pub(crate) fn offset_floor(&self, partition: &Partition) -> Option<Offset> {
-        (partition.trusted > 0).then(|| self.number(partition, FLOOR))?.map(Offset)
+        if partition.trusted == 0 {
+            return None;
+        }
+        self.number(partition, FLOOR).map(Offset)
     }
 
     /// Returns the offset that no leader passes, if the topic allows unclean elections. It is 0
     /// until the first reservation.
     pub(crate) fn reserved_offsets(&self, partition: &Partition) -> Option<Offset> {
-        let is_limited = self.allows_unclean_election(&partition.topic);
-        is_limited.then(|| Offset(self.number(partition, RESERVED).unwrap_or(0)))
+        if !self.allows_unclean_election(&partition.topic) {
+            return None;
+        }
+        Some(Offset(self.number(partition, RESERVED).unwrap_or(0)))
     }
 
     /// Returns whether a partition has no live member that can lead, and need not wait for one.

@@ -248,9 +248,10 @@ impl Routes {
         let is_awaited = |detour: &&mut Detour| detour.round == round && detour.pending > 0;
         let Some(detour) = self.detours.get_mut(&route.to).filter(is_awaited) else { return };
         detour.pending -= 1;
+        let reached_relay = if is_reached { route.relay } else { None };
         match (detour.phase, is_reached) {
             // The first relay to respond is the nearest of its round.
-            (Phase::Searching { delay }, _) => match route.relay.filter(|_| is_reached) {
+            (Phase::Searching { delay }, _) => match reached_relay {
                 Some(relay) if now < detour.known_broken_until => detour.use_relay(relay, 0, now),
                 Some(relay) => detour.enter(Phase::Confirming { relay }, now),
                 None if detour.pending > 0 => {}

@@ -86,7 +86,7 @@ impl ClientZones {
         let mut by_link: BTreeMap<(DiskId, DiskId), Vec<Transfer>> = BTreeMap::new();
         for &(partition, demand) in movable {
             for to in options(partition, partition.leader) {
-                let transfer = self.transfer(view, (partition, demand), to);
+                let transfer = self.transfer(view, partition, demand, to);
                 by_link.entry((partition.leader, to)).or_default().extend(transfer);
             }
         }
@@ -109,19 +109,32 @@ impl ClientZones {
         moves
     }
 
-    fn transfer(&self, view: &View, (one, demand): Movable<'_>, to: DiskId) -> Option<Transfer> {
-        if !view.is_cross_zone(one.leader, to) {
+    fn transfer(
+        &self,
+        view: &View,
+        partition: &Partition,
+        demand: u64,
+        to: DiskId,
+    ) -> Option<Transfer> {
+        if !view.is_cross_zone(partition.leader, to) {
             return None;
         }
-        let rate = |rates: &ClientRates| rates.get(&one.id).copied().unwrap_or(0);
+        let rate = |rates: &ClientRates| rates.get(&partition.id).copied().unwrap_or(0);
         let near = |disk: DiskId| {
             view.zone_name(disk).and_then(|zone| self.rates.get(zone)).map_or(0, rate) as i64
         };
         // Demand includes the clients whose zone is unknown, such as Kafka's.
         let traffic = self.rates.values().map(rate).sum::<u64>().max(demand);
-        let saving = near(to) - near(one.leader);
+        let saving = near(to) - near(partition.leader);
         let is_wanted = saving >= SAVING_MIN.max(traffic / SAVING_MIN_OF_TRAFFIC) as i64;
-        Some(Transfer { partition: one.id, from: one.leader, to, demand, saving, is_wanted })
+        Some(Transfer {
+            partition: partition.id,
+            from: partition.leader,
+            to,
+            demand,
+            saving,
+            is_wanted,
+        })
     }
 }
 

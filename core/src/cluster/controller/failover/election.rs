@@ -1,4 +1,16 @@
 //! The failover decision for one partition: its leader, ISR removals and replica assignment.
+//!
+//! There are three kinds of election:
+//!
+//! - Normally the leader is a live, complete ISR member. Each of those has every acknowledged
+//!   entry, so any choice is safe and no quorum has to respond. Log ends only rank them.
+//! - An election *on trust* is needed when no member is certain to be complete, as after a power
+//!   failure of all of them. It waits for every member, and takes the most up-to-date intact log.
+//!   That has all committed entries, but may lack some that were acknowledged before their sync.
+//! - An *unclean* election, if the topic allows it, takes the best live replica when no member can
+//!   lead. It may lose committed entries (rule P4h).
+//!
+//! The result is only a proposal. The metadata validates it again when it is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +40,14 @@ pub(super) struct Preference {
     pub(super) old_replica: Option<DiskId>,
     /// Whether a replica may have reported its log end before it knew of the surplus.
     pub(super) keeps_surplus: bool,
+}
+
+/// The ISR members that a partition gives up.
+struct IsrRemovals {
+    /// The members that leave the ISR.
+    removed: Vec<DiskId>,
+    /// The corrupt members that cannot be removed, and are marked as lost instead.
+    lost: Vec<DiskId>,
 }
 
 /// Makes failover decisions from the metadata, with failed nodes marked down, and from the set of
@@ -101,7 +121,7 @@ impl Elector<'_> {
         if !registered.all(|disk| ends.contains_key(&disk)) || !holders.any(is_intact) {
             return None;
         }
-        self.greatest_intact(partition, ends)
+        self.most_up_to_date(partition, ends)
     }
 
     /// Returns whether a partition needs an election on trust that these log ends cannot decide.
@@ -115,12 +135,15 @@ impl Elector<'_> {
     /// replica never leads, because that would lose the whole log (rule P4h).
     fn unclean_leader(&self, partition: &Partition, ends: &ReplicaEnds) -> Option<DiskId> {
         let has_all = self.candidates(partition).all(|disk| ends.contains_key(&disk));
-        self.greatest_intact(partition, ends).filter(|disk| has_all && ends[disk].last.0 > 0)
+        self.most_up_to_date(partition, ends).filter(|disk| has_all && ends[disk].last.0 > 0)
     }
 
     /// Returns the replica with the most up-to-date intact log, if its node is up.
-    fn greatest_intact(&self, partition: &Partition, ends: &ReplicaEnds) -> Option<DiskId> {
+    fn most_up_to_date(&self, partition: &Partition, ends: &ReplicaEnds) -> Option<DiskId> {
         let intact = ends.iter().filter(|(_, end)| !end.damaged);
+
+        // The epoch ranks above the length: a longer log from an older epoch may end in entries
+        // that a later leader has replaced.
         let greatest = intact
             .max_by_key(|(disk, end)| {
                 let epoch = (!is_planted("longest-log-trusted")).then_some(end.epoch);
@@ -174,6 +197,7 @@ impl Elector<'_> {
             let leads = |disk: &DiskId| Some(*disk) == partition.led_by();
             kept.sort_by_key(|disk| (!leads(disk), !self.is_in_sync(partition, *disk)));
         }
+
         let moved = |kept: &[DiskId]| {
             let planned = self.moves.get(&partition.id).filter(|step| kept.contains(&step.to));
             let source =
@@ -222,7 +246,7 @@ impl Elector<'_> {
         let drops = || partition.replicas.iter().any(|disk| !kept.contains(disk));
         self.has_leader(partition)
             && (self.suffices(partition, kept) && kept.contains(&partition.leader) && drops()
-                || !self.isr_removals(partition, partition.leader).0.is_empty())
+                || !self.isr_removals(partition, partition.leader).removed.is_empty())
     }
 
     /// Decides the partition's change, given the replicas to keep. Returns `None` if nothing needs
@@ -244,25 +268,29 @@ impl Elector<'_> {
         } else {
             None
         };
-        let leads = leader.unwrap_or(partition.leader);
+        let next_leader = leader.unwrap_or(partition.leader);
+
+        // A backfilling member that is elected has no leader to record that it is complete.
         let filled =
             leader.filter(|disk| self.is_backfilling(partition, *disk)).into_iter().collect();
-        let (mut removed, lost) = self.isr_removals(partition, leads);
+
+        let IsrRemovals { mut removed, lost } = self.isr_removals(partition, next_leader);
         let mut dropped = Vec::new();
-        if !ends.contains_key(&leads) {
+        if !ends.contains_key(&next_leader) {
             // The leader did not respond and may be down too. A removed member could be the last
             // complete replica.
             removed.clear();
         } else if self.suffices(partition, kept)
-            && kept.contains(&leads)
-            && !ends[&leads].is_unverified()
+            && kept.contains(&next_leader)
+            && !ends[&next_leader].is_unverified()
             && !preference.keeps_surplus
         {
             // The outgoing leader keeps its replica in this change. It responds to its in-flight
             // requests once it learns their outcome from the new leader.
-            let steps_down = leader.map(|_| partition.leader).filter(|disk| self.view.is_up(*disk));
+            let steps_down = leader.is_some() && self.view.is_up(partition.leader);
+            let outgoing_leader = steps_down.then_some(partition.leader);
             let is_dropped = |disk: &&DiskId| {
-                !kept.contains(disk) && !lost.contains(disk) && Some(**disk) != steps_down
+                !kept.contains(disk) && !lost.contains(disk) && Some(**disk) != outgoing_leader
             };
             dropped.extend(partition.replicas.iter().filter(is_dropped));
             dropped.iter().for_each(|disk| candidates.give_up(*disk));
@@ -271,6 +299,7 @@ impl Elector<'_> {
             removed.sort_unstable();
             removed.dedup();
         }
+
         // A new replica needs a leader to copy from.
         let mut placed = Vec::new();
         if leader.is_some() || !self.view.is_leaderless(partition) {
@@ -292,6 +321,7 @@ impl Elector<'_> {
                 placed.push(to);
             }
         }
+
         let change = PartitionChange {
             partition: id,
             epoch,
@@ -303,6 +333,9 @@ impl Elector<'_> {
             placed,
             dropped,
         };
+
+        // Even an empty change makes the metadata recompute `frozen`, which records that a dead
+        // member stays in the ISR and blocks commits.
         let live = |member: &IsrMember| self.view.is_live(member);
         let freezes = !partition.frozen && !partition.in_sync.iter().all(live);
         let has_changes = change.leader.is_some()
@@ -327,6 +360,7 @@ impl Elector<'_> {
             rare_branch("election-on-trust", Some(partition.id));
             return self.trusted_leader(partition, ends);
         }
+
         // A backfilling replica may lead once it reports that it is complete.
         let is_intact = |disk: &DiskId| ends.get(disk).is_some_and(|end| !end.damaged);
         let is_eligible = |disk: &DiskId| !self.is_backfilling(partition, *disk) || is_intact(disk);
@@ -357,9 +391,8 @@ impl Elector<'_> {
         best.map(|(_, disk)| disk)
     }
 
-    /// Returns the members to remove from the ISR, and the corrupt members that cannot be removed
-    /// and are marked as lost instead.
-    fn isr_removals(&self, partition: &Partition, leader: DiskId) -> (Vec<DiskId>, Vec<DiskId>) {
+    /// Decides which dead or corrupt members to give up under this leader.
+    fn isr_removals(&self, partition: &Partition, leader: DiskId) -> IsrRemovals {
         let is_corrupt = |one: &IsrMember| {
             one.holds_committed() && self.corrupt.contains(&(partition.id, one.disk))
         };
@@ -373,22 +406,28 @@ impl Elector<'_> {
             let left: Vec<IsrMember> = left.copied().collect();
             self.view.is_enough(&left, partition.min_in_sync)
         };
-        let corrupt = members(&is_corrupt);
+
+        let mut corrupt = members(&is_corrupt);
         let all = members(&|one| is_corrupt(one) || is_dead(one));
-        let corrupt_leader =
-            partition.member(leader).filter(|one| is_corrupt(one)).map(|one| one.disk);
+        let is_leader_corrupt = partition.member(leader).as_ref().is_some_and(is_corrupt);
+
         // A corrupt leader without an alternative keeps leading: no replica has more, and its
         // intact entries stay readable.
         let has_alternative =
             self.view.is_forsaken(partition) || self.has_complete_replica(partition);
-        let corrupt_leader: Vec<DiskId> =
-            corrupt_leader.filter(|_| has_alternative).into_iter().collect();
-        if corrupt_leader.is_empty() && can_remove(&all) {
-            (all, Vec::new())
-        } else if corrupt_leader.is_empty() && can_remove(&corrupt) {
-            (corrupt, Vec::new())
+        if is_leader_corrupt && has_alternative {
+            corrupt.push(leader);
+            return IsrRemovals { removed: Vec::new(), lost: corrupt };
+        }
+
+        // If the ISR would become too small, dead members stay, because they may return with their
+        // logs. A corrupt member must never be elected, so it is at least marked as lost.
+        if can_remove(&all) {
+            IsrRemovals { removed: all, lost: Vec::new() }
+        } else if can_remove(&corrupt) {
+            IsrRemovals { removed: corrupt, lost: Vec::new() }
         } else {
-            (Vec::new(), corrupt.into_iter().chain(corrupt_leader).collect())
+            IsrRemovals { removed: Vec::new(), lost: corrupt }
         }
     }
 

@@ -170,13 +170,13 @@ impl LoadBalancer {
         let busy = self.demand.rates(now).map(|rates| busy_partitions(view, rates));
         let mut pins = self.retained_pins(elector, busy.as_deref(), now);
         let is_draining = view.nodes.values().any(|node| node.leaving.is_some());
-        let step = match busy.filter(|_| !is_draining) {
-            Some(busy) => {
+        let step = match busy {
+            Some(busy) if !is_draining => {
                 let step = self.choose_moves(elector, targets, &busy, now);
                 pin(&mut pins, &busy, &step);
                 step
             }
-            None => {
+            Some(_) | None => {
                 self.reset();
                 Step::default()
             }
@@ -199,7 +199,7 @@ impl LoadBalancer {
     ) -> Pins {
         let view = elector.view;
         let mut pins = elector.pins.clone();
-        let active_at = self.active_at.filter(|_| busy.is_none()).unwrap_or(now);
+        let active_at = if busy.is_some() { now } else { self.active_at.unwrap_or(now) };
         self.active_at = Some(active_at);
         let reported_at = self.demand.reported_at().unwrap_or(active_at);
         let is_requested = std::mem::take(&mut self.is_requested);

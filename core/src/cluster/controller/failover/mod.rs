@@ -3,6 +3,18 @@
 //!
 //! Nodes that fail together cost one round of log end requests and one metadata change. Healthy
 //! partitions cost nothing, because partitions are checked only when they or the nodes change.
+//!
+//! [`Failover::decide`] moves through these steps, with at most one round in progress:
+//!
+//! 1. `scan_changes` marks the partitions to check.
+//! 2. `query_log_ends` asks the candidates where their logs end, and waits until all have responded
+//!    or the round times out.
+//! 3. `requery_short_logs` asks again where a log seems to lack committed entries.
+//! 4. `decide_partitions` lets `election` decide each partition, and proposes the changes.
+//!
+//! Each change names the partition version that it is based on, and the metadata ignores it if that
+//! has changed. So a late or repeated proposal is harmless, and a new controller can start from the
+//! metadata alone. Rebalancing feeds its moves into the same steps.
 
 mod balance;
 mod client_zones;
@@ -117,6 +129,14 @@ struct SlowReport {
     by: DiskId,
 }
 
+/// A partition change that was proposed and may not be in the metadata yet.
+#[derive(Clone, Copy, Debug)]
+struct PendingDecision {
+    /// The partition version that the change is based on.
+    version: u64,
+    retry_at: Time,
+}
+
 /// The controller's state for partition failover and rebalancing.
 ///
 /// Invariants, checked by [`Failover::check`]: (1) at most `NODES_MAX` nodes are failing; (2) the
@@ -143,10 +163,8 @@ pub struct Failover {
     /// ISR members that have lost acknowledged entries.
     corrupt: BTreeSet<(PartitionId, DiskId)>,
     /// The time of each partition's last election caused by a slow member.
-    elected: BTreeMap<PartitionId, Time>,
-    /// The pending decision of each partition: the version that it was based on, and its retry
-    /// time.
-    pending: BTreeMap<PartitionId, (u64, Time)>,
+    slow_elections: BTreeMap<PartitionId, Time>,
+    pending: BTreeMap<PartitionId, PendingDecision>,
     round: Option<QueryRound>,
     last_round_number: u64,
     /// The number of consecutive rounds that timed out.
@@ -154,7 +172,7 @@ pub struct Failover {
     /// Plans replica and leadership moves.
     balance: Balancer,
     /// The partitions that are placed by load.
-    stored: CachedPins,
+    cached_pins: CachedPins,
     /// Planned rebalancing moves that have not been turned into metadata changes yet.
     preferences: BTreeMap<PartitionId, Preference>,
     /// The replica moves in progress that have a fixed source (rule B10).
@@ -166,6 +184,8 @@ impl Failover {
     /// Discards all state after a change of the Raft leader or term.
     pub fn clear(&mut self) {
         let balance = self.balance.for_next_term();
+
+        // Round numbers go on, so that a late response is not taken for one to a new round.
         *self = Self { last_round_number: self.last_round_number, balance, ..Self::default() };
     }
 
@@ -246,21 +266,26 @@ impl Failover {
         out: &mut Vec<FailoverAction>,
     ) {
         self.scan_changes(view, now);
-        if self.stored.update(view) {
+        if self.cached_pins.update(view) {
             self.balance.on_pins_changed();
         }
         if self.recheck_at <= now {
             self.recheck_at = now + RETRY_INTERVAL;
             self.to_check.append(&mut self.unhealthy);
         }
+
         // Each node's response gets here, so nothing above may visit all affected partitions.
         let is_waiting = |round: &QueryRound| !round.awaited.is_empty() && round.deadline > now;
         if self.round.as_ref().is_some_and(is_waiting) {
             return;
         }
-        self.elected.retain(|_, at| now.since(*at) < SLOW_ELECTION_INTERVAL);
-        self.pending.retain(|_, (_, retry)| *retry > now);
+
+        self.slow_elections.retain(|_, at| now.since(*at) < SLOW_ELECTION_INTERVAL);
+        self.pending.retain(|_, decision| decision.retry_at > now);
         self.forget_ended_moves(view);
+
+        // Decide as if the failing nodes were already down, so that one metadata change can both
+        // declare them failed and replace their leaders.
         let after = self.view_after_failures(view, time);
         match self.round.take() {
             Some(round) => {
@@ -304,7 +329,7 @@ impl Failover {
             let elector = Elector {
                 view,
                 corrupt: &self.corrupt,
-                pins: &self.stored.pins,
+                pins: &self.cached_pins.pins,
                 moves: &self.moves,
             };
             self.preferences = self.balance.plan(&elector, now, time, out);
@@ -349,6 +374,8 @@ impl Failover {
             }));
         }
         self.seen = view.partitions.clone();
+
+        // A failure concerns one boot. It is void if the node has restarted or is already down.
         let failing = std::mem::take(&mut self.failing);
         for (disk, boot) in failing {
             if view.nodes.get(&disk).is_some_and(|node| node.boot == boot && node.down.is_none()) {
@@ -371,18 +398,19 @@ impl Failover {
     }
 
     fn elector<'a>(&'a self, view: &'a View) -> Elector<'a> {
-        Elector { view, corrupt: &self.corrupt, pins: &self.stored.pins, moves: &self.moves }
+        Elector { view, corrupt: &self.corrupt, pins: &self.cached_pins.pins, moves: &self.moves }
     }
 
     /// Combines a partition's rebalancing move with its leader's report of a slow member, if that
     /// report is current and not rate-limited.
     fn preference(&self, partition: &Partition) -> Preference {
         let preference = self.preferences.get(&partition.id).copied().unwrap_or_default();
-        let report = self.slow_reports.get(&partition.id);
-        let is_new = |report: &&SlowReport| report.epoch == partition.epoch;
-        let is_allowed = !self.elected.contains_key(&partition.id);
-        let reporter = report.filter(is_new).filter(|_| is_allowed).map(|report| report.by);
-        Preference { slow_reporter: reporter, ..preference }
+        let is_rate_limited = self.slow_elections.contains_key(&partition.id);
+        let slow_reporter = match self.slow_reports.get(&partition.id) {
+            Some(report) if report.epoch == partition.epoch && !is_rate_limited => Some(report.by),
+            Some(_) | None => None,
+        };
+        Preference { slow_reporter, ..preference }
     }
 
     /// Requests log ends from the candidates of partitions that need an election, and from the
@@ -393,14 +421,12 @@ impl Failover {
             return false;
         }
         let elector = self.elector(view);
-        let candidates = Candidates::unpinned(view, &self.stored.pins);
+        let candidates = Candidates::unpinned(view, &self.cached_pins.pins);
         let mut awaited = BTreeSet::new();
         let mut electing = BTreeSet::new();
         for partition in self.to_check.iter().filter_map(|id| view.partitions.get(id)) {
-            let is_pending =
-                self.pending.get(&partition.id).is_some_and(|(by, _)| *by >= partition.version);
             let kept = elector.replicas_to_keep(partition, &candidates);
-            if is_pending {
+            if self.has_pending_decision(partition) {
                 continue;
             }
             if elector.should_elect(partition, &self.preference(partition), &kept) {
@@ -410,8 +436,11 @@ impl Failover {
                 awaited.insert((partition.leader, partition.id));
             }
         }
+
         let is_started = self.start_round(awaited, BTreeMap::new(), now, out);
-        self.round.as_mut().into_iter().for_each(|round| round.electing.append(&mut electing));
+        if let Some(round) = &mut self.round {
+            round.electing.append(&mut electing);
+        }
         is_started
     }
 
@@ -433,6 +462,7 @@ impl Failover {
         for &(disk, partition) in &awaited {
             by_node.entry(disk).or_default().push(partition);
         }
+
         // A node answers its requests in turn, so each full one needs time of its own.
         let most_partitions = by_node.values().map(Vec::len).max().unwrap_or_default();
         let full_requests = (most_partitions / LOG_ENDS_PARTITIONS_MAX) as u32;
@@ -446,6 +476,7 @@ impl Failover {
                 out.push(FailoverAction::Ask { to, ask: request });
             }
         }
+
         self.round = Some(QueryRound {
             number,
             deadline,
@@ -486,6 +517,10 @@ impl Failover {
                     }
                     self.corrupt.insert((partition, disk));
                 }
+
+                // Replicas respond at different times, so one short log proves nothing. The second
+                // query was sent after the commit was reported, when every ISR member had the
+                // entry.
                 match was_known {
                     Some(was_known) if end.last < was_known => {
                         self.corrupt.insert((partition, disk));
@@ -502,15 +537,25 @@ impl Failover {
         if !self.start_round(suspects, known, now, out) {
             return None;
         }
+
+        // The second round keeps the responses of the first, except those that it asks for again.
         let mut retry = self.round.take().expect("a round was just started");
         retry.electing.clone_from(&round.electing);
         retry.versions.clone_from(&round.versions);
         retry.ends.clone_from(&round.ends);
         retry.uninformed.clone_from(&round.uninformed);
         for (disk, partition) in &retry.awaited {
-            retry.ends.get_mut(partition).map(|ends| ends.remove(disk));
+            if let Some(ends) = retry.ends.get_mut(partition) {
+                ends.remove(disk);
+            }
         }
         Some(retry)
+    }
+
+    /// Returns whether a change to this version of the partition is already proposed.
+    fn has_pending_decision(&self, partition: &Partition) -> bool {
+        let decision = self.pending.get(&partition.id);
+        decision.is_some_and(|decision| decision.version >= partition.version)
     }
 
     /// Returns whether a partition has changed since it was queried.
@@ -533,8 +578,9 @@ impl Failover {
         if self.to_check.is_empty() && self.failing.is_empty() {
             return;
         }
+
         let mut changes = Vec::new();
-        let mut candidates = Candidates::unpinned(view, &self.stored.pins);
+        let mut candidates = Candidates::unpinned(view, &self.cached_pins.pins);
         let mut with_pinned = Candidates::of(view);
         let none = ReplicaEnds::new();
         let busy = round.busy_nodes();
@@ -545,21 +591,24 @@ impl Failover {
                 retry.insert(id);
                 continue;
             }
+
             let mut preference = self.preference(partition);
             let elector = self.elector(view);
             let kept = elector.replicas_to_keep(partition, &candidates);
             let elects = elector.should_elect(partition, &preference, &kept);
-            let is_pending = self.pending.get(&id).is_some_and(|(at, _)| *at >= partition.version);
-            if is_pending {
+            if self.has_pending_decision(partition) {
                 self.unhealthy.insert(id);
                 continue;
             }
+
             // The partition lost its leader during this round, so it is queried in the next one.
             let is_unqueried = elects && !round.electing.contains(&id);
             if is_unqueried && elector.candidates(partition).next().is_some() {
                 retry.insert(id);
                 continue;
             }
+
+            // Members are removed only under a leader that has responded, so it is asked first.
             let ends = round.ends.get(&id).unwrap_or(&none);
             let leader = partition.leader;
             let is_queried = ends.contains_key(&leader) || round.awaited.contains(&(leader, id));
@@ -567,12 +616,15 @@ impl Failover {
                 retry.insert(id);
                 continue;
             }
+
+            // A replica verifies its log only once it knows of the surplus (rule P8b).
             preference.keeps_surplus =
                 !ends.keys().all(|disk| self.surplus.had_reached(*disk, &round.uninformed));
             let counts = if elector.pins.contains(id) { &mut with_pinned } else { &mut candidates };
             let change = elector.decide(partition, &preference, &kept, ends, time, counts);
+
             if let Some(by) = preference.slow_reporter {
-                self.elected.insert(id, now);
+                self.slow_elections.insert(id, now);
                 self.slow_reports.remove(&id);
                 self.balance.mark_slow(by, now);
             }
@@ -582,18 +634,24 @@ impl Failover {
                 Some(to) => self.balance.mark_unresponsive(to, now),
                 None => {}
             }
-            let is_pending = self.slow_reports.contains_key(&id) || change.is_some();
-            if is_pending || self.elector(view).is_unhealthy(partition) {
+
+            // The proposal may be lost or rejected, so the partition is checked again later.
+            let is_unsettled = self.slow_reports.contains_key(&id) || change.is_some();
+            if is_unsettled || self.elector(view).is_unhealthy(partition) {
                 self.unhealthy.insert(id);
             }
             if let Some(change) = change {
-                self.pending.insert(id, (partition.version, now + RETRY_INTERVAL));
+                self.pending.insert(
+                    id,
+                    PendingDecision { version: partition.version, retry_at: now + RETRY_INTERVAL },
+                );
                 if let Some((from, to)) = preference.old_replica.zip(preference.new_replica) {
                     self.moves.insert(id, Move { partition: id, from, to });
                 }
                 changes.push(change);
             }
         }
+
         self.preferences.clear();
         self.to_check = retry;
         self.propose(changes, time, out);
@@ -611,6 +669,8 @@ impl Failover {
         });
     }
 
+    /// Proposes the changes in batches. The first one also declares the failing nodes failed,
+    /// because all of the changes assume that those are down.
     fn propose(
         &mut self,
         changes: Vec<PartitionChange>,
