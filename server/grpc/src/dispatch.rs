@@ -26,7 +26,7 @@ use crate::call::{Call, Responses};
 use crate::codec::RawCodec;
 use crate::error::{CallError, CallResult};
 use crate::metadata;
-use crate::methods::{self, Handler, MethodKind, StreamingHandler};
+use crate::methods::{self, Handler, MethodClass, StreamingHandler};
 use crate::observation::Observation;
 use crate::requests::RequestReader;
 
@@ -65,7 +65,7 @@ pub(crate) async fn serve(State(service): State<Service>, request: Request) -> R
         return respond(Status::unimplemented("unknown service or method").into_http());
     };
     let mut observation = Observation::begin(&service, name);
-    if !matches!(class, MethodKind::Probe | MethodKind::Reflect) {
+    if !matches!(class, MethodClass::Probe | MethodClass::Reflect) {
         observation.trace(grpc_service, &head.headers);
     }
     let progress = begin(&service, class, handler, &head, body);
@@ -77,7 +77,7 @@ pub(crate) async fn serve(State(service): State<Service>, request: Request) -> R
         Ok(Progress::Opened(open)) => spawn_stream(*open, class, observation),
         Err(error) => {
             observation.end(error.code);
-            return respond(error.into_status(class == MethodKind::Publish).into_http());
+            return respond(error.into_status(class == MethodClass::Publish).into_http());
         }
     };
     let responses = responses.inspect_ok(move |response| {
@@ -92,7 +92,7 @@ pub(crate) async fn serve(State(service): State<Service>, request: Request) -> R
 /// Admits a call, and completes it if it is unary.
 async fn begin(
     service: &Service,
-    class: MethodKind,
+    class: MethodClass,
     handler: Handler,
     head: &Parts,
     body: Body,
@@ -103,22 +103,22 @@ async fn begin(
     let deadline =
         metadata::timeout(&head.headers)?.and_then(|wait| Instant::now().checked_add(wait));
     let bytes_max = match class {
-        MethodKind::Probe | MethodKind::Reflect => PROBE_BYTES_MAX,
-        MethodKind::Publish => service.limits().body_bytes_max,
-        MethodKind::Consume | MethodKind::Manage => {
+        MethodClass::Probe | MethodClass::Reflect => PROBE_BYTES_MAX,
+        MethodClass::Publish => service.limits().body_bytes_max,
+        MethodClass::Consume | MethodClass::Manage => {
             REQUEST_BYTES_MAX.min(service.limits().body_bytes_max)
         }
     };
     let work = async {
         let mut caller = connection.caller(Protocol::Grpc);
-        if class != MethodKind::Probe {
+        if class != MethodClass::Probe {
             caller = metadata::authenticate(service, connection, &head.headers).await?;
             if service.has_quotas() || caller.identity.is_some() {
-                let is_management = matches!(class, MethodKind::Manage | MethodKind::Reflect);
+                let is_management = matches!(class, MethodClass::Manage | MethodClass::Reflect);
                 service.claim_connection(&caller, connection, is_management)?;
             }
         }
-        if class == MethodKind::Publish {
+        if class == MethodClass::Publish {
             // A client that may publish nowhere is rejected before its request is buffered.
             service.authorize(&caller, Need::AnyGrant(Action::Publish))?;
         }
@@ -149,7 +149,7 @@ async fn begin(
 
 /// Runs a streaming handler as a task. The connection does not poll a stream whose client has
 /// stopped reading, but such a stream must still end at its deadline or when access is lost.
-fn spawn_stream(open: OpenStream, class: MethodKind, observation: Observation) -> ResponseStream {
+fn spawn_stream(open: OpenStream, class: MethodClass, observation: Observation) -> ResponseStream {
     let OpenStream { handler, call, requests, reservation } = open;
     let (sender, mut receiver) = mpsc::channel(1);
     let deadline = call.deadline;
@@ -168,7 +168,7 @@ fn spawn_stream(open: OpenStream, class: MethodKind, observation: Observation) -
     let ending = stream::once(task).filter_map(move |joined| {
         let failed = |_| Err(CallError::interrupted(Code::Internal, "the call was interrupted"));
         let error = joined.unwrap_or_else(failed).err();
-        ready(error.map(|error| Err(error.into_status(class == MethodKind::Publish))))
+        ready(error.map(|error| Err(error.into_status(class == MethodClass::Publish))))
     });
     stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok).chain(ending).boxed()
 }

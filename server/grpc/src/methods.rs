@@ -13,11 +13,11 @@ use crate::services::{
 use crate::{
     cluster, consume, groups, health, publish, reflection, subscribe, subscriptions, topics,
 };
-use MethodKind::{Consume, Manage, Probe, Publish, Reflect};
+use MethodClass::{Consume, Manage, Probe, Publish, Reflect};
 
 /// The kind of a method, which decides on its authentication and limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MethodKind {
+pub(crate) enum MethodClass {
     /// A health check, which needs no credential.
     Probe,
     Reflect,
@@ -36,7 +36,7 @@ pub(crate) enum Handler {
 }
 
 /// The service, name, class and handler of a method.
-pub(crate) type Method = (&'static str, &'static str, MethodKind, Handler);
+pub(crate) type Method = (&'static str, &'static str, MethodClass, Handler);
 
 /// Wraps a function from a decoded request to its response.
 macro_rules! unary {

@@ -34,7 +34,7 @@ impl Service {
         self.0.host.clone()
     }
 
-    /// WarningLists a list to all nodes.
+    /// Offers a list to all nodes.
     pub fn offer_warnings(&self, scope: Scope, list: Vec<u8>) {
         let Some(insight) = &self.0.insight else { return };
         insight.warnings.send_modify(|all| all[scope as usize] = Some((Instant::now(), list)));

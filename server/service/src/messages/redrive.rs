@@ -213,11 +213,11 @@ impl Service {
             let mut done = 0;
             let copies = planned_copies(topic, partition, &letters, &steps);
             let result = match claim.begin(&copies).await {
-                Ok(clearance) => {
+                Ok(copy_permit) => {
                     self.store_cleared(
                         steps,
                         searches,
-                        &clearance,
+                        &copy_permit,
                         &mut done,
                         &mut outcome.outdated,
                     )
@@ -410,7 +410,7 @@ impl Service {
         &self,
         steps: Vec<Step>,
         searches: Searches,
-        clearance: &CopyPermit,
+        copy_permit: &CopyPermit,
         done: &mut usize,
         outdated: &mut usize,
     ) -> Result<(), ServiceError> {
@@ -418,10 +418,10 @@ impl Service {
         let mut needed = Vec::new();
         let mut positions = Vec::new();
         for (position, mut step) in steps.into_iter().enumerate() {
-            if clearance.except.contains(&step.offset) {
+            if copy_permit.except.contains(&step.offset) {
                 continue;
             }
-            if let Some(period) = clearance.period {
+            if let Some(period) = copy_permit.period {
                 let (name, value) = period.to_header();
                 step.request.add_header(name, value);
             }

@@ -31,7 +31,8 @@ impl Service {
         subject: &SubjectName,
         version: VersionSelector,
     ) -> Verdict {
-        self.authorize_if(caller, Action::Consume, resource(subject), SUBJECT_REMEDY, |view, granted| {
+        let name = resource(subject);
+        self.authorize_if(caller, Action::Consume, name, SUBJECT_REMEDY, |view, granted| {
             let reader = self.schemas().reader(view, Some(granted));
             reader.has_subject(subject)
                 || matches!(version, VersionSelector::Number(n) if reader.has_reference(subject, n))

@@ -29,7 +29,7 @@ const KEEP_DEFAULT: u32 = 7;
 /// The query parameters that say where a backup is.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
-struct LocationParams {
+struct BackupQuery {
     /// `s3://BUCKET/PREFIX`, or the absolute path of a folder. Defaults to the object store. Needs
     /// a cluster administrator.
     location: Option<String>,
@@ -40,7 +40,7 @@ struct LocationParams {
 
 fn address(name: PathParam, mut query: Query) -> Result<BackupAddress, Problem> {
     let place =
-        LocationParams { location: query.take("location"), cluster_id: query.take("cluster_id") };
+        BackupQuery { location: query.take("location"), cluster_id: query.take("cluster_id") };
     query.finish("location, cluster_id")?;
     let cluster = place.cluster_id.map(|id| PathParam(id).parse()).transpose()?;
     Ok(BackupAddress { name: name.parse()?, location: place.location, cluster })
@@ -143,7 +143,7 @@ pub(super) async fn start_backup(
 /// Returns the contents of a backup.
 #[utoipa::path(
     get, path = "/backups/{name}", tag = "store",
-    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), LocationParams),
+    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), BackupQuery),
     responses(
         (status = 200, description = "The backup", body = Backup),
         (status = 404, description = "The backup does not exist",
@@ -165,7 +165,7 @@ pub(super) async fn get_backup(
 /// Starts to delete a backup, and the objects that no other one uses.
 #[utoipa::path(
     delete, path = "/backups/{name}", tag = "store",
-    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), LocationParams),
+    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), BackupQuery),
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
         (status = 404, description = "The backup does not exist",
@@ -187,7 +187,7 @@ pub(super) async fn delete_backup(
 /// Starts to read and check every object of a backup.
 #[utoipa::path(
     post, path = "/backups/{name}/verify", tag = "store",
-    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), LocationParams),
+    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), BackupQuery),
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
         (status = 404, description = "The backup does not exist",
@@ -212,7 +212,7 @@ pub(super) async fn verify_backup(
 /// Repeating the request completes a restore that has failed.
 #[utoipa::path(
     post, path = "/backups/{name}/restore", tag = "store",
-    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), LocationParams),
+    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), BackupQuery),
     request_body = RestoreRequest,
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
