@@ -182,6 +182,15 @@ pub(crate) struct MemoryBudget {
     pub(crate) evictions_max: usize,
 }
 
+/// Identifies a read of entries for a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ScanKey {
+    pub(crate) partition: PartitionId,
+    pub(crate) to: DiskId,
+    /// A read for backfill or repair is deferred separately from the replication read.
+    pub(crate) is_backfill: bool,
+}
+
 /// The state that all partitions of a shard share.
 #[derive(Debug, Default)]
 pub(crate) struct ShardResources {
@@ -221,7 +230,7 @@ pub(crate) struct ShardResources {
     pub(crate) deferred_seeks: BTreeSet<(PartitionId, SubscriptionId)>,
     /// Reads for followers that wait for a free read slot. Each follower has at most one for
     /// replication and one for backfill.
-    deferred_scans: BTreeMap<(PartitionId, DiskId, bool), (EntryIndex, usize)>,
+    deferred_scans: BTreeMap<ScanKey, (EntryIndex, usize)>,
     /// A reusable buffer for the actions that a call into replication returns.
     pub(crate) actions: Vec<Action>,
     /// The slots for the snapshots that the shard's partitions send and receive.
@@ -407,15 +416,9 @@ impl Context<'_> {
         Ok(self.resources.next_read)
     }
 
-    /// Reads entries for a follower, now or when a read slot is free. The flag in `key` marks a
-    /// backfill read, which is deferred separately from the follower's replication read.
-    pub(crate) fn scan(
-        &mut self,
-        key: (PartitionId, DiskId, bool),
-        from: EntryIndex,
-        bytes_max: usize,
-    ) {
-        let (partition, to, _) = key;
+    /// Reads entries for a follower, now or when a read slot is free.
+    pub(crate) fn scan(&mut self, key: ScanKey, from: EntryIndex, bytes_max: usize) {
+        let ScanKey { partition, to, .. } = key;
         match self.register_read(partition, ReadPurpose::Entries { to, from }) {
             Ok(read) => {
                 self.effects.push(ShardEffect::Scan { read, partition, from, bytes_max });

@@ -44,7 +44,8 @@ impl DeadLetterGate {
     /// Returns whether a partition may start a dead letter. If not, it is released later.
     pub(crate) fn admit(
         &mut self,
-        (partition, topic): (PartitionId, &TopicName),
+        partition: PartitionId,
+        topic: &TopicName,
         view: &View,
         now: WallTime,
     ) -> bool {

@@ -54,7 +54,7 @@ pub(crate) struct Expansions {
 }
 
 impl PageRequest {
-    pub(crate) fn new(from: Offset, (count_max, bytes_max): (usize, usize)) -> Self {
+    pub(crate) fn new(from: Offset, count_max: usize, bytes_max: usize) -> Self {
         Self { from, count_max, bytes_max, packs: KeptPacks::None }
     }
 }
@@ -105,9 +105,10 @@ impl Expansions {
                     KeptPacks::Kafka => entry.kafka_batch().is_some(),
                     KeptPacks::All => true,
                 };
-            let messages = match entry.is_pack() && !is_kept {
-                true => self.expand(log, entry, now),
-                false => Ok(std::slice::from_ref(entry)),
+            let messages = if entry.is_pack() && !is_kept {
+                self.expand(log, entry, now)
+            } else {
+                Ok(std::slice::from_ref(entry))
             };
             match messages.map(|messages| page.fill(messages)) {
                 Ok(false) => {}

@@ -80,7 +80,8 @@ impl ReadAhead {
         &self,
         log: LogVersion,
         from: Offset,
-        (count_max, bytes_max): (usize, usize),
+        count_max: usize,
+        bytes_max: usize,
     ) -> Option<Vec<Record>> {
         let stream = self.streams.iter().find(|one| one.covers(log, from) && from < one.end())?;
         let mut page = Vec::new();
@@ -224,7 +225,7 @@ mod tests {
         let prefetch = ahead.on_page(LOG, &records(2..4), usize::MAX, NOW).expect("sequential");
         assert_eq!((prefetch.from, prefetch.count_max), (Offset(4), 8));
         ahead.on_read_done(prefetch.stream, [records(4..7), records(8..12)].concat());
-        let count = |log, from| ahead.page(log, Offset(from), (2, usize::MAX)).map(|one| one.len());
+        let count = |log, from| ahead.page(log, Offset(from), 2, usize::MAX).map(|one| one.len());
         assert_eq!([4, 5, 6, 8].map(|from| count(LOG, from)), [Some(2), Some(2), None, None]);
         assert_eq!(count((LOG.0, LOG.1, 1), 4), None);
         assert_eq!(ahead.bytes(), footprint(&records(4..7)));
@@ -250,8 +251,8 @@ mod tests {
         ahead.drop_outdated(current);
         ahead.on_read_done(in_flight.stream, records(4..8));
         assert_eq!(ahead.bytes(), 2 * footprint(&records(4..8)));
-        assert!(ahead.page(LOG, Offset(4), (2, usize::MAX)).is_none());
-        assert!(ahead.page(current, Offset(4), (2, usize::MAX)).is_some());
+        assert!(ahead.page(LOG, Offset(4), 2, usize::MAX).is_none());
+        assert!(ahead.page(current, Offset(4), 2, usize::MAX).is_some());
     }
 
     #[test]
@@ -260,7 +261,7 @@ mod tests {
         let read = records(4..5);
         let prefetch = start_stream(&mut ahead, LOG);
         ahead.on_read_done(prefetch.stream, read.clone());
-        let page = ahead.page(LOG, Offset(4), (1, usize::MAX)).expect("buffered");
+        let page = ahead.page(LOG, Offset(4), 1, usize::MAX).expect("buffered");
         assert_eq!(page[0].bytes(), read[0].bytes());
         assert_ne!(page[0].bytes().as_ptr(), read[0].bytes().as_ptr());
     }

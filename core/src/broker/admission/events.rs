@@ -72,7 +72,9 @@ impl LoadAnnouncer {
 
     /// The time at which a deferred event is due.
     pub(super) fn wakeup(&self) -> Option<Time> {
-        let last = self.last.filter(|_| self.level != self.announced)?;
-        Some(last + INTERVAL_MIN)
+        if self.level == self.announced {
+            return None;
+        }
+        Some(self.last? + INTERVAL_MIN)
     }
 }

@@ -13,7 +13,10 @@ impl Deliveries {
     /// The cursor with all answered acknowledgements; `None` unless the subscription is served and
     /// has no uncommitted change.
     pub(crate) fn settled_cursor(&self, id: &SubscriptionId) -> Option<&Cursor> {
-        self.subscribers.get(id).filter(|_| !self.changing.contains(id)).map(Subscriber::cursor)
+        if self.changing.contains(id) {
+            return None;
+        }
+        self.subscribers.get(id).map(Subscriber::cursor)
     }
 
     /// The number of leased messages of a subscription.

@@ -38,7 +38,7 @@ struct KnownMessage {
 
 /// The pull whose messages are being read.
 #[derive(Clone, Copy, Debug)]
-struct Reading {
+struct PullInProgress {
     run: u64,
     /// The last delivery that the member received before this pull.
     received: Option<DeliveryId>,
@@ -65,7 +65,7 @@ pub(super) struct KeyOrder {
     run: u64,
     /// The delivery that a pull must name to continue that run.
     last_sent: Option<DeliveryId>,
-    reading: Option<Reading>,
+    reading: Option<PullInProgress>,
 }
 
 impl KeyOrder {
@@ -77,17 +77,17 @@ impl KeyOrder {
     pub(super) fn begin_pull(&mut self, received: Option<DeliveryId>) {
         let continues = received.is_some()
             && (received == self.last_sent || is_planted("lost-pull-continues-run"));
-        self.reading = Some(Reading { run: self.run + u64::from(!continues), received });
+        self.reading = Some(PullInProgress { run: self.run + u64::from(!continues), received });
     }
 
     /// Ends the current pull, whose last message was `last_sent`.
     pub(super) fn end_pull(&mut self, last_sent: Option<DeliveryId>) {
-        if let Some(Reading { run, received }) = self.reading.take()
+        if let Some(PullInProgress { run, received }) = self.reading.take()
             && last_sent.is_some()
         {
             self.run = run;
             // A member that already had this token cannot prove that it received it again.
-            self.last_sent = last_sent.filter(|_| last_sent != received);
+            self.last_sent = if last_sent == received { None } else { last_sent };
         }
     }
 
@@ -205,8 +205,11 @@ impl KeyOrder {
 
 pub(super) fn key_hash(record: &Record) -> Option<KeyHash> {
     let timing = record.header().timing;
+    if timing.due != WallTime(0) {
+        return None;
+    }
     // The reader reports an undecodable record.
-    let key = record.key().ok().flatten().filter(|_| timing.due == WallTime(0))?;
+    let key = record.key().ok().flatten()?;
     let mut hash = Digest::default();
     hash.write(&key.key);
     hash.write_u8(timing.priority.number());

@@ -37,7 +37,7 @@ pub(crate) use dead_letter::DeadLetter;
 use delays::DelayQueue;
 pub use key_order::KEY_HELD_MAX;
 use priorities::PriorityIndex;
-pub(crate) use pull::{PullOrigin, Reservation};
+pub(crate) use pull::{CompletedRead, PullOrigin, Reservation};
 use subscriber::{Lapse, Lapses, LogIndex};
 pub use subscriber::{
     NORMAL_RUN_MAX, READY_MAX, RETRIES_MAX, URGENT_RUN_MAX, WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX,
@@ -284,7 +284,8 @@ impl Deliveries {
         &mut self,
         id: &SubscriptionId,
         offset: Offset,
-        (backoff, rejected): (Option<Duration>, bool),
+        backoff: Option<Duration>,
+        rejected: bool,
         now: WallTime,
     ) -> Option<Attempt> {
         let subscriber = self.subscribers.get_mut(id)?;
@@ -342,7 +343,7 @@ impl Deliveries {
             self.take_back(id, offset);
             return None;
         }
-        self.retry(id, offset, (None, false), now)
+        self.retry(id, offset, None, false, now)
     }
 
     /// Makes delayed messages, retries and failed dead letters ready once they are due.
@@ -493,16 +494,16 @@ impl Deliveries {
         let log = LogIndex { end, delayed: self.delays.offsets(), priorities: &self.priorities };
         let mut changed = Vec::new();
         for id in std::mem::take(&mut self.touched) {
-            let mut entry = self.subscribers.get_mut(&id).filter(|_| !self.is_paused);
-            let (has_room, has_message) = entry
-                .as_mut()
-                .map_or((false, false), |one| (one.free_slots() > 0, one.has_deliverable(log)));
+            let mut entry = if self.is_paused { None } else { self.subscribers.get_mut(&id) };
+            let has_room = entry.as_mut().is_some_and(|one| one.free_slots() > 0);
+            let has_message = entry.as_mut().is_some_and(|one| one.has_deliverable(log));
             if has_room && !has_message {
                 self.caught_up.insert(id.clone());
             } else {
                 self.caught_up.remove(&id);
             }
-            let consumer = entry.as_deref().filter(|_| has_message).map(Subscriber::consumer);
+            let consumer =
+                if has_message { entry.as_deref().map(Subscriber::consumer) } else { None };
             if consumer != self.available.get(&id) {
                 let before = match consumer {
                     Some(consumer) => self.available.insert(id, consumer.clone()),

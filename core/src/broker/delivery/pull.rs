@@ -33,6 +33,16 @@ impl Reservation {
     }
 }
 
+/// The result of reading the messages that a pull has reserved.
+#[derive(Debug)]
+pub(crate) struct CompletedRead<'a> {
+    /// The reserved offsets. The read may have stopped before their end.
+    pub(crate) ranges: &'a [OffsetRange],
+    pub(crate) records: Vec<Record>,
+    /// The offsets that are acknowledged without a delivery.
+    pub(crate) superseded: BTreeSet<Offset>,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct DeliveryOutcome {
     /// The messages to send, each with the `attempt` field of its token.
@@ -50,19 +60,22 @@ impl Deliveries {
     /// pull will deliver.
     pub(crate) fn reserve(
         &mut self,
-        (id, origin): (&SubscriptionId, PullOrigin),
+        id: &SubscriptionId,
+        origin: PullOrigin,
         end: Offset,
-        (count_max, is_read_ahead): (usize, bool),
+        count_max: usize,
+        is_read_ahead: bool,
         now: Time,
     ) -> Option<(Reservation, Vec<OffsetRange>)> {
-        let subscriber = self.subscribers.get_mut(id).filter(|_| !self.is_paused)?;
-        if !subscriber.is_owned_by(origin.member) {
+        let subscriber = self.subscribers.get_mut(id)?;
+        if self.is_paused || !subscriber.is_owned_by(origin.member) {
             return None;
         }
         let log = LogIndex { end, delayed: self.delays.offsets(), priorities: &self.priorities };
         let ranges = subscriber.reserve(log, count_max, origin, now);
         self.touched.insert(id.clone());
-        subscriber.read_ahead(is_read_ahead.then_some(ranges.first()?.from));
+        let first = ranges.first()?.from;
+        subscriber.read_ahead(is_read_ahead.then_some(first));
         let deadline = now + subscriber.ack_wait();
         for offset in ranges.iter().flat_map(|range| range.offsets()) {
             self.deadlines.insert((deadline, id.clone(), offset));
@@ -73,7 +86,8 @@ impl Deliveries {
     /// Releases the messages of a pull whose read failed.
     pub(crate) fn cancel(
         &mut self,
-        (id, reservation): (&SubscriptionId, Reservation),
+        id: &SubscriptionId,
+        reservation: Reservation,
         ranges: &[OffsetRange],
     ) {
         let subscriber = self.subscribers.get_mut(id).filter(|one| reservation.is_held_by(one));
@@ -82,18 +96,19 @@ impl Deliveries {
         ranges.iter().flat_map(|range| range.offsets()).for_each(|offset| self.release(id, offset));
     }
 
-    /// Completes the read of `ranges`. Releases messages that were not read, exceed the window or
+    /// Completes the read of a pull. Releases messages that were not read, exceed the window or
     /// `count_max`, or were acknowledged meanwhile. Acknowledges those that are expired, filtered
     /// out or superseded by compaction. Holds those that wait for an earlier message of their key.
     pub(crate) fn deliver(
         &mut self,
-        (id, reservation): (&SubscriptionId, Reservation),
-        ranges: &[OffsetRange],
-        (records, superseded): (Vec<Record>, BTreeSet<Offset>),
+        id: &SubscriptionId,
+        reservation: Reservation,
+        read: CompletedRead<'_>,
         count_max: usize,
         now: InputTime,
         ttl_time: WallTime,
     ) -> DeliveryOutcome {
+        let CompletedRead { ranges, records, superseded } = read;
         let mut outcome = DeliveryOutcome::default();
         let mut unread: BTreeSet<Offset> =
             ranges.iter().flat_map(|range| range.offsets()).collect();

@@ -21,7 +21,10 @@ impl Deliveries {
     ) -> (bool, Option<Attempt>) {
         let id = &consumer.subscription;
         let offset = token.offset;
-        let Some(subscriber) = self.subscribers.get_mut(id).filter(|_| offset < end) else {
+        if offset >= end {
+            return (false, None);
+        }
+        let Some(subscriber) = self.subscribers.get_mut(id) else {
             return (false, None);
         };
         if !subscriber.is_owned_by(consumer.member) {
@@ -46,7 +49,7 @@ impl Deliveries {
                 (false, None)
             }
             Settlement::Nack { delay, dead_letter } => {
-                let retried = self.retry(id, offset, (delay, dead_letter), now.cluster);
+                let retried = self.retry(id, offset, delay, dead_letter, now.cluster);
                 (retried.is_some(), retried)
             }
             Settlement::Extend { .. } if is_planted("extension-ignored") => {

@@ -148,9 +148,13 @@ impl Partition {
         }
         let PageRequest { from, count_max, bytes_max, .. } = request;
         // The buffers hold expanded messages.
-        let log = self.read_ahead_log(from, ctx).filter(|_| request.packs == KeptPacks::None);
-        let page = |log| ctx.resources.read_ahead.page(log, from, (count_max, bytes_max));
-        let Some(page) = log.and_then(page) else { return CacheRead::Miss };
+        if request.packs != KeptPacks::None {
+            return CacheRead::Miss;
+        }
+        let Some(log) = self.read_ahead_log(from, ctx) else { return CacheRead::Miss };
+        let Some(page) = ctx.resources.read_ahead.page(log, from, count_max, bytes_max) else {
+            return CacheRead::Miss;
+        };
         ctx.resources.adaptive_counters.read_ahead_hits += 1;
         self.read_ahead(&page, ctx);
         CacheRead::Hit(page)
@@ -168,7 +172,7 @@ impl Partition {
             && self.is_dense_at(from)
             && ctx.resources.reads.len() < Limit::ShardReads.get(READS_MAX) / 2;
         let purpose = ReadPurpose::Ahead(stream);
-        if is_useful && self.start_read(from, (count_max, bytes_max), purpose, ctx).is_ok() {
+        if is_useful && self.start_read(from, count_max, bytes_max, purpose, ctx).is_ok() {
             ctx.resources.adaptive_counters.read_aheads += 1;
         } else {
             ctx.resources.read_ahead.on_read_done(stream, Vec::new());

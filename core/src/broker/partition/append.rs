@@ -1,6 +1,8 @@
 //! The leader's path of an atomic batch: checks its conditions, deduplicates it, and appends it.
 //!
 //! The response waits for the batch's last entry, in the same way as that of a publish.
+//!
+//! Every check comes before the first append, so a rejected batch leaves nothing in the log.
 
 use bytes::Bytes;
 
@@ -53,14 +55,16 @@ impl Partition {
         &mut self,
         reply: ReplyTo,
         batch: AppendBatch,
-        BatchOptions { awaits_commit, is_size_checked, resumes, rejection, pack }: BatchOptions,
+        options: BatchOptions,
         ctx: &mut Context<'_>,
     ) -> Result<(), Refused> {
+        let BatchOptions { awaits_commit, is_size_checked, resumes, rejection, pack } = options;
         self.check_leading()?;
         let AppendBatch { source, mut messages, writer, mut expected_offset, leader_epoch } = batch;
         if leader_epoch.is_some_and(|epoch| epoch != self.replica.epoch()) {
             return Err(Refused::Append(AppendError::LeaderEpochChanged));
         }
+
         let count = pack.as_ref().map_or(messages.len() as u32, Pack::count);
         let writer = writer.map(|writer| WriterBatch { writer, count });
         let ids: Vec<_> = messages.iter().map(|one| one.id.as_ref().map(MessageId::hash)).collect();
@@ -77,6 +81,9 @@ impl Partition {
                 return Ok(());
             }
         }
+
+        // The search for an original comes first. The retry of a stored batch must succeed even if
+        // a new batch would now be rejected.
         let original = match self.find_original(writer.as_ref(), &messages, &ids) {
             Err(Refused::Append(AppendError::UnknownWriter)) if resumes => Ok(None),
             found => found,
@@ -85,7 +92,11 @@ impl Partition {
             self.await_duplicate(reply, last, Some(count.into()), ctx);
             return Ok(());
         }
-        rejection.map_or(original, Err)?;
+        if let Some(refused) = rejection {
+            return Err(refused);
+        }
+        original?;
+
         if let Some(expected) = &mut expected_offset
             && let [ExtendedMessage { key: Some(key), headers, .. }] = &mut messages[..]
             && let Some(target) = take_target(headers)
@@ -103,16 +114,21 @@ impl Partition {
             check_period(&period.unwrap_or_default(), ctx)?;
             ctx.resources.queue_counters.redriven += 1;
         }
+
         // The messages of a pack expire together.
         let may_pack = messages.iter().all(|one| one.ttl(writer.as_ref()).is_none());
         let mut messages = messages.into_iter().zip(ids).collect();
         let ttl = self.view.config.ttl;
-        let packing = || Packing::of(&ctx.resources.view, &self.view);
-        let records = match pack.or_else(|| may_pack.then(packing)?.take(&mut messages)) {
+        let pack = match pack {
+            None if may_pack => Packing::of(&ctx.resources.view, &self.view).take(&mut messages),
+            pack => pack,
+        };
+        let records = match pack {
             Some(pack) => vec![self.replica.append_pack(pack, writer, ttl, ctx.cluster_time)],
             None => self.replica.append_batch(messages, writer, ttl, ctx.cluster_time),
         };
         self.uncounted.push(&records, count.into(), bytes);
+
         if awaits_commit {
             self.await_offset(reply, Offset(self.replica.log_end().0 - 1), count.into(), ctx);
         } else {
@@ -141,11 +157,15 @@ impl Partition {
                 Err(error) => return Err(Refused::Append(error)),
             }
         }
+
         let offsets = ids.iter().map(|id| self.replica.find((*id)?).offset());
         let mut known = messages.iter().zip(offsets.clone());
         let Some((id, first)) = known.find_map(|(one, offset)| one.id.as_ref().zip(offset)) else {
             return Ok(None);
         };
+
+        // The batch is a retry only if all its ids are stored at consecutive offsets. After a
+        // partial match, it can be neither confirmed nor appended as a whole.
         let end = first.0 + ids.len() as u64;
         if writer.is_none() && offsets.eq((first.0..end).map(|offset| Some(Offset(offset)))) {
             Ok(Some(Offset(end - 1)))

@@ -22,9 +22,10 @@ use crate::broker::context::Context;
 use crate::broker::event::{ArchiveDone, ArchiveWork, ShardEffect};
 use crate::broker::log::{CompactionRecord, ControlRecord, DeltaKind, Segment, StateDelta};
 use crate::broker::options::ArchiveOptions;
-use crate::broker::replication::needs_restore;
+use crate::broker::replication::{RestoreError, needs_restore};
 use crate::broker::status::{ArchiveStatus, TierUsage};
 use crate::cluster::remote::{Origin, RemotePartition, StoreMark};
+use crate::error::ReadFailure;
 use crate::ids::{ClusterId, DiskId, EntryIndex, Offset};
 use crate::marks::rare_branch;
 use crate::time::{Time, WallTime};
@@ -49,8 +50,26 @@ const STATE_UPLOADS_MAX: usize = 8;
 /// archives few partitions at a time, so few ask this often.
 const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-const TOO_MANY_SEGMENTS: &str = "the partition has the maximum number of segments in the object \
-     store; reduce its retention or raise --segment-size";
+/// The reason why archiving cannot go on. The partition's status reports its text.
+#[derive(Debug, thiserror::Error)]
+enum ArchiveError {
+    #[error(
+        "the partition has the maximum number of segments in the object store; reduce its \
+         retention or raise --segment-size"
+    )]
+    TooManySegments,
+    #[error(transparent)]
+    Unreadable(ReadFailure),
+    #[error("the cluster switched to another object store during verification")]
+    StoreChanged,
+    #[error(
+        "archived entries stay on disk because {node} does not archive here (it has a different \
+         object store, none, or no access)"
+    )]
+    MissingMarker { node: String },
+    #[error("cannot restore from object {object}: {error}")]
+    Restore { object: String, error: RestoreError },
+}
 
 /// An object store operation in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,13 +170,10 @@ impl ArchiveState {
 }
 
 /// The problem to report for a replica's node that has no marker in the object store.
-fn unmarked(disk: DiskId, ctx: &Context<'_>) -> String {
+fn missing_marker(disk: DiskId, ctx: &Context<'_>) -> ArchiveError {
     let node = ctx.resources.view.nodes.get(&disk);
     let name = node.map_or_else(|| disk.to_string(), |node| node.name.clone());
-    format!(
-        "archived entries stay on disk because {name} does not archive here (it has a different \
-         object store, none, or no access)"
-    )
+    ArchiveError::MissingMarker { node: name }
 }
 
 pub(super) fn minus(time: WallTime, duration: Duration) -> WallTime {
@@ -171,7 +187,8 @@ impl Partition {
         let next = self.replica.next_archived();
         let is_behind = state.archive.end().max(state.start) < state.end
             || is_planted("control-records-uploaded");
-        self.archiving.waiting_since = state.time_index.time_at(next).filter(|_| is_behind);
+        self.archiving.waiting_since =
+            if is_behind { state.time_index.time_at(next) } else { None };
     }
 
     /// The age at which a partial segment is uploaded, and whether the upload is urgent. When a
@@ -189,7 +206,7 @@ impl Partition {
     fn pending_restore(&self) -> Option<Origin> {
         let leads = self.view.led_by() == Some(self.replication.me().0);
         let archived = self.view.origin.filter(|origin| !origin.is_in_backup());
-        archived.filter(|_| leads && needs_restore(&self.view, &self.replica))
+        if leads && needs_restore(&self.view, &self.replica) { archived } else { None }
     }
 
     /// Whether the uploaded state is missing or lists other segments than the current ones.
@@ -210,8 +227,10 @@ impl Partition {
             self.archiving.check_at = is_free.then_some(self.archiving.others.not_before);
             return;
         }
-        let is_archived = !self.view.topic.is_internal();
-        let Some(options) = ctx.resources.options.archive.filter(|_| is_archived) else { return };
+        if self.view.topic.is_internal() {
+            return;
+        }
+        let Some(options) = ctx.resources.options.archive else { return };
         let ArchiveState { in_flight, waiting_since, last_record, upload_slots, .. } =
             self.archiving;
         let not_before = self.archiving.others.not_before;
@@ -224,9 +243,10 @@ impl Partition {
             let (age, is_urgent) = self.upload_age(&options, ctx);
             when(plus(since, age)).max(upload_slots[usize::from(is_urgent)].unwrap_or_default())
         });
-        let released_at = match self.replica.state.survivors.has_blocks() {
-            true => Some(ctx.now.since_start),
-            false => archive.oldest_local().map(|to| when(self.eviction_time(to, options, ctx))),
+        let released_at = if self.replica.state.survivors.has_blocks() {
+            Some(ctx.now.since_start)
+        } else {
+            archive.oldest_local().map(|to| when(self.eviction_time(to, options, ctx)))
         };
         if released_at.is_none_or(|at| at > ctx.now.since_start) {
             self.archiving.releases.problem = None;
@@ -288,21 +308,24 @@ impl Partition {
         }
         if let Some(origin) = self.pending_restore() {
             let work = ArchiveWork::Restore { origin };
-            return self.start_operation(cluster, (Operation::Restore(origin), work), ctx);
+            return self.start_operation(cluster, Operation::Restore(origin), work, ctx);
         }
-        let Some(options) = options.filter(|_| self.replica.serving()) else { return };
-        if let Some(release) = self.verification(options, ctx) {
-            self.start_operation(cluster, release, ctx);
+        let Some(options) = options else { return };
+        if !self.replica.serving() {
+            return;
+        }
+        if let Some((operation, work)) = self.verification(options, ctx) {
+            self.start_operation(cluster, operation, work, ctx);
         } else if self.needs_state_upload(ctx)
             && Arc::strong_count(&ctx.resources.state_uploads) > STATE_UPLOADS_MAX
         {
             let wait =
                 if self.needs_backup_state(ctx) { BACKUP_POLL_INTERVAL } else { POLL_INTERVAL };
             self.archiving.others.not_before = now + wait;
-        } else if let Some(next) = self.next_operation(&options, cluster, ctx) {
+        } else if let Some((operation, work)) = self.next_operation(&options, cluster, ctx) {
             self.archiving.upload_permit =
                 self.needs_state_upload(ctx).then(|| ctx.resources.state_uploads.clone());
-            self.start_operation(cluster, next, ctx);
+            self.start_operation(cluster, operation, work, ctx);
         } else {
             if self.archiving.compactions.not_before <= now {
                 self.on_nothing_to_compact(ctx);
@@ -325,9 +348,12 @@ impl Partition {
         let epoch = self.replica.epoch();
         let segments = state.archive.evictable(until.max(self.damaged_until().unwrap_or_default()));
         let survivors = state.next_survivor_segment(epoch, options.segment_bytes);
-        let survivors = survivors.filter(|_| state.archive.can_add_segment());
+        let survivors =
+            if survivors.is_some() && state.archive.can_add_segment() { survivors } else { None };
         let is_due = !segments.is_empty() && !self.is_eviction_delayed(options, ctx);
-        (is_allowed && (survivors.is_some() || is_due)).then_some(())?;
+        if !is_allowed || (survivors.is_none() && !is_due) {
+            return None;
+        }
         let boot = |disk: &DiskId| {
             let node = ctx.resources.view.nodes.get(disk).filter(|node| node.down.is_none())?;
             Some((*disk, node.boot))
@@ -343,7 +369,8 @@ impl Partition {
     fn start_operation(
         &mut self,
         cluster: ClusterId,
-        (in_flight, work): (Operation, ArchiveWork),
+        in_flight: Operation,
+        work: ArchiveWork,
         ctx: &mut Context<'_>,
     ) {
         let partition = self.view.id;
@@ -391,21 +418,25 @@ impl Partition {
             }
             let first = self.replica.next_archived();
             let below = self.replica.commit().next();
-            let older = archive.segments().next_back().filter(|_| is_planted("older-epoch-named"));
-            let epoch = older.map_or(epoch, |segment| segment.epoch);
+            let epoch = match archive.segments().next_back() {
+                Some(older) if is_planted("older-epoch-named") => older.epoch,
+                Some(_) | None => epoch,
+            };
             let put = ArchiveWork::Put { epoch, first, below, bytes_max: options.segment_bytes };
             return Some((Operation::Put, put));
         }
         if is_segment_due {
-            self.archiving.others.problem = Some(TOO_MANY_SEGMENTS.to_owned());
+            self.archiving.others.problem = Some(ArchiveError::TooManySegments.to_string());
         }
         let until = minus(ctx.cluster_time, options.linger);
         let segments = archive.retired(until);
         if !segments.is_empty() {
             return Some((Operation::Remove(until), ArchiveWork::Remove { segments }));
         }
-        let is_allowed = self.archiving.compactions.not_before <= ctx.now.since_start;
-        let work = is_allowed.then(|| self.next_compaction(options, ctx))??;
+        if self.archiving.compactions.not_before > ctx.now.since_start {
+            return None;
+        }
+        let work = self.next_compaction(options, ctx)?;
         if work.is_large_compaction() {
             // It waits here, and not in the driver, so that the partition's uploads go on.
             if Arc::strong_count(&ctx.resources.large_compactions) > 1 {
@@ -433,7 +464,9 @@ impl Partition {
         self.archiving.upload_permit = None;
         self.archiving.compaction_permit = None;
         let is_unseen = matches!(result, Ok(ArchiveDone::Unseen(_)));
-        let result = result.and_then(|done| self.complete_operation(in_flight, done, ctx));
+        let result = result.and_then(|done| {
+            self.complete_operation(in_flight, done, ctx).map_err(|error| error.to_string())
+        });
         let (backoff, backoff_max) = match in_flight {
             Operation::Compact { .. } => (&mut self.archiving.compactions, COMPACTION_BACKOFF_MAX),
             Operation::Verify(_) => (&mut self.archiving.releases, BACKOFF_MAX),
@@ -462,7 +495,7 @@ impl Partition {
         work: Operation,
         done: ArchiveDone,
         ctx: &mut Context<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ArchiveError> {
         match (work, done) {
             (Operation::Put, ArchiveDone::Put(segment)) => {
                 // Keep a slot that is still in the future: a partition reserves at most one.
@@ -478,7 +511,7 @@ impl Partition {
             (Operation::Put, ArchiveDone::Unread(failure))
                 if self.replica.missing(failure.index).is_none() => {}
             (Operation::Put | Operation::Verify(_), ArchiveDone::Unread(failure)) => {
-                let problem = failure.to_string();
+                let problem = ArchiveError::Unreadable(failure.clone());
                 if self.replica.missing(failure.index).is_some() {
                     self.on_read_failure(failure, ctx);
                 }
@@ -490,7 +523,7 @@ impl Partition {
                 match ctx.resources.view.cluster {
                     Some(cluster) if by_key && !self.view.config.compaction => {
                         let work = ArchiveWork::Remove { segments };
-                        self.start_operation(cluster, (Operation::Discard, work), ctx);
+                        self.start_operation(cluster, Operation::Discard, work, ctx);
                     }
                     _ => self.append_archive_record(ControlRecord::Compacted { segments }, ctx),
                 }
@@ -504,14 +537,15 @@ impl Partition {
                 self.archiving.uploaded_state = Some(uploaded)
             }
             (Operation::Verify(store), _) if store != ctx.resources.view.store => {
-                let problem = "the cluster switched to another object store during verification";
-                return Err(problem.to_owned());
+                return Err(ArchiveError::StoreChanged);
             }
-            (Operation::Verify(_), ArchiveDone::Unseen(disk)) => return Err(unmarked(disk, ctx)),
+            (Operation::Verify(_), ArchiveDone::Unseen(disk)) => {
+                return Err(missing_marker(disk, ctx));
+            }
             (Operation::Verify(_), ArchiveDone::Compacted(segments))
                 if !self.replica.state.archive.has_room_for(segments.len()) =>
             {
-                return Err(TOO_MANY_SEGMENTS.to_owned());
+                return Err(ArchiveError::TooManySegments);
             }
             // Missing segments were replaced. Verification starts again once that is committed.
             (Operation::Verify(_), ArchiveDone::Compacted(segments)) => {
@@ -544,7 +578,7 @@ impl Partition {
         origin: &Origin,
         state: &Bytes,
         ctx: &mut Context<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ArchiveError> {
         // Another node may have led meanwhile and sent the state to this one.
         if self.pending_restore() != Some(*origin) {
             return Ok(());
@@ -553,8 +587,8 @@ impl Partition {
         self.replicate(ctx, |replication, repl_ctx| {
             result = replication.restore(origin, state, repl_ctx);
         });
-        result.map_err(|error| format!("cannot restore from object {}: {error}", origin.name()))?;
-        self.update_role(self.replication.me(), ctx);
+        result.map_err(|error| ArchiveError::Restore { object: origin.name(), error })?;
+        self.update_role(self.replication.me().0, ctx);
         self.ensure_cursors(ctx);
         Ok(())
     }
@@ -564,13 +598,14 @@ impl Partition {
     pub(super) fn sweep_early(&mut self, ctx: &mut Context<'_>) {
         let epoch = self.replica.epoch();
         let named = self.replica.state.archive.referenced();
-        if let Some(cluster) = ctx.resources.view.cluster.filter(|_| self.replica.leading())
+        if let Some(cluster) = ctx.resources.view.cluster
+            && self.replica.leading()
             && self.archiving.in_flight.is_none()
             && ctx.resources.options.archive.is_some()
             && !self.replica.serving()
         {
             let work = ArchiveWork::Sweep { epoch, named };
-            self.start_operation(cluster, (Operation::Sweep, work), ctx);
+            self.start_operation(cluster, Operation::Sweep, work, ctx);
         }
     }
 

@@ -46,12 +46,18 @@ impl Partition {
         let state = &self.replica.state;
         let by_key = self.view.config.compaction;
         // Compaction waits for the transactions in the evicted segments (rule Y6).
-        let seam = state.archive.local_start().filter(|it| {
+        let local_start = state.archive.local_start().filter(|it| {
             it.offset <= state.stable_end() || is_planted("archive-compacts-open-transactions")
         })?;
-        let below = self.first_in_lag(ctx).map_or(seam.first, |(first, _)| first.min(seam.first));
+        let below = self
+            .first_in_lag(ctx)
+            .map_or(local_start.first, |(first, _)| first.min(local_start.first));
         let inputs = Some((state.archive.version(), below, by_key));
-        inputs.filter(|_| inputs != self.archiving.compacted || self.is_compaction_overdue(ctx))
+        if inputs != self.archiving.compacted || self.is_compaction_overdue(ctx) {
+            inputs
+        } else {
+            None
+        }
     }
 
     fn is_compaction_overdue(&self, ctx: &Context<'_>) -> bool {
@@ -164,8 +170,10 @@ impl Partition {
 
     /// The first entry of the first segment that the topic's lag protects, and until when.
     fn first_in_lag(&self, ctx: &Context<'_>) -> Option<(EntryIndex, WallTime)> {
-        let lag = || ctx.resources.view.compaction_lag(&self.view.topic);
-        let lag = self.view.config.compaction.then(lag)??;
+        if !self.view.config.compaction {
+            return None;
+        }
+        let lag = ctx.resources.view.compaction_lag(&self.view.topic)?;
         let segment = self.replica.state.archive.first_after(minus(ctx.cluster_time, lag))?;
         Some((segment.first, WallTime(segment.to.0 + lag.as_millis() as u64)))
     }

@@ -33,7 +33,7 @@ const SKIPPED_MAX: usize = 100_000;
 #[derive(Debug, Default)]
 pub(super) struct Barriers {
     /// The served subscriptions, once the partition has a barrier.
-    subscriptions: BTreeMap<SubscriptionId, Passage>,
+    subscriptions: BTreeMap<SubscriptionId, BarrierProgress>,
     /// A poll for each barrier at which subscriptions wait, by the barrier's number.
     polls: BTreeMap<u64, Poll>,
     /// As the donor: the offset below which a subscription had only delayed messages left.
@@ -41,7 +41,7 @@ pub(super) struct Barriers {
 }
 
 #[derive(Debug)]
-struct Passage {
+struct BarrierProgress {
     /// The metadata change that created the subscription.
     created: ChangeIndex,
     /// The number of the barrier at which the subscription waits.
@@ -68,9 +68,9 @@ impl Barriers {
     }
 
     /// Forgets a subscription, and returns its state.
-    fn take(&mut self, id: &SubscriptionId) -> Option<Passage> {
-        let passage = self.subscriptions.remove(id)?;
-        if let Some(number) = passage.waits_at
+    fn take(&mut self, id: &SubscriptionId) -> Option<BarrierProgress> {
+        let progress = self.subscriptions.remove(id)?;
+        if let Some(number) = progress.waits_at
             && let Some(poll) = self.polls.get_mut(&number)
         {
             poll.waiting.remove(id);
@@ -81,13 +81,13 @@ impl Barriers {
                 self.polls.remove(&number);
             }
         }
-        Some(passage)
+        Some(progress)
     }
 
     /// Postpones the polls for a subscription whose cursor was reset.
     pub(super) fn on_cursor_reset(&mut self, id: &SubscriptionId, now: Time) {
-        if let Some(passage) = self.subscriptions.get_mut(id) {
-            passage.not_before = now + RESET_WAIT;
+        if let Some(progress) = self.subscriptions.get_mut(id) {
+            progress.not_before = now + RESET_WAIT;
         }
     }
 
@@ -219,17 +219,17 @@ impl Partition {
     fn stop_at_barrier(&mut self, id: &SubscriptionId, first: u64, now: Time) {
         let not_before = self.barriers.take(id).map_or(now, |known| known.not_before.max(now));
         let state = &self.replica.state;
-        let Some(cursor) = state.cursors.get(id).filter(|_| self.deliveries.served(id).is_some())
-        else {
+        let Some(cursor) = state.cursors.get(id) else { return };
+        if self.deliveries.served(id).is_none() {
             return;
-        };
+        }
         let mut barriers = state.ranges.barriers_from(first);
         let barrier = barriers.find(|barrier| barrier.offset >= cursor.floor());
-        let barrier = barrier.filter(|_| !is_planted("barrier-ignored"));
+        let barrier = if is_planted("barrier-ignored") { None } else { barrier };
         self.deliveries.set_limit(id, barrier.map(|barrier| barrier.offset));
         let waits_at = barrier.map(|barrier| barrier.number);
-        let passage = Passage { created: cursor.created(), waits_at, not_before };
-        self.barriers.subscriptions.insert(id.clone(), passage);
+        let progress = BarrierProgress { created: cursor.created(), waits_at, not_before };
+        self.barriers.subscriptions.insert(id.clone(), progress);
         if let Some(number) = waits_at {
             let new = || Poll { at: not_before, ..Poll::default() };
             let poll = self.barriers.polls.entry(number).or_insert_with(new);
@@ -262,13 +262,16 @@ impl Partition {
             let floor = state.cursors.get(&id).map(|cursor| cursor.floor());
             let is_held =
                 barrier.zip(floor).is_some_and(|(barrier, floor)| floor <= barrier.offset);
-            match self.barriers.subscriptions.get(&id).filter(|_| is_held) {
-                Some(passage) if passage.not_before > now => {}
-                Some(passage) => asked.push((id, passage.created)),
+            let progress = if is_held { self.barriers.subscriptions.get(&id) } else { None };
+            match progress {
+                Some(progress) if progress.not_before > now => {}
+                Some(progress) => asked.push((id, progress.created)),
                 None => beyond.push(id),
             }
         }
-        if let Some(Barrier { cession, .. }) = barrier.filter(|_| !asked.is_empty()) {
+        if let Some(Barrier { cession, .. }) = barrier
+            && !asked.is_empty()
+        {
             let ids = asked.iter().map(|(id, _)| id.clone()).collect();
             let command = RangeCommand::Passed(cession, asked);
             let call = ctx.resources.range_calls.push(&self.view, cession.donor, command, now);

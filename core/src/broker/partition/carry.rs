@@ -79,7 +79,10 @@ impl Partition {
             let start = self.replica.state.start;
             while trim.unread.pop_front_if(|offset| *offset < start).is_some() {}
             let bytes_max = Limit::CarriedBytes.get(TRIM_BYTES_MAX);
-            let Some(&from) = trim.unread.front().filter(|_| trim.bytes < bytes_max) else {
+            if trim.bytes >= bytes_max {
+                return self.finish_carrying(ctx);
+            }
+            let Some(&from) = trim.unread.front() else {
                 return self.finish_carrying(ctx);
             };
             let offsets = trim

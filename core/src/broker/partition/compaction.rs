@@ -276,9 +276,10 @@ impl Partition {
             self.compaction.check_at = Some(now + POLL_INTERVAL);
             return;
         }
-        let retention = match self.view.topic.is_internal() {
-            true => INTERNAL_TOMBSTONE_RETENTION,
-            false => ctx.resources.view.tombstone_retention(&self.view.topic, TOMBSTONE_RETENTION),
+        let retention = if self.view.topic.is_internal() {
+            INTERNAL_TOMBSTONE_RETENTION
+        } else {
+            ctx.resources.view.tombstone_retention(&self.view.topic, TOMBSTONE_RETENTION)
         };
         // A wrong clock may have left a later time in the log (rule T6).
         let round = CompactionRound::new(state, end, end.time.min(ctx.cluster_time), retention);
@@ -311,7 +312,9 @@ impl Partition {
             return self.continue_compaction(ctx);
         };
         running.reading = Some(from);
-        if self.start_read(from, limits, ReadPurpose::Compaction(from), ctx).is_err() {
+        let (count_max, bytes_max) = limits;
+        if self.start_read(from, count_max, bytes_max, ReadPurpose::Compaction(from), ctx).is_err()
+        {
             self.take_compaction_read(from);
             self.compaction.check_at = Some(ctx.now.since_start + POLL_INTERVAL);
         }
@@ -394,6 +397,6 @@ impl Partition {
         let state = &self.replica.state;
         let room = bytes_max?.saturating_sub(state.time_index.charged_bytes());
         let is_exact = matches!(self.compaction.phase, Phase::Idle | Phase::Begun(..));
-        state.survivors.keep_from(room, state.end).filter(|_| is_exact)
+        if is_exact { state.survivors.keep_from(room, state.end) } else { None }
     }
 }

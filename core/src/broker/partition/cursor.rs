@@ -159,8 +159,11 @@ impl Partition {
     /// Creates a group's cursor anew if the group took the topic back before the drop committed.
     pub(super) fn on_cursor_dropped(&mut self, id: &SubscriptionId, ctx: &mut Context<'_>) {
         let view = &ctx.resources.view;
-        let group = view.subscriptions.get(id).filter(|_| view.is_group(id));
-        if let Some(group) = group.filter(|it| it.matched.contains(&self.view.topic)).cloned() {
+        if let Some(group) = view.subscriptions.get(id)
+            && view.is_group(id)
+            && group.matched.contains(&self.view.topic)
+        {
+            let group = group.clone();
             self.ensure_cursor(&group, ctx);
         }
     }

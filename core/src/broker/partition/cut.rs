@@ -144,7 +144,7 @@ impl Partition {
         let point = CutPoint { partition: self.view.id, epoch, index };
         let wakeup = ctx.now.since_start + lapses;
         self.cut = Some(Box::new(HeldCut { id, point, wakeup, state: None }));
-        self.replica.commit_limit = Some(index).filter(|_| !is_planted("hold-commits-on"));
+        self.replica.commit_limit = if is_planted("hold-commits-on") { None } else { Some(index) };
         self.replica.pin_for_backup(Some(self.replica.first().min(self.replica.begins())));
         Ok(point)
     }

@@ -87,10 +87,10 @@ impl Partition {
             }
             let gate = &mut ctx.resources.dead_letter_gate;
             let view = &ctx.resources.view;
-            if !gate.admit((self.view.id, &self.view.topic), view, ctx.now.wall) {
+            if !gate.admit(self.view.id, &self.view.topic, view, ctx.now.wall) {
                 return self.deliveries.defer_dead_letter(dead_letter);
             }
-            match self.read_cache(PageRequest::new(dead_letter.offset, (1, 0)), ctx) {
+            match self.read_cache(PageRequest::new(dead_letter.offset, 1, 0), ctx) {
                 CacheRead::Hit(records) => {
                     self.publish_dead_letter(dead_letter, records.into_iter().next(), ctx)
                 }

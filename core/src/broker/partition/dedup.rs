@@ -30,8 +30,10 @@ impl Partition {
     ) -> Option<Eviction> {
         let state = &self.replica.state;
         let idle = ctx.cluster_time.0.saturating_sub(state.time.0);
-        let eviction = state.dedup.eviction(kept, EVICTED_AGE_MIN, idle);
-        let eviction = eviction.filter(|_| self.may_write_dedup_record(ctx))?;
+        let eviction = state.dedup.eviction(kept, EVICTED_AGE_MIN, idle)?;
+        if !self.may_write_dedup_record(ctx) {
+            return None;
+        }
         self.write_dedup_record(DedupRecord::Evicted { below: eviction.below }, ctx);
         Some(eviction)
     }

@@ -76,6 +76,8 @@ impl Partition {
                 ),
             );
         } else {
+            // The commit of an existing entry would prove nothing: the followers may have
+            // acknowledged it before another leader took over.
             let index = self.replica.last().next();
             let since = ctx.now.since_start;
             self.fenced.0.push_back(FencedResponse { index, since, reply, response });

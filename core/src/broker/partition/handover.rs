@@ -2,6 +2,10 @@
 //!
 //! During a handover the leader writes acknowledgements and leases to the log at once, and
 //! confirms a settlement only when it is committed.
+//!
+//! At other times, it confirms acknowledgements before it writes them, and keeps leases in memory.
+//! Without a handover, the next leader would therefore deliver those messages again. A handover
+//! ends when this replica stops leading, or after a timeout if the leadership does not move.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -49,9 +53,13 @@ impl Partition {
             let written = self.replica.last();
             Handover { until: Some(until), written, held: VecDeque::new() }
         });
-        handover.until = handover.until.filter(|_| !is_shutdown).map(|_| until);
+
+        // A shutdown never times out, and a later query from the controller does not change that.
         if is_shutdown {
+            handover.until = None;
             self.deliveries.pause();
+        } else if handover.until.is_some() {
+            handover.until = Some(until);
         }
         self.write_delivery_state(ctx);
     }
@@ -74,7 +82,9 @@ impl Partition {
         if !records.is_empty() {
             self.write_control_records(records, ctx);
             let last = self.replica.last();
-            self.handover.iter_mut().for_each(|handover| handover.written = last);
+            if let Some(handover) = &mut self.handover {
+                handover.written = last;
+            }
         }
     }
 
@@ -88,11 +98,15 @@ impl Partition {
         self.write_delivery_state(ctx);
         let last = self.replica.last();
         if self.hold_nack(request, ctx) {
-            self.handover.iter_mut().for_each(|handover| handover.written = last);
+            if let Some(handover) = &mut self.handover {
+                handover.written = last;
+            }
             return true;
         }
-        let is_pending = last > self.replica.commit();
-        let Some(handover) = self.handover.as_mut().filter(|_| is_pending) else { return false };
+        let Some(handover) = &mut self.handover else { return false };
+        if last <= self.replica.commit() {
+            return false;
+        }
         handover.written = last;
         handover.held.push_back((last, ctx.now.since_start + HANDOVER_TIMEOUT, request));
         true

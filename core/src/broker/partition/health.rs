@@ -23,7 +23,7 @@ const COMPACTION_BEHIND_AFTER: Duration = Duration::from_secs(3_600);
 
 /// The start times of the conditions that matter only if they last.
 #[derive(Debug, Default)]
-pub(super) struct Waits {
+pub(super) struct HealthTimers {
     /// The commit index at which the leader's later entries wait.
     commit: Option<(EntryIndex, Time)>,
     under_replicated: Option<Time>,
@@ -34,17 +34,17 @@ pub(super) struct Waits {
 impl Partition {
     pub(super) fn track_commit(&mut self, now: Time) {
         let commit = self.replica.commit();
-        let known = self.waits.commit.filter(|(at, _)| *at == commit);
+        let known = self.health_timers.commit.filter(|(at, _)| *at == commit);
         let is_waiting = self.replica.leading() && commit < self.replica.last();
-        self.waits.commit = is_waiting.then(|| known.unwrap_or((commit, now)));
+        self.health_timers.commit = is_waiting.then(|| known.unwrap_or((commit, now)));
         let first = self.replica.state.transactions.first_undecided();
-        let known = self.waits.undecided.filter(|(at, _)| Some(*at) == first);
-        self.waits.undecided = known.or(first.map(|first| (first, now)));
+        let known = self.health_timers.undecided.filter(|(at, _)| Some(*at) == first);
+        self.health_timers.undecided = known.or(first.map(|first| (first, now)));
     }
 
     pub(super) fn track_replicas(&mut self, view: &View, now: Time) {
-        let since = self.waits.under_replicated.unwrap_or(now);
-        self.waits.under_replicated = view.is_under_replicated(&self.view).then_some(since);
+        let since = self.health_timers.under_replicated.unwrap_or(now);
+        self.health_timers.under_replicated = view.is_under_replicated(&self.view).then_some(since);
     }
 
     /// Adds the concerns of a partition that this node leads.
@@ -55,10 +55,12 @@ impl Partition {
         let id = self.view.id;
         let state = &self.replica.state;
         let lasts = |since: Option<Time>, limit| since.is_some_and(|it| now.since(it) >= limit);
-        if lasts(self.waits.commit.map(|(_, since)| since), STUCK_AFTER) && !self.view.frozen {
+        if lasts(self.health_timers.commit.map(|(_, since)| since), STUCK_AFTER)
+            && !self.view.frozen
+        {
             all.push(Concern::new(ConcernKind::CommitStalled, id, ""));
         }
-        if lasts(self.waits.under_replicated, SLOW_WORK_AFTER) {
+        if lasts(self.health_timers.under_replicated, SLOW_WORK_AFTER) {
             let is_behind = |disk: &&DiskId| {
                 view.is_up(**disk) && !self.view.member(**disk).is_some_and(|it| it.is_electable())
             };
@@ -81,7 +83,9 @@ impl Partition {
         if lasts(self.transfers.donating_since(), SLOW_WORK_AFTER) {
             all.push(Concern::new(ConcernKind::MoveStuck, id, ""));
         }
-        if let Some((at, _)) = self.waits.undecided.filter(|it| lasts(Some(it.1), HANGING_AFTER)) {
+        if let Some((at, _)) =
+            self.health_timers.undecided.filter(|it| lasts(Some(it.1), HANGING_AFTER))
+        {
             all.push(Concern::new(
                 ConcernKind::TransactionHanging,
                 id,

@@ -50,7 +50,10 @@ impl Partition {
 
     /// The error for pulls, if this is the only replica and its damage keeps it from leading.
     pub(crate) fn offline_error(&self) -> Option<Refused> {
-        let failure = self.replica.damaged().filter(|_| self.view.replicas.len() == 1)?;
+        if self.view.replicas.len() != 1 {
+            return None;
+        }
+        let failure = self.replica.damaged()?;
         Some(Refused::Damaged(failure.clone()))
     }
 

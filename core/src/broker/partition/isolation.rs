@@ -24,7 +24,8 @@ impl Partition {
     pub(in crate::broker) fn read_log(
         &mut self,
         reply: ReplyTo,
-        (read, keeps_packs): (LogRead, bool),
+        read: LogRead,
+        keeps_packs: bool,
         accepts_follower: bool,
         ctx: &mut Context<'_>,
     ) {
@@ -76,7 +77,10 @@ impl Partition {
     /// The first offset from `from` on that is not hidden because its transaction was aborted.
     pub(super) fn skip_aborted(&self, from: Offset, isolation: Isolation) -> Offset {
         let aborted = self.replica.state.transactions.aborted().at(from);
-        aborted.filter(|_| isolation == Isolation::ReadCommitted).map_or(from, |(_, end)| end)
+        match aborted {
+            Some((_, end)) if isolation == Isolation::ReadCommitted => end,
+            Some(_) | None => from,
+        }
     }
 
     /// Removes the records that a fetch may not see. If that leaves none, moves the fetch past the

@@ -66,7 +66,10 @@ impl LateSequences {
     }
 
     fn position(&self, envelope: &Envelope) -> Option<usize> {
-        let slot = (!self.0.is_empty()).then(|| slot(envelope))?;
+        if self.0.is_empty() {
+            return None;
+        }
+        let slot = slot(envelope);
         self.0
             .iter()
             .position(|one| (one.pending.range.first..=one.pending.range.last).contains(&slot))

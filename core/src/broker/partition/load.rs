@@ -92,6 +92,8 @@ impl Partition {
         }
         let partition = self.view.id;
         let index = self.replica.lacks().unwrap_or_default();
-        result.map_err(|reason| Refused::Damaged(ReadFailure { partition, index, reason }))
+        result.map_err(|error| {
+            Refused::Damaged(ReadFailure { partition, index, reason: error.to_string() })
+        })
     }
 }

@@ -86,10 +86,11 @@ impl Partition {
 
     /// Counts the eviction of the oldest local segments, if reads changed its time.
     pub(super) fn count_eviction(&self, ctx: &mut Context<'_>) {
-        let options = ctx.resources.options.archive.filter(|_| self.is_tiered_by_access(ctx));
-        let Some((options, to)) = options.zip(self.replica.state.archive.oldest_local()) else {
+        let Some(options) = ctx.resources.options.archive else { return };
+        if !self.is_tiered_by_access(ctx) {
             return;
-        };
+        }
+        let Some(to) = self.replica.state.archive.oldest_local() else { return };
         let counters = &mut ctx.resources.adaptive_counters;
         if ctx.cluster_time < plus(to, options.keep) {
             counters.early_evictions += 1;

@@ -117,7 +117,7 @@ impl Partition {
         }
         let is_repeat = from < self.replica.log_end() && is_planted("mirror-copy-repeated");
         let options = PublishOptions {
-            expected: Some(from).filter(|_| !is_repeat),
+            expected: if is_repeat { None } else { Some(from) },
             ..PublishOptions::default()
         };
         self.validate_append(Source::NODE, 0, &options, ctx)

@@ -2,6 +2,13 @@
 //!
 //! Each submodule adds one area of behaviour to `Partition`. The shard calls it with a `Context`,
 //! through which it emits effects and responses.
+//!
+//! To follow a message, read `publish`, which appends it, and then `replicate`, which commits and
+//! applies it. `read` and `pull` deliver it.
+//!
+//! A leader is *leading* once it has appended its epoch's `Start` entry, and may then append. It is
+//! *serving* once that entry is committed. Only then does its state include everything that earlier
+//! leaders committed, so only then does it deliver messages and accept settlements (rule P3).
 
 mod access;
 mod append;
@@ -57,7 +64,7 @@ use super::event::ShardEffect;
 use super::log::{
     ControlRecord, DeltaKind, EvictOutcome, LeaseChange, LeaseState, Replica, StateDelta,
 };
-use super::replication::Replication;
+use super::replication::{NodeBoot, Replication};
 use super::request::{AckToken, ReplyTo, Settlement};
 use super::status::{PartitionStatus, TierUsage};
 use crate::cluster::event::Report;
@@ -66,7 +73,7 @@ use crate::cluster::subscription::{StartFrom, Subscription};
 use crate::cluster::topic::Tier;
 use crate::digest::Digest;
 use crate::error::Refused;
-use crate::ids::{Boot, DiskId, EntryIndex, Offset, SubscriptionId};
+use crate::ids::{EntryIndex, Offset, SubscriptionId};
 use crate::level::SETTINGS_LEVEL;
 use crate::state_machine::DiskSpace;
 use crate::time::{Time, WallTime};
@@ -103,7 +110,7 @@ pub(crate) struct Partition {
     /// The pieces so far of the checkpoint that a restore is loading.
     loaded_state: Vec<u8>,
     access: access::AccessHistory,
-    waits: health::Waits,
+    health_timers: health::HealthTimers,
     marks: redrive::CachedMarks,
     /// The entry of this leader's last record about the dedup window.
     dedup_record: EntryIndex,
@@ -149,7 +156,7 @@ impl Partition {
             cut: None,
             loaded_state: Vec::new(),
             access: access::AccessHistory::default(),
-            waits: health::Waits::default(),
+            health_timers: health::HealthTimers::default(),
             marks: redrive::CachedMarks::default(),
             seek_retry_at: None,
             reserve_again_at: None,
@@ -162,12 +169,12 @@ impl Partition {
     pub(crate) fn on_metadata(
         &mut self,
         view: Arc<metadata::Partition>,
-        me: (DiskId, Boot),
+        me: NodeBoot,
         ctx: &mut Context<'_>,
     ) {
         self.view = view;
         self.track_replicas(&ctx.resources.view, ctx.now.since_start);
-        self.update_role(me, ctx);
+        self.update_role(me.0, ctx);
         self.ensure_cursors(ctx);
     }
 
@@ -250,7 +257,8 @@ impl Partition {
 
     fn create_cursor(&mut self, subscription: &Subscription, at: Offset, ctx: &mut Context<'_>) {
         let at = at.clamp(self.replica.state.first_deliverable(), self.replica.log_end());
-        let (subscription, created) = (subscription.id.clone(), subscription.created);
+        let created = subscription.created;
+        let subscription = subscription.id.clone();
         self.write_control_records(
             vec![ControlRecord::CursorFixed { subscription, created, at }],
             ctx,

@@ -91,7 +91,7 @@ impl Partition {
             pending.position.oldest = known;
         } else if position.lag > 0 && needs_time {
             let purpose = ReadPurpose::Position(Box::new(pending));
-            if self.start_read(first, (1, 1), purpose, ctx).is_ok() {
+            if self.start_read(first, 1, 1, purpose, ctx).is_ok() {
                 return;
             }
         }
@@ -111,7 +111,7 @@ impl Partition {
         else {
             return ctx.respond(reply, Response::Unknown);
         };
-        let unwritten = self.deliveries.settled_cursor(id).filter(|_| !ctx.may_record());
+        let unwritten = if ctx.may_record() { None } else { self.deliveries.settled_cursor(id) };
         let cursor = unwritten.unwrap_or(committed);
         let acks = Acknowledgements {
             floor: cursor.floor(),
@@ -150,7 +150,7 @@ impl Partition {
         let state = &self.replica.state;
         let id = &command.subscription;
         let committed = state.cursors.get(id).filter(|it| it.created() == command.created)?;
-        let unwritten = self.deliveries.settled_cursor(id).filter(|_| !ctx.may_record());
+        let unwritten = if ctx.may_record() { None } else { self.deliveries.settled_cursor(id) };
         let cursor = unwritten.unwrap_or(committed);
         let lag = if matches!(command.action, CursorAction::Report | CursorAction::Reset(_)) {
             self.lag(id, cursor, &ctx.resources.view, ctx.cluster_time)
@@ -163,7 +163,7 @@ impl Partition {
             start: state.start,
             end: state.end,
             lag: lag.messages,
-            oldest: state.time_index.time_of(lag.first).filter(|_| lag.messages > 0),
+            oldest: if lag.messages > 0 { state.time_index.time_of(lag.first) } else { None },
             now: ctx.cluster_time,
             in_flight: self.deliveries.leases_of(id) as u64,
             generation: assignment.generation,

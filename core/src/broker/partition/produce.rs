@@ -66,7 +66,8 @@ impl Partition {
     pub(in crate::broker) fn produce(
         &mut self,
         reply: ReplyTo,
-        (batch, pack): (ProducerBatch, Option<Pack>),
+        batch: ProducerBatch,
+        pack: Option<Pack>,
         resumes: bool,
         ctx: &mut Context<'_>,
     ) {
@@ -81,7 +82,8 @@ impl Partition {
         {
             self.write_control_records(vec![ControlRecord::IndexCreateTimes], ctx);
         }
-        let producer = producer.filter(|_| is_transactional || !is_planted("producer-id-ignored"));
+        let producer =
+            if is_transactional || !is_planted("producer-id-ignored") { producer } else { None };
         let writer = producer.map(|(producer, sequence)| self.writer_of(producer, sequence));
         let is_leader_only = self.view.config.durability == Durability::Leader;
         let options = BatchOptions {

@@ -1,5 +1,15 @@
 //! The leader's publish path: validates and deduplicates messages, appends them, and responds once
 //! they reach the topic's durability level.
+//!
+//! 1. `accept` checks each message, and gives a new one the next offset.
+//! 2. `publish` turns the accepted messages into entries, and passes them to replication.
+//! 3. `complete_publishes` responds when an entry is committed, or earlier if the topic allows it.
+//!
+//! A duplicate appends nothing. It waits for the commit of its original, which may still be lost.
+//!
+//! Once a message is appended, it is rejected only if its entry can never commit. If this node
+//! cannot tell, as after a timeout, it responds that the outcome is unknown. The client can then
+//! retry with the same id.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -106,19 +116,27 @@ impl Partition {
         let ids: Vec<IdHash> =
             messages.iter().map(|(_, one)| one.draft.envelope.id.hash()).collect();
         self.replica.state.dedup.prefetch(ids.iter().copied());
+
         for ((reply, submission), id) in messages.into_iter().zip(ids) {
             match self.accept(reply, submission, id, filter.as_ref(), &mut accepted, ctx) {
                 Ok(()) => {}
+                // The client may know the log of a newer leader, so this one must first confirm
+                // that it still leads (rule R9).
                 Err(refused @ Refused::OffsetMoved { expected, end }) if expected > end => {
                     self.respond_fenced(reply, Response::Refused(refused), ctx);
                 }
                 Err(refused) => ctx.refuse(reply, refused),
             }
         }
+
         let Accepted { mut run, mut records, replies, payload_bytes, .. } = accepted;
         self.replica.append_run(&mut run, packing, ctx.cluster_time, &mut records);
         let Some(first) = records.first() else { return };
         self.fail_truncated_publishes(first.header().index, ctx);
+
+        // Replies are paired with offsets by position, so a miscount would confirm wrong offsets.
+        let appended: u64 = records.iter().map(Record::count).sum();
+        assert_eq!(appended, replies.len() as u64, "each accepted message must have one offset");
         self.uncounted.push(&records, replies.len() as u64, payload_bytes);
         let places = records.iter().flat_map(|record| {
             let Header { index, epoch, offset, .. } = *record.header();
@@ -129,6 +147,9 @@ impl Partition {
             let pending = PendingPublish { reply, offset, batch: None, deadline, duplicate: false };
             self.publishes.originals.push_back((entry, pending));
         }
+
+        // The publishes must be waiting by now: under `leader` durability, this call responds to
+        // them.
         self.write(records, ctx);
     }
 
@@ -144,6 +165,9 @@ impl Partition {
     ) -> Result<(), Refused> {
         self.check_leading()?;
         let PublishRequest { source, mut draft, terms: mut options, .. } = submission;
+
+        // If key ranges have moved, the key may belong elsewhere, or the original of a retry may be
+        // in the partition that had the key before.
         if let Some(filter) = filter {
             self.check_slot(filter, slot(&draft.envelope), &ctx.resources.view)?;
             if let Some(Original { partition, offset }) = self.find_moved(id, &draft.envelope)? {
@@ -158,8 +182,12 @@ impl Partition {
                 return Ok(());
             }
         }
+
         let origin =
             filter.and_then(|_| origin_of(&ctx.resources.view, &self.view.topic, &draft.envelope));
+
+        // Duplicates are found before the checks for new messages. The retry of a stored message
+        // must succeed even if its expected offset has passed, or the disk is now full.
         match self.find_duplicate(id, &draft, origin)? {
             DedupStatus::Committed(_) if is_planted("repeat-answered-with-last") => {
                 ctx.respond(reply, self.published(Offset(self.replica.state.end.0 - 1), true));
@@ -188,6 +216,7 @@ impl Partition {
                     check_period(period.as_bytes(), ctx)?;
                     ctx.resources.queue_counters.redriven += 1;
                 }
+
                 *payload_bytes += draft.payload.len();
                 let ttl = self.view.config.ttl;
                 let now = ctx.cluster_time;
@@ -196,6 +225,7 @@ impl Partition {
                     let latest = self.replica.latest_number(&sequence.producer);
                     self.transfers.origin_sequences.record(sequence, origin, latest);
                 }
+
                 let timing = self.replica.timing(&options, ttl, now);
                 if run.ends_before(timing, draft.estimated_size()) {
                     self.replica.append_run(run, *packing, now, records);
@@ -326,9 +356,13 @@ impl Partition {
         {
             return Err(Refused::PayloadTooLarge(self.view.topic.clone(), max));
         }
-        let end = match is_planted("expected-by-commit") {
-            true => self.replica.state.end,
-            false => self.replica.log_end(),
+
+        // The expected offset is compared with an end that includes uncommitted messages. Otherwise
+        // two concurrent publishes could both meet the same condition.
+        let end = if is_planted("expected-by-commit") {
+            self.replica.state.end
+        } else {
+            self.replica.log_end()
         };
         let lifetime = [options.ttl.or(self.view.config.ttl), self.view.config.retention];
         if lifetime.into_iter().flatten().any(|lifetime| lifetime <= options.delay)
@@ -341,6 +375,7 @@ impl Partition {
         {
             return Err(Refused::OffsetMoved { expected, end });
         }
+
         if self.view.frozen {
             // The entry could not commit, and the client would get an unknown outcome.
             return Err(Refused::Frozen);
@@ -391,6 +426,8 @@ impl Partition {
     pub(super) fn complete_publishes(&mut self, to: EntryIndex, ctx: &mut Context<'_>) {
         let originals = &mut self.publishes.originals;
         while let Some((entry, first)) = originals.pop_front_if(|(entry, _)| entry.index <= to) {
+            // The index alone proves nothing, because a later leader may have put another entry
+            // there. The epoch tells, as long as the log remembers it (rule P2).
             match self.replica.epoch_at(entry.index) {
                 Some(epoch) if epoch == entry.epoch || is_planted("deposed-acknowledges") => {
                     first.complete(self.view.number, ctx);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Partition;
 use crate::broker::context::{Context, PendingPull, PullRound, ReadPurpose};
-use crate::broker::delivery::{ConsumerId, PullOrigin};
+use crate::broker::delivery::{CompletedRead, ConsumerId, PullOrigin};
 use crate::broker::expansions::PageRequest;
 use crate::broker::log::{CacheRead, Record};
 use crate::broker::request::{AckToken, Delivered, PrefetchOptions, ReplyTo, Response};
@@ -35,7 +35,7 @@ impl Partition {
         let received = received.iter().find(|token| token.partition == self.view.id);
         let received = received.map(|token| (token.offset, token.attempt));
         // The sender's view may be ahead, but a handover logs the lease at this node's level.
-        let prefetch = prefetch.filter(|_| ctx.resources.view.level >= OWNERS_LEVEL);
+        let prefetch = if ctx.resources.view.level >= OWNERS_LEVEL { prefetch } else { None };
         let origin = PullOrigin { member: consumer.member, received, prefetch };
         let round = PullRound { count_max, read_max: count_max, until, origin };
         self.pull_rounds(reply, &consumer.subscription, round, ctx)
@@ -51,9 +51,10 @@ impl Partition {
     ) -> bool {
         loop {
             let end = self.replica.state.stable_end();
-            let amount = (round.read_max, round.read_max > round.count_max);
+            let is_read_ahead = round.read_max > round.count_max;
+            let now = ctx.now.since_start;
             let reserved =
-                self.deliveries.reserve((id, round.origin), end, amount, ctx.now.since_start);
+                self.deliveries.reserve(id, round.origin, end, round.read_max, is_read_ahead, now);
             let Some((reservation, ranges)) = reserved else { return false };
             let pull = PendingPull {
                 reply,
@@ -87,7 +88,7 @@ impl Partition {
         while let Some(&range) = pull.ranges.get(pull.ranges_read)
             && pull.remaining_bytes() > 0
         {
-            let page = PageRequest::new(range.from, (range.count, pull.remaining_bytes()));
+            let page = PageRequest::new(range.from, range.count, pull.remaining_bytes());
             match self.read_memory(page, ctx) {
                 CacheRead::Hit(found) => {
                     if !pull.add_range(found) {
@@ -133,10 +134,15 @@ impl Partition {
         let now = ctx.input_time();
         let ttl_time = ctx.ttl_time();
         self.record_access(&records, ctx);
-        let read = (records, superseded);
-        let reserved = (&subscription, pull.reservation);
-        let outcome =
-            self.deliveries.deliver(reserved, &ranges, read, round.count_max, now, ttl_time);
+        let read = CompletedRead { ranges: &ranges, records, superseded };
+        let outcome = self.deliveries.deliver(
+            &subscription,
+            pull.reservation,
+            read,
+            round.count_max,
+            now,
+            ttl_time,
+        );
         if round.origin.member.is_some() {
             // A group resumes its dead letters when it reads them.
             self.start_dead_letters(ctx);

@@ -186,10 +186,8 @@ impl Partition {
         });
         let redriven = self.redriven(ctx);
         records.retain(|record| !redriven.covers(record));
-        fetch.from = match before > 1 && is_planted("last-read-again") {
-            true => Offset(next.0 - 1),
-            false => next,
-        };
+        fetch.from =
+            if before > 1 && is_planted("last-read-again") { Offset(next.0 - 1) } else { next };
         if let Some(filters) = &fetch.filters {
             let passes = |it: ExtendedMessage| {
                 filters.iter().any(|one| one.passes_binary(it.key.as_deref(), &it.headers))
@@ -215,7 +213,9 @@ impl Partition {
         if fetch.accepts_follower && !self.replication.leads() {
             ctx.resources.adaptive_counters.follower_fetched += count(&records);
         }
-        if let Some(id) = fetch.only.as_ref().filter(|_| records.is_empty()) {
+        if let Some(id) = &fetch.only
+            && records.is_empty()
+        {
             return ctx.refuse(fetch.reply, Refused::NoMessage(id.clone()));
         }
         ctx.respond(fetch.reply, self.page(fetch, records));
@@ -270,7 +270,7 @@ impl Partition {
             | ReadPurpose::Backup(..)
             | ReadPurpose::Entries { .. } => Limit::DeliveryBytes.get(DELIVERY_BYTES_MAX),
         };
-        if let Err(purpose) = self.start_read(from, (count_max, bytes_max), purpose, ctx) {
+        if let Err(purpose) = self.start_read(from, count_max, bytes_max, purpose, ctx) {
             self.reject_read(purpose, ctx);
         }
     }
@@ -279,7 +279,8 @@ impl Partition {
     pub(super) fn start_read(
         &self,
         from: Offset,
-        (count_max, bytes_max): (usize, usize),
+        count_max: usize,
+        bytes_max: usize,
         purpose: ReadPurpose,
         ctx: &mut Context<'_>,
     ) -> Result<(), ReadPurpose> {
@@ -350,7 +351,7 @@ impl Partition {
                 ctx.refuse(fetch.reply, refused);
             }
             ReadPurpose::Pull(pull) if pull.records.is_empty() => {
-                self.deliveries.cancel((&pull.subscription, pull.reservation), &pull.ranges);
+                self.deliveries.cancel(&pull.subscription, pull.reservation, &pull.ranges);
                 ctx.refuse(pull.reply, refused);
             }
             ReadPurpose::Pull(pull) => {
@@ -388,7 +389,7 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) {
         if let ReadPurpose::Entries { to, from } = purpose {
-            return self.on_entries_read((to, from), result, ctx);
+            return self.on_entries_read(to, from, result, ctx);
         }
         if let ReadPurpose::Backup(reply, wanted) = purpose {
             return self.on_cut_entries_read(reply, wanted, result, ctx);
@@ -409,8 +410,8 @@ impl Partition {
         if is_remote && !was_remote {
             return self.restart_read(purpose, ctx);
         }
-        let expected = (wanted, is_sparse);
-        let records = match result.and_then(|records| self.check_first_offset(expected, records)) {
+        let result = result.and_then(|records| self.check_first_offset(wanted, is_sparse, records));
+        let records = match result {
             Ok(records) => records,
             Err(failure) => {
                 let refused = self.on_read_failure(failure, ctx);
@@ -447,9 +448,10 @@ impl Partition {
                 }
             }
             ReadPurpose::Pull(mut pull) => {
-                let is_complete = match is_sparse {
-                    true => pull.add_sparse_range(records),
-                    false => pull.add_range(records),
+                let is_complete = if is_sparse {
+                    pull.add_sparse_range(records)
+                } else {
+                    pull.add_range(records)
                 };
                 let pull = if is_complete { self.read_ranges(pull, ctx) } else { Some(pull) };
                 if let Some(pull) = pull {
@@ -536,7 +538,8 @@ impl Partition {
     /// Offsets are dense (rule P5), and only this check detects the loss of a log's first entry.
     fn check_first_offset(
         &self,
-        (wanted, is_sparse): (Option<Offset>, bool),
+        wanted: Option<Offset>,
+        is_sparse: bool,
         records: Vec<Record>,
     ) -> Result<Vec<Record>, ReadFailure> {
         let may_begin_later = is_sparse || self.replica.ignores_backfill();

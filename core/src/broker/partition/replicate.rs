@@ -1,16 +1,25 @@
 //! Connects a partition to its replication state machine: passes inputs to it, turns its actions
 //! into effects, and applies the entries that it commits.
+//!
+//! Every call that can produce actions goes through `replicate`, which also notices a loss of
+//! leadership. After a completed write, a message, a view or a timer, `advance` acts on the new
+//! commit index. A leader applies entries here, one at a time, because each may complete requests
+//! or start deliveries. A follower has already applied them within replication.
+//!
+//! An entry counts against the shard's budget as in flight until it is durable here, and as
+//! uncommitted until it is applied. So a slow disk or follower holds back new publishes, and does
+//! not exhaust the memory.
 
 use super::Partition;
-use crate::broker::context::Context;
+use crate::broker::context::{Context, ScanKey};
 use crate::broker::event::ShardEffect;
 use crate::broker::log::{ControlRecord, Record, WriteBatch};
 use crate::broker::replication::message::ReplicaMessage;
-use crate::broker::replication::{Action, Replication, ReplicationContext};
+use crate::broker::replication::{Action, NodeBoot, Replication, ReplicationContext};
 use crate::cluster::event::Report;
 use crate::cluster::message::ReplicaReport;
 use crate::error::{ReadFailure, Refused};
-use crate::ids::{Boot, DiskId, EntryIndex};
+use crate::ids::{DiskId, EntryIndex};
 use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::is_planted;
@@ -40,9 +49,12 @@ impl Partition {
             ReplicationContext { now, view, replica, duties: actions, images: transfer_slots };
         work(&mut self.replication, &mut repl_ctx);
         resources.budget.cached -= self.replication.take_freed();
+
+        // The vector goes back to the shard afterwards, so that its capacity is reused.
         let mut actions = std::mem::take(&mut resources.actions);
         actions.drain(..).for_each(|action| self.perform(action, ctx));
         ctx.resources.actions = actions;
+
         if was_leader && !self.replication.leads() {
             self.stop_leading(ctx);
         }
@@ -62,7 +74,7 @@ impl Partition {
                 ctx.effects.push(ShardEffect::Store(store));
             }
             Action::Read { partition, to, from, bytes_max, is_older } => {
-                ctx.scan((partition, to, is_older), from, bytes_max);
+                ctx.scan(ScanKey { partition, to, is_backfill: is_older }, from, bytes_max);
             }
             Action::Propose(change) => {
                 ctx.effects.push(ShardEffect::Report(Report::Adjust(change)));
@@ -78,6 +90,8 @@ impl Partition {
         if self.replication.is_patch(store.number) {
             return;
         }
+
+        // Truncated entries will be neither synced nor committed, so their bytes are released here.
         if let Some(last) = store.cut_after {
             while let Some((_, bytes)) = self.unsynced.pop_back_if(|(at, _)| *at > last) {
                 ctx.resources.budget.in_flight -= bytes;
@@ -90,6 +104,7 @@ impl Partition {
         if !self.replica.leading() {
             ctx.meter(|meter| meter.on_replicated(store.records.iter().map(Record::len).sum()));
         }
+
         // Backfilled entries precede the snapshot. They go only to the disk, so they are not
         // charged.
         let commit = self.replica.commit();
@@ -139,9 +154,12 @@ impl Partition {
     }
 
     /// Applies new metadata, which may change this replica's role or the ISR.
-    pub(super) fn update_role(&mut self, (me, _): (DiskId, Boot), ctx: &mut Context<'_>) {
+    pub(super) fn update_role(&mut self, me: DiskId, ctx: &mut Context<'_>) {
         let time = self.control_time(ctx);
         self.replicate(ctx, |replication, repl_ctx| replication.adopt(time, repl_ctx));
+
+        // A replica with an incomplete log does not take the lead. It tells the controller, so that
+        // another one is elected.
         let is_led_here = self.view.led_by() == Some(me) && self.view.replicas.len() > 1;
         let is_backfilling =
             self.replica.is_filling() && !self.is_loading() && !is_planted("tail-may-lead");
@@ -194,7 +212,7 @@ impl Partition {
     /// Handles a message from another replica.
     pub(crate) fn on_replica_message(
         &mut self,
-        from: (DiskId, Boot),
+        from: NodeBoot,
         message: ReplicaMessage,
         ctx: &mut Context<'_>,
     ) {
@@ -213,12 +231,15 @@ impl Partition {
     /// Handles the result of a read for a follower.
     pub(super) fn on_entries_read(
         &mut self,
-        key: (DiskId, EntryIndex),
+        to: DiskId,
+        from: EntryIndex,
         result: Result<Vec<Record>, ReadFailure>,
         ctx: &mut Context<'_>,
     ) {
-        ctx.counters().unreadable += u64::from(result.is_err() && key.0 != self.replication.me().0);
-        self.replicate(ctx, |replication, repl_ctx| replication.read_done(key, result, repl_ctx));
+        ctx.counters().unreadable += u64::from(result.is_err() && to != self.replication.me().0);
+        self.replicate(ctx, |replication, repl_ctx| {
+            replication.read_done((to, from), result, repl_ctx)
+        });
         self.advance(ctx);
     }
 
@@ -229,9 +250,11 @@ impl Partition {
 
     /// Applies committed entries, responds to their requests, and schedules follow-up work.
     fn advance(&mut self, ctx: &mut Context<'_>) {
+        // Repair has just finished this replica's recovery, and has left it without a role.
         if self.replication.take_resumed() {
             return self.on_metadata(self.view.clone(), self.replication.me(), ctx);
         }
+
         if self.replication.leads() {
             self.apply(ctx);
             self.respond_before_commit(ctx);
@@ -245,11 +268,13 @@ impl Partition {
         self.reject_stale_publishes(ctx);
         self.advance_handover(ctx);
         self.track_commit(ctx.now.since_start);
+
         let commit = self.replica.commit();
         while let Some((_, bytes)) = self.uncommitted.pop_front_if(|(at, _)| *at <= commit) {
             self.uncommitted_bytes -= bytes;
             ctx.resources.budget.uncommitted -= bytes;
         }
+
         self.list_ids(false, ctx);
         self.release_space(ctx);
         self.continue_compaction(ctx);
@@ -270,6 +295,7 @@ impl Partition {
                 self.begin_serving(ctx);
             }
         }
+
         if self.replica.serving() {
             self.complete_duplicates(ctx);
             self.producer_records.on_commit(self.replica.commit(), ctx);

@@ -92,7 +92,8 @@ impl Partition {
             return;
         }
         let has_messages = state.start.max(self.retention.trimming) < state.end;
-        let by_age = config.retention.filter(|_| has_messages).and_then(|age| {
+        let age = if has_messages { config.retention } else { None };
+        let by_age = age.and_then(|age| {
             let until = state.time_index.next_expiry(age.as_millis() as u64)?;
             let by_creation = self.create_time_expiry(age, until, ctx);
             let expiry = ctx.resources.clock.when(by_creation.unwrap_or(until));
@@ -195,7 +196,9 @@ impl Partition {
         let state = &self.replica.state;
         let index = state.create_times.as_ref()?;
         let is_on = DeletionRule::CreateTime.is_on(&ctx.resources.view, &self.view.topic);
-        index.oldest_block(state.start).filter(|_| is_on)?;
+        if !is_on || index.oldest_block(state.start).is_none() {
+            return None;
+        }
         let appended = WallTime(ctx.cluster_time.0.checked_sub(CREATE_TIME_GRACE_MILLIS)?);
         let settled = state.time_index.keep_from(Some(appended), None, state.end)?;
         Some(index.first_candidate(state.start, oldest).unwrap_or(state.end).min(settled))
@@ -247,17 +250,15 @@ impl Partition {
     fn start_trim(&mut self, ctx: &mut Context<'_>) {
         let state = &self.replica.state;
         let config = &self.view.config;
-        let time = match is_planted("retention-by-the-wall-clock") {
-            true => ctx.now.wall,
-            false => ctx.cluster_time,
-        };
+        let time =
+            if is_planted("retention-by-the-wall-clock") { ctx.now.wall } else { ctx.cluster_time };
         let age =
             config.retention.filter(|age| self.next_trim_by_age(*age, ctx) <= ctx.now.since_start);
         let oldest = age.and_then(|age| {
             let millis = time.0.checked_sub(age.as_millis() as u64)?;
             Some(WallTime(millis))
         });
-        let bytes_max = config.retention_bytes.filter(|_| self.is_over_size());
+        let bytes_max = if self.is_over_size() { config.retention_bytes } else { None };
         // Bytes that compaction removed do not count towards the limit.
         let bytes_max = bytes_max.map(|max| max.saturating_add(state.superseded_bytes()));
         let start = state.start.max(self.retention.trimming);
@@ -435,9 +436,10 @@ impl Partition {
         let is_beyond_end = below > end;
         let below = Offset(below.0 - rest).min(end);
         if below <= self.replica.state.first_deliverable() {
-            return match is_beyond_end {
-                true => self.respond_fenced(reply, Response::Trimmed { start }, ctx),
-                false => ctx.respond(reply, Response::Trimmed { start }),
+            return if is_beyond_end {
+                self.respond_fenced(reply, Response::Trimmed { start }, ctx)
+            } else {
+                ctx.respond(reply, Response::Trimmed { start })
             };
         }
         self.append_trim(below, ctx);

@@ -169,7 +169,8 @@ impl Partition {
     pub(in crate::broker) fn advance_transfer(&mut self, ctx: &mut Context<'_>) {
         let now = ctx.now.since_start;
         let current = ctx.resources.view.transfer_from(&self.view.topic, self.view.number);
-        let Some(transfer) = current.filter(|_| self.replica.serving()) else {
+        let current = if self.replica.serving() { current } else { None };
+        let Some(transfer) = current else {
             self.transfers.donation = None;
             return;
         };
@@ -277,11 +278,15 @@ impl Partition {
                     && !self.view.frozen
                     && ctx.may_write()
                     && self.has_room_for_barrier();
-                is_ready.then_some(Some(RangeRecord::Acquired(cession))).ok_or(Refused::NotReady)
+                if is_ready {
+                    Ok(Some(RangeRecord::Acquired(cession)))
+                } else {
+                    Err(Refused::NotReady)
+                }
             }
             RangeCommand::Prepare(transfer) => {
                 let is_ready = !self.view.frozen && ctx.may_write() && self.has_room_for_barrier();
-                let ready = is_ready.then_some(None).ok_or(Refused::NotReady);
+                let ready = if is_ready { Ok(None) } else { Err(Refused::NotReady) };
                 self.check_receiver(&transfer, ctx).and(ready)
             }
             RangeCommand::Inherit(transfer, inheritance) => {

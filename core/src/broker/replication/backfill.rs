@@ -113,21 +113,21 @@ impl BackfillFetcher {
 
 /// The next entry to request, if the log is intact and the previous chunk is durable.
 fn next_to_fetch(replica: &Replica) -> Option<EntryIndex> {
-    let is_durable =
-        |next: &EntryIndex| replica.last_backfilled().map(EntryIndex::next) == Some(*next);
-    replica.lacks().filter(is_durable).filter(|_| replica.damaged().is_none())
+    let next = replica.lacks()?;
+    let is_durable = replica.last_backfilled().map(EntryIndex::next) == Some(next);
+    if is_durable && replica.damaged().is_none() { Some(next) } else { None }
 }
 
 impl Replication {
     /// The follower to ask before the leader, if any.
     fn preferred_source(&self, ctx: &ReplicationContext<'_>) -> Option<DiskId> {
-        ctx.images.sources.preferred(self.me.0, ctx.view.partitions.get(&self.id)?, ctx.view)
+        ctx.images.sources.preferred(self.me, ctx.view.partitions.get(&self.id)?, ctx.view)
     }
 
     /// The other live replicas: a preferred follower, then the leader, then the rest.
     fn backfill_sources(&self, ctx: &ReplicationContext<'_>) -> Vec<DiskId> {
         let Some(partition) = ctx.view.partitions.get(&self.id) else { return Vec::new() };
-        let is_there = |disk: &DiskId| *disk != self.me.0 && ctx.view.is_up(*disk);
+        let is_there = |disk: &DiskId| *disk != self.me && ctx.view.is_up(*disk);
         let mut sources: Vec<DiskId> =
             partition.replicas.iter().copied().filter(is_there).collect();
         let preferred = self.preferred_source(ctx);
@@ -143,13 +143,18 @@ impl Replication {
             self.fetcher = BackfillFetcher::default();
             return;
         }
-        let Some(from) = next_to_fetch(replica).filter(|_| self.fetcher.at <= ctx.now) else {
+
+        let Some(from) = next_to_fetch(replica) else { return };
+        if ctx.now < self.fetcher.at {
             return;
-        };
+        }
         if self.fetcher.requested.is_some() {
             ctx.images.sources.fallbacks += u64::from(self.fetcher.preferred.is_some());
             return self.fetcher.on_timeout(ctx.now);
         }
+
+        // The previous chunk is durable. Its slot is released first, so that it is free for this
+        // request.
         self.fetcher.slot = None;
         let sources = self.backfill_sources(ctx);
         let slot = ctx.images.acquire_backfill(ctx.now);
@@ -157,6 +162,7 @@ impl Replication {
         let (Some(&to), Some(slot)) = (sources.get(attempt % sources.len().max(1)), slot) else {
             return self.fetcher.back_off(self.id, ctx.now);
         };
+
         let at = ctx.now + self.fetcher.timeout;
         self.fetcher.requested = Some(from);
         self.fetcher.at = at;
@@ -193,6 +199,7 @@ impl Replication {
         if ends_before {
             return self.send_backfill(to, from, Vec::new(), ctx);
         }
+
         self.backfill_reads.insert(to, from);
         let bytes_max = APPEND_BYTES_MAX.min(bytes_max as usize);
         ctx.duties.push(Action::Read { partition, to, from, bytes_max, is_older: true });
@@ -201,7 +208,8 @@ impl Replication {
     /// Handles a completed disk read. Returns `false` if it was not for a backfill request.
     pub(super) fn on_backfill_read(
         &mut self,
-        (to, from): (DiskId, EntryIndex),
+        to: DiskId,
+        from: EntryIndex,
         result: &Result<Vec<Record>, ReadFailure>,
         ctx: &mut ReplicationContext<'_>,
     ) -> bool {
@@ -209,6 +217,7 @@ impl Replication {
             return false;
         }
         self.backfill_reads.remove(&to);
+
         let is_there = |one: &Record| one.header().index == from;
         let (records, corruption) = match result {
             Ok(records) if records.first().is_some_and(is_there) => (&records[..], None),
@@ -220,6 +229,7 @@ impl Replication {
             }
             Err(corruption) => (&[][..], Some(corruption.clone())),
         };
+
         self.send_backfill(to, from, records.iter().map(|one| one.bytes().clone()).collect(), ctx);
         if let Some(corruption) = corruption {
             self.finds_damage(corruption, ctx);
@@ -245,7 +255,8 @@ impl Replication {
     }
 
     fn charge_backfill(&self, bytes: usize, ctx: &mut ReplicationContext<'_>) {
-        let (Some(least), me) = (self.thresholds.older_rate, self.me.0) else { return };
+        let Some(least) = self.thresholds.older_rate else { return };
+        let me = self.me;
         let incomplete = ctx.view.held_by(me).filter(|partition| {
             partition.member(me).is_none_or(|member| member.standing != IsrState::Whole)
         });
@@ -266,6 +277,7 @@ impl Replication {
             // A late response; another replica has responded meanwhile.
             return;
         }
+
         let partition = ctx.view.partitions.get(&self.id);
         let is_leader = partition.is_some_and(|one| one.led_by() == Some(source));
         let bytes = records.iter().map(Bytes::len).sum();
@@ -283,6 +295,7 @@ impl Replication {
             sources.backfill_bytes += fresh.iter().map(Record::len).sum::<usize>() as u64;
             sources.fallbacks += u64::from(fresh.is_empty());
         }
+
         if fresh.is_empty() {
             let source_count = self.backfill_sources(ctx).len();
             rare_branch("backfill-refused", Some(self.id));

@@ -30,12 +30,17 @@ impl Replication {
         if !catch_up.is_delegated || is_busy || !follower.is_reconciled() {
             return;
         }
+
         // A source serves one read per replica, which a backfill needs for itself.
-        let known = ctx.view.partitions.get(&self.id).filter(|_| !ctx.replica.is_filling());
+        if ctx.replica.is_filling() {
+            return self.end_catch_up(ctx);
+        }
+        let known = ctx.view.partitions.get(&self.id);
         let sources = &ctx.images.sources;
-        let Some(to) = known.and_then(|one| sources.best_follower(self.me.0, one, ctx.view)) else {
+        let Some(to) = known.and_then(|one| sources.best_follower(self.me, one, ctx.view)) else {
             return self.end_catch_up(ctx);
         };
+
         follower.catch_up.requested = Some(from);
         let message = ReplicaMessage::Lacks { from, bytes_max: APPEND_BYTES_MAX as u32 };
         ctx.duties.push(Action::Send { partition: self.id, to, message });
@@ -57,17 +62,20 @@ impl Replication {
         follower.catch_up.requested = None;
         let starts = follower.catch_up.leader_starts.clone();
         let commit = follower.commit;
+
+        // The source may not be reconciled yet, and may hold entries that the leader never had.
         let fresh = self.accept_records(records, |record| {
             let header = record.header();
-            match is_committed(header, &starts, commit) && header.index == ctx.replica.last().next()
-            {
-                true => ctx.replica.append_replicated(record).map(|()| true),
-                false => Ok(false),
+            if is_committed(header, &starts, commit) && header.index == ctx.replica.last().next() {
+                ctx.replica.append_replicated(record).map(|()| true)
+            } else {
+                Ok(false)
             }
         });
         if fresh.is_empty() {
             return self.end_catch_up(ctx);
         }
+
         ctx.images.sources.catch_up_bytes += fresh.iter().map(Record::len).sum::<usize>() as u64;
         self.write(WriteBatch::of(self.id), fresh, ctx);
     }

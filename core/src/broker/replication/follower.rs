@@ -1,5 +1,17 @@
 //! The follower side of replication: finds where the log diverges from the leader's, truncates it
 //! there, appends the leader's entries, and reports what is durable.
+//!
+//! A `Match` makes a replica a follower. It lists the first entry of each epoch in the leader's
+//! log. An epoch has only one leader, so that list is enough to find the last shared entry. The
+//! follower then goes through these stages:
+//!
+//! - Normally it is `Truncating` until the truncation is durable, and then `Reconciled`.
+//! - If it cannot find a shared entry, it is `Diverged`. When the leader sends a snapshot, it is
+//!   `Installing`, and then `Truncating` while the snapshot is written.
+//! - If it would have to truncate committed entries, it is `Ahead`, and keeps its log.
+//!
+//! Only a `Reconciled` follower appends and applies entries, so every index that it reports names
+//! an entry of the leader's log. Any request may arrive twice, and the leader does the retrying.
 
 use bytes::Bytes;
 
@@ -57,6 +69,30 @@ pub(super) struct CatchUp {
     pub(super) requested: Option<EntryIndex>,
 }
 
+/// The contents of a [`ReplicaMessage::Append`].
+pub(super) struct AppendRequest {
+    pub(super) previous: EntryId,
+    pub(super) records: Vec<Bytes>,
+    pub(super) commit: EntryIndex,
+}
+
+/// The contents of a [`ReplicaMessage::Install`].
+pub(super) struct SnapshotChunk {
+    pub(super) meta: SnapshotMeta,
+    pub(super) at: u64,
+    pub(super) piece: Bytes,
+}
+
+/// How a leader's request relates to this replica's session with that leader.
+enum Session<'a> {
+    /// The request belongs to the follower's round, or to a later one.
+    Current(&'a mut Follower),
+    /// A later round has begun since the request was sent.
+    Superseded,
+    /// This replica does not follow that leader in that epoch.
+    Unknown,
+}
+
 impl Follower {
     /// Whether the leader's entries can be appended to the log.
     pub(super) fn is_reconciled(&self) -> bool {
@@ -103,22 +139,21 @@ fn are_valid_starts(starts: &[(Epoch, EntryIndex)], epoch: Epoch) -> bool {
 }
 
 impl Replication {
-    /// Returns the follower state for this leader, epoch and round. `None` means that this replica
-    /// does not follow that leader in that epoch; `Some(None)`, that a later round has begun.
-    fn follower_in(
-        &mut self,
-        leader: DiskId,
-        epoch: Epoch,
-        round: u64,
-    ) -> Option<Option<&mut Follower>> {
+    /// Looks up the session that a request of `leader` belongs to.
+    fn session(&mut self, leader: DiskId, epoch: Epoch, round: u64) -> Session<'_> {
         match &mut self.role {
             ReplicationRole::Follower(follower)
                 if (follower.leader, follower.epoch) == (leader, epoch) =>
             {
-                Some((follower.round <= round).then_some(follower))
+                assert_eq!(epoch, self.accepted, "a follower must be in the accepted epoch");
+                if follower.round <= round {
+                    Session::Current(follower)
+                } else {
+                    Session::Superseded
+                }
             }
             ReplicationRole::Follower(_) | ReplicationRole::None | ReplicationRole::Leader(_) => {
-                None
+                Session::Unknown
             }
         }
     }
@@ -139,17 +174,17 @@ impl Replication {
         if self.leads() {
             self.step_down(epoch, ctx);
         }
+
         let partition = self.id;
         let is_overruled = self.is_overruled(ctx);
         let mut send = |matched| {
             let message = match_response(epoch, round, matched, ctx.replica);
             ctx.duties.push(Action::Send { partition, to: leader, message });
         };
-        match self.follower_in(leader, epoch, round) {
-            // The request belongs to an earlier round.
-            Some(None) => return,
+        match self.session(leader, epoch, round) {
+            Session::Superseded => return,
             // Respond to a repeated request with the current state; never truncate twice.
-            Some(Some(follower)) => {
+            Session::Current(follower) => {
                 follower.round = round;
                 match follower.stage {
                     FollowerStage::Truncating(_) => return,
@@ -163,8 +198,9 @@ impl Replication {
                     FollowerStage::Installing(_) => {}
                 }
             }
-            None => {}
+            Session::Unknown => {}
         }
+
         let replica = &*ctx.replica;
         let commit = ctx.replica.commit();
         let divergence = match replica.damaged() {
@@ -176,6 +212,7 @@ impl Replication {
                 found => found,
             },
         };
+
         match divergence {
             Divergence::Unknown => {
                 send(MatchOutcome::Forgotten);
@@ -197,6 +234,10 @@ impl Replication {
                     rare_branch("follower-truncates", Some(partition));
                     self.truncate_after(at, ctx);
                 }
+
+                // The write is needed even if nothing is truncated. After a restart, this replica
+                // must still reject the leaders of earlier epochs (rule P2). `stored` sends the
+                // response.
                 let batch =
                     WriteBatch { accepted: Some(epoch), cut_after, ..WriteBatch::of(partition) };
                 let number = self.write(batch, Vec::new(), ctx);
@@ -218,7 +259,7 @@ impl Replication {
     /// Whether this replica is in the ISR and not marked as lost.
     fn is_in_isr(&self, ctx: &ReplicationContext<'_>) -> bool {
         let known = ctx.view.partitions.get(&self.id);
-        let member = known.and_then(|partition| partition.member(self.me.0));
+        let member = known.and_then(|partition| partition.member(self.me));
         member.is_some_and(|member| member.standing != IsrState::Lost)
     }
 
@@ -236,6 +277,7 @@ impl Replication {
         stage: FollowerStage,
         ctx: &mut ReplicationContext<'_>,
     ) {
+        assert!(epoch >= self.accepted, "cannot follow below epoch {}", self.accepted);
         self.step_down(epoch, ctx);
         // The commit index of an overruled log says nothing about the leader's entries.
         let commit = if self.is_overruled(ctx) { EntryIndex(0) } else { ctx.replica.commit() };
@@ -254,46 +296,53 @@ impl Replication {
     pub(super) fn on_install(
         &mut self,
         from: DiskId,
-        (epoch, round): (Epoch, u64),
-        meta: SnapshotMeta,
-        (at, piece): (u64, &Bytes),
+        epoch: Epoch,
+        round: u64,
+        chunk: SnapshotChunk,
         ctx: &mut ReplicationContext<'_>,
     ) {
+        let SnapshotChunk { meta, at, piece } = chunk;
         let partition = self.id;
         let commit = ctx.replica.commit();
         let is_in_isr = self.is_in_isr(ctx);
         let is_overruled = self.is_overruled(ctx);
         let mut send = |message| ctx.duties.push(Action::Send { partition, to: from, message });
-        let follower = match self.follower_in(from, epoch, round) {
-            Some(Some(follower)) => follower,
-            Some(None) => return,
-            None => return send(ReplicaMessage::Unmatched { epoch, round }),
+        let follower = match self.session(from, epoch, round) {
+            Session::Current(follower) => follower,
+            Session::Superseded => return,
+            Session::Unknown => return send(ReplicaMessage::Unmatched { epoch, round }),
         };
+
         if round > follower.round {
             // A snapshot below the commit index of an intact log would undo committed entries.
             let is_intact = ctx.replica.damaged().is_none();
             let would_undo = meta.applied < commit && is_intact && !is_overruled;
+
+            // An intact ISR member, or a replica that is ahead of the leader, may hold the only
+            // copy of an entry (rule P4d).
             let is_rejected = would_undo
                 || is_intact && is_in_isr
                 || matches!(follower.stage, FollowerStage::Ahead);
-            // If no transfer slot is free, the leader retries.
-            let Some(receiver) = SnapshotReceiver::begin(meta, ctx.images).filter(|_| !is_rejected)
-            else {
-                self.ignored += u64::from(is_rejected);
+            if is_rejected {
+                self.ignored += 1;
                 return;
-            };
+            }
+            // If no transfer slot is free, the leader retries.
+            let Some(receiver) = SnapshotReceiver::begin(meta, ctx.images) else { return };
             follower.round = round;
             follower.stage = FollowerStage::Installing(receiver);
         }
+
         match &mut follower.stage {
             FollowerStage::Installing(receiver) => {
-                if let Some(snapshot) = receiver.add(at, piece) {
+                if let Some(snapshot) = receiver.add(at, &piece) {
                     rare_branch("snapshot-installed", Some(partition));
                     return self.install_snapshot(meta, snapshot, ctx);
                 }
                 let have = receiver.received_bytes();
                 send(ReplicaMessage::InstallAnswer { epoch, round, have });
             }
+            // The snapshot is already installed, so the leader has missed the response.
             FollowerStage::Reconciled => {
                 let matched = MatchOutcome::At(ctx.replica.persisted());
                 send(match_response(epoch, round, matched, ctx.replica));
@@ -332,6 +381,7 @@ impl Replication {
         bytes: Bytes,
         ctx: &mut ReplicationContext<'_>,
     ) -> u64 {
+        assert!(!self.leads(), "the leader of partition {} must keep its log", self.id);
         let applied = state.applied;
         self.freed += ctx.replica.cache.bytes();
         *ctx.replica = Replica::from_snapshot(self.id, state, begins);
@@ -343,6 +393,9 @@ impl Replication {
             pending.last = last;
             pending.backfilled = filled;
         }
+
+        // One batch erases the log and stores the checkpoint, so a crash leaves either the old
+        // replica or the new one.
         let batch = WriteBatch {
             accepted: Some(self.accepted),
             cut_after: Some(EntryIndex(0)),
@@ -357,38 +410,52 @@ impl Replication {
     pub(super) fn on_append(
         &mut self,
         from: DiskId,
-        (epoch, round): (Epoch, u64),
-        (previous, commit): (EntryId, EntryIndex),
-        records: Vec<Bytes>,
+        epoch: Epoch,
+        round: u64,
+        request: AppendRequest,
         ctx: &mut ReplicationContext<'_>,
     ) {
+        let AppendRequest { previous, records, commit } = request;
         let partition = self.id;
         let last = ctx.replica.last();
         let mut send = |message| ctx.duties.push(Action::Send { partition, to: from, message });
-        let follower = match self.follower_in(from, epoch, round) {
+        let follower = match self.session(from, epoch, round) {
             // If the round is newer, the `Match` or `Install` that started it was lost.
-            Some(Some(follower)) if follower.round == round => follower,
-            Some(None) => return,
-            Some(Some(_)) | None => return send(ReplicaMessage::Unmatched { epoch, round }),
+            Session::Current(follower) if follower.round == round => follower,
+            Session::Superseded => return,
+            Session::Current(_) | Session::Unknown => {
+                return send(ReplicaMessage::Unmatched { epoch, round });
+            }
         };
         if !follower.is_reconciled() {
             return;
         }
+
+        // An earlier `Append` was lost or overtaken. Reporting the gap makes the leader resend
+        // without waiting for its timeout.
         if previous.index > last {
             return send(append_response(follower, true, ctx.replica));
         }
+
+        // This log is a prefix of the leader's, so a request that disagrees with it is invalid.
         let known = ctx.replica.epoch_at(previous.index);
         if known.is_some_and(|known| known != previous.epoch) {
             self.ignored += 1;
             return;
         }
+
         follower.commit = follower.commit.max(commit);
         let is_empty = records.is_empty();
+
+        // A leader that holds back committed entries wants them fetched from a nearer replica (rule
+        // P4g).
         follower.catch_up.is_delegated =
             is_empty && commit > previous.index && ctx.images.sources.lag_min().is_some();
         if !is_empty {
             follower.catch_up.requested = None;
         }
+
+        // A resent request may overlap the log. Those entries are the same, and are skipped.
         let fresh = self.accept_records(records, |record| {
             let is_known = record.header().index <= ctx.replica.last();
             if is_known { Ok(false) } else { ctx.replica.append_replicated(record).map(|()| true) }
@@ -398,6 +465,8 @@ impl Replication {
         if !fresh.is_empty() {
             self.write(WriteBatch::of(partition), fresh, ctx);
         }
+
+        // Under `replicated` durability, publishers wait for the receipt and not for the sync.
         let acks_on_receipt = || {
             let known = ctx.view.partitions.get(&partition);
             known.is_some_and(|one| one.config.durability == Durability::Replicated)
@@ -410,6 +479,7 @@ impl Replication {
             let message = append_response(follower, false, ctx.replica);
             ctx.duties.push(Action::Send { partition, to: from, message });
         }
+
         self.apply(ctx);
         self.poll_catch_up(ctx);
     }
@@ -427,6 +497,7 @@ impl Replication {
         if !is_planted("batch-cut-by-replication") {
             drop_partial_batch(&mut records);
         }
+
         let mut fresh = Vec::new();
         let mut is_valid = records.len() == count;
         for record in records {

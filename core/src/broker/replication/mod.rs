@@ -1,11 +1,31 @@
 //! Leader-based partition replication with an in-sync replica set (ISR).
 //!
-//! A leader reconciles each follower's log with its own, streams entries, and commits those that
-//! are durable on every ISR member. A follower that cannot catch up from the log installs a
-//! snapshot and backfills older entries. The rules are in `docs/internals/design/`.
-//!
 //! [`Replication`] holds this node's role for one partition. It works on a [`Replica`] and emits
 //! [`Action`]s. A partition with one replica uses it too, as a leader without followers.
+//!
+//! # How it works
+//!
+//! Replicas do not vote. The controller names a leader and its epoch in the metadata, and then:
+//!
+//! 1. The leader appends a `Start` entry, and sends `Match` to every other replica.
+//! 2. Each follower truncates its log to the last entry that it shares with the leader. It answers
+//!    once the truncation and the new epoch are durable.
+//! 3. The leader streams entries with `Append`, and each follower reports what it has synced.
+//! 4. An entry is committed once it is durable on every ISR member. The leader starts serving when
+//!    `Start` is committed, which also commits the entries that it has from earlier epochs.
+//!
+//! A follower that cannot catch up from the log installs a snapshot and backfills older entries.
+//! A replica that cannot read one of its own entries repairs it from another replica.
+//!
+//! # Guarantees
+//!
+//! - An epoch and an index identify the same entry on every replica (rule P2).
+//! - A replica applies only entries that are committed, and durable on its own disk (rule P1).
+//! - No replica truncates below its commit index (rule P3). Only after an unclean election does a
+//!   snapshot undo the committed entries of an intact log (rule P4h).
+//!
+//! Read `message`, `leader` and `follower` first. The rules, each with the failure that it
+//! prevents, are in `docs/internals/design/replication.md`.
 
 mod action;
 mod backfill;
@@ -36,19 +56,24 @@ use crate::time::{Time, WallTime};
 use crate::zoo::is_planted;
 pub use action::{Action, ReplicationContext, Thresholds};
 use backfill::BackfillFetcher;
-use follower::{Follower, FollowerStage, append_response, match_response};
-use leader::Leader;
+use follower::{
+    AppendRequest, Follower, FollowerStage, SnapshotChunk, append_response, match_response,
+};
+use leader::{AppendResponse, Leader};
 pub use leader::{PROPOSE_AGAIN, SLOW_AFTER};
 use message::{MatchOutcome, ReplicaMessage};
 pub use progress::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX};
 pub use repair::SINGLE_ENTRY;
 pub use restore::RestorePoint;
-pub(crate) use restore::needs_restore;
+pub(crate) use restore::{RestoreError, needs_restore};
 pub use snapshot::{SNAPSHOT_BYTES_MAX, TransferSlots};
 pub use sources::SourcePolicy;
 
 /// Maximum pending writes per partition; more than a shard ever issues before it waits.
 const PENDING_WRITES_MAX: usize = 1 << 20;
+
+/// One run of a node's process: the node's disk id and its boot number.
+pub(crate) type NodeBoot = (DiskId, Boot);
 
 /// A write batch that is not durable yet.
 #[derive(Clone, Copy, Debug)]
@@ -78,7 +103,8 @@ pub(super) enum ReplicationRole {
 #[derive(Debug)]
 pub struct Replication {
     pub(super) id: PartitionId,
-    pub(super) me: (DiskId, Boot),
+    pub(super) me: DiskId,
+    boot: Boot,
     pub(super) role: ReplicationRole,
     pub(super) accepted: Epoch,
     pub(super) pending_writes: VecDeque<PendingWrite>,
@@ -90,7 +116,7 @@ pub struct Replication {
     /// earlier version was meant for a previous replica.
     created_version: Option<u64>,
     /// A `Match` that waits for this node's view to reach the leader's partition version.
-    deferred_match: Option<((DiskId, Boot), ReplicaMessage)>,
+    deferred_match: Option<(NodeBoot, ReplicaMessage)>,
     /// Cache bytes freed by truncation since the last `take_freed`.
     pub(super) freed: usize,
     /// This replica's own backfill.
@@ -120,7 +146,8 @@ impl Replication {
     ) -> Self {
         Self {
             id: replica.id(),
-            me,
+            me: me.0,
+            boot: me.1,
             role: ReplicationRole::None,
             accepted: accepted.max(replica.last_epoch()),
             pending_writes: VecDeque::new(),
@@ -139,7 +166,7 @@ impl Replication {
     /// This node's disk id and boot.
     #[must_use]
     pub fn me(&self) -> (DiskId, Boot) {
-        self.me
+        (self.me, self.boot)
     }
 
     /// Whether this node leads the partition.
@@ -214,6 +241,8 @@ impl Replication {
         if ctx.replica.last() == EntryIndex(0) {
             self.created_version.get_or_insert(partition.version);
         }
+
+        // A leader's state is valid for one epoch, even if this node also leads the next one.
         if self.leads() && self.leader_in(epoch).is_none() {
             self.step_down(self.accepted, ctx);
         }
@@ -228,6 +257,7 @@ impl Replication {
         } else if epoch > self.accepted || epoch == self.accepted && self.leads() && !leads {
             self.step_down(epoch, ctx);
         }
+
         if let ReplicationRole::Follower(follower) = &self.role
             && matches!(follower.stage, FollowerStage::Installing(_))
             && view.nodes.get(&follower.leader).is_none_or(|node| node.down.is_some())
@@ -235,19 +265,22 @@ impl Replication {
             // Free the transfer slot. The leader restarts the snapshot when it is back.
             self.role = ReplicationRole::None;
         }
+
         let is_replica = |disk: &DiskId| partition.replicas.contains(disk);
         self.backfill_reads.retain(|disk, _| is_replica(disk));
         self.poll_backfill(ctx);
         self.on_replicas(partition, view, ctx.replica);
         self.poll_repair(ctx);
+
+        // This may be the view that the `Match` waits for. If not, it is deferred again.
         if let Some((from, message)) = self.deferred_match.take() {
             self.received(from, message, ctx);
         }
     }
 
     fn may_lead(&self, partition: &Partition, view: &View, replica: &Replica) -> bool {
-        partition.led_by() == Some(self.me.0)
-            && view.has_registered(self.me.0, self.me.1)
+        partition.led_by() == Some(self.me)
+            && view.has_registered(self.me, self.boot)
             && replica.damaged().is_none()
             && !needs_restore(partition, replica)
             && (!replica.is_filling() || is_planted("tail-may-lead"))
@@ -259,11 +292,17 @@ impl Replication {
         time: WallTime,
         ctx: &mut ReplicationContext<'_>,
     ) {
+        assert!(partition.epoch >= self.accepted, "cannot lead below epoch {}", self.accepted);
         self.accepted = partition.epoch;
         let cut_after = is_planted("leader-cuts-its-tail").then_some(ctx.replica.commit());
-        cut_after.into_iter().for_each(|last| self.truncate_after(last, ctx));
-        let (leader, boot) = self.me;
-        let note = ControlRecord::start(leader, boot, ctx.replica.last_epoch(), ctx.view.level);
+        if let Some(last) = cut_after {
+            self.truncate_after(last, ctx);
+        }
+
+        // The log may end with entries of earlier epochs that were acknowledged, although this
+        // replica never learned of their commit. They stay, and commit with `Start` (rule P3).
+        let note =
+            ControlRecord::start(self.me, self.boot, ctx.replica.last_epoch(), ctx.view.level);
         let record = ctx.replica.lead(partition, note, time);
         let start = record.header().index;
         let mut records = vec![record];
@@ -275,10 +314,11 @@ impl Replication {
             let packing = Packing::of_copies(ctx.view, partition);
             records.extend(ctx.replica.append_copies(Vec::new(), lost, packing, time));
         }
+
         let accepted = Some(self.accepted);
         self.write(WriteBatch { accepted, cut_after, ..WriteBatch::of(self.id) }, records, ctx);
         let newest_first = self.thresholds.newest_first_bytes;
-        let leader = Leader::begin(self.me, partition, (start, newest_first), ctx);
+        let leader = Leader::begin(self.me, partition, start, newest_first, ctx);
         self.role = ReplicationRole::Leader(leader);
     }
 
@@ -323,10 +363,15 @@ impl Replication {
         let backfilled = ctx.replica.last_backfilled();
         self.next_write += 1;
         self.pending_writes.push_back(PendingWrite { number, last, backfilled });
+
+        // A checkpoint shares a batch with the entries, so that a crash cannot leave a state that
+        // refers to entries which the log lacks (rule P6).
         let due = ctx.replica.write(records, self.thresholds.checkpoint_entries);
         let checkpoint = batch.checkpoint.or(due.checkpoint);
         let records = due.records;
         let cut = batch.cut.or(due.cut);
+
+        // Reconciliation waits for the sync of a new epoch at every durability level.
         let partition = ctx.view.partitions.get(&self.id);
         let acks_before_sync =
             partition.is_some_and(|one| one.config.durability != Durability::Fsync);
@@ -342,10 +387,13 @@ impl Replication {
             self.pending_writes.pop_front_if(|pending| pending.number <= number)
         {
             ctx.replica.persist(pending.last);
-            pending.backfilled.into_iter().for_each(|index| ctx.replica.on_backfill_durable(index));
+            if let Some(index) = pending.backfilled {
+                ctx.replica.on_backfill_durable(index);
+            }
         }
         self.on_patch_stored(number, ctx);
         self.poll_backfill(ctx);
+
         let partition = self.id;
         let durable = ctx.replica.persisted();
         match &mut self.role {
@@ -356,6 +404,8 @@ impl Replication {
                 let epoch = follower.epoch;
                 let round = follower.round;
                 let message = match follower.stage {
+                    // Only now may the follower answer the `Match`. Before, a crash could have
+                    // brought back the truncated entries, or lost the accepted epoch (rule P2).
                     FollowerStage::Truncating(cut) if cut <= number => {
                         follower.stage = FollowerStage::Reconciled;
                         match_response(epoch, round, MatchOutcome::At(durable), ctx.replica)
@@ -391,61 +441,67 @@ impl Replication {
         message: ReplicaMessage,
         ctx: &mut ReplicationContext<'_>,
     ) {
+        let (sender, boot) = from;
         match message {
             ReplicaMessage::Match { epoch, version, round, ref starts } => {
                 let known = ctx.view.partitions.get(&self.id).map_or(0, |one| one.version);
-                if known < version || self.defers_match(from.0, ctx.replica) {
+                if known < version || self.defers_match(sender, ctx.replica) {
                     self.deferred_match = Some((from, message));
                 } else if self.created_version.is_none_or(|begun| begun <= version)
-                    && !self.reject_if_stale(from.0, epoch, ctx)
+                    && !self.reject_if_stale(sender, epoch, ctx)
                 {
-                    self.on_match(from.0, epoch, round, starts, ctx);
+                    self.on_match(sender, epoch, round, starts, ctx);
                 }
             }
             ReplicaMessage::Append { epoch, round, previous, records, commit } => {
-                if !self.reject_if_stale(from.0, epoch, ctx) {
-                    self.on_append(from.0, (epoch, round), (previous, commit), records, ctx);
+                if !self.reject_if_stale(sender, epoch, ctx) {
+                    let request = AppendRequest { previous, records, commit };
+                    self.on_append(sender, epoch, round, request, ctx);
                 }
             }
             ReplicaMessage::Install { epoch, round, image, at, piece } => {
-                if !self.reject_if_stale(from.0, epoch, ctx) {
-                    self.on_install(from.0, (epoch, round), image, (at, &piece), ctx);
+                if !self.reject_if_stale(sender, epoch, ctx) {
+                    let chunk = SnapshotChunk { meta: image, at, piece };
+                    self.on_install(sender, epoch, round, chunk, ctx);
                 }
             }
             ReplicaMessage::Lacks { from: first, bytes_max } => {
-                self.on_backfill_request(from.0, first, bytes_max, ctx);
+                self.on_backfill_request(sender, first, bytes_max, ctx);
             }
-            ReplicaMessage::Older { from: first, records } if self.awaits_patch(from.0, first) => {
-                self.on_patch(from.0, records, ctx);
+            // Repair, catch-up and backfill all ask with `Lacks`, so the response goes to the one
+            // that waits for this entry.
+            ReplicaMessage::Older { from: first, records } if self.awaits_patch(sender, first) => {
+                self.on_patch(sender, records, ctx);
             }
             ReplicaMessage::Older { from: first, records } if self.awaits_catch_up(first) => {
                 self.on_catch_up_response(records, ctx);
             }
             ReplicaMessage::Older { from: first, records } => {
-                self.on_backfill_response(from.0, first, records, ctx);
+                self.on_backfill_response(sender, first, records, ctx);
             }
             ReplicaMessage::MatchAnswer { epoch, round, matched, lacks } => {
                 if let Some(leader) = self.leader_in(epoch) {
-                    leader.on_match_response(from, round, (matched, lacks), ctx);
+                    leader.on_match_response(sender, boot, round, matched, lacks, ctx);
                 }
             }
             ReplicaMessage::AppendAnswer { epoch, round, durable, last, commit, gap, lacks } => {
                 if let Some(leader) = self.leader_in(epoch) {
-                    let progress = (durable, last, gap);
-                    leader.on_append_response(from, round, progress, (commit, lacks), ctx);
+                    let response = AppendResponse { durable, last, commit, gap, lacks };
+                    leader.on_append_response(sender, boot, round, response, ctx);
                 }
             }
             ReplicaMessage::InstallAnswer { epoch, round, have } => {
                 if let Some(leader) = self.leader_in(epoch) {
-                    leader.on_install_response(from, (round, have), ctx);
+                    leader.on_install_response(sender, boot, round, have, ctx);
                 }
             }
             ReplicaMessage::Unmatched { epoch, round } => {
                 if let Some(leader) = self.leader_in(epoch) {
-                    leader.on_unmatched(from, round, ctx);
+                    leader.on_unmatched(sender, boot, round, ctx);
                 }
             }
             ReplicaMessage::Stale { epoch, accepted } => {
+                // A follower may know of the next epoch before this node's view shows it.
                 if self.leader_in(epoch).is_some() && accepted > epoch {
                     rare_branch("leader-fenced", Some(self.id));
                     self.step_down(accepted, ctx);
@@ -487,14 +543,17 @@ impl Replication {
         result: Result<Vec<Record>, ReadFailure>,
         ctx: &mut ReplicationContext<'_>,
     ) {
-        if read.0 == self.me.0 {
-            return self.on_own_read(read.1, result, ctx);
+        let (to, from) = read;
+
+        // Only repair reads entries for this replica itself.
+        if to == self.me {
+            return self.on_own_read(from, result, ctx);
         }
-        if self.on_backfill_read(read, &result, ctx) {
+        if self.on_backfill_read(to, from, &result, ctx) {
             return;
         }
         match &mut self.role {
-            ReplicationRole::Leader(leader) => leader.on_read_done(read, result, ctx),
+            ReplicationRole::Leader(leader) => leader.on_read_done(to, from, result, ctx),
             ReplicationRole::None | ReplicationRole::Follower(_) => {}
         }
     }

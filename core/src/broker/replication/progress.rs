@@ -1,4 +1,11 @@
 //! The leader's view of one follower: replication progress, flow control and retries.
+//!
+//! While the leader streams, two indexes divide its log. The follower has synced the entries up to
+//! `durable`, and those from `next` on are not sent yet. The entries between them are in flight,
+//! and limited in bytes and in requests. After a timeout or a reported gap, `next` moves back.
+//!
+//! Each reconciliation or snapshot has a new round number, and only responses of the current round
+//! count. A late response could otherwise vouch for a log that was since replaced (rule P3).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -236,6 +243,9 @@ impl Progress {
 
     /// The first entry that the leader must keep for this follower, while it makes progress.
     pub(super) fn pinned_from(&self, now: Time) -> Option<EntryIndex> {
+        if !self.is_up {
+            return None;
+        }
         let snapshot = self.snapshot.as_ref().map(|snapshot| snapshot.from);
         let is_catching_up =
             self.stage == ProgressStage::Streaming && self.durable < self.catch_up_target;
@@ -243,7 +253,7 @@ impl Progress {
         let backfill = self.backfill.filter(|(_, since)| now.since(*since) < PIN_TIMEOUT);
         let backfill = backfill.map(|(first, _)| first);
         let catch_up = is_progressing.then_some(self.durable.next());
-        [snapshot, backfill, catch_up].into_iter().flatten().min().filter(|_| self.is_up)
+        [snapshot, backfill, catch_up].into_iter().flatten().min()
     }
 
     fn clear_in_flight(&mut self) {
@@ -272,6 +282,8 @@ impl Progress {
         commit: EntryIndex,
         now: Time,
     ) {
+        // A backfill that has not advanced keeps its old time. Otherwise each reconciliation would
+        // renew its pin on the log.
         let known = self.previous_backfill.take().filter(|(first, _)| lacks == Some(*first));
         self.backfill = known.or(lacks.map(|first| (first, now)));
         self.is_outdated &= lacks.is_some();
@@ -283,8 +295,12 @@ impl Progress {
         if at < commit {
             self.progressed_at = now;
         }
+
         self.next = at.next();
-        (self.durable, self.durable_in_boot) = (self.durable.min(at), self.durable_in_boot.min(at));
+
+        // The follower may now have less than it once reported.
+        self.durable = self.durable.min(at);
+        self.durable_in_boot = self.durable_in_boot.min(at);
         self.commit_sent = EntryIndex(0);
         self.commit_acked = EntryIndex(0);
         self.on_durable(at, now);
@@ -318,7 +334,11 @@ impl Progress {
 
     /// The time to send the commit index without entries, if one is pending.
     pub(super) fn commit_notify_due(&self) -> Option<Time> {
-        self.commit_notify_at.filter(|_| self.stage == ProgressStage::Streaming && self.is_idle())
+        if self.stage == ProgressStage::Streaming && self.is_idle() {
+            self.commit_notify_at
+        } else {
+            None
+        }
     }
 
     /// Whether the last commit index sent is unacknowledged.
@@ -328,10 +348,10 @@ impl Progress {
 
     /// Updates the backfill position from a response.
     pub(super) fn update_backfill(&mut self, lacks: Option<EntryIndex>, now: Time) {
-        let (Some((known, _)), first) = (self.backfill, lacks) else { return };
+        let Some((known, _)) = self.backfill else { return };
         // Responses may be reordered, so only move forward.
-        if first.is_none_or(|first| first > known) {
-            self.backfill = first.map(|first| (first, now));
+        if lacks.is_none_or(|first| first > known) {
+            self.backfill = lacks.map(|first| (first, now));
             self.is_outdated = false;
         }
     }
@@ -368,6 +388,8 @@ impl Progress {
 
     /// Updates the caught-up time after a response. `last` is the leader's current log end.
     pub(super) fn update_caught_up(&mut self, last: EntryIndex, now: Time) {
+        // Under load, the log grows while a response travels, so a follower never reports the
+        // current end. It is compared with an earlier sample instead.
         if self.durable_in_boot >= self.sampled_end.0 {
             self.caught_up_at = Some(self.sampled_end.1);
             self.sampled_end = (last, now);
@@ -488,7 +510,7 @@ impl Progress {
             }
             ProgressStage::Diverged => None,
         };
-        at.filter(|_| self.is_up)
+        if self.is_up { at } else { None }
     }
 
     /// The end of the rejoin backoff, if it is still running.

@@ -8,13 +8,25 @@ use bytes::Bytes;
 
 use super::{Replication, ReplicationContext};
 use crate::broker::log::{
-    DedupWindow, LocalLogStart, Record, Replica, Segment, State, Survivors, TimeIndex, WriteBatch,
+    BadCheckpoint, BadEntry, DedupWindow, LocalLogStart, Record, Replica, Segment, State,
+    Survivors, TimeIndex, WriteBatch,
 };
 use crate::cluster::metadata::{Partition, View};
 use crate::cluster::remote::{Origin, RemotePartition};
 use crate::ids::{ChangeIndex, EntryIndex, Offset, SubscriptionId};
 use crate::time::WallTime;
 use crate::zoo::is_planted;
+
+/// The reason why a replica cannot load a checkpoint or entries from the object store.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RestoreError {
+    #[error(transparent)]
+    Checkpoint(#[from] BadCheckpoint),
+    #[error(transparent)]
+    Entry(BadEntry),
+    #[error("the partition no longer exists")]
+    PartitionDeleted,
+}
 
 /// Whether the replica has yet to load the checkpoint that its partition is restored from.
 pub(crate) fn needs_restore(partition: &Partition, replica: &Replica) -> bool {
@@ -160,7 +172,7 @@ impl RestorePoint {
         let segments = || self.segments.iter().map(|(_, segment)| segment);
         let has_gaps = segments().any(|one| one.is_sparse() && one.start < end && self.start < end);
         let newest = segments().rfind(|one| one.compaction > 0 && one.end > end);
-        newest.filter(|_| has_gaps).map(|segment| segment.to)
+        if has_gaps { newest.map(|segment| segment.to) } else { None }
     }
 
     /// Leaves out the messages from offset `end` on, which are newer than `until`.
@@ -172,7 +184,8 @@ impl RestorePoint {
             self.lost = 0;
         }
         let cut = |&(home, segment): &(RemotePartition, Segment)| {
-            Some((home, segment.cut(end, until).filter(|_| start < end)?))
+            let kept = segment.cut(end, until)?;
+            if start < end { Some((home, kept)) } else { None }
         };
         self.segments = self.segments.iter().filter_map(cut).collect();
         let retained = |one: &Segment| one.messages.min(one.end.0 - one.start.max(start).0);
@@ -193,11 +206,11 @@ impl Replication {
         origin: &Origin,
         bytes: &Bytes,
         ctx: &mut ReplicationContext<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), RestoreError> {
         let opened = State::open(origin.home.partition, bytes);
-        let (mut state, _) = opened.map_err(|error| error.to_string())?;
+        let (mut state, _) = opened?;
         let view = ctx.view;
-        let partition = view.partitions.get(&self.id).ok_or("the partition no longer exists")?;
+        let partition = view.partitions.get(&self.id).ok_or(RestoreError::PartitionDeleted)?;
         let home = origin.home;
         if let Some(cut) = view.restore_cut(&partition.topic)
             && let Some(end) = cut.end_of(home)
@@ -216,8 +229,8 @@ impl Replication {
         &mut self,
         bytes: Bytes,
         ctx: &mut ReplicationContext<'_>,
-    ) -> Result<(), String> {
-        let (state, begins) = State::open(self.id, &bytes).map_err(|error| error.to_string())?;
+    ) -> Result<(), RestoreError> {
+        let (state, begins) = State::open(self.id, &bytes)?;
         self.replace_log(state, begins, bytes, ctx);
         Ok(())
     }
@@ -227,7 +240,7 @@ impl Replication {
         &mut self,
         entries: Vec<Bytes>,
         ctx: &mut ReplicationContext<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), RestoreError> {
         let mut fresh = Vec::new();
         let result = entries.into_iter().try_for_each(|bytes| {
             let record = Record::open(self.id, bytes)?;
@@ -239,7 +252,7 @@ impl Replication {
         if !fresh.is_empty() {
             self.write(WriteBatch::of(self.id), fresh, ctx);
         }
-        result.map_err(|error| error.to_string())
+        result.map_err(RestoreError::Entry)
     }
 }
 

@@ -1,5 +1,9 @@
 //! Snapshot transfer from a leader to a replica that cannot catch up from the log, and the
 //! per-shard limits on snapshot and backfill transfers.
+//!
+//! A snapshot is a checkpoint of the leader's state. The leader sends one chunk at a time, and the
+//! follower answers with the number of bytes that it has, which is where the next chunk starts.
+//! The follower collects the chunks in memory, so an unfinished transfer leaves its log untouched.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -64,8 +68,10 @@ impl TransferSlots {
 
     /// Acquires a slot for a backfill request, if one is free and the rate limit allows it.
     pub(super) fn acquire_backfill(&self, now: Time) -> Option<TransferSlot> {
+        if self.throttled_until > now + BURST {
+            return None;
+        }
         Self::acquire(&self.backfills, Limit::Backfills.get(BACKFILLS_MAX))
-            .filter(|_| self.throttled_until <= now + BURST)
     }
 
     /// Charges received backfill bytes against `rate`, in bytes per second.
@@ -81,6 +87,7 @@ impl TransferSlots {
     }
 
     fn acquire(counter: &Arc<()>, max: usize) -> Option<TransferSlot> {
+        // The count includes the shard's own reference, so it is one more than the slots in use.
         (Arc::strong_count(counter) <= max).then(|| TransferSlot(counter.clone()))
     }
 }

@@ -101,8 +101,10 @@ impl Routed {
     /// The partition of message `at`, if `view` has the version that the batch was resolved
     /// against.
     pub(crate) fn of(&self, view: &View, at: u32) -> Option<PartitionId> {
-        let partitions = (self.version == view.version).then_some(&self.partitions)?;
-        partitions.get(at as usize).copied().flatten()
+        if self.version != view.version {
+            return None;
+        }
+        self.partitions.get(at as usize).copied().flatten()
     }
 }
 

@@ -147,7 +147,10 @@ impl Forwarder {
     /// Removes and returns a retry that is due.
     pub(crate) fn pop_due(&mut self, now: Time) -> Option<RequestId> {
         let &(at, id) = self.retries.first()?;
-        (at <= now).then(|| self.retries.pop_first())?;
+        if at > now {
+            return None;
+        }
+        self.retries.pop_first();
         Some(id)
     }
 

@@ -29,9 +29,12 @@ impl Shard {
                     partition.begin_handover(is_shutdown, ctx);
                 });
             }
-            let end = self.with_partition(id, ctx, |partition, ctx| match is_shutdown {
-                true => partition.log_end_at_shutdown(ctx),
-                false => partition.log_end(ctx),
+            let end = self.with_partition(id, ctx, |partition, ctx| {
+                if is_shutdown {
+                    partition.log_end_at_shutdown(ctx)
+                } else {
+                    partition.log_end(ctx)
+                }
             });
             let is_cold = self.tasks.cold.contains(&id);
             ends.extend(end.flatten().map(|end| (id, if is_cold { end.into_cold() } else { end })));

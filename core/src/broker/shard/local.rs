@@ -126,13 +126,11 @@ impl Shard {
             LocalRequest::Acquire(id, subscription, count_max) => {
                 self.acquire(reply, id, ConsumerId::of(&subscription), count_max, ctx);
             }
-            LocalRequest::Read(id, read) => self.read_log(reply, (id, read, false), false, ctx),
-            LocalRequest::ReplicaRead(id, read) => {
-                self.read_log(reply, (id, read, false), true, ctx)
-            }
+            LocalRequest::Read(id, read) => self.read_log(reply, id, read, false, false, ctx),
+            LocalRequest::ReplicaRead(id, read) => self.read_log(reply, id, read, false, true, ctx),
             // The front end may see a new level a moment before the shard does.
             LocalRequest::ReadPacks { partition, read, accepts_follower } => {
-                self.read_log(reply, (partition, read, true), accepts_follower, ctx);
+                self.read_log(reply, partition, read, true, accepts_follower, ctx);
             }
             LocalRequest::Watch(watch) => self.start_watch(reply, watch, false, ctx),
             LocalRequest::ReplicaWatch(watch) => self.start_watch(reply, watch, true, ctx),
@@ -192,12 +190,14 @@ impl Shard {
     fn read_log(
         &mut self,
         reply: ReplyTo,
-        (id, read, keeps_packs): (PartitionId, LogRead, bool),
+        id: PartitionId,
+        read: LogRead,
+        keeps_packs: bool,
         accepts_follower: bool,
         ctx: &mut InputContext<'_>,
     ) {
         let served = self.with_partition(id, ctx, |it, ctx| {
-            it.read_log(reply, (read, keeps_packs), accepts_follower, ctx)
+            it.read_log(reply, read, keeps_packs, accepts_follower, ctx)
         });
         if served.is_none() {
             self.reject(reply, Refused::NotReady, ctx);

@@ -3,6 +3,14 @@
 //! [`Shard`] owns one state type per concern. These types never call back into the shard: they
 //! return completions, which the shard dispatches. Responses are queued, and delivered at the end
 //! of each input.
+//!
+//! Each input is handled in two steps. `on_input` passes it to its handler, which reaches a
+//! partition through `with_partition`. `finish_input` then runs the work that this has unblocked.
+//! The shard does no I/O: it emits effects, whose results return as later inputs.
+//!
+//! A publish thus takes several inputs. `Requested` routes, admits and appends it (`dispatch`,
+//! `ordering`, `publish`), which emits a write and messages to the followers. `Stored` and
+//! `Replicated` report their syncs. Under `fsync` durability, the last of these emits the reply.
 
 mod auto_create;
 mod batch;
@@ -46,6 +54,7 @@ use super::event::{ShardEffect, ShardInput};
 use super::log::Replica;
 use super::options::ShardOptions;
 use super::partition::Partition;
+use super::replication::NodeBoot;
 use super::replication::message::ReplicaMessage;
 use super::replication::rate_share::RateShare;
 use super::request::{ReplyTo, Response};
@@ -98,7 +107,7 @@ pub struct ShardSeed {
 pub struct Shard {
     id: ShardId,
     shard_count: u16,
-    node: (DiskId, Boot),
+    node: NodeBoot,
     view: Arc<View>,
     partitions: Partitions,
     resources: ShardResources,
@@ -302,7 +311,7 @@ impl Shard {
     /// Delivers replication messages from another node to this shard's replicas.
     fn on_replica_messages(
         &mut self,
-        from: (DiskId, Boot),
+        from: NodeBoot,
         messages: Vec<(PartitionId, ReplicaMessage)>,
         ctx: &mut InputContext<'_>,
     ) {
@@ -338,6 +347,9 @@ impl Shard {
         self.bound_dedup_windows(ctx);
         self.publish_load_event(ctx);
         self.resume_dead_letters(ctx);
+
+        // These steps feed each other. For example, the response to a dead letter settles its
+        // original, which may make room for a waiting pull.
         loop {
             self.release_settlements(ctx);
             self.complete_watches(ctx);
@@ -358,6 +370,7 @@ impl Shard {
                 break;
             }
         }
+
         self.keep_alive(ctx);
         self.partitions.evict(&mut self.resources, self.admission.waiting_bytes(), ctx.now);
     }
@@ -386,6 +399,9 @@ impl Machine for Shard {
             return;
         }
         self.partitions.clear_touched();
+
+        // A late timer shows that this shard is itself delayed. That raises the stall limit, so
+        // that followers are not blamed for the delay (rule P4c).
         let due = self.partitions.wakeup();
         let at = now.since_start;
         if let Some(due) = due.filter(|due| (Time(1)..at).contains(due)) {
@@ -393,6 +409,7 @@ impl Machine for Shard {
             self.resources.transfer_slots.stall_limit.on_delay(delay, at);
         }
         self.last_input = at;
+
         let mut ctx = InputContext { now, effects };
         self.on_input(input, &mut ctx);
         self.finish_input(&mut ctx);

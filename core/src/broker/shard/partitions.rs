@@ -7,10 +7,10 @@ use crate::broker::context::Context;
 use crate::broker::log::Replica;
 use crate::broker::partition::Partition;
 use crate::broker::replication::message::ReplicaMessage;
-use crate::broker::replication::{Replication, Thresholds};
+use crate::broker::replication::{NodeBoot, Replication, Thresholds};
 use crate::cluster::metadata;
 use crate::cluster::metadata::View;
-use crate::ids::{Boot, DiskId, Epoch, PartitionId};
+use crate::ids::{DiskId, Epoch, PartitionId};
 use crate::small_limits::Limit;
 use crate::time::Time;
 
@@ -24,7 +24,7 @@ const EARLY_MESSAGES_MAX: usize = 4_096;
 const PARTITIONS_WITH_SPARE_QUEUES: usize = 16;
 
 /// A leader's message for a partition that is not in the view yet, and its sender.
-type EarlyMessage = ((DiskId, Boot), ReplicaMessage);
+type EarlyMessage = (NodeBoot, ReplicaMessage);
 
 /// The open partitions of a shard, and state for partitions that no view has listed yet.
 #[derive(Debug, Default)]
@@ -81,7 +81,7 @@ impl Partitions {
     pub(super) fn open(
         &mut self,
         metadata: &Arc<metadata::Partition>,
-        node: (DiskId, Boot),
+        node: NodeBoot,
         thresholds: Thresholds,
     ) {
         let id = metadata.id;
@@ -187,7 +187,7 @@ impl Partitions {
     pub(super) fn buffer_early_message(
         &mut self,
         id: PartitionId,
-        from: (DiskId, Boot),
+        from: NodeBoot,
         message: ReplicaMessage,
     ) {
         if matches!(message, ReplicaMessage::Match { .. })

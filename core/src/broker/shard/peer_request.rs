@@ -97,9 +97,10 @@ impl Shard {
             Request::Fetch { topic, partition, from, count_max, wait } => {
                 let wait = wait.min(INBOUND_WAIT_MAX);
                 let fetch = Request::Fetch { topic, partition, from, count_max, wait };
-                match is_for_replica {
-                    true => self.serve_replica_fetch(reply, fetch, ctx),
-                    false => self.serve(reply, fetch, ctx),
+                if is_for_replica {
+                    self.serve_replica_fetch(reply, fetch, ctx)
+                } else {
+                    self.serve(reply, fetch, ctx)
                 }
             }
             // Nodes never forward these requests.

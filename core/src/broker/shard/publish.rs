@@ -1,4 +1,9 @@
 //! The path of a publish: routing to its partition, admission control, and the append.
+//!
+//! The partition's leader is in this shard, in another shard of this node, or on another node. Only
+//! the leader's shard admits the message. It appends at once while its admission window is open,
+//! and otherwise queues the message until writes complete. A queued message is not in the log, so
+//! it can be rejected safely when the queue is full or it has waited too long.
 
 use super::peer_request::Location;
 use super::ranges::PublishRoute;
@@ -134,7 +139,8 @@ impl Shard {
                     partition.append_batch(reply, *batch, BatchOptions::default(), ctx)
                 }
                 QueuedMessages::Produced(reply, batch, resumes) => {
-                    partition.produce(reply, *batch, resumes, ctx);
+                    let (batch, pack) = *batch;
+                    partition.produce(reply, batch, pack, resumes, ctx);
                 }
             });
         } else {

@@ -134,7 +134,7 @@ impl Shard {
         if let Some(PullSource::Node(node)) = source {
             // The node may have messages for the next pull too.
             self.watch_node(&subscription, node, ctx);
-        } else if let Some(node) = peer.filter(|_| is_finished) {
+        } else if is_finished && let Some(node) = peer {
             self.on_polled_by(&subscription, node, ctx);
         }
     }

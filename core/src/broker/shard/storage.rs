@@ -43,7 +43,8 @@ impl Shard {
         ctx: &mut InputContext<'_>,
     ) {
         let pending = self.resources.reads.get(&read);
-        let (block, page) = pending.map_or((None, None), |pending| (pending.block, pending.page));
+        let block = pending.and_then(|pending| pending.block);
+        let page = pending.and_then(|pending| pending.page);
         self.finish_read(read, ctx, |partition, purpose, is_remote, ctx| match block {
             Some(block) => partition.on_block_read(block, purpose, result, ctx),
             None => {

@@ -59,9 +59,10 @@ impl Subscriber {
     /// A retry is sent without the later messages of its key. Their revoked tokens equal the new
     /// ones, so a stale ack could otherwise settle them before the retry succeeds.
     fn is_blocked(&self, offset: Offset, is_reserving: bool) -> bool {
-        let Some(keys) = self.keys.as_deref().filter(|_| !is_planted("retry-overtaken")) else {
+        let Some(keys) = self.keys.as_deref() else { return false };
+        if is_planted("retry-overtaken") {
             return false;
-        };
+        }
         let Some(previous) = keys.previous(offset) else { return false };
         !self.leases.get(&previous).is_some_and(|lease| {
             let is_ahead =
@@ -132,9 +133,10 @@ impl Subscriber {
         &mut self,
         offset: Offset,
     ) -> Vec<(Time, Offset)> {
-        let Some(keys) = self.keys.as_deref().filter(|_| !is_planted("retry-overtaken")) else {
+        let Some(keys) = self.keys.as_deref() else { return Vec::new() };
+        if is_planted("retry-overtaken") {
             return Vec::new();
-        };
+        }
         self.inherited_end = self.inherited_end.min(offset.next());
         let is_sent = |at: &Offset| self.leases.get(at).is_some_and(|lease| lease.is_sent);
         let later: Vec<Offset> = if keys.inherited.contains(&offset) {
@@ -167,7 +169,7 @@ impl Subscriber {
             && !self.cursor.contains(offset)
             && !self.is_tracked(offset)
             && token.is_attempt(attempt);
-        if let Some(keys) = self.keys.as_mut().filter(|_| is_unread) {
+        if is_unread && let Some(keys) = &mut self.keys {
             keys.inherited.insert(offset);
             let lease = Lease::sent(deadline, attempt, priority);
             self.leases.insert(offset, Lease { is_suspect: token.is_suspect(), ..lease });
@@ -182,7 +184,7 @@ impl Subscriber {
 
     /// Records whether a member rejected a message that has yet to be read.
     pub(super) fn defer_rejection(&mut self, offset: Offset, is_rejected: bool) {
-        if let Some(keys) = self.keys.as_mut().filter(|_| is_rejected) {
+        if is_rejected && let Some(keys) = &mut self.keys {
             keys.rejected.insert(offset);
         }
     }

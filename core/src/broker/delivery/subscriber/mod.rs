@@ -300,7 +300,7 @@ impl Subscriber {
             let Some((offset, priority)) = self.choose(log) else { break };
             let is_suspect = self.lapses.is_suspect(offset);
             // Alone in its response, a suspect goes straight to a handler (rule S10).
-            let alone = origin.prefetch.filter(|_| is_suspect);
+            let alone = if is_suspect { origin.prefetch } else { None };
             if alone.is_some_and(|pull| pull.is_filling || !ranges.is_empty()) {
                 break;
             }
@@ -338,10 +338,8 @@ impl Subscriber {
         }
         match record.body() {
             Ok(Body::Message(draft)) => {
-                let headers = match is_planted("headers-unread") {
-                    true => &[][..],
-                    false => &draft.envelope.headers,
-                };
+                let headers =
+                    if is_planted("headers-unread") { &[][..] } else { &draft.envelope.headers };
                 filter.passes(draft.envelope.key.as_deref(), headers)
             }
             Ok(Body::Extended(message, _)) => {
@@ -386,8 +384,10 @@ impl Subscriber {
     /// Moves the deadline of a lease. Returns the old deadline, or `None` if there is no such
     /// lease or the partition drains.
     pub(crate) fn extend(&mut self, token: AckToken, to: Time) -> Option<Time> {
-        let is_extensible = self.is_leased(token) && !self.is_draining();
-        let lease = self.leases.get_mut(&token.offset).filter(|_| is_extensible)?;
+        if !self.is_leased(token) || self.is_draining() {
+            return None;
+        }
+        let lease = self.leases.get_mut(&token.offset)?;
         Some(std::mem::replace(&mut lease.deadline, to))
     }
 
@@ -395,7 +395,9 @@ impl Subscriber {
     /// if the message has been sent or has no lease.
     pub(super) fn extend_reserved(&mut self, offset: Offset, to: Time) -> bool {
         let lease = self.leases.get_mut(&offset).filter(|lease| !lease.is_sent);
-        lease.map(|lease| lease.deadline = to).is_some()
+        let Some(lease) = lease else { return false };
+        lease.deadline = to;
+        true
     }
 
     /// Whether the message is currently leased under this token.

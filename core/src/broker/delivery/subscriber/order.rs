@@ -76,10 +76,8 @@ impl Subscriber {
             .chain(self.ready.first(0..normal, self.limit()))
             .min();
         let ready = self.ready.first(normal..normal + 1, self.limit());
-        let normal = match is_planted("ready-behind-the-log") {
-            false => ready.or(scanned),
-            true => scanned.or(ready),
-        };
+        let normal =
+            if is_planted("ready-behind-the-log") { scanned.or(ready) } else { ready.or(scanned) };
         if urgent.is_some() {
             let overtakes = normal.is_some() || low.is_some();
             self.scans.urgent_run += u32::from(overtakes);
@@ -212,9 +210,10 @@ impl Subscriber {
             let scans = self.scans.by_priority.iter_mut().chain([&mut self.scans.unindexed]);
             scans.for_each(|scan| *scan = offset.min(*scan));
         }
-        let scan = match offset < priorities.horizon() {
-            true => self.scans.unindexed,
-            false => self.scans.by_priority[usize::from(priority.number())],
+        let scan = if offset < priorities.horizon() {
+            self.scans.unindexed
+        } else {
+            self.scans.by_priority[usize::from(priority.number())]
         };
         let is_left_to_scan =
             offset >= scan && Limit::ReadyMessages.is_reached(self.ready.len(), READY_MAX);

@@ -67,7 +67,7 @@ impl Subscriber {
     /// Records the lapse of a lease, and returns `true`, unless it counts as an attempt. The caller
     /// ends the lease.
     pub(in crate::broker::delivery) fn excuse(&mut self, offset: Offset, lapse: Lapse) -> bool {
-        let lease = self.leases.get(&offset).filter(|_| !is_planted("prefetch-charged"));
+        let lease = if is_planted("prefetch-charged") { None } else { self.leases.get(&offset) };
         if lapse == Lapse::Replaced && lease.is_some_and(|lease| !lease.is_prefetched) {
             let is_first = !self.lapses.contains(offset);
             self.lapses.is_suspect.entry(offset).or_insert(false);
@@ -118,7 +118,10 @@ impl Subscriber {
             return None;
         }
         lease.key = key_hash(record);
-        let key = lease.key.filter(|_| lease.is_prefetched && lease.is_suspect)?;
+        if !lease.is_prefetched || !lease.is_suspect {
+            return None;
+        }
+        let key = lease.key?;
         let mut others = self.leases.iter().filter(|(at, _)| **at != offset);
         let (&ahead, _) = others.find(|(_, other)| other.key == Some(key))?;
         let Lease { deadline, attempt, priority, .. } = self.end_lease(offset)?;

@@ -99,7 +99,7 @@ impl Subscriber {
     /// Records that an earlier leader may have delivered any message below `end`.
     pub(in crate::broker::delivery) fn inherit(&mut self, end: Offset) {
         // In a group, a retry may have revoked any later delivery.
-        let retried = self.cursor.redeliveries().next().filter(|_| self.keys.is_some());
+        let retried = if self.keys.is_some() { self.cursor.redeliveries().next() } else { None };
         self.inherited_end = retried.map_or(end, |first| end.min(first.offset.next()));
     }
 

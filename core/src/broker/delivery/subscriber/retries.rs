@@ -69,10 +69,10 @@ impl Subscriber {
         let parked = self.parked.range(range.start..).next().map(|(offset, _)| *offset);
         let mut offsets = self.leases.range(range.start..).map(|(offset, _)| *offset);
         let leased = offsets.find(|offset| self.is_spared(*offset));
-        let leased = leased.filter(|_| !is_planted("leased-message-trimmed"));
+        let leased = if is_planted("leased-message-trimmed") { None } else { leased };
         // Any spared message may be the one that came back.
         let spared = self.spared.range(range.start..).next().copied();
-        let returned = spared.filter(|_| self.returned_at > since);
+        let returned = if self.returned_at > since { spared } else { None };
         let unknown = (self.replaced_at > since).then(|| self.cursor.floor().max(range.start));
         let all = [committed, parked, leased, returned, unknown];
         all.into_iter().flatten().filter(|offset| range.contains(offset)).min()

@@ -1,5 +1,8 @@
 //! The leader side of delegated catch-up (rule P4g): pauses replication to a follower that can
 //! fetch the committed entries from a nearer replica.
+//!
+//! The leader still counts only what the follower reports as durable. It sends the entries itself
+//! again if the follower stalls, fails to reduce its lag, or is needed for commits.
 
 use super::Leader;
 use crate::broker::replication::ReplicationContext;
@@ -15,6 +18,7 @@ impl Leader {
         let now = ctx.now;
         let is_relied_on = self.relies_on(to);
         let Some(progress) = self.followers.get_mut(&to) else { return false };
+
         // Never delay a follower that commits are waiting for.
         let partition = ctx.view.partitions.get(&self.id).filter(|partition| {
             !is_relied_on
@@ -23,6 +27,7 @@ impl Leader {
                 && progress.backfill_from().is_none()
                 && !progress.is_nearly_caught_up(now)
         });
+
         if let Some((target, _)) = progress.delegated {
             let is_done = progress.durable >= target;
             let is_stalled = !is_done && progress.delegation_deadline().is_some_and(|at| at <= now);
@@ -37,6 +42,7 @@ impl Leader {
                 return true;
             }
         }
+
         let lag = self.commit.next().0.saturating_sub(progress.next.0);
         let is_worthwhile = lag >= lag_min
             && progress.may_delegate(now)

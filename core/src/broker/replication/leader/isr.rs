@@ -1,5 +1,13 @@
 //! ISR changes: adds caught-up followers, and removes failed or lagging ones while the minimum ISR
 //! size holds.
+//!
+//! The ISR is part of the cluster's metadata, so the leader can only propose a change. A proposal
+//! names the partition version that it is based on, and applies to no other. The leader learns the
+//! outcome from a view with a later version. Until then, commits wait for the members of both the
+//! old and the proposed ISR (rule P4).
+//!
+//! If the ISR cannot spare a lagging member, commits go on waiting for it, and the leader reports
+//! the partition as slow (rules P4a and P4c).
 
 use super::{Leader, PROPOSALS_MAX, PROPOSE_AGAIN};
 use crate::broker::replication::progress::{Progress, ProgressStage};
@@ -23,8 +31,8 @@ impl Leader {
 
     /// Whether the leader's own disk is behind and has made no progress for the stall limit.
     fn is_disk_stalled(&self, ctx: &ReplicationContext<'_>) -> bool {
-        self.local_progress.0 < ctx.replica.last()
-            && ctx.now.since(self.local_progress.1) >= self.stall_limit
+        self.local_durable < ctx.replica.last()
+            && ctx.now.since(self.local_progressed_at) >= self.stall_limit
     }
 
     /// The followers that are eligible to join the ISR and are close to catching up, as judged by
@@ -73,15 +81,18 @@ impl Leader {
     pub(super) fn update_isr(&mut self, ctx: &mut ReplicationContext<'_>) {
         let view = ctx.view;
         let Some(partition) = view.partitions.get(&self.id) else { return };
+
+        // A leader that lacks committed entries must not remove the member that has them.
         let is_behind = !self.ahead.is_empty();
         if ctx.now < self.propose_at || partition.version != self.version || is_behind {
             return;
         }
+
         let added = self.additions(partition, ctx);
         if self.is_disk_stalled(ctx) && partition.in_sync.len() > 1 && added.is_empty() {
-            let is_ahead = |progress: &Progress| progress.durable > self.local_progress.0;
+            let is_ahead = |progress: &Progress| progress.durable > self.local_durable;
             if !self.isr.iter().filter_map(|disk| self.progress_of(*disk)).any(is_ahead)
-                && ctx.now.since(self.local_progress.1) < SHARED_STALL_FACTOR * self.stall_limit
+                && ctx.now.since(self.local_progressed_at) < SHARED_STALL_FACTOR * self.stall_limit
             {
                 // All members are stalled, so no other leader or ISR would be faster.
                 self.propose_at = ctx.now + PROPOSE_AGAIN;
@@ -94,8 +105,9 @@ impl Leader {
             self.propose_at = ctx.now + PROPOSE_AGAIN;
             return;
         }
+
         let joins = |disk: &DiskId| added.iter().any(|addition| addition.disk == *disk);
-        let others = partition.in_sync.iter().filter(|member| member.disk != self.me.0);
+        let others = partition.in_sync.iter().filter(|member| member.disk != self.me);
         let (failed, live): (Vec<IsrMember>, Vec<IsrMember>) =
             others.filter(|one| !joins(&one.disk)).partition(|one| !ctx.view.is_live(one));
         let is_diverged = |disk| {
@@ -108,16 +120,24 @@ impl Leader {
         if added.is_empty() && failed.is_empty() && lagging.is_empty() && outdated.is_empty() {
             return self.cancel_proposals(ctx);
         }
+
+        // The candidate sets go from the largest to the smallest. The first that leaves enough
+        // members is removed (rule P4a).
         let all: Vec<DiskId> = failed.iter().chain(&lagging).copied().collect();
         let all_with = |extra: &[DiskId]| all.iter().chain(extra).copied().collect::<Vec<DiskId>>();
-        let more = all_with(&outdated);
-        let one = all_with(&outdated[..outdated.len().min(1)]);
+        let with_outdated = all_with(&outdated);
+        let with_one_outdated = all_with(&outdated[..outdated.len().min(1)]);
         let is_enough = |removed: &[DiskId]| {
             let set = isr_after(partition, &added, removed);
             removed.is_empty() || ctx.view.is_enough(&set, partition.min_in_sync)
         };
-        let removed = [more, one, all, failed].into_iter().find(|removed| is_enough(removed));
+        let removed = [with_outdated, with_one_outdated, all, failed]
+            .into_iter()
+            .find(|removed| is_enough(removed));
         let removed = removed.unwrap_or_default();
+
+        // The rejoin backoff keeps a slow follower from stalling commits again and again. It
+        // doubles once per removal, and not each time that the proposal is repeated.
         for &disk in &lagging {
             let is_proposed = self.proposed.iter().any(|(set, _)| !set.contains(&disk));
             if removed.contains(&disk) && is_proposed {
@@ -132,6 +152,7 @@ impl Leader {
                 self.propose_at = ctx.now + PROPOSE_AGAIN;
             }
         }
+
         if added.is_empty() && removed.is_empty() {
             self.cancel_proposals(ctx);
         } else {
@@ -184,6 +205,7 @@ impl Leader {
         if !removed.is_empty() {
             rare_branch("isr-removal-proposed", Some(self.id));
         }
+
         let set = isr_after(partition, &added, &removed).iter().map(|one| one.disk).collect();
         let change = IsrChange {
             partition: self.id,
@@ -192,14 +214,18 @@ impl Leader {
             added,
             removed,
         };
+
+        // Only a remembered ISR may be proposed, because commits must wait for its members.
         let known = self.proposed.iter().any(|(proposed, _)| *proposed == set);
         if !known && self.proposed.len() < PROPOSALS_MAX {
             self.proposed.push((set, change.clone()));
         }
         // At the proposal limit, repeat a known proposal until one is decided.
         let known = known || self.proposed.last().is_some_and(|(_, last)| *last == change);
-        let last = self.proposed.last().map(|(_, last)| last.clone());
-        let proposal = last.filter(|_| !known).unwrap_or(change);
+        let proposal = match self.proposed.last() {
+            Some((_, last)) if !known => last.clone(),
+            Some(_) | None => change,
+        };
         self.propose_at = ctx.now + PROPOSE_AGAIN;
         ctx.duties.push(Action::Propose(proposal));
     }

@@ -3,10 +3,18 @@
 //! An entry is committed when it is durable on every member of the latest committed ISR and of
 //! every proposed ISR whose outcome is unknown. Members are tracked by identity, so no follower
 //! counts twice or in place of another.
+//!
+//! The leader keeps a `Progress` for each follower. A response updates it and calls `Leader::poll`,
+//! which derives everything else: the commit index, the entries and retries to send, and any
+//! change of the ISR. Within an epoch, the commit index never falls, and it does not advance until
+//! it can include the epoch's `Start` entry.
+//!
+//! A follower gets a snapshot if the log cannot bring it up to date, if it is new and the log is
+//! large, or if its disk is too full to store the control record that would free space. A snapshot
+//! erases the follower's log, so none goes to a replica that committed entries rely on.
 
 mod delegation;
 mod isr;
-mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,6 +23,7 @@ use bytes::Bytes;
 
 use super::message::{APPEND_BYTES_MAX, EntryId, MatchOutcome, ReplicaMessage};
 use super::progress::{COMMIT_NOTIFY_DELAY, Progress, ProgressStage};
+use super::snapshot::{BASE_SNAPSHOT_BYTES_MAX, SnapshotSender};
 use super::{Action, ReplicationContext};
 use crate::broker::log::{Header, Record, drop_partial_batch};
 use crate::broker::status::FollowerStatus;
@@ -23,6 +32,8 @@ use crate::cluster::metadata::{IsrChange, IsrMember, IsrState, Partition, REPLIC
 use crate::cluster::topic::Durability;
 use crate::error::ReadFailure;
 use crate::ids::{Boot, DiskId, EntryIndex, Epoch, PartitionId};
+use crate::level::SETTINGS_LEVEL;
+use crate::marks::rare_branch;
 use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::{Tally, is_planted, shuffle_if_planted};
@@ -34,6 +45,8 @@ pub const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
 
 /// Maximum number of ISRs proposed per partition version.
 const PROPOSALS_MAX: usize = 4;
+/// Time without progress after which a follower with a full disk counts as stuck.
+const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// The leader of a partition in one epoch.
 ///
@@ -42,7 +55,7 @@ const PROPOSALS_MAX: usize = 4;
 #[derive(Debug)]
 pub(crate) struct Leader {
     id: PartitionId,
-    me: (DiskId, Boot),
+    me: DiskId,
     epoch: Epoch,
     /// The epoch's `Start` entry.
     start: EntryIndex,
@@ -67,8 +80,10 @@ pub(crate) struct Leader {
     tally: Tally,
     /// The last round (replication session) number allocated to any follower.
     rounds: u64,
-    /// The last entry durable on this node, and when its disk last progressed or was caught up.
-    local_progress: (EntryIndex, Time),
+    /// The last entry that is durable on this node.
+    local_durable: EntryIndex,
+    /// The last time that this node's disk made progress or was caught up.
+    local_progressed_at: Time,
     /// Members with committed entries that this log lacks. While there are any, the leader proposes
     /// no ISR changes.
     ahead: BTreeSet<DiskId>,
@@ -80,12 +95,23 @@ pub(crate) struct Leader {
     stall_limit: Duration,
 }
 
+/// A follower's progress, as it reports it in [`ReplicaMessage::AppendAnswer`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AppendResponse {
+    pub(super) durable: EntryIndex,
+    pub(super) last: EntryIndex,
+    pub(super) commit: EntryIndex,
+    pub(super) gap: bool,
+    pub(super) lacks: Option<EntryIndex>,
+}
+
 impl Leader {
     /// Starts an epoch whose first entry is `start`.
     pub(super) fn begin(
-        me: (DiskId, Boot),
+        me: DiskId,
         partition: &Partition,
-        (start, newest_first_bytes): (EntryIndex, u64),
+        start: EntryIndex,
+        newest_first_bytes: u64,
         ctx: &mut ReplicationContext<'_>,
     ) -> Self {
         let mut leader = Self {
@@ -93,9 +119,10 @@ impl Leader {
             me,
             epoch: partition.epoch,
             start,
-            commit: match is_planted("serves-before-start") {
-                false => ctx.replica.commit(),
-                true => ctx.replica.persisted(),
+            commit: if is_planted("serves-before-start") {
+                ctx.replica.persisted()
+            } else {
+                ctx.replica.commit()
             },
             acks_on_receipt: false,
             received: EntryIndex(0),
@@ -107,7 +134,8 @@ impl Leader {
             followers: BTreeMap::new(),
             tally: Tally::default(),
             rounds: 0,
-            local_progress: (ctx.replica.persisted(), ctx.now),
+            local_durable: ctx.replica.persisted(),
+            local_progressed_at: ctx.now,
             ahead: BTreeSet::new(),
             propose_at: ctx.now,
             newest_first_bytes,
@@ -153,11 +181,13 @@ impl Leader {
             let waiting = self.followers.values_mut().map(Box::as_mut).filter(waits);
             waiting.for_each(|progress| progress.reconcile(ctx.now));
         }
+
         // If a member cannot lead, one that crashes could hold a message's only usable copy.
         self.acks_on_receipt = partition.config.durability == Durability::Replicated
             && partition.in_sync.iter().all(IsrMember::is_electable);
+
         self.followers.retain(|disk, _| partition.replicas.contains(disk));
-        for &disk in partition.replicas.iter().filter(|disk| **disk != self.me.0) {
+        for &disk in partition.replicas.iter().filter(|disk| **disk != self.me) {
             let progress =
                 self.followers.entry(disk).or_insert_with(|| Box::new(Progress::new(ctx.now)));
             let node = ctx.view.nodes.get(&disk);
@@ -167,19 +197,24 @@ impl Leader {
                 progress.reconcile(ctx.now);
             }
             // A restarted follower has forgotten its leader, and waits to be contacted.
-            node.map(|node| progress.observe_boot(node.boot, ctx.now));
+            if let Some(node) = node {
+                progress.observe_boot(node.boot, ctx.now);
+            }
         }
         self.poll(ctx);
     }
 
     /// Replicates entries that were appended after entry `before`.
     pub(super) fn on_appended(&mut self, before: EntryIndex, ctx: &mut ReplicationContext<'_>) {
+        // A replica that had the whole log starts to lag only now. Otherwise the first publish
+        // after an idle period would make every replica look stalled.
         for progress in self.followers.values_mut().filter(|progress| progress.durable == before) {
             progress.progressed_at = ctx.now;
         }
         if ctx.replica.persisted() == before {
-            self.local_progress.1 = ctx.now;
+            self.local_progressed_at = ctx.now;
         }
+
         self.advance_commit(ctx);
         self.replicate_all(ctx);
     }
@@ -188,19 +223,25 @@ impl Leader {
     pub(super) fn poll(&mut self, ctx: &mut ReplicationContext<'_>) {
         let persisted = ctx.replica.persisted();
         let last = ctx.replica.last();
-        if persisted > self.local_progress.0 {
-            let wait = ctx.now.since(self.local_progress.1);
-            ctx.images.stall_limit.on_progress(self.me.0, wait, ctx.now);
+        if persisted > self.local_durable {
+            let wait = ctx.now.since(self.local_progressed_at);
+            ctx.images.stall_limit.on_progress(self.me, wait, ctx.now);
         }
         self.stall_limit = ctx.images.stall_limit.at(ctx.now);
-        if persisted > self.local_progress.0 || persisted == last {
-            self.local_progress = (persisted, ctx.now);
+        if persisted > self.local_durable || persisted == last {
+            self.local_durable = persisted;
+            self.local_progressed_at = ctx.now;
         }
+
+        // The commit index advances first, so that the requests below carry it.
         self.advance_commit(ctx);
         self.schedule_snapshots(ctx);
         self.replicate_all(ctx);
         self.send_due(ctx);
         self.update_isr(ctx);
+
+        // Retention must not remove entries that a follower is still copying, or that follower
+        // would have to start again with a snapshot.
         let pins = self.followers.values().filter_map(|progress| progress.pinned_from(ctx.now));
         ctx.replica.pin_from(pins.min());
     }
@@ -210,22 +251,33 @@ impl Leader {
     /// with the commit index.
     fn advance_commit(&mut self, ctx: &ReplicationContext<'_>) {
         let durable = |disk: &DiskId| match self.followers.get(disk) {
-            _ if *disk == self.me.0 => ctx.replica.persisted(),
+            _ if *disk == self.me => ctx.replica.persisted(),
             Some(progress) => progress.durable,
             None => EntryIndex(0),
         };
-        let newest = self.proposed.last().filter(|_| is_planted("set-changed-before-agreed"));
+        let newest =
+            if is_planted("set-changed-before-agreed") { self.proposed.last() } else { None };
+
+        // Any proposed ISR may already be in effect, or may be rejected. The next leader can come
+        // from any of these sets, so all of their members must have the entry (rule P4).
         let joining = self.joining(|progress| progress.is_nearly_caught_up(ctx.now), ctx);
         let counted = self.proposed.iter().flat_map(|(set, _)| set).chain(&self.isr);
         let counted = counted.chain(&joining);
         let counted = counted.filter(|disk| newest.is_none_or(|(set, _)| set.contains(disk)));
         let counted =
-            counted.filter(|disk| !is_planted("followers-not-awaited") || **disk == self.me.0);
+            counted.filter(|disk| !is_planted("followers-not-awaited") || **disk == self.me);
         let least = counted.map(durable).min().unwrap_or_default();
+
+        // The tally counts responses only for a planted bug.
         let answered = self.tally.reached(self.isr.len().saturating_sub(1));
         let least = least.max(answered.min(ctx.replica.persisted()));
+
+        // A backup may hold commits back at its cut.
         let least = ctx.replica.within_commit_limit(least);
+
+        // Entries of earlier epochs commit only together with `Start` (rule P3).
         if least >= self.start {
+            assert!(least <= ctx.replica.last(), "commit index {least} is beyond the log's end");
             self.commit = self.commit.max(least);
             self.tally.forget(self.commit);
             self.advance_received(ctx);
@@ -241,7 +293,7 @@ impl Leader {
             |one: &Progress| one.is_nearly_caught_up(ctx.now) || self.has_all_committed(one);
         let joining = self.joining(is_near, ctx);
         let counted = self.proposed.iter().flat_map(|(set, _)| set).chain(&self.isr);
-        let others = counted.chain(&joining).filter(|disk| **disk != self.me.0).map(|disk| {
+        let others = counted.chain(&joining).filter(|disk| **disk != self.me).map(|disk| {
             self.followers.get(disk).map_or(EntryIndex(0), |progress| progress.received())
         });
         let least = others.min();
@@ -251,9 +303,11 @@ impl Leader {
 
     pub(super) fn on_match_response(
         &mut self,
-        (from, boot): (DiskId, Boot),
+        from: DiskId,
+        boot: Boot,
         round: u64,
-        (matched, lacks): (MatchOutcome, Option<EntryIndex>),
+        matched: MatchOutcome,
+        lacks: Option<EntryIndex>,
         ctx: &mut ReplicationContext<'_>,
     ) {
         let now = ctx.now;
@@ -264,16 +318,20 @@ impl Leader {
         let is_large = ctx.replica.local_bytes() > self.newest_first_bytes;
         let is_restored = self.has_state_from_backup(ctx);
         let Some(progress) = self.responder(from, boot, round, now) else { return };
+
+        // A repeated response would take back the progress made since the first one.
         if progress.stage == ProgressStage::Streaming {
             return;
         }
+
         let is_incomplete = match matched {
             // Replaying the log would undo the restore's changes to the state (rule BK8).
             MatchOutcome::At(EntryIndex(0)) if is_restored => {
                 // An ISR member accepts a snapshot only once it is marked as lost.
-                let stage = match is_relied_on {
-                    true => ProgressStage::Diverged,
-                    false => ProgressStage::NeedsSnapshot,
+                let stage = if is_relied_on {
+                    ProgressStage::Diverged
+                } else {
+                    ProgressStage::NeedsSnapshot
                 };
                 progress.reset(stage, now);
                 self.ahead.remove(&from);
@@ -299,7 +357,9 @@ impl Leader {
             // The follower reports this to the controller.
             MatchOutcome::Ahead { .. } => {
                 progress.reset(ProgressStage::Diverged, now);
-                self.ahead.extend(is_relied_on.then_some(from));
+                if is_relied_on {
+                    self.ahead.insert(from);
+                }
                 false
             }
             MatchOutcome::At(_) | MatchOutcome::Forgotten => {
@@ -307,6 +367,7 @@ impl Leader {
                 true
             }
         };
+
         // It must not become leader before it has all committed entries again.
         if is_incomplete && self.relied_on.contains(&from) {
             let report =
@@ -325,19 +386,24 @@ impl Leader {
     /// Handles a follower's progress report.
     pub(super) fn on_append_response(
         &mut self,
-        (from, boot): (DiskId, Boot),
+        from: DiskId,
+        boot: Boot,
         round: u64,
-        (durable, last, gap): (EntryIndex, EntryIndex, bool),
-        (commit, lacks): (EntryIndex, Option<EntryIndex>),
+        response: AppendResponse,
         ctx: &mut ReplicationContext<'_>,
     ) {
+        let AppendResponse { durable, last, commit, gap, lacks } = response;
         let now = ctx.now;
         let end = ctx.replica.last();
         let is_member = self.isr.contains(&from);
         let Some(progress) = self.responder(from, boot, round, now) else { return };
+
+        // A follower cannot have more than this log holds. Such a report must not reach the commit
+        // index.
         if progress.stage != ProgressStage::Streaming || durable > last || last > end {
             return;
         }
+
         if is_member && durable > progress.durable {
             ctx.images.stall_limit.on_progress(from, now.since(progress.progressed_at), now);
         }
@@ -346,6 +412,8 @@ impl Leader {
         progress.on_received(last);
         progress.commit_acked = progress.commit_acked.max(commit);
         progress.update_backfill(lacks, now);
+
+        // During a delegated catch-up, a gap means that the follower found no usable source.
         if gap && progress.delegated.is_some() {
             progress.fail_delegation(now);
             ctx.images.sources.fallbacks += 1;
@@ -353,6 +421,7 @@ impl Leader {
         if gap && last < progress.next && progress.record_gap(last, now) {
             progress.rewind(last);
         }
+
         self.tally.count(durable);
         self.poll(ctx);
     }
@@ -360,7 +429,8 @@ impl Leader {
     /// Handles `Unmatched`: the follower must be reconciled again.
     pub(super) fn on_unmatched(
         &mut self,
-        (from, boot): (DiskId, Boot),
+        from: DiskId,
+        boot: Boot,
         round: u64,
         ctx: &mut ReplicationContext<'_>,
     ) {
@@ -393,7 +463,8 @@ impl Leader {
     /// Handles a completed disk read for a follower.
     pub(super) fn on_read_done(
         &mut self,
-        (to, from): (DiskId, EntryIndex),
+        to: DiskId,
+        from: EntryIndex,
         result: Result<Vec<Record>, ReadFailure>,
         ctx: &mut ReplicationContext<'_>,
     ) {
@@ -402,6 +473,7 @@ impl Leader {
             return;
         };
         progress.reading = None;
+
         // The entries may have been truncated since they were read.
         let replica = &*ctx.replica;
         let is_own = |record: &Record| {
@@ -415,6 +487,7 @@ impl Leader {
             let corruption = if is_there { None } else { replica.missing(from) };
             corruption.map_or(Ok((records, is_there)), Err)
         });
+
         match result {
             Ok((_, false)) => self.on_entries_removed(to, ctx),
             Ok((records, true)) => {
@@ -447,9 +520,10 @@ impl Leader {
     fn on_entries_removed(&mut self, to: DiskId, ctx: &mut ReplicationContext<'_>) {
         let is_relied_on = self.relies_on(to);
         let Some(progress) = self.followers.get_mut(&to) else { return };
-        match is_relied_on {
-            true => progress.enter(ProgressStage::Diverged, ctx.now),
-            false => progress.reset(ProgressStage::NeedsSnapshot, ctx.now),
+        if is_relied_on {
+            progress.enter(ProgressStage::Diverged, ctx.now)
+        } else {
+            progress.reset(ProgressStage::NeedsSnapshot, ctx.now)
         }
         self.poll(ctx);
     }
@@ -474,9 +548,11 @@ impl Leader {
                 }
                 return;
             }
+
             match ctx.replica.cache.entries(next, Limit::AppendBytes.get(APPEND_BYTES_MAX)) {
                 Some(records) if !records.is_empty() => self.send_entries(to, records, ctx),
                 Some(_) | None => {
+                    // This ends the loop. `on_read_done` sends the entries and continues.
                     progress.reading = Some(next);
                     let partition = self.id;
                     let bytes_max = Limit::AppendBytes.get(APPEND_BYTES_MAX);
@@ -558,6 +634,8 @@ impl Leader {
                     }
                 }
                 ProgressStage::Streaming => {
+                    // The entries in flight have timed out. Any of them may be lost, so all are
+                    // sent again.
                     let durable = progress.durable;
                     let backoff = progress.retry_backoff;
                     progress.rewind(durable);
@@ -570,6 +648,138 @@ impl Leader {
                 ProgressStage::Diverged => {}
             }
         }
+    }
+
+    /// Handles a follower's acknowledgement of snapshot chunks.
+    pub(super) fn on_install_response(
+        &mut self,
+        from: DiskId,
+        boot: Boot,
+        round: u64,
+        have: u64,
+        ctx: &mut ReplicationContext<'_>,
+    ) {
+        let now = ctx.now;
+        let Some(progress) = self.responder(from, boot, round, now) else { return };
+        if progress.snapshot.as_mut().is_some_and(|sender| sender.on_ack(have, now)) {
+            progress.on_chunk_acked(now);
+            self.send_due(ctx);
+        }
+    }
+
+    /// Handles a follower whose backfill needs entries that the leader has removed. The follower
+    /// gets a newer snapshot only after leaving the ISR, because it may hold the only copy of an
+    /// entry.
+    pub(super) fn on_backfill_removed(&mut self, to: DiskId, ctx: &mut ReplicationContext<'_>) {
+        if let Some(progress) = self.followers.get_mut(&to) {
+            progress.is_outdated = true;
+        }
+        self.poll(ctx);
+    }
+
+    /// Whether the state began as the checkpoint of a backup, so that an empty follower cannot
+    /// derive it from the log (rule BK8).
+    fn has_state_from_backup(&self, ctx: &ReplicationContext<'_>) -> bool {
+        let origin = ctx.view.partitions.get(&self.id).and_then(|partition| partition.origin);
+        // A leader that has applied nothing has only its log to offer.
+        origin.is_some_and(|origin| origin.is_in_backup())
+            && ctx.replica.commit() > EntryIndex(0)
+            && !is_planted("restored-log-replayed")
+    }
+
+    /// Schedules a new snapshot for followers outside the ISR that need one.
+    fn schedule_snapshots(&mut self, ctx: &mut ReplicationContext<'_>) {
+        let needs = |(disk, one): &(&DiskId, &Progress)| {
+            (one.is_outdated || Self::is_stuck_on_full_disk(**disk, one, ctx))
+                && !self.relies_on(**disk)
+        };
+        let followers = self.all_progress().filter(needs);
+        let followers: Vec<DiskId> = followers.map(|(disk, _)| *disk).collect();
+        followers.into_iter().for_each(|disk| self.replace_follower_log(disk, ctx));
+    }
+
+    /// Schedules a snapshot for a follower that may hold retained entries. The snapshot erases
+    /// them, so it waits until this log is verified, and repaired if necessary (rule P8b).
+    fn replace_follower_log(&mut self, of: DiskId, ctx: &mut ReplicationContext<'_>) {
+        let progress = self.followers.get_mut(&of).expect("known follower");
+        progress.reset(ProgressStage::NeedsSnapshot, ctx.now);
+        let holes = &mut ctx.replica.holes;
+        if progress.verification <= holes.verified && !is_planted("erased-before-verified") {
+            progress.verification = holes.request_verification();
+        }
+    }
+
+    /// Whether a follower is stuck because its disk is too full to store the control record that
+    /// would free space. A snapshot helps if the leader has deleted entries since the follower's
+    /// last one.
+    fn is_stuck_on_full_disk(
+        disk: DiskId,
+        progress: &Progress,
+        ctx: &ReplicationContext<'_>,
+    ) -> bool {
+        let has_removable_entries =
+            progress.snapshot_start < ctx.replica.deleted_below && !progress.is_oldest_first;
+        let is_behind = match progress.stage {
+            ProgressStage::Streaming => progress.durable < ctx.replica.last(),
+            // A former leader cannot even store the new epoch.
+            ProgressStage::Reconciling => true,
+            ProgressStage::NeedsSnapshot | ProgressStage::Installing | ProgressStage::Diverged => {
+                false
+            }
+        };
+        progress.is_up
+            && has_removable_entries
+            && is_behind
+            && ctx.now.since(progress.progressed_at) >= STUCK_AFTER
+            && ctx.view.is_full(disk)
+    }
+
+    /// Starts sending a snapshot to a follower, if a transfer slot is free.
+    fn start_snapshot(&mut self, to: DiskId, ctx: &mut ReplicationContext<'_>) {
+        let now = ctx.now;
+        let progress = self.followers.get_mut(&to).expect("known follower");
+        if progress.verification > ctx.replica.holes.verified {
+            return progress.wait_for_slot(now);
+        }
+        let Some(slot) = ctx.images.acquire_send() else { return progress.wait_for_slot(now) };
+
+        let snapshot = ctx.replica.snapshot();
+        if snapshot.bytes.len() > BASE_SNAPSHOT_BYTES_MAX && ctx.view.level < SETTINGS_LEVEL {
+            // Too large for older nodes: send the whole log instead, if it is still there.
+            let stage = if progress.is_oldest_first {
+                ProgressStage::Diverged
+            } else {
+                ProgressStage::Reconciling
+            };
+            progress.is_oldest_first = true;
+            return progress.enter(stage, now);
+        }
+
+        rare_branch("snapshot-started", Some(self.id));
+        progress.start_snapshot(SnapshotSender::begin(snapshot, slot, now), now);
+        self.send_chunk(to, ctx);
+    }
+
+    /// Sends the next snapshot chunk, or abandons a stalled transfer.
+    fn send_chunk(&mut self, to: DiskId, ctx: &mut ReplicationContext<'_>) {
+        let progress = self.followers.get_mut(&to).expect("known follower");
+        let Some(sender) = progress.snapshot.as_ref().filter(|one| !one.is_stalled(ctx.now)) else {
+            // Free the transfer slot for other followers.
+            progress.reconcile(ctx.now);
+            return progress.schedule_retry(ctx.now);
+        };
+
+        let snapshot = sender.meta();
+        let (at, piece) = sender.next_chunk();
+        progress.schedule_retry(ctx.now);
+        let message = ReplicaMessage::Install {
+            epoch: self.epoch,
+            round: progress.ensure_round(&mut self.rounds),
+            image: snapshot,
+            at,
+            piece,
+        };
+        ctx.duties.push(Action::Send { partition: self.id, to, message });
     }
 
     /// The status of each follower.
@@ -591,9 +801,9 @@ impl Leader {
 
     /// The time of the next timer.
     pub(super) fn wakeup(&self, now: Time, last: EntryIndex) -> Option<Time> {
-        let waits_for_own = self.local_progress.0 < last && self.isr.len() > 1;
+        let waits_for_own = self.local_durable < last && self.isr.len() > 1;
         let stuck = waits_for_own
-            .then_some((self.local_progress.1 + self.stall_limit).max(self.propose_at));
+            .then_some((self.local_progressed_at + self.stall_limit).max(self.propose_at));
         let stuck = stuck.filter(|at| *at > now);
         let followers = self.followers.iter().flat_map(|(disk, progress)| {
             let is_behind = self.isr.contains(disk) && progress.durable < last;

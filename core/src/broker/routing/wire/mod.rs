@@ -403,7 +403,7 @@ fn saturating_u32(count: usize) -> u32 {
 fn split_message<'a>(submission: &'a PublishRequest, rest: &mut Vec<&'a Bytes>) -> WireMessage {
     let PublishRequest { source, topic, draft: Draft { envelope, payload }, terms } = submission;
     let PublishOptions { ttl, delay, priority, expected } = *terms;
-    let ttl = ttl.filter(|_| !is_planted("forward-drops-ttl"));
+    let ttl = if is_planted("forward-drops-ttl") { None } else { ttl };
     let delay = if is_planted("forward-drops-delay") { Duration::ZERO } else { delay };
     let priority = if is_planted("forward-drops-priority") { Priority::NORMAL } else { priority };
     rest.push(payload);
