@@ -67,7 +67,7 @@ pub(super) async fn inner(State(state): State<ApiState>, request: Request, next:
         && let Some(route) = request.extensions().get::<MatchedPath>()
         && let Some(action) = routes::audit_action(request.method(), route.as_str())
     {
-        audit::record::begin(service, &request, &action)
+        audit::record::begin(service, &request, action)
     } else {
         None
     };
@@ -87,9 +87,7 @@ pub(super) async fn inner(State(state): State<ApiState>, request: Request, next:
     {
         response = Problem::from(error).into_response();
     }
-    if let Some(pending) = pending
-        && response.status() != StatusCode::METHOD_NOT_ALLOWED
-    {
+    if let Some(pending) = pending {
         response = Box::pin(pending.finish(response)).await;
     }
     // Simulated clients never request compression.

@@ -60,15 +60,11 @@ fn add_resource(router: Router<ApiState>, resource: &Resource) -> Router<ApiStat
 }
 
 /// Returns the action as which the audit log records a request, such as `topic.delete`.
-pub(super) fn audit_action(method: &Method, path: &str) -> Option<String> {
+pub(super) fn audit_action(method: &Method, path: &str) -> Option<&'static str> {
     if method.is_safe() {
         return None;
     }
-    let resource = Resource::find(path)?;
-    match resource.route(method.as_str()) {
-        Some(route) => route.audit_action.map(str::to_owned),
-        None => Some(resource.unsupported_action(method)),
-    }
+    Resource::find(path)?.route(method.as_str())?.audit_action
 }
 
 /// Returns the permission of a route. HEAD needs that of GET.
@@ -85,25 +81,6 @@ impl Resource {
 
     fn route(&self, method: &str) -> Option<&'static Route> {
         self.routes.iter().find(|route| route.method == method)
-    }
-
-    /// Names an attempt with a method that has no route, after another route or else the path.
-    fn unsupported_action(&self, method: &Method) -> String {
-        let Some(action) = self.routes.iter().find_map(|route| route.audit_action) else {
-            let is_fixed = |word: &&str| !word.is_empty() && !word.starts_with('{');
-            let words: Vec<&str> = self.path.split('/').filter(is_fixed).collect();
-            let name = words.join(".").replacen("topics.", "topic.", 1);
-            return name.replacen("subscriptions.", "subscription.", 1);
-        };
-        let Some((object, "create" | "update" | "delete")) = action.rsplit_once('.') else {
-            return action.to_owned();
-        };
-        let verb = match *method {
-            Method::POST => "create",
-            Method::DELETE => "delete",
-            _ => "update",
-        };
-        format!("{object}.{verb}")
     }
 }
 
@@ -141,12 +118,13 @@ mod tests {
         for (method, path, expected) in [
             (Method::GET, "/topics/{topic}", None),
             (Method::POST, "/topics/{topic}/messages", None),
+            (Method::PUT, "/topics/{topic}/messages", None),
             (Method::DELETE, "/topics/{topic}/messages", Some("topic.purge")),
             (Method::PATCH, "/auth/users/{name}", Some("user.update")),
             (Method::POST, "/topics/{topic}/redrive", Some("topic.redrive")),
             (Method::POST, "/cluster/nodes/{id}/decommission", Some("cluster.nodes.decommission")),
         ] {
-            assert_eq!(audit_action(&method, path).as_deref(), expected, "{method} {path}");
+            assert_eq!(audit_action(&method, path), expected, "{method} {path}");
         }
     }
 }
