@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use anyhow::anyhow;
+
 use super::select::BugArg;
 use crate::search::case::{RunResult, TestCase};
 
@@ -59,10 +61,10 @@ pub(super) fn save_plan(name: &str, case: &TestCase) -> std::io::Result<PathBuf>
 }
 
 /// Loads a plan from a file.
-pub(super) fn load_plan(path: &str) -> Result<TestCase, String> {
+pub(super) fn load_plan(path: &str) -> anyhow::Result<TestCase> {
     let text = std::fs::read(path)
-        .map_err(|error| format!("'{path}' is neither a seed nor a readable file: {error}"))?;
-    parse_plan(&text).map_err(|error| format!("'{path}' is not a valid plan: {error}"))
+        .map_err(|error| anyhow!("'{path}' is neither a seed nor a readable file: {error}"))?;
+    parse_plan(&text).map_err(|error| anyhow!("'{path}' is not a valid plan: {error}"))
 }
 
 fn parse_plan(bytes: &[u8]) -> Result<TestCase, Box<dyn std::error::Error>> {
@@ -104,7 +106,7 @@ mod tests {
             plan["topics"] = topics.into();
             plan["publishers"][0]["topic"] = 1.into();
             let case = parse_plan(plan.to_string().as_bytes()).expect("the plan parses");
-            assert!(case.validate().is_err_and(|error| error.contains("uses topic")));
+            assert!(case.validate().is_err_and(|error| error.to_string().contains("uses topic")));
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use anyhow::anyhow;
 use clap::Args;
 use sprawl_core::cluster::gossip::MemberEventKind;
 
@@ -28,9 +29,9 @@ const SAMPLED_OPTIONS: [&str; 4] = ["nodes", "hours", "profile", "pause_ms"];
 const HOURS_MAX: f64 = 100_000.0;
 
 /// Parses the duration of a run in hours.
-fn parse_hours(text: &str) -> Result<f64, String> {
+fn parse_hours(text: &str) -> anyhow::Result<f64> {
     let hours = text.parse().ok().filter(|hours| *hours > 0.0 && *hours <= HOURS_MAX);
-    hours.ok_or_else(|| format!("expected a number above 0 and at most {HOURS_MAX}"))
+    hours.ok_or_else(|| anyhow!("expected a number above 0 and at most {HOURS_MAX}"))
 }
 
 #[derive(Args)]

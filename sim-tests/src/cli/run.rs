@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::anyhow;
 use clap::{Args, ValueEnum};
 
 use super::failures::report;
@@ -84,13 +85,13 @@ impl NodeRange {
 }
 
 /// Parses `5` or `3-9`.
-pub(super) fn nodes(text: &str) -> Result<NodeRange, String> {
+pub(super) fn nodes(text: &str) -> anyhow::Result<NodeRange> {
     let (min, max) = text.split_once('-').unwrap_or((text, text));
     match (min.parse(), max.parse()) {
         (Ok(min), Ok(max)) if 0 < min && min <= max && max <= NODES_MAX => {
             Ok(NodeRange { min, max })
         }
-        _ => Err(format!("expected a number from 1 to {NODES_MAX}, or a range such as 3-9")),
+        _ => Err(anyhow!("expected a number from 1 to {NODES_MAX}, or a range such as 3-9")),
     }
 }
 
@@ -191,7 +192,7 @@ impl RunArgs {
     }
 
     /// Checks that the arguments can be combined.
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> anyhow::Result<()> {
         check_scenario(self.scenario, self.world == WorldSelection::Third)?;
         self.seed_specs(self.sweep.from).into_iter().try_for_each(|spec| spec.validated().map(drop))
     }
@@ -227,8 +228,8 @@ mod tests {
     #[test]
     fn consecutive_seeds_cycle_through_cluster_sizes() {
         let of = |text| nodes(text).map(|nodes| [0, 1, 6, 7].map(|seed| nodes.for_seed(seed)));
-        assert_eq!(of("5"), Ok([5; 4]));
-        assert_eq!(of("3-9"), Ok([3, 4, 9, 3]));
+        assert_eq!(of("5").ok(), Some([5; 4]));
+        assert_eq!(of("3-9").ok(), Some([3, 4, 9, 3]));
         for invalid in ["", "0", "9-3", "3-61", "3-", "three"] {
             assert!(of(invalid).is_err(), "{invalid}");
         }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::bail;
 use clap::{Args, ValueEnum};
 
 use super::features::FeatureArgs;
@@ -75,7 +76,7 @@ impl SeedOptions {
         })
     }
 
-    fn find(&self, source: &str) -> Result<TestCase, String> {
+    fn find(&self, source: &str) -> anyhow::Result<TestCase> {
         check_scenario(self.scenario, self.world == WorldArg::Third)?;
         let case = match source.parse() {
             Ok(seed) => self.seed_spec(seed).validated()?.case(),
@@ -111,9 +112,9 @@ impl SeedOptions {
 }
 
 /// Rejects `--scenario` outside the mass-failure world.
-pub(super) fn check_scenario(scenario: Option<Scenario>, is_third: bool) -> Result<(), String> {
+pub(super) fn check_scenario(scenario: Option<Scenario>, is_third: bool) -> anyhow::Result<()> {
     if scenario.is_some() && !is_third {
-        return Err("--scenario requires --world third".to_owned());
+        bail!("--scenario requires --world third");
     }
     Ok(())
 }

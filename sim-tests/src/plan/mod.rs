@@ -13,6 +13,7 @@ mod version;
 
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use serde::{Deserialize, Serialize};
 use sprawl_core::broker::AdaptiveOptions;
 
@@ -335,23 +336,23 @@ impl NodePlan {
     };
 
     /// Checks that this build supports the plan's version.
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> anyhow::Result<()> {
         self.segments.map_or(Ok(()), SegmentsPlan::validate)?;
         match self.version {
             VERSION => self.validate_topics(),
-            other => Err(format!(
+            other => Err(anyhow!(
                 "unsupported plan version {other}; this build supports version {VERSION}"
             )),
         }
     }
 
     /// The checks read back only the plan's topics, and would report other messages as lost.
-    fn validate_topics(&self) -> Result<(), String> {
+    fn validate_topics(&self) -> anyhow::Result<()> {
         let publishers = self.publishers.iter().chain(self.greedy.iter().map(|one| &one.publisher));
         let subscribed = self.subscribers.iter().flat_map(|one| one.topics.iter().copied());
         let last = publishers.map(|one| one.topic).chain(subscribed).max().unwrap_or(0);
         if last >= self.topics {
-            return Err(format!("topics is {}, but a client uses topic {last}", self.topics));
+            bail!("topics is {}, but a client uses topic {last}", self.topics);
         }
         Ok(())
     }

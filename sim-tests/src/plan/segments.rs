@@ -1,5 +1,6 @@
 //! The settings with which nodes run the production segment store instead of the model disk.
 
+use anyhow::bail;
 use serde::{Deserialize, Serialize};
 use sprawl_io::storage::segments::MARKER_BYTES;
 
@@ -32,9 +33,9 @@ impl SegmentsPlan {
         }
     }
 
-    pub(crate) fn validate(self) -> Result<(), String> {
+    pub(crate) fn validate(self) -> anyhow::Result<()> {
         if self.sector_bytes < MARKER_BYTES {
-            return Err(format!("sector_bytes must be at least {MARKER_BYTES}"));
+            bail!("sector_bytes must be at least {MARKER_BYTES}");
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use std::hash::Hasher;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use serde::{Deserialize, Serialize};
 use sprawl_core::digest::Digest;
 
@@ -79,59 +80,59 @@ impl SeedSpec {
     }
 
     /// Checks that the options can be combined.
-    pub(crate) fn validated(self) -> Result<Self, String> {
+    pub(crate) fn validated(self) -> anyhow::Result<Self> {
         for feature in self.features.unwrap_or_default().iter() {
             match (self.kind, feature.name) {
                 (WorldKind::Cluster, _) | (WorldKind::Node, ADAPTIVE | SEGMENTS) => {}
                 (_, name @ (ADAPTIVE | SEGMENTS)) => {
-                    return Err(format!("--{name} requires --world node or cluster"));
+                    bail!("--{name} requires --world node or cluster");
                 }
-                (_, name) => return Err(format!("--{name} requires --world cluster")),
+                (_, name) => bail!("--{name} requires --world cluster"),
             }
         }
         match (self.kind, self.nodes) {
             (WorldKind::Mirror | WorldKind::Storage | WorldKind::Gossip, _) => {
                 match self.short || self.calm || self.nodes.is_some() || self.chaos.is_some() {
                     true => {
-                        Err("this world takes no --short, --profile, --nodes or --chaos".into())
+                        Err(anyhow!("this world takes no --short, --profile, --nodes or --chaos"))
                     }
                     false => Ok(self),
                 }
             }
             (WorldKind::Ageing, None) if self.chaos.is_none() => Ok(self),
-            (WorldKind::Ageing, _) => Err("--world ageing takes no --nodes or --chaos".to_owned()),
+            (WorldKind::Ageing, _) => Err(anyhow!("--world ageing takes no --nodes or --chaos")),
             (WorldKind::Third(_), Some(nodes)) if nodes < 3 => {
-                Err(format!("--world third needs at least 3 nodes, but --nodes is {nodes}"))
+                Err(anyhow!("--world third needs at least 3 nodes, but --nodes is {nodes}"))
             }
             (WorldKind::Partitions, Some(nodes)) if usize::from(nodes) < partitions::NODES_MIN => {
-                Err(format!("--world partitions needs at least 3 nodes, but --nodes is {nodes}"))
+                Err(anyhow!("--world partitions needs at least 3 nodes, but --nodes is {nodes}"))
             }
             (WorldKind::Tasks(world), Some(nodes))
                 if usize::from(nodes) < partitions::NODES_MIN =>
             {
                 let name = world.name();
-                Err(format!("--world {name} needs at least 3 nodes, but --nodes is {nodes}"))
+                Err(anyhow!("--world {name} needs at least 3 nodes, but --nodes is {nodes}"))
             }
             (WorldKind::Third(_) | WorldKind::Partitions | WorldKind::Tasks(_), _)
                 if self.short =>
             {
-                Err("--short requires --world node or cluster".to_owned())
+                Err(anyhow!("--short requires --world node or cluster"))
             }
             _ if self.short && self.chaos.is_some() => {
-                Err("--chaos cannot be combined with --short".to_owned())
+                Err(anyhow!("--chaos cannot be combined with --short"))
             }
             (
                 WorldKind::Third(_) | WorldKind::Node | WorldKind::Partitions | WorldKind::Tasks(_),
                 _,
-            ) if self.chaos.is_some() => Err("--chaos requires --world cluster".to_owned()),
+            ) if self.chaos.is_some() => Err(anyhow!("--chaos requires --world cluster")),
             (WorldKind::Cluster, _) if self.chaos.is_some_and(|duration| duration > CHAOS_MAX) => {
-                Err(format!("--chaos must be at most {CHAOS_MAX:?}"))
+                Err(anyhow!("--chaos must be at most {CHAOS_MAX:?}"))
             }
             (WorldKind::Third(_), _) if self.calm => {
-                Err("--world third cannot be combined with --profile calm".to_owned())
+                Err(anyhow!("--world third cannot be combined with --profile calm"))
             }
             (WorldKind::Node, Some(_)) => {
-                Err("--nodes cannot be combined with --world node".to_owned())
+                Err(anyhow!("--nodes cannot be combined with --world node"))
             }
             (
                 WorldKind::Third(_)
@@ -295,7 +296,7 @@ impl TestCase {
     }
 
     /// Checks that this build supports the plan.
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> anyhow::Result<()> {
         match self {
             Self::Node(plan) => plan.validate(),
             Self::Cluster(plan) => plan.validate(),
@@ -529,7 +530,7 @@ mod tests {
         ];
         for kind in kinds.into_iter().chain(TaskWorld::ALL.map(WorldKind::Tasks)) {
             for case in (0..6).map(|seed| SeedSpec::new(seed, kind).case()) {
-                assert_eq!(case.validate(), Ok(()));
+                case.validate().expect("the plan is valid");
                 let text = serde_json::to_string(&case).expect("a plan serializes");
                 assert_eq!(serde_json::from_str::<TestCase>(&text).ok(), Some(case));
             }

@@ -1,6 +1,8 @@
 //! Named conditions on plans. They select the seeds that exercise a feature or fault without
 //! running the other seeds.
 
+use anyhow::anyhow;
+
 use super::case::TestCase;
 use crate::invariants::streams::Query;
 use crate::plan;
@@ -94,7 +96,7 @@ fn class_condition(class: &str) -> String {
 }
 
 /// Parses a condition name. The error lists the valid names.
-pub(crate) fn parse(name: &str) -> Result<String, String> {
+pub(crate) fn parse(name: &str) -> anyhow::Result<String> {
     fn names<T>(all: Conditions<T>) -> Vec<&'static str> {
         all.iter().map(|(name, _)| *name).collect()
     }
@@ -110,7 +112,7 @@ pub(crate) fn parse(name: &str) -> Result<String, String> {
     let mut all: Vec<String> = all.into_iter().map(class_condition).collect();
     all.sort();
     all.dedup();
-    let unknown = || format!("unknown condition; valid conditions are: {}", all.join(", "));
+    let unknown = || anyhow!("unknown condition; valid conditions are: {}", all.join(", "));
     all.iter().find(|known| *known == name).cloned().ok_or_else(unknown)
 }
 

@@ -7,6 +7,7 @@ mod verdict;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use anyhow::bail;
 use clap::{Args, ValueEnum, value_parser};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
@@ -108,38 +109,42 @@ impl VerifyArgs {
     }
 
     /// Returns the layout and the failure that it must survive, unless no cluster can have it.
-    fn validated(&self) -> Result<(Layout, Requirement), String> {
+    fn validated(&self) -> anyhow::Result<(Layout, Requirement)> {
         let Self { nodes, zones, replication, partitions, .. } = *self;
         let min_in_sync = self.min_in_sync.unwrap_or(replication.div_ceil(2));
         let default = if zones > 1 { Requirement::Zone } else { Requirement::Third };
         let requirement = self.survive.unwrap_or(default);
-        Err(if nodes < NODES_MIN {
-            format!("--nodes is {nodes}; a cluster needs {NODES_MIN} nodes to survive a failure")
-        } else if nodes > NODES_MAX {
-            format!("--nodes is {nodes}; at most {NODES_MAX} nodes can be simulated")
-        } else if !(1..=nodes).contains(&zones) {
-            format!("--zones is {zones}; {nodes} nodes can be in 1 to {nodes} zones")
-        } else if !(1..=OWNERS_MAX).contains(&(replication as usize)) {
-            format!("--replication is {replication}; a topic has 1 to {OWNERS_MAX} replicas")
-        } else if replication as usize > nodes {
-            format!("--replication is {replication}, but each replica needs one of {nodes} nodes")
-        } else if !(1..=replication).contains(&min_in_sync) {
-            format!("--min-in-sync is {min_in_sync}; it must be 1 to --replication ({replication})")
-        } else if requirement == Requirement::Zone && zones == 1 {
-            "--survive zone needs --zones 2 or more: one zone is the whole cluster".to_owned()
-        } else if self.scenario == Some(Scenario::ByZone) && zones == 1 {
-            "--scenario by-zone needs --zones 2 or more: one zone is the whole cluster".to_owned()
-        } else if self.simulate == Some(Depth::Nodes) && !self.fits_whole_nodes() {
-            format!(
+        if nodes < NODES_MIN {
+            bail!("--nodes is {nodes}; a cluster needs {NODES_MIN} nodes to survive a failure");
+        }
+        if nodes > NODES_MAX {
+            bail!("--nodes is {nodes}; at most {NODES_MAX} nodes can be simulated");
+        }
+        if !(1..=nodes).contains(&zones) {
+            bail!("--zones is {zones}; {nodes} nodes can be in 1 to {nodes} zones");
+        }
+        if !(1..=OWNERS_MAX).contains(&(replication as usize)) {
+            bail!("--replication is {replication}; a topic has 1 to {OWNERS_MAX} replicas");
+        }
+        if replication as usize > nodes {
+            bail!("--replication is {replication}, but each replica needs one of {nodes} nodes");
+        }
+        if !(1..=replication).contains(&min_in_sync) {
+            bail!("--min-in-sync is {min_in_sync}; it must be 1 to --replication ({replication})");
+        }
+        if requirement == Requirement::Zone && zones == 1 {
+            bail!("--survive zone needs --zones 2 or more: one zone is the whole cluster");
+        }
+        if self.scenario == Some(Scenario::ByZone) && zones == 1 {
+            bail!("--scenario by-zone needs --zones 2 or more: one zone is the whole cluster");
+        }
+        if self.simulate == Some(Depth::Nodes) && !self.fits_whole_nodes() {
+            bail!(
                 "--simulate nodes takes at most {WHOLE_NODES_MAX} nodes and \
                  {WHOLE_PARTITIONS_MAX} partitions; use --simulate core"
-            )
-        } else {
-            return Ok((
-                Layout { nodes, zones, replication, min_in_sync, partitions },
-                requirement,
-            ));
-        })
+            );
+        }
+        Ok((Layout { nodes, zones, replication, min_in_sync, partitions }, requirement))
     }
 
     fn fits_whole_nodes(&self) -> bool {
@@ -261,7 +266,7 @@ mod tests {
         args: VerifyArgs,
     }
 
-    fn validated(options: &str) -> Result<(Layout, Requirement), String> {
+    fn validated(options: &str) -> anyhow::Result<(Layout, Requirement)> {
         Command::parse_from(["verify"].into_iter().chain(options.split(' '))).args.validated()
     }
 
@@ -269,10 +274,10 @@ mod tests {
     fn defaults_follow_the_layout() {
         let layout = Layout { nodes: 9, zones: 3, replication: 5, min_in_sync: 3, partitions: 60 };
         assert_eq!(
-            validated("--nodes 9 --zones 3 --replication 5"),
-            Ok((layout, Requirement::Zone))
+            validated("--nodes 9 --zones 3 --replication 5").ok(),
+            Some((layout, Requirement::Zone))
         );
-        assert_eq!(validated("--nodes 9").map(|valid| valid.1), Ok(Requirement::Third));
+        assert_eq!(validated("--nodes 9").map(|valid| valid.1).ok(), Some(Requirement::Third));
     }
 
     #[test]
@@ -293,7 +298,8 @@ mod tests {
             "--survive zone",
         ] {
             let option = options.split(' ').next().expect("there is an option");
-            assert!(validated(options).is_err_and(|error| error.starts_with(option)), "{options}");
+            let error = validated(options).expect_err(options);
+            assert!(error.to_string().starts_with(option), "{options}");
         }
     }
 }

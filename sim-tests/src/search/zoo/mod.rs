@@ -5,6 +5,8 @@ mod bugs;
 mod record;
 mod seed_cache;
 
+use anyhow::anyhow;
+
 pub(crate) use bugs::ZOO;
 pub(crate) use record::{RecordedStats, SearchStats};
 pub(crate) use seed_cache::{CachedSeed, SeedCache};
@@ -62,10 +64,10 @@ impl SearchWorld {
 }
 
 /// Finds a planted bug by its command-line name. The error lists the valid names.
-pub(crate) fn find_bug(name: &str) -> Result<&'static PlantedBug, String> {
+pub(crate) fn find_bug(name: &str) -> anyhow::Result<&'static PlantedBug> {
     ZOO.iter().find(|planted| planted.name == name).ok_or_else(|| {
         let all: Vec<_> = ZOO.iter().map(|planted| planted.name).collect();
-        format!("unknown planted bug; valid names are: {}", all.join(", "))
+        anyhow!("unknown planted bug; valid names are: {}", all.join(", "))
     })
 }
 
@@ -75,10 +77,10 @@ mod tests {
 
     #[test]
     fn bug_and_condition_names_resolve() {
-        assert_eq!(find_bug("no-sync").map(|planted| planted.rule), Ok("P4"));
+        assert_eq!(find_bug("no-sync").expect("a planted bug").rule, "P4");
         assert!(find_bug("NoSync").is_err());
         for need in ZOO.iter().flat_map(|planted| planted.needs) {
-            assert_eq!(crate::search::condition::parse(need).as_deref(), Ok(*need));
+            assert_eq!(crate::search::condition::parse(need).expect("a condition"), *need);
         }
     }
 }

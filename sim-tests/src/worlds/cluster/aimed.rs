@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
 use sprawl_core::ids::{IdHash, PartitionId};
 use tokio::sync::Notify;
@@ -84,12 +85,12 @@ impl AimedFault {
         marks.iter().filter_map(sample).collect()
     }
 
-    pub(super) fn validate(&self) -> Result<(), String> {
+    pub(super) fn validate(&self) -> anyhow::Result<()> {
         let marks = all_marks();
         if marks.contains(&self.mark.as_str()) {
             return Ok(());
         }
-        Err(format!("unknown mark {:?}; the marks are: {}", self.mark, marks.join(", ")))
+        Err(anyhow!("unknown mark {:?}; the marks are: {}", self.mark, marks.join(", ")))
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
 
 use super::aimed::AimedFault;
@@ -480,19 +481,19 @@ impl ClusterPlan {
     };
 
     /// Checks that this build can run the plan.
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> anyhow::Result<()> {
         self.segments.map_or(Ok(()), SegmentsPlan::validate)?;
         self.aimed.iter().try_for_each(AimedFault::validate)?;
         match self.version {
             VERSION if self.starts_ms.is_empty() => {
-                Err("starts_ms must list at least one node".to_owned())
+                Err(anyhow!("starts_ms must list at least one node"))
             }
             VERSION if !(1..=SHARDS_MAX).contains(&self.shards) => {
-                Err(format!("shards must be from 1 to {SHARDS_MAX}"))
+                Err(anyhow!("shards must be from 1 to {SHARDS_MAX}"))
             }
-            VERSION if self.zones == 0 => Err("zones must be at least 1".to_owned()),
+            VERSION if self.zones == 0 => Err(anyhow!("zones must be at least 1")),
             VERSION => Ok(()),
-            other => Err(format!(
+            other => Err(anyhow!(
                 "the plan has version {other}, but this build supports only version {VERSION}"
             )),
         }

@@ -324,7 +324,7 @@ mod tests {
         for seed in 0..100 {
             let plan = ClusterPlan::of_seed(seed, None, false);
             let plan = plan.with_features(FeatureSet::matching(|_| true));
-            assert_eq!(plan.validate(), Ok(()));
+            plan.validate().expect("the plan is valid");
             let text = serde_json::to_string(&plan).expect("a plan serializes");
             assert_eq!(serde_json::from_str::<ClusterPlan>(&text).ok(), Some(plan));
         }

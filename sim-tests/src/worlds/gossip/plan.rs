@@ -1,5 +1,6 @@
 //! The plan of a gossip run: its settings, and the faults that they expand to.
 
+use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
 
 use super::schedule::{ScheduledAction, expand};
@@ -52,13 +53,13 @@ impl GossipPlan {
     }
 
     /// Checks that this build can run the plan.
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> anyhow::Result<()> {
         check_version(self.version, VERSION)?;
         let nodes = self.settings.nodes;
         match self.faults.iter().filter_map(|(_, what)| what.node()).max() {
-            _ if nodes < 2 => Err("a gossip plan needs at least 2 nodes".to_owned()),
+            _ if nodes < 2 => Err(anyhow!("a gossip plan needs at least 2 nodes")),
             Some(node) if node >= nodes => {
-                Err(format!("a fault strikes node {node}, but the plan has {nodes} nodes"))
+                Err(anyhow!("a fault strikes node {node}, but the plan has {nodes} nodes"))
             }
             _ => Ok(()),
         }

@@ -1,6 +1,7 @@
 //! The plan of a storage run. The operations are drawn during the run, because they depend on what
 //! the store holds, so the plan only limits them.
 
+use anyhow::bail;
 use serde::{Deserialize, Serialize};
 
 use crate::plan::{ShrinkableParts, SimRng, check_version};
@@ -72,10 +73,10 @@ impl StoragePlan {
     }
 
     /// Checks that this build can run the plan.
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> anyhow::Result<()> {
         check_version(self.version, VERSION)?;
         if self.sector_bytes.min(self.file_bytes) < BYTES_MIN {
-            return Err(format!("sector_bytes and file_bytes must be at least {BYTES_MIN}"));
+            bail!("sector_bytes and file_bytes must be at least {BYTES_MIN}");
         }
         Ok(())
     }

@@ -29,7 +29,7 @@ impl Client {
     pub(super) async fn control_or_abandon(&mut self, request: ControlRequest) -> ControlResponse {
         let plan = self.shared.plan.clone();
         let abandons = !self.is_calm && self.rng.percent(plan.abandons_percent);
-        // The node is drawn either way. Skipping the draw would change the run of every saved seed.
+        // The node is drawn either way. Skipping the draw would change the runs of saved seeds.
         let Some((machine, node)) = self.pick_node().filter(|_| abandons) else {
             return self.control(request).await;
         };

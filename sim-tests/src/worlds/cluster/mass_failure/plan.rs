@@ -1,6 +1,7 @@
 //! The plan of a mass-failure run, expanded from its seed: which machines fail, whether they
 //! restart, and the link quality.
 
+use anyhow::anyhow;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::topic::ConfigPatch;
@@ -191,21 +192,21 @@ impl MassFailurePlan {
     };
 
     /// Checks that this build can run the plan.
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> anyhow::Result<()> {
         let has_listeners = self.cluster.kafka.is_some() && self.cluster.mqtt.is_some();
         let nodes = self.cluster.starts_ms.len();
         if let Some((number, _)) = self.struck.iter().find(|(number, _)| *number >= nodes) {
-            Err(format!("struck names machine {number}, but there are only {nodes} machines"))
+            Err(anyhow!("struck names machine {number}, but there are only {nodes} machines"))
         } else if self.core_only
             && (self.probes > 0 || self.cluster.shards > 1 || self.cluster.segments.is_some())
         {
-            Err("a plan with core_only takes one shard, no probes and no segments".to_owned())
+            Err(anyhow!("a plan with core_only takes one shard, no probes and no segments"))
         } else if self.probes > PROBES_MAX {
-            Err(format!("probes is {}; it must be at most {PROBES_MAX}", self.probes))
+            Err(anyhow!("probes is {}; it must be at most {PROBES_MAX}", self.probes))
         } else if self.probes > 0 && !has_listeners {
-            Err("probes need cluster.kafka and cluster.mqtt".to_owned())
+            Err(anyhow!("probes need cluster.kafka and cluster.mqtt"))
         } else if self.partitions == 0 || self.pause_ms == 0 {
-            Err("partitions and pause_ms must be at least 1".to_owned())
+            Err(anyhow!("partitions and pause_ms must be at least 1"))
         } else {
             self.cluster.validate()
         }

@@ -1,5 +1,6 @@
 //! The plan of a mirror run, expanded from its seed.
 
+use anyhow::bail;
 use serde::{Deserialize, Serialize};
 
 use crate::env::net::LinkConfig;
@@ -186,10 +187,10 @@ impl MirrorPlan {
     }
 
     /// Checks that this build can run the plan.
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> anyhow::Result<()> {
         check_version(self.version, VERSION)?;
         if self.fault_pause_ms == 0 || self.shards == 0 {
-            return Err("fault_pause_ms and shards must be at least 1".to_owned());
+            bail!("fault_pause_ms and shards must be at least 1");
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! The plan of a run of the partitions world.
 
+use anyhow::bail;
 use serde::{Deserialize, Serialize};
 use sprawl_core::ids::TopicName;
 use sprawl_core::small_limits::Limit;
@@ -233,18 +234,18 @@ impl PartitionsPlan {
     }
 
     /// Checks that this build can run the plan.
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> anyhow::Result<()> {
         check_version(self.version, VERSION)?;
         if !(NODES_MIN..=NODES_MAX).contains(&self.nodes) {
-            return Err(format!("nodes must be from {NODES_MIN} to {NODES_MAX}"));
+            bail!("nodes must be from {NODES_MIN} to {NODES_MAX}");
         }
         if let Some(tasks) = &self.tasks {
             tasks.validate(self)?;
         } else if self.topics.is_empty() {
-            return Err("topics must list at least one topic".to_owned());
+            bail!("topics must list at least one topic");
         }
         if self.has_member && !self.can_have_member() {
-            return Err("a plan with has_member takes no archive and no tasks".to_owned());
+            bail!("a plan with has_member takes no archive and no tasks");
         }
         self.check_ranges()?;
         self.aimed.iter().try_for_each(AimedFault::validate)

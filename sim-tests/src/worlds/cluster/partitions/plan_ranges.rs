@@ -3,6 +3,8 @@
 
 use std::ops::RangeInclusive;
 
+use anyhow::anyhow;
+
 use super::plan::{ArchivePlan, FaultKind, PartitionsPlan, REPLICAS_MAX, REPLICAS_MIN, all_of};
 
 const TOPICS_MAX: u64 = 100;
@@ -20,7 +22,7 @@ const SIZE_MAX: u64 = 1 << 30;
 
 impl PartitionsPlan {
     /// Checks every number but `nodes`, which must be valid.
-    pub(super) fn check_ranges(&self) -> Result<(), String> {
+    pub(super) fn check_ranges(&self) -> anyhow::Result<()> {
         check("the number of topics", self.topics.len() as u64, 0..=TOPICS_MAX)?;
         check("pause_ms", self.pause_ms, 1..=TIME_MS_MAX)?;
         check("link_us_max", self.link_us_max, 0..=LINK_US_MAX)?;
@@ -41,7 +43,7 @@ impl PartitionsPlan {
         for (at, fault) in self.faults.iter().enumerate() {
             check_time(&format!("faults[{at}].at_ms"), fault.at_ms)?;
             check_fault(&fault.what, self.nodes)
-                .map_err(|error| format!("faults[{at}]: {error}"))?;
+                .map_err(|error| anyhow!("faults[{at}]: {error}"))?;
         }
         for (at, fault) in self.aimed.iter().enumerate() {
             check_time(&format!("aimed[{at}].after_ms"), fault.after_ms)?;
@@ -51,7 +53,7 @@ impl PartitionsPlan {
     }
 }
 
-fn check_archive(archive: ArchivePlan) -> Result<(), String> {
+fn check_archive(archive: ArchivePlan) -> anyhow::Result<()> {
     check("archive.segment_bytes", archive.segment_bytes, 1..=SIZE_MAX)?;
     check("archive.segment_age_ms", archive.segment_age_ms, 1..=TIME_MS_MAX)?;
     check_time("archive.keep_ms", archive.keep_ms)?;
@@ -62,13 +64,13 @@ fn check_archive(archive: ArchivePlan) -> Result<(), String> {
     check("archive.failure_percent", archive.failure_percent, 0..=100)
 }
 
-fn check_fault(fault: &FaultKind, count: usize) -> Result<(), String> {
+fn check_fault(fault: &FaultKind, count: usize) -> anyhow::Result<()> {
     match *fault {
         FaultKind::Crash { nodes, .. } if nodes & all_of(count) == 0 => {
-            Err(format!("nodes is {nodes}; it must have a bit for one of the {count} nodes"))
+            Err(anyhow!("nodes is {nodes}; it must have a bit for one of the {count} nodes"))
         }
         FaultKind::Cut { from, to, .. } if from % count == to % count => {
-            Err(format!("from and to both name node {}; a link joins two nodes", from % count))
+            Err(anyhow!("from and to both name node {}; a link joins two nodes", from % count))
         }
         FaultKind::Crash { down_ms, .. }
         | FaultKind::Stop { down_ms, .. }
@@ -87,19 +89,19 @@ fn check_fault(fault: &FaultKind, count: usize) -> Result<(), String> {
     }
 }
 
-fn check_factor(name: &str, factor: u32) -> Result<(), String> {
+fn check_factor(name: &str, factor: u32) -> anyhow::Result<()> {
     check(name, factor.into(), u64::from(REPLICAS_MIN)..=u64::from(REPLICAS_MAX))
 }
 
-fn check_time(name: &str, ms: u64) -> Result<(), String> {
+fn check_time(name: &str, ms: u64) -> anyhow::Result<()> {
     check(name, ms, 0..=TIME_MS_MAX)
 }
 
-fn check(name: &str, value: u64, range: RangeInclusive<u64>) -> Result<(), String> {
+fn check(name: &str, value: u64, range: RangeInclusive<u64>) -> anyhow::Result<()> {
     if range.contains(&value) {
         return Ok(());
     }
-    Err(format!("{name} is {value}; it must be from {} to {}", range.start(), range.end()))
+    Err(anyhow!("{name} is {value}; it must be from {} to {}", range.start(), range.end()))
 }
 
 #[cfg(test)]
@@ -112,14 +114,14 @@ mod tests {
         let mut plan = json!(PartitionsPlan::of_seed(1, Some(3), true));
         plan[field] = value;
         let plan: PartitionsPlan = serde_json::from_value(plan).expect("the plan parses");
-        plan.validate().expect_err(field)
+        plan.validate().expect_err(field).to_string()
     }
 
     #[test]
     fn generated_plans_are_valid() {
         for seed in 0..500 {
             let plan = PartitionsPlan::of_seed(seed, None, false).varied();
-            assert_eq!(plan.validate(), Ok(()), "{seed}");
+            plan.validate().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         }
     }
 

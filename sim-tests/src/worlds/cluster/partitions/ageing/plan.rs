@@ -1,5 +1,6 @@
 //! The plan of a run of the ageing world.
 
+use anyhow::bail;
 use serde::{Deserialize, Serialize};
 use sprawl_core::broker::{ArchiveOptions, ShardOptions};
 
@@ -62,19 +63,19 @@ impl AgeingPlan {
     }
 
     /// Checks that this build can run the plan.
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> anyhow::Result<()> {
         check_version(self.version, VERSION)?;
         if !(1..=DAYS_MAX).contains(&self.days) {
-            return Err(format!("days must be from 1 to {DAYS_MAX}"));
+            bail!("days must be from 1 to {DAYS_MAX}");
         }
         if !(RETENTION_DAYS_MIN..=DAYS_MAX).contains(&self.retention_days) {
-            return Err(format!("retention_days must be from {RETENTION_DAYS_MIN} to {DAYS_MAX}"));
+            bail!("retention_days must be from {RETENTION_DAYS_MIN} to {DAYS_MAX}");
         }
         if self.restart_days == Some(0) {
-            return Err("restart_days must be at least 1".to_owned());
+            bail!("restart_days must be at least 1");
         }
         if self.probe_rounds > PROBE_ROUNDS_MAX {
-            return Err(format!("probe_rounds must be at most {PROBE_ROUNDS_MAX}"));
+            bail!("probe_rounds must be at most {PROBE_ROUNDS_MAX}");
         }
         Ok(())
     }

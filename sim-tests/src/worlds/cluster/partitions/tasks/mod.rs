@@ -42,7 +42,7 @@ trait Workload: Sized {
     fn sample(rng: &mut SimRng) -> Self;
 
     /// Checks a plan that was edited or shrunk.
-    fn validate(&self) -> Result<(), String>;
+    fn validate(&self) -> anyhow::Result<()>;
 
     /// Returns the message formats and functions of a node.
     fn extensions(&self) -> Option<Arc<dyn Extensions>> {

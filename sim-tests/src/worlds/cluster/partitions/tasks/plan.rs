@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use anyhow::bail;
 use serde::{Deserialize, Serialize};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::streams::Extensions;
@@ -136,13 +137,13 @@ impl TaskPlan {
     }
 
     /// Checks this part of `plan`, and that the rest suits a task world.
-    pub(crate) fn validate(&self, plan: &PartitionsPlan) -> Result<(), String> {
+    pub(crate) fn validate(&self, plan: &PartitionsPlan) -> anyhow::Result<()> {
         if !plan.topics.is_empty() || plan.archive.is_some() {
-            return Err("a plan with tasks takes no topics and no archive".to_owned());
+            bail!("a plan with tasks takes no topics and no archive");
         }
         if let Some(fault) = plan.faults.iter().find(|fault| needs_topics(&fault.what)) {
             let class = fault.what.class();
-            return Err(format!("a plan with tasks takes no fault of the class \"{class}\""));
+            bail!("a plan with tasks takes no fault of the class \"{class}\"");
         }
         match &self.workload {
             WorkloadPlan::Coordinator(plan) => plan.validate(),

@@ -61,7 +61,7 @@ impl Workload for CoordinatorPlan {
         Self::draw(rng)
     }
 
-    fn validate(&self) -> Result<(), String> {
+    fn validate(&self) -> anyhow::Result<()> {
         self.check_ranges()
     }
 

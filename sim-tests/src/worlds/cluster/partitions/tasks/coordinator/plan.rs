@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::bail;
 use serde::{Deserialize, Serialize};
 
 use crate::plan::SimRng;
@@ -117,12 +118,12 @@ impl CoordinatorPlan {
         plan
     }
 
-    pub(super) fn check_ranges(&self) -> Result<(), String> {
+    pub(super) fn check_ranges(&self) -> anyhow::Result<()> {
         if self.members.iter().any(|member| member.group >= GROUPS_MAX) {
-            return Err(format!("the group of a member must be below {GROUPS_MAX}"));
+            bail!("the group of a member must be below {GROUPS_MAX}");
         }
         if !self.rolling.is_empty() && !self.members.is_empty() {
-            return Err("a plan with rolling members takes no other members".to_owned());
+            bail!("a plan with rolling members takes no other members");
         }
         for (name, value, min, max) in [
             ("consumers", self.share_fetches.map_or(1, |it| it.consumers), 1, 16),
@@ -133,7 +134,7 @@ impl CoordinatorPlan {
             ("rebalance_ms", self.rebalance_ms, 1_000, 60_000),
         ] {
             if !(min..=max).contains(&value) {
-                return Err(format!("{name} must be from {min} to {max}"));
+                bail!("{name} must be from {min} to {max}");
             }
         }
         Ok(())

@@ -14,6 +14,7 @@ mod statements;
 
 use std::sync::Arc;
 
+use anyhow::bail;
 use serde::{Deserialize, Serialize};
 use sprawl_core::ids::TopicName;
 use sprawl_core::small_limits::Limit;
@@ -90,15 +91,15 @@ impl Workload for JobPlan {
         sampling::sample_plan(rng)
     }
 
-    fn validate(&self) -> Result<(), String> {
+    fn validate(&self) -> anyhow::Result<()> {
         if [self.partitions, self.output_partitions, self.tasks].contains(&0) {
-            return Err("partitions, output_partitions and tasks must be at least 1".to_owned());
+            bail!("partitions, output_partitions and tasks must be at least 1");
         }
         if !self.messages.is_sorted_by(|one, next| one.id < next.id) {
-            return Err("the ids of the messages must ascend".to_owned());
+            bail!("the ids of the messages must ascend");
         }
         if self.messages.iter().any(|message| !self.query.sides().contains(&message.side)) {
-            return Err("a message is for a side that the query does not read".to_owned());
+            bail!("a message is for a side that the query does not read");
         }
         Ok(())
     }

@@ -20,6 +20,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use anyhow::bail;
 use futures_util::future::{join, join_all, join3};
 use serde::{Deserialize, Serialize};
 use sprawl_core::broker::command::CommandResponse;
@@ -133,12 +134,12 @@ impl Workload for SessionsPlan {
         }
     }
 
-    fn validate(&self) -> Result<(), String> {
+    fn validate(&self) -> anyhow::Result<()> {
         if self.topics.is_empty() || self.topics.contains(&0) {
-            return Err("topics must list at least one topic, each with a partition".to_owned());
+            bail!("topics must list at least one topic, each with a partition");
         }
         if self.publish_pause_ms == 0 || self.devices.iter().any(|device| device.pause_ms == 0) {
-            return Err("publish_pause_ms and pause_ms must be at least 1".to_owned());
+            bail!("publish_pause_ms and pause_ms must be at least 1");
         }
         Ok(())
     }
