@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::list::List;
 use super::plan::AggregateFunction;
+use super::row_error::RowError;
 use super::state::bounded_key;
-use super::value::{Sum, Value, sort_key};
+use super::value::{Sum, Value, ValueError, sort_key};
 
 /// The state of one aggregate function in one group.
 ///
@@ -53,14 +54,16 @@ pub(super) fn check_argument(
     function: AggregateFunction,
     value: &Value,
     is_exact: bool,
-) -> Result<(), String> {
+) -> Result<(), RowError> {
     match function {
-        AggregateFunction::Sum | AggregateFunction::Avg if is_exact => Sum::check(value),
+        AggregateFunction::Sum | AggregateFunction::Avg if is_exact => {
+            Sum::check(value).map_err(RowError::from)
+        }
         AggregateFunction::Sum | AggregateFunction::Avg => {
             if matches!(value, Value::Null | Value::Int(_) | Value::Float(_)) {
                 return Ok(());
             }
-            Err(format!("SUM and AVG need a number, not {}", value.type_name()))
+            Err(ValueError::NotSummable(value.type_name()).into())
         }
         AggregateFunction::CountDistinct => bounded_key(std::slice::from_ref(value)).map(drop),
         AggregateFunction::Count | AggregateFunction::Min | AggregateFunction::Max => Ok(()),

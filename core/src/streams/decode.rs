@@ -8,6 +8,7 @@ use super::encode::Members;
 use super::extensions::{Environment, FormatError};
 use super::fields::read_fields;
 use super::plan::{Column, Plan, Source, TIME_MAX};
+use super::row_error::RowError;
 use super::row_type::DataType;
 use super::value::Value;
 use crate::broker::log::{ExtendedMessage, Record};
@@ -40,7 +41,7 @@ impl InputMessage {
     #[must_use]
     pub fn of(topic: &TopicName, partition: u32, record: &Record) -> Option<Self> {
         let header = record.header();
-        let message = record.message().ok()??;
+        let Ok(Some(message)) = record.message() else { return None };
         Some(Self {
             topic: topic.clone(),
             partition,
@@ -110,7 +111,7 @@ pub(super) fn read_row(
     input: &InputMessage,
     json: &str,
     env: &Environment<'_>,
-) -> Result<Vec<Value>, String> {
+) -> Result<Vec<Value>, RowError> {
     let number = |number: u64| i64::try_from(number).map_or(Value::Null, Value::Int);
     let InputMessage { message, .. } = input;
     let initial = |column: &Column| match column {
@@ -132,13 +133,13 @@ pub(super) fn read_row(
     if json.trim_start().starts_with('{') {
         read_fields(&source.columns, json, &mut row)?;
     } else if !source.columns.iter().any(|one| one.message_part() == Some(DataType::Payload)) {
-        return Err("the payload is not a JSON object; read it as _payload".to_owned());
+        return Err(RowError::PayloadNotObject);
     }
     if let Some(index) = source.columns.iter().position(|one| matches!(one, Column::DecodedKey))
         && let Some(key) = input.decoded_key(env)
     {
-        let text = str::from_utf8(&key).map_err(|_| "the key is not text, and has no known schema");
-        row[index] = Value::Text(text?.to_owned());
+        let text = str::from_utf8(&key).map_err(|_| RowError::BinaryKey)?;
+        row[index] = Value::Text(text.to_owned());
     }
     Ok(row)
 }
@@ -173,15 +174,17 @@ pub(super) fn event_time(
     source: &Source,
     row: &[Value],
     env: &Environment<'_>,
-) -> Result<i64, String> {
+) -> Result<i64, RowError> {
     let Some(time) = &source.time else { return Ok(0) };
-    let time = match time.evaluate(row, env)? {
+    let time = match time.value_for(row, env)? {
         time @ (Value::Timestamp(_) | Value::Date(_)) => {
             Some(time.to_timestamp()?.micros.div_euclid(1000))
         }
         number if number.is_number() => number.millis(),
-        other => return Err(format!("the event time is {}", other.type_name())),
+        other => return Err(RowError::EventTimeType(other.type_name())),
     };
-    let time = time.filter(|time| (-TIME_MAX..=TIME_MAX).contains(time));
-    time.ok_or_else(|| "the event time is out of range".to_owned())
+    match time {
+        Some(time) if (-TIME_MAX..=TIME_MAX).contains(&time) => Ok(time),
+        _ => Err(RowError::EventTimeOutOfRange),
+    }
 }

@@ -9,8 +9,9 @@ use serde::de::{MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::extensions::Environment;
-use super::limit_error::limit_error;
+use super::limit_error::LimitError;
 use super::plan::Selected;
+use super::row_error::RowError;
 use super::value::{Value, write_one_line};
 
 /// Evaluates a SELECT list, and returns a JSON object on one line, of at most `bytes_max` bytes.
@@ -19,13 +20,15 @@ pub(super) fn write_row(
     row: &[Value],
     bytes_max: usize,
     env: &Environment<'_>,
-) -> Result<Bytes, String> {
+) -> Result<Bytes, RowError> {
     let object = |index: &u32| {
         if let Some(Value::Json(json)) = row.get(*index as usize) { json.as_str() } else { "{}" }
     };
-    let check = |out: &[u8]| match out.len() > bytes_max {
-        true => Err(limit_error(format!("the result is larger than {bytes_max} bytes"))),
-        false => Ok(()),
+    let check = |out: &[u8]| {
+        if out.len() > bytes_max {
+            return Err(RowError::Limit(LimitError::ResultRow { bytes_max }));
+        }
+        Ok(())
     };
     let mut out = Vec::with_capacity(128);
     if let [Selected::AllFields(index)] = select {
@@ -39,16 +42,16 @@ pub(super) fn write_row(
         match item {
             Selected::Named(name, expr) if has_star => {
                 let mut value = Vec::new();
-                expr.evaluate(row, env)?.write_json(&mut value);
+                expr.value_for(row, env)?.write_json(&mut value);
                 members.insert(name.clone(), value);
             }
             Selected::Named(name, expr) => {
                 write_name(name, &mut out);
-                expr.evaluate(row, env)?.write_json(&mut out);
+                expr.value_for(row, env)?.write_json(&mut out);
             }
             Selected::AllFields(index) => {
                 let mut parser = serde_json::Deserializer::from_str(object(index));
-                parser.deserialize_map(&mut members).map_err(|error| error.to_string())?;
+                parser.deserialize_map(&mut members).map_err(RowError::Json)?;
             }
             Selected::Modifier(_) => {}
         }

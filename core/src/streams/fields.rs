@@ -8,6 +8,7 @@ use serde_json::value::RawValue;
 
 use super::encode::Members;
 use super::plan::Column;
+use super::row_error::RowError;
 use super::row_type::DataType;
 use super::value::Value;
 
@@ -35,21 +36,31 @@ impl Column {
 type Found<'a> = Option<(&'a str, &'a str)>;
 
 /// Sets the values of the columns that are fields, or the whole payload.
-pub(super) fn read_fields(columns: &[Column], json: &str, row: &mut [Value]) -> Result<(), String> {
-    let invalid = |error| format!("invalid JSON: {error}");
+pub(super) fn read_fields(
+    columns: &[Column],
+    json: &str,
+    row: &mut [Value],
+) -> Result<(), RowError> {
     let mut parser = serde_json::Deserializer::from_str(json);
-    let found = parser.deserialize_map(Fields(columns)).map_err(invalid)?;
-    parser.end().map_err(invalid)?;
+    let found = parser.deserialize_map(Fields(columns)).map_err(RowError::InvalidPayload)?;
+    parser.end().map_err(RowError::InvalidPayload)?;
     for ((column, member), value) in columns.iter().zip(&found).zip(row) {
         *value = match (column, member.map(|(_, json)| json)) {
-            (Column::Field(_), Some(json)) => Value::from_json(json)
-                .ok_or("invalid JSON: a number is out of range, or text is invalid")?,
+            (Column::Field(_), Some(json)) => match Value::from_json(json) {
+                Some(value) => value,
+                None => return Err(RowError::UnreadableField),
+            },
             (Column::Typed(_), None) if column.message_part().is_some() => continue,
             (Column::Typed(field), json) => {
-                Value::read(json.or(field.default.as_deref()).unwrap_or("null"), field.data_type)
-                    .map_err(|reason| format!("column {:?}: {reason}", field.name))?
+                let json = json.or(field.default.as_deref()).unwrap_or("null");
+                Value::read_as(json, field.data_type).map_err(|reason| RowError::InColumn {
+                    name: field.name.as_str().into(),
+                    reason: Box::new(reason),
+                })?
             }
-            (Column::Payload, _) => Value::Json(completed(json, columns, &found).map_err(invalid)?),
+            (Column::Payload, _) => {
+                Value::Json(completed(json, columns, &found).map_err(RowError::InvalidPayload)?)
+            }
             _ => continue,
         };
     }

@@ -4,8 +4,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::extensions::Environment;
-use super::limit_error::limit_error;
+use super::limit_error::LimitError;
 use super::plan::{Join, JoinKind};
+use super::row_error::RowError;
 use super::state::{KEY_BYTES_MAX, Section, State, bounded_key, read_time, time_key};
 use super::value::Value;
 use crate::wire;
@@ -36,11 +37,13 @@ pub(super) fn key_of(
     row: &[Value],
     is_revised: bool,
     env: &Environment<'_>,
-) -> Result<Option<Vec<u8>>, String> {
+) -> Result<Option<Vec<u8>>, RowError> {
     let parts = if side == Side::Left { &join.left_key } else { &join.right_key };
-    let spelled = |value: Value| if is_revised { value.canonical() } else { Ok(value) };
-    let values = parts.iter().map(|part| part.evaluate(row, env).and_then(spelled));
-    let values = values.collect::<Result<Vec<_>, _>>()?;
+    let mut values = Vec::new();
+    for part in parts {
+        let value = part.value_for(row, env)?;
+        values.push(if is_revised { value.canonical()? } else { value });
+    }
     if values.contains(&Value::Null) { Ok(None) } else { bounded_key(&values).map(Some) }
 }
 
@@ -53,7 +56,7 @@ pub(super) fn next_candidate(
     time: i64,
     from: &[u8],
     state: &State<'_>,
-) -> Option<(Bytes, Result<SourceRow, String>)> {
+) -> Option<(Bytes, Result<SourceRow, RowError>)> {
     let section = if side == Side::Left { Section::Right } else { Section::Left };
     let prefix = section.key(&[key]);
     let times = match (kind, side) {
@@ -66,14 +69,17 @@ pub(super) fn next_candidate(
     if times.is_some_and(|(_, last)| read_time(&key[prefix.len()..]) > Some(last)) {
         return None;
     }
-    Some((key, wire::decode(&value).map_err(|error| error.to_string())))
+    Some((key, wire::decode(&value).map_err(RowError::DamagedState)))
 }
 
 /// Keeps a row of an interval join for as long as a row that is not late can meet it. `arrival` is
 /// unique to the row.
 pub(super) fn store(
-    (lower, upper): (i64, i64),
-    (side, key, arrival): (Side, &[u8], u64),
+    lower: i64,
+    upper: i64,
+    side: Side,
+    key: &[u8],
+    arrival: u64,
     row: &SourceRow,
     state: &mut State<'_>,
 ) {
@@ -107,10 +113,10 @@ pub(super) fn update_table(
     message_key: Option<&[u8]>,
     new: Option<(&[u8], &SourceRow)>,
     state: &mut State<'_>,
-) -> Result<Vec<Bytes>, String> {
-    let message_key = message_key.ok_or("a row of a joined table needs a message key")?;
+) -> Result<Vec<Bytes>, RowError> {
+    let message_key = message_key.ok_or(RowError::JoinedRowWithoutKey)?;
     if message_key.len() > KEY_BYTES_MAX {
-        return Err(limit_error(format!("the message key is longer than {KEY_BYTES_MAX} bytes")));
+        return Err(LimitError::MessageKey { bytes_max: KEY_BYTES_MAX }.into());
     }
     let index = Section::JoinKey.key(&[message_key]);
     let new = new.map(|(key, row)| {

@@ -9,7 +9,7 @@ use super::accumulator::Sign;
 use super::expression::{Expr, Operation, WORK_MAX};
 use super::plan::Aggregate;
 use super::state::invert;
-use super::value::Value;
+use super::value::{Value, ValueError};
 
 /// Ends the sort key of an element. No JSON text has it.
 const SEPARATOR: char = '\0';
@@ -24,7 +24,7 @@ pub(super) struct List {
 
 /// Encodes a value as text that sorts by `order`, and then by the value. The result of a group thus
 /// does not depend on the order in which its rows arrive. This is a stored form.
-pub(super) fn element(value: &Value, order: &[Cow<'_, Value>]) -> Result<Value, String> {
+pub(super) fn element(value: &Value, order: &[Cow<'_, Value>]) -> Result<Value, ValueError> {
     const TRUE: Value = Value::Bool(true);
     let keys = order.as_chunks::<3>().0.iter().map(|[key, descends, is_null_first]| {
         (&**key, **descends == TRUE, **is_null_first == TRUE)

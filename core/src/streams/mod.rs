@@ -21,6 +21,7 @@ pub mod plan;
 mod properties;
 mod query;
 mod results;
+mod row_error;
 mod row_type;
 mod state;
 mod value;

@@ -9,7 +9,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::extensions::Environment;
-use super::limit_error::limit_error;
+use super::limit_error::LimitError;
+use super::row_error::RowError;
 use super::value::{Value, sort_key};
 use crate::ids::IdHash;
 use crate::wire;
@@ -92,11 +93,11 @@ pub(super) struct Changes {
     bytes: usize,
     /// The start of each section that is read as a queue. Polling one then needs no read, and does
     /// not pass over the rows that were deleted from it.
-    fronts: BTreeMap<u8, Front>,
+    fronts: BTreeMap<u8, QueueHead>,
 }
 
 #[derive(Debug)]
-enum Front {
+enum QueueHead {
     Empty,
     At(Bytes),
     After(Bytes),
@@ -148,9 +149,11 @@ impl Changes {
     pub(super) fn set(&mut self, key: Bytes, value: Option<Bytes>) {
         if let Some(front) = self.fronts.get_mut(&key[0]) {
             match (&*front, &value) {
-                (Front::At(first) | Front::After(first), Some(_)) if *first < key => {}
-                (_, Some(_)) => *front = Front::At(key.clone()),
-                (Front::At(first), None) if *first == key => *front = Front::After(key.clone()),
+                (QueueHead::At(first) | QueueHead::After(first), Some(_)) if *first < key => {}
+                (_, Some(_)) => *front = QueueHead::At(key.clone()),
+                (QueueHead::At(first), None) if *first == key => {
+                    *front = QueueHead::After(key.clone())
+                }
                 (_, None) => {}
             }
         }
@@ -161,9 +164,9 @@ impl Changes {
     /// The first key of a section.
     pub(super) fn first(&self, section: Section, stored: &dyn StoredRows) -> Option<Bytes> {
         let from: &[u8] = match self.fronts.get(&(section as u8)) {
-            Some(Front::Empty) => return None,
-            Some(Front::At(key)) => return Some(key.clone()),
-            Some(Front::After(key)) => key,
+            Some(QueueHead::Empty) => return None,
+            Some(QueueHead::At(key)) => return Some(key.clone()),
+            Some(QueueHead::After(key)) => key,
             None => &[],
         };
         self.seek(&[section as u8], from, stored, || ()).map(|(key, _)| key)
@@ -236,7 +239,9 @@ impl<'a> State<'a> {
     /// The first key of a section.
     pub(super) fn first(&mut self, section: Section) -> Option<Bytes> {
         let first = self.changes.first(section, self.stored);
-        self.changes.fronts.insert(section as u8, first.clone().map_or(Front::Empty, Front::At));
+        self.changes
+            .fronts
+            .insert(section as u8, first.clone().map_or(QueueHead::Empty, QueueHead::At));
         first
     }
 
@@ -286,17 +291,15 @@ pub(super) fn read_time(bytes: &[u8]) -> Option<i64> {
 }
 
 /// Encodes values as part of a key, unless they are too long.
-pub(super) fn bounded_key(values: &[Value]) -> Result<Vec<u8>, String> {
+pub(super) fn bounded_key(values: &[Value]) -> Result<Vec<u8>, RowError> {
     let key = sort_key(values);
-    check_key_length(&key).map(|()| key)
+    check_key_length(&key)?;
+    Ok(key)
 }
 
-pub(super) fn check_key_length(key: &[u8]) -> Result<(), String> {
+pub(super) fn check_key_length(key: &[u8]) -> Result<(), RowError> {
     if key.len() > KEY_BYTES_MAX {
-        return Err(limit_error(format!(
-            "the key has {} bytes; the limit is {KEY_BYTES_MAX}",
-            key.len()
-        )));
+        return Err(LimitError::Key { bytes: key.len(), bytes_max: KEY_BYTES_MAX }.into());
     }
     Ok(())
 }

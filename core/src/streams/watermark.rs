@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::join::Side;
 use super::plan::TIME_MAX;
+use super::row_error::RowError;
 use crate::time::WallTime;
 use crate::zoo::is_planted;
 
@@ -73,14 +74,11 @@ impl Watermarks {
     }
 
     /// Rejects an event time that would close every window for long (rule F3a).
-    pub(super) fn check_time(&self, time: i64, stored: WallTime) -> Result<(), String> {
+    pub(super) fn check_time(&self, time: i64, stored: WallTime) -> Result<(), RowError> {
         if !self.is_ahead(time - AHEAD_DAYS_MAX * 86_400_000, stored) {
             return Ok(());
         }
-        Err(format!(
-            "the event time {time} is more than {AHEAD_DAYS_MAX} days in the future; a number \
-             must be milliseconds since 1970"
-        ))
+        Err(RowError::EventTimeInFuture { time, days: AHEAD_DAYS_MAX })
     }
 
     /// Whether a row that WHERE excludes shows that time has passed. It may have been excluded for
@@ -146,8 +144,11 @@ impl Watermarks {
         let active = self.inputs.iter().filter(|input| !input.is_idle);
         let slowest = active.map(|input| input.newest).min();
         let fastest = || self.inputs.iter().filter_map(|input| input.newest).max();
-        let leading = slowest.filter(|_| !is_planted("job-watermark-from-fastest"));
-        if let Some(time) = leading.unwrap_or_else(fastest) {
+        let leading = match slowest {
+            Some(time) if !is_planted("job-watermark-from-fastest") => time,
+            _ => fastest(),
+        };
+        if let Some(time) = leading {
             self.raise(time - grace);
         }
     }

@@ -7,6 +7,7 @@ use time::format_description::well_known::Rfc3339;
 use time::{Date, Duration, OffsetDateTime};
 
 use super::form::TimeField;
+use crate::streams::row_error::RowError;
 
 const SECOND: i64 = 1000;
 const MINUTE: i64 = 60 * SECOND;
@@ -63,7 +64,7 @@ pub(super) fn extract(time: i64, field: TimeField) -> i64 {
 }
 
 /// Returns the start of the year, month or other unit that holds a time.
-pub(super) fn truncate(time: i64, field: TimeField) -> Result<i64, String> {
+pub(super) fn truncate(time: i64, field: TimeField) -> Result<i64, RowError> {
     let days = time.div_euclid(DAY);
     let date = date_in_first_era(days);
     let start_of = |months: u8| {
@@ -83,15 +84,15 @@ pub(super) fn truncate(time: i64, field: TimeField) -> Result<i64, String> {
         TimeField::Minute => (time.div_euclid(MINUTE), MINUTE),
         TimeField::Second | TimeField::Epoch => (time.div_euclid(SECOND), SECOND),
         TimeField::Millisecond | TimeField::Microsecond => (time, 1),
-        TimeField::IsoYear => return Err("the ISO year is not a unit".to_owned()),
+        TimeField::IsoYear => return Err(RowError::IsoYearAsUnit),
     };
-    count.checked_mul(unit).ok_or_else(|| "the time is out of range".to_owned())
+    count.checked_mul(unit).ok_or(RowError::TimeOutOfRange)
 }
 
 /// Formats a time in the style of `strftime`, or by default as RFC 3339.
 ///
 /// The formatter of `time` has neither `%L` nor all the years that a time can have.
-pub(super) fn format(time: i64, format: Option<&str>) -> Result<String, String> {
+pub(super) fn format(time: i64, format: Option<&str>) -> Result<String, RowError> {
     let mut text = String::new();
     let mut format = format.unwrap_or(RFC_3339).chars();
     while let Some(character) = format.next() {
@@ -113,7 +114,7 @@ pub(super) fn format(time: i64, format: Option<&str>) -> Result<String, String> 
             Some('u') => (TimeField::IsoDayOfWeek, 1),
             Some('w') => (TimeField::DayOfWeek, 1),
             Some('s') => (TimeField::Epoch, 1),
-            _ => return Err("% must be followed by one of Y m d H M S L j V u w s %".to_owned()),
+            _ => return Err(RowError::TimeFormat),
         };
         write!(text, "{:0width$}", extract(time, field)).expect("writing to memory does not fail");
     }

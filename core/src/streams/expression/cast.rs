@@ -4,10 +4,11 @@ use serde_json::value::RawValue;
 
 use super::calendar::parse_time;
 use super::form::CastTarget;
-use crate::streams::value::Value;
+use crate::streams::row_error::RowError;
+use crate::streams::value::{Value, ValueError};
 
 /// Converts a value. NULL stays NULL.
-pub(super) fn convert(value: &Value, target: CastTarget) -> Result<Value, String> {
+pub(super) fn convert(value: &Value, target: CastTarget) -> Result<Value, RowError> {
     let converted = match (target, value) {
         (_, Value::Null) => Some(Value::Null),
         (CastTarget::Timestamp, _) => return time(value).map(Value::Int),
@@ -21,20 +22,18 @@ pub(super) fn convert(value: &Value, target: CastTarget) -> Result<Value, String
         }
         (CastTarget::Json, _) => Some(value.clone()),
     };
-    converted.ok_or_else(|| format!("cannot convert {} to {}", value.describe(), target.name()))
+    converted.ok_or_else(|| ValueError::UntypedConversion(value.describe(), target.name()).into())
 }
 
 /// Converts a number or RFC 3339 text to milliseconds since the Unix epoch.
-pub(super) fn time(value: &Value) -> Result<i64, String> {
+pub(super) fn time(value: &Value) -> Result<i64, RowError> {
     let time = match value {
         Value::Int(time) => Some(*time),
         Value::Float(time) => whole(time.floor()),
         Value::Text(text) => parse_time(text),
         _ => None,
     };
-    time.ok_or_else(|| {
-        format!("a time must be epoch milliseconds or RFC 3339 text, but is {}", value.describe())
-    })
+    time.ok_or_else(|| RowError::InvalidTime(value.describe()))
 }
 
 fn boolean(value: &Value) -> Option<bool> {

@@ -7,15 +7,14 @@ use super::form::{Comparison, Expr, Function, Operator};
 use super::operation::Operation;
 use super::{cast, functions, numbers, typed};
 use crate::streams::extensions::Environment;
-use crate::streams::limit_error::limit_error;
+use crate::streams::limit_error::LimitError;
 use crate::streams::list;
+use crate::streams::row_error::RowError;
 use crate::streams::value::Value;
 
 /// The maximum number of bytes that one evaluation of one expression scans and produces. It bounds
 /// both the time and the memory of an evaluation.
 pub const WORK_MAX: usize = 64 << 20;
-
-const WRONG_OPERANDS: &str = "the plan has an operator with the wrong number of operands";
 
 impl Expr {
     /// Computes the expression's value for a row.
@@ -24,7 +23,7 @@ impl Expr {
     ///
     /// An operand has the wrong type, a limit is exceeded, or a custom function failed.
     pub fn evaluate(&self, row: &[Value], env: &Environment<'_>) -> Result<Value, String> {
-        Evaluation { row, env, work: 0 }.value(self).map(Cow::into_owned)
+        self.value_for(row, env).map_err(|error| error.to_string())
     }
 
     /// Tests a condition on a row. NULL counts as false.
@@ -33,6 +32,20 @@ impl Expr {
     ///
     /// As [`Self::evaluate`], or the value is not a boolean.
     pub fn is_true(&self, row: &[Value], env: &Environment<'_>) -> Result<bool, String> {
+        self.holds_for(row, env).map_err(|error| error.to_string())
+    }
+
+    /// Like [`Self::evaluate`], with a typed error.
+    pub(crate) fn value_for(
+        &self,
+        row: &[Value],
+        env: &Environment<'_>,
+    ) -> Result<Value, RowError> {
+        Evaluation { row, env, work: 0 }.value(self).map(Cow::into_owned)
+    }
+
+    /// Like [`Self::is_true`], with a typed error.
+    pub(crate) fn holds_for(&self, row: &[Value], env: &Environment<'_>) -> Result<bool, RowError> {
         Ok(Evaluation { row, env, work: 0 }.truth(self)? == Some(true))
     }
 }
@@ -52,7 +65,7 @@ struct Operand<'a> {
     tests_equality: bool,
 }
 
-type Outcome<'a> = Result<Cow<'a, Value>, String>;
+type Outcome<'a> = Result<Cow<'a, Value>, RowError>;
 
 impl<'a> Evaluation<'a, '_> {
     #[inline]
@@ -61,7 +74,7 @@ impl<'a> Evaluation<'a, '_> {
             Expr::Literal(value) => Ok(Cow::Borrowed(value)),
             Expr::Column(index) => match self.row.get(*index as usize) {
                 Some(value) => Ok(Cow::Borrowed(value)),
-                None => Err(format!("the row has no column {index}")),
+                None => Err(RowError::NoColumn(*index)),
             },
             Expr::Operator(operator, operands) => self.operator(*operator, operands, false),
             Expr::Typed(operation, operands) => self.typed(*operation, operands),
@@ -70,11 +83,11 @@ impl<'a> Evaluation<'a, '_> {
         }
     }
 
-    fn truth(&mut self, expr: &'a Expr) -> Result<Option<bool>, String> {
+    fn truth(&mut self, expr: &'a Expr) -> Result<Option<bool>, RowError> {
         match &*self.value(expr)? {
             Value::Null => Ok(None),
             Value::Bool(flag) => Ok(Some(*flag)),
-            other => Err(format!("a condition must be a boolean, but is {}", other.type_name())),
+            other => Err(RowError::ConditionType(other.type_name())),
         }
     }
 
@@ -85,7 +98,7 @@ impl<'a> Evaluation<'a, '_> {
                 let right = self.term(right)?;
                 self.charge(text_bytes(&left) + text_bytes(&right))?;
                 typed::arithmetic(operator, &left, &right)
-                    .map_err(|reason| format!("{}: {reason}", operator.symbol()))?
+                    .map_err(|reason| RowError::from(reason).in_operation(operator.symbol()))?
             }
             (Operation::Operator(operator), _) => return self.operator(operator, operands, true),
             (Operation::Function(Function::NullIf), [left, right]) => {
@@ -119,7 +132,7 @@ impl<'a> Evaluation<'a, '_> {
                 let arguments = self.arguments(operands)?;
                 let regexes = &self.env.regexes;
                 typed::call(operation, &arguments, regexes, &mut |work| self.charge(work))
-                    .map_err(|reason| format!("{}: {reason}", operation.name()))?
+                    .map_err(|reason| reason.in_operation(operation.name()))?
             }
         };
         self.charge(text_bytes(&value))?;
@@ -141,7 +154,7 @@ impl<'a> Evaluation<'a, '_> {
         expr: &'a Expr,
         operator: Operator,
         is_typed: bool,
-    ) -> Result<Operand<'a>, String> {
+    ) -> Result<Operand<'a>, RowError> {
         let value = self.value(expr)?;
         let is_literal = matches!(expr, Expr::Literal(_));
         Ok(Operand { value, is_literal, is_typed, tests_equality: operator.tests_equality() })
@@ -195,13 +208,13 @@ impl<'a> Evaluation<'a, '_> {
                     converted => converted.map(Cow::Owned),
                 };
             }
-            _ => return Err(WRONG_OPERANDS.to_owned()),
+            _ => return Err(RowError::OperandCount),
         };
         Ok(Cow::Owned(truth.map_or(Value::Null, Value::Bool)))
     }
 
     /// Evaluates AND or OR, up to the first operand that equals `decisive`.
-    fn connect(&mut self, operands: &'a [Expr], decisive: bool) -> Result<Option<bool>, String> {
+    fn connect(&mut self, operands: &'a [Expr], decisive: bool) -> Result<Option<bool>, RowError> {
         let mut result = Some(!decisive);
         for operand in operands {
             match self.truth(operand)? {
@@ -214,7 +227,7 @@ impl<'a> Evaluation<'a, '_> {
     }
 
     /// Compares a value with an expression; `None` if either is NULL.
-    fn order(&mut self, left: &Operand<'_>, right: &'a Expr) -> Result<Option<Ordering>, String> {
+    fn order(&mut self, left: &Operand<'_>, right: &'a Expr) -> Result<Option<Ordering>, RowError> {
         let value = self.value(right)?;
         if matches!(*left.value, Value::Null) || matches!(*value, Value::Null) {
             return Ok(None);
@@ -228,7 +241,7 @@ impl<'a> Evaluation<'a, '_> {
         left: &Operand<'_>,
         right: &Expr,
         value: &Value,
-    ) -> Result<Ordering, String> {
+    ) -> Result<Ordering, RowError> {
         let first = &*left.value;
         let second = value;
         self.charge(1 + text_bytes(first).min(text_bytes(second)))?;
@@ -238,8 +251,9 @@ impl<'a> Evaluation<'a, '_> {
         if matches!(first, Value::Json(_)) || matches!(second, Value::Json(_)) {
             self.charge(text_bytes(first) + text_bytes(second))?;
         }
-        let convert =
-            |is_literal: bool, own, other| is_literal.then(|| typed::literal_for(own, other))?;
+        let convert = |is_literal: bool, own, other| {
+            if is_literal { typed::literal_for(own, other) } else { None }
+        };
         let new_first = convert(left.is_literal, first, second);
         let new_second = convert(matches!(right, Expr::Literal(_)), second, first);
         let first = new_first.as_ref().unwrap_or(first);
@@ -251,7 +265,7 @@ impl<'a> Evaluation<'a, '_> {
         Ok(order)
     }
 
-    fn is_in(&mut self, value: &Operand<'_>, list: &'a [Expr]) -> Result<Option<bool>, String> {
+    fn is_in(&mut self, value: &Operand<'_>, list: &'a [Expr]) -> Result<Option<bool>, RowError> {
         let mut result = Some(false);
         for item in list {
             match self.order(value, item)? {
@@ -270,7 +284,7 @@ impl<'a> Evaluation<'a, '_> {
         left: &'a Expr,
         array: &'a Expr,
         decisive: bool,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, RowError> {
         let left = self.operand(left, Operator::Compare(comparison), true)?;
         let all = self.value(array)?;
         if *all == Value::Null {
@@ -278,7 +292,7 @@ impl<'a> Evaluation<'a, '_> {
         }
         self.charge(text_bytes(&all))?;
         let mut result = Value::Bool(!decisive);
-        for element in all.elements()? {
+        for element in all.array_elements()? {
             if *left.value == Value::Null || element == Value::Null {
                 result = Value::Null;
             } else if holds(comparison, self.compare(&left, array, &element)?) == decisive {
@@ -293,7 +307,7 @@ impl<'a> Evaluation<'a, '_> {
         value: &Operand<'_>,
         low: &'a Expr,
         high: &'a Expr,
-    ) -> Result<Option<bool>, String> {
+    ) -> Result<Option<bool>, RowError> {
         let above = self.order(value, low)?.map(Ordering::is_ge);
         let below = self.order(value, high)?.map(Ordering::is_le);
         Ok(if above == Some(false) || below == Some(false) {
@@ -331,7 +345,7 @@ impl<'a> Evaluation<'a, '_> {
         Ok(Cow::Owned(Value::Null))
     }
 
-    fn arguments(&mut self, arguments: &'a [Expr]) -> Result<Vec<Cow<'a, Value>>, String> {
+    fn arguments(&mut self, arguments: &'a [Expr]) -> Result<Vec<Cow<'a, Value>>, RowError> {
         let mut values = Vec::with_capacity(arguments.len());
         for argument in arguments {
             let value = self.value(argument)?;
@@ -344,7 +358,7 @@ impl<'a> Evaluation<'a, '_> {
     fn function(&mut self, function: Function, arguments: &'a [Expr]) -> Outcome<'a> {
         let arguments = self.arguments(arguments)?;
         let value = functions::call(function, &arguments, &mut |work| self.charge(work))
-            .map_err(|reason| format!("{}: {reason}", function.name()))?;
+            .map_err(|reason| reason.in_operation(function.name()))?;
         self.charge(text_bytes(&value))?;
         Ok(Cow::Owned(value))
     }
@@ -352,17 +366,14 @@ impl<'a> Evaluation<'a, '_> {
     fn custom(&mut self, name: &str, arguments: &'a [Expr]) -> Outcome<'a> {
         let arguments: Vec<_> =
             self.arguments(arguments)?.into_iter().map(|one| one.into_owned().untyped()).collect();
-        self.env.call(name, &arguments).map(Cow::Owned)
+        self.env.call(name, &arguments).map(Cow::Owned).map_err(RowError::CustomFunction)
     }
 
-    fn charge(&mut self, work: usize) -> Result<(), String> {
+    fn charge(&mut self, work: usize) -> Result<(), RowError> {
         self.env.spend(work as u64);
         self.work = self.work.saturating_add(work);
         if self.work > WORK_MAX {
-            return Err(limit_error(format!(
-                "the expression processes more than {} MiB",
-                WORK_MAX >> 20
-            )));
+            return Err(LimitError::ExpressionWork { mib_max: WORK_MAX >> 20 }.into());
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use super::form::Function;
 use super::{calendar, cast, json, like, numbers, text};
+use crate::streams::row_error::RowError;
 use crate::streams::value::Value;
 
 /// Calls a function. `charge` counts the bytes that it scans beyond one pass over its arguments,
@@ -11,8 +12,8 @@ use crate::streams::value::Value;
 pub(super) fn call(
     function: Function,
     arguments: &[Cow<'_, Value>],
-    charge: &mut dyn FnMut(usize) -> Result<(), String>,
-) -> Result<Value, String> {
+    charge: &mut dyn FnMut(usize) -> Result<(), RowError>,
+) -> Result<Value, RowError> {
     let all = || arguments.iter().map(|argument| &**argument);
     let present = || all().filter(|value| !matches!(value, Value::Null));
     match (function, arguments) {
@@ -62,7 +63,7 @@ pub(super) fn call(
             Some(result) => result,
             None => text::call(function, text::expect(first)?, rest),
         },
-        (_, []) => Err("the function needs an argument".to_owned()),
+        (_, []) => Err(RowError::NoArgument),
     }
 }
 

@@ -7,24 +7,25 @@ use serde::de::{Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::text::{check_size, expect};
-use crate::streams::value::Value;
+use crate::streams::row_error::RowError;
+use crate::streams::value::{Value, ValueError};
 
 /// Follows field names and array indexes into a value. Anything that is not there is NULL.
 pub(super) fn follow(
     value: &Value,
     path: &[Cow<'_, Value>],
-    charge: &mut dyn FnMut(usize) -> Result<(), String>,
-) -> Result<Value, String> {
+    charge: &mut dyn FnMut(usize) -> Result<(), RowError>,
+) -> Result<Value, RowError> {
     Value::from_json(locate(value, path, charge)?.unwrap_or("null"))
-        .ok_or_else(|| "the member is a number out of range, or not valid Unicode".to_owned())
+        .ok_or(RowError::UnreadableMember)
 }
 
 /// Like [`follow`], but returns the member's JSON, or `None` if it is missing.
 pub(super) fn locate<'a>(
     value: &'a Value,
     path: &[Cow<'_, Value>],
-    charge: &mut dyn FnMut(usize) -> Result<(), String>,
-) -> Result<Option<&'a str>, String> {
+    charge: &mut dyn FnMut(usize) -> Result<(), RowError>,
+) -> Result<Option<&'a str>, RowError> {
     let Value::Json(json) = value else { return Ok(None) };
     let mut json = json.as_str();
     for (depth, step) in path.iter().enumerate() {
@@ -40,9 +41,7 @@ pub(super) fn locate<'a>(
                 find(json, Step::Index(index))?
             }
             Value::Text(_) | Value::Int(_) => None,
-            other => {
-                return Err(format!("expected a name or an index, found {}", other.type_name()));
-            }
+            other => return Err(other.is_not("a name or an index").into()),
         };
         let Some(found) = found else { return Ok(None) };
         json = found.get();
@@ -51,21 +50,21 @@ pub(super) fn locate<'a>(
 }
 
 /// Returns the number of elements of an array.
-pub(super) fn array_length(value: &Value) -> Result<Value, String> {
+pub(super) fn array_length(value: &Value) -> Result<Value, RowError> {
     match value {
         Value::Json(json) if json.starts_with('[') => count(json).map(Value::Int),
-        Value::Json(_) => Err("expected an array, found an object".to_owned()),
-        other => Err(format!("expected an array, found {}", other.type_name())),
+        Value::Json(_) => Err(ValueError::Expected("an array", "an object").into()),
+        other => Err(other.is_not("an array").into()),
     }
 }
 
 /// Builds an array.
-pub(super) fn array<'a>(elements: impl Iterator<Item = &'a Value>) -> Result<Value, String> {
+pub(super) fn array<'a>(elements: impl Iterator<Item = &'a Value>) -> Result<Value, RowError> {
     build(*b"[]", elements.map(|element| (b',', element)))
 }
 
 /// Builds an object from alternating names and values.
-pub(super) fn object(arguments: &[Cow<'_, Value>]) -> Result<Value, String> {
+pub(super) fn object(arguments: &[Cow<'_, Value>]) -> Result<Value, RowError> {
     let pairs = arguments.as_chunks().0;
     for [name, _] in pairs {
         expect(name)?;
@@ -77,7 +76,7 @@ pub(super) fn object(arguments: &[Cow<'_, Value>]) -> Result<Value, String> {
 fn build<'a>(
     [open, close]: [u8; 2],
     values: impl Iterator<Item = (u8, &'a Value)>,
-) -> Result<Value, String> {
+) -> Result<Value, RowError> {
     let mut json = vec![open];
     for (separator, value) in values {
         if json.len() > 1 {
@@ -90,17 +89,16 @@ fn build<'a>(
     Ok(Value::Json(String::from_utf8(json).expect("JSON is UTF-8")))
 }
 
-fn count(array: &str) -> Result<i64, String> {
-    let elements: Vec<IgnoredAny> = serde_json::from_str(array).map_err(invalid)?;
+fn count(array: &str) -> Result<i64, RowError> {
+    let elements: Vec<IgnoredAny> =
+        serde_json::from_str(array).map_err(RowError::InvalidJsonValue)?;
     Ok(elements.len() as i64)
 }
 
-fn find<'a>(json: &'a str, step: Step<'_>) -> Result<Option<&'a RawValue>, String> {
-    serde_json::Deserializer::from_str(json).deserialize_any(step).map_err(invalid)
-}
-
-fn invalid(error: serde_json::Error) -> String {
-    format!("the value is not valid JSON: {error}")
+fn find<'a>(json: &'a str, step: Step<'_>) -> Result<Option<&'a RawValue>, RowError> {
+    serde_json::Deserializer::from_str(json)
+        .deserialize_any(step)
+        .map_err(RowError::InvalidJsonValue)
 }
 
 /// The member to find. Of two fields with one name, the last counts.

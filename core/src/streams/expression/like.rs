@@ -3,6 +3,8 @@
 
 use std::str::Chars;
 
+use crate::streams::row_error::RowError;
+
 /// The number of steps that are counted at once.
 const STEPS_PER_CHARGE: usize = 4096;
 
@@ -12,10 +14,10 @@ pub(super) fn matches(
     pattern: &str,
     escape: Option<&str>,
     ignores_case: bool,
-    charge: &mut dyn FnMut(usize) -> Result<(), String>,
-) -> Result<bool, String> {
+    charge: &mut dyn FnMut(usize) -> Result<(), RowError>,
+) -> Result<bool, RowError> {
     let escape = escape.map(str::parse::<char>).transpose();
-    let escape = escape.map_err(|_| "ESCAPE must be one character".to_owned())?;
+    let escape = escape.map_err(|_| RowError::EscapeLength)?;
     let mut text = text.chars();
     let mut pattern = pattern.chars();
     let mut last_wildcard: Option<(Chars<'_>, Chars<'_>)> = None;
@@ -47,7 +49,8 @@ pub(super) fn matches(
             pattern = rest.clone();
         }
     };
-    charge(steps).map(|()| is_match)
+    charge(steps)?;
+    Ok(is_match)
 }
 
 enum Element {
@@ -56,11 +59,14 @@ enum Element {
     Character(char),
 }
 
-fn next_element(pattern: &mut Chars<'_>, escape: Option<char>) -> Result<Option<Element>, String> {
+fn next_element(
+    pattern: &mut Chars<'_>,
+    escape: Option<char>,
+) -> Result<Option<Element>, RowError> {
     let Some(character) = pattern.next() else { return Ok(None) };
     Ok(Some(match character {
         _ if Some(character) == escape => {
-            Element::Character(pattern.next().ok_or("the pattern ends with its escape character")?)
+            Element::Character(pattern.next().ok_or(RowError::TrailingEscape)?)
         }
         '%' => Element::AnyText,
         '_' => Element::AnyCharacter,

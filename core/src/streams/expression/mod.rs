@@ -21,4 +21,4 @@ pub use evaluate::WORK_MAX;
 pub use form::{Arithmetic, CastTarget, Comparison, Expr, Function, Operator, TimeField};
 pub use operation::{Operation, RegexFunction};
 pub use text::TEXT_BYTES_MAX;
-pub(super) use typed::RegexCache;
+pub(super) use typed::{PatternError, RegexCache};

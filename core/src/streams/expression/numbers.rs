@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::form::{Arithmetic, Function};
+use crate::streams::row_error::RowError;
 use crate::streams::value::Value;
 
 /// Applies an arithmetic operator.
@@ -10,7 +11,7 @@ pub(super) fn arithmetic(
     operator: Arithmetic,
     left: &Value,
     right: &Value,
-) -> Result<Value, String> {
+) -> Result<Value, RowError> {
     if let (Value::Int(left), Value::Int(right)) = (left, right) {
         let exact = match operator {
             Arithmetic::Add => left.checked_add(*right),
@@ -26,7 +27,7 @@ pub(super) fn arithmetic(
     if matches!(left, Value::Null) || matches!(right, Value::Null) {
         return Ok(Value::Null);
     }
-    let operand = |value| real(value).map_err(|reason| format!("{}: {reason}", operator.symbol()));
+    let operand = |value| real(value).map_err(|reason| reason.in_operation(operator.symbol()));
     let x = operand(left)?;
     let y = operand(right)?;
     Ok(Value::float(match operator {
@@ -47,7 +48,7 @@ pub(super) fn call(
     function: Function,
     first: &Value,
     rest: &[Cow<'_, Value>],
-) -> Option<Result<Value, String>> {
+) -> Option<Result<Value, RowError>> {
     let unary = |apply: fn(f64) -> f64| real(first).map(|x| Value::float(apply(x)));
     let binary = |apply: fn(f64, f64) -> f64, y| Ok(Value::float(apply(real(first)?, real(y)?)));
     Some(match (function, first, rest.first().map(|second| &**second)) {
@@ -80,7 +81,7 @@ pub(super) fn call(
 }
 
 /// Returns an argument that must be a whole number.
-pub(super) fn integer(value: &Value) -> Result<i64, String> {
+pub(super) fn integer(value: &Value) -> Result<i64, RowError> {
     match value {
         Value::Int(number) => Ok(*number),
         Value::Float(number) if number.fract() == 0.0 => Ok(*number as i64),
@@ -88,11 +89,11 @@ pub(super) fn integer(value: &Value) -> Result<i64, String> {
     }
 }
 
-fn real(value: &Value) -> Result<f64, String> {
+fn real(value: &Value) -> Result<f64, RowError> {
     match value {
         Value::Int(number) => Ok(*number as f64),
         Value::Float(number) => Ok(*number),
-        other => Err(format!("expected a number, found {}", other.type_name())),
+        other => Err(other.is_not("a number").into()),
     }
 }
 
@@ -101,7 +102,7 @@ fn remainder(left: i64, right: i64) -> Option<i64> {
 }
 
 /// Rounds to a number of decimal places, which may be negative. A half rounds away from zero.
-fn round(value: &Value, digits: i64) -> Result<Value, String> {
+fn round(value: &Value, digits: i64) -> Result<Value, RowError> {
     let places = digits.unsigned_abs().min(f64::MAX_10_EXP as u64) as u32;
     if let Value::Int(number) = *value {
         // Every integer is below half of 10²⁰.

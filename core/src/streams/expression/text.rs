@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use super::form::Function;
 use super::numbers::integer;
-use crate::streams::limit_error::limit_error;
+use crate::streams::limit_error::LimitError;
+use crate::streams::row_error::RowError;
 use crate::streams::value::Value;
 
 /// The maximum size of the text or JSON that a function returns, in bytes.
@@ -16,7 +17,7 @@ pub(super) fn call(
     function: Function,
     text: &str,
     rest: &[Cow<'_, Value>],
-) -> Result<Value, String> {
+) -> Result<Value, RowError> {
     let length = || text.chars().count() as i64;
     let result = match (function, rest) {
         (Function::Length, []) => return Ok(Value::Int(length())),
@@ -58,16 +59,16 @@ pub(super) fn call(
         (Function::SplitPart, [separator, number]) => {
             split_part(text, expect(separator)?, integer(number)?)?.to_owned()
         }
-        _ => return Err("the function has the wrong number of arguments".to_owned()),
+        _ => return Err(RowError::ArgumentCount),
     };
     bounded(result)
 }
 
 /// Returns an argument that must be text.
-pub(super) fn expect(value: &Value) -> Result<&str, String> {
+pub(super) fn expect(value: &Value) -> Result<&str, RowError> {
     match value {
         Value::Text(text) => Ok(text),
-        other => Err(format!("expected text, found {}", other.type_name())),
+        other => Err(other.is_not("text").into()),
     }
 }
 
@@ -75,7 +76,7 @@ pub(super) fn expect(value: &Value) -> Result<&str, String> {
 pub(super) fn join<'a>(
     separator: &str,
     values: impl Iterator<Item = &'a Value>,
-) -> Result<Value, String> {
+) -> Result<Value, RowError> {
     let parts = values.map(|value| match value {
         Value::Text(text) => Cow::Borrowed(text.as_str()),
         other => Cow::Owned(other.to_text()),
@@ -84,14 +85,14 @@ pub(super) fn join<'a>(
 }
 
 /// Returns a function's result, unless it is too long.
-pub(super) fn bounded(text: String) -> Result<Value, String> {
+pub(super) fn bounded(text: String) -> Result<Value, RowError> {
     check_size(text.len()).map(|()| Value::Text(text))
 }
 
 /// Fails if a result of this many bytes is too long.
-pub(super) fn check_size(bytes: usize) -> Result<(), String> {
+pub(super) fn check_size(bytes: usize) -> Result<(), RowError> {
     if bytes > TEXT_BYTES_MAX {
-        return Err(limit_error(format!("the result is longer than {} MiB", TEXT_BYTES_MAX >> 20)));
+        return Err(LimitError::Text { mib_max: TEXT_BYTES_MAX >> 20 }.into());
     }
     Ok(())
 }
@@ -99,7 +100,7 @@ pub(super) fn check_size(bytes: usize) -> Result<(), String> {
 pub(super) fn concatenate(
     separator: &str,
     parts: impl Iterator<Item = impl AsRef<str>>,
-) -> Result<Value, String> {
+) -> Result<Value, RowError> {
     let mut result = String::new();
     for (index, part) in parts.enumerate() {
         let separator = if index == 0 { "" } else { separator };
@@ -110,7 +111,7 @@ pub(super) fn concatenate(
 }
 
 /// Returns an optional last argument that is a space by default.
-fn optional<'a>(rest: &'a [Cow<'_, Value>]) -> Result<&'a str, String> {
+fn optional<'a>(rest: &'a [Cow<'_, Value>]) -> Result<&'a str, RowError> {
     rest.first().map_or(Ok(" "), |value| expect(value))
 }
 
@@ -138,15 +139,15 @@ fn substring(text: &str, start: i64, count: Option<i64>) -> String {
     slice(text, first.min(other), first.max(other))
 }
 
-fn pad(missing: i64, fill: &str) -> Result<String, String> {
+fn pad(missing: i64, fill: &str) -> Result<String, RowError> {
     let missing = usize::try_from(missing.max(0)).unwrap_or(usize::MAX);
     check_size(missing)?;
     Ok(fill.chars().cycle().take(missing).collect())
 }
 
-fn split_part<'a>(text: &'a str, separator: &str, number: i64) -> Result<&'a str, String> {
+fn split_part<'a>(text: &'a str, separator: &str, number: i64) -> Result<&'a str, RowError> {
     let Some(index) = number.unsigned_abs().checked_sub(1) else {
-        return Err("parts are numbered from 1, or from -1 at the end".to_owned());
+        return Err(RowError::PartZero);
     };
     let index = usize::try_from(index).unwrap_or(usize::MAX);
     let part = match (separator, number) {

@@ -6,9 +6,10 @@ use super::{Form, Layout};
 use crate::small_limits::Limit;
 use crate::streams::accumulator::check_argument;
 use crate::streams::extensions::Environment;
-use crate::streams::limit_error::limit_error;
+use crate::streams::limit_error::LimitError;
 use crate::streams::list::List;
 use crate::streams::plan::{AggregateFunction, Aggregation};
+use crate::streams::row_error::RowError;
 use crate::streams::state::bounded_key;
 use crate::streams::value::Value;
 use crate::wire;
@@ -37,9 +38,9 @@ impl Contribution {
         row: &[Value],
         time: i64,
         env: &Environment<'_>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, RowError> {
         let kept = |key: Value| if form.is_revised { key } else { key.normalized() };
-        let keys = aggregation.keys.iter().map(|key| key.evaluate(row, env).map(kept));
+        let keys = aggregation.keys.iter().map(|key| key.value_for(row, env).map(kept));
         let keys = keys.collect::<Result<Vec<_>, _>>()?;
         let key = if form.is_revised { group_key(&keys)? } else { bounded_key(&keys)? };
         let (windows, groups) = match form.layout {
@@ -50,7 +51,7 @@ impl Contribution {
         let mut arguments = Vec::new();
         let mut group_bytes = key.len() + GROUP_OVERHEAD_BYTES;
         for aggregate in &aggregation.aggregates {
-            let mut argument = aggregate.argument.evaluate(row, env)?;
+            let mut argument = aggregate.argument.value_for(row, env)?;
             if form.is_revised && matches!(argument, Value::Json(_)) {
                 use AggregateFunction::{Avg, Count, CountDistinct, Max, Min, Sum};
                 argument = match aggregate.function {
@@ -70,9 +71,7 @@ impl Contribution {
             }
             group_bytes += argument.bytes();
             if windows * group_bytes > CONTRIBUTION_BYTES_MAX {
-                return Err(limit_error(format!(
-                    "the row adds more than {CONTRIBUTION_BYTES_MAX} bytes to its groups"
-                )));
+                return Err(LimitError::Contribution { bytes_max: CONTRIBUTION_BYTES_MAX }.into());
             }
             arguments.push(argument);
         }
@@ -104,7 +103,7 @@ impl Contribution {
 
 /// Encodes keys so that equal JSON shares a group. The group keeps the first spelling, so the limit
 /// applies to both.
-fn group_key(keys: &[Value]) -> Result<Vec<u8>, String> {
+fn group_key(keys: &[Value]) -> Result<Vec<u8>, RowError> {
     let key = bounded_key(keys)?;
     if !keys.iter().any(|one| matches!(one, Value::Json(_))) {
         return Ok(key);

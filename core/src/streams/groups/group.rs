@@ -9,14 +9,17 @@ use crate::streams::plan::Aggregation;
 use crate::streams::state::State;
 use crate::streams::value::Value;
 
+/// The start and the end of a window, a slice or a session.
+pub(super) type WindowBounds = (i64, i64);
+
 /// The start and end of a group without a window. Only the end of a one-off query closes it.
-pub(super) const UNBOUNDED: (i64, i64) = (i64::MIN, i64::MAX);
+pub(super) const UNBOUNDED: WindowBounds = (i64::MIN, i64::MAX);
 
 /// One key in one window, slice or session. This is a stored form: add no fields.
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::streams) struct Group {
     keys: Vec<Value>,
-    pub(super) window: (i64, i64),
+    pub(super) window: WindowBounds,
     accumulators: Vec<Accumulator>,
 }
 
@@ -49,7 +52,7 @@ impl Group {
         form: Form,
         aggregation: &Aggregation,
         keys: &[Value],
-        window: (i64, i64),
+        window: WindowBounds,
     ) -> Self {
         let aggregates = aggregation.aggregates.iter().map(|one| {
             List::of(one).map_or_else(|| form.accumulator(one.function), Accumulator::List)
@@ -63,7 +66,8 @@ impl Group {
         &mut self,
         form: Form,
         aggregation: &Aggregation,
-        (row, sign): (&Contribution, Sign),
+        row: &Contribution,
+        sign: Sign,
         state: &mut State<'_>,
     ) {
         if let Some(Accumulator::Rows(rows)) = self.accumulators.last_mut() {

@@ -88,7 +88,7 @@ impl Groups {
             Group::new(form, aggregation, &row.keys, slice)
         };
         let group = self.open(slice_key(&row.key, slice.0), state, create);
-        group.update(form, aggregation, (row, Sign::Add), state);
+        group.update(form, aggregation, row, Sign::Add, state);
         if is_new {
             set_timer(&row.key, hop.first_end(row.time), state);
         }

@@ -16,7 +16,7 @@ pub(super) use contribution::Contribution;
 pub(super) use form::Form;
 use form::Layout;
 pub(super) use group::Group;
-use group::UNBOUNDED;
+use group::{UNBOUNDED, WindowBounds};
 use hopping::Hop;
 
 use super::accumulator::Sign;
@@ -81,7 +81,8 @@ impl Groups {
     pub(super) fn update(
         &mut self,
         aggregation: &Aggregation,
-        (row, sign): (&Contribution, Sign),
+        row: &Contribution,
+        sign: Sign,
         watermark: i64,
         state: &mut State<'_>,
     ) {
@@ -164,7 +165,7 @@ impl Groups {
 
     fn update_window(
         &mut self,
-        window: (i64, i64),
+        window: WindowBounds,
         aggregation: &Aggregation,
         row: &Contribution,
         sign: Sign,
@@ -173,7 +174,7 @@ impl Groups {
         let key = self.state_key(&row.key, window.1);
         let form = self.form;
         let group = self.open(key, state, || Group::new(form, aggregation, &row.keys, window));
-        group.update(form, aggregation, (row, sign), state);
+        group.update(form, aggregation, row, sign, state);
     }
 
     fn state_key(&self, key: &[u8], window_end: i64) -> Vec<u8> {

@@ -39,7 +39,7 @@ impl Groups {
         } else {
             session.window.1.max(end)
         };
-        session.update(form, aggregation, (row, Sign::Add), state);
+        session.update(form, aggregation, row, Sign::Add, state);
         if let Some(next) = next {
             session.merge(next);
         }

@@ -50,7 +50,8 @@ fn aggregate(window: Window, arrivals: &[Arrival]) -> (Vec<(i64, i64, i64)>, Vec
             let row = Contribution::of(groups.form, &aggregation, &[Value::Int(key)], time, &env);
             groups.update(
                 &aggregation,
-                (&row.expect("a small row"), Sign::Add),
+                &row.expect("a small row"),
+                Sign::Add,
                 watermark,
                 &mut state,
             );

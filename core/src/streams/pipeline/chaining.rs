@@ -67,7 +67,10 @@ impl Pipeline {
             TimeColumn::WindowEnd => Some((name.to_owned(), end)),
         };
         let newest = self.progress.watermarks.newest_of(None).max(self.watermark());
-        let open = newest.filter(|_| self.has_open_windows(rows)).map(|newest| (start, newest));
+        let open = match newest {
+            Some(newest) if self.has_open_windows(rows) => Some((start, newest)),
+            _ => None,
+        };
         (self.plan.time_columns().into_iter().filter_map(floor).collect(), open)
     }
 
@@ -104,8 +107,11 @@ impl Pipeline {
 
     /// Moves the clocks of all partitions of a topic to a floor.
     pub(crate) fn advance_topic(&mut self, topic: &TopicName, floor: i64) {
+        if floor <= NO_TIME {
+            return;
+        }
         let sides = timed_sources(&self.plan).filter(|(_, source)| source.topic == *topic);
-        for (side, _) in sides.filter(|_| floor > NO_TIME) {
+        for (side, _) in sides {
             self.progress.watermarks.advance(side, floor);
         }
     }
@@ -123,15 +129,20 @@ impl Pipeline {
     ) -> Option<i64> {
         let json = str::from_utf8(input.message.payload.as_deref()?).ok()?;
         let time = |source| event_time(source, &read_row(source, input, json, env).ok()?, env).ok();
-        let time = self.timed_in(&input.topic).map(|(_, source)| time(source)).min()??;
+        let time = self.timed_in(&input.topic).map(|(_, source)| time(source)).min().flatten()?;
         self.progress.watermarks.check_time(time, input.stored).ok()?;
         if self.plan.is_from_fast_clock(time, input.stored) {
+            if is_excluded {
+                return None;
+            }
             // The lane counts as an input with only fast clocks, but moves no clock further.
             let substitute = i64::try_from(input.stored.0.saturating_sub(FAST_CLOCK_WAIT)).ok();
-            return self.newest_in(&input.topic).min(substitute).filter(|_| !is_excluded);
+            return self.newest_in(&input.topic).min(substitute);
         }
-        (!is_excluded || self.progress.watermarks.trusts_excluded(time, input.stored))
-            .then_some(time)
+        if is_excluded && !self.progress.watermarks.trusts_excluded(time, input.stored) {
+            return None;
+        }
+        Some(time)
     }
 
     /// The newest event time in any partition of a topic.

@@ -16,9 +16,10 @@ use crate::streams::accumulator::Sign;
 use crate::streams::decode::InputMessage;
 use crate::streams::groups::Contribution;
 use crate::streams::join::{Side, SourceRow};
-use crate::streams::limit_error::limit_error;
+use crate::streams::limit_error::LimitError;
 use crate::streams::plan::Aggregation;
 use crate::streams::results::ResultRow;
+use crate::streams::row_error::RowError;
 use crate::streams::state::{Section, short_key, successor};
 use crate::streams::value::{Value, sort_key};
 use crate::wire;
@@ -81,7 +82,7 @@ impl Step<'_> {
     /// Retracts a row whose time to live has passed.
     pub(super) fn forget_input(&mut self, identity: &[u8]) {
         let version = self.outdate(identity);
-        if let Err(error) = self.replace(identity, version, Ok(Vec::new()), (None, 0)) {
+        if let Err(error) = self.replace(identity, version, Ok(Vec::new()), Origin::default()) {
             self.reject_values(error, &[]);
         }
     }
@@ -112,7 +113,7 @@ impl Step<'_> {
         }
         let version = self.state.read(&Section::Input.key(&[identity])).unwrap_or_default();
         let evaluated = self.join_version(join, &entry[1..], identity, &row);
-        let origin = (row.message_key, row.partition);
+        let origin = Origin { key: row.message_key, partition: row.partition };
         if let Err(error) = self.replace(identity, version, evaluated, origin) {
             self.reject_values(error, &row.values);
         }
@@ -121,7 +122,7 @@ impl Step<'_> {
 
     /// The bytes that stand for the row of a message in the state.
     pub(super) fn identity(&self, input: &InputMessage) -> Result<Vec<u8>, Rejection> {
-        let missing = || failed("a row of a table or a change stream needs a message key".into());
+        let missing = || failed(RowError::ChangeWithoutKey);
         Ok([&[self.branch][..], &short_key(&self.row_key(input).ok_or_else(missing)?)].concat())
     }
 
@@ -226,7 +227,7 @@ impl Step<'_> {
         }
         let mut outcome = Ok(());
         let mut update = |row: &Contribution, sign| {
-            self.groups.update(aggregation, (row, sign), self.watermark, &mut self.state);
+            self.groups.update(aggregation, row, sign, self.watermark, &mut self.state);
             if outcome.is_ok() {
                 outcome = self.check_windows(row.time);
             }
@@ -306,9 +307,7 @@ impl Step<'_> {
         if new.is_empty() {
             return Ok(());
         }
-        let error = "the row has several matches, but a change stream has one row per message \
-                     key; create a table with a key from both sides";
-        Err(failed(limit_error(error)))
+        Err(failed(LimitError::SeveralMatches.into()))
     }
 }
 

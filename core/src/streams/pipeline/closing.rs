@@ -45,7 +45,9 @@ impl Step<'_> {
         if let Some(join) = &self.plan.join
             && let Some((side, row)) = join::expire_one(watermark, &mut self.state)
         {
-            if let Some(left) = row.filter(|_| side == Side::Left) {
+            if let Some(left) = row
+                && side == Side::Left
+            {
                 match self.evaluate_unmatched(join, &left) {
                     Ok(row) => row.into_iter().for_each(|row| self.apply(row, i64::MIN)),
                     Err(error) => self.reject_values(failed(error), &left.values),
@@ -71,7 +73,9 @@ impl Step<'_> {
 
     /// As in SQL, an aggregation without keys has one group even without rows.
     pub(super) fn ensure_global_group(&mut self) {
-        if let Some(aggregation) = self.plan.aggregation.as_ref().filter(|_| self.share.owns(&[])) {
+        if let Some(aggregation) = &self.plan.aggregation
+            && self.share.owns(&[])
+        {
             self.groups.ensure_global(aggregation, &self.state);
         }
     }

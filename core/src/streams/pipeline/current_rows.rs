@@ -2,9 +2,10 @@
 //! only then runs its operators, so nothing has to be retracted.
 
 use super::Step;
-use super::rows::{Decoded, Rejection, failed};
+use super::rows::{Decoded, Rejection};
 use crate::streams::decode::InputMessage;
 use crate::streams::join::{Side, SourceRow};
+use crate::streams::results::Reason;
 use crate::streams::state::Section;
 use crate::wire;
 
@@ -19,13 +20,14 @@ pub(in crate::streams) enum Admission {
 }
 
 /// A row, or the reason why it cannot be decoded. That matters only if no later version follows.
-type Held = Result<SourceRow, String>;
+/// The reason is text, because it is written to the state.
+type LatestVersion = Result<SourceRow, String>;
 
 impl Step<'_> {
     /// Replaces the version that is kept for a message's key.
     pub(super) fn hold(&mut self, input: &InputMessage, row: Decoded) -> Result<(), Rejection> {
         let key = Section::Input.key(&[&self.identity(input)?]);
-        let held: Held = match row {
+        let latest: LatestVersion = match row {
             Ok(Some(row)) if !self.is_excluded(Side::Left, &row.values) => {
                 Ok(SourceRow { message_key: None, ..row })
             }
@@ -33,10 +35,10 @@ impl Step<'_> {
                 self.state.take(&key);
                 return Ok(());
             }
-            Err((_, error)) => Err(error),
+            Err(rejection) => Err(rejection.error),
         };
         if *self.admission == Admission::Open || self.state.get(&key).is_some() {
-            self.state.write(key, &held);
+            self.state.write(key, &latest);
         } else {
             *self.admission = Admission::Overflowed;
         }
@@ -46,11 +48,14 @@ impl Step<'_> {
     /// Hands one of the kept rows to the operators. Returns whether there was one.
     pub(super) fn release_one(&mut self) -> bool {
         let Some(key) = self.state.first(Section::Input) else { return false };
-        if let Some(held) = self.state.take(&key).and_then(|row| wire::decode::<Held>(&row).ok())
-            && let Err(error) =
-                held.map_err(failed).and_then(|row| self.append(Side::Left, row, None))
-        {
-            self.reject_values(error, &[]);
+        let latest = self.state.take(&key).and_then(|row| wire::decode::<LatestVersion>(&row).ok());
+        let outcome = match latest {
+            Some(Ok(row)) => self.append(Side::Left, row, None),
+            Some(Err(error)) => Err(Rejection { reason: Reason::Failed, error }),
+            None => Ok(()),
+        };
+        if let Err(rejection) = outcome {
+            self.reject_values(rejection, &[]);
         }
         true
     }

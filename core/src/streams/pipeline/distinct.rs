@@ -6,6 +6,7 @@ use super::expiry::Subject;
 use super::{Mode, Step};
 use crate::streams::modifier::Distinct;
 use crate::streams::results::ResultRow;
+use crate::streams::row_error::RowError;
 use crate::streams::state::{Section, check_key_length, invert, short_key};
 use crate::streams::value::{Value, sort_key};
 use crate::wire;
@@ -29,12 +30,15 @@ impl Step<'_> {
         distinct: &Distinct,
         values: &[Value],
         row: ResultRow,
-    ) -> Result<Candidate, String> {
-        let on = distinct.on.iter().map(|part| part.evaluate(values, self.env)?.canonical());
-        let key = short_key(&sort_key(&on.collect::<Result<Vec<_>, _>>()?));
+    ) -> Result<Candidate, RowError> {
+        let mut on = Vec::new();
+        for part in &distinct.on {
+            on.push(part.value_for(values, self.env)?.canonical()?);
+        }
+        let key = short_key(&sort_key(&on));
         let mut rank = Vec::new();
         for (part, is_descending) in &distinct.order {
-            let value = part.evaluate(values, self.env)?.canonical()?.sortable()?;
+            let value = part.value_for(values, self.env)?.canonical()?.sortable()?;
             let start = rank.len();
             // NULL is the largest value in ORDER BY, but the smallest in a key.
             rank.push(u8::from(value == Value::Null));

@@ -1,6 +1,6 @@
 //! Applies evaluated rows to the state, and turns changed groups into results.
 
-use super::evaluation::Evaluated;
+use super::evaluation::{Evaluated, Origin};
 use super::expiry::Subject;
 use super::rows::{Rejection, failed};
 use super::{Mode, Step};
@@ -14,7 +14,7 @@ impl Step<'_> {
     pub(super) fn apply(&mut self, evaluated: Evaluated, watermark: i64) {
         match (evaluated, &self.plan.aggregation) {
             (Evaluated::Contribution(row), Some(aggregation)) => {
-                self.groups.update(aggregation, (&row, Sign::Add), watermark, &mut self.state);
+                self.groups.update(aggregation, &row, Sign::Add, watermark, &mut self.state);
                 self.touch(|| (row.key, Subject::Group(row.keys)));
             }
             (Evaluated::Contribution(_), None) => unreachable!("only an aggregation has groups"),
@@ -90,10 +90,14 @@ impl Step<'_> {
         let mut deletes = self.mode.is_table() && window_end.is_none();
         let passes = match self.plan.aggregation.as_ref().and_then(|one| one.having.as_ref()) {
             _ if deletes && group.is_gone() => Ok(false),
-            having => having.map_or(Ok(true), |test| test.is_true(&values, self.env)),
+            having => having.map_or(Ok(true), |test| test.holds_for(&values, self.env)),
         };
-        let project = || self.project(&values, (None, 0), window_end);
-        match passes.and_then(|passes| passes.then(project).transpose()) {
+        let projected = match passes {
+            Ok(true) => self.project(&values, Origin::default(), window_end).map(Some),
+            Ok(false) => Ok(None),
+            Err(error) => Err(error),
+        };
+        match projected {
             Ok(Some(evaluated)) => return Some(evaluated),
             Ok(None) => {}
             Err(error) => {
@@ -101,6 +105,9 @@ impl Step<'_> {
                 deletes &= self.is_revised;
             }
         }
-        deletes.then(|| self.deletion(&values, (None, 0)))?.ok().map(Evaluated::Result)
+        if !deletes {
+            return None;
+        }
+        self.deletion(&values, Origin::default()).ok().map(Evaluated::Result)
     }
 }

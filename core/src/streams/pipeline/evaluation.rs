@@ -5,16 +5,17 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::distinct::Candidate;
-use super::twins::twin_of;
+use super::key_collisions::colliding_value;
 use super::{Mode, Step};
 use crate::streams::decode::InputMessage;
 use crate::streams::encode::write_row;
 use crate::streams::expression::{Expr, Operator};
 use crate::streams::groups::Contribution;
 use crate::streams::join::{Side, SourceRow};
-use crate::streams::limit_error::limit_error;
+use crate::streams::limit_error::LimitError;
 use crate::streams::plan::Column;
 use crate::streams::results::ResultRow;
+use crate::streams::row_error::RowError;
 use crate::streams::state::{bounded_key, short_key};
 use crate::streams::value::{Value, sort_key};
 
@@ -28,7 +29,11 @@ pub(super) const FAN_OUT_FUEL_MAX: u64 = 200_000_000;
 const STATE_ROWS_MAX: usize = 4_800;
 
 /// The key and the partition of the message that a result comes from.
-pub(super) type Origin = (Option<Bytes>, u32);
+#[derive(Default)]
+pub(super) struct Origin {
+    pub(super) key: Option<Bytes>,
+    pub(super) partition: u32,
+}
 
 /// An evaluated row. Applying it cannot fail.
 pub(super) enum Evaluated {
@@ -40,11 +45,12 @@ pub(super) enum Evaluated {
 
 impl Step<'_> {
     /// Evaluates a row of a plan without a join.
-    pub(super) fn evaluate_all(&self, row: &SourceRow) -> Result<Vec<Evaluated>, String> {
+    pub(super) fn evaluate_all(&self, row: &SourceRow) -> Result<Vec<Evaluated>, RowError> {
         let Some((array, is_left)) = self.plan.unnest() else {
             return self.evaluate(&row.values, row).map(Vec::from_iter);
         };
-        let elements = match array.evaluate(&row.values, self.env).and_then(|all| all.elements()) {
+        let array = array.value_for(&row.values, self.env);
+        let elements = match array.and_then(|all| all.array_elements().map_err(RowError::from)) {
             Err(_) if self.is_excluded(Side::Left, &row.values) => return Ok(Vec::new()),
             elements => elements?,
         };
@@ -69,13 +75,14 @@ impl Step<'_> {
                 || bytes > FAN_OUT_BYTES_MAX
                 || self.env.fuel() - fuel_before > FAN_OUT_FUEL_MAX
             {
-                return Err(limit_error(format!(
-                    "the array has too many elements; the limits are {FAN_OUT_MAX} rows and \
-                     {FAN_OUT_BYTES_MAX} bytes of results"
-                )));
+                return Err(RowError::Limit(LimitError::UnnestFanOut {
+                    rows_max: FAN_OUT_MAX,
+                    bytes_max: FAN_OUT_BYTES_MAX,
+                }));
             }
         }
-        self.check_state_rows(&evaluated).map(|()| evaluated)
+        self.check_state_rows(&evaluated)?;
+        Ok(evaluated)
     }
 
     /// Evaluates an input row. `left` is its part from the first source.
@@ -83,13 +90,17 @@ impl Step<'_> {
         &self,
         values: &[Value],
         left: &SourceRow,
-    ) -> Result<Option<Evaluated>, String> {
+    ) -> Result<Option<Evaluated>, RowError> {
         let plan = self.plan;
         let env = self.env;
-        let origin = || (left.message_key.clone(), left.partition);
-        if !plan.filter.as_ref().map_or(Ok(true), |test| test.is_true(values, env))? {
-            let deletion = self.rows_replace_results().then(|| self.deletion(values, origin()));
-            return Ok(deletion.transpose()?.map(Evaluated::Result));
+        let origin = || Origin { key: left.message_key.clone(), partition: left.partition };
+        if let Some(filter) = &plan.filter
+            && !filter.holds_for(values, env)?
+        {
+            if !self.rows_replace_results() {
+                return Ok(None);
+            }
+            return Ok(Some(Evaluated::Result(self.deletion(values, origin())?)));
         }
         let Some(aggregation) = &plan.aggregation else {
             return self.project(values, origin(), None).map(Some);
@@ -104,7 +115,7 @@ impl Step<'_> {
         values: &[Value],
         origin: Origin,
         window_end: Option<i64>,
-    ) -> Result<Evaluated, String> {
+    ) -> Result<Evaluated, RowError> {
         let keyed = self.deletion(values, origin)?;
         let json = write_row(self.plan.columns(), values, self.result_bytes_max, self.env)?;
         let row = ResultRow { json: Some(json), window_end, ..keyed };
@@ -115,25 +126,23 @@ impl Step<'_> {
     }
 
     /// Builds the result that deletes the key of a result row.
-    pub(super) fn deletion(
-        &self,
-        values: &[Value],
-        (input_key, input_partition): Origin,
-    ) -> Result<ResultRow, String> {
+    pub(super) fn deletion(&self, values: &[Value], origin: Origin) -> Result<ResultRow, RowError> {
+        let Origin { key: input_key, partition: input_partition } = origin;
         let is_identity =
             self.is_revised && (self.mode.is_table() || self.plan.aggregation.is_some());
-        let spelled = |value: Value| match self.mode {
-            Mode::Batch if self.is_revised => value.canonical()?.sortable(),
-            _ if is_identity => value.canonical(),
-            _ => Ok(value),
-        };
-        let key =
-            self.plan.key.iter().map(|part| part.evaluate(values, self.env).and_then(spelled));
-        let key = key.collect::<Result<Vec<_>, _>>()?;
+        let mut key = Vec::new();
+        for part in &self.plan.key {
+            let value = part.value_for(values, self.env)?;
+            key.push(match self.mode {
+                Mode::Batch if self.is_revised => value.canonical()?.sortable()?,
+                _ if is_identity => value.canonical()?,
+                _ => value,
+            });
+        }
         let key = match (self.mode, key.is_empty(), &self.plan.aggregation) {
             (Mode::Table { .. }, true, None) => {
                 let text = input_key.as_deref().and_then(|key| str::from_utf8(key).ok());
-                let text = text.ok_or("a row of this table needs a message key in UTF-8")?;
+                let text = text.ok_or(RowError::TableRowWithoutKey)?;
                 Some(vec![Value::Text(text.to_owned())])
             }
             (Mode::Stream | Mode::Batch, true, _) => None,
@@ -173,11 +182,11 @@ impl Step<'_> {
                 && !matches!(column, Some(Column::Element | Column::Ordinal))
         };
         let mut known = conjuncts.iter().filter(|test| test.nodes().all(is_known));
-        known.any(|test| test.is_true(row, self.env) == Ok(false))
+        known.any(|test| matches!(test.holds_for(row, self.env), Ok(false)))
     }
 
     /// Fails if the effects of one row could not be committed together, which would stop the job.
-    pub(super) fn check_state_rows(&self, evaluated: &[Evaluated]) -> Result<(), String> {
+    pub(super) fn check_state_rows(&self, evaluated: &[Evaluated]) -> Result<(), RowError> {
         if evaluated.len() <= 1 || !self.is_revised || self.mode == Mode::Batch {
             return Ok(());
         }
@@ -197,17 +206,23 @@ impl Step<'_> {
         let versions = 1 + usize::from(plan.follows_changes());
         let rows = (keys * per_key + evaluated.len() * per_effect) * form.groups_per_row();
         if rows * versions > STATE_ROWS_MAX {
-            return Err(limit_error(format!(
-                "the row would change more than {STATE_ROWS_MAX} rows of state"
-            )));
+            return Err(LimitError::StateRows { rows_max: STATE_ROWS_MAX }.into());
         }
         Ok(())
     }
 
-    /// Whether this pipeline handles the key of an evaluated row. Twins belong to one pipeline.
+    /// Whether this pipeline handles the key of an evaluated row.
     pub(super) fn owns(&self, evaluated: &Evaluated) -> bool {
-        let twin = || self.can_have_twins().then(|| evaluated.twin_key()).flatten();
-        self.share.count == 1 || self.share.owns(&twin().unwrap_or_else(|| evaluated.key()))
+        if self.share.count == 1 {
+            return true;
+        }
+        // Keys that print alike belong to one pipeline, which must see both to keep them apart.
+        if self.can_keys_collide()
+            && let Some(key) = evaluated.colliding_key()
+        {
+            return self.share.owns(&key);
+        }
+        self.share.owns(&evaluated.key())
     }
 
     /// Whether the plan is a table whose rows have the keys of their messages.
@@ -225,7 +240,7 @@ impl Step<'_> {
     pub(super) fn origin(&self, input: &InputMessage) -> Origin {
         let key =
             if self.has_input_keys() { self.row_key(input) } else { input.message.key.clone() };
-        (key, input.partition)
+        Origin { key, partition: input.partition }
     }
 
     /// Whether each row is the new version of a table's key, so that one that WHERE drops deletes
@@ -273,13 +288,13 @@ impl Evaluated {
 
     /// If the key is text such as `"2"`, returns the state key of the non-text value with the same
     /// message key (`2`). Both rows are assigned to a task by that key.
-    fn twin_key(&self) -> Option<Vec<u8>> {
+    fn colliding_key(&self) -> Option<Vec<u8>> {
         let values = match self {
             Self::Result(row) | Self::Candidate(Candidate { row, .. }) => row.key.as_ref()?,
             Self::Contribution(row) => &row.keys,
         };
         let [Value::Text(text)] = &values[..] else { return None };
-        let key = sort_key(&[twin_of(text)?]);
+        let key = sort_key(&[colliding_value(text)?]);
         Some(if matches!(self, Self::Candidate(_)) { short_key(&key) } else { key })
     }
 

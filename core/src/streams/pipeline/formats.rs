@@ -2,8 +2,9 @@
 
 use super::Pipeline;
 use crate::streams::extensions::Environment;
-use crate::streams::limit_error::limit_error;
+use crate::streams::limit_error::LimitError;
 use crate::streams::results::{Reason, Rejected, ResultRow};
+use crate::streams::row_error::RowError;
 
 impl Pipeline {
     /// The results that have not been taken.
@@ -21,7 +22,7 @@ impl Pipeline {
                     self.output.results.push(ResultRow { json, ..row });
                     continue;
                 }
-                Ok(_) => limit_error(format!("the result is larger than {limit} bytes")),
+                Ok(_) => RowError::Limit(LimitError::ResultRow { bytes_max: limit }).to_string(),
                 Err(error) => error.to_string(),
             };
             counters.rows_out -= 1;

@@ -9,9 +9,10 @@ use crate::level::CHANGE_DATA_LEVEL;
 use crate::small_limits::Limit;
 use crate::streams::decode::InputMessage;
 use crate::streams::join::{self, Side, SourceRow};
-use crate::streams::limit_error::limit_error;
+use crate::streams::limit_error::LimitError;
 use crate::streams::plan::{Join, JoinKind};
 use crate::streams::results::RESULT_BYTES_MAX;
+use crate::streams::row_error::RowError;
 use crate::streams::state::successor;
 use crate::streams::value::Value;
 
@@ -70,10 +71,10 @@ impl Step<'_> {
         side: Side,
         key: Option<&[u8]>,
         row: &SourceRow,
-    ) -> Result<(), String> {
+    ) -> Result<(), RowError> {
         if let (JoinKind::Interval { lower, upper }, Some(key)) = (join.kind, key) {
             self.progress.arrivals += 1;
-            join::store((lower, upper), (side, key, self.progress.arrivals), row, &mut self.state);
+            join::store(lower, upper, side, key, self.progress.arrivals, row, &mut self.state);
         } else if side == Side::Left {
             let evaluated = Vec::from_iter(self.evaluate_unmatched(join, row)?);
             self.apply_matches(join, Matches { evaluated, ..Matches::default() }, row.time);
@@ -111,9 +112,12 @@ impl Step<'_> {
             let new = new.map(|(key, row)| (&key[..], row));
             let row_key = self.row_key(input);
             let changed = join::update_table(row_key.as_deref(), new, &mut self.state);
-            for key in changed.map_err(failed)?.iter().filter(|_| follows) {
-                self.schedule_refresh(key);
-                self.schedule_pair_refresh(key, row_key.as_deref().unwrap_or_default());
+            let changed = changed.map_err(failed)?;
+            if follows {
+                for key in &changed {
+                    self.schedule_refresh(key);
+                    self.schedule_pair_refresh(key, row_key.as_deref().unwrap_or_default());
+                }
             }
         }
         keyed.map(drop)
@@ -129,9 +133,7 @@ impl Step<'_> {
         let key =
             join::key_of(join, side, &row.values, self.is_revised, self.env).map_err(failed)?;
         if row.values.iter().map(Value::bytes).sum::<usize>() > RESULT_BYTES_MAX {
-            return Err(failed(limit_error(format!(
-                "a joined row may have {RESULT_BYTES_MAX} bytes"
-            ))));
+            return Err(failed(LimitError::JoinedRow { bytes_max: RESULT_BYTES_MAX }.into()));
         }
         Ok(key)
     }
@@ -143,7 +145,7 @@ impl Step<'_> {
         join: &Join,
         key: &[u8],
         row: &SourceRow,
-    ) -> Result<Option<Vec<Evaluated>>, String> {
+    ) -> Result<Option<Vec<Evaluated>>, RowError> {
         Ok(match self.find_matches(join, Side::Left, key, row)? {
             Some(matches) if matches.count > 0 => Some(matches.evaluated),
             Some(_) => Some(Vec::from_iter(self.evaluate_unmatched(join, row)?)),
@@ -157,7 +159,7 @@ impl Step<'_> {
         &self,
         join: &Join,
         left: &SourceRow,
-    ) -> Result<Option<Evaluated>, String> {
+    ) -> Result<Option<Evaluated>, RowError> {
         if !join.is_left || left.is_matched {
             return Ok(None);
         }
@@ -175,11 +177,13 @@ impl Step<'_> {
         state_key: Bytes,
         other: SourceRow,
         matches: &mut Matches,
-    ) -> Result<(), String> {
+    ) -> Result<(), RowError> {
         let (left, right) = if side == Side::Left { (row, &other) } else { (&other, row) };
         let values = [&left.values[..], &right.values].concat();
         self.env.spend(values.iter().map(Value::bytes).sum::<usize>() as u64 + 100);
-        if !join.condition.as_ref().map_or(Ok(true), |test| test.is_true(&values, self.env))? {
+        if let Some(condition) = &join.condition
+            && !condition.holds_for(&values, self.env)?
+        {
             return Ok(());
         }
         matches.count += 1;
@@ -201,7 +205,7 @@ impl Step<'_> {
         side: Side,
         key: &[u8],
         row: &SourceRow,
-    ) -> Result<Option<Matches>, String> {
+    ) -> Result<Option<Matches>, RowError> {
         let follows = self.plan.follows_changes() && self.mode != Mode::Batch;
         let is_change_stream = follows && self.keeps_message_keys();
         let may_defer = self.env.level() >= CHANGE_DATA_LEVEL && !is_change_stream;
@@ -226,10 +230,10 @@ impl Step<'_> {
                 if may_defer {
                     return Ok(None);
                 }
-                return Err(limit_error(format!(
-                    "the row joins too many others; the limits are {FAN_OUT_MAX} rows and \
-                     {FAN_OUT_BYTES_MAX} bytes of results"
-                )));
+                return Err(RowError::Limit(LimitError::JoinFanOut {
+                    rows_max: FAN_OUT_MAX,
+                    bytes_max: FAN_OUT_BYTES_MAX,
+                }));
             }
         }
         match self.check_state_rows(&matches.evaluated) {

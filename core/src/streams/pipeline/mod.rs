@@ -15,11 +15,11 @@ mod evaluation;
 mod expiry;
 mod formats;
 mod joins;
+mod key_collisions;
 mod pairs;
 mod rows;
 #[cfg(test)]
 mod tests;
-mod twins;
 
 use std::hash::Hasher;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::Step;
 use super::changes::Version;
-use super::evaluation::Evaluated;
+use super::evaluation::{Evaluated, Origin};
 use super::joins::Matches;
 use super::rows::{Rejection, failed};
 use crate::streams::join::{Side, SourceRow};
@@ -98,7 +98,10 @@ impl Step<'_> {
             let (key, _) = self.state.seek(&prefix, &section.key(&[owner, from]))?;
             Some(key[prefix.len()..].to_vec())
         };
-        let old = next_in(Section::Pair, identity).filter(|_| !is_planted("join-keeps-old-pairs"));
+        let mut old = next_in(Section::Pair, identity);
+        if is_planted("join-keeps-old-pairs") {
+            old = None;
+        }
         let new = left.current.as_ref().and_then(|(key, _)| next_in(Section::Right, key));
         let next = old.into_iter().chain(new).min();
         match &next {
@@ -157,7 +160,8 @@ impl Step<'_> {
             self.state.delete(&Section::Wide.key(&[&join_key, left.identity]));
             evaluated = self.evaluate_unmatched(join, &row).map(Vec::from_iter).map_err(failed);
         }
-        if let Err(error) = self.replace(left.identity, left.version, evaluated, (None, 0)) {
+        if let Err(error) = self.replace(left.identity, left.version, evaluated, Origin::default())
+        {
             self.reject_values(error, &row.values);
         }
     }

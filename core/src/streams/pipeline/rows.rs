@@ -1,6 +1,6 @@
 //! The path of a message: decoding, event time, and the choice of the operators that handle it.
 
-use super::evaluation::Evaluated;
+use super::evaluation::{Evaluated, Origin};
 use super::{Mode, Step, timed_sources};
 use crate::streams::decode::{InputMessage, event_time, read_row};
 use crate::streams::encode::json_array;
@@ -9,17 +9,25 @@ use crate::streams::groups::is_late;
 use crate::streams::join::{Side, SourceRow};
 use crate::streams::plan::Source;
 use crate::streams::results::{Reason, Rejected};
+use crate::streams::row_error::RowError;
 use crate::streams::state::Section;
 use crate::streams::value::Value;
 
 /// The reason why a row is rejected, and the error's text.
-pub(super) type Rejection = (Reason, String);
+pub(super) struct Rejection {
+    pub(super) reason: Reason,
+    pub(super) error: String,
+}
 
 /// A message as a row of a source; `None` for a tombstone.
 pub(super) type Decoded = Result<Option<SourceRow>, Rejection>;
 
-pub(super) fn failed(error: String) -> Rejection {
-    (Reason::Failed, error)
+pub(super) fn failed(error: RowError) -> Rejection {
+    Rejection { reason: Reason::Failed, error: error.to_string() }
+}
+
+fn undecodable(error: impl ToString) -> Rejection {
+    Rejection { reason: Reason::Undecodable, error: error.to_string() }
 }
 
 impl Step<'_> {
@@ -53,9 +61,9 @@ impl Step<'_> {
                 let row = match &text {
                     Ok(Some(json)) => self.decode(source, input, json),
                     Ok(None) => Ok(None),
-                    Err(error) => Err((Reason::Undecodable, error.to_string())),
+                    Err(error) => Err(undecodable(error)),
                 };
-                if let Err((reason, error)) = self.route(side, input, row)
+                if let Err(Rejection { reason, error }) = self.route(side, input, row)
                     && self.is_own
                     && !std::mem::replace(&mut is_rejected, true)
                 {
@@ -119,16 +127,17 @@ impl Step<'_> {
         if !self.plan.window().is_some_and(|window| is_late(window, time, self.watermark)) {
             return Ok(());
         }
-        let (reason, mut error) = self.late(time);
+        let mut rejection = self.late(time);
         if self.groups.has_open_window(time, self.watermark) {
-            error.push_str("; the row counts only in its windows that were still open");
+            rejection.error.push_str("; the row counts only in its windows that were still open");
         }
-        Err((reason, error))
+        Err(rejection)
     }
 
     pub(super) fn late(&self, time: i64) -> Rejection {
         let watermark = self.watermark;
-        (Reason::Late, format!("the event time {time} is too far behind the watermark {watermark}"))
+        let error = format!("the event time {time} is too far behind the watermark {watermark}");
+        Rejection { reason: Reason::Late, error }
     }
 
     /// Sets the event time of a row, and tells the watermark.
@@ -143,7 +152,10 @@ impl Step<'_> {
             return Ok(());
         };
         row.time = event_time(source, &row.values, self.env).map_err(failed)?;
-        let Some(input) = input.filter(|_| self.mode != Mode::Batch) else { return Ok(()) };
+        let Some(input) = input else { return Ok(()) };
+        if self.mode == Mode::Batch {
+            return Ok(());
+        }
         let watermarks = &mut self.progress.watermarks;
         watermarks.check_time(row.time, input.stored).map_err(failed)?;
         if self.root.is_from_fast_clock(row.time, input.stored) {
@@ -155,7 +167,8 @@ impl Step<'_> {
     }
 
     /// Reports a row that has no message.
-    pub(super) fn reject_values(&mut self, (reason, error): Rejection, values: &[Value]) {
+    pub(super) fn reject_values(&mut self, rejection: Rejection, values: &[Value]) {
+        let Rejection { reason, error } = rejection;
         let row = Rejected { reason, error, input: None, values: Some(json_array(values)) };
         self.output.reject(row, &mut self.progress.counters);
     }
@@ -165,9 +178,8 @@ impl Step<'_> {
     }
 
     fn decode(&self, source: &Source, input: &InputMessage, json: &str) -> Decoded {
-        let values = read_row(source, input, json, self.env);
-        let values = values.map_err(|error| (Reason::Undecodable, error))?;
-        let (message_key, partition) = self.origin(input);
+        let values = read_row(source, input, json, self.env).map_err(undecodable)?;
+        let Origin { key: message_key, partition } = self.origin(input);
         Ok(Some(SourceRow { values, time: 0, message_key, partition, is_matched: false }))
     }
 

@@ -13,13 +13,18 @@ impl Value {
     ///
     /// The value is not an array, or an element is out of range.
     pub fn elements(&self) -> Result<Vec<Self>, String> {
+        self.array_elements().map_err(String::from)
+    }
+
+    /// Like [`Self::elements`], with a typed error.
+    pub(crate) fn array_elements(&self) -> Result<Vec<Self>, ValueError> {
         let elements: Option<Vec<&RawValue>> = match self {
             Self::Null => Some(Vec::new()),
             Self::Json(json) => serde_json::from_str(json).ok(),
             _ => None,
         };
         let elements = elements.ok_or_else(|| self.is_not("an array"))?;
-        elements.iter().map(|element| Self::read(element.get(), DataType::Any)).collect()
+        elements.iter().map(|element| Self::read_as(element.get(), DataType::Any)).collect()
     }
 }
 

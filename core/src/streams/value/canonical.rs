@@ -13,7 +13,7 @@ pub(super) const JSON_DEPTH_MAX: usize = 32;
 impl Value {
     /// Returns an object or an array without white space, with sorted members and with its numbers
     /// in their shortest form. Any other value stays as it is.
-    pub(crate) fn canonical(self) -> Result<Self, String> {
+    pub(crate) fn canonical(self) -> Result<Self, ValueError> {
         let Self::Json(json) = &self else { return Ok(self) };
         Ok(Self::Json(canonical_json(json)?))
     }

@@ -46,11 +46,16 @@ impl Value {
     ///
     /// The JSON is not a value of the type.
     pub fn read(json: &str, data_type: DataType) -> Result<Self, String> {
+        Self::read_as(json, data_type).map_err(String::from)
+    }
+
+    /// Like [`Self::read`], with a typed error.
+    pub(crate) fn read_as(json: &str, data_type: DataType) -> Result<Self, ValueError> {
         let value = match data_type {
             DataType::Double => Self::from_json(json),
             _ => Self::from_exact_json(json),
         };
-        let value = value.ok_or("a number is out of range, or text is invalid")?;
+        let Some(value) = value else { return Err(ValueError::UnreadableJson) };
         let is_text = matches!(value, Self::Text(_));
         let converted = match (data_type, &value) {
             (DataType::Any | DataType::Json | DataType::Other, _)
@@ -266,8 +271,12 @@ fn parse_float(text: &str) -> Option<f64> {
 
 fn parse_uuid(text: &str) -> Option<String> {
     let mut digits = text.trim_matches(['{', '}']).replace('-', "").to_ascii_lowercase();
-    (digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(())?;
-    [20, 16, 12, 8].into_iter().for_each(|position| digits.insert(position, '-'));
+    if digits.len() != 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return None;
+    }
+    for position in [20, 16, 12, 8] {
+        digits.insert(position, '-');
+    }
     Some(digits)
 }
 

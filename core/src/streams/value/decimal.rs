@@ -37,7 +37,9 @@ impl Decimal {
         let count = (whole.len() + fraction.len()) as i64;
         let scale = fraction.len() as i64 - i64::from(exponent);
         let is_bounded = count > 0 && scale.max(count - scale) <= DECIMAL_DIGITS_MAX;
-        (is_bounded && digits().all(|digit| digit.is_ascii_digit())).then_some(())?;
+        if !is_bounded || !digits().all(|digit| digit.is_ascii_digit()) {
+            return None;
+        }
         // Most numbers fit a machine word, which is several times faster than the general parser.
         let units: BigInt = match count {
             ..=19 => digits().fold(0_u64, |sum, digit| sum * 10 + u64::from(digit - b'0')).into(),
@@ -76,7 +78,7 @@ impl Decimal {
 
     /// The value, if it is whole and fits.
     pub(crate) fn to_integer(&self) -> Option<i64> {
-        self.0.is_integer().then(|| self.units(0).to_i64())?
+        if self.0.is_integer() { self.units(0).to_i64() } else { None }
     }
 
     /// The nearest floating-point number.
@@ -146,7 +148,9 @@ impl Decimal {
     pub(crate) fn power(&self, exponent: i64) -> Option<Result<Self, ValueError>> {
         let count = u16::try_from(exponent.unsigned_abs()).ok()?;
         let length = (self.0.digits() as i64).max(self.scale()) * i64::from(count);
-        (length <= 4 * DECIMAL_DIGITS_MAX).then_some(())?;
+        if length > 4 * DECIMAL_DIGITS_MAX {
+            return None;
+        }
         let units = self.units(self.scale()).pow(count.into());
         let exact = Self::new(units, self.scale() * i64::from(count));
         let magnitude = self.to_float().abs().log10() * exponent as f64;

@@ -17,6 +17,13 @@ pub(crate) enum ValueError {
     NotFinite,
     #[error("cannot convert {0} to {1}")]
     Conversion(String, DataType),
+    /// A failed cast in a plan from before feature level 9.
+    #[error("cannot convert {0} to {1}")]
+    UntypedConversion(String, &'static str),
+    #[error("a number is out of range, or text is invalid")]
+    UnreadableJson,
+    #[error("SUM and AVG need a number, not {0}")]
+    NotSummable(&'static str),
     #[error("cannot compare {0} with {1}")]
     Comparison(String, String),
     #[error("{0} and {1} compare differently as times and as written; cast one to TIMESTAMPTZ")]

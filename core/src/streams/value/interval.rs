@@ -127,7 +127,9 @@ impl Interval {
         let seconds = six_places((days.fract() + spare_days.fract()) * DAY_SECONDS);
         let days = days.trunc() + spare_days.trunc() + (seconds / DAY_SECONDS).trunc();
         let parts = [months, days, (micros + seconds % DAY_SECONDS * 1e6).round_ties_even()];
-        parts.iter().all(|part| part.is_finite()).then_some(()).ok_or(OUT_OF_RANGE)?;
+        if !parts.iter().all(|part| part.is_finite()) {
+            return Err(OUT_OF_RANGE);
+        }
         Self::of_parts(parts.map(|part| part as i128))
     }
 }

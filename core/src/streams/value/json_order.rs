@@ -16,7 +16,7 @@ const TAGS: [&[u8]; 5] = [b"\"", b"-0123456789", b"ft", b"[", b"{"];
 impl Value {
     /// Gives an object or an array a prefix by which its text sorts as `jsonb`. The result is only
     /// for comparing, and for [`Self::without_sort_prefix`]. This is a stored form.
-    pub(crate) fn sortable(self) -> Result<Self, String> {
+    pub(crate) fn sortable(self) -> Result<Self, ValueError> {
         let Self::Json(json) = &self else { return Ok(self) };
         let mut key = Vec::new();
         write(json, 0, &mut key).ok_or(ValueError::IncomparableJson(JSON_DEPTH_MAX))?;

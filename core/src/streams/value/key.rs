@@ -85,19 +85,23 @@ pub fn sort_key(values: &[Value]) -> Vec<u8> {
     key
 }
 
-fn float_key(number: f64) -> (u64, u16) {
+fn float_key(number: f64) -> NumberKey {
     // Adding zero turns a negative zero into zero.
     let bits = if number.is_nan() { u64::MAX } else { (number + 0.0).to_bits() };
     (if number < 0.0 { !bits } else { bits | 1 << 63 }, NO_REMAINDER)
 }
 
 /// The nearest floating-point number, and the distance from it.
-fn integer_key(number: i64) -> (u64, u16) {
+fn integer_key(number: i64) -> NumberKey {
     let remainder = i128::from(number) - number as f64 as i128;
     (float_key(number as f64).0, (remainder + i128::from(NO_REMAINDER)) as u16)
 }
 
-fn write_number((nearest, remainder): (u64, u16), out: &mut Vec<u8>) {
+/// The sortable bits of the nearest floating-point number, and the remainder beyond it.
+type NumberKey = (u64, u16);
+
+fn write_number(key: NumberKey, out: &mut Vec<u8>) {
+    let (nearest, remainder) = key;
     out.extend_from_slice(&nearest.to_be_bytes());
     out.extend_from_slice(&remainder.to_be_bytes());
 }

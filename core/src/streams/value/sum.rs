@@ -18,11 +18,11 @@ pub(crate) struct Sum {
     count: i64,
     integers: i128,
     /// Absent while all terms are integers, which keeps the usual group small.
-    others: Option<Box<Others>>,
+    others: Option<Box<NonIntegerTerms>>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Others {
+struct NonIntegerTerms {
     /// The number of terms of each kind. The last kind is that of the result.
     counts: BTreeMap<Kind, i64>,
     /// The numbers, and the milliseconds of the intervals.
@@ -39,12 +39,10 @@ enum Kind {
 
 impl Sum {
     /// Checks that a value can be a term.
-    pub(crate) fn check(value: &Value) -> Result<(), String> {
+    pub(crate) fn check(value: &Value) -> Result<(), ValueError> {
         match value.to_number() {
-            Ok(number) if !number.is_finite() => Err(ValueError::NotFinite.into()),
-            Err(_) if *value != Value::Null => {
-                Err(format!("SUM and AVG need a number, not {}", value.type_name()))
-            }
+            Ok(number) if !number.is_finite() => Err(ValueError::NotFinite),
+            Err(_) if *value != Value::Null => Err(ValueError::NotSummable(value.type_name())),
             _ => Ok(()),
         }
     }
@@ -127,7 +125,7 @@ impl Sum {
     }
 }
 
-impl Others {
+impl NonIntegerTerms {
     fn add(&mut self, term: &Decimal, parts: [i128; 3]) {
         self.total = self.total.plus(term);
         self.interval = std::array::from_fn(|part| self.interval[part] + parts[part]);

@@ -40,7 +40,10 @@ impl Timestamp {
         match text {
             "infinity" => return Some(Self::new(i64::MAX, true)),
             "-infinity" => return Some(Self::new(i64::MIN, true)),
-            _ => (text.as_bytes().get(4) == Some(&b'-')).then_some(())?,
+            _ => {}
+        }
+        if text.as_bytes().get(4) != Some(&b'-') {
+            return None;
         }
         match text.rsplit_once(' ') {
             Some((local, name)) if name.starts_with(char::is_alphabetic) => {

@@ -11,6 +11,7 @@ use super::{Charge, RegexCache, jsonb, math, times};
 use crate::streams::expression::numbers::integer;
 use crate::streams::expression::text::{self, expect};
 use crate::streams::expression::{Function, Operation, calendar, functions, json, like};
+use crate::streams::row_error::RowError;
 use crate::streams::row_type::DataType;
 use crate::streams::value::{Value, ValueError, parse_array};
 
@@ -23,7 +24,7 @@ pub(crate) fn call(
     arguments: &[Cow<'_, Value>],
     regexes: &RegexCache,
     charge: Charge<'_>,
-) -> Result<Value, String> {
+) -> Result<Value, RowError> {
     let present = || arguments.iter().map(|one| &**one).filter(|one| **one != Value::Null);
     Ok(match (operation, arguments) {
         (Operation::Function(Function::Greatest), _) => extreme(present(), Ordering::Greater)?,
@@ -46,7 +47,7 @@ pub(crate) fn call(
         }
         (Operation::DateBin, [stride, time, origin]) => times::bin(stride, time, origin)?,
         (Operation::ArrayToString, [array, separator]) => {
-            let elements = array.elements()?;
+            let elements = array.array_elements()?;
             let texts = elements.iter().filter(|one| **one != Value::Null).map(output_text);
             text::concatenate(expect(separator)?, texts)?
         }
@@ -70,13 +71,13 @@ pub(crate) fn call(
             json::locate(value, path, charge)?.map_or(Value::Null, |json| Value::Text(json.into()))
         }
         (Operation::EnumRank, [label, labels]) => {
-            let index = labels.elements()?.iter().position(|known| *known == **label);
-            let unknown = || format!("{} is not a label of the enum", label.describe());
+            let index = labels.array_elements()?.iter().position(|known| *known == **label);
+            let unknown = || RowError::UnknownLabel(label.describe());
             Value::Int(index.ok_or_else(unknown)? as i64 + 1)
         }
         (Operation::Element, [array, number]) | (Operation::EnumLabel, [number, array]) => {
             let index = usize::try_from(integer(number)?.saturating_sub(1)).unwrap_or(usize::MAX);
-            array.elements()?.into_iter().nth(index).unwrap_or_default()
+            array.array_elements()?.into_iter().nth(index).unwrap_or_default()
         }
         (Operation::Function(function), _) => strict(function, arguments, charge)?,
         _ => return Err(ValueError::Undefined("the number of arguments is wrong").into()),
@@ -88,7 +89,7 @@ fn strict(
     function: Function,
     arguments: &[Cow<'_, Value>],
     charge: Charge<'_>,
-) -> Result<Value, String> {
+) -> Result<Value, RowError> {
     use Function as F;
     let whole = |rest: &[Cow<'_, Value>]| rest.first().map(|one| integer(one)).transpose();
     if matches!(function, F::Power | F::Sqrt) {
@@ -102,7 +103,7 @@ fn strict(
         (F::Append, _) => text::concatenate("", arguments.iter().map(|one| one.to_sql_text()))?,
         (F::Member | F::MemberText, [value, path @ ..]) => {
             let data_type = if function == F::Member { DataType::Any } else { DataType::Text };
-            Value::read(json::locate(value, path, charge)?.unwrap_or("null"), data_type)?
+            Value::read_as(json::locate(value, path, charge)?.unwrap_or("null"), data_type)?
         }
         (F::Like | F::ILike, [value, pattern, escape @ ..]) => {
             let escape = escape.first().map_or(Ok("\\"), |escape| expect(escape))?;
@@ -145,7 +146,10 @@ fn strict(
 }
 
 /// Orders text and JSON as `MIN` and `MAX` do. Text is a time only beside a date or a timestamp.
-fn extreme<'a>(values: impl Iterator<Item = &'a Value>, better: Ordering) -> Result<Value, String> {
+fn extreme<'a>(
+    values: impl Iterator<Item = &'a Value>,
+    better: Ordering,
+) -> Result<Value, RowError> {
     let values = values.map(|one| one.clone().sortable()).collect::<Result<Vec<_>, _>>()?;
     let has_time = values.iter().any(|one| matches!(one, Value::Date(_) | Value::Timestamp(_)));
     let Some((mut best, rest)) = values.split_first() else { return Ok(Value::Null) };
@@ -179,5 +183,8 @@ fn output_text(value: &Value) -> Cow<'_, str> {
 /// A letter such as `ß`, whose capital is several letters, stays as it is.
 fn upper_case(letter: char) -> char {
     let mut capital = letter.to_uppercase();
-    capital.next().filter(|_| capital.next().is_none()).unwrap_or(letter)
+    match (capital.next(), capital.next()) {
+        (Some(only), None) => only,
+        _ => letter,
+    }
 }

@@ -8,17 +8,18 @@ use serde_json::value::RawValue;
 use super::Charge;
 use crate::streams::encode::Members;
 use crate::streams::expression::text::check_size;
+use crate::streams::row_error::RowError;
 use crate::streams::value::{Value, canonical_json};
 
 /// Merges two objects, in which the right one wins. Any other values are joined as arrays.
-pub(super) fn merge(left: &Value, right: &Value) -> Result<Value, String> {
+pub(super) fn merge(left: &Value, right: &Value) -> Result<Value, RowError> {
     let left = left.to_json();
     let right = right.to_json();
     let merged = if left.starts_with('{') && right.starts_with('{') {
         let mut members = Members::default();
         for object in [&left, &right] {
             let mut parser = serde_json::Deserializer::from_str(object);
-            parser.deserialize_map(&mut members).map_err(|error| error.to_string())?;
+            parser.deserialize_map(&mut members).map_err(RowError::Json)?;
         }
         members.to_json()
     } else {
@@ -29,7 +30,7 @@ pub(super) fn merge(left: &Value, right: &Value) -> Result<Value, String> {
 }
 
 /// Whether the left value has all members or elements of the right one.
-pub(super) fn contains(left: &Value, right: &Value, charge: Charge<'_>) -> Result<bool, String> {
+pub(super) fn contains(left: &Value, right: &Value, charge: Charge<'_>) -> Result<bool, RowError> {
     // Equal scalars then have equal text, and the depth is bounded.
     let whole = canonical_json(&left.to_json())?;
     let part = canonical_json(&right.to_json())?;
@@ -40,7 +41,7 @@ pub(super) fn contains(left: &Value, right: &Value, charge: Charge<'_>) -> Resul
     has_part(&whole, &part, charge)
 }
 
-fn has_part(whole: &str, part: &str, charge: Charge<'_>) -> Result<bool, String> {
+fn has_part(whole: &str, part: &str, charge: Charge<'_>) -> Result<bool, RowError> {
     charge(whole.len() + part.len())?;
     if whole.starts_with('{') && part.starts_with('{') {
         let members: BTreeMap<String, &RawValue> = parse(whole)?;
@@ -68,13 +69,13 @@ fn has_part(whole: &str, part: &str, charge: Charge<'_>) -> Result<bool, String>
 }
 
 /// The elements of an array. Any other value is its own only element.
-fn elements(json: &str) -> Result<Vec<&str>, String> {
+fn elements(json: &str) -> Result<Vec<&str>, RowError> {
     if !json.starts_with('[') {
         return Ok(vec![json]);
     }
     Ok(parse::<Vec<&RawValue>>(json)?.into_iter().map(RawValue::get).collect())
 }
 
-fn parse<'a, T: Deserialize<'a>>(json: &'a str) -> Result<T, String> {
-    serde_json::from_str(json).map_err(|error| error.to_string())
+fn parse<'a, T: Deserialize<'a>>(json: &'a str) -> Result<T, RowError> {
+    serde_json::from_str(json).map_err(RowError::Json)
 }

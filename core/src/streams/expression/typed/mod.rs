@@ -15,7 +15,10 @@ mod times;
 pub(super) use arithmetic::{arithmetic, literal_operand};
 pub(super) use compare::{check_unambiguous, compare, literal_for};
 pub(super) use functions::call;
+pub(crate) use pattern::PatternError;
 pub(crate) use regex::RegexCache;
 
+use crate::streams::row_error::RowError;
+
 /// Counts work, and fails past the limit.
-type Charge<'a> = &'a mut dyn FnMut(usize) -> Result<(), String>;
+type Charge<'a> = &'a mut dyn FnMut(usize) -> Result<(), RowError>;

@@ -11,7 +11,7 @@ const NESTING_MAX: u32 = 64;
 
 /// A pattern that is invalid, or that a search in linear time cannot honour.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum PatternError {
+pub(crate) enum PatternError {
     #[error("the regular expression is too large")]
     TooLarge,
     #[error("invalid regular expression: {0}")]
@@ -22,12 +22,6 @@ pub(super) enum PatternError {
     Flag(char),
     #[error("a pattern that extracts text cannot mix lazy quantifiers with greedy ones or with |")]
     MixedGreed,
-}
-
-impl From<PatternError> for String {
-    fn from(error: PatternError) -> Self {
-        error.to_string()
-    }
 }
 
 /// The options of a search.

@@ -14,6 +14,7 @@ use super::Charge;
 use super::pattern::{self, Flags, PatternError};
 use crate::streams::expression::text::{bounded, check_size};
 use crate::streams::expression::{RegexFunction, json};
+use crate::streams::row_error::RowError;
 use crate::streams::value::Value;
 
 /// The maximum size of a compiled pattern, in bytes.
@@ -56,7 +57,7 @@ impl RegexCache {
         pattern: &str,
         rest: &[&str],
         charge: Charge<'_>,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, RowError> {
         let replaces = function == RegexFunction::Replace;
         let flags = Flags::parse(rest.get(usize::from(replaces)).unwrap_or(&""), replaces)?;
         let mut all = self.compiled.borrow_mut();
@@ -131,11 +132,13 @@ impl Regex {
         text: &str,
         from: usize,
         charge: Charge<'_>,
-    ) -> Result<Option<Range<usize>>, String> {
+    ) -> Result<Option<Range<usize>>, RowError> {
         let Some(remaining) = text.len().checked_sub(from) else { return Ok(None) };
         charge(self.positions.saturating_mul(remaining + 1))?;
         self.first.search(&mut self.cache, &Input::new(text).range(from..), &mut self.groups);
-        if let Some(found) = self.groups.get_match().filter(|_| self.is_greedy) {
+        if let Some(found) = self.groups.get_match()
+            && self.is_greedy
+        {
             let input = Input::new(text).range(found.start()..).anchored(Anchored::Yes);
             self.longest.search(&mut self.cache, &input, &mut self.groups);
         }
@@ -150,7 +153,7 @@ impl Regex {
         self.group(text, group).map_or(Value::Null, |part| Value::Text(part.to_owned()))
     }
 
-    fn replace(&mut self, text: &str, new: &str, charge: Charge<'_>) -> Result<Value, String> {
+    fn replace(&mut self, text: &str, new: &str, charge: Charge<'_>) -> Result<Value, RowError> {
         let mut out = String::new();
         let mut copied = 0;
         let mut from = 0;
@@ -177,7 +180,7 @@ impl Regex {
         bounded(out + &text[copied..])
     }
 
-    fn split(&mut self, text: &str, charge: Charge<'_>) -> Result<Value, String> {
+    fn split(&mut self, text: &str, charge: Charge<'_>) -> Result<Value, RowError> {
         let mut parts = Vec::new();
         let mut start = 0;
         let mut from = 0;

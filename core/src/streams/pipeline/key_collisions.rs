@@ -1,5 +1,5 @@
-//! Keeps apart the message keys of twins: keys of a table that print alike, such as `2` and `"2"`.
-//! The text has a suffix only while its twin has a row, so keys of one type stay plain.
+//! Keeps apart the message keys of a table's rows whose keys print alike, such as `2` and `"2"`.
+//! The text has a suffix only while the other value has a row, so keys of one type stay plain.
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
@@ -14,23 +14,28 @@ const SUFFIX: &str = "::text";
 
 impl Step<'_> {
     /// Several values are written as JSON, which tells their types apart.
-    pub(super) fn can_have_twins(&self) -> bool {
+    pub(super) fn can_keys_collide(&self) -> bool {
         self.is_revised && self.mode.is_table() && self.plan.key.len() == 1
     }
 
     /// Emits a change of a table. `is_new` says that its key had no row.
     pub(super) fn emit_change(&mut self, mut row: ResultRow, is_new: bool) {
-        match row.key.as_deref_mut().filter(|_| self.can_have_twins()) {
+        if !self.can_keys_collide() {
+            return self.output.push(row, &mut self.progress.counters);
+        }
+        match row.key.as_deref_mut() {
             Some([Value::Text(text)]) => {
                 // Text that already looks like a key with the suffix gets another.
-                let is_taken = twin_of(text.trim_end_matches(SUFFIX))
-                    .is_some_and(|twin| text.ends_with(SUFFIX) || self.row_at(twin).is_some());
-                text.push_str(if is_taken { SUFFIX } else { "" });
+                let is_taken = colliding_value(text.trim_end_matches(SUFFIX))
+                    .is_some_and(|other| text.ends_with(SUFFIX) || self.row_at(other).is_some());
+                if is_taken {
+                    text.push_str(SUFFIX);
+                }
             }
             Some([value]) if is_new || row.json.is_none() => {
                 let text = value.clone().normalized().to_text();
                 if let Some(json) = self.row_at(Value::Text(text.clone()))
-                    && twin_of(&text).is_some()
+                    && colliding_value(&text).is_some()
                 {
                     // The text's row leaves the plain key, or returns to it.
                     let key = Some(vec![Value::Text(text + SUFFIX)]);
@@ -52,11 +57,11 @@ impl Step<'_> {
 }
 
 /// The boolean, number, object or array whose message key is this text.
-pub(super) fn twin_of(text: &str) -> Option<Value> {
+pub(super) fn colliding_value(text: &str) -> Option<Value> {
     if !matches!(text.as_bytes(), b"true" | b"false" | [b'-' | b'0'..=b'9' | b'[' | b'{', ..]) {
         return None;
     }
     serde_json::from_str::<IgnoredAny>(text).ok()?;
-    let value = Value::read(text, DataType::Any).ok()?.canonical().ok()?.normalized();
+    let value = Value::read_as(text, DataType::Any).ok()?.canonical().ok()?.normalized();
     (value.to_text() == text).then_some(value)
 }
