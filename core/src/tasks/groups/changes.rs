@@ -9,14 +9,14 @@ use crate::ids::{SubscriptionId, TopicName};
 
 /// The subscriptions that differ between two views in a way that concerns their coordinator.
 #[derive(Debug, Default)]
-pub(super) struct Affected {
+pub(super) struct AffectedGroups {
     /// Those that were deleted or re-created, or may have other partitions.
     pub(super) changed: BTreeSet<SubscriptionId>,
     /// Those with a partition that may have lost its record of the owner.
     pub(super) unconfirmed: BTreeSet<SubscriptionId>,
 }
 
-impl Affected {
+impl AffectedGroups {
     pub(super) fn between(old: &View, new: &View) -> Self {
         let mut affected = Self::default();
         let subscribers = |topic: &TopicName| {

@@ -14,7 +14,7 @@ pub(super) struct ConvertedGroup {
     pub(super) created: ChangeIndex,
     pub(super) generation: i32,
     pub(super) members: BTreeMap<String, ConvertedMember>,
-    pub(super) departed: Departed,
+    pub(super) departed: DepartedMembers,
 }
 
 pub(super) struct ConvertedMember {
@@ -26,9 +26,9 @@ pub(super) struct ConvertedMember {
 
 /// The ids of the latest members that were removed (rule Q4).
 #[derive(Clone, Debug, Default)]
-pub(super) struct Departed(VecDeque<String>);
+pub(super) struct DepartedMembers(VecDeque<String>);
 
-impl Departed {
+impl DepartedMembers {
     pub(super) fn insert(&mut self, id: String) {
         if self.0.len() >= DEPARTED_MAX {
             self.0.pop_front();

@@ -29,7 +29,7 @@ impl Groups {
     ) -> Result<(), Refused> {
         if ctx.view.level < MIXED_GROUPS_LEVEL || !self.consumer.serves_classic(id, &action) {
             let has_others = self.has_http_members(id) || self.consumer.has_members(id);
-            self.classic.on_call((id, created), (call, action), has_others, ctx);
+            self.classic.on_call(id, created, call, action, has_others, ctx);
             return Ok(());
         }
         if let ClassicAction::Join(join) = &mut action {
@@ -70,7 +70,7 @@ impl Groups {
             return Ok(());
         }
         let has_others = self.has_classic_or_http_members(id);
-        self.consumer.on_call((id, created), (call, action.clone()), has_others, ctx)?;
+        self.consumer.on_call(id, created, call, action.clone(), has_others, ctx)?;
         if matches!(action, ConsumerAction::Heartbeat(_)) {
             self.try_downgrade(id, ctx);
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::group::{Group, MEMBERS_MAX};
-use super::offsets::{OffsetsAction, OffsetsError, OffsetsReply, OffsetsRequest};
+use super::offsets::{GroupId, OffsetsAction, OffsetsError, OffsetsReply, OffsetsRequest};
 use super::protocol::{GroupAction, GroupDescription, GroupReply, GroupRequest, MemberDescription};
 use super::rows::MemberRow;
 use super::state::Groups;
@@ -39,8 +39,10 @@ impl Groups {
         let reply = match &request.action {
             GroupAction::Join { member, instance, session_timeout } => {
                 if !self.has_member(id, *member) {
-                    let settings = (instance.clone(), *session_timeout);
-                    if let Some(error) = self.join((id, request.created), *member, settings, ctx)? {
+                    let instance = instance.clone();
+                    if let Some(error) =
+                        self.join(id, request.created, *member, instance, *session_timeout, ctx)?
+                    {
                         return Ok(Some(GroupReply::Refused(error)));
                     }
                 }
@@ -55,8 +57,8 @@ impl Groups {
             GroupAction::Marker(marker) => {
                 let group = (id.clone(), request.created);
                 let (reply, written) =
-                    self.offsets.on_marker((&group, self.vacancy(id)), marker, ctx)?;
-                self.offsets.reply((call, encode(&reply)), group, written, ctx);
+                    self.offsets.on_marker(&group, self.vacancy(id), marker, ctx)?;
+                self.offsets.reply(call, encode(&reply), group, written, ctx);
                 return Ok(None);
             }
             GroupAction::Offsets(offsets) => {
@@ -77,7 +79,7 @@ impl Groups {
     fn on_offsets(
         &mut self,
         call: CallId,
-        group: (SubscriptionId, ChangeIndex),
+        group: GroupId,
         request: &OffsetsRequest,
         ctx: &mut TaskContext<'_>,
     ) -> Result<Option<GroupReply>, Refused> {
@@ -98,12 +100,10 @@ impl Groups {
             OffsetsAction::Read(_) | OffsetsAction::Forget { .. } => Ok(()),
         };
         let (reply, written) = match allowed {
-            Ok(()) => {
-                self.offsets.execute((&group, self.vacancy(&group.0)), request.clone(), ctx)?
-            }
+            Ok(()) => self.offsets.execute(&group, self.vacancy(&group.0), request.clone(), ctx)?,
             Err(error) => (OffsetsReply::Rejected(error), Vec::new()),
         };
-        self.offsets.reply((call, encode(&GroupReply::Offsets(reply))), group, written, ctx);
+        self.offsets.reply(call, encode(&GroupReply::Offsets(reply)), group, written, ctx);
         Ok(None)
     }
 
@@ -119,9 +119,11 @@ impl Groups {
     /// Adds a new member, or returns the reason why the group does not take it.
     fn join(
         &mut self,
-        (id, created): (&SubscriptionId, ChangeIndex),
+        id: &SubscriptionId,
+        created: ChangeIndex,
         member: MemberId,
-        (instance, timeout): (Option<SubscriptionId>, Option<Duration>),
+        instance: Option<SubscriptionId>,
+        timeout: Option<Duration>,
         ctx: &mut TaskContext<'_>,
     ) -> Result<Option<GroupError>, Refused> {
         // A delayed copy of a join must not bring a member back, or replace its successor.
@@ -215,9 +217,9 @@ impl Groups {
         if let Some(described) = self.consumer.membership(id, ctx.view, ctx.now.since_start) {
             return described;
         }
-        let group = self.by_id.get(id).filter(|_| !self.is_classic(id));
-        let Some(group) = group else {
-            return self.classic.membership(id, ctx.now.since_start).unwrap_or_default();
+        let group = match self.by_id.get(id) {
+            Some(group) if !self.is_classic(id) => group,
+            _ => return self.classic.membership(id, ctx.now.since_start).unwrap_or_default(),
         };
         let members = group.by_seniority().into_iter().map(|(member, row)| {
             let idle = self.sessions.idle(&(id.clone(), member), ctx.now.since_start);

@@ -40,7 +40,8 @@ pub(super) trait Roster {
     ) -> Vec<Option<ClassicError>> {
         let mut errors = Vec::new();
         for (id, instance) in members {
-            let by_instance = self.find_instance(instance.as_deref()).filter(|_| id.is_empty());
+            let by_instance =
+                if id.is_empty() { self.find_instance(instance.as_deref()) } else { None };
             let id = by_instance.unwrap_or(id).clone();
             let error = self.find(&id, instance.as_deref()).err();
             if error.is_none() {

@@ -17,7 +17,10 @@ pub fn redelivery_limit(attempts: &[u32], max_deliver: u32, is_first: bool) -> O
         Some(before) => Some(before),
         None => {
             let halvings = attempts.iter().max()?.saturating_sub(last_attempt.div_ceil(2));
-            (halvings > 0).then(|| attempts.len().checked_shr(halvings).unwrap_or(0).max(1))
+            if halvings == 0 {
+                return None;
+            }
+            Some(attempts.len().checked_shr(halvings).unwrap_or(0).max(1))
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::changes::Affected;
+use super::changes::AffectedGroups;
 use super::classic::ClassicGroups;
 use super::classic_protocol::{ClassicError, Committer};
 use super::consumer::ConsumerGroups;
@@ -72,7 +72,7 @@ impl Groups {
 
     pub(super) fn on_view(&mut self, view: &Arc<View>) {
         let old = std::mem::replace(&mut self.view, view.clone());
-        let Affected { changed, mut unconfirmed } = Affected::between(&old, view);
+        let AffectedGroups { changed, mut unconfirmed } = AffectedGroups::between(&old, view);
         self.offsets.on_groups_changed(changed.iter().filter(|id| old.is_group(id)));
         self.classic.on_view(&changed, view);
         self.consumer.on_view(&changed);
@@ -168,8 +168,10 @@ impl Groups {
                 partitions.retain(|partition| group.owners.contains_key(partition));
                 self.starved.insert(id.clone());
             }
-            for &partition in partitions.iter().filter(|_| is_unconfirmed) {
-                self.transfers.verify((id.clone(), partition), false, ctx.now.since_start);
+            if is_unconfirmed {
+                for &partition in &partitions {
+                    self.transfers.verify((id.clone(), partition), false, ctx.now.since_start);
+                }
             }
             for (partition, previous) in group.rebalance(&partitions, ctx) {
                 self.transfers.on_moved((id.clone(), partition), previous);

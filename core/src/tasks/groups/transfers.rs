@@ -180,10 +180,11 @@ impl Transfers {
     }
 
     pub(super) fn wakeup(&self) -> Option<Time> {
-        self.queue
-            .first()
-            .map(|(at, _)| *at)
-            .filter(|_| self.in_flight.len() < Limit::TaskRequests.get(REQUESTS_MAX))
+        let (at, _) = self.queue.first()?;
+        if self.in_flight.len() >= Limit::TaskRequests.get(REQUESTS_MAX) {
+            return None;
+        }
+        Some(*at)
     }
 
     pub(super) fn check(&self) -> Result<(), String> {

@@ -7,7 +7,7 @@ use super::definition::JobDefinition;
 use super::exchange::{Exchange, report_in};
 use super::protocol::{InputProgress, JobRequest};
 use super::replacement::Replay;
-use crate::ids::Offset;
+use crate::ids::{Offset, TopicName};
 use crate::streams::{Division, Pipeline, Share};
 use crate::tasks::runtime::{INPUTS_MAX, TaskContext, TopicPartition};
 use crate::time::WallTime;
@@ -25,6 +25,15 @@ struct JobInput {
     name: TopicPartition,
     /// Whether this is a partition of the table in a stream-table join.
     is_table: bool,
+}
+
+/// The reason why a task cannot read all of its sources.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InputError {
+    #[error("the topic \"{0}\" does not exist")]
+    NoTopic(TopicName),
+    #[error("a task reads at most {INPUTS_MAX} partitions, and \"{0}\" has more")]
+    TooManyPartitions(TopicName),
 }
 
 /// Returns the share of the partitions that a task reads, and the share of the keys that it
@@ -46,13 +55,13 @@ impl JobInputs {
         share: Share,
         pipeline: &mut Pipeline,
         ctx: &mut TaskContext<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), InputError> {
         self.all.clear();
         let mut outcome = Ok(());
         for topic in definition.sources() {
             let view = ctx.view;
             let Some(partitions) = view.topics.get(topic).map(|topic| &topic.partitions) else {
-                outcome = Err(format!("the topic \"{topic}\" does not exist"));
+                outcome = Err(InputError::NoTopic(topic.clone()));
                 continue;
             };
             pipeline.set_partitions(topic, partitions.len() as u32);
@@ -63,11 +72,8 @@ impl JobInputs {
                     continue;
                 }
                 let start = definition.starts.iter().find(|(id, _)| *id == range.partition);
-                ctx.consume_from(name.clone(), start.copied()).map_err(|_| {
-                    format!(
-                        "a task reads at most {INPUTS_MAX} partitions, and \"{topic}\" has more"
-                    )
-                })?;
+                ctx.consume_from(name.clone(), start.copied())
+                    .map_err(|_| InputError::TooManyPartitions(topic.clone()))?;
                 self.all.push(JobInput {
                     name,
                     is_table: definition.plan.joined_table() == Some(topic),
@@ -141,7 +147,8 @@ impl JobInputs {
     pub(super) fn next(
         &self,
         pipeline: &Pipeline,
-        (taken, replay): (&BTreeMap<TopicPartition, usize>, Option<&Replay>),
+        taken: &BTreeMap<TopicPartition, usize>,
+        replay: Option<&Replay>,
         ctx: &TaskContext<'_>,
     ) -> Option<&TopicPartition> {
         let candidates = self.all.iter().filter_map(|input| {

@@ -11,7 +11,7 @@ use super::replacement::{Replacement, Stage};
 use super::reports::Reports;
 use super::routes::Routes;
 use super::rows;
-use super::upstream::{Need, Upstream, Writers};
+use super::upstream::{RequiredProgress, Upstream, Writers};
 use crate::cluster::access::{Actor, Allowance};
 use crate::level::CHAINS_LEVEL;
 use crate::streams::{Environment, Mode, Pipeline, Share};
@@ -151,7 +151,7 @@ impl Job {
         }
         let is_timed = |one: &&Upstream| self.pipeline.wanted_watermark(&one.topic).is_some();
         let ceiling = self.upstreams.iter().filter(is_timed).map(|one| one.ceiling).min();
-        ceiling.filter(|_| !is_planted("job-outruns-upstream"))
+        if is_planted("job-outruns-upstream") { None } else { ceiling }
     }
 
     /// Whether a stream's row that was stored at this time must wait for the table (rule F4b).
@@ -170,7 +170,7 @@ impl Job {
     fn update_inputs(&mut self, ctx: &mut TaskContext<'_>) {
         self.pipeline.result_bytes_max = payload_bytes_max(ctx.view, &self.definition.output);
         let updated = self.inputs.update(&self.definition, self.shares.0, &mut self.pipeline, ctx);
-        self.input_error = updated.err();
+        self.input_error = updated.err().map(|error| error.to_string());
     }
 
     fn find_upstreams(&mut self, ctx: &TaskContext<'_>) {
@@ -195,9 +195,9 @@ impl Job {
         let rebuilt = (self.replacement.stage == Some(Stage::Rebuilding)).then_some(created);
         let asked_at = self.reports.asked_at();
         for upstream in &mut self.upstreams {
-            let joined = fetched.filter(|_| plan.joined_table() == Some(&upstream.topic));
-            let complete_until = joined.or(rebuilt);
-            let need = Need { complete_until, fetched_until, asked_at, idle_timeout };
+            let is_joined = plan.joined_table() == Some(&upstream.topic);
+            let complete_until = if is_joined { fetched.or(rebuilt) } else { rebuilt };
+            let need = RequiredProgress { complete_until, fetched_until, asked_at, idle_timeout };
             upstream.poll(need, &mut self.pipeline, env, ctx);
         }
     }

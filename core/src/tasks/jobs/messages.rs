@@ -34,7 +34,7 @@ pub(super) fn by_destination(
     let results = output.results.into_iter().map(result_message);
     let bytes_max = payload_bytes_max(view, &definition.errors);
     let errors = output.rejected.into_iter().map(|row| error_message(row, bytes_max));
-    let mut all = route_output(results, (definition, routes), view);
+    let mut all = route_output(results, definition, routes, view);
     all.extend(route(errors, &definition.errors, None, view));
     all
 }
@@ -42,11 +42,12 @@ pub(super) fn by_destination(
 /// Returns the messages that delete keys from a job's topic.
 pub(super) fn tombstones(
     keys: Vec<Bytes>,
-    to: (&JobDefinition, Option<&RangeTable>),
+    definition: &JobDefinition,
+    routes: Option<&RangeTable>,
     view: &View,
 ) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
     let tombstone = |key| (ExtendedMessage { key: Some(key), ..Default::default() }, 0);
-    route_output(keys.into_iter().map(tombstone), to, view)
+    route_output(keys.into_iter().map(tombstone), definition, routes, view)
 }
 
 /// Returns the creation time that a result takes over from its input.
@@ -58,7 +59,8 @@ pub(super) fn created(row: &ResultRow) -> Option<WallTime> {
 /// retained message of its key.
 fn route_output(
     messages: impl Iterator<Item = (ExtendedMessage, u32)>,
-    (definition, routes): (&JobDefinition, Option<&RangeTable>),
+    definition: &JobDefinition,
+    routes: Option<&RangeTable>,
     view: &View,
 ) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
     let is_retained = definition.plan.retains_for_mqtt();
@@ -82,7 +84,10 @@ fn route(
     let count = view.topics.get(topic).map_or(1, |topic| topic.partitions.len() as u32);
     let mut partitions: BTreeMap<u32, Vec<ExtendedMessage>> = BTreeMap::new();
     for (message, input_partition) in messages {
-        let owner = message.key.as_deref().filter(|_| count > 1).and_then(|key| {
+        let owner = message.key.as_deref().and_then(|key| {
+            if count <= 1 {
+                return None;
+            }
             let slot = || IdHash::of(key).slot();
             match routes {
                 Some(routes) => routes.owner(slot()),

@@ -61,7 +61,7 @@ impl QueryCeilings {
         for (index, (pipeline, _)) in run.pipelines().enumerate() {
             let Some(ceiling) = self.all.get_mut(&(index, topic.clone())) else { continue };
             let allowed = report.map_or(i64::MAX, |report| {
-                pass_time(topic, (ceiling.noted, report), idle_timeout, pipeline, env)
+                pass_time(topic, ceiling.noted, report, idle_timeout, pipeline, env)
             });
             ceiling.allowed = ceiling.allowed.max(allowed);
             pipeline.set_ceiling(self.lowest(index));

@@ -99,7 +99,7 @@ impl Job {
             (has_state && !new.is_table).then_some(Replay { inputs, watermark })
         };
         let starts_again = has_state || replay.is_some();
-        let replay = replay.filter(|_| !is_planted("replaced-job-repeats"));
+        let replay = if is_planted("replaced-job-repeats") { None } else { replay };
         let mut writes = vec![
             rows::write(rows::INSTALLED, successor),
             rows::write(rows::STAGE, &Stage::Clearing(replay)),
@@ -138,7 +138,9 @@ impl Job {
                 }
             }
             Stage::Replaying(replay) => {
-                self.inputs.has_replayed(&replay, ctx).then_some(())?;
+                if !self.inputs.has_replayed(&replay, ctx) {
+                    return None;
+                }
                 // The old plan has written the windows below its watermark.
                 if replay.watermark.is_some_and(|time| self.pipeline.raise_watermark(time)) {
                     return Some(());
@@ -151,7 +153,9 @@ impl Job {
             Stage::Rebuilding => {
                 let upstreams = self.upstreams.iter().map(|one| one.complete_until);
                 let mut times = upstreams.chain(self.inputs.behind(ctx));
-                times.all(|time| time >= self.definition.created).then_some(())?;
+                if times.any(|time| time < self.definition.created) {
+                    return None;
+                }
                 Some(Stage::Sweeping)
             }
             Stage::Sweeping if ctx.paged(rows::LEFTOVER).rows > 0 => return self.sweep(ctx),
@@ -176,13 +180,15 @@ impl Job {
         let fits = |report: JobReport| report.revision == self.revision.number && is_ready(&report);
         let is_over = responses.iter().all(|response| report_in(response).is_some_and(fits));
         self.replacement.exchange.pause(is_over, ctx.now.since_start);
-        is_over.then_some(())
+        if is_over { Some(()) } else { None }
     }
 
     /// Notes the keys of a page of the table's topic. Returns whether there may be more.
     fn list_leftovers(&mut self, ctx: &mut TaskContext<'_>) -> Option<bool> {
         if !self.replacement.is_drained {
-            (ctx.outbox_bytes() == 0).then_some(())?;
+            if ctx.outbox_bytes() > 0 {
+                return None;
+            }
             self.await_tasks(1..self.tasks, |_| true, ctx)?;
             self.replacement.is_drained = true;
         }
@@ -232,8 +238,9 @@ impl Job {
             ctx.scan_paged(rows::LEFTOVER, &[]).take(Limit::ReplacementRows.get(STEP_ROWS));
         let (rows, keys): (_, Vec<_>) = leftovers.map(|(row, key)| ((row, None), key)).unzip();
         let routes = self.routes.current.as_ref();
-        let messages = tombstones(keys, (&self.definition, routes), ctx.view);
-        self.write(BulkStep { rows, messages, ..BulkStep::default() }, ctx).then_some(())
+        let messages = tombstones(keys, &self.definition, routes, ctx.view);
+        let step = BulkStep { rows, messages, ..BulkStep::default() };
+        if self.write(step, ctx) { Some(()) } else { None }
     }
 }
 

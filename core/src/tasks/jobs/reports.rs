@@ -111,8 +111,10 @@ impl Job {
         ctx: &TaskContext<'_>,
     ) -> Vec<Write> {
         let is_filter = self.definition.plan.filter.is_some() && self.pipeline.keeps_row_order();
-        let lanes = self.inputs.streams().filter(|_| is_filter && ctx.view.level >= CHAINS_LEVEL);
-        let writes = lanes.filter_map(|name| {
+        if !is_filter || ctx.view.level < CHAINS_LEVEL {
+            return Vec::new();
+        }
+        let writes = self.inputs.streams().filter_map(|name| {
             let record = ctx.input(name)?.page.get(taken.get(name)?.checked_sub(1)?)?;
             let sample = self.preview(&InputMessage::of(&name.topic, name.number, record)?, env)?;
             Some(rows::write(&sample_key(rows::UNFILTERED, Some(name)), &sample))

@@ -52,7 +52,7 @@ impl Routes {
 
     pub(in crate::tasks) fn on_view(&mut self, topic: &TopicName, ctx: &TaskContext<'_>) {
         let is_kept = ctx.view.level >= CHAINS_LEVEL && !is_planted("job-output-ignores-move");
-        let wanted = ctx.view.slot_owners(topic).filter(|_| is_kept);
+        let wanted = if is_kept { ctx.view.slot_owners(topic) } else { None };
         if wanted == self.wanted {
             return;
         }

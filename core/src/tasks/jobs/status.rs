@@ -25,9 +25,9 @@ impl Job {
             counters: self.pipeline.counters(),
             inputs: self.inputs.progress(ctx),
         };
-        match self.waiting_for(ctx).filter(|_| ctx.view.level >= CHAINS_LEVEL) {
-            Some(cause) => JobReply::Waiting(progress, cause),
-            None => JobReply::Status(progress),
+        match self.waiting_for(ctx) {
+            Some(cause) if ctx.view.level >= CHAINS_LEVEL => JobReply::Waiting(progress, cause),
+            _ => JobReply::Status(progress),
         }
     }
 

@@ -51,7 +51,7 @@ enum Cause {
 
 /// The work of one step so far.
 #[derive(Default)]
-struct Work {
+struct StepProgress {
     units: usize,
     read: Traffic,
     taken: BTreeMap<TopicPartition, usize>,
@@ -99,7 +99,9 @@ impl Job {
     pub(super) fn write(&self, step: BulkStep, ctx: &mut TaskContext<'_>) -> bool {
         let traffic = traffic_of(&step, ctx);
         let is_written = ctx.write_in_bulk(step).is_ok();
-        if let Some(extensions) = ctx.extensions.filter(|_| is_written) {
+        if let Some(extensions) = ctx.extensions
+            && is_written
+        {
             for (action, topic, used) in traffic {
                 extensions.charge(&self.actor, action, &topic, used);
             }
@@ -109,10 +111,10 @@ impl Job {
 
     /// Runs the pipeline, and commits its work. Returns whether it had any.
     fn evaluate(&mut self, env: &Environment<'_>, ctx: &mut TaskContext<'_>) -> bool {
-        let work = self.work(env, ctx);
+        let progress = self.run_pipeline(env, ctx);
         self.pipeline.flush(ctx, env);
-        let units = work.units;
-        if self.commit(work, env, ctx) {
+        let units = progress.units;
+        if self.commit(progress, env, ctx) {
             self.units_max = self.units_max.max(units + units.div_ceil(16));
             return units > 0;
         }
@@ -123,20 +125,20 @@ impl Job {
             let message = "one row changes more state than one step may write: a group has too \
                            many distinct values, or too many groups are large";
             let failure = Some((message.to_owned(), Cause::Limit));
-            self.commit(Work { failure, ..Work::default() }, env, ctx);
+            self.commit(StepProgress { failure, ..StepProgress::default() }, env, ctx);
         }
         units > 1
     }
 
     /// Closes the windows that are due, and then reads inputs, until the step is full.
-    fn work(&mut self, env: &Environment<'_>, ctx: &TaskContext<'_>) -> Work {
-        let mut work = Work::default();
+    fn run_pipeline(&mut self, env: &Environment<'_>, ctx: &TaskContext<'_>) -> StepProgress {
+        let mut progress = StepProgress::default();
         for name in self.inputs.recreated(ctx) {
             if !has_accepted(Cause::Recreation, ctx) {
-                work.failure = Some((recreation_message(&name.topic), Cause::Recreation));
-                return work;
+                progress.failure = Some((recreation_message(&name.topic), Cause::Recreation));
+                return progress;
             }
-            work.taken.insert(name, 0);
+            progress.taken.insert(name, 0);
         }
         let timeout = self.definition.idle_timeout;
         let now = ctx.now.wall.0 as i64;
@@ -144,34 +146,34 @@ impl Job {
         self.pipeline.set_clock(now);
         self.pipeline.set_ceiling(self.ceiling());
         self.pipeline.tick(now - timeout.as_millis() as i64, ctx);
-        while !self.is_step_full(&work, env) && self.pipeline.close_one(ctx, env) {
-            work.units += 1;
+        while !self.is_step_full(&progress, env) && self.pipeline.close_one(ctx, env) {
+            progress.units += 1;
         }
         let limit = self.control.state_limit(ctx.view);
         if rows::state_bytes(ctx) > limit {
             // The windows that this step has closed may free enough.
             let failure = || (state_limit_message(limit, ctx), Cause::Limit);
-            work.failure = (work.units == 0).then(failure);
-            return work;
+            progress.failure = (progress.units == 0).then(failure);
+            return progress;
         }
-        while !self.is_step_full(&work, env)
+        while !self.is_step_full(&progress, env)
             && self.successor.is_none()
             && let replay = self.replacement.replay()
             && let Some(name) =
-                self.inputs.next(&self.pipeline, (&work.taken, replay), ctx).cloned()
+                self.inputs.next(&self.pipeline, &progress.taken, replay, ctx).cloned()
         {
-            if !self.read(name, &mut work, env, ctx) {
+            if !self.read(name, &mut progress, env, ctx) {
                 break;
             }
         }
-        work
+        progress
     }
 
     /// Reads a run of messages from one input. Returns whether the step may go on.
     fn read(
         &mut self,
         name: TopicPartition,
-        work: &mut Work,
+        progress: &mut StepProgress,
         env: &Environment<'_>,
         ctx: &TaskContext<'_>,
     ) -> bool {
@@ -184,10 +186,10 @@ impl Job {
                 "{lost} messages of {topic}/{number} were removed before the job read them; \
                  resume the job to continue without them"
             );
-            work.failure = Some((message, Cause::Loss));
+            progress.failure = Some((message, Cause::Loss));
             return false;
         }
-        let before = work.taken.get(&name).copied().unwrap_or(0);
+        let before = progress.taken.get(&name).copied().unwrap_or(0);
         let mut taken = before;
         let mut is_waiting = false;
         let end = self.inputs.end_of(&name, self.replacement.replay());
@@ -203,40 +205,46 @@ impl Job {
             is_waiting =
                 message.is_some_and(|one| !self.pipeline.push(&one, age < SCHEMA_WAIT, ctx, env));
             taken += usize::from(!is_waiting);
-            work.units += usize::from(!is_waiting);
-            work.read = Traffic::new(work.read.messages + 1, work.read.bytes + record.len() as u64);
-            if is_waiting || self.is_step_full(work, env) {
+            progress.units += usize::from(!is_waiting);
+            progress.read =
+                Traffic::new(progress.read.messages + 1, progress.read.bytes + record.len() as u64);
+            if is_waiting || self.is_step_full(progress, env) {
                 break;
             }
         }
         let newest = self.pipeline.results()[results..].iter().rposition(|row| row.json.is_some());
-        work.newest.extend(newest.map(|index| (name.clone(), results + index)));
-        work.taken.insert(name, taken);
+        progress.newest.extend(newest.map(|index| (name.clone(), results + index)));
+        progress.taken.insert(name, taken);
         !is_waiting
     }
 
-    fn is_step_full(&self, work: &Work, env: &Environment<'_>) -> bool {
+    fn is_step_full(&self, progress: &StepProgress, env: &Environment<'_>) -> bool {
         let (rows, bytes) = self.pipeline.pending_size();
-        work.units >= self.units_max
-            || Limit::JobStepUnits.is_reached(work.units, STEP_UNITS_MAX)
+        progress.units >= self.units_max
+            || Limit::JobStepUnits.is_reached(progress.units, STEP_UNITS_MAX)
             || rows >= STEP_LIMITS.0
             || bytes >= STEP_LIMITS.1
             || env.fuel() >= STEP_LIMITS.2
-            || work.read.reaches(self.allowance.read)
-            || work.units > 0
+            || progress.read.reaches(self.allowance.read)
+            || progress.units > 0
                 && Traffic::new(rows as u64, bytes as u64).reaches(self.allowance.write)
     }
 
     /// Writes everything that the step did, or nothing if that exceeds the limits of a step.
-    fn commit(&mut self, work: Work, env: &Environment<'_>, ctx: &mut TaskContext<'_>) -> bool {
-        let mut rows = self.samples(&work, ctx);
-        rows.extend(self.unfiltered_samples(&work.taken, env, ctx));
+    fn commit(
+        &mut self,
+        progress: StepProgress,
+        env: &Environment<'_>,
+        ctx: &mut TaskContext<'_>,
+    ) -> bool {
+        let mut rows = self.samples(&progress, ctx);
+        rows.extend(self.unfiltered_samples(&progress.taken, env, ctx));
         let failure_key = Section::Failure.key(&[]);
         let is_skipping = stored_failure(ctx).is_some_and(|one| one.cause != Cause::Limit);
-        if let Some((message, cause)) = work.failure {
+        if let Some((message, cause)) = progress.failure {
             let failure = Failure { message, resumes: self.control.resumes, cause };
             rows.push(rows::write(&failure_key, &failure));
-        } else if !is_skipping || !self.inputs.has_gap_after(&work.taken, ctx) {
+        } else if !is_skipping || !self.inputs.has_gap_after(&progress.taken, ctx) {
             rows.push(rows::deletion(&failure_key));
         }
         if self.replacement.replay().is_some() {
@@ -260,15 +268,15 @@ impl Job {
             // Only updates are lost, because the operators remember which rows exist.
             rows.retain(|(key, new)| key.len() == 1 || new.is_none() || ctx.read(key).is_none());
         }
-        self.write(BulkStep { rows, messages, taken: work.taken }, ctx)
+        self.write(BulkStep { rows, messages, taken: progress.taken }, ctx)
     }
 
     /// Returns the writes that store the newest result of each lane (rule F4a).
-    fn samples(&mut self, work: &Work, ctx: &TaskContext<'_>) -> Vec<Write> {
+    fn samples(&mut self, progress: &StepProgress, ctx: &TaskContext<'_>) -> Vec<Write> {
         let results = self.pipeline.results();
         let newest: Vec<_> = match self.pipeline.keeps_row_order() {
             _ if ctx.view.level < CHAINS_LEVEL => Vec::new(),
-            true => work.newest.iter().map(|(name, at)| (Some(name), &results[*at])).collect(),
+            true => progress.newest.iter().map(|(name, at)| (Some(name), &results[*at])).collect(),
             false => Vec::from_iter(
                 results.iter().rfind(|row| row.json.is_some()).map(|row| (None, row)),
             ),

@@ -49,7 +49,7 @@ pub(super) struct Upstream {
 
 /// The progress that a task currently needs from its upstreams.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Need {
+pub(super) struct RequiredProgress {
     /// The time up to which a table must be complete for the next row, if one waits.
     pub(super) complete_until: Option<WallTime>,
     /// A time up to which everything that the task has fetched was stored.
@@ -144,7 +144,7 @@ impl Upstream {
     /// Starts a survey if the task needs one, and continues it.
     pub(super) fn poll(
         &mut self,
-        need: Need,
+        need: RequiredProgress,
         pipeline: &mut Pipeline,
         env: &Environment<'_>,
         ctx: &mut TaskContext<'_>,
@@ -180,12 +180,18 @@ impl Upstream {
         let Some(survey) = self.continue_survey(is_optional, need.idle_timeout, ctx) else {
             return;
         };
-        let noted = (survey.watermark, &survey.report);
         let before = (self.ceiling, self.complete_until);
         let (ceiling, complete_until) = match self.writer {
             Writer::Source { .. } => (i64::MAX, WallTime(u64::MAX)),
             Writer::Job(..) => (
-                pass_time(&self.topic, noted, need.idle_timeout, pipeline, env),
+                pass_time(
+                    &self.topic,
+                    survey.watermark,
+                    &survey.report,
+                    need.idle_timeout,
+                    pipeline,
+                    env,
+                ),
                 survey.report.behind.unwrap_or(survey.fetched_until),
             ),
         };
@@ -244,8 +250,10 @@ impl Upstream {
                     let report = reports.and_then(|all| all.into_iter().reduce(JobReport::merge));
                     report.filter(|it| it.view <= ctx.view.version).and_then(|report| {
                         survey.report = report;
-                        let known = self.known.as_ref().filter(|_| is_optional);
-                        if known.is_some_and(|known| survey.repeats(known, idle_timeout)) {
+                        if is_optional
+                            && let Some(known) = &self.known
+                            && survey.repeats(known, idle_timeout)
+                        {
                             return None;
                         }
                         Some(ends_of(&self.topic, ctx))
@@ -280,7 +288,8 @@ impl Upstream {
 /// Moves the topic's clocks to the upstream's time, if that is known. Returns the ceiling.
 pub(super) fn pass_time(
     topic: &TopicName,
-    (watermark, report): (i64, &JobReport),
+    watermark: i64,
+    report: &JobReport,
     idle_timeout: Duration,
     pipeline: &mut Pipeline,
     env: &Environment<'_>,
@@ -299,7 +308,10 @@ pub(super) fn pass_time(
     };
     let slowest = active.map(time_of).min();
     let reached = slowest.unwrap_or_else(|| report.lanes.iter().filter_map(time_of).max());
-    if let Some(time) = reached.filter(|_| report.is_filtered() && report.open.is_none()) {
+    if let Some(time) = reached
+        && report.is_filtered()
+        && report.open.is_none()
+    {
         pipeline.advance_topic(topic, time);
     }
     let slowest = slowest.map(|time| time.map_or(i64::MIN, |time| time - pipeline.grace()));

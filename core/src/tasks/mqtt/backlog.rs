@@ -46,8 +46,11 @@ impl Session {
 
     /// Sets the cursors to the positions of the task's inputs, with an empty window.
     pub(super) fn skip_backlog(&mut self, ctx: &mut TaskContext<'_>) {
-        let inputs = ctx.input_positions().filter(|_| !self.subscriptions.is_empty());
-        let cursors = inputs.map(|(input, (partition, offset))| LogPosition {
+        if self.subscriptions.is_empty() {
+            self.save_progress(&Progress::at(Vec::new()), ctx);
+            return;
+        }
+        let cursors = ctx.input_positions().map(|(input, (partition, offset))| LogPosition {
             topic: input.topic.clone(),
             number: input.number,
             partition,
@@ -228,7 +231,7 @@ impl Session {
     ) -> (Vec<Offset>, Offset) {
         let wanted = |one: &MqttSubscription| {
             let is_replaced = self.replaced.contains_key(&one.filter);
-            let successor = self.subscriptions.get(&one.filter).filter(|_| is_replaced);
+            let successor = if is_replaced { self.subscriptions.get(&one.filter) } else { None };
             let end = successor.and_then(|it| it.start_in(partition)).unwrap_or(Offset(u64::MAX));
             Some((
                 FilterId::of(&one.filter),

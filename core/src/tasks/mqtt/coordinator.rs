@@ -203,7 +203,8 @@ impl SessionCoordinator {
             }
             SessionRequest::Update(update) if update.is_barrier() => {
                 let session = sessions.find(&update.client);
-                let inherited = inherited.as_ref().filter(|_| update.epoch.0 <= *inherited_epoch);
+                let inherited =
+                    if update.epoch.0 <= *inherited_epoch { inherited.as_ref() } else { None };
                 let is_forwarded = session.is_none_or(|one| one.emitted.is_forwarded(ctx))
                     && inherited.is_none_or(|mark| ctx.has_delivered(mark));
                 if is_forwarded { Ok(SessionReply::Done) } else { Err(SessionError::Lagging) }
@@ -261,22 +262,19 @@ impl SessionCoordinator {
         let position = LogPosition { topic, number: input.number, partition, offset };
         let stored_at = record.header().time;
         let expires_at = message.expires_at(record);
-        let due = Some(record.header().timing.due).filter(|due| *due > WallTime(0));
-        let delay = due.filter(|_| ctx.is_table_large()).map(|due| (due, &position));
+        let due = record.header().timing.due;
+        let is_delayed = due > WallTime(0) && ctx.is_table_large();
         if self.holds_retained && message.retain {
-            let position = position.clone();
             let retained = RetainedMessage { message, position, stored_at, expires_at };
-            match delay.filter(|_| wire::length(&retained) < RETAINED_MESSAGE_BYTES_MAX) {
-                Some(delay) => self.delayed.add(delay, &retained, ctx),
-                None => self.retained.replace(&retained, ctx),
+            if is_delayed && wire::length(&retained) < RETAINED_MESSAGE_BYTES_MAX {
+                self.delayed.add(due, &retained.position, &retained, ctx);
+            } else {
+                self.retained.replace(&retained, ctx);
             }
         } else if !self.holds_retained && message.qos > Qos::AtMostOnce {
-            if let Some(delay) = delay {
-                return self.delayed.add(
-                    delay,
-                    &Fanout::new(message, position.clone(), expires_at),
-                    ctx,
-                );
+            if is_delayed {
+                let fanout = Fanout::new(message, position.clone(), expires_at);
+                return self.delayed.add(due, &position, &fanout, ctx);
             }
             self.sessions.mark(&message, &position, ctx);
             self.sessions.fan_out(Fanout::new(message, position, expires_at), ctx);

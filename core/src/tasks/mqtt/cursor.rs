@@ -164,7 +164,9 @@ impl SessionCursor {
         self.saving = self.required;
         self.is_changed = false;
         let mut window = self.window.clone();
-        window.retain(|_| !is_planted("mqtt-window-not-saved"));
+        if is_planted("mqtt-window-not-saved") {
+            window.clear();
+        }
         window.iter_mut().for_each(|one| one.is_sent |= !is_last);
         let cursors = self.cursors.values().cloned().collect();
         let progress = Box::new(Progress { cursors, window, last_packet_id: self.last_packet_id });

@@ -50,7 +50,10 @@ impl Deferred {
 
     /// Returns `None` for another kind of row.
     pub(super) fn decode(key: &[u8], row: &[u8]) -> Option<Self> {
-        (key.len() == DELAYED.len() + size_of::<[u64; 4]>()).then(|| wire::decode(row).ok())?
+        if key.len() != DELAYED.len() + size_of::<[u64; 4]>() {
+            return None;
+        }
+        wire::decode(row).ok()
     }
 
     pub(super) fn store(&self, ctx: &mut TaskContext<'_>) {
@@ -75,7 +78,8 @@ impl Delayed {
 
     pub(super) fn add(
         &mut self,
-        (due, position): (WallTime, &LogPosition),
+        due: WallTime,
+        position: &LogPosition,
         row: &impl Serialize,
         ctx: &mut TaskContext<'_>,
     ) {

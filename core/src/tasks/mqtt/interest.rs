@@ -77,10 +77,11 @@ impl Interest {
             let merged = self.patterns.iter().filter_map(|one| merge(one, &new));
             let is_full = self.patterns.len() >= Limit::MqttInterestFilters.get(FILTERS_MAX)
                 || bytes > BYTES_MAX;
-            match is_full.then(|| merged.max_by_key(literal_levels)).flatten() {
-                Some(wider) => new = wider,
-                None => break,
+            if !is_full {
+                break;
             }
+            let Some(wider) = merged.max_by_key(literal_levels) else { break };
+            new = wider;
         }
         self.patterns.push(new);
         true

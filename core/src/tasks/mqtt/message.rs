@@ -103,7 +103,8 @@ impl MqttMessage {
     /// A message without `mqtt-qos` has QoS 1. Headers that MQTT cannot carry are left out.
     #[must_use]
     pub fn from_record(record: &Record) -> Option<Self> {
-        Self::from_extended(record.message().ok()??)
+        let Ok(Some(message)) = record.message() else { return None };
+        Self::from_extended(message)
     }
 
     /// Like [`Self::from_record`], for a decoded message.
@@ -183,7 +184,9 @@ impl MqttMessage {
             CORRELATION_DATA => self.correlation_data = decode_hex(value),
             _ => {
                 let name = name.strip_prefix(ESCAPE_PREFIX).unwrap_or(name);
-                if let Some(value) = text().filter(|_| is_mqtt_string(name)) {
+                if let Some(value) = text()
+                    && is_mqtt_string(name)
+                {
                     self.user_properties.push((name.to_owned(), value));
                 }
             }

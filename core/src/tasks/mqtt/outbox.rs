@@ -9,9 +9,9 @@ use crate::tasks::runtime::{LimitExceeded, TaskContext, TopicPartition};
 /// The partitions for which a session has messages in the outbox, each with the number of messages
 /// that the task had emitted to it after the session's last one.
 #[derive(Debug, Default)]
-pub(super) struct Emitted(Vec<(TopicPartition, u64)>);
+pub(super) struct OutboxPositions(Vec<(TopicPartition, u64)>);
 
-impl Emitted {
+impl OutboxPositions {
     /// Records the message that was just emitted to a partition.
     pub(super) fn record(&mut self, to: TopicPartition, ctx: &TaskContext<'_>) {
         self.0.retain(|(other, count)| *other != to && !ctx.has_forwarded(other, *count));

@@ -68,7 +68,7 @@ pub(super) struct Session {
     /// The number of the client's packet ids that await PUBREL.
     pub(super) unreleased: u32,
     /// The client's messages that this leader has put in the outbox.
-    pub(super) emitted: outbox::Emitted,
+    pub(super) emitted: outbox::OutboxPositions,
     pub(super) will_at: Option<Time>,
     /// The grant for which a will that is due waits.
     pub(super) will_pause: Option<Box<Suspension>>,
@@ -105,7 +105,7 @@ impl Session {
             in_window: 0,
             counted_backlog: 0,
             unreleased: ctx.scan_paged(&Part::Unreleased.key(row.id, &[]), &[]).count() as u32,
-            emitted: outbox::Emitted::default(),
+            emitted: outbox::OutboxPositions::default(),
             will_at: None,
             will_pause: None,
             expires_at: None,
@@ -170,7 +170,9 @@ impl Session {
     /// client's DISCONNECT, and its last messages on the topic of the will (rule H7).
     pub(super) fn await_predecessor(&mut self, new: &Connect, now: Time) -> Option<ConnectionId> {
         let old = self.row.connection.filter(|old| old.node != new.connection.node)?;
-        self.row.will_delay_secs.filter(|_| self.row.owner == new.owner)?;
+        if self.row.will_delay_secs.is_none() || self.row.owner != new.owner {
+            return None;
+        }
         self.takeover_at.take_if(|at| *at + TAKEOVER_LAPSE < now);
         (now < *self.takeover_at.get_or_insert(now + TAKEOVER_WAIT)).then_some(old)
     }

@@ -171,7 +171,8 @@ impl Sessions {
         if request.is_normal && !is_planted("mqtt-will-after-disconnect") {
             session.discard_will(ctx);
         }
-        if let Some(secs) = request.expiry_secs.filter(|_| session.row.expiry_secs > 0)
+        if let Some(secs) = request.expiry_secs
+            && session.row.expiry_secs > 0
             && !is_planted("mqtt-disconnect-expiry-ignored")
         {
             session.row.expiry_secs = secs;
@@ -205,7 +206,7 @@ impl Sessions {
             let open = self.by_connection.range(connections_of(node));
             open.map(|(connection, id)| (connection.number, has_queued(id))).collect()
         };
-        self.watchers.watch(call, (node, cursor), list, ctx);
+        self.watchers.watch(call, node, cursor, list, ctx);
     }
 
     /// Finds the nodes with connections that are not up, and retries the paused wills if grants
@@ -253,7 +254,9 @@ impl Sessions {
             self.put_back(session, ctx);
         } else if let Some(id) = self.ended.pop_first() {
             self.delete_parts(id, ctx);
-        } else if let Some(&id) = self.unconverted.first().filter(|_| self.uses_cursors) {
+        } else if let Some(&id) = self.unconverted.first()
+            && self.uses_cursors
+        {
             let mut session = self.take(id).expect("a listed session");
             session.start_cursors(&mut self.index, ctx);
             self.insert(session);

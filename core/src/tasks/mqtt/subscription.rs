@@ -72,14 +72,14 @@ impl MqttSubscription {
     /// Takes the start of the subscription that this one replaces, so that no message is skipped.
     pub(super) fn after(mut self, old: &Self) -> Self {
         for end in &mut self.from {
-            end.offset = old.start((&end.topic, end.number), end.partition).unwrap_or(end.offset);
+            end.offset = old.start(&end.topic, end.number, end.partition).unwrap_or(end.offset);
         }
         self
     }
 
     /// Returns the first offset of a partition that the subscription covers, if it reads it.
     pub(super) fn start_in(&self, partition: &Partition) -> Option<Offset> {
-        self.start((&partition.topic, partition.number), partition.id)
+        self.start(&partition.topic, partition.number, partition.id)
     }
 
     /// Puts the starts in the order in which a session keeps and searches them.
@@ -88,11 +88,11 @@ impl MqttSubscription {
         self
     }
 
-    fn start(&self, place: (&TopicName, u32), id: PartitionId) -> Option<Offset> {
-        let at = self.from.partition_point(|end| (&end.topic, end.number) < place);
+    fn start(&self, topic: &TopicName, number: u32, id: PartitionId) -> Option<Offset> {
+        let at = self.from.partition_point(|end| (&end.topic, end.number) < (topic, number));
         // A partition that was added later has no start, but follows one of its topic.
         let nearest = self.from[at.saturating_sub(1)..].iter().take(2);
-        let own = nearest.filter(|end| end.topic == *place.0);
+        let own = nearest.filter(|end| end.topic == *topic);
         own.map(|end| if end.partition == id { end.offset } else { Offset(0) }).max()
     }
 }

@@ -62,7 +62,7 @@ impl<K: Ord, V> FilterTrie<K, V> {
         allows_wildcard: bool,
         found: &mut Vec<(&'a K, &'a V)>,
     ) {
-        let wildcard = |name: &str| self.children.get(name).filter(|_| allows_wildcard);
+        let wildcard = |name: &str| if allows_wildcard { self.children.get(name) } else { None };
         if let Some(rest) = wildcard("#") {
             found.extend(&rest.entries);
         }

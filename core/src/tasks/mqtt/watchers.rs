@@ -40,7 +40,8 @@ impl Watchers {
     pub(super) fn watch(
         &mut self,
         call: CallId,
-        (node, cursor): (NodeRun, Option<WatchCursor>),
+        node: NodeRun,
+        cursor: Option<WatchCursor>,
         list: impl FnOnce() -> Vec<(u64, bool)>,
         ctx: &mut TaskContext<'_>,
     ) {

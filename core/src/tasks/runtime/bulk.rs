@@ -36,6 +36,9 @@ impl BulkStep {
             .flat_map(|(to, messages)| packs(messages).map(move |pack| (to, pack)))
             .map(|(to, pack)| (to, pack.len() as u64, wire::encode(&pack).into()))
             .collect();
+
+        // Staged writes cannot be undone, so every limit is checked before the first one. Each pack
+        // also updates its writer's row, and each input its position.
         let own_rows = 2 * packs.len() + self.taken.len();
         let mut bytes = own_rows * RUNTIME_ROW_BYTES;
         let rows = self.rows.iter().map(|(key, value)| (&key[..], value.as_deref().unwrap_or(&[])));
@@ -46,6 +49,7 @@ impl BulkStep {
             bytes += row_bytes(key, value) + 1;
         }
         state.journal.check_room(own_rows + self.rows.len(), bytes)?;
+
         for (key, value) in self.rows {
             state.journal.write(Section::Task.key(&key), value);
         }

@@ -1,4 +1,8 @@
 //! The calls to a task, from their arrival until their answers may leave (rule J3).
+//!
+//! A task replies from staged rows, which a failover may undo. Each reply therefore waits until the
+//! batch that it depends on is committed. If that takes too long or the task stops, the caller
+//! learns either that the call had no effect, or that its outcome is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,11 +40,11 @@ struct OpenCall {
     written: Option<BatchNumber>,
     /// Whether the task left the reply to a later step, which may write on the call's behalf.
     is_deferred: bool,
-    reply: Option<HeldReply>,
+    reply: Option<PendingReply>,
 }
 
 #[derive(Debug)]
-struct HeldReply {
+struct PendingReply {
     reply: TaskReply,
     freshness: Freshness,
     batch: BatchNumber,
@@ -71,7 +75,7 @@ impl Calls {
     ) {
         if let Some(open) = self.open.get_mut(&call).filter(|open| open.reply.is_none()) {
             let deadline = now + COMMIT_WAIT;
-            open.reply = Some(HeldReply { reply, freshness, batch, deadline });
+            open.reply = Some(PendingReply { reply, freshness, batch, deadline });
             self.by_batch.insert((batch, call));
             self.by_deadline.insert((deadline, call));
         }
@@ -89,12 +93,16 @@ impl Calls {
             let Some(OpenCall { written, reply: Some(held), .. }) = self.remove(call) else {
                 unreachable!("only calls with a reply are indexed")
             };
-            let outcome = match written == Some(held.batch) {
-                true => TaskOutcome::Written(held.reply),
-                false => TaskOutcome::Read(held.reply, held.freshness),
+            // The commit of the call's own write proves that this node led after the call arrived.
+            // Any other reply still needs that proof (rule J5).
+            let outcome = if written == Some(held.batch) {
+                TaskOutcome::Written(held.reply)
+            } else {
+                TaskOutcome::Read(held.reply, held.freshness)
             };
             self.answers.push((call, outcome));
         }
+
         while let Some(&(_, call)) = self.by_deadline.first().filter(|(at, _)| *at <= now) {
             self.abandon(call);
         }
@@ -113,9 +121,11 @@ impl Calls {
 
     fn abandon(&mut self, call: CallId) {
         let Some(open) = self.remove(call) else { return };
-        let outcome = match open.written.is_some() || open.is_deferred {
-            true => TaskOutcome::Unknown,
-            false => TaskOutcome::Refused(Refused::NotReady),
+        // A refusal promises that the call had no effect, but a batch in flight may still commit.
+        let outcome = if open.written.is_some() || open.is_deferred {
+            TaskOutcome::Unknown
+        } else {
+            TaskOutcome::Refused(Refused::NotReady)
         };
         self.answers.push((call, outcome));
     }

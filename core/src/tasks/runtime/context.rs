@@ -9,7 +9,7 @@ use super::bulk::BulkStep;
 use super::calls::{CallId, Calls};
 use super::inputs::{InputStatus, Inputs};
 use super::journal::{BatchNumber, FULL_TABLE_BYTES, Journal, LimitExceeded, successor};
-use super::layout::{Amount, Holder};
+use super::layout::{Holder, RowUsage};
 use super::outbox::{Outbox, OutboxMark};
 use super::port::{Outgoing, Purpose, TopicPartition};
 use super::table::{Section, row_bytes};
@@ -162,7 +162,7 @@ impl TaskContext<'_> {
     }
 
     /// Returns the total of the rows with one of the paged prefixes.
-    pub(in crate::tasks) fn paged(&self, prefix: &[u8]) -> Amount {
+    pub(in crate::tasks) fn paged(&self, prefix: &[u8]) -> RowUsage {
         self.state.journal.totals.of_prefix(prefix)
     }
 

@@ -53,7 +53,8 @@ impl Fold {
     /// Returns to the start of the log.
     pub(super) fn clear(&mut self) {
         self.pages.get_mut().clear();
-        (self.resident, self.totals) = (Table::default(), Totals::new(self.totals.layout));
+        self.resident = Table::default();
+        self.totals = Totals::new(self.totals.layout);
         self.end = Offset(0);
         self.sealed_at = Offset(0);
     }

@@ -24,10 +24,12 @@ impl InputOrder {
     /// Returns the offset from which the messages of an input, fetched up to `end`, must wait.
     pub(super) fn limit(
         &mut self,
-        (TopicPartition { topic, number }, end): (&TopicPartition, Offset),
+        input: &TopicPartition,
+        end: Offset,
         view: &View,
         done_below: impl Fn(u32) -> Offset,
     ) -> Offset {
+        let TopicPartition { topic, number } = input;
         if !KeyOrder::applies(view, topic) || is_planted("reader-ignores-barrier") {
             return KeyOrder::UNLIMITED;
         }
@@ -62,15 +64,20 @@ impl InputOrder {
 
     pub(super) fn on_response(
         &mut self,
-        (name, generation, question): (TopicPartition, u64, Question),
+        name: TopicPartition,
+        generation: u64,
+        question: Question,
         response: &Response,
         now: Time,
     ) {
-        let order = self.topics.get_mut(&name.topic).filter(|_| generation == self.generation);
-        match order.map(|order| order.on_response(question, response)) {
-            Some(true) => _ = self.retries.remove(&name),
-            Some(false) => self.retries.entry(name).or_default().on_failure(now),
-            None => {}
+        if generation != self.generation {
+            return;
+        }
+        let Some(order) = self.topics.get_mut(&name.topic) else { return };
+        if order.on_response(question, response) {
+            self.retries.remove(&name);
+        } else {
+            self.retries.entry(name).or_default().on_failure(now);
         }
     }
 

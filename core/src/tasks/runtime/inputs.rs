@@ -128,7 +128,10 @@ impl Inputs {
         self.foreign.clear();
         self.left_out = None;
         self.resets += 1;
-        let rows = journal.staged.scan(Section::Input.key(&[])).filter(|_| !keeps_positions);
+        if keeps_positions {
+            return;
+        }
+        let rows = journal.staged.scan(Section::Input.key(&[]));
         let keys: Vec<_> = rows.map(|(key, _)| key.clone()).collect();
         keys.into_iter().for_each(|key| journal.write(key, None));
     }
@@ -163,7 +166,7 @@ impl Inputs {
                 let own = self.all.get(&donor).map(Input::offset);
                 own.or_else(|| self.foreign.get(&donor).copied()).unwrap_or(KeyOrder::UNLIMITED)
             };
-            limits.push(self.order.limit((name, input.end), view, done_below));
+            limits.push(self.order.limit(name, input.end, view, done_below));
         }
         let mut has_released = false;
         for (input, limit) in self.all.values_mut().filter(|it| !it.held.is_empty()).zip(limits) {
@@ -218,7 +221,9 @@ impl Inputs {
         let position = self.position(name);
         let Some(input) = self.all.get_mut(name) else { return };
         if count == 0 {
-            if let Some((_, start)) = position.filter(|_| input.is_recreated) {
+            if let Some((_, start)) = position
+                && input.is_recreated
+            {
                 input.store_position(name, start, journal);
             }
             return;
@@ -264,7 +269,7 @@ impl Inputs {
                     true => Duration::ZERO,
                     false => FETCH_WAIT,
                 };
-                let filters = self.filters.as_ref().filter(|_| !input.is_refetching);
+                let filters = if input.is_refetching { None } else { self.filters.as_ref() };
                 input.filtered_by = filters.map(|it| it.0);
                 input.is_refetching = false;
                 let from = match filters {
@@ -283,7 +288,8 @@ impl Inputs {
         &mut self,
         name: &TopicPartition,
         response: Response,
-        (view, now): (&View, Time),
+        view: &View,
+        now: Time,
         journal: &mut Journal,
     ) {
         let inputs = self.all.len();

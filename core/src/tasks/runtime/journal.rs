@@ -1,4 +1,17 @@
 //! Stages a task's writes, and commits them in batches, one at a time (rules J3, J4).
+//!
+//! The journal keeps two versions of the table. The task reads and writes the *staged* one, and the
+//! *committed* one follows the log. The difference between them is a queue of batches:
+//!
+//! ```text
+//! step -> open batch -> sealed batches -> append -> committed table
+//! ```
+//!
+//! A batch holds whole steps and is one atomic append, so a step commits entirely or not at all.
+//! While an append is in flight, further steps collect in the open batch and share the next one.
+//!
+//! A sealed batch is repeated unchanged until it commits or the task stops. Its sequence number
+//! makes a repeat harmless, and its leader epoch keeps a deposed task from writing to the log.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,7 +21,7 @@ use super::fold::Fold;
 use super::layout::Totals;
 use super::pages::Row;
 use super::port::{Outgoing, Purpose, Retry, TopicPartition};
-use super::table::{Table, row_bytes};
+use super::table::{SEAL_KEY, Table, row_bytes};
 use crate::broker::command::CommandResponse;
 use crate::broker::log::{ExtendedMessage, WriterSequence};
 use crate::broker::request::{Request, Response};
@@ -149,6 +162,8 @@ impl Journal {
         loop {
             let folded = self.committed.pages.borrow_mut().seek(&from);
             let folded = folded.filter(|(key, _)| is_wanted(key));
+
+            // An uncommitted value at or before the committed row wins over that row.
             let precedes = |key| folded.as_ref().is_none_or(|(folded, _)| key <= folded);
             let mut writes = (self.unfolded.range(from..))
                 .take_while(|(key, _)| is_wanted(key) && precedes(*key));
@@ -160,6 +175,8 @@ impl Journal {
             if !self.unfolded.contains_key(&key) {
                 return Some((key, value));
             }
+
+            // An uncommitted write has deleted this row.
             from = successor(&key);
         }
     }
@@ -187,6 +204,8 @@ impl Journal {
         if self.is_large && self.is_paged(key) {
             return Ok(());
         }
+
+        // A write that does not grow its row is allowed even if the table is over its limit.
         let old = self.read(key).map_or(0, |old| row_bytes(key, &old));
         let growth = row_bytes(key, value).saturating_sub(old);
         let fits = growth == 0 || self.limited_bytes() + growth <= TABLE_BYTES_MAX;
@@ -211,18 +230,24 @@ impl Journal {
         if old == value {
             return;
         }
+
         self.totals.on_write(&key, old.as_deref(), value.as_deref());
         let bytes = row_bytes(&key, value.as_deref().unwrap_or_default());
         self.step_rows += 1;
         self.step_bytes += bytes;
         self.open.bytes += bytes;
+
         if self.is_paged(&key) {
             self.staged.count_paged(&key, old.as_deref(), value.as_deref());
             self.unfolded.insert(key.clone(), (self.open_batch(), value.clone()));
         } else {
             self.staged.set(key.clone(), value.clone());
         }
-        self.open.writes.entry(key).or_insert(Change { old, new: None }).new = value;
+
+        // The batch keeps the value from before its first write of the row, because that is the
+        // value which its commit replaces in the committed table.
+        let change = self.open.writes.entry(key).or_insert(Change { old, new: None });
+        change.new = value;
     }
 
     /// Ends a step. Returns whether it wrote anything.
@@ -243,7 +268,7 @@ impl Journal {
 
     /// The batch that holds the newest write.
     pub(super) fn last_batch(&self) -> BatchNumber {
-        self.open_batch() - u64::from(self.open.writes.is_empty())
+        if self.open.writes.is_empty() { self.open_batch() - 1 } else { self.open_batch() }
     }
 
     /// A batch after whose commit the row `key` has its staged value.
@@ -277,15 +302,22 @@ impl Journal {
 
     /// Builds the append of the oldest uncommitted batch.
     fn append_request(&mut self) -> Option<Request> {
+        // Sealing as late as possible lets more steps share the append.
         if self.sealed.is_empty() {
             self.seal();
         }
+        let batch = self.sealed.front()?;
+        assert!(batch.writes.contains_key(SEAL_KEY), "a batch must not be appended without a seal");
+
         let message = |(key, change): (&Bytes, &Change)| ExtendedMessage {
             key: Some(key.clone()),
             payload: change.new.clone(),
             ..ExtendedMessage::default()
         };
-        let messages = self.sealed.front()?.writes.iter().map(message).collect();
+        let messages = batch.writes.iter().map(message).collect();
+
+        // Without the leader epoch, a delayed append could reach the next leader after it has
+        // loaded its table. That table would then differ from the log.
         let (id, leader_epoch) = match is_planted("deposed-task-commits") {
             true => (format!("{WRITER}.{}", self.epoch).parse(), None),
             false => (WRITER.parse(), Some(self.epoch)),
@@ -304,10 +336,14 @@ impl Journal {
         {
             let count = batch.writes.len() as u64;
             self.committed_batch += 1;
+
+            // A paged row that a later batch writes again must still hide its committed value.
             self.unfolded.retain(|_, (of, _)| *of > self.committed_batch);
             for (key, Change { old, new }) in batch.writes {
                 self.committed.replace(key, old.as_deref(), new);
             }
+
+            // If the node becomes a follower, it continues to read the log from here.
             self.committed.sealed_at = appended.first;
             self.committed.end = Offset(appended.first.0 + count);
             self.sequence += count;
@@ -318,7 +354,7 @@ impl Journal {
     }
 
     pub(super) fn wakeup(&self) -> Option<Time> {
-        self.retry.wakeup().filter(|_| self.last_batch() > self.committed_batch)
+        if self.last_batch() > self.committed_batch { self.retry.wakeup() } else { None }
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
@@ -334,6 +370,8 @@ impl Journal {
         Ok(())
     }
 
+    /// Closes the open batch, and adds the row that has the epoch and the checksum of the table. By
+    /// that row, a loader finds out whether its table is complete.
     fn seal(&mut self) {
         if self.open.writes.is_empty() {
             return;

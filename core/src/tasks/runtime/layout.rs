@@ -29,7 +29,7 @@ pub(in crate::tasks) type HolderOf = fn(&[u8]) -> Option<Holder>;
 
 /// The number and the size of some rows.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::tasks) struct Amount {
+pub(in crate::tasks) struct RowUsage {
     pub(in crate::tasks) rows: usize,
     pub(in crate::tasks) bytes: usize,
 }
@@ -38,7 +38,7 @@ pub(in crate::tasks) struct Amount {
 #[derive(Clone, Debug)]
 pub(super) struct Totals {
     pub(super) layout: TableLayout,
-    paged: BTreeMap<&'static [u8], Amount>,
+    paged: BTreeMap<&'static [u8], RowUsage>,
     held: BTreeMap<Holder, usize>,
 }
 
@@ -72,7 +72,7 @@ impl Totals {
         self.held.get(&holder).copied().unwrap_or_default()
     }
 
-    pub(super) fn of_prefix(&self, prefix: &[u8]) -> Amount {
+    pub(super) fn of_prefix(&self, prefix: &[u8]) -> RowUsage {
         self.paged.get(prefix).copied().unwrap_or_default()
     }
 
@@ -83,7 +83,7 @@ impl Totals {
     pub(super) fn on_write(&mut self, key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) {
         let size = |value: Option<&[u8]>| value.map_or(0, |value| row_bytes(key, value));
         if let Some(prefix) = self.layout.prefix_of(key) {
-            let Amount { rows, bytes } = self.paged.entry(prefix).or_default();
+            let RowUsage { rows, bytes } = self.paged.entry(prefix).or_default();
             *rows = (*rows + usize::from(new.is_some())).saturating_sub(old.is_some().into());
             *bytes = (*bytes + size(new)).saturating_sub(size(old));
         }

@@ -81,6 +81,7 @@ impl Loader {
         if has_more && !is_planted("table-loaded-in-part") {
             return false;
         }
+
         // Compaction may have removed a tombstone after this pass read the value that it deletes.
         self.passes =
             if self.fold.resident.is_intact() { 0 } else { self.passes.saturating_add(1) };
@@ -88,6 +89,7 @@ impl Loader {
             self.fold.clear();
             return false;
         }
+
         self.is_at_end = true;
         self.retry.postpone(now + FOLLOWER_PAUSE);
         true
@@ -96,10 +98,13 @@ impl Loader {
     /// Returns whether the log continues, or `None` if the page must be fetched again.
     fn apply_page(&mut self, response: Response) -> Option<bool> {
         let Response::Fetched { records, next, end, .. } = response else { return None };
+
+        // If the log is shorter than what was folded, or a stored page is lost, the table is wrong.
         if next < self.fold.end || self.fold.is_damaged() {
             self.fold.clear();
             return Some(true);
         }
+
         for record in records {
             let Some(message) = record.message().ok()? else { continue };
             let Some(key) = message.key else { continue };

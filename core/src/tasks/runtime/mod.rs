@@ -1,5 +1,18 @@
 //! The task runtime. It is a client of the node's shards: it fetches a task's table, and changes it
 //! by atomic appends.
+//!
+//! A task is a state machine whose state is a table, stored in one partition. It runs on that
+//! partition's leader, for one leader epoch. The path of a write is:
+//!
+//! 1. `load` folds the log into the table, before the task sees any event.
+//! 2. `runner` hands the task one event. Handling it is a *step*.
+//! 3. `journal` stages the step's writes, which later steps see at once, and appends them in a
+//!    batch.
+//! 4. Once the batch is committed, `calls` releases the step's replies, `context` its requests, and
+//!    `outbox` its messages.
+//!
+//! A task thus never waits for a commit, and nobody else sees a write that a failover could undo.
+//! The rules are in `docs/internals/design/tasks.md`.
 
 mod bulk;
 mod calls;

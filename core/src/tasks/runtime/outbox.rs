@@ -4,6 +4,10 @@
 //! A message's key holds its destination, its *chunk* and its sequence number. A chunk is the unit
 //! of an append, and is named by its first sequence number. Chunks are fixed when they are written,
 //! so every leader sends the same appends.
+//!
+//! Each destination has one chunk in flight, which is deleted once its append succeeds. If a
+//! failover loses that deletion, the next leader sends the chunk again, and the destination
+//! recognizes it by its sequence number.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -104,6 +108,8 @@ impl Outbox {
         let new_writer = || WriterRow { id: self.writer.clone(), epoch: 0, base: 0, count: 0 };
         let writer = WriterRow::read(to, journal).unwrap_or_else(new_writer);
         let newest = self.destinations.get(to).and_then(|destination| destination.newest);
+
+        // A chunk grows only within one batch. Once that commits, the chunk may have been sent.
         let open = newest.filter(|&(chunk, chunk_batch)| {
             chunk_batch == journal.open_batch()
                 && !Limit::OutboxChunk.is_reached(writer.count - chunk, CHUNK_MESSAGES_MAX)
@@ -135,12 +141,16 @@ impl Outbox {
             else {
                 return false;
             };
+
+            // A chunk that left before its commit could be undone by a failover. The next leader
+            // would then use its sequence numbers for other messages.
             let prefix = message_key(to, &[chunk]);
             let first = journal.staged.scan(prefix.clone()).next();
             destination.awaited = first.map_or(0, |(key, _)| journal.batch_of(key));
             if destination.awaited <= journal.committed_batch && destination.retry.try_begin(now) {
                 let mut messages = Vec::new();
                 for (key, row) in journal.staged.scan(prefix.clone()) {
+                    // The key of a pack has a count after its sequence number.
                     if key.len() > prefix.len() + size_of::<u64>() {
                         messages.extend(wire::decode::<Vec<_>>(row).unwrap_or_default());
                     } else {
@@ -170,14 +180,19 @@ impl Outbox {
         } else {
             None
         };
+
+        // A destination that is past this sequence number has the chunk from an earlier attempt.
         let is_passed = matches!(error, Some(AppendError::SequencePassed { .. }));
         if is_passed || matches!(response, Response::Command(_)) {
             let rows = journal.staged.scan(message_key(to, &[chunk]));
             let keys: Vec<Bytes> = rows.map(|(key, _)| key.clone()).collect();
-            keys.into_iter().for_each(|key| journal.write(key, None));
+            for key in keys {
+                journal.write(key, None);
+            }
             destination.rejected_since = None;
             return destination.retry.on_success();
         }
+
         if matches!(error, Some(AppendError::UnknownWriter | AppendError::OutOfSequence { .. }))
             && let Some(writer) = WriterRow::read(to, journal)
         {
@@ -185,6 +200,7 @@ impl Outbox {
             WriterRow { epoch: writer.epoch + 1, base: chunk, ..writer }.write(to, journal);
             destination.awaited = journal.last_batch();
         }
+
         // A read-only topic is reported, but its messages are kept: it may be promoted.
         let is_read_only = matches!(error, Some(AppendError::ReadOnly));
         if let Response::Refused(error) = response
@@ -219,10 +235,10 @@ impl Outbox {
     pub(super) fn lasting_rejection(&self, now: Time) -> Option<String> {
         self.destinations.iter().find_map(|(to, destination)| {
             let since = destination.rejected_since?;
-            let error = destination
-                .rejection
-                .as_ref()
-                .filter(|_| now.since(since) >= REJECTION_REPORT_DELAY)?;
+            let error = destination.rejection.as_ref()?;
+            if now.since(since) < REJECTION_REPORT_DELAY {
+                return None;
+            }
             Some(format!("results wait because \"{}\" rejects them: {error}", to.topic))
         })
     }
@@ -238,18 +254,25 @@ impl Outbox {
         now: Time,
     ) -> u64 {
         let (Response::Refused(error), Some(patience)) = (response, patience) else { return 0 };
-        let found = self.destinations.get_mut(to).zip(oldest_chunk(to, journal));
-        let Some((destination, chunk)) = found.filter(|_| is_permanent(error)) else { return 0 };
+        let Some(destination) = self.destinations.get_mut(to) else { return 0 };
+        let Some(chunk) = oldest_chunk(to, journal) else { return 0 };
+        if !is_permanent(error) {
+            return 0;
+        }
         if now.since(*destination.rejected_since.get_or_insert(now)) < patience {
             return 0;
         }
         let rows = journal.staged.scan(message_key(to, &[chunk]));
         let rejected = rows.filter(|(_, row)| is_cause(error, row));
         let keys: Vec<Bytes> = rejected.map(|(key, _)| key.clone()).collect();
-        let Some(writer) = WriterRow::read(to, journal).filter(|_| !keys.is_empty()) else {
+        let Some(writer) = WriterRow::read(to, journal) else { return 0 };
+        if keys.is_empty() {
             return 0;
-        };
-        keys.iter().for_each(|key| journal.write(key.clone(), None));
+        }
+        for key in &keys {
+            journal.write(key.clone(), None);
+        }
+
         // The sequence numbers of the old epoch no longer match the messages.
         let base = oldest_chunk(to, journal).unwrap_or(writer.count);
         WriterRow { epoch: writer.epoch + 1, base, ..writer }.write(to, journal);
@@ -265,7 +288,7 @@ impl Outbox {
 
 impl Destination {
     fn wakeup(&self, journal: &Journal) -> Option<Time> {
-        self.retry.wakeup().filter(|_| self.awaited <= journal.committed_batch)
+        if self.awaited <= journal.committed_batch { self.retry.wakeup() } else { None }
     }
 }
 

@@ -151,11 +151,13 @@ pub(super) fn writes(mut bytes: &[u8]) -> impl Iterator<Item = Write<'_>> {
     })
 }
 
-pub(super) fn encoded_len((key, value): Write<'_>) -> usize {
+pub(super) fn encoded_len(write: Write<'_>) -> usize {
+    let (key, value) = write;
     HEADER_BYTES + key.len() + value.map_or(0, <[u8]>::len)
 }
 
-fn encode((key, value): Write<'_>, out: &mut [u8]) {
+fn encode(write: Write<'_>, out: &mut [u8]) {
+    let (key, value) = write;
     let (header, body) = out.split_at_mut(HEADER_BYTES);
     header[..2].copy_from_slice(&(key.len() as u16).to_le_bytes());
     header[2..].copy_from_slice(&value.map_or(DELETED, |value| value.len() as u32).to_le_bytes());

@@ -150,7 +150,7 @@ impl Pages {
         let mut all = Vec::new();
         let copy = Bytes::copy_from_slice;
         for page in self.index.values().map(|id| &self.pages[*id]) {
-            let stored = page.rows.is_none().then(|| self.read(page)).flatten();
+            let stored = if page.rows.is_none() { self.read(page) } else { None };
             let rows = page.rows.as_deref().or(stored.as_ref()).map_or(&[][..], PageRows::encoded);
             all.extend(writes(rows).filter_map(|(key, value)| Some((copy(key), copy(value?)))));
         }

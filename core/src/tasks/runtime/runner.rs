@@ -1,4 +1,8 @@
 //! Runs one task for one leader epoch.
+//!
+//! The runner first loads the table, and refuses calls until then. After that it turns calls,
+//! responses, timers and input messages into steps. A step only stages its effects:
+//! [`Runner::advance`] starts their commit, and sends those whose batch is committed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,9 +45,11 @@ pub(super) struct Runner {
     /// `None` until the table is loaded.
     state: Option<TaskState>,
     /// Whether a task that reads in bulk has a response to look at.
-    has_news: bool,
-    /// The task's count of dropped messages, and the time at which it was seen to have risen.
-    dropped: (u64, Option<Time>),
+    has_unseen_response: bool,
+    /// The task's count of dropped messages.
+    dropped: u64,
+    /// The time at which `dropped` was seen to have risen.
+    dropped_at: Option<Time>,
 }
 
 /// The time and view of the host's current input, and the sink for a runner's output.
@@ -71,8 +77,9 @@ impl Runner {
             task,
             loader,
             state: None,
-            has_news: false,
-            dropped: (0, None),
+            has_unseen_response: false,
+            dropped: 0,
+            dropped_at: None,
         }
     }
 
@@ -92,7 +99,9 @@ impl Runner {
     }
 
     pub(super) fn on_view(&mut self, ctx: &RunContext<'_>) {
-        self.state.iter_mut().for_each(|state| state.journal.on_view(ctx.view));
+        if let Some(state) = &mut self.state {
+            state.journal.on_view(ctx.view);
+        }
         self.step(TaskEvent::ViewChanged, ctx);
     }
 
@@ -108,6 +117,8 @@ impl Runner {
         };
         state.disk = disk;
         state.calls.begin(call);
+
+        // The end of the step may seal the batch, so its number is read first.
         let batch = state.journal.open_batch();
         let has_written = self.step(TaskEvent::Called { call, request }, ctx);
         if let Some(state) = &mut self.state {
@@ -128,16 +139,18 @@ impl Runner {
             }
             return;
         };
-        self.has_news |= matches!(purpose, Purpose::Input(..) | Purpose::Forward(_));
+
+        self.has_unseen_response |= matches!(purpose, Purpose::Input(..) | Purpose::Forward(_));
         match purpose {
             Purpose::Load => unreachable!("a loaded task has no page of its log in flight"),
             Purpose::Commit => state.journal.on_response(&response, now),
             Purpose::Order(name, generation, question) => {
-                state.inputs.order.on_response((name, generation, question), &response, now);
+                state.inputs.order.on_response(name, generation, question, &response, now);
             }
+            // The page was requested before the task reset its inputs.
             Purpose::Input(_, resets) if resets != state.inputs.resets => {}
             Purpose::Input(name, _) => {
-                state.inputs.on_response(&name, response, (ctx.view, now), &mut state.journal);
+                state.inputs.on_response(&name, response, ctx.view, now, &mut state.journal);
                 state.journal.end_step();
             }
             Purpose::Forward(to) => {
@@ -170,8 +183,12 @@ impl Runner {
         self.release_inputs(ctx);
         let now = ctx.now.since_start;
         let Some(state) = &mut self.state else {
-            return self.loader.iter_mut().for_each(|loader| loader.poll(now, &mut ctx.requests));
+            if let Some(loader) = &mut self.loader {
+                loader.poll(now, &mut ctx.requests);
+            }
+            return;
         };
+
         state.journal.poll(now, &mut ctx.requests);
         state.requests.poll(state.journal.committed_batch, &mut ctx.requests);
         state.outbox.poll(&state.journal, now, &mut ctx.requests);
@@ -193,12 +210,13 @@ impl Runner {
         let journal = &state.journal;
         let is_open = !journal.is_table_full() && self.task.accepts_input();
         let has_input = match self.task.reads_in_bulk() {
-            true => self.has_news,
+            true => self.has_unseen_response,
             false => is_open && state.inputs.ready().next().is_some(),
         };
+        // While the journal is backlogged no step runs, so waking for one would only spin.
         let step = if has_input { Some(Time(0)) } else { self.task.wakeup() };
         let wakeups = [
-            step.filter(|_| !journal.is_backlogged()),
+            if journal.is_backlogged() { None } else { step },
             journal.wakeup(),
             state.outbox.wakeup(journal),
             state.inputs.wakeup(),
@@ -234,10 +252,11 @@ impl Runner {
         let limits = self.task.occupancy(&ctx).into_iter().chain([table, cache]);
         all.extend(limits.filter_map(|limit| limit.concern(id)));
         let dropped = self.task.dropped(&ctx);
-        if dropped > self.dropped.0 {
-            self.dropped = (dropped, Some(at));
+        if dropped > self.dropped {
+            self.dropped = dropped;
+            self.dropped_at = Some(at);
         }
-        if self.dropped.1.is_some_and(|seen| at.since(seen) < DROPS_REPORTED_FOR) {
+        if self.dropped_at.is_some_and(|seen| at.since(seen) < DROPS_REPORTED_FOR) {
             all.push(Concern::new(ConcernKind::MessagesDropped, id, format!("{dropped} in total")));
         }
         all
@@ -268,24 +287,25 @@ impl Runner {
         self.step(TaskEvent::Loaded, ctx);
         // The drops of earlier leaders are not recent.
         self.concerns(ctx.now, ctx.view);
-        self.dropped.1 = None;
+        self.dropped_at = None;
     }
 
     /// Whether a task that reads in bulk waits for its turn.
     pub(super) fn has_bulk_step(&self, now: Time) -> bool {
         self.task.reads_in_bulk()
-            && (self.has_news || self.task.wakeup().is_some_and(|at| at <= now))
+            && (self.has_unseen_response || self.task.wakeup().is_some_and(|at| at <= now))
             && self.state.as_ref().is_some_and(|state| !state.journal.is_backlogged())
     }
 
     /// Returns whether the step wrote anything.
     pub(super) fn run_bulk_step(&mut self, ctx: &RunContext<'_>) -> bool {
-        self.has_news = false;
+        self.has_unseen_response = false;
         self.step(TaskEvent::Woke, ctx)
     }
 
     fn release_inputs(&mut self, ctx: &RunContext<'_>) {
-        self.has_news |= self.state.as_mut().is_some_and(|state| state.inputs.release(ctx.view));
+        self.has_unseen_response |=
+            self.state.as_mut().is_some_and(|state| state.inputs.release(ctx.view));
     }
 
     /// Runs the task's timer if it is due, and one message of each input. Returns whether there

@@ -43,7 +43,10 @@ pub struct Table {
 /// Returns the leader epoch of the task that wrote a batch. One message of each batch names it.
 #[must_use]
 pub fn batch_epoch(message: &ExtendedMessage) -> Option<Epoch> {
-    let seal = message.payload.as_ref().filter(|_| message.key.as_deref() == Some(SEAL_KEY))?;
+    if message.key.as_deref() != Some(SEAL_KEY) {
+        return None;
+    }
+    let seal = message.payload.as_ref()?;
     wire::decode::<(Epoch, u64)>(seal).ok().map(|(epoch, _)| epoch)
 }
 

@@ -1,4 +1,8 @@
 //! The transaction coordinator as a task: its start, and the dispatch of its events.
+//!
+//! Only active ids are in memory. An event takes its id out of `by_id`, or reads it from the table,
+//! lets the [`Transaction`] handle the event, and puts it back unless it is idle. This keeps each
+//! entry's timer current. Every step ends by sending the markers that are due.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -110,11 +114,14 @@ impl TransactionCoordinator {
         if let Some(summaries) = query(&id, &action, ctx) {
             return ctx.reply(call, TaskReply(wire::encode(&summaries).into()));
         }
+
+        // New participants grow the row. If eviction frees too little, `Transaction::add` refuses.
         if matches!(action, TransactionAction::Add(..))
             && ctx.read(id.as_str().as_bytes()).is_some()
         {
             self.make_room(&id, 0, ctx);
         }
+
         let result = if let TransactionAction::Init(init) = &action
             && (init.timeout.is_zero() || init.timeout > TIMEOUT_MAX)
         {
@@ -154,7 +161,7 @@ impl TransactionCoordinator {
     /// may (rule Y9).
     fn make_room(&mut self, id: &SubscriptionId, new: usize, ctx: &mut TaskContext<'_>) -> bool {
         for _ in 0..Limit::IdEvictions.get(EVICTIONS_MAX) {
-            let held = || self.stored.beside(id);
+            let held = || self.stored.namespace_size(id);
             if ctx.has_room_for(id.as_str(), 1)
                 && (new == 0 || id_pool().admits(self.stored.count, new, held))
             {
@@ -192,20 +199,25 @@ impl TransactionCoordinator {
     fn send_markers(&mut self, ctx: &mut TaskContext<'_>) {
         for _ in 0..Limit::TransactionMarkers.get(STEP_MARKERS_MAX) {
             let Some(pending) = self.markers.pop_due(ctx.now.since_start) else { return };
+            // The transaction may have moved on while the marker was queued.
             if !self.by_id.get(&pending.id).is_some_and(|found| found.awaits(&pending)) {
                 continue;
             }
-            match pending.has_receiver(ctx.view) {
-                true => self.markers.send(pending, ctx),
-                false => self.on_confirmed(&pending, ctx),
+            if pending.has_receiver(ctx.view) {
+                self.markers.send(pending, ctx);
+            } else {
+                // A deleted participant never answers, and must not block the transaction.
+                self.on_confirmed(&pending, ctx);
             }
         }
     }
 
     fn take_or_read(&mut self, id: &SubscriptionId, ctx: &TaskContext<'_>) -> Option<Transaction> {
-        self.take(id).or_else(|| {
-            Some(Transaction::resume(id.clone(), ids::read(id, ctx)?, &mut self.markers, ctx))
-        })
+        if let Some(transaction) = self.take(id) {
+            return Some(transaction);
+        }
+        let row = ids::read(id, ctx)?;
+        Some(Transaction::resume(id.clone(), row, &mut self.markers, ctx))
     }
 
     /// Removes an entry with its timer, for a change that may move the timer.
@@ -224,6 +236,7 @@ impl TransactionCoordinator {
     }
 }
 
+/// Answers `List` and `Describe` from the table. Returns `None` for any other action.
 fn query(
     id: &SubscriptionId,
     action: &TransactionAction,
@@ -233,8 +246,10 @@ fn query(
         let page = ids::scan(after.as_ref(), ctx).take(Limit::TransactionPage.get(PAGE_IDS_MAX));
         return Some(page.map(|(id, row)| row.summary(&id, false)).collect());
     }
-    let found = || Vec::from_iter(ids::read(id, ctx).map(|row| row.summary(id, true)));
-    (*action == TransactionAction::Describe).then(found)
+    if *action != TransactionAction::Describe {
+        return None;
+    }
+    Some(Vec::from_iter(ids::read(id, ctx).map(|row| row.summary(id, true))))
 }
 
 fn id_pool() -> FairShare {

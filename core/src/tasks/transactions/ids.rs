@@ -1,6 +1,7 @@
 //! The stored transactional ids: their counts, their expiry and their eviction (rule Y9).
 //!
-//! An id without a transaction in progress is only in the table, whose rows are paged.
+//! An id without a transaction in progress is only in the table, whose rows are paged. Only such
+//! ids are deleted: without its row, a transaction's participants would never learn its outcome.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -57,7 +58,7 @@ impl StoredIds {
     }
 
     /// Returns the number of ids in the namespace of `id`.
-    pub(super) fn beside(&self, id: &SubscriptionId) -> usize {
+    pub(super) fn namespace_size(&self, id: &SubscriptionId) -> usize {
         self.namespaces.get(namespace(id)).copied().unwrap_or_default()
     }
 
@@ -68,6 +69,8 @@ impl StoredIds {
         ctx: &mut TaskContext<'_>,
     ) -> Option<SubscriptionId> {
         ctx.check_writable().ok()?;
+
+        // Candidates are found in advance, so one may have been used or deleted since.
         let is_stale = |(since, id): &mut (WallTime, SubscriptionId)| {
             id == wanted || read(id, ctx).as_ref().and_then(evictable_since) != Some(*since)
         };
@@ -90,6 +93,7 @@ impl StoredIds {
         }
         let rows_max = Limit::SweepRows.get(SWEEP_ROWS);
         let page: Vec<_> = scan(self.swept.as_ref(), ctx).take(rows_max).collect();
+        // A page that is not full ends the search.
         self.swept = page.get(rows_max - 1).map(|(id, _)| id.clone());
         for (id, row) in page {
             if row.marker().is_none() && row.time_left(ctx.now.wall).is_zero() {
@@ -106,12 +110,15 @@ impl StoredIds {
         wanted: &SubscriptionId,
         ctx: &TaskContext<'_>,
     ) -> VecDeque<(WallTime, SubscriptionId)> {
-        let own = self.beside(wanted);
+        let own = self.namespace_size(wanted);
         let mut best = BTreeSet::new();
         for (id, row) in scan(None, ctx).filter(|(id, _)| id != wanted) {
-            let held = self.beside(&id);
-            let since = evictable_since(&row).filter(|_| held >= own);
-            best.extend(since.map(|since| (Reverse(held), since, id)));
+            let size = self.namespace_size(&id);
+            if let Some(since) = evictable_since(&row)
+                && size >= own
+            {
+                best.insert((Reverse(size), since, id));
+            }
             if best.len() > self.count.div_ceil(IDS_PER_CANDIDATE) {
                 best.pop_last();
             }
@@ -125,7 +132,7 @@ impl StoredIds {
             return false;
         }
         self.count -= 1;
-        match self.beside(id) - 1 {
+        match self.namespace_size(id) - 1 {
             0 => self.namespaces.remove(namespace(id)),
             left => self.namespaces.insert(namespace(id).to_owned(), left),
         };

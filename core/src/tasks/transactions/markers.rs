@@ -1,4 +1,8 @@
 //! Sends markers to participants, and retries each one until it is confirmed (rule Y1).
+//!
+//! A marker is either queued or in flight, and a failed attempt queues it again with a backoff.
+//! Nothing here is stored: a new leader derives the markers from the rows. A participant may thus
+//! get a marker twice or late, which has no effect (rule Y3).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -52,7 +56,9 @@ impl Markers {
 
     /// Removes a marker that is due, if another request may be sent.
     pub(super) fn pop_due(&mut self, now: Time) -> Option<PendingMarker> {
-        self.wakeup().filter(|&at| at <= now)?;
+        if self.wakeup()? > now {
+            return None;
+        }
         self.queue.pop_first().map(|(_, pending)| pending)
     }
 
@@ -85,8 +91,12 @@ impl Markers {
     }
 
     pub(super) fn wakeup(&self) -> Option<Time> {
-        let first = self.queue.first_key_value().map(|(&(at, _), _)| at);
-        first.filter(|_| self.in_flight.len() < Limit::TaskRequests.get(REQUESTS_MAX))
+        let (&(at, _), _) = self.queue.first_key_value()?;
+        // With all slots in use, only a response can let the next marker leave.
+        if self.in_flight.len() >= Limit::TaskRequests.get(REQUESTS_MAX) {
+            return None;
+        }
+        Some(at)
     }
 
     fn back_off(&mut self, mut pending: PendingMarker, now: Time) {
@@ -119,8 +129,10 @@ impl PendingMarker {
     fn to_request(&self, view: &View) -> Option<Request> {
         match &self.participant {
             Participant::Partition { id, topic, number } => {
-                let found = view.partition_number(topic, *number).filter(|_| view.has_known(*id));
-                found.filter(|partition| partition.led_by().is_some() && !partition.frozen)?;
+                let partition = view.partition_number(topic, *number)?;
+                if !view.has_known(*id) || partition.led_by().is_none() || partition.frozen {
+                    return None;
+                }
                 let topic = topic.clone();
                 let command = Command::Marker(self.marker);
                 let command = PartitionCommand { topic, partition: *number, command };

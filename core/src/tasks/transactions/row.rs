@@ -1,4 +1,11 @@
 //! The stored state of a transactional id, and its transitions (rule Y4).
+//!
+//! ```text
+//! Empty or Ended --Add--> Open --End, Init or timeout--> Ending --all confirmed--> Ended
+//! ```
+//!
+//! `Init` turns `Ended` into `Empty`, and `EndEpoch` may also abort when no transaction is open.
+//! Each transition returns a new row, so that the old one stays in force if the write is refused.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -122,6 +129,7 @@ impl TransactionRow {
         let nonce = Some(init.nonce);
         let timeout = init.timeout;
         if self.state == TransactionState::Open {
+            // The abort must name the old producer id, even if its epochs are exhausted.
             Self { previous, nonce, timeout, ..self.fenced(now) }
         } else if self.producer.epoch >= EPOCH_MAX {
             Self::new(init, now)
@@ -141,7 +149,9 @@ impl TransactionRow {
     pub(super) fn extended(&self, added: &BTreeSet<Participant>, now: WallTime) -> Self {
         let mut row = self.clone();
         if row.state != TransactionState::Open {
-            (row.state, row.number, row.since) = (TransactionState::Open, row.number + 1, now);
+            row.state = TransactionState::Open;
+            row.number += 1;
+            row.since = now;
         }
         row.participants.extend(added.iter().cloned());
         row

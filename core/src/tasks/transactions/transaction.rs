@@ -1,5 +1,12 @@
 //! One transactional id at its coordinator: its requests, its timers, and the calls that wait for
 //! its markers (rules Y1, Y2, Y4).
+//!
+//! A request checks its producer, stores the next row, and waits until the participants have
+//! confirmed that row's marker. Producers repeat requests, so each handler writes only if the row
+//! does not already show its effect.
+//!
+//! While a transaction is ending, no request changes the row: it is the only record of the
+//! participants that need the outcome. Requests for the next transaction wait, and run afterwards.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +29,7 @@ use crate::zoo::is_planted;
 /// call.
 const CALL_WAIT: Duration = Duration::from_secs(3);
 /// The maximum number of waiting calls per transactional id. Further calls do not wait.
-const HELD_CALLS_MAX: usize = 16;
+const WAITING_CALLS_MAX: usize = 16;
 /// The maximum encoded size of the participants. The row's other fields grow when it ends.
 const PARTICIPANTS_BYTES_MAX: usize = ROW_BYTES_MAX - (1 << 10);
 /// The time after which a write that exceeded a limit is tried again.
@@ -44,11 +51,11 @@ pub(super) struct Transaction {
     /// The participants that have not confirmed the row's marker to this coordinator.
     unconfirmed: BTreeSet<Participant>,
     /// The calls that wait for `unconfirmed` to become empty, oldest first.
-    held: Vec<HeldCall>,
+    waiting: Vec<WaitingCall>,
 }
 
 #[derive(Debug)]
-struct HeldCall {
+struct WaitingCall {
     call: CallId,
     deadline: Time,
     wait: Wait,
@@ -93,19 +100,19 @@ impl Transaction {
         {
             row.state = TransactionState::Ending(Outcome::Abort);
         }
-        let (unconfirmed, held) = Default::default();
-        let mut transaction = Self { id, row, deadline: Time(0), unconfirmed, held };
+        let mut transaction =
+            Self { id, row, deadline: Time(0), unconfirmed: BTreeSet::new(), waiting: Vec::new() };
         transaction.enter_state(markers, ctx);
         transaction
     }
 
     pub(super) fn wakeup(&self) -> Time {
-        self.held.iter().map(|held| held.deadline).fold(self.deadline, Time::min)
+        self.waiting.iter().map(|waiting| waiting.deadline).fold(self.deadline, Time::min)
     }
 
     /// Whether the id has no transaction in progress, and no waiting call.
     pub(super) fn is_idle(&self) -> bool {
-        self.row.marker().is_none() && self.held.is_empty()
+        self.row.marker().is_none() && self.waiting.is_empty()
     }
 
     /// Executes the action of a call, and answers or holds the call.
@@ -144,11 +151,13 @@ impl Transaction {
     /// Handles the deadlines that have passed.
     pub(super) fn on_timer(&mut self, markers: &mut Markers, ctx: &mut TaskContext<'_>) {
         let now = ctx.now.since_start;
-        let overdue: Vec<_> = self.held.extract_if(.., |held| held.deadline <= now).collect();
-        for HeldCall { call, wait, .. } in overdue {
+        let overdue: Vec<_> =
+            self.waiting.extract_if(.., |waiting| waiting.deadline <= now).collect();
+        for WaitingCall { call, wait, .. } in overdue {
             let reply = self.final_reply(&wait, ctx);
             ctx.reply(call, reply.encode());
         }
+
         if self.deadline > now {
             return;
         }
@@ -156,6 +165,8 @@ impl Transaction {
         self.deadline = now + WRITE_BACKOFF;
         match self.row.state {
             TransactionState::Open => {
+                // The timeout also raises the epoch. Otherwise the producer could go on, and commit
+                // the rest of its writes as a new transaction.
                 self.store(self.row.fenced(ctx.now.wall), markers, ctx).ok();
             }
             TransactionState::Ending(_) if self.unconfirmed.is_empty() => {
@@ -193,6 +204,7 @@ impl Transaction {
         markers: &mut Markers,
         ctx: &mut TaskContext<'_>,
     ) -> Result<Progress, Refused> {
+        // A repeated request must not raise the epoch again, which would fence its own sender.
         let is_raised = self.row.is_raised_for(&init);
         if !is_raised && init.current.is_some_and(|current| current != self.row.producer) {
             return Ok(TransactionError::Fenced.into());
@@ -200,10 +212,12 @@ impl Transaction {
         if !self.is_ending() && (!is_raised || self.row.is_exhausted()) {
             self.store_for_call(self.row.raised(&init, ctx.now.wall), markers, ctx)?;
         }
-        Ok(match self.is_ending() {
-            true => Progress::Waiting(Wait::Predecessor(TransactionAction::Init(init))),
-            false => Progress::Replied(TransactionReply::Producer(self.row.producer)),
-        })
+
+        // Raising the epoch may just have aborted an open transaction.
+        if self.is_ending() {
+            return Ok(Progress::Waiting(Wait::Predecessor(TransactionAction::Init(init))));
+        }
+        Ok(Progress::Replied(TransactionReply::Producer(self.row.producer)))
     }
 
     fn add(
@@ -220,6 +234,7 @@ impl Transaction {
             let action = TransactionAction::Add(producer, added);
             return Ok(Progress::Waiting(Wait::Predecessor(action)));
         }
+
         let new = added.difference(&self.row.participants).count();
         if self.row.participants.len() + new > PARTICIPANTS_MAX {
             return Ok(TransactionError::TooManyParticipants.into());
@@ -234,12 +249,14 @@ impl Transaction {
             }
             self.store_for_call(row, markers, ctx)?;
         }
+
+        // A participant accepts the producer's writes only after its `Begin` (rule Y2).
         let is_confirmed = added.is_disjoint(&self.unconfirmed);
         let wait = Wait::Begin(self.row.number, added);
-        Ok(match is_confirmed {
-            true => Progress::Replied(self.final_reply(&wait, ctx)),
-            false => Progress::Waiting(wait),
-        })
+        if !is_confirmed {
+            return Ok(Progress::Waiting(wait));
+        }
+        Ok(Progress::Replied(self.final_reply(&wait, ctx)))
     }
 
     fn end(
@@ -255,6 +272,8 @@ impl Transaction {
         if self.row.state == TransactionState::Open {
             self.store_for_call(self.row.decided(outcome, ctx.now.wall), markers, ctx)?;
         }
+
+        // The reply depends only on the row, so a repeated request gets the same one.
         Ok(if self.row.state == TransactionState::Ending(outcome) {
             Progress::Waiting(Wait::End(TransactionReply::Done))
         } else if self.row.state == TransactionState::Ended(outcome) {
@@ -273,6 +292,8 @@ impl Transaction {
         ctx: &mut TaskContext<'_>,
     ) -> Result<Progress, Refused> {
         let again = Wait::Predecessor(TransactionAction::EndEpoch(producer, outcome, fresh_id));
+
+        // A repeated request names the epoch that it has ended, and must not count as fenced.
         if !self.row.has_ended_epoch(producer) {
             if self.row.state == TransactionState::Open && is_planted("late-end-applied") {
                 producer = self.row.producer;
@@ -289,6 +310,8 @@ impl Transaction {
             }
             self.store_for_call(self.row.decided_with_epoch(outcome, ctx.now.wall), markers, ctx)?;
         }
+
+        // A timeout may have aborted the transaction that the producer wants to commit.
         if self.row.outcome() != Some(outcome) {
             return Ok(TransactionError::InvalidState.into());
         }
@@ -299,6 +322,7 @@ impl Transaction {
             }
             self.store_for_call(self.row.renewed(fresh_id), markers, ctx)?;
         }
+
         let reply = TransactionReply::Producer(self.row.producer);
         Ok(if self.is_ending() {
             Progress::Waiting(Wait::End(reply))
@@ -317,8 +341,8 @@ impl Transaction {
     ) {
         let reply = match progress {
             Progress::Replied(reply) => reply,
-            Progress::Waiting(wait) if self.held.len() < HELD_CALLS_MAX => {
-                return self.held.push(HeldCall { call, deadline, wait });
+            Progress::Waiting(wait) if self.waiting.len() < WAITING_CALLS_MAX => {
+                return self.waiting.push(WaitingCall { call, deadline, wait });
             }
             Progress::Waiting(wait) => self.final_reply(&wait, ctx),
         };
@@ -330,16 +354,18 @@ impl Transaction {
         let is_done = match wait {
             Wait::Predecessor(_) => false,
             Wait::Begin(number, added) => {
-                (self.row.state, self.row.number) == (TransactionState::Open, *number)
+                self.row.state == TransactionState::Open
+                    && self.row.number == *number
                     && added.is_disjoint(&self.unconfirmed)
                     && !added.iter().any(|participant| participant.is_deleted(ctx.view))
             }
+            // The outcome is final, even if some markers are still on their way.
             Wait::End(reply) => return *reply,
         };
         if is_done { TransactionReply::Done } else { BUSY }
     }
 
-    /// Once no marker is outstanding, ends a decided transaction and continues the held calls.
+    /// Once no marker is outstanding, ends a decided transaction and continues the waiting calls.
     fn complete_if_confirmed(&mut self, markers: &mut Markers, ctx: &mut TaskContext<'_>) {
         if !self.unconfirmed.is_empty() {
             return;
@@ -350,7 +376,8 @@ impl Transaction {
             self.deadline = ctx.now.since_start + WRITE_BACKOFF;
             return;
         }
-        for HeldCall { call, deadline, wait } in std::mem::take(&mut self.held) {
+
+        for WaitingCall { call, deadline, wait } in std::mem::take(&mut self.waiting) {
             let progress = match wait {
                 Wait::Predecessor(action) => {
                     self.execute(action, markers, ctx).unwrap_or(Progress::Replied(BUSY))
@@ -380,9 +407,11 @@ impl Transaction {
         markers: &mut Markers,
         ctx: &mut TaskContext<'_>,
     ) -> Result<(), LimitExceeded> {
+        self.assert_transition(&row);
         ctx.put(self.id.as_str().as_bytes(), row.encode())?;
         let old = std::mem::replace(&mut self.row, row);
-        if (old.state, self.row.state) == (TransactionState::Open, TransactionState::Open) {
+        if old.state == TransactionState::Open && self.row.state == TransactionState::Open {
+            // New participants neither restart the timeout nor void earlier confirmations.
             self.queue_markers(&old.participants, markers, ctx.now.since_start);
         } else {
             self.enter_state(markers, ctx);
@@ -390,11 +419,33 @@ impl Transaction {
         Ok(())
     }
 
+    /// Panics if a new row could leave the participants with different outcomes, or with none.
+    fn assert_transition(&self, next: &TransactionRow) {
+        match self.row.state {
+            TransactionState::Open => {
+                assert!(next.marker().is_some(), "an open transaction must end with markers");
+                assert_eq!(next.number, self.row.number, "a transaction must keep its number");
+                assert_eq!(
+                    next.producer.id, self.row.producer.id,
+                    "the producer id must not change"
+                );
+                assert!(next.producer.epoch >= self.row.producer.epoch, "the epoch must not fall");
+            }
+            TransactionState::Ending(outcome) => {
+                assert_eq!(next.state, TransactionState::Ended(outcome), "an outcome is final");
+                assert!(self.unconfirmed.is_empty(), "every participant must know the outcome");
+            }
+            TransactionState::Empty | TransactionState::Ended(_) => {}
+        }
+    }
+
     /// Starts the markers and the timer of the row's state.
     fn enter_state(&mut self, markers: &mut Markers, ctx: &TaskContext<'_>) {
         let now = ctx.now.since_start;
         self.unconfirmed.clear();
         self.queue_markers(&BTreeSet::new(), markers, now);
+
+        // Without participants no confirmation arrives, so the timer ends the transaction.
         let is_complete = self.is_ending() && self.unconfirmed.is_empty();
         self.deadline = if is_complete { now } else { now + self.row.time_left(ctx.now.wall) };
     }

@@ -16,7 +16,7 @@ use crate::tasks::groups::classic_protocol::{
     Committer, JoinKind, JoinedGeneration, KAFKA_MEMBERS_MAX, MemberAssignment, MemberProfile,
     PROFILES_BYTES_MAX,
 };
-use crate::tasks::groups::conversion::Departed;
+use crate::tasks::groups::conversion::DepartedMembers;
 use crate::tasks::groups::group::MEMBERS_MAX;
 use crate::tasks::groups::protocol::{GroupDescription, MemberDescription};
 use crate::tasks::groups::roster::Roster;
@@ -36,7 +36,7 @@ pub(super) struct ClassicGroup {
     sessions: BTreeMap<String, Session>,
     /// The end of the current phase of a rebalance.
     phase_end: Option<Time>,
-    pub(super) departed: Departed,
+    pub(super) departed: DepartedMembers,
 }
 
 #[derive(Debug)]
@@ -310,8 +310,7 @@ impl ClassicGroup {
     /// Describes the group for Kafka clients.
     pub(super) fn describe(&self, with_members: bool) -> ClassicDescription {
         let is_stable = self.row.state == ClassicState::Stable;
-        let members = self.row.members.iter().filter(|_| with_members);
-        let members = members.map(|(id, member)| ClassicMember {
+        let members = self.row.members.iter().map(|(id, member)| ClassicMember {
             id: id.clone(),
             instance: member.profile.instance.clone(),
             client_id: member.profile.client_id.clone(),
@@ -323,7 +322,7 @@ impl ClassicGroup {
             state: self.row.state,
             protocol_type: self.row.protocol_type.clone(),
             protocol: if is_stable { self.row.protocol.clone() } else { String::new() },
-            members: members.collect(),
+            members: if with_members { members.collect() } else { Vec::new() },
         }
     }
 

@@ -54,12 +54,12 @@ struct ReservedId {
 struct Entry {
     group: ClassicGroup,
     /// The joins and syncs that wait for other members. The shard limits their number.
-    held: Vec<HeldCall>,
+    held: Vec<WaitingCall>,
     timer: Option<Time>,
 }
 
 #[derive(Debug)]
-struct HeldCall {
+struct WaitingCall {
     call: CallId,
     from: Committer,
     is_join: bool,
@@ -127,8 +127,10 @@ impl ClassicGroups {
     /// Executes a request for a group that the view has, and answers the call now or later.
     pub(in crate::tasks::groups) fn on_call(
         &mut self,
-        (id, created): (&SubscriptionId, ChangeIndex),
-        (call, action): (CallId, ClassicAction),
+        id: &SubscriptionId,
+        created: ChangeIndex,
+        call: CallId,
+        action: ClassicAction,
         has_others: bool,
         ctx: &mut TaskContext<'_>,
     ) {
@@ -143,7 +145,7 @@ impl ClassicGroups {
         let result = match action {
             ClassicAction::Join(_) if has_others => Err(ClassicError::InconsistentProtocol),
             ClassicAction::Join(join) => {
-                self.join((id, created), call, *join, ctx.view.level, now).map(|()| None)
+                self.join(id, created, call, *join, ctx.view.level, now).map(|()| None)
             }
             ClassicAction::Sync(from, assignments) => {
                 let result = entry.group.sync(&from, assignments, now);
@@ -365,7 +367,8 @@ impl ClassicGroups {
 
     fn join(
         &mut self,
-        (id, created): (&SubscriptionId, ChangeIndex),
+        id: &SubscriptionId,
+        created: ChangeIndex,
         call: CallId,
         mut join: ClassicJoin,
         level: u32,
@@ -419,7 +422,7 @@ impl Entry {
     }
 
     fn hold(&mut self, call: CallId, from: Committer, is_join: bool, now: Time) {
-        self.held.push(HeldCall { call, from, is_join, until: now + HOLD });
+        self.held.push(WaitingCall { call, from, is_join, until: now + HOLD });
     }
 
     fn set_timer(

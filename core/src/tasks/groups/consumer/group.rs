@@ -14,7 +14,7 @@ use crate::tasks::groups::consumer_protocol::{
     ConsumerDescription, ConsumerError, ConsumerHeartbeat, ConsumerMember, ConsumerReply,
     PartitionSet, TopicRegex,
 };
-use crate::tasks::groups::conversion::Departed;
+use crate::tasks::groups::conversion::DepartedMembers;
 use crate::tasks::groups::protocol::{GroupDescription, MemberDescription};
 use crate::time::Time;
 use crate::wire;
@@ -27,7 +27,7 @@ pub(super) struct ConsumerGroup {
     pub(super) members: BTreeMap<String, ConsumerMember>,
     /// The members that use the classic protocol, each with the names of its protocols.
     pub(super) classic: BTreeMap<String, Vec<String>>,
-    pub(super) departed: Departed,
+    pub(super) departed: DepartedMembers,
     /// The members whose rows must be written before the next reply. The empty id, which sorts
     /// first, stands for the group's row.
     pub(super) dirty: BTreeSet<String>,
@@ -111,8 +111,9 @@ impl ConsumerGroup {
             // A new process consumes nothing, also if it replaces a static member.
             Some(PartitionSet::new())
         } else {
+            let owned = beat.owned.take();
             // A delayed copy of a join says nothing about what the member has by now.
-            beat.owned.take().filter(|_| epoch > ConsumerHeartbeat::JOIN)
+            if epoch > ConsumerHeartbeat::JOIN { owned } else { None }
         };
         let is_changed = update_profile(&mut member, beat)
             && !is_planted("resubscription-keeps-targets")
@@ -196,7 +197,7 @@ impl ConsumerGroup {
     }
 
     pub(super) fn describe(&self, with_members: bool) -> ConsumerDescription {
-        let members = self.members.iter().filter(|_| with_members).map(|(id, member)| {
+        let members = self.members.iter().map(|(id, member)| {
             (id.clone(), member.clone(), self.row.targets.get(id).cloned().unwrap_or_default())
         });
         ConsumerDescription {
@@ -205,7 +206,7 @@ impl ConsumerGroup {
             is_shared: self.row.is_shared,
             is_empty: self.members.is_empty(),
             is_stable: self.is_stable(),
-            members: members.collect(),
+            members: if with_members { members.collect() } else { Vec::new() },
         }
     }
 

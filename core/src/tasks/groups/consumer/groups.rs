@@ -103,8 +103,10 @@ impl ConsumerGroups {
     /// Executes a request for a group that the view has, and replies once its rows are committed.
     pub(in crate::tasks::groups) fn on_call(
         &mut self,
-        (id, created): (&SubscriptionId, ChangeIndex),
-        (call, action): (CallId, ConsumerAction),
+        id: &SubscriptionId,
+        created: ChangeIndex,
+        call: CallId,
+        action: ConsumerAction,
         has_others: bool,
         ctx: &mut TaskContext<'_>,
     ) -> Result<(), Refused> {

@@ -60,7 +60,10 @@ pub(super) fn compute(
 }
 
 fn partitions_of(name: &TopicName, view: &View) -> Vec<(PartitionId, u32)> {
-    let topic = view.topics.get(name).filter(|_| !name.is_internal());
-    let Some((topic, first)) = topic.zip(view.partition_number(name, 0)) else { return Vec::new() };
+    if name.is_internal() {
+        return Vec::new();
+    }
+    let Some(topic) = view.topics.get(name) else { return Vec::new() };
+    let Some(first) = view.partition_number(name, 0) else { return Vec::new() };
     (0..topic.partitions.len() as u32).map(|number| (first.id, number)).collect()
 }

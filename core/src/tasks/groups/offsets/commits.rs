@@ -28,7 +28,7 @@ pub(super) type Key = (GroupId, PartitionId);
 /// The commits that have not reached their cursors. Each has a row, so the table bounds them.
 #[derive(Debug, Default)]
 pub(super) struct Commits {
-    unapplied: BTreeMap<Key, Unapplied>,
+    unapplied: BTreeMap<Key, UnappliedCommit>,
     /// The commits without an attempt in flight, by the time of the next one.
     queue: BTreeSet<(Time, Key)>,
     /// The attempts in flight, each with the number of its commit.
@@ -38,7 +38,7 @@ pub(super) struct Commits {
 }
 
 #[derive(Debug)]
-struct Unapplied {
+struct UnappliedCommit {
     row: CommitRow,
     /// The generation in which the commit settles once the cursor has it.
     vacancy: Vacancy,
@@ -103,9 +103,11 @@ impl Commits {
     pub(super) fn send_due(&mut self, ctx: &mut TaskContext<'_>) {
         let now = ctx.now.since_start;
         for _ in 0..Limit::OffsetWrites.get(ATTEMPTS_MAX) {
-            let is_due = self.wakeup().is_some_and(|at| at <= now);
-            let Some((_, key)) = is_due.then(|| self.queue.pop_first()).flatten() else { return };
-            let Unapplied { row, number, .. } = &self.unapplied[&key];
+            if self.wakeup().is_none_or(|at| at > now) {
+                return;
+            }
+            let Some((_, key)) = self.queue.pop_first() else { return };
+            let UnappliedCommit { row, number, .. } = &self.unapplied[&key];
             if is_obsolete(&key, row, ctx.view) {
                 self.remove(&key, ctx);
                 continue;
@@ -136,7 +138,8 @@ impl Commits {
             self.back_off(key, now);
             return None;
         }
-        let vacancy = unapplied.vacancy.filter(|_| !is_obsolete(&key, &unapplied.row, ctx.view));
+        let vacancy =
+            if is_obsolete(&key, &unapplied.row, ctx.view) { None } else { unapplied.vacancy };
         if unapplied.number == number && Settled::put(&key, &unapplied.row, vacancy, ctx) {
             self.remove(&key, ctx);
         } else {
@@ -148,10 +151,11 @@ impl Commits {
     }
 
     pub(super) fn wakeup(&self) -> Option<Time> {
-        self.queue
-            .first()
-            .map(|(at, _)| *at)
-            .filter(|_| !Limit::OffsetWrites.is_reached(self.in_flight.len(), ATTEMPTS_MAX))
+        let (at, _) = self.queue.first()?;
+        if Limit::OffsetWrites.is_reached(self.in_flight.len(), ATTEMPTS_MAX) {
+            return None;
+        }
+        Some(*at)
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
@@ -175,7 +179,7 @@ impl Commits {
             self.queue.insert((Time(0), key.clone()));
             self.unapplied.insert(
                 key,
-                Unapplied {
+                UnappliedCommit {
                     row,
                     vacancy,
                     number,
@@ -200,7 +204,8 @@ impl Commits {
 }
 
 /// Whether the group or the partition was deleted, or the group has left the topic.
-pub(super) fn is_obsolete((group, partition): &Key, row: &CommitRow, view: &View) -> bool {
+pub(super) fn is_obsolete(key: &Key, row: &CommitRow, view: &View) -> bool {
+    let (group, partition) = key;
     let found = view.subscriptions.get(&group.0).zip(view.partitions.get(partition));
     let is_consumed = found.is_some_and(|(it, partition)| it.matched.contains(&partition.topic));
     view.version >= row.view && (rows::is_deleted(group, view) || !is_consumed)
@@ -208,7 +213,10 @@ pub(super) fn is_obsolete((group, partition): &Key, row: &CommitRow, view: &View
 
 /// Builds an attempt, unless the partition cannot commit and it would only occupy a slot.
 pub(super) fn request_for(key: &Key, action: CursorAction, view: &View) -> Option<Request> {
-    let partition = view.partitions.get(&key.1).filter(|_| can_commit(key.1, view))?;
+    let partition = view.partitions.get(&key.1)?;
+    if !can_commit(key.1, view) {
+        return None;
+    }
     let (subscription, created) = key.0.clone();
     let command = Command::Cursor(CursorCommand { subscription, created, action });
     Some(Request::Command(Box::new(PartitionCommand {

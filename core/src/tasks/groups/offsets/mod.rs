@@ -18,7 +18,8 @@ pub use protocol::{
     OFFSETS_PER_REQUEST_MAX, OffsetsAction, OffsetsError, OffsetsReply, OffsetsRequest,
     PendingOffset,
 };
-use rows::{CommitRow, GroupId};
+use rows::CommitRow;
+pub(super) use rows::GroupId;
 use settled::Settled;
 pub(super) use settled::Vacancy;
 use transactions::TransactionalOffsets;
@@ -46,12 +47,12 @@ pub(super) struct Offsets {
     settled: Settled,
     transactions: TransactionalOffsets,
     /// The replies that wait for cursors, by group. The shard limits the number of calls.
-    held: BTreeMap<GroupId, Vec<HeldReply>>,
+    held: BTreeMap<GroupId, Vec<PendingReply>>,
     deadlines: VecDeque<(Time, GroupId)>,
 }
 
 #[derive(Debug)]
-struct HeldReply {
+struct PendingReply {
     call: CallId,
     reply: TaskReply,
     deadline: Time,
@@ -61,7 +62,7 @@ struct HeldReply {
 }
 
 /// The partitions whose cursors a reply should wait for.
-pub(super) type Written = Vec<PartitionId>;
+pub(super) type WrittenPartitions = Vec<PartitionId>;
 
 impl Offsets {
     /// The starts of the keys of the rows that need not stay in memory.
@@ -88,10 +89,11 @@ impl Offsets {
     /// Executes a request that the group's membership allows.
     pub(super) fn execute(
         &mut self,
-        (group, vacancy): (&GroupId, Vacancy),
+        group: &GroupId,
+        vacancy: Vacancy,
         OffsetsRequest { view, action }: OffsetsRequest,
         ctx: &mut TaskContext<'_>,
-    ) -> Result<(OffsetsReply, Written), Refused> {
+    ) -> Result<(OffsetsReply, WrittenPartitions), Refused> {
         let result = match action {
             OffsetsAction::Read(partitions) => {
                 return Ok((self.read(group, vacancy, &partitions, ctx), vec![]));
@@ -114,7 +116,7 @@ impl Offsets {
             }
             OffsetsAction::Commit { producer, offsets, .. } => {
                 check_room(group, ctx)?;
-                self.commit((group, vacancy, view), producer, offsets, ctx)
+                self.commit(group, vacancy, view, producer, offsets, ctx)
             }
             OffsetsAction::Delete(partitions) => {
                 check_room(group, ctx)?;
@@ -122,7 +124,7 @@ impl Offsets {
                     Err(OffsetsError::TooLarge)
                 } else {
                     let rows = partitions.iter().map(|id| (*id, CommitRow { view, commit: None }));
-                    Ok(self.write_directly((group, vacancy), rows.collect(), ctx))
+                    Ok(self.write_directly(group, vacancy, rows.collect(), ctx))
                 }
             }
         };
@@ -135,10 +137,11 @@ impl Offsets {
     /// Begins or ends a transaction in a group that exists.
     pub(super) fn on_marker(
         &mut self,
-        (group, vacancy): (&GroupId, Vacancy),
+        group: &GroupId,
+        vacancy: Vacancy,
         marker: &TransactionMarker,
         ctx: &mut TaskContext<'_>,
-    ) -> Result<(GroupReply, Written), Refused> {
+    ) -> Result<(GroupReply, WrittenPartitions), Refused> {
         // The end of a transaction frees space. A commit first moves its offsets to other rows, so
         // a full table takes one at a time.
         let frees_space = self.transactions.is_open(group, marker.producer.id)
@@ -149,20 +152,21 @@ impl Offsets {
             };
         if frees_space { ctx.check_writable() } else { check_room(group, ctx) }?;
         if let Some(part) = self.transactions.commit_part(group, marker, ctx) {
-            let written = self.write((group, vacancy), part, ctx);
+            let written = self.write(group, vacancy, part, ctx);
             // The outcome is final, and its coordinator repeats the marker until it gets `Done`.
             return Ok((GroupReply::Offsets(OffsetsReply::Stored), written));
         }
         let committed = self.transactions.on_marker(group, marker, ctx);
-        Ok((GroupReply::Done, self.write((group, vacancy), committed, ctx)))
+        Ok((GroupReply::Done, self.write(group, vacancy, committed, ctx)))
     }
 
     /// Replies to a call once the cursors of `partitions` have its commits.
     pub(super) fn reply(
         &mut self,
-        (call, reply): (CallId, TaskReply),
+        call: CallId,
+        reply: TaskReply,
         group: GroupId,
-        partitions: Written,
+        partitions: WrittenPartitions,
         ctx: &mut TaskContext<'_>,
     ) {
         if partitions.is_empty() {
@@ -171,7 +175,7 @@ impl Offsets {
         let deadline = ctx.now.since_start + APPLY_WAIT;
         let number = self.commits.last_number();
         self.deadlines.push_back((deadline, group.clone()));
-        let held = HeldReply { call, reply, deadline, number, partitions };
+        let held = PendingReply { call, reply, deadline, number, partitions };
         self.held.entry(group).or_default().push(held);
     }
 
@@ -179,14 +183,14 @@ impl Offsets {
         self.settled.on_response(id, of, ctx);
         let Some(group) = self.commits.on_response(id, of, ctx) else { return };
         let Some(held) = self.held.get_mut(&group) else { return };
-        let is_applied = |one: &mut HeldReply| {
+        let is_applied = |one: &mut PendingReply| {
             let is_confirmed = |id: &mut PartitionId| {
                 !self.commits.is_unconfirmed(&(group.clone(), *id), one.number)
             };
             while one.partitions.pop_if(is_confirmed).is_some() {}
             one.partitions.is_empty()
         };
-        for HeldReply { call, reply, .. } in held.extract_if(.., is_applied) {
+        for PendingReply { call, reply, .. } in held.extract_if(.., is_applied) {
             // A cursor gets only committed rows, so this waits for no further write.
             ctx.reply_from(rows::COMMIT_PREFIX, call, reply, Freshness::Recent);
         }
@@ -196,7 +200,7 @@ impl Offsets {
         let now = ctx.now.since_start;
         while let Some((_, group)) = self.deadlines.pop_front_if(|(at, _)| *at <= now) {
             let Some(held) = self.held.get_mut(&group) else { continue };
-            for HeldReply { call, reply, .. } in held.extract_if(.., |one| one.deadline <= now) {
+            for PendingReply { call, reply, .. } in held.extract_if(.., |one| one.deadline <= now) {
                 ctx.reply(call, reply);
             }
             if held.is_empty() {
@@ -250,11 +254,13 @@ impl Offsets {
 
     fn commit(
         &mut self,
-        (group, vacancy, view): (&GroupId, Vacancy, ChangeIndex),
+        group: &GroupId,
+        vacancy: Vacancy,
+        view: ChangeIndex,
         producer: Option<KafkaProducer>,
         offsets: Vec<(PartitionId, CommittedOffset)>,
         ctx: &mut TaskContext<'_>,
-    ) -> Result<Written, OffsetsError> {
+    ) -> Result<WrittenPartitions, OffsetsError> {
         let is_long =
             |(_, one): &(_, CommittedOffset)| one.metadata.len() > OFFSET_METADATA_BYTES_MAX;
         if offsets.len() > OFFSETS_PER_REQUEST_MAX || offsets.iter().any(is_long) {
@@ -262,9 +268,9 @@ impl Offsets {
         }
         let rows = offsets.into_iter().map(|(id, one)| (id, CommitRow { view, commit: Some(one) }));
         match producer {
-            None => Ok(self.write_directly((group, vacancy), rows.collect(), ctx)),
+            None => Ok(self.write_directly(group, vacancy, rows.collect(), ctx)),
             Some(producer) => {
-                self.transactions.add((group, producer), rows.collect(), ctx).map(|()| Vec::new())
+                self.transactions.add(group, producer, rows.collect(), ctx).map(|()| Vec::new())
             }
         }
     }
@@ -272,23 +278,25 @@ impl Offsets {
     /// Writes offsets outside a transaction. They supersede those that are pending.
     fn write_directly(
         &mut self,
-        group: (&GroupId, Vacancy),
+        group: &GroupId,
+        vacancy: Vacancy,
         rows: Vec<(PartitionId, CommitRow)>,
         ctx: &mut TaskContext<'_>,
-    ) -> Written {
+    ) -> WrittenPartitions {
         if !is_planted("transaction-rewinds-commit") {
             let rank = |partition| rows.iter().any(|(id, _)| *id == partition).then_some(u64::MAX);
-            self.transactions.supersede(group.0, rank, ctx);
+            self.transactions.supersede(group, rank, ctx);
         }
-        self.write(group, rows, ctx)
+        self.write(group, vacancy, rows, ctx)
     }
 
     fn write(
         &mut self,
-        (group, vacancy): (&GroupId, Vacancy),
+        group: &GroupId,
+        vacancy: Vacancy,
         rows: Vec<(PartitionId, CommitRow)>,
         ctx: &mut TaskContext<'_>,
-    ) -> Written {
+    ) -> WrittenPartitions {
         let mut written = Vec::new();
         for (partition, row) in rows {
             let key = (group.clone(), partition);
@@ -306,8 +314,9 @@ impl Offsets {
     }
 }
 
-fn check_room((group, _): &GroupId, ctx: &TaskContext<'_>) -> Result<(), Refused> {
-    if !ctx.has_room_for(group.as_str(), 1) {
+fn check_room(group: &GroupId, ctx: &TaskContext<'_>) -> Result<(), Refused> {
+    let (id, _) = group;
+    if !ctx.has_room_for(id.as_str(), 1) {
         return Err(Refused::Overloaded("the group coordinator's table is full"));
     }
     ctx.check_writable()

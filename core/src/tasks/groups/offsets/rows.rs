@@ -18,7 +18,7 @@ pub(super) const SETTLED_PREFIX: &[u8] = b"\x02s";
 pub(super) const TRANSACTION_PREFIX: &[u8] = b"\x02t";
 
 /// A group, and the metadata change that created it.
-pub(super) type GroupId = (SubscriptionId, ChangeIndex);
+pub(in crate::tasks::groups) type GroupId = (SubscriptionId, ChangeIndex);
 
 /// A commit that has yet to reach its cursor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -86,6 +86,7 @@ pub(super) fn keys_of(group: &GroupId) -> RangeInclusive<(GroupId, u64)> {
 }
 
 /// Whether a view shows that a group was deleted or re-created.
-pub(super) fn is_deleted((id, created): &GroupId, view: &View) -> bool {
+pub(super) fn is_deleted(group: &GroupId, view: &View) -> bool {
+    let (id, created) = group;
     view.version >= *created && view.subscriptions.get(id).is_none_or(|it| it.created != *created)
 }

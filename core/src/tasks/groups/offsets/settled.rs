@@ -100,8 +100,8 @@ impl Settled {
 
     /// Schedules a read of a cursor. If it fails, the next request for the offset repeats it.
     pub(super) fn import(&mut self, key: Key, vacancy: Vacancy) {
-        if let Some(generation) =
-            vacancy.filter(|_| !Limit::QueuedImports.is_reached(self.queued.len(), QUEUED_MAX))
+        if let Some(generation) = vacancy
+            && !Limit::QueuedImports.is_reached(self.queued.len(), QUEUED_MAX)
         {
             self.queued.insert(key, generation);
         }
@@ -164,7 +164,8 @@ fn prefix_of(group: &SubscriptionId) -> Vec<u8> {
     [SETTLED_PREFIX, &wire::encode(group)].concat()
 }
 
-fn row_key((group, partition): &Key) -> Vec<u8> {
+fn row_key(key: &Key) -> Vec<u8> {
+    let (group, partition) = key;
     rows::key(SETTLED_PREFIX, group, partition.0)
 }
 

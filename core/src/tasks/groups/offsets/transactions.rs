@@ -186,7 +186,8 @@ impl TransactionalOffsets {
     /// Adds offsets to a producer's open transaction.
     pub(super) fn add(
         &mut self,
-        (group, producer): (&GroupId, KafkaProducer),
+        group: &GroupId,
+        producer: KafkaProducer,
         added: Vec<(PartitionId, CommitRow)>,
         ctx: &mut TaskContext<'_>,
     ) -> Result<(), OffsetsError> {
@@ -229,8 +230,10 @@ impl TransactionalOffsets {
     /// Checks the row that is due, if any.
     pub(super) fn sweep(&mut self, ctx: &mut TaskContext<'_>) {
         let now = ctx.now.since_start;
-        let is_due = self.sweeps.first().is_some_and(|(at, _)| *at <= now);
-        let Some((_, key)) = is_due.then(|| self.sweeps.pop_first()).flatten() else { return };
+        if self.sweeps.first().is_none_or(|(at, _)| *at > now) {
+            return;
+        }
+        let Some((_, key)) = self.sweeps.pop_first() else { return };
         let Some((row, _)) = self.rows.remove(&key) else { return };
         if row.latest.is_open && !rows::is_deleted(&key.0, ctx.view)
             || ctx.delete(&rows::key(TRANSACTION_PREFIX, &key.0, key.1)).is_err()
