@@ -101,8 +101,12 @@ impl Concern {
                 partition.frozen.then_some(ConcernKind::Frozen)
             }
         };
-        let all = view.partitions.values().filter(|_| !is_planted("outage-not-reported"));
-        all.filter_map(move |one| Some(Self::new(kind(one)?, one.id, "")))
+        view.partitions.values().filter_map(move |one| {
+            if is_planted("outage-not-reported") {
+                return None;
+            }
+            Some(Self::new(kind(one)?, one.id, ""))
+        })
     }
 }
 

@@ -20,7 +20,7 @@ use crate::level::CHAINS_LEVEL;
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct KeyOrder {
-    partitions: BTreeMap<u32, Known>,
+    partitions: BTreeMap<u32, PartitionBarriers>,
 }
 
 /// A request to one partition whose answer a [`KeyOrder`] needs.
@@ -39,7 +39,7 @@ pub struct Question {
 pub type Prerequisite = (u32, Offset, Option<BarrierList>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct PartitionBarriers {
     barriers: Vec<Barrier>,
     /// The end at the latest fetch.
     fetched: Offset,
@@ -83,8 +83,10 @@ impl KeyOrder {
             FetchFrom::Matching(offset, filters) => (offset, false, Some(filters)),
             FetchFrom::Time(_) | FetchFrom::Id(_) | FetchFrom::Ordered { .. } => return from,
         };
-        let moved = view.topics.get(topic).filter(|_| view.has_moved_ranges(topic));
-        let donors = moved.map_or(0, |found| found.partitions.len() as u32);
+        let donors = match view.topics.get(topic) {
+            Some(found) if view.has_moved_ranges(topic) => found.partitions.len() as u32,
+            _ => 0,
+        };
         FetchFrom::Ordered { offset, donors, keeps_packs, filters }
     }
 
@@ -231,7 +233,7 @@ impl KeyOrder {
     }
 }
 
-impl Known {
+impl PartitionBarriers {
     /// Returns the number of a donor's barriers before a cession, and the end of its messages.
     fn before(&self, cession: Cession) -> (usize, Offset) {
         let is_earlier =
@@ -303,7 +305,8 @@ pub(crate) mod tests {
         order
     }
 
-    fn answer(Question { partition, covers, .. }: Question, (end, barriers): Log<'_>) -> Response {
+    fn answer(Question { partition, covers, .. }: Question, log: Log<'_>) -> Response {
+        let (end, barriers) = log;
         if covers.is_none() {
             let end = Offset(end);
             return Response::Fetched {

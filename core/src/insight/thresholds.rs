@@ -90,8 +90,10 @@ impl Threshold {
     /// [`ThresholdError::Range`] if it is not.
     pub fn check(self, value: f64) -> Result<f64, ThresholdError> {
         let (name, _, max) = self.definition();
-        let in_range = (0.0..=max).contains(&value);
-        in_range.then_some(value).ok_or(ThresholdError::Range { name, value, max })
+        if !(0.0..=max).contains(&value) {
+            return Err(ThresholdError::Range { name, value, max });
+        }
+        Ok(value)
     }
 
     /// Returns the name, the default and the maximum.

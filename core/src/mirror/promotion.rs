@@ -123,7 +123,9 @@ impl PromotionMachine {
             | PromotionStep::EndRollback
             | PromotionStep::Release => None,
         };
-        self.deadline = self.deadline.filter(|_| next.is_some());
+        if next.is_none() {
+            self.deadline = None;
+        }
         self.steps.advance(next);
     }
 

@@ -58,7 +58,8 @@ impl<S: Clone> Steps<S> {
     /// Continues after a backoff.
     pub(super) fn retry(&mut self, step: S, now: Time) {
         self.backoff = BACKOFF.after(self.backoff);
-        (self.current, self.retry_at) = (Some(step), Some(now + self.backoff));
+        self.current = Some(step);
+        self.retry_at = Some(now + self.backoff);
     }
 
     pub(super) fn check(&self) -> Result<(), InvariantViolation> {
@@ -72,6 +73,9 @@ impl<S: Clone> Steps<S> {
     /// Returns the step to start now, if any.
     pub(super) fn due(&mut self, now: Time) -> Option<S> {
         self.retry_at.take_if(|at| *at <= now);
-        self.current.clone().filter(|_| self.retry_at.is_none())
+        if self.retry_at.is_some() {
+            return None;
+        }
+        self.current.clone()
     }
 }

@@ -23,9 +23,12 @@ impl Tally {
     /// Returns the last entry with at least `answers` responses, or 0 if the bug is not planted.
     #[must_use]
     pub fn reached(&self, answers: usize) -> crate::ids::EntryIndex {
+        if !is_planted("answers-counted") {
+            return crate::ids::EntryIndex::default();
+        }
         let enough = |(_, count): &(_, &usize)| **count >= answers;
         let last = self.0.iter().rev().find(enough).map(|(index, _)| *index);
-        last.filter(|_| is_planted("answers-counted")).unwrap_or_default()
+        last.unwrap_or_default()
     }
 
     /// Drops the counts of entries below `before`.

@@ -132,7 +132,9 @@ impl Advisor {
                 Action::DiskFull(_) | Action::HotPartition(..) | Action::AddPartitions(_) => None,
             };
             let cleared_by_itself = raised_with.0 == seen.nodes && raised_with.1 == *configured;
-            if let Some(threshold) = threshold.filter(|_| cleared_by_itself) {
+            if let Some(threshold) = threshold
+                && cleared_by_itself
+            {
                 self.adaptation.on_cleared(seen.time, threshold, advice.since, configured);
             }
             changes.push(AdviceChange::Cleared(advice));

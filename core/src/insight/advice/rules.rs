@@ -114,8 +114,10 @@ impl Evidence {
 
     fn load(&self, signal: Signal, seen: &Observation) -> Option<(&Window, Demand)> {
         let window = &self.totals[signal as usize];
-        let is_known = seen.nodes > 0 && window.span_millis() >= LOAD_SPAN_MILLIS_MIN;
-        Some((window, seen.demands[signal as usize].filter(|_| is_known)?))
+        if seen.nodes == 0 || window.span_millis() < LOAD_SPAN_MILLIS_MIN {
+            return None;
+        }
+        Some((window, seen.demands[signal as usize]?))
     }
 
     fn scale_up(&self, signal: Signal, seen: &Observation, limits: &Thresholds) -> Option<Finding> {
@@ -140,7 +142,7 @@ impl Evidence {
         let needed = (level * nodes / clear_below).ceil() as u32;
         let target = needed.clamp(seen.nodes + 1, seen.nodes * 2);
         let summary = format!("Scale up from {} to {target} nodes", seen.nodes);
-        let advice = advice(Action::ScaleUp(signal), (summary, reason), confidence, seen);
+        let advice = advice(Action::ScaleUp(signal), summary, reason, confidence, seen);
         Some(Finding { advice: resized(advice, target, seen), is_past: level > limit })
     }
 
@@ -169,7 +171,7 @@ impl Evidence {
         let target = seen.nodes - 1;
         let summary = format!("Scale down from {} to {target} nodes", seen.nodes);
         let reason = format!("At the peak forecast for the next hour: {}.", parts.join("; "));
-        let advice = advice(Action::ScaleDown, (summary, reason), confidence, seen);
+        let advice = advice(Action::ScaleDown, summary, reason, confidence, seen);
         Some(Finding { advice: resized(advice, target, seen), is_past })
     }
 
@@ -213,7 +215,7 @@ impl Evidence {
         } else {
             return None;
         };
-        let advice = advice(action, (summary, reason), window.share_above(limit), seen);
+        let advice = advice(action, summary, reason, window.share_above(limit), seen);
         let monthly_cost_change = seen.node_price.map(|_| 0.0);
         Some(Finding { advice: Advice { monthly_cost_change, ..advice }, is_past: level > limit })
     }
@@ -231,7 +233,7 @@ fn hot_partition(hot: &HotPartition, seen: &Observation) -> Finding {
         rate.messages, rate.bytes, limit.messages, limit.bytes,
     );
     let summary = format!("Partition {number} of topic {topic} is hot");
-    let advice = advice(Action::HotPartition(topic.clone(), *number), (summary, reason), 1.0, seen);
+    let advice = advice(Action::HotPartition(topic.clone(), *number), summary, reason, 1.0, seen);
     let monthly_cost_change = seen.node_price.map(|_| 0.0);
     Finding { advice: Advice { monthly_cost_change, ..advice }, is_past: true }
 }
@@ -250,7 +252,10 @@ pub(super) fn can_remove_node(seen: &Observation) -> bool {
 }
 
 fn disk(node: &str, used: &Window, seen: &Observation, limits: &Thresholds) -> Option<Finding> {
-    let (_, percent) = used.latest().filter(|_| used.span_millis() >= DISK_SPAN_MILLIS_MIN)?;
+    let (_, percent) = used.latest()?;
+    if used.span_millis() < DISK_SPAN_MILLIS_MIN {
+        return None;
+    }
     let trend = used.trend().filter(|trend| trend.per_second > 0.0)?;
     let seconds = (100.0 - percent).max(0.0) / trend.per_second;
     if seconds > DISK_WARNING_SECONDS * (1.0 + hysteresis(limits)) {
@@ -268,12 +273,17 @@ fn disk(node: &str, used: &Window, seen: &Observation, limits: &Thresholds) -> O
         trend.per_second * 3_600.0,
         used.span_millis() / 60_000,
     );
-    let advice = advice(Action::DiskFull(node.to_owned()), (summary, reason), trend.fit, seen);
+    let advice = advice(Action::DiskFull(node.to_owned()), summary, reason, trend.fit, seen);
     Some(Finding { advice, is_past: seconds <= DISK_WARNING_SECONDS })
 }
 
-fn advice(action: Action, text: (String, String), confidence: f64, seen: &Observation) -> Advice {
-    let (summary, reason) = text;
+fn advice(
+    action: Action,
+    summary: String,
+    reason: String,
+    confidence: f64,
+    seen: &Observation,
+) -> Advice {
     let since = seen.time;
     Advice { action, summary, reason, confidence, nodes: None, monthly_cost_change: None, since }
 }

@@ -131,7 +131,10 @@ impl Forecaster {
     /// The forecast for `horizon` after the latest sample, or `None` while learning.
     #[must_use]
     pub fn forecast(&self, horizon: Duration) -> Option<Forecast> {
-        let newest = self.newest.filter(|_| self.models.samples() >= SAMPLES_MIN)?;
+        let newest = self.newest?;
+        if self.models.samples() < SAMPLES_MIN {
+            return None;
+        }
         let ahead = slots(horizon, self.step_ms);
         let (tracked, (below, above)) = self.calibration(ahead)?;
         let (value, model) = tracked.blend(&self.predict(ahead));

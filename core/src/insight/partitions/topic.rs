@@ -83,7 +83,10 @@ impl TopicState {
             limit,
             has_hot_key: one.futile_splits >= FUTILE_SPLITS_MAX,
         }));
-        let Some(setting) = traffic.auto_split.filter(|_| self.cooldown.is_zero()) else { return };
+        let Some(setting) = traffic.auto_split else { return };
+        if !self.cooldown.is_zero() {
+            return;
+        }
         let mut resizes = self.plan_splits(&setting);
         if resizes.is_empty() {
             resizes = self.plan_merges(&setting);

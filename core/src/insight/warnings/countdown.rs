@@ -61,6 +61,7 @@ impl RetentionRisk {
         let previous = self.previous.replace(progress).unwrap_or(progress);
         self.is_losing = progress.was_pushed(previous) || self.is_losing && progress.is_at_start();
         let left = self.countdown.observe(now, 1.0 - share);
-        self.is_losing.then_some(Duration::ZERO).or(left).filter(|_| share >= RISK_SHARE)
+        let left = if self.is_losing { Some(Duration::ZERO) } else { left };
+        if share >= RISK_SHARE { left } else { None }
     }
 }

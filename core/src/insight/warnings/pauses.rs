@@ -45,7 +45,7 @@ struct Pause {
 
 /// The length that recurring pauses reach, and a margin that is zero if they are regular.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Habit {
+pub(super) struct RecurringPause {
     pub(super) length: Duration,
     pub(super) margin: Duration,
 }
@@ -80,18 +80,19 @@ impl Pauses {
     }
 
     /// Returns the habit, if short pauses recur.
-    pub(super) fn habit(&self) -> Option<Habit> {
+    pub(super) fn habit(&self) -> Option<RecurringPause> {
         let length = self.short.get(RECURRENCES - 1)?.length;
         let high = self.short[self.short.len() / 4].length.min(length);
         let low = self.short[self.short.len() * 3 / 4].length;
         // Equal pauses differ by one interval, depending on when the samples fall.
         let spread = high.saturating_sub(low + SAMPLE_INTERVAL * 3 / 2);
-        Some(Habit { length, margin: spread * SPREAD_FACTOR })
+        Some(RecurringPause { length, margin: spread * SPREAD_FACTOR })
     }
 
     /// Returns whether so many pauses had the same length that a timer must cause them.
     pub(super) fn is_periodic(&self) -> bool {
-        let is_regular = |habit: Habit| habit.margin.is_zero() && habit.length >= PAUSE_MIN * 2;
+        let is_regular =
+            |habit: RecurringPause| habit.margin.is_zero() && habit.length >= PAUSE_MIN * 2;
         self.short.len() >= RECURRENCES * 2 && self.habit().is_some_and(is_regular)
     }
 

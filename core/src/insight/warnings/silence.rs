@@ -58,7 +58,8 @@ impl Silence {
             self.pause_count = 0;
             self.is_expected = is_on_time;
         } else if ended.is_some() {
-            (self.steady_since, self.pause_count) = (now, self.pause_count.saturating_add(1));
+            self.steady_since = now;
+            self.pause_count = self.pause_count.saturating_add(1);
         }
         if ended.is_some_and(|length| length >= GRACE) {
             self.batches.insert(0, self.batch_seconds());
@@ -75,10 +76,16 @@ impl Silence {
     /// A topic counts as retired once it is overdue for as long as it was in use, or for a day.
     #[must_use]
     pub fn overdue(&self) -> Option<Duration> {
-        let quiet = Some(self.pauses.quiet()).filter(|quiet| *quiet >= GRACE)?;
+        let quiet = self.pauses.quiet();
+        if quiet < GRACE {
+            return None;
+        }
         let usual = self.is_expected.then(|| self.usual_pause());
-        let scheduled = self.pauses.scheduled().filter(|_| !self.pauses.is_early());
-        let allowed = scheduled.map(|length| length + GRACE).max(usual)?;
+        let scheduled = match self.pauses.scheduled() {
+            Some(length) if !self.pauses.is_early() => Some(length + GRACE),
+            _ => None,
+        };
+        let allowed = scheduled.max(usual)?;
         let retired = allowed + self.lifetime.clamp(RETIRED_MIN, DAY);
         (allowed..retired).contains(&quiet).then_some(quiet)
     }
