@@ -8,7 +8,7 @@ use crate::invariants::{Findings, wording};
 
 /// The expected state of a retained message that is written once.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Note {
+pub(crate) enum ExpectedRetained {
     Kept,
     /// It has expired or was deleted by this time.
     GoneBy(Duration),
@@ -46,14 +46,18 @@ impl Inventory {
         }
     }
 
-    pub(crate) fn check_retained(&self, notes: &BTreeMap<String, Note>, findings: &Findings) {
+    pub(crate) fn check_retained(
+        &self,
+        notes: &BTreeMap<String, ExpectedRetained>,
+        findings: &Findings,
+    ) {
         let wrong =
             notes.iter().find_map(|(name, note)| match (note, self.retained.contains(name)) {
-                (Note::Kept, false) => Some(format!("{name} is not retained")),
-                (Note::GoneBy(time), true) if *time < self.began => {
+                (ExpectedRetained::Kept, false) => Some(format!("{name} is not retained")),
+                (ExpectedRetained::GoneBy(time), true) if *time < self.began => {
                     Some(format!("{name} is still retained after {time:?}"))
                 }
-                (Note::Kept | Note::GoneBy(_), _) => None,
+                (ExpectedRetained::Kept | ExpectedRetained::GoneBy(_), _) => None,
             });
         if let Some(detail) = wrong.or_else(|| mismatch(&self.retained, self.counted.1)) {
             findings.violated("RetainedConverges", detail);
@@ -98,8 +102,8 @@ mod tests {
 
     #[test]
     fn retained_message_is_listed_until_it_is_gone() {
-        let gone_by = |secs| Note::GoneBy(Duration::from_secs(secs));
-        let notes = [("a", Note::Kept), ("b", gone_by(4)), ("c", gone_by(6))];
+        let gone_by = |secs| ExpectedRetained::GoneBy(Duration::from_secs(secs));
+        let notes = [("a", ExpectedRetained::Kept), ("b", gone_by(4)), ("c", gone_by(6))];
         let notes = notes.into_iter().map(|(name, note)| (name.to_owned(), note)).collect();
         let check =
             |names, count| violations_of(|all| listed(names, count).check_retained(&notes, all));

@@ -10,6 +10,6 @@ mod retained;
 pub(crate) use connections::{ConnectionHistory, ConnectionIndex};
 pub(crate) use deliveries::{DeliveryHistory, SubscriptionIndex};
 pub(crate) use echoes::{Arrival, Change, Echo, EchoHistory, Subscription};
-pub(crate) use inventory::{Inventory, Note};
+pub(crate) use inventory::{ExpectedRetained, Inventory};
 pub(crate) use lifetimes::{Absence, Window};
 pub(crate) use retained::{RetainedHistory, RetainedValues};

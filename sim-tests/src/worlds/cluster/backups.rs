@@ -45,7 +45,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The writes that were acknowledged before a backup was requested.
 #[derive(Clone)]
-pub(super) struct Promise {
+pub(super) struct AcknowledgedWrites {
     pub(super) chain: Chain,
     pub(super) messages: BTreeSet<String>,
     pub(super) records: BTreeSet<u64>,
@@ -70,7 +70,7 @@ pub(super) struct BackupWorkload {
 #[derive(Default)]
 pub(super) struct WorkloadState {
     /// The requested backups whose deletion was not requested.
-    pub(super) requested: BTreeMap<String, Promise>,
+    pub(super) requested: BTreeMap<String, AcknowledgedWrites>,
     /// Those of them that were reported complete.
     pub(super) complete: BTreeSet<String>,
     pub(super) chain: Chain,
@@ -134,13 +134,13 @@ impl BackupWorkload {
     async fn back_up(&self, name: String, rng: &mut SimRng) -> Result<(), String> {
         let machine = self.pick(rng).ok_or("no node runs")?;
         let chain = self.state().chain.clone();
-        let promise = Promise {
+        let acked_writes = AcknowledgedWrites {
             chain,
             messages: self.messages.acknowledged(),
             records: self.kafka.iter().flat_map(KafkaWorkload::committed).collect(),
             queued: self.mqtt.as_ref().and_then(MqttWorkload::queued),
         };
-        self.state().requested.insert(name.clone(), promise);
+        self.state().requested.insert(name.clone(), acked_writes);
         if self.has_faults && rng.percent(AIMED_PERCENT) {
             tokio::spawn(self.clone().aim_fault(machine.number, rng.range(0, u32::MAX.into())));
         }

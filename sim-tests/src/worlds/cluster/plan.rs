@@ -59,7 +59,7 @@ enum RngStream {
     Nodes = 10_000,
     Net = 10_001,
     Disk = 10_002,
-    Work = 10_003,
+    Workload = 10_003,
     Age = 10_004,
     Knobs = 10_005,
     Subscribers = 10_006,
@@ -233,7 +233,7 @@ impl ClusterPlan {
         let starts_ms = (0..nodes).map(|_| rng.range(0, within)).collect();
         let zones = rng.pick(&[1, 1, 3]);
         let snapshot_entries = rng.pick(&[8, 16, 64, 4_096]);
-        let mut work = SimRng::new(seed, RngStream::Work as u64);
+        let mut work = SimRng::new(seed, RngStream::Workload as u64);
         let mut knobs = SimRng::new(seed, RngStream::Knobs as u64);
         let mut age = SimRng::new(seed, RngStream::Age as u64);
         let mut clocks = SimRng::new(seed, RngStream::Clocks as u64);

@@ -44,12 +44,12 @@ struct State {
     /// Whether the last of the model's unsynced batches is still being written.
     is_writing: bool,
     next_pass_at: Instant,
-    measured: Measured,
+    measured: CachedStatus,
 }
 
 /// The results of calls that may block, for callers that cannot wait in a simulation.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Measured {
+pub(crate) struct CachedStatus {
     pub(crate) needs_cleaning: bool,
     pub(crate) stats: StorageStats,
 }
@@ -73,7 +73,7 @@ impl OpenStore {
         let state = State {
             is_writing: false,
             next_pass_at: Instant::now(),
-            measured: Measured::default(),
+            measured: CachedStatus::default(),
         };
         let open = Self {
             disk: disk.clone(),
@@ -185,14 +185,14 @@ impl OpenStore {
     /// Updates the result of [`Self::measured`].
     pub(crate) async fn measure(&self) -> Result<(), ReadError> {
         let measure = |store: &SegmentStore| {
-            Ok(Measured { needs_cleaning: store.needs_cleaning(), stats: store.stats() })
+            Ok(CachedStatus { needs_cleaning: store.needs_cleaning(), stats: store.stats() })
         };
         let measured = self.query(measure).await?;
         self.state().measured = measured;
         Ok(())
     }
 
-    pub(crate) fn measured(&self) -> Measured {
+    pub(crate) fn measured(&self) -> CachedStatus {
         self.state().measured
     }
 

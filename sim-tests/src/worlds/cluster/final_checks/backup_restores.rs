@@ -15,7 +15,9 @@ use super::trouble::Trouble;
 use super::{CONVERGE_LIMIT, DRAIN_LIMIT, running_nodes, wait_until};
 use crate::invariants::backups::check_holds;
 use crate::plan::SimRng;
-use crate::worlds::cluster::backups::{BackupWorkload, CHAIN, Promise, await_outcome, begin};
+use crate::worlds::cluster::backups::{
+    AcknowledgedWrites, BackupWorkload, CHAIN, await_outcome, begin,
+};
 use crate::worlds::cluster::endpoints::{Endpoints, RestoredCluster};
 use crate::worlds::cluster::machine::{Machine, MachineState};
 use crate::worlds::cluster::messaging::fetch;
@@ -76,12 +78,12 @@ pub(super) async fn restore_beside_clients(world: &mut World) {
     }
     let Some(backups) = world.backups.clone() else { return };
     let Some(name) = backups.state().complete.last().cloned() else { return };
-    let promise = backups.state().requested[&name].clone();
+    let acked_writes = backups.state().requested[&name].clone();
     // An early backup may precede the topic.
-    if promise.chain.0.is_empty() {
+    if acked_writes.chain.0.is_empty() {
         return;
     }
-    if let Err(failure) = restore_copy(world, &backups, &name, &promise).await {
+    if let Err(failure) = restore_copy(world, &backups, &name, &acked_writes).await {
         let detail = format!("backup {name}, into the running cluster: {failure}");
         world.findings.violated("BackupRestores", detail);
     }
@@ -91,7 +93,7 @@ async fn restore_copy(
     world: &mut World,
     backups: &BackupWorkload,
     name: &str,
-    promise: &Promise,
+    acked_writes: &AcknowledgedWrites,
 ) -> Result<(), String> {
     let mut rng = SimRng::new(world.plan.seed, LIVE_STREAM);
     let (machine, _) = running_nodes(world).pop().ok_or("no node runs")?;
@@ -114,7 +116,7 @@ async fn restore_copy(
     let ended = timeout(OPERATION_LIMIT, ended).await.map_err(|_| "the restore does not end")?;
     ended.expect("the clients are not killed")?;
     let (_, node) = running_nodes(world).pop().ok_or("no node runs")?;
-    check_chain(world, backups, promise, &node, CHAIN_COPY).await
+    check_chain(world, backups, acked_writes, &node, CHAIN_COPY).await
 }
 
 pub(super) async fn restore_each(world: &World) {
@@ -131,7 +133,7 @@ pub(super) async fn restore_each(world: &World) {
         world.findings.violated("BackupRestores", format!("the complete backup {name} is gone"));
     }
     let complete = requested.iter().filter(|(name, _)| stored.contains(*name));
-    for (position, (name, promise)) in complete.enumerate() {
+    for (position, (name, acked_writes)) in complete.enumerate() {
         let (observer, findings) = world.observer.for_second_cluster("a restored backup");
         // Earlier checks have used the next two numbers.
         let machine = world.new_machine(world.machines.len() + 2 + position, &observer);
@@ -143,7 +145,7 @@ pub(super) async fn restore_each(world: &World) {
         let rng = SimRng::new(world.plan.seed, FIRST_STREAM + position as u64);
         let restore = backups.clients.spawn(cluster.clone().restore(name.clone(), rng));
         let result = match timeout(OPERATION_LIMIT, restore).await {
-            Ok(Ok(Ok(()))) => cluster.check(world, backups, promise).await,
+            Ok(Ok(Ok(()))) => cluster.check(world, backups, acked_writes).await,
             Ok(Ok(Err(failure))) => Err(failure),
             _ => Err("the restore does not end".to_owned()),
         };
@@ -179,11 +181,11 @@ impl NewCluster {
         &self,
         world: &World,
         backups: &BackupWorkload,
-        promise: &Promise,
+        acked_writes: &AcknowledgedWrites,
     ) -> Result<(), String> {
         let node = self.machine.handle().ok_or("the node has stopped")?;
-        check_chain(world, backups, promise, &node, CHAIN).await?;
-        world.messages.check_restored(&node, &promise.messages, CONVERGE_LIMIT).await?;
+        check_chain(world, backups, acked_writes, &node, CHAIN).await?;
+        world.messages.check_restored(&node, &acked_writes.messages, CONVERGE_LIMIT).await?;
         let cluster = RestoredCluster {
             endpoints: &self.endpoints,
             observer: &self.observer,
@@ -192,14 +194,14 @@ impl NewCluster {
         let checks = [
             (
                 "transactions",
-                world.kafka.as_ref().map(|it| it.check_restored(cluster, &promise.records)),
+                world.kafka.as_ref().map(|it| it.check_restored(cluster, &acked_writes.records)),
             ),
             (
                 "sessions",
                 world
                     .mqtt
                     .as_ref()
-                    .zip(promise.queued.as_ref())
+                    .zip(acked_writes.queued.as_ref())
                     .map(|(it, due)| it.check_restored(cluster, due)),
             ),
             ("jobs", world.streams.as_ref().map(|it| it.check_restored(cluster, DRAIN_LIMIT))),
@@ -216,14 +218,14 @@ impl NewCluster {
 async fn check_chain(
     world: &World,
     backups: &BackupWorkload,
-    promise: &Promise,
+    acked_writes: &AcknowledgedWrites,
     node: &NodeHandle,
     name: &str,
 ) -> Result<(), String> {
     let chain = timeout(CONVERGE_LIMIT, read_chain(node, name)).await;
     let chain = chain.map_err(|_| UNREADABLE_CHAIN)?;
     backups.state().chain.check_cut(&chain, &world.findings);
-    let due = &promise.chain.0 & &backups.state().chain.0;
+    let due = &acked_writes.chain.0 & &backups.state().chain.0;
     check_holds("the write", &due, &chain, &world.findings);
     Ok(())
 }

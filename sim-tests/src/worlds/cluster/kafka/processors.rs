@@ -62,7 +62,7 @@ pub(super) struct ProcessorsState {
 
 /// The action of a process on a page that it has fetched.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Conduct {
+enum PageAction {
     Commit,
     Abort,
     /// Commits late, while the group may rebalance around its pending offset.
@@ -227,11 +227,11 @@ impl Processor {
         };
         self.owned.as_mut()?.insert(partition, Some(from));
         let page = self.client.fetch(partition, from).await.filter(|page| page.next > from)?;
-        let conduct = if is_active { self.sample_conduct() } else { Conduct::Commit };
-        if conduct == Conduct::Leave {
+        let action = if is_active { self.sample_conduct() } else { PageAction::Commit };
+        if action == PageAction::Leave {
             return self.leave().await;
         }
-        if conduct == Conduct::Zombie {
+        if action == PageAction::Zombie {
             self.retire("zombie members");
             self.stall().await;
         }
@@ -239,21 +239,21 @@ impl Processor {
         let mut session = self.session.take()?;
         self.owned.as_mut()?.insert(partition, None);
         self.client.has_unknown_attempt = false;
-        let next = self.transact(&mut session, partition, from, &page, conduct).await?;
+        let next = self.transact(&mut session, partition, from, &page, action).await?;
         self.owned.as_mut()?.insert(partition, Some(next));
         self.session = (!self.client.has_unknown_attempt).then_some(session);
         self.draining = (!is_active && next < page.end).then_some(partition);
         Some(())
     }
 
-    fn sample_conduct(&mut self) -> Conduct {
+    fn sample_conduct(&mut self) -> PageAction {
         match self.client.rng.range(0, 24) {
-            0 => Conduct::Leave,
-            1 => Conduct::Vanish,
-            2..=3 => Conduct::Zombie,
-            4 => Conduct::StallBeforeCommit,
-            5..=6 => Conduct::Abort,
-            _ => Conduct::Commit,
+            0 => PageAction::Leave,
+            1 => PageAction::Vanish,
+            2..=3 => PageAction::Zombie,
+            4 => PageAction::StallBeforeCommit,
+            5..=6 => PageAction::Abort,
+            _ => PageAction::Commit,
         }
     }
 
@@ -264,7 +264,7 @@ impl Processor {
         partition: TopicPartition,
         from: i64,
         page: &FetchedPage,
-        conduct: Conduct,
+        action: PageAction,
     ) -> Option<i64> {
         let client = &mut self.client;
         let output = (RESULTS, 0);
@@ -279,18 +279,20 @@ impl Processor {
             .send_offset(session, PROCESSORS.name, &self.membership, partition, page.next)
             .await?;
         if code != 0 {
-            let is_zombie = conduct == Conduct::Zombie;
+            let is_zombie = action == PageAction::Zombie;
             client.shared.count("zombie transactions refused", is_zombie.into());
             return None;
         }
-        match conduct {
-            Conduct::Vanish => {
+        match action {
+            PageAction::Vanish => {
                 self.retire("members that vanished");
                 return None;
             }
-            Conduct::Abort => return client.end_transaction(session, false).await.map(|()| from),
-            Conduct::StallBeforeCommit => self.stall().await,
-            Conduct::Commit | Conduct::Zombie | Conduct::Leave => {}
+            PageAction::Abort => {
+                return client.end_transaction(session, false).await.map(|()| from);
+            }
+            PageAction::StallBeforeCommit => self.stall().await,
+            PageAction::Commit | PageAction::Zombie | PageAction::Leave => {}
         }
         self.client.end_transaction(session, true).await?;
         self.client.shared.count("processed records", page.records.len());

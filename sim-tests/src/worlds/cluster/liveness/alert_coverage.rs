@@ -6,7 +6,7 @@ use std::path::Path;
 use super::alerts::ALERTS;
 
 /// An alert, and the test that compares its metric with the truth.
-struct Covered {
+struct AlertTest {
     alert: &'static str,
     metric: &'static str,
     file: &'static str,
@@ -17,86 +17,86 @@ const SCRIPTS: &str = "sim-tests/src/scripted/alerts.rs";
 
 /// The alerts whose truth is known only to a test that causes it. Random clients stall and fail on
 /// purpose, so any value of these metrics may be right in their runs.
-const SCRIPTED: &[Covered] = &[
-    Covered {
+const SCRIPTED: &[AlertTest] = &[
+    AlertTest {
         alert: "GroupLagging",
         metric: "sprawl_group_lag_seconds",
         file: SCRIPTS,
         test: "lag_of_every_kind_of_group_is_the_work_that_it_could_do_now",
     },
-    Covered {
+    AlertTest {
         alert: "BacklogGrowing",
         metric: "sprawl_subscription_lag_messages",
         file: SCRIPTS,
         test: "lag_of_every_kind_of_group_is_the_work_that_it_could_do_now",
     },
-    Covered {
+    AlertTest {
         alert: "MessagesDeadLettered",
         metric: "sprawl_dead_lettered_total",
         file: SCRIPTS,
         test: "dead_letter_is_counted_once_it_is_stored",
     },
-    Covered {
+    AlertTest {
         alert: "CommitsSlow",
         metric: "sprawl_commit_seconds",
         file: SCRIPTS,
         test: "commit_latency_follows_the_disk",
     },
-    Covered {
+    AlertTest {
         alert: "HttpErrors",
         metric: "sprawl_http_requests_total",
         file: SCRIPTS,
         test: "http_errors_are_those_that_clients_get",
     },
-    Covered {
+    AlertTest {
         alert: "NodeRestarting",
         metric: "sprawl_uptime_seconds",
         file: SCRIPTS,
         test: "uptime_falls_at_a_restart_but_not_at_a_pause",
     },
-    Covered {
+    AlertTest {
         alert: "ConnectorFailed",
         metric: "sprawl_connectors",
         file: SCRIPTS,
         test: "connector_status_follows_its_destination",
     },
-    Covered {
+    AlertTest {
         alert: "ConnectorRetrying",
         metric: "sprawl_connectors",
         file: SCRIPTS,
         test: "connector_status_follows_its_destination",
     },
-    Covered {
+    AlertTest {
         alert: "BackupOld",
         metric: "sprawl_backup_timestamp_seconds",
         file: SCRIPTS,
         test: "backup_time_is_that_of_the_latest_backup",
     },
-    Covered {
+    AlertTest {
         alert: "QuotaThrottling",
         metric: "sprawl_quota_throttled_total",
         file: SCRIPTS,
         test: "only_rejected_requests_count_as_rejections",
     },
-    Covered {
+    AlertTest {
         alert: "AuthenticationFailures",
         metric: "sprawl_authentication_failures_total",
         file: SCRIPTS,
         test: "only_rejected_requests_count_as_rejections",
     },
-    Covered {
+    AlertTest {
         alert: "ScaleUpAdvised",
         metric: "sprawl_recommended_nodes",
         file: SCRIPTS,
         test: "more_nodes_are_advised_while_the_load_is_high",
     },
-    Covered {
+    AlertTest {
         alert: "WarningActive",
         metric: "sprawl_warnings",
         file: SCRIPTS,
         test: "warning_lasts_while_a_consumer_is_stalled",
     },
-    Covered {
+    AlertTest {
         alert: "HotPartitions",
         metric: "sprawl_hot_partitions",
         file: "sim-tests/src/scripted/auto_split.rs",
@@ -105,10 +105,10 @@ const SCRIPTED: &[Covered] = &[
 ];
 
 /// The alerts that simulation cannot check, each after its reason.
-const NOT_SIMULATED: &[(&str, Covered)] = &[
+const NOT_SIMULATED: &[(&str, AlertTest)] = &[
     (
         "A simulated node has no host statistics",
-        Covered {
+        AlertTest {
             alert: "DiskAlmostFull",
             metric: "sprawl_disk_available_bytes",
             file: "server/tests/it/monitoring.rs",
@@ -117,7 +117,7 @@ const NOT_SIMULATED: &[(&str, Covered)] = &[
     ),
     (
         "A simulated node has no host statistics",
-        Covered {
+        AlertTest {
             alert: "DiskFillingUp",
             metric: "sprawl_disk_available_bytes",
             file: "server/tests/it/monitoring.rs",
@@ -126,7 +126,7 @@ const NOT_SIMULATED: &[(&str, Covered)] = &[
     ),
     (
         "A simulated node has no host statistics",
-        Covered {
+        AlertTest {
             alert: "MemoryHigh",
             metric: "sprawl_host_memory_used_bytes",
             file: "server/tests/it/monitoring.rs",
@@ -135,7 +135,7 @@ const NOT_SIMULATED: &[(&str, Covered)] = &[
     ),
     (
         "Simulated nodes share the memory of one process",
-        Covered {
+        AlertTest {
             alert: "MemoryRejections",
             metric: "sprawl_memory_rejections_total",
             file: "server/tests/it/memory_limit.rs",
@@ -144,7 +144,7 @@ const NOT_SIMULATED: &[(&str, Covered)] = &[
     ),
     (
         "A simulated node reads no certificate or key files",
-        Covered {
+        AlertTest {
             alert: "CertificateExpiring",
             metric: "sprawl_tls_certificate_expiry_seconds",
             file: "server/tests/it/security/tls/reload.rs",
@@ -153,7 +153,7 @@ const NOT_SIMULATED: &[(&str, Covered)] = &[
     ),
     (
         "A simulated node reads no certificate or key files",
-        Covered {
+        AlertTest {
             alert: "CertificateExpiryImminent",
             metric: "sprawl_tls_certificate_expiry_seconds",
             file: "server/tests/it/security/tls/reload.rs",
@@ -162,7 +162,7 @@ const NOT_SIMULATED: &[(&str, Covered)] = &[
     ),
     (
         "A simulated node reads no certificate or key files",
-        Covered {
+        AlertTest {
             alert: "SecretReloadFailed",
             metric: "sprawl_cluster_key_reload_failures_total",
             file: "server/tests/it/security/peer_tls.rs",
@@ -171,7 +171,7 @@ const NOT_SIMULATED: &[(&str, Covered)] = &[
     ),
     (
         "Identity providers are not simulated",
-        Covered {
+        AlertTest {
             alert: "IdentityProviderDown",
             metric: "sprawl_identity_provider_up",
             file: "server/tests/it/security/external/oidc.rs",
@@ -180,7 +180,7 @@ const NOT_SIMULATED: &[(&str, Covered)] = &[
     ),
     (
         "The runs that read metrics have no second cluster",
-        Covered {
+        AlertTest {
             alert: "MirrorFailed",
             metric: "sprawl_mirror_failed",
             file: "server/tests/interop/mirrors/test_copying.py",
@@ -189,7 +189,7 @@ const NOT_SIMULATED: &[(&str, Covered)] = &[
     ),
     (
         "The runs that read metrics have no second cluster",
-        Covered {
+        AlertTest {
             alert: "MirrorLagging",
             metric: "sprawl_mirror_lag_seconds",
             file: "server/tests/interop/mirrors/test_copying.py",
@@ -210,7 +210,7 @@ fn rules(file: &str, start: &str) -> Vec<(String, String)> {
     all.map(|(name, rest)| (name.to_owned(), rest.to_owned())).collect()
 }
 
-fn covered_by_tests() -> impl Iterator<Item = &'static Covered> {
+fn covered_by_tests() -> impl Iterator<Item = &'static AlertTest> {
     SCRIPTED.iter().chain(NOT_SIMULATED.iter().map(|(_, covered)| covered))
 }
 
@@ -234,7 +234,7 @@ fn each_shipped_alert_is_checked_by_its_own_metric() {
 
 #[test]
 fn each_named_test_exists_in_a_file_that_reads_the_metric() {
-    for &Covered { alert, metric, file, test } in covered_by_tests() {
+    for &AlertTest { alert, metric, file, test } in covered_by_tests() {
         let source = read(file);
         assert!(source.contains(&format!(" {test}(")), "{alert}: {file} has no test {test}");
         assert!(source.contains(metric), "{alert}: {file} does not read {metric}");
@@ -244,7 +244,7 @@ fn each_named_test_exists_in_a_file_that_reads_the_metric() {
 #[test]
 fn alerts_that_are_not_simulated_are_documented() {
     let page = read("docs/simulation/alerts.md");
-    for (reason, Covered { alert, test, .. }) in NOT_SIMULATED {
+    for (reason, AlertTest { alert, test, .. }) in NOT_SIMULATED {
         let row = format!("| `Sprawl{alert}` | {reason} | `{test}` |");
         assert!(page.contains(&row), "the page lacks the row {row}");
     }

@@ -341,7 +341,7 @@ impl World {
     /// Handles a thread's inputs and timers, and returns the time of its next timer.
     fn step(&mut self, machine: usize, thread: Thread, inputs: Vec<Input>) -> Option<Time> {
         let now = clocks(self.process(machine).started, self.now);
-        let Sorted { gossip, control, shard } = self.sort_inputs(machine, inputs);
+        let GroupedInputs { gossip, control, shard } = self.sort_inputs(machine, inputs);
         let process = self.process(machine);
         match thread {
             Thread::Gossip => {
@@ -363,8 +363,8 @@ impl World {
     }
 
     /// Does the drivers' bookkeeping, which drops the timeouts of calls that have ended.
-    fn sort_inputs(&mut self, machine: usize, inputs: Vec<Input>) -> Sorted {
-        let mut sorted = Sorted::default();
+    fn sort_inputs(&mut self, machine: usize, inputs: Vec<Input>) -> GroupedInputs {
+        let mut sorted = GroupedInputs::default();
         for input in inputs {
             let process = self.process(machine);
             match input {
@@ -405,7 +405,7 @@ impl World {
 
 /// Inputs by their state machine.
 #[derive(Default)]
-struct Sorted {
+struct GroupedInputs {
     gossip: Vec<GossipInput>,
     control: Vec<ControlInput>,
     shard: Vec<ShardInput>,

@@ -12,7 +12,7 @@ use super::MqttWorkload;
 use super::client::Client;
 use crate::invariants::ClockError;
 use crate::invariants::Findings;
-use crate::invariants::mqtt::{EchoHistory, Inventory, Note};
+use crate::invariants::mqtt::{EchoHistory, ExpectedRetained, Inventory};
 use crate::time::elapsed;
 use crate::worlds::cluster::machine::{Machine, MachineState};
 
@@ -42,7 +42,7 @@ pub(super) struct FleetState {
     echoes: BTreeMap<u64, EchoHistory>,
     /// The client ids of the visitors, whose sessions must all end.
     visitors: BTreeSet<String>,
-    notes: BTreeMap<String, Note>,
+    notes: BTreeMap<String, ExpectedRetained>,
     /// The latest complete inventory.
     inventory: Option<Inventory>,
 }

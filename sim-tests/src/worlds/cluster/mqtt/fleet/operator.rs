@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::super::client::{Client, RESPONSE_TIMEOUT};
 use super::super::connection::{Message, SessionOptions};
 use crate::client::{HttpClient, HttpResult};
-use crate::invariants::mqtt::{Inventory, Note};
+use crate::invariants::mqtt::{ExpectedRetained, Inventory};
 use crate::time::elapsed;
 use crate::worlds::cluster::machine::{Machine, ip};
 use crate::worlds::cluster::secure_process::HTTP_PORT;
@@ -39,19 +39,19 @@ impl Client {
     }
 
     /// Returns `None` if the fate of the note is unknown.
-    async fn leave_note(&mut self, name: &str) -> Option<Note> {
+    async fn leave_note(&mut self, name: &str) -> Option<ExpectedRetained> {
         let mut link = self.try_connect(SessionOptions::new(true, false)).await?;
         let expiry_secs = self.rng.percent(33).then_some(NOTE_EXPIRY_SECS);
         let message = Message::new(name.to_owned(), QoS::AtLeastOnce, Some(0));
         link.publish(Message { retain: true, expiry_secs, ..message }).await?;
         if let Some(secs) = expiry_secs {
-            return Some(Note::GoneBy(self.shared.clock_error.expired_by(secs)));
+            return Some(ExpectedRetained::GoneBy(self.shared.clock_error.expired_by(secs)));
         } else if self.rng.percent(50) {
-            return Some(Note::Kept);
+            return Some(ExpectedRetained::Kept);
         }
         self.next_round().await;
         self.http("DELETE", &format!("/mqtt/retained?name={name}")).await.ok()?;
-        Some(Note::GoneBy(elapsed()))
+        Some(ExpectedRetained::GoneBy(elapsed()))
     }
 
     pub(super) async fn take_inventories(mut self) {

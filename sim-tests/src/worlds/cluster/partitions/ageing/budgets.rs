@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use sprawl_core::broker::log::Segment;
 use sprawl_core::cluster::metadata::Partition;
 
-use super::meter::{Meter, Work};
+use super::meter::{Meter, PartitionUsage};
 use super::topics::MESSAGE_BYTES;
 use super::{AgeingWorld, MACHINE};
 use crate::invariants::costs::{Cost, Sample};
@@ -36,7 +36,7 @@ impl AgeingWorld {
         &mut self,
         day: u64,
         partition: &Partition,
-        work: Work,
+        work: PartitionUsage,
         local_bytes: u64,
         objects: &[u64],
     ) {

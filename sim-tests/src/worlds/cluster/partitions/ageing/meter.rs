@@ -8,11 +8,11 @@ use sprawl_core::ids::PartitionId;
 /// The work of each partition since the start of the day.
 #[derive(Default)]
 pub(crate) struct Meter {
-    partitions: BTreeMap<PartitionId, Work>,
+    partitions: BTreeMap<PartitionId, PartitionUsage>,
 }
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct Work {
+pub(super) struct PartitionUsage {
     /// The number and the size of the entries that hold messages.
     pub(super) messages: u64,
     pub(super) message_bytes: u64,
@@ -43,7 +43,7 @@ impl Meter {
         }
     }
 
-    pub(super) fn of(&self, partition: PartitionId) -> Work {
+    pub(super) fn of(&self, partition: PartitionId) -> PartitionUsage {
         self.partitions.get(&partition).copied().unwrap_or_default()
     }
 }

@@ -17,7 +17,7 @@ use std::rc::Rc;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 
-use clients::{ClassicClient, ConsumerClient, ProducerClient, Scene};
+use clients::{ClassicClient, ClientContext, ConsumerClient, ProducerClient};
 pub(super) use plan::CoordinatorPlan;
 use plan::{Protocol, RollingPlan, ShareFetchPlan};
 pub(super) use recorder::Recorder;
@@ -68,26 +68,26 @@ impl Workload for CoordinatorPlan {
     async fn run(self, cluster: Cluster) {
         let recorder = Rc::new(RefCell::new(Recorder::default()));
         cluster.record_calls(recorder.clone()).await;
-        let scene = Scene::create(cluster, self, recorder).await;
-        let mut clients = vec![clients::administer(&scene).boxed_local()];
-        for (number, member) in scene.plan.members.iter().enumerate() {
+        let context = ClientContext::create(cluster, self, recorder).await;
+        let mut clients = vec![clients::administer(&context).boxed_local()];
+        for (number, member) in context.plan.members.iter().enumerate() {
             clients.push(match member.protocol {
-                Protocol::Classic => ClassicClient::new(&scene, number).run().boxed_local(),
+                Protocol::Classic => ClassicClient::new(&context, number).run().boxed_local(),
                 Protocol::Consumer | Protocol::Share => {
-                    ConsumerClient::new(&scene, number).run().boxed_local()
+                    ConsumerClient::new(&context, number).run().boxed_local()
                 }
             });
         }
-        for id in &scene.plan.producers {
-            clients.push(ProducerClient::new(&scene, *id).run().boxed_local());
+        for id in &context.plan.producers {
+            clients.push(ProducerClient::new(&context, *id).run().boxed_local());
         }
-        if !scene.plan.rolling.is_empty() {
-            clients.push(clients::roll_group(&scene).boxed_local());
+        if !context.plan.rolling.is_empty() {
+            clients.push(clients::roll_group(&context).boxed_local());
         }
-        if let Some(plan) = scene.plan.share_fetches {
-            clients.push(clients::fetch_shares(&scene, plan).boxed_local());
+        if let Some(plan) = context.plan.share_fetches {
+            clients.push(clients::fetch_shares(&context, plan).boxed_local());
         }
         join_all(clients).await;
-        final_checks::run(&scene).await;
+        final_checks::run(&context).await;
     }
 }

@@ -19,13 +19,13 @@ const LISTENERS: usize = 2;
 
 #[derive(Default)]
 pub(super) struct Nodes {
-    hubs: BTreeMap<NodeRun, Hub>,
+    hubs: BTreeMap<NodeRun, NodeConnections>,
     /// The connections that were taken over or deleted, and so must get a notice.
     pub(super) replaced: Vec<ConnectionId>,
 }
 
 /// The connections of one process.
-struct Hub {
+struct NodeConnections {
     machine: usize,
     /// Whether each open connection has a notice.
     open: BTreeMap<u64, bool>,
@@ -50,12 +50,12 @@ impl Nodes {
         self.hub(id.node).open.get_mut(&id.number).is_some_and(std::mem::take)
     }
 
-    fn hub(&mut self, node: NodeRun) -> &mut Hub {
+    fn hub(&mut self, node: NodeRun) -> &mut NodeConnections {
         self.hubs.get_mut(&node).expect("connections are on known nodes")
     }
 }
 
-impl Hub {
+impl NodeConnections {
     fn on_notices(&mut self, notices: &Notices, reported: &[u64]) {
         self.gone.retain(|number| !reported.contains(number));
         self.gone.extend(notices.open.iter().filter(|number| !self.open.contains_key(number)));
@@ -82,7 +82,7 @@ impl Run {
                 {
                     continue;
                 }
-                let hub = Hub {
+                let hub = NodeConnections {
                     machine,
                     open: BTreeMap::new(),
                     gone: BTreeSet::new(),

@@ -8,11 +8,11 @@ use sprawl_core::tasks::groups::{
     JoinKind, MemberAssignment, MemberProfile,
 };
 
-use super::{FIRST_TOPIC, Scene, outsider, pick_recent, some_topics, topic};
+use super::{ClientContext, FIRST_TOPIC, outsider, pick_recent, some_topics, topic};
 use crate::plan::SimRng;
 
 pub(crate) struct ClassicClient<'a> {
-    scene: &'a Scene,
+    context: &'a ClientContext,
     rng: SimRng,
     group: usize,
     identity: Committer,
@@ -32,14 +32,14 @@ enum Step {
 }
 
 impl<'a> ClassicClient<'a> {
-    pub(crate) fn new(scene: &'a Scene, number: usize) -> Self {
-        let plan = scene.plan.members[number];
-        let mut rng = scene.cluster.rng();
+    pub(crate) fn new(context: &'a ClientContext, number: usize) -> Self {
+        let plan = context.plan.members[number];
+        let mut rng = context.cluster.rng();
         Self {
-            scene,
+            context,
             group: plan.group,
             identity: Committer { instance: plan.instance(), ..outsider() },
-            profile: draw_profile(scene, plan.instance(), &mut rng),
+            profile: draw_profile(context, plan.instance(), &mut rng),
             next: Step::Start,
             followers: Vec::new(),
             sent: Vec::new(),
@@ -48,15 +48,15 @@ impl<'a> ClassicClient<'a> {
     }
 
     pub(crate) async fn run(mut self) {
-        while self.scene.next_turn(&mut self.rng).await {
-            if self.rng.percent(self.scene.plan.mischief_percent) {
+        while self.context.next_turn(&mut self.rng).await {
+            if self.rng.percent(self.context.plan.mischief_percent) {
                 self.misbehave().await;
                 continue;
             }
             self.take_step().await;
             // A client mostly hurries through a rebalance. Otherwise groups would rarely be stable.
             while matches!(self.next, Step::Join(JoinKind::Known) | Step::Sync)
-                && !self.scene.cluster.is_healed()
+                && !self.context.cluster.is_healed()
                 && self.rng.percent(75)
             {
                 self.take_step().await;
@@ -67,7 +67,7 @@ impl<'a> ClassicClient<'a> {
     async fn take_step(&mut self) {
         let action = match self.next {
             Step::Start => {
-                self.identity.member = self.scene.member_id(&mut self.rng);
+                self.identity.member = self.context.member_id(&mut self.rng);
                 let reserves = self.identity.instance.is_none() && self.rng.percent(50);
                 let kind = if reserves { JoinKind::Reserve } else { JoinKind::New };
                 self.next = Step::Join(kind);
@@ -82,7 +82,7 @@ impl<'a> ClassicClient<'a> {
         match reply {
             ClassicReply::Joined(joined) => {
                 self.identity.generation = joined.generation;
-                self.scene.announce(self.identity.clone());
+                self.context.announce(self.identity.clone());
                 self.followers = joined.members.into_iter().map(|(id, ..)| id).collect();
                 self.next = Step::Sync;
             }
@@ -99,11 +99,11 @@ impl<'a> ClassicClient<'a> {
     }
 
     async fn misbehave(&mut self) {
-        let borrowed = self.scene.borrow_identity(&mut self.rng);
+        let borrowed = self.context.borrow_identity(&mut self.rng);
         let own = self.identity.clone();
         let mut action = None;
         match self.rng.range(0, 12) {
-            0 | 12 => self.scene.fall_silent(&mut self.rng).await,
+            0 | 12 => self.context.fall_silent(&mut self.rng).await,
             1 => self.next = Step::Start,
             2 => {
                 self.change_profile();
@@ -128,26 +128,26 @@ impl<'a> ClassicClient<'a> {
     /// Keeps the session alive for a while, without joining or syncing.
     async fn ignore_rebalances(&mut self) {
         for _ in 0..self.rng.range(1, 10) {
-            if self.scene.next_turn(&mut self.rng).await {
+            if self.context.next_turn(&mut self.rng).await {
                 self.send(ClassicAction::Heartbeat(self.identity.clone())).await;
             }
         }
     }
 
     async fn commit(&mut self) {
-        let commit = self.scene.commit(self.identity.clone(), None, &mut self.rng);
-        self.scene.ask_group(self.group, commit).await;
+        let commit = self.context.commit(self.identity.clone(), None, &mut self.rng);
+        self.context.ask_group(self.group, commit).await;
     }
 
     async fn send(&mut self, action: ClassicAction) -> Option<GroupReply> {
         if !self.sent.contains(&action) {
             self.sent.push(action.clone());
         }
-        self.scene.ask_group(self.group, GroupAction::Classic(action)).await
+        self.context.ask_group(self.group, GroupAction::Classic(action)).await
     }
 
     fn change_profile(&mut self) {
-        self.profile = draw_profile(self.scene, self.identity.instance.clone(), &mut self.rng);
+        self.profile = draw_profile(self.context, self.identity.instance.clone(), &mut self.rng);
     }
 
     fn join(&self, kind: JoinKind) -> ClassicAction {
@@ -160,7 +160,7 @@ impl<'a> ClassicClient<'a> {
         let mut assignments = Vec::new();
         for (number, member) in (0..).zip(&self.followers) {
             if self.rng.percent(90) {
-                let data = Bytes::from(format!("a{}", self.scene.next_number()));
+                let data = Bytes::from(format!("a{}", self.context.next_number()));
                 let partitions = vec![(topic(FIRST_TOPIC), vec![number])];
                 assignments.push((member.clone(), MemberAssignment { data, partitions }));
             }
@@ -171,8 +171,12 @@ impl<'a> ClassicClient<'a> {
 
 /// Draws a profile, which may be invalid. The rules recognize it by its client id. Its metadata is
 /// opaque, so its group never mixes the protocols.
-fn draw_profile(scene: &Scene, instance: Option<String>, rng: &mut SimRng) -> MemberProfile {
-    let client_id = format!("c{}", scene.next_number());
+fn draw_profile(
+    context: &ClientContext,
+    instance: Option<String>,
+    rng: &mut SimRng,
+) -> MemberProfile {
+    let client_id = format!("c{}", context.next_number());
     let mut names = rng.shuffled(["range", "roundrobin", "sticky"].into_iter());
     names.retain(|_| rng.percent(80));
     let offer = |name: &str| (name.to_owned(), Bytes::from(format!("{name} of {client_id}")));
@@ -181,8 +185,8 @@ fn draw_profile(scene: &Scene, instance: Option<String>, rng: &mut SimRng) -> Me
         instance,
         client_id,
         client_host: "10.0.0.1".to_owned(),
-        session_timeout: scene.plan.session_timeout(),
-        rebalance_timeout: scene.plan.rebalance_timeout(),
+        session_timeout: context.plan.session_timeout(),
+        rebalance_timeout: context.plan.rebalance_timeout(),
         protocol_type: "consumer".to_owned(),
         protocols,
         topics: some_topics(rng).into_iter().collect(),

@@ -5,11 +5,11 @@ use sprawl_core::tasks::groups::{
     PartitionSet, TopicRegex,
 };
 
-use super::{Protocol, Scene, pick_recent, some_topics};
+use super::{ClientContext, Protocol, pick_recent, some_topics};
 use crate::plan::SimRng;
 
 pub(crate) struct ConsumerClient<'a> {
-    scene: &'a Scene,
+    context: &'a ClientContext,
     rng: SimRng,
     group: usize,
     is_shared: bool,
@@ -22,12 +22,12 @@ pub(crate) struct ConsumerClient<'a> {
 }
 
 impl<'a> ConsumerClient<'a> {
-    pub(crate) fn new(scene: &'a Scene, number: usize) -> Self {
-        let plan = scene.plan.members[number];
-        let mut rng = scene.cluster.rng();
-        let member = scene.member_id(&mut rng);
+    pub(crate) fn new(context: &'a ClientContext, number: usize) -> Self {
+        let plan = context.plan.members[number];
+        let mut rng = context.cluster.rng();
+        let member = context.member_id(&mut rng);
         Self {
-            scene,
+            context,
             rng,
             group: plan.group,
             is_shared: plan.protocol == Protocol::Share,
@@ -43,12 +43,12 @@ impl<'a> ConsumerClient<'a> {
     }
 
     pub(crate) async fn run(mut self) {
-        while self.scene.next_turn(&mut self.rng).await {
-            if self.rng.percent(self.scene.plan.mischief_percent) {
+        while self.context.next_turn(&mut self.rng).await {
+            if self.rng.percent(self.context.plan.mischief_percent) {
                 self.misbehave().await;
             } else if !self.is_shared && self.rng.percent(5) {
-                let commit = self.scene.commit(self.identity.clone(), None, &mut self.rng);
-                self.scene.ask_group(self.group, commit).await;
+                let commit = self.context.commit(self.identity.clone(), None, &mut self.rng);
+                self.context.ask_group(self.group, commit).await;
             } else {
                 self.take_step().await;
             }
@@ -60,7 +60,7 @@ impl<'a> ConsumerClient<'a> {
         match self.send(beat).await {
             Some(GroupReply::Consumer(ConsumerReply::Member(member, _))) => {
                 self.identity.generation = member.epoch;
-                self.scene.announce(self.identity.clone());
+                self.context.announce(self.identity.clone());
                 self.stubborn_for = self.stubborn_for.saturating_sub(1);
                 if self.stubborn_for == 0 {
                     self.owned.clear();
@@ -76,7 +76,7 @@ impl<'a> ConsumerClient<'a> {
         let mut claimed = self.identity.clone();
         let mut action = None;
         match self.rng.range(0, 11) {
-            0 => self.scene.fall_silent(&mut self.rng).await,
+            0 => self.context.fall_silent(&mut self.rng).await,
             1 => self.restart(50),
             2 => self.stubborn_for = self.rng.range(2, 20),
             3..=4 => {
@@ -89,7 +89,7 @@ impl<'a> ConsumerClient<'a> {
             // The member misses the response.
             5..=6 => action = Some(self.heartbeat(claimed)),
             7 => {
-                let borrowed = self.scene.borrow_identity(&mut self.rng);
+                let borrowed = self.context.borrow_identity(&mut self.rng);
                 // The front end refuses the others.
                 if !borrowed.member.is_empty() && borrowed.generation > 0 {
                     action = Some(self.heartbeat(borrowed));
@@ -106,7 +106,7 @@ impl<'a> ConsumerClient<'a> {
     /// Gives up all partitions, and joins again.
     fn restart(&mut self, new_id_percent: u64) {
         if self.rng.percent(new_id_percent) {
-            self.identity.member = self.scene.member_id(&mut self.rng);
+            self.identity.member = self.context.member_id(&mut self.rng);
         }
         self.identity.generation = ConsumerHeartbeat::JOIN;
         self.owned.clear();
@@ -116,7 +116,7 @@ impl<'a> ConsumerClient<'a> {
         if self.sent.last() != Some(&action) {
             self.sent.push(action.clone());
         }
-        self.scene.ask_group(self.group, GroupAction::Consumer(action)).await
+        self.context.ask_group(self.group, GroupAction::Consumer(action)).await
     }
 
     /// Builds a heartbeat with a random choice of the optional fields.
@@ -127,8 +127,8 @@ impl<'a> ConsumerClient<'a> {
         beat.member = from.member;
         beat.epoch = from.generation;
         beat.is_shared = self.is_shared;
-        beat.session_timeout = self.scene.plan.session_timeout();
-        beat.rebalance_timeout = is_join.then(|| self.scene.plan.rebalance_timeout());
+        beat.session_timeout = self.context.plan.session_timeout();
+        beat.rebalance_timeout = is_join.then(|| self.context.plan.rebalance_timeout());
         beat.owned = (self.is_shared || self.rng.percent(75)).then(|| self.owned.clone());
         if !self.is_shared {
             let sends_instance = from.instance.is_some() && (is_join || self.rng.percent(70));

@@ -54,7 +54,7 @@ const LATE_TOPIC: &str = "refunds";
 const OFFSET_MAX: u64 = 9;
 
 /// The state that all clients of a run share.
-pub(super) struct Scene {
+pub(super) struct ClientContext {
     pub(super) cluster: Cluster,
     pub(super) plan: CoordinatorPlan,
     pub(super) recorder: Rc<RefCell<Recorder>>,
@@ -67,7 +67,7 @@ pub(super) struct Scene {
     last_number: Cell<u64>,
 }
 
-impl Scene {
+impl ClientContext {
     /// Creates the topics and the groups.
     pub(super) async fn create(
         cluster: Cluster,
@@ -81,7 +81,7 @@ impl Scene {
             cluster.commit(Change::CreateTopic { name: transactions_topic(), config }).await;
         }
         let groups = (0..plan.groups()).map(|number| coordinated_name(&format!("g{number}")));
-        let scene = Self {
+        let context = Self {
             groups: groups.collect(),
             cluster,
             plan,
@@ -91,8 +91,8 @@ impl Scene {
             identities: RefCell::new(vec![outsider()]),
             last_number: Cell::new(0),
         };
-        scene.create_topic(FIRST_TOPIC, scene.plan.partitions).await;
-        scene
+        context.create_topic(FIRST_TOPIC, context.plan.partitions).await;
+        context
     }
 
     /// Returns the partitions of the first topic, which has all records and offsets.

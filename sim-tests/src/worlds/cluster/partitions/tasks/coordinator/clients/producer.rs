@@ -15,11 +15,11 @@ use sprawl_core::tasks::transactions::{
     TransactionRequest,
 };
 
-use super::{Scene, coordinated_name, forgets_idle_ids, outsider, pick_recent};
+use super::{ClientContext, coordinated_name, forgets_idle_ids, outsider, pick_recent};
 use crate::plan::SimRng;
 
 pub(crate) struct ProducerClient<'a> {
-    scene: &'a Scene,
+    context: &'a ClientContext,
     rng: SimRng,
     id: SubscriptionId,
     /// The share of transactions that end together with their epoch.
@@ -44,10 +44,10 @@ enum Write {
 }
 
 impl<'a> ProducerClient<'a> {
-    pub(crate) fn new(scene: &'a Scene, id: usize) -> Self {
-        let mut rng = scene.cluster.rng();
+    pub(crate) fn new(context: &'a ClientContext, id: usize) -> Self {
+        let mut rng = context.cluster.rng();
         Self {
-            scene,
+            context,
             id: coordinated_name(&format!("t{id}")),
             epoch_percent: rng.pick(&[0, 50, 100, 100]),
             identities: Vec::new(),
@@ -61,15 +61,16 @@ impl<'a> ProducerClient<'a> {
     }
 
     pub(crate) async fn run(mut self) {
-        while self.scene.next_turn(&mut self.rng).await {
+        while self.context.next_turn(&mut self.rng).await {
             let identity = if self.needs_init { None } else { self.identities.last().copied() };
             let Some(producer) = identity else {
                 self.init().await;
                 continue;
             };
-            if self.rng.percent(self.scene.plan.mischief_percent) {
+            if self.rng.percent(self.context.plan.mischief_percent) {
                 self.misbehave(producer).await;
-            } else if self.added.is_empty() && self.rng.chance(self.scene.plan.early_end_percent) {
+            } else if self.added.is_empty() && self.rng.chance(self.context.plan.early_end_percent)
+            {
                 self.end_early(producer).await;
             } else if self.added.is_empty() || self.rng.percent(20) {
                 self.add(producer).await;
@@ -81,7 +82,7 @@ impl<'a> ProducerClient<'a> {
                 self.end(producer).await;
                 // Transactions cause most of the writes, and so most of the cost of a run.
                 if self.rng.percent(40) {
-                    self.scene.fall_silent(&mut self.rng).await;
+                    self.context.fall_silent(&mut self.rng).await;
                 }
             }
         }
@@ -95,27 +96,27 @@ impl<'a> ProducerClient<'a> {
             _ => {}
         }
         match self.rng.range(0, 11) {
-            0 => self.scene.fall_silent(&mut self.rng).await,
+            0 => self.context.fall_silent(&mut self.rng).await,
             1 => self.init().await,
             2 => self.add(claimed).await,
             3..=4 => self.end(claimed).await,
             5..=6 => {
-                let partition = self.scene.some_partitions(&mut self.rng)[0].id;
+                let partition = self.context.some_partitions(&mut self.rng)[0].id;
                 self.produce(claimed, partition).await;
             }
             7 => self.commit_offsets(claimed).await,
             8..=9 if forgets_idle_ids() => {
                 for _ in 0..6 {
-                    let id = coordinated_name(&format!("once{}", self.scene.next_number()));
+                    let id = coordinated_name(&format!("once{}", self.context.next_number()));
                     let request = TransactionRequest { id, action: self.draw_init(None) };
-                    self.scene.call::<TransactionReply>(request.to_request()).await;
+                    self.context.call::<TransactionReply>(request.to_request()).await;
                 }
             }
             _ => {
                 let Some(mut action) = pick_recent(&self.sent, &mut self.rng) else { return };
                 // A producer id is random, so it never comes back after its row was forgotten.
                 if let TransactionAction::Init(init) = &mut action {
-                    init.fresh_id = self.scene.next_number();
+                    init.fresh_id = self.context.next_number();
                 }
                 self.send(action).await;
             }
@@ -131,14 +132,14 @@ impl<'a> ProducerClient<'a> {
 
     fn draw_init(&mut self, current: Option<KafkaProducer>) -> TransactionAction {
         let timeout_ms = if self.rng.percent(3) { 0 } else { self.rng.range(400, 2_000) };
-        let nonce = self.scene.next_number();
+        let nonce = self.context.next_number();
         let timeout = Duration::from_millis(timeout_ms);
         TransactionAction::Init(InitProducer { timeout, current, fresh_id: nonce, nonce })
     }
 
     fn draw_partitions(&mut self) -> BTreeSet<Participant> {
         let mut added = BTreeSet::new();
-        for it in self.scene.some_partitions(&mut self.rng) {
+        for it in self.context.some_partitions(&mut self.rng) {
             added.insert(Participant::Partition { id: it.id, topic: it.topic, number: it.number });
         }
         added
@@ -146,8 +147,9 @@ impl<'a> ProducerClient<'a> {
 
     async fn add(&mut self, producer: KafkaProducer) {
         let mut added = self.draw_partitions();
-        added
-            .extend(self.scene.group_id(0).map(|(id, created)| Participant::Group { id, created }));
+        added.extend(
+            self.context.group_id(0).map(|(id, created)| Participant::Group { id, created }),
+        );
         added.retain(|_| self.rng.percent(70));
         if !self.request(TransactionAction::Add(producer, added.clone())).await {
             return;
@@ -161,31 +163,31 @@ impl<'a> ProducerClient<'a> {
             if is_rejected && open.is_some() && open == self.newest_marker(producer) {
                 let detail =
                     format!("id '{}' has added {participant:?}, which rejects it", self.id);
-                self.scene.cluster.violated("TransactionFollowsProtocol", detail);
+                self.context.cluster.violated("TransactionFollowsProtocol", detail);
             }
         }
     }
 
     /// Adds partitions, and ends the transaction while their `Begin` may still be on its way.
     async fn end_early(&mut self, producer: KafkaProducer) {
-        let scene = self.scene;
+        let context = self.context;
         let action = TransactionAction::Add(producer, self.draw_partitions());
         let add = TransactionRequest { id: self.id.clone(), action };
         let delay = Duration::from_millis(self.rng.log_range(2, 60));
         // Either request may arrive first, so it is unknown which transaction ends.
         self.written = None;
         let end = async {
-            scene.cluster.sleep(delay).await;
+            context.cluster.sleep(delay).await;
             self.end(producer).await;
         };
-        let (reply, ()) = join(scene.call::<TransactionReply>(add.to_request()), end).await;
-        scene.cluster.log(|| format!("{}: {:?} gets {reply:?}", add.id, add.action));
+        let (reply, ()) = join(context.call::<TransactionReply>(add.to_request()), end).await;
+        context.cluster.log(|| format!("{}: {:?} gets {reply:?}", add.id, add.action));
     }
 
     async fn end(&mut self, producer: KafkaProducer) {
         let outcome = self.rng.pick(&[Outcome::Commit, Outcome::Commit, Outcome::Abort]);
         let action = if self.rng.percent(self.epoch_percent) {
-            TransactionAction::EndEpoch(producer, outcome, self.scene.next_number())
+            TransactionAction::EndEpoch(producer, outcome, self.context.next_number())
         } else {
             TransactionAction::End(producer, outcome)
         };
@@ -196,7 +198,7 @@ impl<'a> ProducerClient<'a> {
         if self.request(action).await
             && let Some(begin) = written
         {
-            self.scene.records.borrow_mut().ended.push((begin, outcome));
+            self.context.records.borrow_mut().ended.push((begin, outcome));
         }
     }
 
@@ -215,8 +217,10 @@ impl<'a> ProducerClient<'a> {
     async fn commit_offsets(&mut self, producer: KafkaProducer) {
         let is_member = self.rng.percent(40);
         let committer =
-            if is_member { self.scene.borrow_identity(&mut self.rng) } else { outsider() };
-        self.scene.ask_group(0, self.scene.commit(committer, Some(producer), &mut self.rng)).await;
+            if is_member { self.context.borrow_identity(&mut self.rng) } else { outsider() };
+        self.context
+            .ask_group(0, self.context.commit(committer, Some(producer), &mut self.rng))
+            .await;
     }
 
     async fn produce(&mut self, producer: KafkaProducer, partition: PartitionId) -> Option<Write> {
@@ -235,8 +239,8 @@ impl<'a> ProducerClient<'a> {
         };
         let before = self.newest_marker(producer);
         let response =
-            self.scene.ask_leader(partition, LocalRequest::Produce(partition, batch)).await?;
-        self.scene
+            self.context.ask_leader(partition, LocalRequest::Produce(partition, batch)).await?;
+        self.context
             .cluster
             .log(|| format!("{}: {producer:?} writes to {partition}: {response:?}", self.id));
         if matches!(response, Response::Refused(Refused::Append(AppendError::TransactionState))) {
@@ -259,7 +263,7 @@ impl<'a> ProducerClient<'a> {
             let begin = TransactionMarker { producer, number, kind: MarkerKind::Begin };
             self.written = Some(begin);
             for offset in appended.first.0..appended.first.0 + u64::from(count) {
-                self.scene.records.borrow_mut().stored.insert((partition, Offset(offset)), begin);
+                self.context.records.borrow_mut().stored.insert((partition, Offset(offset)), begin);
             }
         }
         Some(Write::Stored)
@@ -292,12 +296,12 @@ impl<'a> ProducerClient<'a> {
 
     async fn send(&self, action: TransactionAction) -> Option<TransactionReply> {
         let request = TransactionRequest { id: self.id.clone(), action };
-        let reply: Option<TransactionReply> = self.scene.call(request.to_request()).await;
-        self.scene.cluster.log(|| format!("{}: {:?} gets {reply:?}", self.id, request.action));
+        let reply: Option<TransactionReply> = self.context.call(request.to_request()).await;
+        self.context.cluster.log(|| format!("{}: {:?} gets {reply:?}", self.id, request.action));
         reply
     }
 
     fn newest_marker(&self, producer: KafkaProducer) -> Option<TransactionMarker> {
-        self.scene.recorder.borrow().newest_marker(producer.id)
+        self.context.recorder.borrow().newest_marker(producer.id)
     }
 }

@@ -12,7 +12,9 @@ use sprawl_core::tasks::groups::{
     MemberAssignment, MemberProfile, encode_assignment, parse_assignment,
 };
 
-use super::{FIRST_TOPIC, RollingPlan, Scene, outsider, owned_in, subscription_owning, topic};
+use super::{
+    ClientContext, FIRST_TOPIC, RollingPlan, outsider, owned_in, subscription_owning, topic,
+};
 use crate::plan::SimRng;
 
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
@@ -24,14 +26,14 @@ const CLASSIC_PERCENT: u64 = 50;
 /// The state of the members once the faults have healed.
 struct Progress {
     /// For each member that is at rest: whether it is classic, and its partitions.
-    resting: RefCell<Vec<Option<Resting>>>,
+    resting: RefCell<Vec<Option<SettledMember>>>,
     is_settled: Cell<bool>,
 }
 
-type Resting = (bool, BTreeSet<u32>);
+type SettledMember = (bool, BTreeSet<u32>);
 
 struct RollingClient<'a> {
-    scene: &'a Scene,
+    context: &'a ClientContext,
     rng: SimRng,
     plan: RollingPlan,
     identity: Committer,
@@ -52,45 +54,45 @@ enum Step {
 }
 
 /// Runs the members until, after the faults, they have divided all partitions evenly.
-pub(crate) async fn roll_group(scene: &Scene) {
-    let count = scene.plan.rolling.len();
+pub(crate) async fn roll_group(context: &ClientContext) {
+    let count = context.plan.rolling.len();
     let progress =
         Progress { resting: RefCell::new(vec![None; count]), is_settled: Cell::new(false) };
-    join_all((0..count).map(|number| RollingClient::new(scene, number).run(number, &progress)))
+    join_all((0..count).map(|number| RollingClient::new(context, number).run(number, &progress)))
         .await;
     if !progress.is_settled.get() {
         let problem =
             format!("after {SETTLE_LIMIT:?}, the members have {:?}", progress.resting.borrow());
-        scene.cluster.violated("KafkaGroupSettles", problem);
+        context.cluster.violated("KafkaGroupSettles", problem);
     }
 }
 
 impl Progress {
-    async fn has_settled(&self, scene: &Scene) -> bool {
-        let members: Option<Vec<Resting>> = self.resting.borrow().iter().cloned().collect();
+    async fn has_settled(&self, context: &ClientContext) -> bool {
+        let members: Option<Vec<SettledMember>> = self.resting.borrow().iter().cloned().collect();
         let Some(members) = members else { return false };
         let mut all = Vec::from_iter(members.iter().flat_map(|(_, owned)| owned).copied());
         all.sort_unstable();
         let share = all.len().div_ceil(members.len());
         let is_even = members.iter().all(|(_, owned)| owned.len() <= share);
-        if !is_even || !all.into_iter().eq(0..scene.plan.partitions) {
+        if !is_even || !all.into_iter().eq(0..context.plan.partitions) {
             return false;
         }
         let is_classic = members.iter().all(|(is_classic, _)| *is_classic);
         let expected = if is_classic { ClassicState::Stable } else { ClassicState::Empty };
         let describe = GroupAction::Classic(ClassicAction::Describe { with_members: false });
-        let reply = scene.ask_group(0, describe).await;
+        let reply = context.ask_group(0, describe).await;
         matches!(reply, Some(GroupReply::Classic(ClassicReply::Group(it))) if it.state == expected)
     }
 }
 
 impl<'a> RollingClient<'a> {
-    fn new(scene: &'a Scene, number: usize) -> Self {
-        let plan = scene.plan.rolling[number];
+    fn new(context: &'a ClientContext, number: usize) -> Self {
+        let plan = context.plan.rolling[number];
         let instance = plan.is_static.then(|| format!("i{number}"));
         Self {
-            scene,
-            rng: scene.cluster.rng(),
+            context,
+            rng: context.cluster.rng(),
             plan,
             identity: Committer { instance, ..outsider() },
             next: Step::Heartbeat,
@@ -100,16 +102,16 @@ impl<'a> RollingClient<'a> {
     }
 
     async fn run(mut self, number: usize, progress: &Progress) {
-        let scene = self.scene;
+        let context = self.context;
         self.start(true);
-        while scene.next_turn(&mut self.rng).await {
+        while context.next_turn(&mut self.rng).await {
             // Consumers are short-lived, so that the group converts several times in a run.
             let divisor = if self.next == Step::ConsumerHeartbeat { 1 } else { 3 };
-            if self.rng.percent(scene.plan.mischief_percent / divisor) {
+            if self.rng.percent(context.plan.mischief_percent / divisor) {
                 self.restart().await;
             } else if self.rng.percent(5) {
-                let commit = scene.commit(self.identity.clone(), None, &mut self.rng);
-                scene.ask_group(0, commit).await;
+                let commit = context.commit(self.identity.clone(), None, &mut self.rng);
+                context.ask_group(0, commit).await;
             } else {
                 self.take_step().await;
             }
@@ -118,15 +120,15 @@ impl<'a> RollingClient<'a> {
                 self.take_step().await;
             }
         }
-        let deadline = scene.cluster.now() + SETTLE_LIMIT;
-        while !progress.is_settled.get() && scene.cluster.now() < deadline {
+        let deadline = context.cluster.now() + SETTLE_LIMIT;
+        while !progress.is_settled.get() && context.cluster.now() < deadline {
             let is_at_rest = self.take_step().await;
             let resting = is_at_rest.then(|| (self.next == Step::Heartbeat, self.owned.clone()));
             progress.resting.borrow_mut()[number] = resting;
-            if progress.has_settled(scene).await {
+            if progress.has_settled(context).await {
                 progress.is_settled.set(true);
             }
-            scene.cluster.sleep(HEALED_PAUSE).await;
+            context.cluster.sleep(HEALED_PAUSE).await;
         }
     }
 
@@ -134,18 +136,18 @@ impl<'a> RollingClient<'a> {
     async fn restart(&mut self) {
         self.owned.clear();
         if self.rng.percent(10) {
-            self.scene.fall_silent(&mut self.rng).await;
+            self.context.fall_silent(&mut self.rng).await;
         } else if self.next == Step::ConsumerHeartbeat {
             let epoch = if self.plan.is_static {
                 ConsumerHeartbeat::AWAY
             } else {
                 ConsumerHeartbeat::LEAVE
             };
-            self.scene.ask_group(0, self.consumer_heartbeat(epoch)).await;
+            self.context.ask_group(0, self.consumer_heartbeat(epoch)).await;
             self.maybe_fail_over().await;
         } else if !self.plan.is_static {
             let leave = ClassicAction::Leave(vec![(self.identity.member.clone(), None)]);
-            self.scene.ask_group(0, GroupAction::Classic(leave)).await;
+            self.context.ask_group(0, GroupAction::Classic(leave)).await;
         }
         let is_classic = self.rng.percent(CLASSIC_PERCENT);
         self.start(is_classic);
@@ -154,12 +156,12 @@ impl<'a> RollingClient<'a> {
     /// Sometimes replaces the coordinator right after a request that may have converted the group.
     async fn maybe_fail_over(&mut self) {
         if self.rng.percent(35) {
-            self.scene.cluster.move_first_task().await;
+            self.context.cluster.move_first_task().await;
         }
     }
 
     fn start(&mut self, is_classic: bool) {
-        self.identity.member = self.scene.member_id(&mut self.rng);
+        self.identity.member = self.context.member_id(&mut self.rng);
         self.identity.generation = ConsumerHeartbeat::JOIN;
         self.owned.clear();
         let kind = if self.plan.is_static { JoinKind::New } else { JoinKind::Reserve };
@@ -170,8 +172,10 @@ impl<'a> RollingClient<'a> {
     async fn take_step(&mut self) -> bool {
         let from = self.identity.clone();
         let action = match self.next {
-            Step::Revoke if !self.scene.cluster.is_healed() && self.rng.percent(50) => {
-                self.scene.ask_group(0, GroupAction::Classic(ClassicAction::Heartbeat(from))).await;
+            Step::Revoke if !self.context.cluster.is_healed() && self.rng.percent(50) => {
+                self.context
+                    .ask_group(0, GroupAction::Classic(ClassicAction::Heartbeat(from)))
+                    .await;
                 return false;
             }
             Step::Revoke => self.join(JoinKind::Known),
@@ -180,7 +184,7 @@ impl<'a> RollingClient<'a> {
             Step::Heartbeat => GroupAction::Classic(ClassicAction::Heartbeat(from)),
             Step::ConsumerHeartbeat => self.consumer_heartbeat(from.generation),
         };
-        match self.scene.ask_group(0, action).await {
+        match self.context.ask_group(0, action).await {
             Some(GroupReply::Classic(ClassicReply::Done)) => return true,
             Some(GroupReply::Classic(reply)) => self.on_classic_reply(reply),
             Some(GroupReply::Consumer(ConsumerReply::Member(member, is_reconciled))) => {
@@ -188,7 +192,7 @@ impl<'a> RollingClient<'a> {
                     self.maybe_fail_over().await;
                 }
                 self.identity.generation = member.epoch;
-                self.scene.announce(self.identity.clone());
+                self.context.announce(self.identity.clone());
                 self.owned = member.assigned.iter().map(|(_, number)| *number).collect();
                 return is_reconciled;
             }
@@ -202,8 +206,8 @@ impl<'a> RollingClient<'a> {
         match reply {
             ClassicReply::Joined(joined) => {
                 self.identity.generation = joined.generation;
-                self.scene.announce(self.identity.clone());
-                self.assignments = assign(&joined.members, self.scene.plan.partitions);
+                self.context.announce(self.identity.clone());
+                self.assignments = assign(&joined.members, self.context.plan.partitions);
                 self.next = Step::Sync;
             }
             ClassicReply::Assigned(data) => {
@@ -215,7 +219,7 @@ impl<'a> RollingClient<'a> {
                 let count: usize =
                     self.assignments.iter().map(|(_, it)| it.partitions[0].1.len()).sum();
                 let has_withheld =
-                    !self.assignments.is_empty() && count < self.scene.plan.partitions as usize;
+                    !self.assignments.is_empty() && count < self.context.plan.partitions as usize;
                 let is_final = self.owned.is_subset(&given) && !has_withheld;
                 self.next = if is_final { Step::Heartbeat } else { Step::Revoke };
                 self.owned = given;
@@ -238,8 +242,8 @@ impl<'a> RollingClient<'a> {
             instance: self.identity.instance.clone(),
             client_id: "rolling".to_owned(),
             client_host: "10.0.0.1".to_owned(),
-            session_timeout: self.scene.plan.session_timeout(),
-            rebalance_timeout: self.scene.plan.rebalance_timeout(),
+            session_timeout: self.context.plan.session_timeout(),
+            rebalance_timeout: self.context.plan.rebalance_timeout(),
             protocol_type: "consumer".to_owned(),
             protocols: vec![("cooperative-sticky".to_owned(), subscription_owning(&self.owned))],
             topics: vec![topic(FIRST_TOPIC)],
@@ -249,14 +253,14 @@ impl<'a> RollingClient<'a> {
     }
 
     fn consumer_heartbeat(&self, epoch: i32) -> GroupAction {
-        let view = self.scene.cluster.view();
+        let view = self.context.cluster.view();
         let first = view.partition_number(&topic(FIRST_TOPIC), 0).expect("the topic exists").id;
         let mut beat = ConsumerHeartbeat::default();
         beat.member = self.identity.member.clone();
         beat.epoch = epoch;
         beat.instance = self.identity.instance.clone();
-        beat.session_timeout = self.scene.plan.session_timeout();
-        beat.rebalance_timeout = Some(self.scene.plan.rebalance_timeout());
+        beat.session_timeout = self.context.plan.session_timeout();
+        beat.rebalance_timeout = Some(self.context.plan.rebalance_timeout());
         beat.topics = Some([topic(FIRST_TOPIC)].into());
         beat.owned = Some(self.owned.iter().map(|number| (first, *number)).collect());
         GroupAction::Consumer(ConsumerAction::Heartbeat(Box::new(beat)))

@@ -16,7 +16,7 @@ use sprawl_core::cluster::topic::dead_letters;
 use sprawl_core::ids::{Offset, Source, SubscriptionId, TopicName};
 use sprawl_core::tasks::groups::redelivery_limit;
 
-use super::{Scene, ShareFetchPlan, topic};
+use super::{ClientContext, ShareFetchPlan, topic};
 use crate::history::MessageAttributes;
 use crate::plan::SimRng;
 use crate::worlds::cluster::messaging::{build_request, fetch};
@@ -31,7 +31,7 @@ const DRAIN_PAUSE: Duration = Duration::from_millis(50);
 
 /// A share group, and the fate of its records. Each is known by its payload.
 struct ShareGroup<'a> {
-    scene: &'a Scene,
+    context: &'a ClientContext,
     max_deliver: u32,
     published: RefCell<BTreeSet<String>>,
     processed: RefCell<BTreeSet<String>>,
@@ -40,20 +40,20 @@ struct ShareGroup<'a> {
 }
 
 /// Publishes and consumes records, and checks what has become of each after the faults.
-pub(crate) async fn fetch_shares(scene: &Scene, plan: ShareFetchPlan) {
-    scene.create_topic(TOPIC, PARTITIONS).await;
-    scene.create_topic(dead_letter_topic().as_str(), 1).await;
+pub(crate) async fn fetch_shares(context: &ClientContext, plan: ShareFetchPlan) {
+    context.create_topic(TOPIC, PARTITIONS).await;
+    context.create_topic(dead_letter_topic().as_str(), 1).await;
     let max_deliver = plan.max_deliver;
     let subscribe = Change::Subscribe {
         id: subscription(),
         topics: vec![topic(TOPIC).into()],
         from: StartFrom::Earliest,
         delivery: Delivery { ack_wait: LOCK_DURATION, max_deliver, ..Delivery::default() },
-        at: scene.cluster.wall(),
+        at: context.cluster.wall(),
     };
-    scene.cluster.commit(subscribe).await;
+    context.cluster.commit(subscribe).await;
     let group = ShareGroup {
-        scene,
+        context,
         max_deliver,
         published: RefCell::default(),
         processed: RefCell::default(),
@@ -62,32 +62,32 @@ pub(crate) async fn fetch_shares(scene: &Scene, plan: ShareFetchPlan) {
     join(group.publish(), join_all((0..plan.consumers).map(|_| group.consume()))).await;
     for record in group.drain().await {
         if record.starts_with(POISON) {
-            scene.cluster.count("poison record dead-lettered");
+            context.cluster.count("poison record dead-lettered");
         } else if group.bystanders.borrow().contains(&record) {
             let problem =
                 format!("{record} is a dead letter because of another record of its fetch");
-            scene.cluster.violated("PoisonRecordFailsAlone", problem);
+            context.cluster.violated("PoisonRecordFailsAlone", problem);
         }
     }
 }
 
 impl ShareGroup<'_> {
     async fn publish(&self) {
-        let mut rng = self.scene.cluster.rng();
-        while self.scene.next_turn(&mut rng).await {
+        let mut rng = self.context.cluster.rng();
+        while self.context.next_turn(&mut rng).await {
             if rng.percent(85) {
                 continue;
             }
             let mut ids = Vec::new();
             for _ in 0..rng.range(2, 6) {
                 let kind = if rng.percent(12) { POISON } else { "job" };
-                ids.push(format!("{kind}-{}", self.scene.next_number()));
+                ids.push(format!("{kind}-{}", self.context.next_number()));
             }
             let attributes = MessageAttributes::default();
             let items =
                 ids.iter().map(|id| build_request(Source(1), id, &topic(TOPIC), &attributes));
             let request = Request::PublishBatch(items.collect(), Routed::default());
-            let Response::Batch(outcomes) = self.scene.cluster.request(request).await else {
+            let Response::Batch(outcomes) = self.context.cluster.request(request).await else {
                 continue;
             };
             for (id, outcome) in ids.into_iter().zip(outcomes) {
@@ -99,15 +99,15 @@ impl ShareGroup<'_> {
     }
 
     async fn consume(&self) {
-        let mut rng = self.scene.cluster.rng();
-        while self.scene.next_turn(&mut rng).await {
+        let mut rng = self.context.cluster.rng();
+        while self.context.next_turn(&mut rng).await {
             self.poll(&mut rng).await;
         }
     }
 
     /// Consumes until every record is processed or a dead letter. Returns the dead letters.
     async fn drain(&self) -> BTreeSet<String> {
-        let cluster = &self.scene.cluster;
+        let cluster = &self.context.cluster;
         let mut rng = cluster.rng();
         let deadline = cluster.now() + DRAIN_LIMIT;
         let mut dead = BTreeSet::new();
@@ -152,12 +152,12 @@ impl ShareGroup<'_> {
 
     /// Builds one fetch from all partitions, as the Kafka front end does.
     async fn acquire(&self, rng: &mut SimRng) -> Vec<Delivered> {
-        let view = self.scene.cluster.view();
+        let view = self.context.cluster.view();
         let partitions = view.partitions.values().filter(|it| it.topic.as_str() == TOPIC);
         let mut fetched = Vec::new();
         for id in rng.shuffled(partitions.map(|it| it.id)) {
             let request = LocalRequest::Acquire(id, subscription(), rng.pick(&[2, 20]));
-            let Some(Response::Pulled(mut leased)) = self.scene.ask_leader(id, request).await
+            let Some(Response::Pulled(mut leased)) = self.context.ask_leader(id, request).await
             else {
                 continue;
             };
@@ -180,8 +180,8 @@ impl ShareGroup<'_> {
         }
         let tokens = records.iter().map(|one| one.token).collect();
         let request = Request::Settle { subscription: subscription(), tokens, verdict };
-        self.scene.cluster.log(|| format!("share group: {request:?}"));
-        self.scene.cluster.request(request).await;
+        self.context.cluster.log(|| format!("share group: {request:?}"));
+        self.context.cluster.request(request).await;
     }
 }
 
