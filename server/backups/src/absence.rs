@@ -10,11 +10,13 @@ use tokio::time::Instant;
 /// The wait for a node that is down. One that was only paused or cut off continues its operation.
 const RETURN_WAIT: Duration = Duration::from_secs(30);
 
+/// The number of an operation, and the time at which its node was declared down.
+type AbsenceId = (u64, Option<WallTime>);
+
 /// The latest absence of a runner that this node has seen.
 #[derive(Default)]
 pub(crate) struct Absence {
-    /// The number of the operation, and the time at which its node was declared down.
-    id: (u64, Option<WallTime>),
+    id: AbsenceId,
     /// Measured here, because this node's clock may differ from the cluster time.
     since: Option<Instant>,
 }
@@ -35,7 +37,7 @@ impl Absence {
         })
     }
 
-    fn is_too_long(&mut self, id: (u64, Option<WallTime>), now: Instant) -> bool {
+    fn is_too_long(&mut self, id: AbsenceId, now: Instant) -> bool {
         if self.id != id {
             *self = Self { id, since: None };
         }

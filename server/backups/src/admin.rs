@@ -128,7 +128,7 @@ impl Backups {
             BackupRef::new(location, cluster, name.unwrap_or_else(|| self.default_name(None)));
         let kind = OperationKind::Backup { is_full, schedule: None };
         let requester = Requester { caller: caller.clone(), skips_archive };
-        self.begin((kind, backup), Some(requester), |_| Vec::new()).await
+        self.begin(kind, backup, Some(requester), |_| Vec::new()).await
     }
 
     /// Makes a backup in the cluster's object store once no other operation runs, and waits for it.
@@ -257,7 +257,7 @@ impl Backups {
         let repository = Repository::open(&self.service, address.location.as_deref())?;
         let backup = self.find(&repository, address).await?;
         let requester = Requester { caller: caller.clone(), skips_archive: false };
-        self.begin((kind, backup), Some(requester), |_| Vec::new()).await
+        self.begin(kind, backup, Some(requester), |_| Vec::new()).await
     }
 
     /// Opens a location. Any but the default makes the node use its credentials or its disks.

@@ -12,17 +12,17 @@ use sprawl_server_service::ServiceError;
 use sprawl_server_service::catalog::catalog_counts::CatalogCounts;
 use tokio::time::sleep;
 
-use crate::copy::{Copier, Setback};
+use crate::copy::{AttemptError, Copier};
 use crate::cut::{self, Snapshot};
 use crate::manifest::{self, Manifest, ObjectRef, Summary, TopicSummary};
 use crate::repository::{REQUESTS_MAX, data_folder, is_permanent};
-use crate::runner::{TRANSFERS_MAX, Work};
+use crate::runner::{OperationRunner, TRANSFERS_MAX};
 
 /// The cuts that one backup tries, and the pauses between them. They outlast a failover.
 const ATTEMPTS_MAX: u32 = 10;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(4));
 
-impl Work {
+impl OperationRunner {
     pub(crate) async fn back_up(
         &self,
         is_full: bool,
@@ -46,11 +46,11 @@ impl Work {
         let result = loop {
             match self.attempt(&copier, CutId::new(number, attempt), time).boxed().await {
                 Ok(summary) => break Ok(summary),
-                Err(Setback::Retry(reason)) if attempt + 1 < ATTEMPTS_MAX => {
+                Err(AttemptError::Retry(reason)) if attempt + 1 < ATTEMPTS_MAX => {
                     tracing::info!(reason, "taking another cut for the backup");
                 }
-                Err(Setback::Retry(reason)) => break Err(ServiceError::Unavailable(reason)),
-                Err(Setback::Fatal(error)) => break Err(error),
+                Err(AttemptError::Retry(reason)) => break Err(ServiceError::Unavailable(reason)),
+                Err(AttemptError::Fatal(error)) => break Err(error),
             }
             sleep(backoff).await;
             backoff = BACKOFF.after(backoff);
@@ -82,8 +82,9 @@ impl Work {
         copier: &Copier<'_>,
         id: CutId,
         time: WallTime,
-    ) -> Result<Summary, Setback> {
-        let mut snapshot = cut::take(&self.service, id).boxed().await.map_err(Setback::Retry)?;
+    ) -> Result<Summary, AttemptError> {
+        let snapshot = cut::take(&self.service, id).boxed().await;
+        let mut snapshot = snapshot.map_err(|error| AttemptError::Retry(error.to_string()))?;
         let cluster = self.operation.backup.cluster;
         let mut total = 0;
         for (_, image) in &mut snapshot.partitions {
@@ -107,7 +108,7 @@ impl Work {
         &self,
         copier: &Copier<'_>,
         mut objects: Vec<ObjectRef>,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), AttemptError> {
         let cluster = self.operation.backup.cluster;
         self.repository.store.check_place(cluster).await?;
         // Only the objects that the listing does not confirm cost a request each.
@@ -115,13 +116,13 @@ impl Work {
         objects.retain(|object| listed.get(&object.name) != Some(&object.bytes));
         let checks = stream::iter(objects).map(|object| async move {
             let size = self.repository.store.size(&object.name).await?;
-            Ok::<_, Setback>((size != Some(object.bytes)).then_some(object))
+            Ok::<_, AttemptError>((size != Some(object.bytes)).then_some(object))
         });
         let checked: Vec<_> = checks.buffer_unordered(REQUESTS_MAX).try_collect().await?;
         let lost: Vec<ObjectRef> = checked.into_iter().flatten().collect();
         copier.forget(&lost);
         let Some(ObjectRef { name, .. }) = lost.first() else { return Ok(()) };
-        Err(Setback::Retry(format!("the object {name} is missing or truncated")))
+        Err(AttemptError::Retry(format!("the object {name} is missing or truncated")))
     }
 
     fn summarize(

@@ -19,7 +19,7 @@ use sprawl_server_service::groups::commands::bad_reply;
 
 use crate::commands::{failure, send};
 use crate::manifest::{Chunk, Manifest, ObjectRef, PartitionCopy, SegmentCopy, StateCopy};
-use crate::runner::Work;
+use crate::runner::OperationRunner;
 
 /// The size of the entries at which a chunk ends.
 const CHUNK_BYTES: usize = 8 << 20;
@@ -30,7 +30,7 @@ const SMALL_CHUNK_BYTES: u64 = 256 << 10;
 const INLINE_STATE_BYTES_MAX: usize = 16 << 10;
 
 /// The end of an attempt at a backup.
-pub(crate) enum Setback {
+pub(crate) enum AttemptError {
     /// The cluster has changed, or is changing. A new cut may succeed.
     Retry(String),
     Fatal(ServiceError),
@@ -38,31 +38,31 @@ pub(crate) enum Setback {
 
 /// Writes the objects of one backup.
 pub(crate) struct Copier<'a> {
-    work: &'a Work,
+    runner: &'a OperationRunner,
     /// The id of the next object.
     next: AtomicU64,
     uploaded: AtomicU64,
-    known: Mutex<Known>,
+    known: Mutex<ReusableObjects>,
 }
 
 /// The objects of the previous backup, and of this one's earlier attempts.
 #[derive(Default)]
-struct Known {
+struct ReusableObjects {
     /// By the name in the archive, which no other content ever has.
     segments: BTreeMap<String, ObjectRef>,
     /// By partition and first entry.
     chunks: BTreeMap<(PartitionId, EntryIndex), Chunk>,
 }
 
-impl From<ArchiveReadError> for Setback {
+impl From<ArchiveReadError> for AttemptError {
     fn from(error: ArchiveReadError) -> Self {
         Self::Fatal(error.into())
     }
 }
 
 impl<'a> Copier<'a> {
-    pub(crate) fn new(work: &'a Work, previous: Option<Manifest>) -> Self {
-        let mut known = Known::default();
+    pub(crate) fn new(runner: &'a OperationRunner, previous: Option<Manifest>) -> Self {
+        let mut known = ReusableObjects::default();
         for PartitionCopy { id, segments, chunks, .. } in
             previous.into_iter().flat_map(|it| it.partitions)
         {
@@ -71,8 +71,8 @@ impl<'a> Copier<'a> {
             known.chunks.extend(chunks.into_iter().map(|one| ((id, one.segment.first), one)));
         }
         // An unsafe recovery can repeat the number of an operation.
-        let next = AtomicU64::new(work.service.random_number());
-        Self { work, next, uploaded: AtomicU64::new(0), known: Mutex::new(known) }
+        let next = AtomicU64::new(runner.service.random_number());
+        Self { runner, next, uploaded: AtomicU64::new(0), known: Mutex::new(known) }
     }
 
     pub(crate) fn uploaded(&self) -> u64 {
@@ -88,10 +88,13 @@ impl<'a> Copier<'a> {
     }
 
     pub(crate) async fn write(&self, content: Bytes) -> Result<ObjectRef, ArchiveReadError> {
-        let operation = &self.work.operation;
+        let operation = &self.runner.operation;
         let id = self.next.fetch_add(1, Ordering::Relaxed);
-        let place = (operation.backup.cluster, operation.number, id);
-        let object = self.work.repository.write(place, content).await?;
+        let object = self
+            .runner
+            .repository
+            .write(operation.backup.cluster, operation.number, id, content)
+            .await?;
         self.uploaded.fetch_add(object.bytes, Ordering::Relaxed);
         Ok(object)
     }
@@ -100,7 +103,7 @@ impl<'a> Copier<'a> {
         &self,
         partition: &Partition,
         image: &PartitionImage,
-    ) -> Result<PartitionCopy, Setback> {
+    ) -> Result<PartitionCopy, AttemptError> {
         let state = match image.encode() {
             state if state.len() <= Limit::BackupInlineBytes.get(INLINE_STATE_BYTES_MAX) => {
                 StateCopy::Inline(state)
@@ -109,12 +112,12 @@ impl<'a> Copier<'a> {
         };
         let mut copy =
             PartitionCopy { id: partition.id, state, segments: Vec::new(), chunks: Vec::new() };
-        let segments = image.segments(self.work.operation.backup.cluster);
+        let segments = image.segments(self.runner.operation.backup.cluster);
         let newest = segments.last().map(|(_, segment)| *segment);
         for (home, segment) in segments {
             let is_newest = newest == Some(segment);
             let object = self.copy_segment(partition, home, &segment, is_newest).await?;
-            self.work.advance(segment.object_bytes);
+            self.runner.advance(segment.object_bytes);
             copy.segments.push(SegmentCopy { home, segment, object });
         }
         let (mut next, last) = image.local_entries().into_inner();
@@ -122,13 +125,13 @@ impl<'a> Copier<'a> {
             next = segment.last.next();
         }
         copy.chunks = self.reusable_chunks(partition, next, last).await?;
-        copy.chunks.iter().for_each(|chunk| self.work.advance(chunk.segment.log_bytes));
+        copy.chunks.iter().for_each(|chunk| self.runner.advance(chunk.segment.log_bytes));
         next = copy.chunks.last().map_or(next, |chunk| chunk.segment.last.next());
         let chunk_bytes = image.local_bytes().min(CHUNK_BYTES as u64);
         while next <= last {
-            let _room = self.work.budget.reserve(chunk_bytes).await;
+            let _room = self.runner.budget.reserve(chunk_bytes).await;
             let chunk = self.copy_chunk(partition, next, last).await?;
-            self.work.advance(chunk.segment.log_bytes);
+            self.runner.advance(chunk.segment.log_bytes);
             next = chunk.segment.last.next();
             self.known().chunks.insert((partition.id, chunk.segment.first), chunk.clone());
             copy.chunks.push(chunk);
@@ -142,13 +145,13 @@ impl<'a> Copier<'a> {
         home: RemotePartition,
         segment: &Segment,
         is_newest: bool,
-    ) -> Result<ObjectRef, Setback> {
+    ) -> Result<ObjectRef, AttemptError> {
         let name = name_of(home, segment);
         if let Some(object) = self.known().segments.get(&name) {
             return Ok(object.clone());
         }
         // A segment that is rebuilt is also in memory uncompressed.
-        let _room = self.work.budget.reserve(segment.object_bytes.max(segment.log_bytes)).await;
+        let _room = self.runner.budget.reserve(segment.object_bytes.max(segment.log_bytes)).await;
         let content = self.read_segment(partition, home, segment, is_newest).await?;
         let object = self.write(content).await?;
         self.known().segments.insert(name, object.clone());
@@ -162,7 +165,7 @@ impl<'a> Copier<'a> {
         home: RemotePartition,
         segment: &Segment,
         is_newest: bool,
-    ) -> Result<Bytes, Setback> {
+    ) -> Result<Bytes, AttemptError> {
         let is_own = home.partition == partition.id && segment.compaction == 0;
         let is_small = segment.log_bytes < Limit::BackupKeptChunkBytes.get(SMALL_CHUNK_BYTES);
         // The leader has usually just archived this one, so a short read saves a request.
@@ -174,14 +177,14 @@ impl<'a> Copier<'a> {
         {
             return Ok(content);
         }
-        let archive = self.work.service.archive().map_err(Setback::Fatal)?;
+        let archive = self.runner.service.archive().map_err(AttemptError::Fatal)?;
         match archive.download_segment(home, segment).await {
             // Retention or compaction may have deleted it since the cut, or the store has lost it.
             Err(ArchiveReadError::Damaged(reason)) => {
                 let rebuilt = if is_own { self.rebuild(partition, segment).await } else { None };
-                rebuilt.map(|(_, content)| content).ok_or(Setback::Retry(reason))
+                rebuilt.map(|(_, content)| content).ok_or(AttemptError::Retry(reason))
             }
-            other => other.map_err(Setback::from),
+            other => other.map_err(AttemptError::from),
         }
     }
 
@@ -203,7 +206,7 @@ impl<'a> Copier<'a> {
         partition: &Partition,
         first: EntryIndex,
         last: EntryIndex,
-    ) -> Result<Vec<Chunk>, Setback> {
+    ) -> Result<Vec<Chunk>, AttemptError> {
         let mut chunks = self.known().run(partition.id, first, last);
         chunks.pop_if(|it| {
             it.segment.log_bytes < Limit::BackupKeptChunkBytes.get(SMALL_CHUNK_BYTES)
@@ -225,7 +228,7 @@ impl<'a> Copier<'a> {
         partition: &Partition,
         mut next: EntryIndex,
         last: EntryIndex,
-    ) -> Result<Chunk, Setback> {
+    ) -> Result<Chunk, AttemptError> {
         let mut entries = Vec::<Record>::new();
         let mut bytes = 0;
         // A chunk never ends inside an atomic batch (rule A1).
@@ -246,7 +249,7 @@ impl<'a> Copier<'a> {
         }
         let last_checksum = entries.last().map_or(0, Record::checksum);
         let packed = pack_entries(partition.id, &entries).await;
-        let (segment, content) = packed.ok_or_else(|| Setback::Fatal(bad_reply()))?;
+        let (segment, content) = packed.ok_or_else(|| AttemptError::Fatal(bad_reply()))?;
         Ok(Chunk { segment, last_checksum, object: self.write(content).await? })
     }
 
@@ -256,12 +259,14 @@ impl<'a> Copier<'a> {
         partition: &Partition,
         from: EntryIndex,
         until: EntryIndex,
-    ) -> Result<Vec<Record>, Setback> {
-        let retry = |reason: &dyn std::fmt::Display| Setback::Retry(failure(partition, reason));
+    ) -> Result<Vec<Record>, AttemptError> {
+        let retry =
+            |reason: &dyn std::fmt::Display| AttemptError::Retry(failure(partition, reason));
         let read = Command::Cut(CutCommand::ReadEntries { partition: partition.id, from, until });
-        let response = send(&self.work.service, partition, read).await.map_err(|it| retry(&it))?;
+        let response =
+            send(&self.runner.service, partition, read).await.map_err(|it| retry(&it))?;
         let CommandResponse::Cut(CutResponse::Entries(entries)) = response else {
-            return Err(Setback::Fatal(bad_reply()));
+            return Err(AttemptError::Fatal(bad_reply()));
         };
         let records = entries.into_iter().map(|bytes| Record::open(partition.id, bytes));
         let records: Vec<Record> = records.collect::<Result<_, _>>().map_err(|it| retry(&it))?;
@@ -275,12 +280,12 @@ impl<'a> Copier<'a> {
         Ok(records)
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, ReusableObjects> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Known {
+impl ReusableObjects {
     fn forget_chunks(&mut self, id: PartitionId) {
         let own = self.chunks.range((id, EntryIndex(0))..=(id, EntryIndex(u64::MAX)));
         let keys: Vec<_> = own.map(|(key, _)| *key).collect();

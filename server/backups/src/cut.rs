@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::broker::command::{Command, CommandResponse, CutCommand, CutResponse};
-use sprawl_core::broker::log::PartitionImage;
-use sprawl_core::cluster::backups::{Cut, CutId, CutPoint, CutStep};
+use sprawl_core::broker::log::{BadImage, PartitionImage};
+use sprawl_core::cluster::backups::{Cut, CutError, CutId, CutPoint, CutStep};
 use sprawl_core::cluster::metadata::{Partition, View};
+use sprawl_core::ids::TopicName;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use sprawl_io::memory::{BACKUPS, Charge};
-use sprawl_server_service::Service;
 use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, bad_reply};
+use sprawl_server_service::{Service, ServiceError};
 use tokio::time::{Instant, timeout};
 
-use crate::commands::{failure, send, send_once};
+use crate::commands::{send, send_once};
 
 /// The commands in flight while partitions are held.
 const CONCURRENT_HOLDS_MAX: usize = 512;
@@ -35,15 +36,41 @@ pub(crate) struct Snapshot {
     _charges: Vec<Charge>,
 }
 
-/// Makes one attempt at a cut. The error says why it failed.
-pub(crate) async fn take(service: &Service, id: CutId) -> Result<Snapshot, String> {
-    service.sync_catalog().await.map_err(|error| error.to_string())?;
-    Cut::default().on_view(&service.view()).map_err(|error| error.to_string())?;
+/// The reason why an attempt at a cut failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SnapshotError {
+    #[error(transparent)]
+    Service(#[from] ServiceError),
+    #[error(transparent)]
+    Cut(#[from] CutError),
+    #[error(transparent)]
+    Image(#[from] BadImage),
+    #[error("the partitions were not held and released within {0:?}")]
+    HoldLapsed(Duration),
+    #[error("a leader does not answer")]
+    SilentLeader,
+    #[error("unknown step {0:?}")]
+    UnknownStep(CutStep),
+    #[error("partition {topic}/{number}: {cause}")]
+    Partition { topic: TopicName, number: u32, cause: Box<SnapshotError> },
+}
+
+impl SnapshotError {
+    fn in_partition(partition: &Partition, cause: Self) -> Self {
+        let topic = partition.topic.clone();
+        Self::Partition { topic, number: partition.number, cause: Box::new(cause) }
+    }
+}
+
+/// Makes one attempt at a cut.
+pub(crate) async fn take(service: &Service, id: CutId) -> Result<Snapshot, SnapshotError> {
+    service.sync_catalog().await?;
+    Cut::default().on_view(&service.view())?;
     // No partition is paused unless all leaders answer.
     clear(service, id).await?;
     let began = Instant::now();
     let lapses = id.hold_time(service.view().partitions.len());
-    let late = |_| format!("the partitions were not held and released within {lapses:?}");
+    let late = |_| SnapshotError::HoldLapsed(lapses);
     let held = timeout(lapses, hold_and_release(service, id, lapses)).await;
     let pause = began.elapsed();
     let (view, held) = match held.map_err(late).flatten() {
@@ -54,11 +81,12 @@ pub(crate) async fn take(service: &Service, id: CutId) -> Result<Snapshot, Strin
             return Err(reason);
         }
     };
-    let time = service.control_status().await.map_err(|error| error.to_string())?.time;
+    let time = service.control_status().await?.time;
     let reads = stream::iter(held).map(|(partition, _)| async move {
         let read = read_state(service, &partition, id).await;
-        let (image, charge) = read.map_err(|error| failure(&partition, error))?;
-        Ok::<_, String>(((partition, image), charge))
+        let (image, charge) =
+            read.map_err(|error| SnapshotError::in_partition(&partition, error))?;
+        Ok::<_, SnapshotError>(((partition, image), charge))
     });
     let states: Vec<_> = reads.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await?;
     let (partitions, charges): (Vec<_>, Vec<_>) = states.into_iter().unzip();
@@ -66,13 +94,13 @@ pub(crate) async fn take(service: &Service, id: CutId) -> Result<Snapshot, Strin
 }
 
 /// Has all leaders drop the cuts before `id`. Fails if one does not answer.
-pub(crate) async fn clear(service: &Service, id: CutId) -> Result<(), String> {
+pub(crate) async fn clear(service: &Service, id: CutId) -> Result<(), SnapshotError> {
     let all: Vec<_> = service.view().partitions.values().cloned().collect();
     let cleared = stream::iter(all)
         .map(|partition| async move { command(service, &partition, CutCommand::Clear(id)).await });
     let cleared =
         cleared.buffer_unordered(Limit::BackupHolds.get(CONCURRENT_HOLDS_MAX)).collect::<Vec<_>>();
-    let results = timeout(CLEAR_WAIT, cleared).await.map_err(|_| "a leader does not answer")?;
+    let results = timeout(CLEAR_WAIT, cleared).await.map_err(|_| SnapshotError::SilentLeader)?;
     results.into_iter().try_for_each(|result| result.map(drop))
 }
 
@@ -80,11 +108,11 @@ async fn hold_and_release(
     service: &Service,
     id: CutId,
     lapses: Duration,
-) -> Result<(Arc<View>, Vec<(Arc<Partition>, CutPoint)>), String> {
+) -> Result<(Arc<View>, Vec<(Arc<Partition>, CutPoint)>), SnapshotError> {
     let mut cut = Cut::default();
     loop {
         let view = service.view();
-        match cut.on_view(&view).map_err(|error| error.to_string())? {
+        match cut.on_view(&view)? {
             CutStep::Hold(partitions) => {
                 let hold = CutCommand::Hold { cut: id, lapses };
                 let holds = stream::iter(partitions)
@@ -93,11 +121,11 @@ async fn hold_and_release(
                     holds.buffer_unordered(Limit::BackupHolds.get(CONCURRENT_HOLDS_MAX));
                 while let Some(response) = holds.try_next().await? {
                     let CutResponse::Held(point) = response else {
-                        return Err(bad_reply().to_string());
+                        return Err(bad_reply().into());
                     };
                     cut.on_held(point);
                 }
-                service.sync_catalog().await.map_err(|error| error.to_string())?;
+                service.sync_catalog().await?;
             }
             CutStep::Release(held) => {
                 let releases = stream::iter(held.clone()).map(|(partition, point)| async move {
@@ -109,7 +137,7 @@ async fn hold_and_release(
                     .await?;
                 return Ok((view, held));
             }
-            step => return Err(format!("unknown step {step:?}")),
+            step => return Err(SnapshotError::UnknownStep(step)),
         }
     }
 }
@@ -118,10 +146,11 @@ async fn command(
     service: &Service,
     partition: &Partition,
     command: CutCommand,
-) -> Result<CutResponse, String> {
+) -> Result<CutResponse, SnapshotError> {
     let response = send_once(service, partition, Command::Cut(command)).await;
-    let response = response.map_err(|error| failure(partition, error))?;
-    let CommandResponse::Cut(response) = response else { return Err(bad_reply().to_string()) };
+    let response =
+        response.map_err(|error| SnapshotError::in_partition(partition, error.into()))?;
+    let CommandResponse::Cut(response) = response else { return Err(bad_reply().into()) };
     Ok(response)
 }
 
@@ -129,17 +158,17 @@ async fn read_state(
     service: &Service,
     partition: &Partition,
     cut: CutId,
-) -> Result<(PartitionImage, Charge), String> {
+) -> Result<(PartitionImage, Charge), SnapshotError> {
     let mut state = Vec::new();
     loop {
         let read = Command::Cut(CutCommand::ReadState { cut, at: state.len() as u64 });
-        let response = send(service, partition, read).await.map_err(|error| error.to_string())?;
+        let response = send(service, partition, read).await?;
         let CommandResponse::Cut(CutResponse::State { size, piece }) = response else {
-            return Err(bad_reply().to_string());
+            return Err(bad_reply().into());
         };
         state.extend_from_slice(&piece);
         if state.len() as u64 >= size || piece.is_empty() {
-            let image = PartitionImage::open(partition.id, &state).map_err(|it| it.to_string())?;
+            let image = PartitionImage::open(partition.id, &state)?;
             return Ok((image, BACKUPS.charge(state.len())));
         }
     }

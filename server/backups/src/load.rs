@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::commands::send;
 use crate::manifest::{PartitionCopy, StateCopy};
-use crate::runner::Work;
+use crate::runner::OperationRunner;
 
 /// The size of a piece of a state, and about that of the entries in one command.
 const STEP_BYTES: usize = 1 << 20;
@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const STALL_MAX: Duration = Duration::from_secs(120);
 
 /// A partition that awaits its data.
-pub(crate) struct Load<'a> {
+pub(crate) struct PartitionLoad<'a> {
     pub(crate) copy: &'a PartitionCopy,
     pub(crate) target: Arc<Partition>,
     /// If the coordinators are not restored with it, the open transactions that commit.
@@ -36,8 +36,8 @@ pub(crate) struct Load<'a> {
     pub(crate) resumed: Vec<(SubscriptionId, ChangeIndex)>,
 }
 
-impl Work {
-    pub(crate) async fn load(&self, load: &Load<'_>) -> Result<(), ServiceError> {
+impl OperationRunner {
+    pub(crate) async fn load(&self, load: &PartitionLoad<'_>) -> Result<(), ServiceError> {
         let Some(origin) = load.target.origin.filter(|it| it.is_in_backup()) else { return Ok(()) };
         // One reservation covers all steps, so that a wait for memory never counts as a stall.
         let _room = self.budget.reserve(load.copy.loading_bytes()).await;
@@ -99,7 +99,7 @@ impl Work {
     }
 
     /// Copies the segments into this cluster's archive, and returns the state that refers to them.
-    async fn prepare_state(&self, load: &Load<'_>) -> Result<Bytes, ServiceError> {
+    async fn prepare_state(&self, load: &PartitionLoad<'_>) -> Result<Bytes, ServiceError> {
         let mut image = self.read_image(load.copy).await?;
         let mut sizes = Vec::new();
         let cluster = self.service.view().cluster.ok_or_else(ServiceError::timed_out)?;
@@ -123,7 +123,7 @@ impl Work {
     /// Returns the entries from `first` on. `read` holds the rest of the object that was read last.
     async fn entries_step(
         &self,
-        Load { copy, target, .. }: &Load<'_>,
+        PartitionLoad { copy, target, .. }: &PartitionLoad<'_>,
         first: EntryIndex,
         read: &mut Vec<Record>,
     ) -> Result<LoadStep, ServiceError> {

@@ -200,6 +200,8 @@ pub(crate) async fn seal(value: &(impl Serialize + Sync)) -> Bytes {
 /// Reverses [`seal`]. Returns `None` if the bytes are corrupt, or of a newer format.
 pub(crate) async fn unseal<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let (sealed, expected) = bytes.split_last_chunk()?;
-    (hash(sealed).await == *expected).then_some(())?;
+    if hash(sealed).await != *expected {
+        return None;
+    }
     wire::decode_state(sealed.strip_prefix(MAGIC)?).ok()
 }

@@ -80,8 +80,9 @@ impl Backups {
         let (earlier, later) =
             all.split_at(all.partition_point(|it| until.is_none_or(|at| it.time <= at)));
         if let Some(newest) = earlier.last() {
-            let backup = (newest, repository.contents(newest).await?.1);
-            self.choose_sources(&mut sources, &backup, archive.as_ref(), topics, until).await?;
+            let metadata = repository.contents(newest).await?.1;
+            self.choose_sources(&mut sources, newest, &metadata, archive.as_ref(), topics, until)
+                .await?;
         }
         let is_archived =
             |name: &TopicName| archive.as_ref().is_some_and(|it| it.view.topics.contains_key(name));
@@ -91,7 +92,9 @@ impl Backups {
                 sources.topics.entry(name.clone()).or_insert_with(|| holder.name.clone());
             }
         }
-        if let Some(next) = later.first().filter(|_| sources.whole.is_none()) {
+        if let Some(next) = later.first()
+            && sources.whole.is_none()
+        {
             let wanted = next
                 .topics
                 .iter()
@@ -122,20 +125,14 @@ impl Backups {
         let with_backups: BTreeSet<ClusterId> = names.into_iter().map(|(id, _)| id).collect();
         let archived =
             self.service.archive()?.clusters().await.map_err(ServiceError::Unavailable)?;
-        let others: Vec<_> =
-            with_backups.union(&archived).copied().filter(|id| *id != own).collect();
-        let chosen = match others[..] {
-            [] => (!topics.is_empty()).then_some(own),
-            [only] => Some(only),
-            _ => None,
-        };
-        Ok(from.or(chosen).filter(|id| with_backups.contains(id)))
+        Ok(intended_cluster(own, from, topics, &with_backups, &archived))
     }
 
     async fn choose_sources(
         &self,
         sources: &mut RestoreSources,
-        (backup, metadata): &(&Summary, View),
+        backup: &Summary,
+        metadata: &View,
         archive: Option<&Archive<'_>>,
         named: &[TopicName],
         until: Option<WallTime>,
@@ -164,8 +161,11 @@ impl Backups {
         let later = format!("has the messages up to {}", rfc3339(backup.cut_time));
         if named.is_empty() && is_free && (is_preferred || archive.is_none()) {
             sources.whole = Some(name.clone());
-            sources.problems.extend((!reaches).then(|| format!("nothing after {time} is left")));
-            sources.problems.extend((reaches && !is_exact).then(|| format!("the cluster {later}")));
+            if !reaches {
+                sources.problems.push(format!("nothing after {time} is left"));
+            } else if !is_exact {
+                sources.problems.push(format!("the cluster {later}"));
+            }
             return Ok(());
         }
         for (summary, difference) in wanted {
@@ -180,10 +180,13 @@ impl Backups {
             // Without a time, the latest state is wanted, even if the topic was deleted in it.
             if is_exact || until.is_some() && (is_replaced || is_diminished && reaches) {
                 sources.topics.insert(topic.clone(), name.clone());
-                let lacks = format!("topic '{topic}' lacks its messages after {time}");
-                sources.problems.extend((!reaches).then_some(lacks));
-                let is_later = !is_exact && overshoots(summary);
-                sources.problems.extend(is_later.then(|| format!("topic '{topic}' {later}")));
+                if !reaches {
+                    let lacks = format!("topic '{topic}' lacks its messages after {time}");
+                    sources.problems.push(lacks);
+                }
+                if !is_exact && overshoots(summary) {
+                    sources.problems.push(format!("topic '{topic}' {later}"));
+                }
             } else if until.is_some() && is_trimmed {
                 sources.problems.push(format!(
                     "the archive has lost messages of topic '{topic}'; for them, run \
@@ -299,6 +302,25 @@ impl Archive<'_> {
         }
         Ok(Some(difference))
     }
+}
+
+/// Returns `from`, or else the only other cluster in the store, provided that it has backups.
+///
+/// If the store has no other cluster, a restore of named topics means the cluster's own backups.
+fn intended_cluster(
+    own: ClusterId,
+    from: Option<ClusterId>,
+    topics: &[TopicName],
+    with_backups: &BTreeSet<ClusterId>,
+    archived: &BTreeSet<ClusterId>,
+) -> Option<ClusterId> {
+    let others: Vec<_> = with_backups.union(archived).copied().filter(|id| *id != own).collect();
+    let chosen = match others[..] {
+        [] if !topics.is_empty() => Some(own),
+        [only] => Some(only),
+        _ => None,
+    };
+    from.or(chosen).filter(|id| with_backups.contains(id))
 }
 
 /// Whether a backup's topic was created, or got partitions, after the archived metadata.
@@ -429,5 +451,36 @@ mod tests {
         let unarchived = RestorePoint { lost: 2, ..purged };
         assert!(ends_before(Some(&unarchived), Offset(5), None));
         assert!(ends_before(None, Offset(5), None));
+    }
+
+    const OWN: ClusterId = ClusterId(1);
+    const OLD: ClusterId = ClusterId(2);
+    const OTHER: ClusterId = ClusterId(3);
+
+    #[test]
+    fn restore_means_the_only_other_cluster() {
+        let both = BTreeSet::from([OWN, OLD]);
+        assert_eq!(intended_cluster(OWN, None, &[], &both, &both), Some(OLD));
+    }
+
+    #[test]
+    fn one_of_several_clusters_must_be_named() {
+        let with_backups = BTreeSet::from([OLD]);
+        let archived = BTreeSet::from([OTHER]);
+        assert_eq!(intended_cluster(OWN, None, &[], &with_backups, &archived), None);
+        assert_eq!(intended_cluster(OWN, Some(OLD), &[], &with_backups, &archived), Some(OLD));
+    }
+
+    #[test]
+    fn own_backups_are_meant_only_for_named_topics() {
+        let own = BTreeSet::from([OWN]);
+        assert_eq!(intended_cluster(OWN, None, &[], &own, &own), None);
+        assert_eq!(intended_cluster(OWN, None, &[topic("orders")], &own, &own), Some(OWN));
+    }
+
+    #[test]
+    fn named_cluster_without_backups_is_not_replaced_by_another() {
+        let old = BTreeSet::from([OLD]);
+        assert_eq!(intended_cluster(OWN, Some(OTHER), &[], &old, &old), None);
     }
 }

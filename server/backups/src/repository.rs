@@ -99,7 +99,9 @@ impl Repository {
     /// Writes an object of an operation. `id` distinguishes it from the operation's others.
     pub(crate) async fn write(
         &self,
-        (cluster, operation, id): (ClusterId, u64, u64),
+        cluster: ClusterId,
+        operation: u64,
+        id: u64,
         content: Bytes,
     ) -> Result<ObjectRef, ArchiveReadError> {
         let name = format!("{}{operation:016x}-{id:016x}", data_folder(cluster));
@@ -134,7 +136,10 @@ impl Repository {
         unused.retain(|name| *name < first_kept);
         // A backup that cannot be read may use any object, so its error ends the deletion.
         let others = self.names().await?.into_iter().filter(|(id, _)| *id == cluster);
-        for (_, name) in others.filter(|_| !is_planted("shared-objects-deleted")) {
+        for (_, name) in others {
+            if is_planted("shared-objects-deleted") {
+                continue;
+            }
             let blocked = |error| {
                 let reason = format!(
                     "the deleted backup's objects stay, because backup '{name}' may use them: \

@@ -24,9 +24,9 @@ use sprawl_server_service::topics::partitions_of;
 use tokio::time::sleep;
 
 use crate::commands::{failure, is_transient};
-use crate::load::Load;
+use crate::load::PartitionLoad;
 use crate::manifest::{Manifest, PartitionCopy};
-use crate::runner::{Outcome, TRANSFERS_MAX, Work};
+use crate::runner::{OperationRunner, Outcome, TRANSFERS_MAX};
 use crate::transactions;
 
 /// The largest metadata of a whole cluster, which is restored in one entry of the Raft log.
@@ -42,7 +42,7 @@ pub(crate) struct Source {
     cut_time: WallTime,
 }
 
-impl Work {
+impl OperationRunner {
     pub(crate) async fn restore(&self, plan: &RestorePlan) -> Outcome {
         let backup = &self.operation.backup;
         let summary = self.repository.summary(backup.cluster, &backup.name).await?;
@@ -89,7 +89,7 @@ impl Work {
         let view = self.service.view();
         let all = source.manifest.partitions.iter().filter_map(|copy| {
             let target = view.partitions.get(&copy.id)?.clone();
-            Some(Load { copy, target, committed: None, resumed: Default::default() })
+            Some(PartitionLoad { copy, target, committed: None, resumed: Default::default() })
         });
         // Coordinators and jobs act as soon as they are loaded, so they come last.
         let (tasks, topics) = all.partition(|load| load.target.topic.is_internal());
@@ -138,7 +138,7 @@ impl Work {
                 let Some(target) = view.partition_number(target, old.number).cloned() else {
                     continue;
                 };
-                loads.push(Load {
+                loads.push(PartitionLoad {
                     copy,
                     target,
                     committed: Some(&committed),
@@ -251,7 +251,7 @@ impl Work {
     }
 
     /// Loads partitions, and describes those that fail.
-    async fn load_all(&self, loads: Vec<Load<'_>>) -> Vec<String> {
+    async fn load_all(&self, loads: Vec<PartitionLoad<'_>>) -> Vec<String> {
         let loads = loads.iter().map(|load| {
             self.load(load).map(|result| result.err().map(|it| failure(&load.target, it))).boxed()
         });
@@ -288,7 +288,7 @@ impl Source {
         let mut resumed = Vec::new();
         let mut taken = Vec::new();
         let created = view.partition_number(target, 0).map(|partition| partition.created);
-        let ids = self.view.subscribers.get(name).filter(|_| name == target);
+        let ids = if name == target { self.view.subscribers.get(name) } else { None };
         for id in ids.into_iter().flat_map(|ids| ids.iter()) {
             let own = view.subscriptions.get(id).filter(|own| own.matched.contains(target));
             match own.filter(|own| Some(own.created) <= created) {

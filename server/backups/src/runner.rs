@@ -36,7 +36,7 @@ pub(crate) struct Requester {
 }
 
 /// A running operation.
-pub(crate) struct Work {
+pub(crate) struct OperationRunner {
     pub(crate) service: Service,
     pub(crate) operation: Operation,
     pub(crate) repository: Repository,
@@ -55,7 +55,8 @@ impl Backups {
     /// Records the start of an operation together with `updates`, and runs it in the background.
     pub(crate) async fn begin(
         &self,
-        (kind, backup): (OperationKind, BackupRef),
+        kind: OperationKind,
+        backup: BackupRef,
         requester: Option<Requester>,
         updates: impl Fn(&View) -> Vec<SettingUpdate>,
     ) -> Result<Operation, ServiceError> {
@@ -97,7 +98,7 @@ impl Backups {
                     Ok(repository) => {
                         let service = service.clone();
                         let operation = operation.clone();
-                        let work = Work {
+                        let runner = OperationRunner {
                             service,
                             operation,
                             repository,
@@ -108,10 +109,10 @@ impl Backups {
                         };
                         let outcome = tokio::select! {
                             biased;
-                            outcome = work.perform().boxed() => outcome,
-                            () = work.report_progress() => return,
+                            outcome = runner.perform().boxed() => outcome,
+                            () = runner.report_progress() => return,
                         };
-                        (outcome, *work.progress())
+                        (outcome, *runner.progress())
                     }
                     Err(error) => (Err(error), operation.progress),
                 };
@@ -141,14 +142,17 @@ impl Backups {
         let is_made = error.is_none();
         let ended = operation.ended(self.service.now(), error, problems);
         let plan = |view: &View| {
+            if !operation.is_current(view) {
+                return Ok((change(Vec::new()), ()));
+            }
             let mut updates = vec![ended.to_update()];
             if let OperationKind::Backup { schedule: Some(name), .. } = &operation.kind
-                && let Some(mut schedule) = Schedule::find(view, name).filter(|_| is_made)
+                && is_made
+                && let Some(mut schedule) = Schedule::find(view, name)
             {
                 schedule.completed = schedule.tried;
                 updates.push(schedule.to_update());
             }
-            updates.retain(|_| operation.is_current(view));
             Ok::<_, ServiceError>((change(updates), ()))
         };
         while self.service.edit_catalog(plan).await.is_err() {
@@ -157,7 +161,7 @@ impl Backups {
     }
 }
 
-impl Work {
+impl OperationRunner {
     /// Starts a phase with about `total` bytes.
     pub(crate) fn enter(&self, phase: Phase, total: u64) {
         let mut progress = self.progress();
@@ -204,11 +208,10 @@ impl Work {
             OperationKind::Backup { is_full, schedule } => {
                 self.back_up(*is_full, schedule.as_ref()).boxed().await?;
                 let Some(schedule) = schedule else { return Ok(Vec::new()) };
-                let failure = self.expire_backups(schedule).await.err();
-                Ok(failure
-                    .map(|it| format!("older backups were not deleted: {it}"))
-                    .into_iter()
-                    .collect())
+                match self.expire_backups(schedule).await {
+                    Ok(()) => Ok(Vec::new()),
+                    Err(error) => Ok(vec![format!("older backups were not deleted: {error}")]),
+                }
             }
             OperationKind::Verify => {
                 let summary = self.repository.summary(*cluster, name).await?;

@@ -6,12 +6,13 @@ use sprawl_core::cluster::backups::{
     BackupName, BackupRef, Operation, OperationKind, SCHEDULES_MAX, Schedule,
 };
 use sprawl_core::cluster::metadata::View;
+use sprawl_core::time::WallTime;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
 
 use crate::Backups;
 use crate::repository::Repository;
-use crate::runner::{Work, change};
+use crate::runner::{OperationRunner, change};
 
 /// The longest name of a schedule, which leaves room for the time in those of its backups.
 const NAME_BYTES_MAX: usize = 40;
@@ -47,15 +48,7 @@ impl Backups {
         NewSchedule { every, keep, location }: NewSchedule,
     ) -> Result<Schedule, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
-        if name.as_str().len() > NAME_BYTES_MAX {
-            return Err(ServiceError::invalid("name", format!("exceeds {NAME_BYTES_MAX} bytes")));
-        }
-        if !EVERY.contains(&every) {
-            return Err(ServiceError::invalid("every", "must be between 1 s and 366 days"));
-        }
-        if !(1..=KEEP_MAX).contains(&keep) {
-            return Err(ServiceError::invalid("keep", format!("must be between 1 and {KEEP_MAX}")));
-        }
+        check_schedule(&name, every, keep)?;
         Repository::open(&self.service, location.as_deref())?.names().await?;
         self.check_level().await?;
         let plan = |view: &View| {
@@ -104,9 +97,7 @@ impl Backups {
             });
             let has_failed =
                 own.find_map(|it| it.outcome.as_ref()).is_some_and(|it| !it.is_success());
-            let allowed = (2 * schedule.every + LATENESS_MAX).as_millis() as u64;
-            let since = schedule.completed.or(schedule.tried);
-            schedule.tried.is_some() && has_failed || since.is_some_and(|at| now.0 > at.0 + allowed)
+            (schedule.tried.is_some() && has_failed) || is_overdue(schedule, now)
         };
         Schedule::all(&view).filter(is_failing).map(|schedule| schedule.name).collect()
     }
@@ -120,11 +111,11 @@ impl Backups {
             current.tried = Some(self.service.now());
             vec![current.to_update()]
         };
-        self.begin((kind, backup), None, record_attempt).await.map(drop)
+        self.begin(kind, backup, None, record_attempt).await.map(drop)
     }
 }
 
-impl Work {
+impl OperationRunner {
     /// Deletes the backups of a schedule beyond the number that it keeps.
     pub(crate) async fn expire_backups(&self, name: &BackupName) -> Result<(), ServiceError> {
         let Some(schedule) = Schedule::find(&self.service.view(), name) else { return Ok(()) };
@@ -136,5 +127,76 @@ impl Work {
             self.repository.delete(cluster, &expired, self.operation.number).await?;
         }
         Ok(())
+    }
+}
+
+fn check_schedule(name: &BackupName, every: Duration, keep: u32) -> Result<(), ServiceError> {
+    if name.as_str().len() > NAME_BYTES_MAX {
+        return Err(ServiceError::invalid("name", format!("exceeds {NAME_BYTES_MAX} bytes")));
+    }
+    if !EVERY.contains(&every) {
+        return Err(ServiceError::invalid("every", "must be between 1 s and 366 days"));
+    }
+    if !(1..=KEEP_MAX).contains(&keep) {
+        return Err(ServiceError::invalid("keep", format!("must be between 1 and {KEEP_MAX}")));
+    }
+    Ok(())
+}
+
+/// Whether the next backup is late by more than one interval and [`LATENESS_MAX`].
+fn is_overdue(schedule: &Schedule, now: WallTime) -> bool {
+    let allowed = (2 * schedule.every + LATENESS_MAX).as_millis() as u64;
+    let since = schedule.completed.or(schedule.tried);
+    since.is_some_and(|at| now.0 > at.0 + allowed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3_600);
+
+    fn name(length: usize) -> BackupName {
+        BackupName::try_from("a".repeat(length)).expect("a valid name")
+    }
+
+    fn minute(number: u64) -> WallTime {
+        WallTime(number * 60_000)
+    }
+
+    #[test]
+    fn backup_may_be_late_by_one_interval_and_ten_minutes() {
+        let mut schedule = Schedule::new(name(5), HOUR, 1, None);
+        schedule.completed = Some(minute(0));
+        assert!(!is_overdue(&schedule, minute(130)));
+        assert!(is_overdue(&schedule, minute(131)));
+    }
+
+    #[test]
+    fn recent_attempt_does_not_hide_an_overdue_backup() {
+        let mut schedule = Schedule::new(name(5), HOUR, 1, None);
+        schedule.completed = Some(minute(0));
+        schedule.tried = Some(minute(199));
+        assert!(is_overdue(&schedule, minute(200)));
+    }
+
+    #[test]
+    fn first_backup_is_timed_from_its_attempt() {
+        let mut schedule = Schedule::new(name(5), HOUR, 1, None);
+        assert!(!is_overdue(&schedule, minute(1_000)));
+        schedule.tried = Some(minute(1_000));
+        assert!(!is_overdue(&schedule, minute(1_130)));
+        assert!(is_overdue(&schedule, minute(1_131)));
+    }
+
+    #[test]
+    fn schedule_is_accepted_up_to_its_limits() {
+        assert_eq!(check_schedule(&name(5), *EVERY.start(), 1), Ok(()));
+        assert_eq!(check_schedule(&name(NAME_BYTES_MAX), *EVERY.end(), KEEP_MAX), Ok(()));
+        assert!(check_schedule(&name(NAME_BYTES_MAX + 1), HOUR, 1).is_err());
+        assert!(check_schedule(&name(5), Duration::from_millis(999), 1).is_err());
+        assert!(check_schedule(&name(5), *EVERY.end() + HOUR, 1).is_err());
+        assert!(check_schedule(&name(5), HOUR, 0).is_err());
+        assert!(check_schedule(&name(5), HOUR, KEEP_MAX + 1).is_err());
     }
 }

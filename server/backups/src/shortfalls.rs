@@ -1,5 +1,7 @@
 //! Finds the restored topics that lack their messages, although they were loaded.
 
+use std::time::Duration;
+
 use sprawl_core::broker::command::{Command, CommandResponse, MirrorCommand};
 use sprawl_core::cluster::backups::RestorePlan;
 use sprawl_core::cluster::metadata::{View, is_own_topic};
@@ -10,9 +12,9 @@ use sprawl_server_service::groups::commands::bad_reply;
 use crate::commands::send;
 use crate::manifest::{Summary, TopicSummary};
 use crate::restore::Source;
-use crate::runner::{Outcome, Work};
+use crate::runner::{OperationRunner, Outcome};
 
-impl Work {
+impl OperationRunner {
     /// Describes the topics that an earlier operation has restored, which this one has skipped, and
     /// that have changed since. Also describes the named topics that retention is about to empty.
     pub(crate) async fn find_shortfalls(
@@ -34,9 +36,7 @@ impl Work {
             let is_repeat = self.caller.is_some()
                 && (is_restored(before) || is_whole && before.is_restored_from(&source.view));
             let retention = view.topics.get(target).and_then(|it| it.config.retention);
-            let expiry = retention.zip(topic.newest.filter(|_| topic.messages > 0));
-            let expiry =
-                expiry.map(|(span, newest)| newest.0.saturating_add(span.as_millis() as u64));
+            let expiry = expiry_millis(topic, retention);
             let problem = if !is_restored(&view) {
                 is_repeat.then_some("was deleted after an earlier restore; restore it by name")
             } else if is_repeat && plan.retention.is_some_and(|wanted| wanted != retention) {
@@ -69,5 +69,44 @@ impl Work {
             }
         }
         Ok(false)
+    }
+}
+
+/// Returns the time at which retention removes the newest message of a topic, if it ever does.
+fn expiry_millis(topic: &TopicSummary, retention: Option<Duration>) -> Option<u64> {
+    if topic.messages == 0 {
+        return None;
+    }
+    let newest = topic.newest?;
+    let retention = retention?;
+    Some(newest.0.saturating_add(retention.as_millis() as u64))
+}
+
+#[cfg(test)]
+mod tests {
+    use sprawl_core::time::WallTime;
+
+    use super::*;
+
+    fn topic_with(messages: u64) -> TopicSummary {
+        TopicSummary {
+            name: "orders".parse().expect("a valid name"),
+            messages,
+            bytes: 0,
+            newest: Some(WallTime(5_000)),
+            offsets: Vec::new(),
+            subscriptions: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn topic_expires_with_its_newest_message_if_it_has_a_retention() {
+        assert_eq!(expiry_millis(&topic_with(3), Some(Duration::from_secs(2))), Some(7_000));
+        assert_eq!(expiry_millis(&topic_with(3), None), None);
+    }
+
+    #[test]
+    fn topic_that_was_empty_in_the_backup_does_not_expire() {
+        assert_eq!(expiry_millis(&topic_with(0), Some(Duration::from_secs(2))), None);
     }
 }

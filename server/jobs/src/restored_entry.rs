@@ -42,7 +42,8 @@ impl RestoredEntry {
     /// this entry becomes its outcome.
     pub(crate) async fn attempt(
         name: &str,
-        (created, until): (WallTime, Option<WallTime>),
+        created: WallTime,
+        until: Option<WallTime>,
         restore: impl Future<Output = Result<EntryOutcome, ServiceError>>,
     ) -> Result<Self, ServiceError> {
         let is_later = until.is_some_and(|until| created > until);
@@ -56,4 +57,32 @@ impl RestoredEntry {
 pub(crate) fn refusal(error: ServiceError) -> Result<String, ServiceError> {
     let kinds = [ErrorKind::Conflict, ErrorKind::NotFound, ErrorKind::Invalid];
     if kinds.contains(&error.kind()) { Ok(error.to_string()) } else { Err(error) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    /// Restores to the time 10 an entry whose own restore fails with `error`.
+    fn attempt(created: u64, error: ServiceError) -> Result<EntryOutcome, ServiceError> {
+        let until = Some(WallTime(10));
+        let attempt = RestoredEntry::attempt("job", WallTime(created), until, ready(Err(error)));
+        attempt.now_or_never().expect("nothing waits").map(|entry| entry.outcome)
+    }
+
+    #[test]
+    fn entry_created_after_the_wanted_time_is_not_attempted() {
+        assert!(matches!(attempt(11, ServiceError::timed_out()), Ok(EntryOutcome::CreatedLater)));
+    }
+
+    #[test]
+    fn conflict_refuses_one_entry_but_a_timeout_fails_the_restore() {
+        let conflict = ServiceError::Conflict("the name is taken".to_owned());
+        assert!(matches!(attempt(10, conflict), Ok(EntryOutcome::Refused(_))));
+        assert!(attempt(10, ServiceError::timed_out()).is_err());
+    }
 }

@@ -130,7 +130,9 @@ impl Mirrors {
         self.service.authorize(caller, Need::ADMIN)?;
         let edited = self.edit_mirror(name, |mirror| {
             mirror.is_paused = is_paused;
-            mirror.failure = mirror.failure.take().filter(|_| is_paused);
+            if !is_paused {
+                mirror.failure = None;
+            }
             Ok(())
         });
         let mirror = edited.await?;

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::Mirrors;
 use crate::protocol::SourcePage;
-use crate::source::{READ_TIMEOUT, Readable};
+use crate::source::{READ_TIMEOUT, ReadPosition};
 use crate::supervisor::Worker;
 
 /// The pause after barriers could not be read, because the mirror asks again at once.
@@ -24,7 +24,7 @@ impl Mirrors {
     /// be read.
     pub(crate) async fn order_pages(
         &self,
-        positions: Vec<Readable>,
+        positions: Vec<ReadPosition>,
         pages: Vec<Option<SourcePage>>,
     ) -> Vec<Option<OrderedPage>> {
         let mut all = Vec::new();
@@ -42,12 +42,13 @@ impl Mirrors {
 
     async fn order_page(
         &self,
-        (topic, number, from): Readable,
+        position: ReadPosition,
         mut page: SourcePage,
     ) -> Option<OrderedPage> {
+        let (topic, number, from) = position;
         let mut order = KeyOrder::default();
         order.on_fetched(&self.service.view(), &topic, number, page.next);
-        let question = order.questions().next().filter(|_| page.next > from);
+        let question = if page.next > from { order.questions().next() } else { None };
         let Some(question) = question else { return Some((page, Vec::new())) };
         let response = self.service.request(question.to_request(&topic), Duration::ZERO).await;
         if !order.on_response(question, &response) {

@@ -76,7 +76,7 @@ impl Mirrors {
         let mut offsets = Vec::new();
         for (topic, number) in partitions {
             let position =
-                self.on_cursor(&subscription, (&topic, number), CursorAction::Report).await;
+                self.on_cursor(&subscription, &topic, number, CursorAction::Report).await;
             offsets.extend(position.ok().map(|position| (topic, number, position.committed)));
         }
         let kind = match view.group(&id) {
@@ -132,7 +132,7 @@ impl Mirrors {
         let mut result = Ok(());
         for (topic, number, offset) in &source.offsets {
             if local.matched.contains(topic) && self.is_copying(mirror, topic) {
-                let moved = self.move_cursor(mirror, &local, (topic, *number), *offset).await;
+                let moved = self.move_cursor(mirror, &local, topic, *number, *offset).await;
                 result = result.and(moved.map(drop));
             }
         }
@@ -143,33 +143,35 @@ impl Mirrors {
     pub(crate) async fn import_acks(
         &self,
         mirror: &Mirror,
-        (id, topic, number, acks): &(SubscriptionId, TopicName, u32, Acknowledgements),
+        id: &SubscriptionId,
+        topic: &TopicName,
+        partition: u32,
+        acks: &Acknowledgements,
     ) -> Result<(), ServiceError> {
         let local = self.service.view().subscriptions.get(id).cloned();
         let missing = || ServiceError::Unavailable(format!("consumer '{id}' is not copied yet"));
         let local = local.ok_or_else(missing)?;
-        let partition = (topic, *number);
         if !local.matched.contains(topic) || !self.is_copying(mirror, topic) {
             // The comparison has named it.
             return Ok(());
         }
-        let mut position = self.move_cursor(mirror, &local, partition, acks.floor).await?;
+        let mut position = self.move_cursor(mirror, &local, topic, partition, acks.floor).await?;
         let ranges = [(Offset(0), acks.floor)].into_iter().chain(acks.ranges.iter().copied());
         let acknowledge = CursorAction::Acknowledge(ranges.collect());
         if position.committed < acks.floor
             || !acks.ranges.is_empty() && !is_planted("switchover-drops-ack-ranges")
         {
-            position = self.change_cursor(&local, partition, acknowledge.clone()).await?;
+            position = self.change_cursor(&local, topic, partition, acknowledge.clone()).await?;
         } else if position.lag < acks.lag {
             // Unlike the source's count, a report leaves out the messages that are not due.
-            position = self.on_cursor(&local, partition, CursorAction::Read).await?;
+            position = self.on_cursor(&local, topic, partition, CursorAction::Read).await?;
         }
         // An earlier attempt or an earlier filter has acknowledged more than the source has.
         let has_more = position.lag < acks.lag && position.start <= acks.floor;
         if has_more && !is_in_use(&position) && self.is_in_phase(mirror) {
             let reset = CursorAction::Reset(CursorTarget::Offset(acks.floor));
-            self.change_cursor(&local, partition, reset).await?;
-            self.change_cursor(&local, partition, acknowledge).await?;
+            self.change_cursor(&local, topic, partition, reset).await?;
+            self.change_cursor(&local, topic, partition, acknowledge).await?;
         }
         Ok(())
     }
@@ -184,28 +186,30 @@ impl Mirrors {
         &self,
         mirror: &Mirror,
         subscription: &Subscription,
-        partition: (&TopicName, u32),
+        topic: &TopicName,
+        partition: u32,
         offset: Offset,
     ) -> Result<CursorPosition, ServiceError> {
-        let local = self.on_cursor(subscription, partition, CursorAction::Report).await?;
+        let local = self.on_cursor(subscription, topic, partition, CursorAction::Report).await?;
         let offset = offset.min(local.end).max(local.start);
-        let may_move = || self.is_copying(mirror, partition.0) && self.is_in_phase(mirror);
+        let may_move = || self.is_copying(mirror, topic) && self.is_in_phase(mirror);
         if offset == local.committed || is_in_use(&local) || !may_move() {
             return Ok(local);
         }
         let action = move_action(&local, offset, self.service.view().level);
-        self.change_cursor(subscription, partition, action).await
+        self.change_cursor(subscription, topic, partition, action).await
     }
 
     async fn change_cursor(
         &self,
         subscription: &Subscription,
-        partition: (&TopicName, u32),
+        topic: &TopicName,
+        partition: u32,
         action: CursorAction,
     ) -> Result<CursorPosition, ServiceError> {
         let deadline = tokio::time::Instant::now() + COMMAND_TIMEOUT;
-        let command = self.on_cursor(subscription, partition, action);
-        self.service.move_cursor(&subscription.id, partition, deadline, command).await
+        let command = self.on_cursor(subscription, topic, partition, action);
+        self.service.move_cursor(&subscription.id, (topic, partition), deadline, command).await
     }
 
     /// Whether the offsets of a local topic mean the same as those of its source.
@@ -218,7 +222,8 @@ impl Mirrors {
     async fn on_cursor(
         &self,
         subscription: &Subscription,
-        (topic, partition): (&TopicName, u32),
+        topic: &TopicName,
+        partition: u32,
         action: CursorAction,
     ) -> Result<CursorPosition, ServiceError> {
         let id = subscription.id.clone();
@@ -226,9 +231,8 @@ impl Mirrors {
         let command = Command::Cursor(CursorCommand { subscription: id, created, action });
         let response =
             timeout(COMMAND_TIMEOUT, self.command_partition(topic, partition, command)).await;
-        let CommandResponse::Cursor(position) =
-            response.map_err(|_| ServiceError::timed_out())??
-        else {
+        let response = response.map_err(|_| ServiceError::timed_out())?;
+        let CommandResponse::Cursor(position) = response? else {
             return Err(ServiceError::timed_out());
         };
         Ok(position)

@@ -36,7 +36,7 @@ const ASSUMED_MESSAGE_BYTES: u64 = 256;
 
 /// A local partition and its source.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Followed {
+pub(crate) struct MirroredPartition {
     pub(crate) topic: TopicName,
     pub(crate) number: u32,
     pub(crate) local: PartitionId,
@@ -44,18 +44,18 @@ pub(crate) struct Followed {
 }
 
 /// A page, with the index of its partition and the offset from which it was fetched.
-type Fetched = (usize, Offset, SourcePage);
+type FetchedPage = (usize, Offset, SourcePage);
 /// The partitions that wait at a barrier, by index, each with the barrier's offset.
-type Held = BTreeMap<usize, (Offset, Vec<Prerequisite>)>;
+type BlockedPartitions = BTreeMap<usize, (Offset, Vec<Prerequisite>)>;
 
 /// Copies some partitions with one request at a time, until it is dropped. The next request is on
 /// its way while the previous reply is stored. Partitions check every offset (rule F11), so a wrong
 /// position costs only a round trip.
-pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<Followed>) {
+pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<MirroredPartition>) {
     let mut positions: Vec<Option<Offset>> = vec![None; partitions.len()];
     let mut unstored = Vec::new();
     let mut backoff = BACKOFF.min;
-    let mut held = Held::new();
+    let mut blocked = BlockedPartitions::new();
     let mut charge = MIRRORS.charge(0);
     for round in 0_usize.. {
         let unknown = partitions.iter().zip(&positions).filter(|(_, position)| position.is_none());
@@ -63,11 +63,13 @@ pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<Followed>) {
         for (partition, position) in partitions.iter().zip(&mut positions) {
             *position = position.or(ends.get(&partition.local).copied());
         }
-        held.retain(|index, (at, _)| positions[*index] == Some(*at));
-        let stores =
-            std::mem::take(&mut unstored).into_iter().map(|page| store(&worker, &partitions, page));
+        blocked.retain(|index, (at, _)| positions[*index] == Some(*at));
+        let stores = std::mem::take(&mut unstored)
+            .into_iter()
+            .map(|(index, from, page)| store(&worker, &partitions, index, from, page));
         let (fetched, corrections) =
-            join(fetch(&worker, &partitions, &positions, &mut held, round), join_all(stores)).await;
+            join(fetch(&worker, &partitions, &positions, &mut blocked, round), join_all(stores))
+                .await;
         let is_smooth = fetched.is_ok() && corrections.iter().all(Option::is_none);
         unstored = fetched.unwrap_or_default();
         charge.set(entry_bytes(&unstored));
@@ -75,14 +77,16 @@ pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<Followed>) {
             positions[index] = position;
             unstored.retain(|(other, ..)| *other != index);
         }
-        for (index, (at, needs)) in std::mem::take(&mut held) {
+        for (index, (at, needs)) in std::mem::take(&mut blocked) {
             if !worker.copy_barriers(&partitions[index].topic, &needs).await {
                 positions[index] = None;
                 unstored.retain(|(other, ..)| *other != index);
-                held.insert(index, (at, needs));
+                blocked.insert(index, (at, needs));
             }
         }
-        unstored.iter().for_each(|(index, _, page)| positions[*index] = Some(page.next));
+        for (index, _, page) in &unstored {
+            positions[*index] = Some(page.next);
+        }
         backoff = if is_smooth { BACKOFF.min } else { BACKOFF.after(backoff) };
         if !is_smooth {
             sleep(backoff).await;
@@ -90,24 +94,24 @@ pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<Followed>) {
     }
 }
 
-fn entry_bytes(pages: &[Fetched]) -> usize {
+fn entry_bytes(pages: &[FetchedPage]) -> usize {
     pages.iter().flat_map(|(_, _, page)| &page.entries).map(|entry| entry.len()).sum()
 }
 
-/// Fetches from each known position that is not held. Returns the pages that need handling, and
-/// holds the partitions whose pages start at a barrier.
+/// Fetches from each known position that is not blocked. Returns the pages that need handling, and
+/// blocks the partitions whose pages start at a barrier.
 async fn fetch(
     worker: &Worker,
-    partitions: &[Followed],
+    partitions: &[MirroredPartition],
     positions: &[Option<Offset>],
-    held: &mut Held,
+    blocked: &mut BlockedPartitions,
     round: usize,
-) -> Result<Vec<Fetched>, LinkError> {
+) -> Result<Vec<FetchedPage>, LinkError> {
     // The source fills its reply in order, so each partition has its turn at the front.
     let order = (0..partitions.len()).map(|step| (round + step) % partitions.len());
     let mut asked: Vec<(usize, Offset)> =
         order.filter_map(|at| Some((at, positions[at]?))).collect();
-    asked.retain(|(at, _)| !held.contains_key(at));
+    asked.retain(|(at, _)| !blocked.contains_key(at));
     if asked.is_empty() {
         return Err(LinkError::Unreachable("no local partition is ready".to_owned()));
     }
@@ -122,7 +126,7 @@ async fn fetch(
         return Ok(Vec::new());
     }
     let position = |&(index, from): &(usize, Offset)| {
-        let Followed { topic, number, .. } = &partitions[index];
+        let MirroredPartition { topic, number, .. } = &partitions[index];
         Position { topic: topic.to_string(), partition: *number, offset: from.0 }
     };
     let level = worker.mirrors.service.view().level;
@@ -148,7 +152,7 @@ async fn fetch(
         let Some((page, needs)) = page else { continue };
         let is_expected = page.partition == partitions[at].source;
         if is_expected && !needs.is_empty() {
-            held.insert(at, (from, needs));
+            blocked.insert(at, (from, needs));
         }
         if page.next != from || !is_expected {
             fetched.push((at, from, page));
@@ -168,8 +172,10 @@ fn allowed_bytes(worker: &Worker, topic: &TopicName) -> Option<u64> {
 /// is known.
 async fn store(
     worker: &Worker,
-    partitions: &[Followed],
-    (index, from, page): Fetched,
+    partitions: &[MirroredPartition],
+    index: usize,
+    from: Offset,
+    page: SourcePage,
 ) -> Option<(usize, Option<Offset>)> {
     let mirrors = &worker.mirrors;
     let partition = &partitions[index];
@@ -217,7 +223,7 @@ async fn store(
 /// retried.
 fn plan(
     worker: &Worker,
-    partition: &Followed,
+    partition: &MirroredPartition,
     from: Offset,
     page: &SourcePage,
     records: &[Record],

@@ -216,7 +216,8 @@ impl Mirror {
         let attempt = self.attempt(view);
         match self.phase {
             Phase::Following => {
-                (!attempt?.rollback?.is_done).then_some(PromotionStage::RollingBack)
+                let rollback = attempt?.rollback?;
+                if rollback.is_done { None } else { Some(PromotionStage::RollingBack) }
             }
             // An earlier release stored no deadline, so its switchover is given up at once.
             Phase::SwitchingOver(id) => {
@@ -304,8 +305,15 @@ impl TopicLink {
         source_partitions: Vec<PartitionId>,
         seen: ChangeIndex,
     ) -> Self {
-        let (failure, skips_until, promoted, promoted_partitions) = Default::default();
-        Self { topic, source_partitions, seen, failure, skips_until, promoted, promoted_partitions }
+        Self {
+            topic,
+            source_partitions,
+            seen,
+            failure: None,
+            skips_until: WallTime::default(),
+            promoted: Vec::new(),
+            promoted_partitions: Vec::new(),
+        }
     }
 }
 
@@ -327,4 +335,100 @@ fn encode(value: &impl Serialize) -> SettingValue {
 fn decode<T: DeserializeOwned>(value: &SettingValue) -> Option<T> {
     let SettingValue::Bytes(bytes) = value else { return None };
     wire::decode(bytes).ok().map(|Stored::V1(value)| value)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    fn mirror(phase: Phase) -> Mirror {
+        Mirror {
+            name: "east".to_owned(),
+            token: 1,
+            connection: Connection {
+                urls: Vec::new(),
+                token_secret: None,
+                ca_pem: None,
+                rate_limit: None,
+                compresses: false,
+            },
+            patterns: vec!["orders".parse().expect("a valid pattern")],
+            created: WallTime(0),
+            source_cluster: None,
+            is_paused: false,
+            failure: None,
+            phase,
+            reverses: None,
+            owner: None,
+        }
+    }
+
+    fn attempt(id: u64, rollback: Option<Rollback>) -> Attempt {
+        let driver = (DiskId(1), Boot(1));
+        Attempt { id, driver, due: WallTime(500), allows_differences: true, rollback }
+    }
+
+    fn view_with(update: SettingUpdate) -> View {
+        let (key, value) = update;
+        let mut view = View::default();
+        view.settings.insert(key, Arc::new(value.expect("not a removal")));
+        view
+    }
+
+    fn topic(name: &str) -> TopicName {
+        TopicName::parse_any(name).expect("a valid name")
+    }
+
+    #[test]
+    fn dead_letters_follow_their_topic_and_other_system_topics_are_not_copied() {
+        let mirror = mirror(Phase::Following);
+        assert!(mirror.wants(&topic("orders")));
+        assert!(mirror.wants(&topic("_dead.orders")));
+        assert!(!mirror.wants(&topic("_dead.payments")));
+        assert_eq!(origin_of(&topic("_audit")), None);
+    }
+
+    #[test]
+    fn mirror_copies_until_it_is_paused_fails_or_is_promoted() {
+        assert!(mirror(Phase::Following).is_active());
+        assert!(mirror(Phase::SwitchingOver(7)).is_active());
+        assert!(!mirror(Phase::Promoting { is_forced: false }).is_active());
+        let paused = Mirror { is_paused: true, ..mirror(Phase::Following) };
+        assert!(!paused.is_active());
+        let failed = Mirror { failure: Some("lost".to_owned()), ..mirror(Phase::Following) };
+        assert!(!failed.is_active());
+    }
+
+    #[test]
+    fn later_mirror_with_the_same_name_is_not_taken_for_the_old_one() {
+        let old = mirror(Phase::Following);
+        let new = Mirror { token: 2, ..old.clone() };
+        assert!(old.reread(&view_with(old.store())).is_ok());
+        assert!(matches!(old.reread(&view_with(new.store())), Err(ServiceError::Conflict(_))));
+    }
+
+    #[test]
+    fn switchover_takes_its_terms_only_from_its_own_attempt() {
+        let mirror = mirror(Phase::SwitchingOver(7));
+        let stage = |id| mirror.stage(&view_with(mirror.store_attempt(Some(&attempt(id, None)))));
+        let own =
+            PromotionStage::SwitchingOver { deadline: WallTime(500), allows_differences: true };
+        assert_eq!(stage(7), Some(own));
+        let expired =
+            PromotionStage::SwitchingOver { deadline: WallTime(0), allows_differences: false };
+        assert_eq!(stage(6), Some(expired));
+    }
+
+    #[test]
+    fn rollback_lasts_until_the_source_is_writable_again() {
+        let mirror = mirror(Phase::Following);
+        let stage = |is_done| {
+            let rollback = Rollback { reason: "late".to_owned(), is_refusal: false, is_done };
+            mirror.stage(&view_with(mirror.store_attempt(Some(&attempt(7, Some(rollback))))))
+        };
+        assert_eq!(stage(false), Some(PromotionStage::RollingBack));
+        assert_eq!(stage(true), None);
+    }
 }

@@ -131,8 +131,14 @@ impl Mirrors {
         });
         let name = record.mirror.name.clone();
         let mirrors = self.clone();
-        let (listing, continued, replaced, diverged) = Default::default();
-        let run = FailbackRun { mirrors, record, listing, continued, replaced, diverged };
+        let run = FailbackRun {
+            mirrors,
+            record,
+            listing: Default::default(),
+            continued: Default::default(),
+            replaced: Default::default(),
+            diverged: Default::default(),
+        };
         self.drive(&name, machine, run).await;
     }
 
@@ -173,7 +179,7 @@ impl Mirrors {
             if stored.id != own.id {
                 return Err(superseded());
             }
-            match self.notes.with(name, |note| note.obstacle.clone()) {
+            match self.workflows.with(name, |status| status.obstacle.clone()) {
                 Some((reason, since)) if since.elapsed() >= OBSTACLE_WAIT => {
                     Err(ServiceError::Unavailable(format!(
                         "the failback continues by itself: {reason}"
@@ -183,7 +189,8 @@ impl Mirrors {
             }
         });
         let failure: Option<String> = ended.await?;
-        let found = self.notes.with(name, |note| note.diverged.take_if(|(id, _)| *id == own.id));
+        let found =
+            self.workflows.with(name, |status| status.diverged.take_if(|(id, _)| *id == own.id));
         match (failure, found) {
             (None, Some((_, diverged))) => {
                 let mirror = Mirror::find(&self.service.view(), name)?;
@@ -348,7 +355,7 @@ impl FailbackRun {
         let Self { mirrors, record, diverged, .. } = self;
         if record.driver == mirrors.process() {
             let report = Some((record.id, diverged.clone()));
-            mirrors.notes.with(&record.mirror.name, |note| note.diverged = report);
+            mirrors.workflows.with(&record.mirror.name, |status| status.diverged = report);
         }
         mirrors.end_failback(record, failure).await
     }
@@ -372,8 +379,10 @@ fn superseded() -> ServiceError {
 /// The offset below which the promoted copy has the messages of a local partition.
 fn copied_end(link: &TopicLink, partition: u32, local: &MirrorEnd) -> Offset {
     let is_source = link.source_partitions.get(partition as usize) == Some(&local.partition);
-    let report = link.promoted.get(partition as usize).filter(|_| is_source);
-    report.map_or(Offset(0), |report| report.end)
+    match link.promoted.get(partition as usize) {
+        Some(report) if is_source => report.end,
+        Some(_) | None => Offset(0),
+    }
 }
 
 /// Whether no local partition has used an offset that its promoted copy lacks. Such an offset
@@ -398,4 +407,69 @@ fn divergence(link: &TopicLink, ends: &[MirrorEnd], is_same_copy: bool) -> Vec<D
         })
     };
     (0..).zip(ends).filter_map(of_partition).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use sprawl_core::ids::{ChangeIndex, PartitionId};
+
+    use super::*;
+    use crate::definition::PartitionReport;
+
+    const SOURCE: PartitionId = PartitionId(1);
+
+    /// Returns the link of a topic whose only partition was copied up to `end`.
+    fn promoted_at(end: u64) -> TopicLink {
+        let topic = "orders".parse().expect("a valid name");
+        let mut link = TopicLink::new(topic, vec![SOURCE], ChangeIndex(1));
+        link.promoted.push(PartitionReport {
+            end: Offset(end),
+            source_end: None,
+            is_source_end_final: false,
+        });
+        link
+    }
+
+    fn log(partition: PartitionId, start: u64, end: u64) -> MirrorEnd {
+        MirrorEnd { partition, start: Offset(start), end: Offset(end), is_sealed: true }
+    }
+
+    fn ranges(diverged: &[Diverged]) -> Vec<(u32, u64, u64)> {
+        diverged.iter().map(|range| (range.partition, range.from.0, range.until.0)).collect()
+    }
+
+    #[test]
+    fn fully_copied_topic_has_not_diverged() {
+        let ends = [log(SOURCE, 0, 10)];
+        assert!(is_prefix(&promoted_at(10), &ends));
+        assert!(divergence(&promoted_at(10), &ends, true).is_empty());
+    }
+
+    #[test]
+    fn messages_after_the_promoted_end_have_diverged() {
+        let ends = [log(SOURCE, 0, 11)];
+        assert!(!is_prefix(&promoted_at(10), &ends));
+        assert_eq!(ranges(&divergence(&promoted_at(10), &ends, true)), [(0, 10, 11)]);
+    }
+
+    #[test]
+    fn expired_messages_are_not_reported_but_their_offsets_stay_used() {
+        let ends = [log(SOURCE, 15, 15)];
+        assert!(divergence(&promoted_at(10), &ends, true).is_empty());
+        assert!(!is_prefix(&promoted_at(10), &ends));
+    }
+
+    #[test]
+    fn all_messages_have_diverged_if_either_topic_was_created_again() {
+        let link = promoted_at(10);
+        assert_eq!(ranges(&divergence(&link, &[log(PartitionId(9), 2, 8)], true)), [(0, 2, 8)]);
+        assert_eq!(ranges(&divergence(&link, &[log(SOURCE, 2, 8)], false)), [(0, 2, 8)]);
+    }
+
+    #[test]
+    fn partition_that_was_never_copied_has_diverged_entirely() {
+        let ends = [log(SOURCE, 0, 10), log(PartitionId(2), 0, 4)];
+        assert!(!is_prefix(&promoted_at(10), &ends));
+        assert_eq!(ranges(&divergence(&promoted_at(10), &ends, true)), [(1, 0, 4)]);
+    }
 }

@@ -139,16 +139,16 @@ impl Mirrors {
     }
 
     /// Commits as a client that is no member. A group that has members here refuses that.
-    async fn write_commit(
-        &self,
-        mirror: &Mirror,
-        (id, topic, number, commit): &Commit,
-    ) -> Result<(), ServiceError> {
+    async fn write_commit(&self, mirror: &Mirror, entry: &Commit) -> Result<(), ServiceError> {
+        let (id, topic, number, commit) = entry;
         let view = self.service.view();
         let is_copy = view.is_group(id)
             && mirror.owns(&view, topic)
             && view.subscriptions.get(id).is_some_and(|it| it.matched.contains(topic));
-        let Some(partition) = view.partition_number(topic, *number).filter(|_| is_copy) else {
+        if !is_copy {
+            return Ok(());
+        }
+        let Some(partition) = view.partition_number(topic, *number) else {
             return Ok(());
         };
         // Leader epochs differ between the clusters. A negative one stands for a negative offset.

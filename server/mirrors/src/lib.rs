@@ -40,12 +40,12 @@ pub use promotion::{Promotion, PromotionOptions};
 pub use protocol::{SealRequest, SourceRequest};
 pub use status::{MirrorInfo, MirrorMetrics, MirrorStatus, TopicInfo};
 use supervisor::MirrorWorkers;
-use workflow::Notes;
+use workflow::WorkflowStatuses;
 
 /// The mirror operations and workers of one node. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Mirrors {
     service: Service,
     state: Arc<MirrorWorkers>,
-    notes: Arc<Notes>,
+    workflows: Arc<WorkflowStatuses>,
 }

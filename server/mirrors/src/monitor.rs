@@ -24,7 +24,7 @@ const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state of the source that has been applied.
 #[derive(Default)]
-pub(crate) struct Synced {
+pub(crate) struct SyncedVersions {
     version: ChangeIndex,
     pub(crate) schema_revision: u64,
 }
@@ -32,7 +32,7 @@ pub(crate) struct Synced {
 /// Runs until it is dropped. A paused mirror still measures its lag.
 pub(crate) async fn run(worker: Arc<Worker>) {
     let started = Instant::now();
-    let mut synced = Synced::default();
+    let mut synced = SyncedVersions::default();
     while worker.mirror.failure.is_none() {
         let syncs = worker.mirror.is_active()
             && worker.mirrors.service.check_actor_grants(&worker.mirror.actor(Vec::new())).is_ok()
@@ -91,7 +91,7 @@ impl Worker {
     pub(crate) async fn sync(
         &self,
         listing: &Listing,
-        synced: &mut Synced,
+        synced: &mut SyncedVersions,
     ) -> Result<(), ServiceError> {
         // Another node of the source may answer next, with older metadata.
         if listing.version < synced.version {

@@ -146,10 +146,12 @@ impl Mirrors {
             let worker = Worker::new(self, mirror.clone());
             let silent = "nothing was changed: the source does not answer";
             let surveyed = timeout(limit, worker.survey(false)).await;
-            let (listing, survey) =
-                surveyed.map_err(|_| ServiceError::Unavailable(silent.into()))??;
+            let surveyed = surveyed.map_err(|_| ServiceError::Unavailable(silent.into()))?;
+            let (listing, survey) = surveyed?;
             let differences = worker.compare(&listing, survey.as_ref()).summary();
-            if let Some(reason) = differences.filter(|_| !allows_differences) {
+            if let Some(reason) = differences
+                && !allows_differences
+            {
                 return Err(ServiceError::Conflict(format!("nothing was changed: {reason}")));
             }
         }

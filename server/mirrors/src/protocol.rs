@@ -204,6 +204,8 @@ pub(crate) struct PromotionRecord {
 fn whole<'de, D: Deserializer<'de>, T: TryFrom<u64>>(from: D) -> Result<T, D::Error> {
     let number = f64::deserialize(from)?;
     let is_whole = number.fract() == 0.0 && (0.0..2_f64.powi(53)).contains(&number);
-    let converted = is_whole.then(|| T::try_from(number as u64).ok()).flatten();
-    converted.ok_or_else(|| serde::de::Error::custom("must be a whole number in its range"))
+    if is_whole && let Ok(converted) = T::try_from(number as u64) {
+        return Ok(converted);
+    }
+    Err(serde::de::Error::custom("must be a whole number in its range"))
 }

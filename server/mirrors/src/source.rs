@@ -45,9 +45,9 @@ const PAGE_MESSAGES_MAX: usize = 10_000;
 pub(crate) const SEALED_BY: &str = "mirror.sealed_by";
 
 /// A position that the caller may read.
-pub(crate) type Readable = (TopicName, u32, Offset);
+pub(crate) type ReadPosition = (TopicName, u32, Offset);
 /// The kind of fetch: of single messages, or of packs.
-type Form = fn(Offset) -> FetchFrom;
+type FetchKind = fn(Offset) -> FetchFrom;
 
 impl Mirrors {
     /// Answers a request of a mirror with an encoded reply.
@@ -205,7 +205,7 @@ impl Mirrors {
         caller: &Caller,
         positions: &[Position],
         max: usize,
-    ) -> Result<Vec<Readable>, ServiceError> {
+    ) -> Result<Vec<ReadPosition>, ServiceError> {
         if positions.len() > max {
             return Err(ServiceError::invalid("positions", format!("at most {max} are allowed")));
         }
@@ -229,9 +229,9 @@ impl Mirrors {
         }
         let bytes_max = u64::from(request.number).clamp(1, FETCH_BYTES_MAX) as usize;
         let keeps_packs = request.packs && self.service.view().level >= PACKS_LEVEL;
-        let form: Form = if keeps_packs { FetchFrom::Packs } else { FetchFrom::Offset };
+        let form: FetchKind = if keeps_packs { FetchFrom::Packs } else { FetchFrom::Offset };
         let pages = self.read_mirror_pages(caller, &positions, form, bytes_max).await;
-        let is_news = |(page, (.., from)): (&Option<SourcePage>, &Readable)| {
+        let is_news = |(page, (.., from)): (&Option<SourcePage>, &ReadPosition)| {
             page.as_ref().is_some_and(|page| page.next != *from)
         };
         if positions.is_empty() || pages.iter().zip(&positions).any(is_news) {
@@ -254,8 +254,8 @@ impl Mirrors {
     async fn read_mirror_pages(
         &self,
         caller: &Caller,
-        positions: &[Readable],
-        form: Form,
+        positions: &[ReadPosition],
+        form: FetchKind,
         bytes_max: usize,
     ) -> Vec<Option<SourcePage>> {
         let grant = MIRRORS.grant(bytes_max);
@@ -280,8 +280,8 @@ impl Mirrors {
     async fn read_share(
         &self,
         caller: &Caller,
-        position: &Readable,
-        form: Form,
+        position: &ReadPosition,
+        form: FetchKind,
         bytes_max: usize,
     ) -> Option<SourcePage> {
         let mut page = self
@@ -320,11 +320,12 @@ impl Mirrors {
 
     async fn read_at(
         &self,
-        (topic, partition, from): &Readable,
-        form: Form,
+        position: &ReadPosition,
+        form: FetchKind,
         count_max: usize,
         wait: Duration,
     ) -> Option<Page> {
+        let (topic, partition, from) = position;
         let topic = topic.clone();
         let partition = *partition;
         let from = form(*from);
@@ -334,7 +335,7 @@ impl Mirrors {
         response::fetched(timeout(READ_TIMEOUT, request).await.ok()?).ok()
     }
 
-    async fn lag_at(&self, position: Readable) -> Option<SourceLag> {
+    async fn lag_at(&self, position: ReadPosition) -> Option<SourceLag> {
         let page = self.read_at(&position, FetchFrom::Offset, 1, Duration::ZERO).await?;
         let stored = page.records.first().map(|record| record.header().time);
         let age = stored.map_or(0, |stored| self.service.now().0.saturating_sub(stored.0));

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::Mirrors;
 use crate::definition::{FailbackRecord, Mirror, TopicLink};
 use crate::promotion::Promotion;
-use crate::supervisor::{Latest, Worker};
+use crate::supervisor::{LatestObservations, Worker};
 
 /// The time for which a status waits for fresh figures from the source.
 pub(crate) const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -175,8 +175,8 @@ impl Mirrors {
         let ownership = self.state.ownership(&self.service, &view, &mirror);
         let suspension = ownership.obstacle().map(ToString::to_string);
         let (stage, switchover_error) = progress(&view, &mirror);
-        let obstacle = self.notes.with(&mirror.name, |note| note.obstacle.clone());
-        let obstacle = obstacle.filter(|_| stage.is_some()).map(|(reason, _)| reason);
+        let obstacle = self.workflows.with(&mirror.name, |status| status.obstacle.clone());
+        let obstacle = if stage.is_some() { obstacle.map(|(reason, _)| reason) } else { None };
         let conflict = latest.conflicts.first().map(|topic| {
             format!("topic '{topic}' is not copied, because this cluster has its own")
         });
@@ -211,7 +211,7 @@ impl Mirrors {
         view: &View,
         mirror: &Mirror,
         link: TopicLink,
-        latest: &Latest,
+        latest: &LatestObservations,
     ) -> TopicInfo {
         let TopicLink { topic, failure, promoted, .. } = link;
         if !promoted.is_empty() {

@@ -13,7 +13,7 @@ use sprawl_server_service::owners::ActorStatus;
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::copier::{self, Followed};
+use crate::copier::{self, MirroredPartition};
 use crate::definition::{Mirror, Phase};
 use crate::link::Link;
 use crate::protocol::SourceLag;
@@ -33,11 +33,11 @@ pub(crate) struct MirrorWorkers(Mutex<BTreeMap<u64, Arc<Observations>>>);
 pub(crate) struct Observations {
     pub(crate) copied_messages: AtomicU64,
     pub(crate) received_bytes: AtomicU64,
-    latest: Mutex<Latest>,
+    latest: Mutex<LatestObservations>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Latest {
+pub(crate) struct LatestObservations {
     pub(crate) contact: Option<WallTime>,
     /// Each partition's lag, with the time of its report.
     pub(crate) lags: BTreeMap<(TopicName, u32), (SourceLag, WallTime)>,
@@ -63,10 +63,10 @@ pub(crate) struct Worker {
 }
 
 /// The tasks of one mirror. They end when this is dropped.
-struct Running {
+struct MirrorTasks {
     worker: Arc<Worker>,
     _monitor: DropGuard,
-    copiers: BTreeMap<Vec<Followed>, DropGuard>,
+    copiers: BTreeMap<Vec<MirroredPartition>, DropGuard>,
 }
 
 impl MirrorWorkers {
@@ -82,7 +82,7 @@ impl MirrorWorkers {
         let waiting = service.topics_over_quota(&actor, missing.iter()).into_iter().next();
         let status = service.actor_status(actor, mirror.is_paused);
         let suspension = status.suspension.or(waiting.map(|(_, cause)| cause));
-        ActorStatus { suspension: suspension.filter(|_| mirror.follows()), ..status }
+        ActorStatus { suspension: if mirror.follows() { suspension } else { None }, ..status }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Observations>>> {
@@ -91,7 +91,7 @@ impl MirrorWorkers {
 }
 
 impl Observations {
-    pub(crate) fn latest(&self) -> MutexGuard<'_, Latest> {
+    pub(crate) fn latest(&self) -> MutexGuard<'_, LatestObservations> {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -110,7 +110,7 @@ impl Worker {
 impl Mirrors {
     /// Starts the supervisor, which wakes only when the view changes, and ends at shutdown.
     pub fn start(service: Service) -> Self {
-        let started = Self { service, state: Arc::default(), notes: Arc::default() };
+        let started = Self { service, state: Arc::default(), workflows: Arc::default() };
         let workers = started.state.clone();
         started.service.register_actors(Arc::new(move |service, view| {
             let following = Mirror::all(view).filter(Mirror::follows);
@@ -135,7 +135,7 @@ impl Mirrors {
     }
 
     async fn supervise_mirrors(&self) {
-        let mut running: BTreeMap<u64, Running> = BTreeMap::new();
+        let mut running: BTreeMap<u64, MirrorTasks> = BTreeMap::new();
         let mut workflows: Vec<(Workflow, DropGuard)> = Vec::new();
         loop {
             let view = self.service.view();
@@ -159,7 +159,7 @@ impl Mirrors {
                 let partitions = self.followed_partitions(&view, &mirror);
                 running
                     .entry(mirror.token)
-                    .or_insert_with(|| Running::start(self, mirror))
+                    .or_insert_with(|| MirrorTasks::start(self, mirror))
                     .copy(&partitions);
             }
             if !running.is_empty() {
@@ -170,7 +170,7 @@ impl Mirrors {
     }
 
     /// Returns the partitions of a mirror that this node must copy.
-    fn followed_partitions(&self, view: &View, mirror: &Mirror) -> Vec<Followed> {
+    fn followed_partitions(&self, view: &View, mirror: &Mirror) -> Vec<MirroredPartition> {
         let me = self.service.node().identity().disk;
         let mut followed = Vec::new();
         let links = if mirror.is_active() && mirror.source_cluster.is_some() {
@@ -185,7 +185,7 @@ impl Mirrors {
                 let led = view
                     .partition_number(&link.topic, number)
                     .filter(|one| one.led_by() == Some(me));
-                followed.extend(led.map(|local| Followed {
+                followed.extend(led.map(|local| MirroredPartition {
                     topic: link.topic.clone(),
                     number,
                     local: local.id,
@@ -197,15 +197,15 @@ impl Mirrors {
     }
 }
 
-impl Running {
+impl MirrorTasks {
     fn start(mirrors: &Mirrors, mirror: Mirror) -> Self {
         let worker = Arc::new(Worker::new(mirrors, mirror));
         worker.note_copy_error(None);
         Self { _monitor: spawn(monitor::run(worker.clone())), worker, copiers: BTreeMap::new() }
     }
 
-    fn copy(&mut self, partitions: &[Followed]) {
-        let groups: Vec<&[Followed]> = partitions.chunks(FETCH_PARTITIONS_MAX).collect();
+    fn copy(&mut self, partitions: &[MirroredPartition]) {
+        let groups: Vec<&[MirroredPartition]> = partitions.chunks(FETCH_PARTITIONS_MAX).collect();
         self.copiers.retain(|group, _| groups.contains(&group.as_slice()));
         if self.copiers.is_empty() {
             self.worker.note_copy_error(None);

@@ -12,7 +12,7 @@ use crate::Mirrors;
 use crate::definition::{Attempt, Mirror, Phase, Rollback, TopicLink};
 use crate::differences::Comparison;
 use crate::link::LinkError;
-use crate::monitor::Synced;
+use crate::monitor::SyncedVersions;
 use crate::promotion::end_copying;
 use crate::protocol::{Listing, ReplyBody, SealRequest, SourceAction, SourceRequest, Survey};
 use crate::source::CONCURRENT_REQUESTS;
@@ -24,7 +24,7 @@ use crate::workflow::StepRunner;
 struct Switchover {
     worker: Worker,
     attempt: Attempt,
-    synced: Synced,
+    synced: SyncedVersions,
     /// The topics that this run has made read-only at the source.
     sealed: Vec<TopicLink>,
 }
@@ -43,7 +43,8 @@ impl Mirrors {
         let now = Now { wall: self.service.now(), ..Now::default() };
         let name = mirror.name.clone();
         let worker = Worker::new(self, mirror);
-        let runner = Switchover { worker, attempt, synced: Synced::default(), sealed: Vec::new() };
+        let runner =
+            Switchover { worker, attempt, synced: SyncedVersions::default(), sealed: Vec::new() };
         self.drive(&name, PromotionMachine::resume(stage, now), runner).await;
     }
 }
@@ -200,7 +201,11 @@ impl Switchover {
                 }
             }
             let copied = survey.acks.iter().filter(|(_, topic, ..)| mirror.owns(&view, topic));
-            let imports: Vec<_> = copied.map(|acks| mirrors.import_acks(mirror, acks)).collect();
+            let imports: Vec<_> = copied
+                .map(|(id, topic, number, acks)| {
+                    mirrors.import_acks(mirror, id, topic, *number, acks)
+                })
+                .collect();
             stream::iter(imports)
                 .buffer_unordered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS))
                 .try_collect::<()>()

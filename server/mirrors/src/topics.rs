@@ -125,7 +125,7 @@ pub(crate) fn plan_topic(
         return change;
     }
     // A topic that was deleted here is copied again, whatever became of its source.
-    let old = mirror.link(view, name).filter(|_| local.is_some());
+    let old = if local.is_some() { mirror.link(view, name) } else { None };
     let mut link = old.clone().unwrap_or_else(|| TopicLink::new(name.clone(), Vec::new(), version));
     if version < link.seen || link.failure.is_some() {
         return change;

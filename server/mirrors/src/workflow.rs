@@ -38,23 +38,23 @@ pub(crate) trait StepRunner<Step> {
 
 /// The status of this node's state machines, by mirror name.
 #[derive(Debug, Default)]
-pub(crate) struct Notes(Mutex<BTreeMap<String, Note>>);
+pub(crate) struct WorkflowStatuses(Mutex<BTreeMap<String, WorkflowStatus>>);
 
 #[derive(Debug, Default)]
-pub(crate) struct Note {
+pub(crate) struct WorkflowStatus {
     /// The reason why the current step is repeated, and the time of its first failure.
     pub(crate) obstacle: Option<(String, Instant)>,
     /// The id of a failback, and its diverged ranges.
     pub(crate) diverged: Option<(u64, Vec<Diverged>)>,
 }
 
-impl Notes {
-    pub(crate) fn with<T>(&self, name: &str, visit: impl FnOnce(&mut Note) -> T) -> T {
+impl WorkflowStatuses {
+    pub(crate) fn with<T>(&self, name: &str, visit: impl FnOnce(&mut WorkflowStatus) -> T) -> T {
         let mut all: MutexGuard<'_, _> = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut note = all.remove(name).unwrap_or_default();
-        let result = visit(&mut note);
-        if note.obstacle.is_some() || note.diverged.is_some() {
-            all.insert(name.to_owned(), note);
+        let mut status = all.remove(name).unwrap_or_default();
+        let result = visit(&mut status);
+        if status.obstacle.is_some() || status.diverged.is_some() {
+            all.insert(name.to_owned(), status);
         }
         result
     }
@@ -118,7 +118,7 @@ impl Mirrors {
     ) {
         let started = Instant::now();
         let mut input = WorkflowInput::Woke;
-        self.notes.with(name, |note| note.obstacle = None);
+        self.workflows.with(name, |status| status.obstacle = None);
         loop {
             let since_start = Time(0) + started.elapsed();
             let mut steps = Vec::new();
@@ -133,7 +133,7 @@ impl Mirrors {
                 }
                 (None, None) => return,
             };
-            let outcome = result.map(|result| self.note_outcome(name, result));
+            let outcome = result.map(|result| self.record_outcome(name, result));
             input = outcome.map_or(WorkflowInput::Woke, WorkflowInput::Stepped);
         }
     }
@@ -161,10 +161,10 @@ impl Mirrors {
         (me.disk, me.boot)
     }
 
-    fn note_outcome(&self, name: &str, result: Result<StepOutcome, ServiceError>) -> StepOutcome {
-        self.notes.with(name, |note| {
-            let since = note.obstacle.take().map_or_else(Instant::now, |(_, since)| since);
-            note.obstacle = result.as_ref().err().map(|error| (error.to_string(), since));
+    fn record_outcome(&self, name: &str, result: Result<StepOutcome, ServiceError>) -> StepOutcome {
+        self.workflows.with(name, |status| {
+            let since = status.obstacle.take().map_or_else(Instant::now, |(_, since)| since);
+            status.obstacle = result.as_ref().err().map(|error| (error.to_string(), since));
         });
         result.unwrap_or_else(|error| match error.kind() {
             ErrorKind::Conflict => StepOutcome::Refused(error.to_string()),

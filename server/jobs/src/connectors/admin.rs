@@ -1,6 +1,6 @@
 //! Creating, describing, editing, pausing, resuming and deleting connectors.
 
-use sprawl_connectors::{ConfigError, ConnectorConfig, ConnectorKind};
+use sprawl_connectors::{ConfigError, ConnectorConfig, ConnectorError, ConnectorKind};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::CatalogChange;
 use sprawl_core::cluster::topic::DEAD_LETTERS;
@@ -20,6 +20,15 @@ use crate::streams::topic_columns;
 
 /// The maximum length of a connector's name.
 const NAME_BYTES_MAX: usize = 100;
+
+/// The reason why a connector cannot clean up in its source.
+#[derive(Debug, thiserror::Error)]
+enum ReleaseError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Connector(#[from] ConnectorError),
+}
 
 /// A connector as a client described it.
 #[derive(Debug)]
@@ -228,6 +237,7 @@ impl Connectors {
                      its source: {error}; retry, or delete it with force=true and clean up there"
                 )));
             }
+            let error = error.to_string();
             tracing::warn!(connector = name, error, "deleting a connector that cannot clean up");
         }
         self.end_loading(&paused).await?;
@@ -249,10 +259,10 @@ impl Connectors {
         Ok(())
     }
 
-    async fn release_connector(&self, definition: &Definition) -> Result<(), String> {
-        let config = definition.config().map_err(|error| error.to_string())?;
+    async fn release_connector(&self, definition: &Definition) -> Result<(), ReleaseError> {
+        let config = definition.config()?;
         let mut connector = definition.open(&config, 0, &self.service.security().connectors);
-        connector.release().await.map_err(|error| error.to_string())
+        connector.release().await.map_err(ReleaseError::Connector)
     }
 
     /// Changes a connector's definition, and returns the result.

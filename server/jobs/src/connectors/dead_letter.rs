@@ -22,7 +22,8 @@ const TRUNCATED_BYTES_MAX: usize = 64 << 10;
 pub(super) fn dead_letter(
     definition: &Definition,
     mut message: ExtendedMessage,
-    (reason, origin): (&str, Option<(u32, Offset)>),
+    reason: &str,
+    origin: Option<(u32, Offset)>,
     view: &View,
 ) -> Result<OutboxMessage, Interruption> {
     let topic = definition.settings.dead_letter_topic.clone();

@@ -16,7 +16,7 @@ pub(super) enum Interruption {
     /// The connector stops until an operator resumes it.
     Fatal(String),
     /// The step is repeated once the owner's grants and quotas allow it.
-    Held,
+    Suspended,
 }
 
 impl Interruption {

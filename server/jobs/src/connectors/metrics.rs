@@ -55,7 +55,10 @@ impl WorkerFlags {
     /// Returns why the worker has failed or is retrying.
     pub(super) fn failure(&self) -> Option<String> {
         let is_failing = self.is_failed.load(Relaxed) || self.is_retrying.load(Relaxed);
-        is_failing.then(|| self.reason.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        if !is_failing {
+            return None;
+        }
+        Some(self.reason.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 }
 

@@ -48,6 +48,19 @@ pub(super) struct PendingBatch {
     pub(super) dead_below: Offset,
 }
 
+/// The way in which a partition has lost unread messages. The text follows the partition's name.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum InputLoss {
+    #[error("was deleted")]
+    Deleted,
+    #[error("was deleted and created again, or restored")]
+    Replaced,
+    #[error("no longer has offsets {first} to {last}, which were not written")]
+    Removed { first: Offset, last: u64 },
+    #[error("ends at offset {end}, before the position {position}")]
+    Truncated { end: Offset, position: Offset },
+}
+
 #[derive(Serialize, Deserialize)]
 enum StoredPositions {
     V1(SinkPositions),
@@ -157,20 +170,124 @@ impl SinkPositions {
 impl Position {
     /// Moves to the first offset that a page read from this position can hold.
     ///
-    /// Returns a description of the loss if the page shows that unread messages are gone.
-    pub(super) fn align(&mut self, page: &Page) -> Result<(), String> {
+    /// Fails if the page shows that unread messages are gone.
+    pub(super) fn align(&mut self, page: &Page) -> Result<(), InputLoss> {
         let Self { id, next, may_skip } = *self;
         if page.partition_id != id {
-            return Err("was deleted and created again, or restored".to_owned());
+            return Err(InputLoss::Replaced);
         }
         if page.start > next && !may_skip {
-            let last = page.start.0 - 1;
-            return Err(format!("no longer has offsets {next} to {last}, which were not written"));
+            return Err(InputLoss::Removed { first: next, last: page.start.0 - 1 });
         }
         if page.next < next && !may_skip {
-            return Err(format!("ends at offset {}, before the position {next}", page.end));
+            return Err(InputLoss::Truncated { end: page.end, position: next });
         }
         *self = Self { id, next: next.max(page.start).min(page.next), may_skip: false };
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ID: PartitionId = PartitionId(1);
+
+    /// Returns a page that was read to the end of a log with these bounds.
+    fn page(start: u64, end: u64) -> Page {
+        Page {
+            partition_id: ID,
+            partition: 0,
+            records: Vec::new(),
+            next: Offset(end),
+            start: Offset(start),
+            end: Offset(end),
+        }
+    }
+
+    fn at(next: u64) -> Position {
+        Position { id: ID, next: Offset(next), may_skip: false }
+    }
+
+    fn sink_at(next: u64) -> SinkPositions {
+        SinkPositions { partitions: vec![at(next)], admitted: 1, ..SinkPositions::default() }
+    }
+
+    #[test]
+    fn new_sink_may_skip_only_if_it_starts_where_retention_is_at_work() {
+        let view = View::default();
+        let first = |page, is_latest| SinkPositions::new(&[page], is_latest, &view).partitions[0];
+        assert_eq!(first(page(0, 9), false), at(0));
+        assert_eq!(first(page(3, 9), false), Position { may_skip: true, ..at(3) });
+        assert_eq!(first(page(3, 9), true), at(9));
+    }
+
+    #[test]
+    fn removal_of_unread_messages_is_a_loss() {
+        let mut position = at(5);
+        assert_eq!(position.align(&page(5, 9)), Ok(()));
+        let loss = InputLoss::Removed { first: Offset(5), last: 6 };
+        assert_eq!(position.align(&page(7, 9)), Err(loss));
+        assert_eq!(position, at(5));
+    }
+
+    #[test]
+    fn log_that_ends_before_the_position_is_a_loss() {
+        assert_eq!(at(5).align(&page(0, 5)), Ok(()));
+        let loss = InputLoss::Truncated { end: Offset(4), position: Offset(5) };
+        assert_eq!(at(5).align(&page(0, 4)), Err(loss));
+    }
+
+    #[test]
+    fn permission_to_skip_lasts_for_one_read() {
+        let mut position = Position { may_skip: true, ..at(5) };
+        assert_eq!(position.align(&page(7, 9)), Ok(()));
+        assert_eq!(position, at(7));
+        assert!(position.align(&page(8, 9)).is_err());
+    }
+
+    #[test]
+    fn permission_to_skip_does_not_cover_a_replaced_partition() {
+        let mut position = Position { id: PartitionId(2), may_skip: true, ..at(5) };
+        assert_eq!(position.align(&page(0, 9)), Err(InputLoss::Replaced));
+    }
+
+    #[test]
+    fn parked_batch_may_be_written_but_is_not_done_until_it_completes() {
+        let mut sink = sink_at(5);
+        sink.parked.insert(0, Offset(8));
+        assert_eq!(sink.done_below(0), Offset(5));
+        assert_eq!(sink.unwritten_from(0), Offset(8));
+        sink.complete(0, Offset(8));
+        assert_eq!(sink, sink_at(8));
+    }
+
+    #[test]
+    fn checkpoint_takes_the_newer_form_only_for_parked_batches() {
+        let mut sink = sink_at(5);
+        let stored: StoredPositions = wire::decode(&sink.encode()).expect("a checkpoint");
+        assert!(matches!(stored, StoredPositions::V1(_)));
+        sink.parked.insert(0, Offset(8));
+        let decoded = SinkPositions::decode(&sink.encode());
+        assert_eq!(decoded, Ok(sink));
+    }
+
+    #[test]
+    fn accepting_the_loss_of_a_topic_starts_a_new_generation() {
+        let mut sink = sink_at(5);
+        sink.has_lost_input = true;
+        sink.pending = Some(PendingBatch { partition: 0, end: Offset(8), dead_below: Offset(5) });
+        sink.parked.insert(0, Offset(8));
+        let topic: TopicName = "orders".parse().expect("a valid name");
+        sink.accept_loss(&View::default(), &topic);
+        assert_eq!(sink, SinkPositions { generation: 1, ..SinkPositions::default() });
+    }
+
+    #[test]
+    fn lag_counts_new_and_replaced_partitions_from_their_start() {
+        let sink = sink_at(5);
+        assert_eq!(sink.lag([(ID, Offset(9))]), 4);
+        assert_eq!(sink.lag([(ID, Offset(9)), (PartitionId(2), Offset(3))]), 7);
+        assert_eq!(sink.lag([(PartitionId(2), Offset(9))]), 9);
     }
 }

@@ -67,7 +67,8 @@ impl RedriveCheck<'_> {
 
     /// Whether the original of another consumer's dead letter makes the copy needless: an insert
     /// gets it anyway, and an upsert has yet to reach it.
-    fn reads_original(&self, (partition, offset): Origin, input: &InputBatch) -> bool {
+    fn reads_original(&self, origin: Origin, input: &InputBatch) -> bool {
+        let (partition, offset) = origin;
         if self.effect == SinkEffect::Insert {
             let start = self.definition.start.as_ref();
             return start.is_some_and(|start| offset >= start.done_below(partition));

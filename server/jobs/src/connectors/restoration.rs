@@ -32,7 +32,7 @@ impl Connectors {
         let mut entries = Vec::new();
         for old in Definition::all(backup).collect::<Vec<_>>() {
             let restore = self.restore_connector(backup, &old);
-            entries.push(RestoredEntry::attempt(old.name(), (old.created, until), restore).await?);
+            entries.push(RestoredEntry::attempt(old.name(), old.created, until, restore).await?);
         }
         Ok(entries)
     }

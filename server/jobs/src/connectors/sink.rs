@@ -24,7 +24,7 @@ use super::checkpoint::{CheckpointStore, Output};
 use super::dead_letter::dead_letter;
 use super::definition::Definition;
 use super::interruption::Interruption;
-use super::positions::{PendingBatch, SinkPositions};
+use super::positions::{InputLoss, PendingBatch, SinkPositions};
 use super::redriven::RedriveCheck;
 use super::sink_input::{InputBatch, ReadFailure, ReadScope};
 use crate::Connectors;
@@ -75,7 +75,8 @@ impl<'a> Sink<'a> {
     pub(super) async fn open(
         connectors: &'a Connectors,
         definition: &'a Definition,
-        (config, start): (&ConnectorConfig, &SinkPositions),
+        config: &ConnectorConfig,
+        start: &SinkPositions,
         store: &mut CheckpointStore,
     ) -> Result<Self, Interruption> {
         let state = store.state();
@@ -207,10 +208,10 @@ impl<'a> Sink<'a> {
     /// Starts to wait for a partition's next batch, unless that is in progress or held.
     fn await_partition(&mut self, number: u32, wait: Duration) {
         if !self.held.contains(&number) && self.awaited.insert(number) {
-            let partition = (self.topic(), number);
+            let topic = self.topic();
             let position = self.positions.partitions[number as usize];
-            let ready =
-                self.connectors.await_sink_batch(partition, position, self.config.batching(), wait);
+            let batching = self.config.batching();
+            let ready = self.connectors.await_sink_batch(topic, number, position, batching, wait);
             self.waits.push(ready.map(move |result| (number, result)).boxed());
         }
     }
@@ -249,7 +250,8 @@ impl<'a> Sink<'a> {
         let topic = self.topic();
         let actor = self.definition.actor();
         let mut batching = self.config.batching();
-        let allowed = connectors.service.admit_actor(&actor).map_err(|_| Interruption::Held)?.read;
+        let allowed =
+            connectors.service.admit_actor(&actor).map_err(|_| Interruption::Suspended)?.read;
         let grant = CONNECTORS.grant(batching.bytes_max);
         if self.positions.parked.contains_key(&number) {
             // The grant does not apply: a parked batch may need later messages to succeed.
@@ -266,7 +268,7 @@ impl<'a> Sink<'a> {
         let scope = ReadScope { end, batching, is_exact, order: &mut self.order, positions };
         let read = match connectors.service.view().partition_number(topic, number) {
             Some(_) => connectors.read_sink_batch(topic, number, &mut position, scope).await,
-            None => Err(ReadFailure::Lost("was deleted".to_owned())),
+            None => Err(ReadFailure::Lost(InputLoss::Deleted)),
         };
         self.positions.partitions[number as usize] = position;
         match read {
@@ -303,13 +305,15 @@ impl<'a> Sink<'a> {
     ) -> Result<(), Interruption> {
         // After the read, so that nothing that was published after a revocation leaves the node.
         let checked = self.connectors.service.check_actor_grants(&self.definition.actor());
-        checked.map_err(|_| Interruption::Held)?;
+        checked.map_err(|_| Interruption::Suspended)?;
         let rejections = match self.rejections.clone() {
             Some(rejections) => rejections,
             None => self.write(input, store).await?,
         };
-        if let Some(first) = rejections.first_key_value().filter(|_| self.config.stops_on_error()) {
-            return Err(stop_at(pending.partition, first));
+        if let Some((offset, reason)) = rejections.first_key_value()
+            && self.config.stops_on_error()
+        {
+            return Err(stop_at(pending.partition, *offset, reason));
         }
         let rejections = self.rejections.insert(rejections);
         let view = self.connectors.service.view();
@@ -318,8 +322,8 @@ impl<'a> Sink<'a> {
         for (&offset, reason) in rejections.range(pending.dead_below.0..) {
             let Some(original) = input.originals.get(&offset) else { continue };
             let reason = &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)];
-            let cause = (reason, Some((pending.partition, Offset(offset))));
-            let letter = dead_letter(self.definition, original.clone(), cause, &view)?;
+            let origin = Some((pending.partition, Offset(offset)));
+            let letter = dead_letter(self.definition, original.clone(), reason, origin, &view)?;
             bytes += letter.bytes();
             if bytes > COMMIT_BYTES_MAX || output.messages.len() == COMMIT_MESSAGES_MAX {
                 pending.dead_below = Offset(offset);
@@ -406,12 +410,8 @@ impl<'a> Sink<'a> {
         let connectors = self.connectors;
         let topic = self.topic();
         for from in BTreeSet::from([0, offset.saturating_sub(SAMPLE_MESSAGES as u64)]) {
-            let read = connectors.sink_page(
-                (topic, number),
-                Offset(from),
-                SAMPLE_MESSAGES,
-                Duration::ZERO,
-            );
+            let read =
+                connectors.sink_page(topic, number, Offset(from), SAMPLE_MESSAGES, Duration::ZERO);
             let page = read.await?;
             let mut sample = InputBatch::new(topic, number, true);
             for record in &page.records {
@@ -434,7 +434,7 @@ impl<'a> Sink<'a> {
 }
 
 /// Fails a sink that makes no dead letters. What follows a colon in a reason may quote the message.
-fn stop_at(partition: u32, (offset, reason): (&u64, &String)) -> Interruption {
+fn stop_at(partition: u32, offset: u64, reason: &str) -> Interruption {
     let cause = reason.split(':').next().unwrap_or_default();
     Interruption::Fatal(format!(
         "offset {offset} of partition {partition} cannot be written ({cause}); correct the table \

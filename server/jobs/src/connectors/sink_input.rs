@@ -21,7 +21,7 @@ use sprawl_server_service::schemas::{
 use sprawl_server_service::{MESSAGES_MAX, Page, ServiceError, response};
 use tokio::time::{Instant, sleep};
 
-use super::positions::{Position, SinkPositions};
+use super::positions::{InputLoss, Position, SinkPositions};
 use crate::Connectors;
 
 /// The interval at which a sink that lingers checks whether its batch is full, and at which it
@@ -62,8 +62,8 @@ pub(super) struct ReadScope<'a> {
 
 /// The reason why a batch could not be read.
 pub(super) enum ReadFailure {
-    /// Unread messages are gone. The text continues a sentence about the partition.
-    Lost(String),
+    /// Unread messages are gone.
+    Lost(InputLoss),
     Failed(ServiceError),
 }
 
@@ -81,7 +81,7 @@ impl Connectors {
         topic: &TopicName,
         count: u32,
     ) -> Result<Vec<Page>, ServiceError> {
-        let read = |number| self.sink_page((topic, number), Offset(NUMBER_MAX), 1, Duration::ZERO);
+        let read = |number| self.sink_page(topic, number, Offset(NUMBER_MAX), 1, Duration::ZERO);
         stream::iter(0..count).map(read).buffered(CONCURRENT_COMMANDS_MAX).try_collect().await
     }
 
@@ -89,7 +89,8 @@ impl Connectors {
     /// would show a change of the partition. Returns `false` if no message arrives within `wait`.
     pub(super) async fn await_sink_batch(
         &self,
-        partition: (&TopicName, u32),
+        topic: &TopicName,
+        partition: u32,
         position: Position,
         batching: Batching,
         wait: Duration,
@@ -97,7 +98,7 @@ impl Connectors {
         let mut deadline = None;
         let wait = if position.may_skip { Duration::ZERO } else { wait };
         loop {
-            let page = match self.sink_page(partition, position.next, 1, wait).await {
+            let page = match self.sink_page(topic, partition, position.next, 1, wait).await {
                 Ok(page) => page,
                 Err(error) => {
                     sleep(RECHECK_INTERVAL).await;
@@ -134,7 +135,7 @@ impl Connectors {
         let mut input = InputBatch::new(topic, number, is_exact);
         let mut cursor = *position;
         let parked = positions.parked.get(&number).copied();
-        let parked = parked.filter(|_| !is_planted("sink-shortens-parked-batch"));
+        let parked = if is_planted("sink-shortens-parked-batch") { None } else { parked };
         // The destination may have seen the messages below this offset (rules F7 and F7e).
         let end_min = end.or(parked).unwrap_or_default();
         let ends_at = |input: &InputBatch, offset: Offset| {
@@ -145,7 +146,7 @@ impl Connectors {
             let required = end_min.0.saturating_sub(cursor.next.0) as usize;
             let count_max = room.max(required).clamp(1, MESSAGES_MAX);
             let page =
-                self.sink_page((topic, number), cursor.next, count_max, Duration::ZERO).await?;
+                self.sink_page(topic, number, cursor.next, count_max, Duration::ZERO).await?;
             let is_first = cursor == *position;
             cursor.align(&page).map_err(ReadFailure::Lost)?;
             if is_first {
@@ -196,7 +197,7 @@ impl Connectors {
             offset,
             timestamp_ms: original.created.unwrap_or(time).0.try_into().unwrap_or(i64::MAX),
             key: original.key.clone(),
-            payload: original.payload.clone().filter(|_| !is_tombstone),
+            payload: if is_tombstone { None } else { original.payload.clone() },
             content_type: original.content_type.clone(),
             headers: headers.map(|(name, value)| (name, value.unwrap_or_default())).collect(),
         };
@@ -267,7 +268,8 @@ impl Connectors {
 
     pub(super) async fn sink_page(
         &self,
-        (topic, partition): (&TopicName, u32),
+        topic: &TopicName,
+        partition: u32,
         from: Offset,
         count_max: usize,
         wait: Duration,

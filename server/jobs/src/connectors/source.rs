@@ -91,7 +91,7 @@ impl<'a> Source<'a> {
             sleep(POLL_INTERVAL).await;
         }
         let Destinations { connectors, actor, .. } = &self.destinations;
-        connectors.service.admit_actor(actor).map_err(|_| Interruption::Held)?;
+        connectors.service.admit_actor(actor).map_err(|_| Interruption::Suspended)?;
         let committed = store.state().checkpoint.clone();
         let changes = match self.uncommitted.take() {
             Some((changes, _)) => changes,
@@ -142,7 +142,7 @@ impl Destinations<'_> {
                 true => sweeper.run(store).await?,
                 false => sweep.is_initial,
             };
-            if let Some(letter) = sweep.dead_letter.clone().filter(|_| !is_complete) {
+            if !is_complete && let Some(letter) = sweep.dead_letter.clone() {
                 changes.batch.messages.push(letter);
                 changes.targets.push(sweep.table);
             }
@@ -184,7 +184,7 @@ impl Destinations<'_> {
 
     fn output(&self, changes: &Changes) -> Result<Output, Interruption> {
         let service = &self.connectors.service;
-        service.check_actor_grants(&self.actor).map_err(|_| Interruption::Held)?;
+        service.check_actor_grants(&self.actor).map_err(|_| Interruption::Suspended)?;
         let view = service.view();
         let mut output = Output::default();
         for topic in &self.topics {
@@ -198,7 +198,7 @@ impl Destinations<'_> {
                 matches!(error, RejectedCommit::MessageTooLarge(..)).then(|| error.to_string())
             });
             if let Some(reason) = rejection {
-                let letter = dead_letter(self.definition, message.message, (&reason, None), &view)?;
+                let letter = dead_letter(self.definition, message.message, &reason, None, &view)?;
                 output.messages.push(letter);
                 output.dead_letters += 1;
             } else {

@@ -76,7 +76,7 @@ impl Sweeper<'_> {
     ) -> Result<(), ServiceError> {
         let topic = self.topic;
         let wait = Duration::from_secs(1);
-        let page = self.connectors.sink_page((topic, partition), from, MESSAGES_MAX, wait).await?;
+        let page = self.connectors.sink_page(topic, partition, from, MESSAGES_MAX, wait).await?;
         if page.next <= from {
             let detail = format!("partition {partition} of \"{topic}\" cannot be read to its end");
             return Err(ServiceError::Unavailable(detail));

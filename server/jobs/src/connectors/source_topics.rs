@@ -84,7 +84,10 @@ pub(super) fn plan(
             let table = tables.get(index).cloned().flatten();
             bytes += wire::length(&table);
             let is_stored = bytes <= DESCRIPTIONS_BYTES_MAX && !shared.contains(&topic);
-            let mut table = table.filter(|_| is_stored).unwrap_or_default();
+            let mut table = match table {
+                Some(table) if is_stored => table,
+                Some(_) | None => SourceTable::default(),
+            };
             table.is_loading = true;
             change.updates.push(table.to_update(&topic));
         }

@@ -97,8 +97,8 @@ impl ConnectorInfo {
             self.topics.retain(|topic| visible.has_topic(topic));
             self.config = "{}".to_owned();
             let hidden = self.error.map(|_| "only a monitor can see the error".to_owned());
-            let obstacle =
-                self.ownership.obstacle().filter(|_| self.status != ConnectorStatus::Failed);
+            let has_failed = self.status == ConnectorStatus::Failed;
+            let obstacle = if has_failed { None } else { self.ownership.obstacle() };
             self.error = obstacle.map(ToString::to_string).or(hidden);
         }
         self
@@ -206,7 +206,8 @@ impl Connectors {
         let ownership = self.service.actor_status(definition.actor(), definition.is_paused);
         // A suspended connector continues by itself, which a failed one does not.
         let has_failed = failure.is_some_and(|failure| failure.is_fatal);
-        let suspension = ownership.obstacle().filter(|_| !has_failed).map(ToString::to_string);
+        let obstacle = if has_failed { None } else { ownership.obstacle() };
+        let suspension = obstacle.map(ToString::to_string);
         let status = status_of(&definition, state.as_ref(), &ownership);
         let lag = match (&state, &definition.start) {
             (Some(state), Some(start)) => {

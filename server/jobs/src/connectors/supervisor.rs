@@ -192,7 +192,9 @@ impl Connectors {
         let mut store =
             CheckpointStore::load(self.clone(), definition.log.clone(), definition.actor()).await;
         let mut failure = store.state().health.failure.clone();
-        if let Some(message) = fatal.filter(|_| !definition.has_failed(store.state())) {
+        if let Some(message) = fatal
+            && !definition.has_failed(store.state())
+        {
             tracing::error!(connector, error = message, "connector failed");
             let resumes = definition.resumes;
             failure = Some(ConnectorFailure { message, is_fatal: true, resumes });
@@ -208,7 +210,10 @@ impl Connectors {
             let partition = view.partition_number(log, 0)?;
             let leads =
                 partition.led_by() == Some(me.disk) && view.has_registered(me.disk, me.boot);
-            let definition = leads.then(|| Definition::find(view, log))??;
+            if !leads {
+                return None;
+            }
+            let definition = Definition::find(view, log)?;
             Some((partition.id, definition))
         };
         view.topics_with_prefix(CONNECTOR_PREFIX).filter_map(led).collect()

@@ -62,7 +62,9 @@ impl Worker {
                 Interruption::Fatal(why) => {
                     self.report_failure(&mut store, why, true).await.is_ok()
                 }
-                Interruption::Superseded | Interruption::Retry { .. } | Interruption::Held => false,
+                Interruption::Superseded | Interruption::Retry { .. } | Interruption::Suspended => {
+                    false
+                }
             };
             if !is_reported {
                 sleep(CONFLICT_PAUSE).await;
@@ -123,7 +125,7 @@ impl Worker {
                     pause = STEP_BACKOFF.after(pause);
                     sleep(pause.max(wait_min.min(RETRY_AFTER_MAX))).await;
                 }
-                Err(Interruption::Held) => {
+                Err(Interruption::Suspended) => {
                     self.connectors.service.actor_admitted(&self.definition.actor()).await;
                 }
                 Err(end @ (Interruption::Superseded | Interruption::Fatal(_))) => return Err(end),
@@ -135,7 +137,7 @@ impl Worker {
         let Self { connectors, definition, .. } = self;
         let config = definition.config().map_err(|error| Interruption::Fatal(error.to_string()))?;
         if let Some(start) = &definition.start {
-            let sink = Sink::open(connectors, definition, (&config, start), store).await?;
+            let sink = Sink::open(connectors, definition, &config, start, store).await?;
             return Ok(Transfer::Sink(Box::new(sink)));
         }
         let mut connector = definition.open(&config, 0, &connectors.service.security().connectors);

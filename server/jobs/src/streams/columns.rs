@@ -54,10 +54,12 @@ impl TopicColumns {
             if !seen.insert(parent.clone()) {
                 continue;
             }
-            let Some(inherited) = self.own(view, &parent).filter(|_| seen.len() <= ANCESTORS_MAX)
-            else {
-                row.is_open = true;
-                continue;
+            let inherited = match self.own(view, &parent) {
+                Some(inherited) if seen.len() <= ANCESTORS_MAX => inherited,
+                Some(_) | None => {
+                    row.is_open = true;
+                    continue;
+                }
             };
             for field in inherited.fields {
                 if row.field(&field.name).is_none() {

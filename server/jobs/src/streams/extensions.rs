@@ -38,7 +38,8 @@ pub(super) fn create(service: &Service) -> Arc<dyn Extensions> {
 /// Checks that a module implements a function, and returns whether nodes of every release can run
 /// it. This takes CPU time.
 pub(super) fn check_module(definition: FunctionDefinition, module: &[u8]) -> Result<bool, String> {
-    CompiledFunction::new(definition, module).map(|_| compiles_on_older_nodes(module))
+    CompiledFunction::new(definition, module).map_err(|error| error.to_string())?;
+    Ok(compiles_on_older_nodes(module))
 }
 
 impl Extensions for NodeExtensions {
@@ -89,7 +90,10 @@ impl Extensions for NodeExtensions {
             return (Err(format!("function {name} does not exist")), 0);
         };
         let (result, fuel) = match self.compiled(view, name, definition) {
-            Ok(function) => function.call(arguments),
+            Ok(function) => {
+                let (result, fuel) = function.call(arguments);
+                (result.map_err(|error| error.to_string()), fuel)
+            }
             Err(reason) => (Err(reason), 0),
         };
         (result.map_err(|reason| format!("function {name} failed: {reason}")), fuel)
@@ -111,8 +115,9 @@ impl NodeExtensions {
         task: PartitionId,
         payload: &[u8],
     ) -> Result<(), FormatError> {
-        let task = view.partitions.get(&task).filter(|_| self.checks_permissions);
-        if let Some(owner) = task.and_then(|one| view.owner_at(&SettingKey::task_owner(&one.topic)))
+        if self.checks_permissions
+            && let Some(task) = view.partitions.get(&task)
+            && let Some(owner) = view.owner_at(&SettingKey::task_owner(&task.topic))
         {
             // Expiry suspends the job between steps. Here it would turn good rows into errors.
             let granted = owner.permissions(view.access(), WallTime(0));
@@ -129,7 +134,8 @@ impl NodeExtensions {
             return compiled.clone();
         }
         let module = definition.module(view, name).ok_or("its module is missing")?;
-        let compiled = CompiledFunction::new(definition.clone(), &module).map(Arc::new);
+        let compiled = CompiledFunction::new(definition.clone(), &module);
+        let compiled = compiled.map(Arc::new).map_err(|error| error.to_string());
         let mut functions = lock();
         functions
             .retain(|name, (known, _)| FunctionDefinition::of(view, name).as_ref() == Some(known));

@@ -158,7 +158,8 @@ impl Jobs {
         name: &str,
         intent: Intent,
     ) -> Result<Option<JobEntry>, ServiceError> {
-        if let Some(job) = JobEntry::find(view, name).filter(|_| intent != Intent::Run)
+        if let Some(job) = JobEntry::find(view, name)
+            && intent != Intent::Run
             && (self.service.is_owner(caller, job.owner.as_ref())
                 || intent == Intent::Drop && self.may_reclaim_name(caller, view, &job))
         {

@@ -171,7 +171,7 @@ pub(super) fn creation(view: &View, job: &JobEntry, partitions: Option<u32>) -> 
         replication: default.replication,
         min_in_sync: default.min_in_sync,
         compaction: definition.is_table,
-        retention: default.retention.filter(|_| !definition.is_table),
+        retention: if definition.is_table { None } else { default.retention },
         ..TopicConfig::default()
     };
     if is_change_stream(definition)

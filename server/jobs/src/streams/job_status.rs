@@ -180,8 +180,10 @@ impl Jobs {
         deadline: Instant,
     ) -> Result<JobReply, ServiceError> {
         let build = |view: &View| {
-            let exists = view.topics.contains_key(&job.topic);
-            exists.then(|| request.to_request(&job.topic, task)).ok_or_else(|| no_job(&job.name))
+            if !view.topics.contains_key(&job.topic) {
+                return Err(no_job(&job.name));
+            }
+            Ok(request.to_request(&job.topic, task))
         };
         let decode = |response| {
             let CommandResponse::Task(reply) = response else { return Err(bad_reply()) };

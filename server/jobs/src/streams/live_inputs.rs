@@ -234,7 +234,8 @@ impl Input {
         // The messages after an open transaction cannot be read yet.
         self.is_behind = page.next < page.end && !page.records.is_empty();
         let is_idle = page.next >= page.end && self.last_message.elapsed() >= IDLE_TIMEOUT;
-        self.idle_at = self.fetched_at.take().filter(|_| is_idle);
+        let fetched_at = self.fetched_at.take();
+        self.idle_at = if is_idle { fetched_at } else { None };
         self.cursor.end = page.end;
         self.cursor.next = page.next;
         self.records = page.records.into();

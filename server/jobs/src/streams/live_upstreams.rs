@@ -110,7 +110,9 @@ impl LiveUpstreams {
             if is_table && complete_until >= self.started {
                 inputs.table = Some((upstream.topic.clone(), Some(complete_until)));
             }
-            upstream.due = upstream.due.filter(|_| report.is_some());
+            if report.is_none() {
+                upstream.due = None;
+            }
             let topic = upstream.topic.clone();
             let mut own = std::mem::take(&mut self.ceilings);
             let complete = evaluator.slice(move |run, env| {

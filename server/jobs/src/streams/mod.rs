@@ -76,8 +76,11 @@ impl Jobs {
         service.register_actors(Arc::new(|service, view| {
             job::JobEntry::all(view).map(|job| job.ownership(service, view)).collect()
         }));
-        let (slots, writers) = Default::default();
-        let state = Arc::new(JobsState { extensions, slots, writers });
+        let state = Arc::new(JobsState {
+            extensions,
+            slots: Default::default(),
+            writers: Default::default(),
+        });
         Self { service, state }
     }
 

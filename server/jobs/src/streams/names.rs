@@ -51,7 +51,10 @@ impl Catalog for VisibleNames {
     }
 
     fn columns(&self, topic: &TopicName) -> Option<RowType> {
-        self.visible.has_topic(topic).then(|| self.types.of(&self.view, topic))?
+        if !self.visible.has_topic(topic) {
+            return None;
+        }
+        self.types.of(&self.view, topic)
     }
 
     fn source_type(&self, topic: &TopicName, column: &str) -> Option<String> {

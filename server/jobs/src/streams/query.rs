@@ -77,7 +77,10 @@ impl Jobs {
         let run = query.run(topics, table.map(|scan| (source, scan)));
         let mut result = tokio::select! {
             biased;
-            result = timeout(QUERY_TIME_MAX, Box::pin(run)) => result.map_err(|_| too_slow())??,
+            result = timeout(QUERY_TIME_MAX, Box::pin(run)) => {
+                let finished = result.map_err(|_| too_slow())?;
+                finished?
+            }
             () = self.service.shutting_down() => return Err(interrupted()),
         };
         result.is_truncated &= (result.rows.len() as u64) < limit;
@@ -156,8 +159,9 @@ impl OneOffQuery<'_> {
 
     async fn read_table(&mut self, scan: TableScan) -> Result<(), ServiceError> {
         let table = self.jobs.readable_table(self.caller, &scan.name).await?;
-        let bounds = (scan.from.as_ref(), scan.to.as_ref());
-        let mut reader = self.jobs.table_reader(self.caller, table, bounds, self.deadline);
+        let from = scan.from.as_ref();
+        let to = scan.to.as_ref();
+        let mut reader = self.jobs.table_reader(self.caller, table, from, to, self.deadline);
         while !self.is_complete
             && let Some(rows) = reader.next_rows(usize::MAX).await?
         {

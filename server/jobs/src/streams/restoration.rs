@@ -34,7 +34,7 @@ impl Jobs {
         for (name, function) in FunctionDefinition::all(backup).collect::<Vec<_>>() {
             let restore =
                 self.service.edit_catalog(|view| plan_function(view, backup, name, &function));
-            entries.push(RestoredEntry::attempt(name, (function.created, until), restore).await?);
+            entries.push(RestoredEntry::attempt(name, function.created, until, restore).await?);
         }
         Ok(entries)
     }
@@ -46,9 +46,9 @@ impl Jobs {
     ) -> Result<Vec<RestoredEntry>, ServiceError> {
         let mut entries = Vec::new();
         for job in JobEntry::all(backup).collect::<Vec<_>>() {
-            let times = (job.definition.created, until);
+            let created = job.definition.created;
             let restore = self.restore_job(backup, &job);
-            entries.push(RestoredEntry::attempt(&job.name, times, restore).await?);
+            entries.push(RestoredEntry::attempt(&job.name, created, until, restore).await?);
         }
         Ok(entries)
     }

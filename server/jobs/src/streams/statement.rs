@@ -95,7 +95,9 @@ impl Jobs {
         let (compiled, sql, names) = self.state.slots.compile(compile).await?;
         let VisibleNames { view, hidden, .. } = names;
         // The error may be due to what the compiler had to assume of a hidden topic.
-        if let Some(topic) = hidden.into_inner().filter(|_| compiled.is_err()) {
+        if let Some(topic) = hidden.into_inner()
+            && compiled.is_err()
+        {
             self.service.authorize(caller, Need::DescribeTopic(topic.as_str()))?;
         }
         Ok(PreparedStatement { sql, statement: compiled.map_err(StatementError::Sql)?, view })

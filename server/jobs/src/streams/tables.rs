@@ -89,7 +89,7 @@ impl Jobs {
         let from = from.map(value);
         let to = to.map(value);
         let deadline = Instant::now() + CHANGE_WAIT;
-        let mut reader = self.table_reader(caller, table, (from.as_ref(), to.as_ref()), deadline);
+        let mut reader = self.table_reader(caller, table, from.as_ref(), to.as_ref(), deadline);
         let mut result = QueryRows::default();
         let mut bytes = 0;
         // One more row than the limit shows whether the range continues.
@@ -128,7 +128,8 @@ impl Jobs {
         &'a self,
         caller: &'a Caller,
         table: JobEntry,
-        (from, to): (Option<&Value>, Option<&Value>),
+        from: Option<&Value>,
+        to: Option<&Value>,
         deadline: Instant,
     ) -> TableReader<'a> {
         let key = |bound: Option<&Value>| sort_key(bound.map_or(&[], std::slice::from_ref));
@@ -236,7 +237,11 @@ impl TaskScan {
             return Ok(inputs);
         }
         let JobReply::Rows { rows, has_more, inputs } = reply else { return Err(bad_reply()) };
-        self.next = rows.last().filter(|_| has_more).map(|(key, _)| [key, &[0][..]].concat());
+        self.next = match rows.last() {
+            // Appending a zero byte gives the smallest key after the last one.
+            Some((key, _)) if has_more => Some([key, &[0][..]].concat()),
+            Some(_) | None => None,
+        };
         self.rows = rows.into();
         Ok(inputs)
     }

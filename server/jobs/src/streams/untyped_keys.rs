@@ -53,7 +53,10 @@ fn has_untyped_key(job: &JobDefinition) -> bool {
 fn selected_type(plan: &Plan, key: &Expr) -> Option<DataType> {
     plan.columns().iter().find_map(|item| {
         let Selected::Named(name, expr) = item else { return None };
-        plan.row_type()?.field(name).filter(|_| expr == key).map(|field| field.data_type)
+        if expr != key {
+            return None;
+        }
+        plan.row_type()?.field(name).map(|field| field.data_type)
     })
 }
 
@@ -63,7 +66,10 @@ fn input_type(plan: &Plan, key: &Expr) -> Option<DataType> {
         let Expr::Column(index) = expr else { return None };
         Some(*index as usize)
     };
-    let mut index = index_of(key).filter(|_| plan.branches().count() == 1)?;
+    if plan.branches().count() != 1 {
+        return None;
+    }
+    let mut index = index_of(key)?;
     if let Some(aggregation) = &plan.aggregation {
         index = index_of(aggregation.keys.get(index)?)?;
     }

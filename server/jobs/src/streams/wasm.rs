@@ -10,7 +10,7 @@ use wasmi::{
     Store, StoreLimits, StoreLimitsBuilder, TrapCode, Val, ValType,
 };
 
-use super::wasm_limits::checked_binary;
+use super::wasm_limits::{ModuleError, checked_binary};
 
 /// The fuel of one call, including the module's start function, `_initialize` and `alloc`.
 const FUEL_MAX: u64 = 1_000_000;
@@ -43,39 +43,75 @@ pub(super) struct CompiledFunction {
     module: Module,
 }
 
+/// The reason why a module cannot implement a function.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CompileError {
+    #[error("the module is invalid: {0}")]
+    Malformed(ModuleError),
+    #[error("the module is invalid: {0}")]
+    Rejected(wasmi::Error),
+    #[error("the module imports {name:?} from {from:?}, but a function can have no imports")]
+    Import { from: String, name: String },
+    #[error("text needs a memory that is exported as {:?}", MEMORY_EXPORT)]
+    NoMemory,
+    #[error("the module must export a function {name:?} of type {expected}")]
+    NoExport { name: String, expected: String },
+    #[error("the export {name:?} has the type {found}, but must have {expected}")]
+    ExportType { name: String, found: String, expected: String },
+    #[error("{}", describe_start(.0))]
+    Start(wasmi::Error),
+}
+
+/// The reason why a call has no result.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CallError {
+    #[error("it takes {expected} arguments, not {found}")]
+    ArgumentCount { expected: usize, found: usize },
+    #[error("argument {number} is {found}, not {expected}")]
+    ArgumentType { number: usize, found: &'static str, expected: &'static str },
+    #[error("an argument is longer than {} bytes", TEXT_BYTES_MAX)]
+    ArgumentTooLong,
+    #[error("{} returned an address outside the memory", ALLOC_EXPORT)]
+    AllocationOutOfBounds,
+    #[error("the module does not export it")]
+    NoExport,
+    #[error("the module exports no memory")]
+    NoMemory,
+    #[error("{}", describe(.0))]
+    Trap(wasmi::Error),
+    #[error("its result has the wrong type")]
+    ResultType,
+    #[error("its result is longer than {} bytes", TEXT_BYTES_MAX)]
+    ResultTooLong,
+    #[error("its result is outside the memory")]
+    ResultOutOfBounds,
+    #[error("its result is not UTF-8")]
+    ResultNotUtf8,
+}
+
 impl CompiledFunction {
     /// Compiles a module in the binary or the text format, and instantiates it once.
-    pub(super) fn new(definition: FunctionDefinition, source: &[u8]) -> Result<Self, String> {
-        let binary = checked_binary(source);
-        let binary = binary.map_err(|error| format!("the module is invalid: {error}"))?;
+    pub(super) fn new(definition: FunctionDefinition, source: &[u8]) -> Result<Self, CompileError> {
+        let binary = checked_binary(source).map_err(CompileError::Malformed)?;
         // An engine never frees code, so each module has its own.
         let module = Module::new(&Engine::new(&engine_config()), binary);
-        let module = module.map_err(|error| format!("the module is invalid: {error}"))?;
+        let module = module.map_err(CompileError::Rejected)?;
         if let Some(import) = module.imports().next() {
-            let from = import.module();
-            let name = import.name();
-            return Err(format!(
-                "the module imports {name:?} from {from:?}, but a function can have no imports"
-            ));
+            let from = import.module().to_owned();
+            let name = import.name().to_owned();
+            return Err(CompileError::Import { from, name });
         }
         let function = Self { definition, module };
         function.check_exports()?;
-        function.instantiate(&mut function.new_store()).map_err(|error| {
-            format!(
-                "the module cannot start: {}; it may have {TABLES_MAX} tables of \
-                 {TABLE_ELEMENTS_MAX} elements, and {} MiB of memory exported as {MEMORY_EXPORT:?}",
-                describe(&error),
-                MEMORY_BYTES_MAX >> 20
-            )
-        })?;
+        function.instantiate(&mut function.new_store()).map_err(CompileError::Start)?;
         Ok(function)
     }
 
     /// Calls the function. Also returns the work done, which includes creating the instance.
-    pub(super) fn call(&self, arguments: &[Value]) -> (Result<Value, String>, u64) {
+    pub(super) fn call(&self, arguments: &[Value]) -> (Result<Value, CallError>, u64) {
         let expected = self.definition.parameters.len();
         if arguments.len() != expected {
-            return (Err(format!("it takes {expected} arguments, not {}", arguments.len())), 0);
+            return (Err(CallError::ArgumentCount { expected, found: arguments.len() }), 0);
         }
         if arguments.contains(&Value::Null) {
             return (Ok(Value::Null), 0);
@@ -83,7 +119,7 @@ impl CompiledFunction {
         let mut store = self.new_store();
         let mut bytes = self.definition.bytes;
         let instance = self.instantiate(&mut store);
-        let result = instance.map_err(|error| describe(&error)).and_then(|instance| {
+        let result = instance.map_err(CallError::Trap).and_then(|instance| {
             let result = self.run(&mut store, instance, arguments);
             bytes += memory(&store, instance).map_or(0, |memory| memory.data_size(&store));
             result
@@ -105,7 +141,7 @@ impl CompiledFunction {
         store: &mut Store<StoreLimits>,
         instance: Instance,
         arguments: &[Value],
-    ) -> Result<Value, String> {
+    ) -> Result<Value, CallError> {
         let mut inputs = Vec::with_capacity(2 * arguments.len());
         for (index, (kind, value)) in self.definition.parameters.iter().zip(arguments).enumerate() {
             match (kind, value) {
@@ -119,20 +155,21 @@ impl CompiledFunction {
                 _ => {
                     let number = index + 1;
                     let found = value.type_name();
-                    return Err(format!("argument {number} is {found}, not {}", type_name(*kind)));
+                    let expected = type_name(*kind);
+                    return Err(CallError::ArgumentType { number, found, expected });
                 }
             }
         }
         let function = instance.get_func(&*store, &self.definition.export);
-        let function = function.ok_or("the module does not export it")?;
+        let function = function.ok_or(CallError::NoExport)?;
         let mut outputs = [Val::I32(0)];
-        function.call(&mut *store, &inputs, &mut outputs).map_err(|error| describe(&error))?;
+        function.call(&mut *store, &inputs, &mut outputs).map_err(CallError::Trap)?;
         match (self.definition.returns, &outputs[0]) {
             (FunctionType::Int, Val::I64(number)) => Ok(Value::Int(*number)),
             (FunctionType::Float, Val::F64(number)) => Ok(Value::float(number.to_float())),
             (FunctionType::Bool, Val::I32(flag)) => Ok(Value::Bool(*flag != 0)),
             (FunctionType::Text, Val::I64(span)) => read_text(store, instance, *span as u64),
-            _ => Err("its result has the wrong type".to_owned()),
+            _ => Err(CallError::ResultType),
         }
     }
 
@@ -154,7 +191,7 @@ impl CompiledFunction {
         matches!(self.module.get_export(MEMORY_EXPORT), Some(ExternType::Memory(_)))
     }
 
-    fn check_exports(&self) -> Result<(), String> {
+    fn check_exports(&self) -> Result<(), CompileError> {
         let FunctionDefinition { parameters, returns, export, .. } = &self.definition;
         let inputs = parameters.iter().flat_map(|kind| match kind {
             FunctionType::Int => &[ValType::I64][..],
@@ -170,7 +207,7 @@ impl CompiledFunction {
         self.check_export(export, &inputs.copied().collect::<Vec<_>>(), output)?;
         let takes_text = parameters.contains(&FunctionType::Text);
         if (takes_text || *returns == FunctionType::Text) && !self.exports_memory() {
-            return Err(format!("text needs a memory that is exported as {MEMORY_EXPORT:?}"));
+            return Err(CompileError::NoMemory);
         }
         if takes_text {
             self.check_export(ALLOC_EXPORT, &[ValType::I32], ValType::I32)?;
@@ -178,16 +215,21 @@ impl CompiledFunction {
         Ok(())
     }
 
-    fn check_export(&self, name: &str, inputs: &[ValType], output: ValType) -> Result<(), String> {
+    fn check_export(
+        &self,
+        name: &str,
+        inputs: &[ValType],
+        output: ValType,
+    ) -> Result<(), CompileError> {
         let expected = signature(inputs, &[output]);
         let Some(ExternType::Func(found)) = self.module.get_export(name) else {
-            return Err(format!("the module must export a function {name:?} of type {expected}"));
+            return Err(CompileError::NoExport { name: name.to_owned(), expected });
         };
         if found.params() == inputs && found.results() == [output] {
             return Ok(());
         }
         let found = signature(found.params(), found.results());
-        Err(format!("the export {name:?} has the type {found}, but must have {expected}"))
+        Err(CompileError::ExportType { name: name.to_owned(), found, expected })
     }
 }
 
@@ -213,34 +255,37 @@ fn write_text(
     store: &mut Store<StoreLimits>,
     instance: Instance,
     text: &str,
-) -> Result<[Val; 2], String> {
+) -> Result<[Val; 2], CallError> {
     if text.len() > TEXT_BYTES_MAX {
-        return Err(format!("an argument is longer than {TEXT_BYTES_MAX} bytes"));
+        return Err(CallError::ArgumentTooLong);
     }
     let length = text.len() as i32;
     let alloc = instance.get_typed_func::<i32, i32>(&*store, ALLOC_EXPORT);
     let address = alloc.and_then(|alloc| alloc.call(&mut *store, length));
-    let address = address.map_err(|error| describe(&error))?;
+    let address = address.map_err(CallError::Trap)?;
     let written = memory(store, instance)?.write(store, address as u32 as usize, text.as_bytes());
-    written.map_err(|_| format!("{ALLOC_EXPORT} returned an address outside the memory"))?;
+    written.map_err(|_| CallError::AllocationOutOfBounds)?;
     Ok([Val::I32(address), Val::I32(length)])
 }
 
 /// Reads the text whose address is in the upper half of `span`, and its length in the lower half.
-fn read_text(store: &Store<StoreLimits>, instance: Instance, span: u64) -> Result<Value, String> {
+fn read_text(
+    store: &Store<StoreLimits>,
+    instance: Instance,
+    span: u64,
+) -> Result<Value, CallError> {
     let address = (span >> 32) as usize;
     let length = span as u32 as usize;
     if length > TEXT_BYTES_MAX {
-        return Err(format!("its result is longer than {TEXT_BYTES_MAX} bytes"));
+        return Err(CallError::ResultTooLong);
     }
     let bytes = memory(store, instance)?.data(store).get(address..);
-    let bytes =
-        bytes.and_then(|rest| rest.get(..length)).ok_or("its result is outside the memory")?;
-    Ok(Value::Text(str::from_utf8(bytes).map_err(|_| "its result is not UTF-8")?.to_owned()))
+    let bytes = bytes.and_then(|rest| rest.get(..length)).ok_or(CallError::ResultOutOfBounds)?;
+    Ok(Value::Text(str::from_utf8(bytes).map_err(|_| CallError::ResultNotUtf8)?.to_owned()))
 }
 
-fn memory(store: &Store<StoreLimits>, instance: Instance) -> Result<Memory, &'static str> {
-    instance.get_memory(store, MEMORY_EXPORT).ok_or("the module exports no memory")
+fn memory(store: &Store<StoreLimits>, instance: Instance) -> Result<Memory, CallError> {
+    instance.get_memory(store, MEMORY_EXPORT).ok_or(CallError::NoMemory)
 }
 
 fn float(number: f64) -> Val {
@@ -262,6 +307,15 @@ fn signature(inputs: &[ValType], outputs: &[ValType]) -> String {
         kinds.iter().map(|kind| format!("{kind:?}").to_lowercase()).collect::<Vec<_>>().join(", ")
     };
     format!("({}) -> ({})", list(inputs), list(outputs))
+}
+
+fn describe_start(error: &wasmi::Error) -> String {
+    format!(
+        "the module cannot start: {}; it may have {TABLES_MAX} tables of \
+         {TABLE_ELEMENTS_MAX} elements, and {} MiB of memory exported as {MEMORY_EXPORT:?}",
+        describe(error),
+        MEMORY_BYTES_MAX >> 20
+    )
 }
 
 fn describe(error: &wasmi::Error) -> String {
@@ -302,7 +356,9 @@ mod tests {
             digest: [0; 32],
             created: WallTime(0),
         };
-        CompiledFunction::new(definition, module.as_bytes())?.call(&[Value::Int(1)]).0
+        let function = CompiledFunction::new(definition, module.as_bytes());
+        let function = function.map_err(|error| error.to_string())?;
+        function.call(&[Value::Int(1)]).0.map_err(|error| error.to_string())
     }
 
     #[test]
