@@ -37,11 +37,11 @@ pub(crate) fn api_versions(level: u32) -> ApiVersionsResponse {
             .with_min_version(1)
             .with_max_version(version)
     });
-    let finalized =
-        FEATURES.into_iter().filter(|_| level >= KAFKA_4_LEVEL).map(|(name, version)| {
-            let feature = FinalizedFeatureKey::default().with_name(text(name));
-            feature.with_min_version_level(version).with_max_version_level(version)
-        });
+    let enabled: &[_] = if level >= KAFKA_4_LEVEL { &FEATURES } else { &[] };
+    let finalized = enabled.iter().map(|&(name, version)| {
+        let feature = FinalizedFeatureKey::default().with_name(text(name));
+        feature.with_min_version_level(version).with_max_version_level(version)
+    });
     codec::api_versions()
         .with_supported_features(supported.into())
         .with_finalized_features_epoch(level.into())

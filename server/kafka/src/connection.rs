@@ -309,7 +309,10 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         let declared = tokio::select! {
             biased;
             () = self.kafka.service.shutting_down() => return Err(Closed::Ended),
-            read = timeout(idle_max, self.input.read_i32()) => read.map_err(|_| Closed::Ended)??,
+            read = timeout(idle_max, self.input.read_i32()) => match read {
+                Ok(declared) => declared?,
+                Err(_) => return Err(Closed::Ended),
+            },
         };
         let length = usize::try_from(declared).ok().filter(|length| *length <= bytes_max);
         let length = length.ok_or(Closed::FrameSize(declared, bytes_max))?;
@@ -367,7 +370,10 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
             sleep(QUOTA_RETRY_INTERVAL).await;
         }
         let mut body = vec![0_u8; length];
-        timeout(wait_max, self.input.read_exact(&mut body)).await.map_err(|_| Closed::Ended)??;
+        let Ok(read) = timeout(wait_max, self.input.read_exact(&mut body)).await else {
+            return Err(Closed::Ended);
+        };
+        read?;
         Ok((body.into(), FrameCharge::Large { _share: share }))
     }
 

@@ -43,7 +43,8 @@ impl RequestContext<'_> {
     pub(crate) fn current_partition(
         &self,
         view: &View,
-        (topic, index): (&str, i32),
+        topic: &str,
+        index: i32,
         epoch: i32,
     ) -> Result<(TopicName, u32), ResponseError> {
         let (name, number) = parse_partition(topic, index)?;

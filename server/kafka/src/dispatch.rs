@@ -7,10 +7,17 @@ use crate::codec::{self, CodecError, RequestHead};
 use crate::context::{RequestContext, millis};
 use crate::{admin, cluster, fetch, groups, list_offsets, metadata, offsets, share, transactions};
 
+/// A request whose body is not decoded yet.
+struct RawRequest<'a, 'ctx> {
+    ctx: &'a RequestContext<'ctx>,
+    head: &'a RequestHead,
+    body: Bytes,
+}
+
 /// Each handler is boxed, so that the state of an idle connection stays small.
 macro_rules! call {
     ($input:ident, $handler:path) => {{
-        let (ctx, head, body) = $input;
+        let RawRequest { ctx, head, body } = $input;
         let request = codec::decode_body(head, body)?;
         codec::encode_response(head, &Box::pin($handler(ctx, request)).await)
     }};
@@ -26,10 +33,10 @@ pub(crate) async fn handle(
     reader: fetch::Reader<'_>,
     share: &mut Option<share::ShareSession>,
 ) -> Result<Vec<Bytes>, CodecError> {
-    let input = (ctx, head, body);
+    let input = RawRequest { ctx, head, body };
     let frame = match key {
         ApiKey::Fetch => {
-            let request = codec::decode_body(head, input.2)?;
+            let request = codec::decode_body(head, input.body)?;
             let (response, rests) = Box::pin(fetch::fetch(ctx, request, reader)).await;
             return codec::encode_fetch(head, &response, rests);
         }
@@ -58,19 +65,19 @@ pub(crate) async fn handle(
         ApiKey::ShareGroupHeartbeat => call!(input, share::share_group_heartbeat),
         ApiKey::ShareGroupDescribe => call!(input, share::share_group_describe),
         ApiKey::DescribeShareGroupOffsets => {
-            let request = codec::decode_body(head, input.2)?;
+            let request = codec::decode_body(head, input.body)?;
             let described = Box::pin(share::describe_share_group_offsets(ctx, request)).await;
             codec::encode_share_offsets(head, &described.0, &described.1)
         }
         ApiKey::AlterShareGroupOffsets => call!(input, share::alter_share_group_offsets),
         ApiKey::DeleteShareGroupOffsets => call!(input, share::delete_share_group_offsets),
         ApiKey::ShareFetch => {
-            let request = codec::decode_body(head, input.2)?;
+            let request = codec::decode_body(head, input.body)?;
             let response = Box::pin(share::share_fetch(ctx, request, &reader, share)).await;
             codec::encode_response(&RequestHead { version: 1, ..head.clone() }, &response)
         }
         ApiKey::ShareAcknowledge => {
-            let request = codec::decode_body(head, input.2)?;
+            let request = codec::decode_body(head, input.body)?;
             let response = Box::pin(share::share_acknowledge(ctx, request, share)).await;
             let frame =
                 codec::encode_response(&RequestHead { version: 1, ..head.clone() }, &response)?;
@@ -82,10 +89,7 @@ pub(crate) async fn handle(
     Ok(vec![frame?])
 }
 
-async fn administer(
-    key: ApiKey,
-    input: (&RequestContext<'_>, &RequestHead, Bytes),
-) -> Result<Bytes, CodecError> {
+async fn administer(key: ApiKey, input: RawRequest<'_, '_>) -> Result<Bytes, CodecError> {
     match key {
         ApiKey::CreateTopics => call!(input, admin::create_topics),
         ApiKey::DeleteTopics => call!(input, admin::delete_topics),
@@ -119,6 +123,6 @@ async fn administer(
         ApiKey::DescribeTransactions => call!(input, admin::describe_transactions),
         ApiKey::ListTransactions => call!(input, admin::list_transactions),
         ApiKey::WriteTxnMarkers => call!(input, admin::write_txn_markers),
-        _ => Ok(codec::encode_unsupported(input.1, input.2)),
+        _ => Ok(codec::encode_unsupported(input.head, input.body)),
     }
 }

@@ -99,16 +99,14 @@ async fn find(
     request: &ListOffsetsPartition,
     isolation: Isolation,
 ) -> Result<(i64, i64), ResponseError> {
-    let partition = (topic, request.partition_index);
+    let index = request.partition_index;
     let epoch = request.current_leader_epoch;
-    let (topic, number) = ctx.current_partition(&ctx.service.view(), partition, epoch)?;
+    let (topic, number) = ctx.current_partition(&ctx.service.view(), topic, index, epoch)?;
     let classify = |error| error::classify(&error, Scope::Read);
     if request.timestamp >= 0 || request.timestamp == MAX_TIMESTAMP {
         let found = match u64::try_from(request.timestamp).map(WallTime) {
-            Ok(at) => {
-                ctx.kafka.find_by_timestamp(ctx.caller, (&topic, number), at, isolation).await
-            }
-            Err(_) => ctx.kafka.find_max_timestamp(ctx.caller, (&topic, number), isolation).await,
+            Ok(at) => ctx.kafka.find_by_timestamp(ctx.caller, &topic, number, at, isolation).await,
+            Err(_) => ctx.kafka.find_max_timestamp(ctx.caller, &topic, number, isolation).await,
         };
         let found = found.map_err(classify)?;
         return Ok(found.map_or((-1, -1), |(offset, time)| (signed(offset.0), signed(time.0))));

@@ -68,13 +68,20 @@ pub(crate) async fn offset_commit(
     let mut offsets = BTreeMap::new();
     for topic in &request.topics {
         offsets.extend(topic.partitions.iter().filter_map(|one| {
-            let offset =
-                (one.committed_offset, one.committed_leader_epoch, &one.committed_metadata);
-            parse_commit(&topic.name, one.partition_index, offset)
+            parse_commit(
+                &topic.name,
+                one.partition_index,
+                one.committed_offset,
+                one.committed_leader_epoch,
+                &one.committed_metadata,
+            )
         }));
     }
-    let member = (&request.member_id, &request.group_instance_id);
-    let mut committer = committer(request.generation_id_or_member_epoch, member);
+    let mut committer = committer(
+        request.generation_id_or_member_epoch,
+        &request.member_id,
+        &request.group_instance_id,
+    );
     if committer.generation < 0 {
         // With the consumer protocol, a client has an id although it never joins.
         committer.member.clear();
@@ -144,7 +151,8 @@ pub(crate) async fn offset_fetch(
 }
 
 fn in_batch_form(single: OffsetFetchResponse) -> OffsetFetchResponseGroup {
-    let topics = single.topics.into_iter().filter(|_| single.error_code == 0).map(|topic| {
+    let topics = if single.error_code == 0 { single.topics } else { Vec::new() };
+    let topics = topics.into_iter().map(|topic| {
         let partitions = topic.partitions.into_iter().map(|one| {
             OffsetFetchResponsePartitions::default()
                 .with_partition_index(one.partition_index)
@@ -215,7 +223,8 @@ pub(crate) async fn offset_delete(
         }
         deleted => Outcome::new(deleted),
     };
-    let topics = named.into_iter().filter(|_| outcome.0.is_ok()).map(|(name, indexes)| {
+    let reported = if outcome.0.is_ok() { named } else { Vec::new() };
+    let topics = reported.into_iter().map(|(name, indexes)| {
         let partitions = indexes.into_iter().map(|index| {
             OffsetDeleteResponsePartition::default()
                 .with_partition_index(index)
@@ -247,18 +256,22 @@ async fn commit_in_transaction(
     let mut offsets = BTreeMap::new();
     for topic in &request.topics {
         offsets.extend(topic.partitions.iter().filter_map(|one| {
-            let offset =
-                (one.committed_offset, one.committed_leader_epoch, &one.committed_metadata);
-            parse_commit(&topic.name, one.partition_index, offset)
+            parse_commit(
+                &topic.name,
+                one.partition_index,
+                one.committed_offset,
+                one.committed_leader_epoch,
+                &one.committed_metadata,
+            )
         }));
     }
-    let member = (&request.member_id, &request.group_instance_id);
-    let committer = committer(request.generation_id, member);
+    let committer =
+        committer(request.generation_id, &request.member_id, &request.group_instance_id);
     let commit = NewOffsets { committer, producer: Some(producer), offsets };
     Ok(Outcome::new(ctx.kafka.commit_kafka_offsets(ctx.caller, &request.group_id, commit).await))
 }
 
-fn committer(generation: i32, (member, instance): (&StrBytes, &Option<StrBytes>)) -> Committer {
+fn committer(generation: i32, member: &StrBytes, instance: &Option<StrBytes>) -> Committer {
     let instance = instance.as_ref().map(StrBytes::to_string);
     Committer { generation, member: member.to_string(), instance }
 }
@@ -266,7 +279,9 @@ fn committer(generation: i32, (member, instance): (&StrBytes, &Option<StrBytes>)
 fn parse_commit(
     topic: &str,
     index: i32,
-    (offset, leader_epoch, metadata): (i64, i32, &Option<StrBytes>),
+    offset: i64,
+    leader_epoch: i32,
+    metadata: &Option<StrBytes>,
 ) -> Option<(TopicPartition, CommittedOffset)> {
     let metadata = metadata.as_deref().unwrap_or_default().to_owned();
     Some((parse_partition(topic, index).ok()?, stored_commit(offset, leader_epoch, metadata)))

@@ -144,7 +144,7 @@ pub(crate) async fn submit(
             let resumes =
                 sequence.as_ref().is_some_and(|(key, at)| producers.begin(key, *at) && *at > 0);
             let submitted = match name.and_then(|name| added.map(|()| name)) {
-                Ok(name) => submitter.submit((&view, name), data.index, records, resumes).await,
+                Ok(name) => submitter.submit(&view, name, data.index, records, resumes).await,
                 Err(error) => Err(error.into()),
             };
             let is_hidden = topic.name.is_empty() && name.is_ok_and(|name| !ctx.may_see(name));
@@ -169,8 +169,10 @@ async fn add_to_transaction(
     view: &View,
     producers: &Producers,
 ) -> Result<(), ResponseError> {
-    let id = request.transactional_id.as_ref().filter(|_| ctx.version >= IMPLICIT_ADD_VERSION);
-    let Some(id) = id else { return Ok(()) };
+    if ctx.version < IMPLICIT_ADD_VERSION {
+        return Ok(());
+    }
+    let Some(id) = &request.transactional_id else { return Ok(()) };
     let mut batches = request.topic_data.iter().flat_map(|topic| &topic.partition_data);
     let first = batches.find_map(|data| peek_producer(data.records.as_ref()?));
     let Some((producer, _)) = first else { return Ok(()) };
@@ -198,7 +200,8 @@ async fn add_to_transaction(
 impl Submitter<'_> {
     async fn submit(
         &mut self,
-        (view, topic): (&View, &str),
+        view: &View,
+        topic: &str,
         index: i32,
         batch: Bytes,
         resumes: bool,

@@ -24,14 +24,14 @@ pub(crate) struct Producers(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    sequences: BTreeMap<SequenceKey, Unsettled>,
+    sequences: BTreeMap<SequenceKey, UnsettledBatches>,
     /// The latest transactional epoch, and the partitions that are in its transaction.
     added: Option<(KafkaProducer, BTreeSet<Participant>)>,
 }
 
 /// The batches of a sequence that may yet be stored.
 #[derive(Default)]
-struct Unsettled {
+struct UnsettledBatches {
     in_flight: usize,
     /// The lowest sequence number that the client will retry, and the time of its failure.
     failed: Option<(u32, Instant)>,

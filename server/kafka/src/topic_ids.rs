@@ -55,7 +55,10 @@ pub(crate) fn check_epoch(
     number: u32,
     given: i32,
 ) -> Result<(), ResponseError> {
-    let found = view.partition_number(topic, number).filter(|_| given >= 0);
+    if given < 0 {
+        return Ok(());
+    }
+    let found = view.partition_number(topic, number);
     match found.map(|partition| given.cmp(&leader_epoch(partition))) {
         Some(Ordering::Less) => Err(ResponseError::FencedLeaderEpoch),
         Some(Ordering::Greater) => Err(ResponseError::UnknownLeaderEpoch),

@@ -72,7 +72,9 @@ impl<S: Socket> Connection<S> {
         mqtt: &Mqtt,
         transport: Transport<S>,
         session: MqttSession,
-        (client, keep_alive_secs, has_expiry): (String, u16, bool),
+        client: String,
+        keep_alive_secs: u16,
+        has_expiry: bool,
     ) -> Self {
         let heard_at = Instant::now();
         let silence_max = Duration::from_millis(u64::from(keep_alive_secs) * 1_500);

@@ -26,7 +26,7 @@ use crate::{Mqtt, convert, count, reasons};
 const CONNECT_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// An accepted CONNECT.
-struct Opened {
+struct AcceptedConnect {
     session: MqttSession,
     client: String,
     ack: ConnectAck,
@@ -54,10 +54,17 @@ pub(crate) async fn accept<S: Socket>(
             }
             let has_expiry = connect.session_expiry_interval_secs > 0;
             match open(*connect, transport.version(), permit, mqtt).await {
-                Ok(Opened { session, client, ack, keep_alive_secs }) => {
+                Ok(AcceptedConnect { session, client, ack, keep_alive_secs }) => {
                     transport.send(Packet::ConnectAck(Box::new(ack)));
-                    let terms = (client, keep_alive_secs, has_expiry);
-                    return Some(Box::new(Connection::new(mqtt, transport, session, terms)));
+                    let connection = Connection::new(
+                        mqtt,
+                        transport,
+                        session,
+                        client,
+                        keep_alive_secs,
+                        has_expiry,
+                    );
+                    return Some(Box::new(connection));
                 }
                 Err(reason) => reason,
             }
@@ -89,7 +96,7 @@ async fn open(
     version: Version,
     permit: &ConnectionPermit,
     mqtt: &Mqtt,
-) -> Result<Opened, ConnectAckReason> {
+) -> Result<AcceptedConnect, ConnectAckReason> {
     if connect.auth_method.is_some() {
         permit.connection.refuse(Refusal::Protocol, &"enhanced authentication is not supported");
         return Err(ConnectAckReason::BadAuthenticationMethod);
@@ -134,7 +141,7 @@ async fn open(
         ..ConnectAck::default()
     };
     let keep_alive_secs = if is_replaced { most } else { connect.keep_alive };
-    Ok(Opened { session, client, ack, keep_alive_secs })
+    Ok(AcceptedConnect { session, client, ack, keep_alive_secs })
 }
 
 /// A certificate counts only without a password, so it cannot make up for a wrong one.

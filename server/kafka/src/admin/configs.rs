@@ -212,19 +212,24 @@ async fn alter_all(
     let topics = topics_among(alterations.iter().map(|((kind, name), _)| (*kind, name)));
     ctx.kafka.refresh_view(topics).await;
     let alterations = distinct(alterations, |(resource, _)| resource.clone());
-    run_each(alterations, |alteration| alter(ctx, alteration, mode, validate_only)).await
+    run_each(alterations, |((resource, changes), is_repeated)| {
+        alter(ctx, resource, changes, is_repeated, mode, validate_only)
+    })
+    .await
 }
 
 async fn alter(
     ctx: &RequestContext<'_>,
-    ((resource, changes), is_repeated): (Alteration, bool),
+    resource: Resource,
+    changes: Result<Vec<ConfigChange>, Failure>,
+    is_repeated: bool,
     mode: AlterMode,
     validate_only: bool,
 ) -> (Resource, Result<(), Failure>) {
     let result = match (resource.0, check_single(is_repeated).and(changes)) {
         (_, Err(failure)) => Err(failure),
         (TOPIC, Ok(changes)) => {
-            alter_topic(ctx, resource.1.as_str(), (mode, changes), validate_only).await
+            alter_topic(ctx, resource.1.as_str(), mode, changes, validate_only).await
         }
         (GROUP, Ok(changes)) => {
             let altered = ctx.kafka.alter_group_configs(
@@ -250,10 +255,12 @@ async fn alter(
 async fn alter_topic(
     ctx: &RequestContext<'_>,
     name: &str,
-    changes: (AlterMode, Vec<ConfigChange>),
+    mode: AlterMode,
+    changes: Vec<ConfigChange>,
     validate_only: bool,
 ) -> Result<(), Failure> {
     let topic = existing_topic(name)?;
-    let altered = ctx.kafka.alter_topic_configs(ctx.caller, &topic, changes, validate_only).await;
+    let altered =
+        ctx.kafka.alter_topic_configs(ctx.caller, &topic, mode, changes, validate_only).await;
     altered.map_err(|error| Failure::of(error, Scope::Topic))
 }

@@ -38,7 +38,10 @@ pub(crate) async fn create_topics(
     ctx.kafka.refresh_view(Vec::new()).await;
     let validate_only = request.validate_only;
     let topics = distinct(request.topics, |topic| topic.name.clone());
-    let results = run_each(topics, |topic| create_topic(ctx, topic, validate_only)).await;
+    let results = run_each(topics, |(topic, is_repeated)| {
+        create_topic(ctx, topic, is_repeated, validate_only)
+    })
+    .await;
     CreateTopicsResponse::default().with_topics(results)
 }
 
@@ -50,8 +53,8 @@ pub(crate) async fn delete_topics(
     topics.extend(request.topic_names.into_iter().map(|name| (Some(name), Uuid::nil())));
     let names = valid_names(topics.iter().flat_map(|(name, _)| name));
     ctx.kafka.refresh_view(names).await;
-    let results =
-        run_each(distinct(topics, Clone::clone), |(topic, _)| delete_topic(ctx, topic)).await;
+    let topics = distinct(topics, Clone::clone);
+    let results = run_each(topics, |((name, id), _)| delete_topic(ctx, name, id)).await;
     DeleteTopicsResponse::default().with_responses(results)
 }
 
@@ -63,7 +66,9 @@ pub(crate) async fn create_partitions(
     ctx.kafka.refresh_view(names).await;
     let validate_only = request.validate_only;
     let topics = distinct(request.topics, |topic| topic.name.clone());
-    let results = run_each(topics, |topic| grow_topic(ctx, topic, validate_only)).await;
+    let results =
+        run_each(topics, |(topic, is_repeated)| grow_topic(ctx, topic, is_repeated, validate_only))
+            .await;
     CreatePartitionsResponse::default().with_results(results)
 }
 
@@ -96,7 +101,8 @@ fn valid_names<'a>(names: impl Iterator<Item = &'a messages::TopicName>) -> Vec<
 
 async fn create_topic(
     ctx: &RequestContext<'_>,
-    (topic, is_repeated): (CreatableTopic, bool),
+    topic: CreatableTopic,
+    is_repeated: bool,
     validate_only: bool,
 ) -> CreatableTopicResult {
     let result = match check_single(is_repeated).and_then(|()| parse_new_topic(&topic)) {
@@ -177,7 +183,8 @@ fn assigned_counts(assignments: &[CreatableReplicaAssignment]) -> Result<(i32, i
 
 async fn delete_topic(
     ctx: &RequestContext<'_>,
-    (mut name, mut id): (Option<messages::TopicName>, Uuid),
+    mut name: Option<messages::TopicName>,
+    mut id: Uuid,
 ) -> DeletableTopicResult {
     let view = ctx.service.view();
     let found = match (&name, id.is_nil()) {
@@ -204,20 +211,26 @@ async fn delete_topic(
         .with_name(name)
         .with_topic_id(id)
         .with_error_code(code)
-        .with_error_message(message.filter(|_| !is_hidden))
+        .with_error_message(if is_hidden { None } else { message })
 }
 
 async fn grow_topic(
     ctx: &RequestContext<'_>,
-    (topic, is_repeated): (CreatePartitionsTopic, bool),
+    topic: CreatePartitionsTopic,
+    is_repeated: bool,
     validate_only: bool,
 ) -> CreatePartitionsTopicResult {
     // Some clients send an empty list for no assignment.
     let assigned = topic.assignments.as_ref().map(Vec::len).filter(|count| *count > 0);
     let result = match check_single(is_repeated).and(existing_topic(topic.name.0.as_str())) {
         Ok(name) => {
-            let growth = (topic.count, assigned);
-            let grown = ctx.kafka.create_partitions(ctx.caller, &name, growth, validate_only);
+            let grown = ctx.kafka.create_partitions(
+                ctx.caller,
+                &name,
+                topic.count,
+                assigned,
+                validate_only,
+            );
             grown.await.map_err(|error| Failure::of(error, Scope::Topic))
         }
         Err(failure) => Err(failure),
@@ -241,7 +254,7 @@ async fn trim(
         Ok(parsed) => parsed,
         Err(error) => return response.with_error_code(error.code()),
     };
-    let start = ctx.kafka.delete_records(ctx.caller, (&topic, number), partition.offset).await;
+    let start = ctx.kafka.delete_records(ctx.caller, &topic, number, partition.offset).await;
     let start = start.map_err(|error| Failure::of(error, Scope::Read));
     let response = response.with_error_code(status(&start).0);
     response.with_low_watermark(start.map_or(-1, |start| signed(start.0)))

@@ -106,7 +106,7 @@ pub(crate) async fn describe_producers(
         for index in indexes {
             let found = async {
                 let (topic, number) = parse_partition(&name, index)?;
-                let found = ctx.kafka.describe_producers(ctx.caller, (&topic, number)).await;
+                let found = ctx.kafka.describe_producers(ctx.caller, &topic, number).await;
                 found.map_err(|error| classify(&error, Scope::Read))
             };
             let response = PartitionResponse::default().with_partition_index(index);

@@ -109,12 +109,10 @@ fn parse_upsertion(given: &ScramCredentialUpsertion) -> Change {
         &given.salt,
         given.iterations.cast_unsigned(),
     );
-    let verifier = verifier.filter(|_| SALT_BYTES.contains(&given.salt.len()));
-    Ok((
-        mechanism,
-        verifier
-            .ok_or_else(|| unacceptable("the salt or the salted password has a wrong length"))?,
-    ))
+    match verifier {
+        Some(verifier) if SALT_BYTES.contains(&given.salt.len()) => Ok((mechanism, verifier)),
+        Some(_) | None => Err(unacceptable("the salt or the salted password has a wrong length")),
+    }
 }
 
 fn credentials(user: &User) -> Vec<CredentialInfo> {

@@ -60,7 +60,10 @@ pub(crate) async fn fetch(
     };
     request.topics = session.partitions();
     let bytes = session.footprint();
-    let reserved = connection.quota.reserve(bytes).ok().filter(|_| bytes > 0);
+    let reserved = match connection.quota.reserve(bytes) {
+        Ok(reservation) if bytes > 0 => Some(reservation),
+        Ok(_) | Err(_) => None,
+    };
     let (mut response, rests) = fetch_all(ctx, &request, &connection).await;
     // A response without a session id ends the session.
     if let Some(reservation) = reserved {
@@ -85,12 +88,12 @@ async fn fetch_all(
         for partition in &topic.partitions {
             let index = partition.partition;
             let epoch = partition.current_leader_epoch;
-            let found = name.and_then(|name| ctx.current_partition(&view, (name, index), epoch));
-            let position =
-                found.and_then(|found| parse_position(found, partition)).and_then(|position| {
-                    let is_new = seen.insert((position.topic.clone(), position.partition));
-                    is_new.then_some(position).ok_or(ResponseError::InvalidRequest)
-                });
+            let found = name.and_then(|name| ctx.current_partition(&view, name, index, epoch));
+            let position = found.and_then(|(topic, number)| {
+                let position = parse_position(topic, number, partition)?;
+                let is_new = seen.insert((position.topic.clone(), position.partition));
+                if is_new { Ok(position) } else { Err(ResponseError::InvalidRequest) }
+            });
             errors.push(position.map(|position| positions.push(position)).err());
         }
     }
@@ -135,7 +138,8 @@ async fn fetch_all(
 }
 
 fn parse_position(
-    (topic, partition): (TopicName, u32),
+    topic: TopicName,
+    partition: u32,
     request: &FetchPartition,
 ) -> Result<LogPosition, ResponseError> {
     let offset =

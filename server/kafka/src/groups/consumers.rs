@@ -178,9 +178,9 @@ async fn describe_group(
     };
     let view = ctx.service.view();
     let state = consumer_state(&group);
-    let members = group.members.into_iter().map(|member| {
-        let kind = if classic.contains(&member.0) { CLASSIC_MEMBER } else { CONSUMER_MEMBER };
-        describe_member(&view, member).with_member_type(kind)
+    let members = group.members.into_iter().map(|(id, member, target)| {
+        let kind = if classic.contains(&id) { CLASSIC_MEMBER } else { CONSUMER_MEMBER };
+        describe_member(&view, id, member, target).with_member_type(kind)
     });
     Ok(DescribedGroup::default()
         .with_group_state(text(state))
@@ -196,7 +196,9 @@ async fn describe_group(
 
 fn describe_member(
     view: &View,
-    (id, member, target): (String, ConsumerMember, PartitionSet),
+    id: String,
+    member: ConsumerMember,
+    target: PartitionSet,
 ) -> Member {
     let assignment = |partitions| {
         let topics = by_topic(view, partitions).into_iter().filter_map(|(id, all)| {

@@ -131,7 +131,7 @@ pub(crate) async fn leave_group(
 
 fn profile_of(ctx: &RequestContext<'_>, request: &JoinGroupRequest) -> MemberProfile {
     let is_consumer = request.protocol_type.as_str() == CONSUMER_PROTOCOL;
-    let subscription = request.protocols.first().filter(|_| is_consumer);
+    let subscription = if is_consumer { request.protocols.first() } else { None };
     let protocols = request.protocols.iter();
     let protocols = protocols.map(|one| (one.name.as_str().to_owned(), one.metadata.clone()));
     // Version 0 has no rebalance timeout.

@@ -51,7 +51,8 @@ impl<'a> ClientFirst<'a> {
     pub(super) fn answer(
         &self,
         server_nonce: &str,
-        (salt, iterations): (&[u8], u32),
+        salt: &[u8],
+        iterations: u32,
     ) -> (String, ScramExchange) {
         let nonce = format!("{}{server_nonce}", self.nonce);
         let answer = format!("r={nonce},s={},i={iterations}", STANDARD.encode(salt));
@@ -85,7 +86,10 @@ impl ScramExchange {
         let is_valid = message.len() <= SCRAM_MESSAGE_BYTES_MAX
             && binding == self.binding
             && (extra.is_empty() || extra == self.client_nonce);
-        let proof = STANDARD.decode(proof).ok().filter(|_| is_valid)?;
+        if !is_valid {
+            return None;
+        }
+        let proof = STANDARD.decode(proof).ok()?;
         Some((format!("{},{signed}", self.transcript), proof))
     }
 }
@@ -122,7 +126,7 @@ mod tests {
     fn rfc_7677_exchange() -> (String, ScramExchange) {
         let first = ClientFirst::parse("n,,n=user,r=rOprNGfwEbeRWgbNEkqO").expect("valid");
         let salt = STANDARD.decode(SALT).expect("base64");
-        first.answer(&NONCE[CLIENT_NONCE.len()..], (&salt, 4096))
+        first.answer(&NONCE[CLIENT_NONCE.len()..], &salt, 4096)
     }
 
     #[test]

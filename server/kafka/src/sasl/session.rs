@@ -244,7 +244,8 @@ impl Session {
             return Err(self.malformed("the first SCRAM message is invalid").await);
         };
         let challenge = self.service.start_scram(hash, first.user.clone()).await?;
-        let (answer, exchange) = first.answer(&challenge.nonce, challenge.parameters());
+        let (salt, iterations) = challenge.parameters();
+        let (answer, exchange) = first.answer(&challenge.nonce, salt, iterations);
         Ok((State::AwaitingProof(Box::new((challenge, exchange))), answer))
     }
 

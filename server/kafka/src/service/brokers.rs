@@ -42,7 +42,9 @@ impl Kafka {
     pub(crate) fn coordinator_broker(&self, topic: &TopicName, partition: u32) -> Option<Broker> {
         let view = self.service.view();
         let found = view.partition_number(topic, partition);
-        if let Some(found) = found.filter(|_| is_planted("coordinator-never-moves")) {
+        if let Some(found) = found
+            && is_planted("coordinator-never-moves")
+        {
             return self.broker(&view, *found.replicas.first()?);
         }
         let leader = found.and_then(|found| self.broker(&view, found.led_by()?));
@@ -55,9 +57,8 @@ impl Kafka {
             true => {
                 self.service.kafka_listeners().iter().find(|own| own.0 == *self.listener)?.1.clone()
             }
-            false => {
-                listener_address(view, disk, &self.listener).filter(|_| node.down.is_none())?
-            }
+            false if node.down.is_some() => return None,
+            false => listener_address(view, disk, &self.listener)?,
         };
         let rack = Some(node.zone.clone()).filter(|zone| !zone.is_empty());
         Some(Broker { id: broker_id(node), disk, address, rack })

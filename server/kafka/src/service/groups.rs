@@ -150,7 +150,8 @@ impl Kafka {
             self.report_group_limit(&id, "the topics of a member");
             return Err(MembershipError::Rejected(ClassicError::GroupFull));
         }
-        let new_instance = join.profile.instance.clone().filter(|_| join.kind != JoinKind::Known);
+        let new_instance =
+            if join.kind == JoinKind::Known { None } else { join.profile.instance.clone() };
         let Some(instance) = new_instance else { return self.join(caller, group, &id, join).await };
         let joining = self.join(caller, group, &id, join);
         let joined = self.state.static_joins.run((id.clone(), instance), joining).await;
@@ -344,7 +345,7 @@ impl Kafka {
         self.service.authorize(caller, Need::on_group(Operation::Delete, &id))?;
         self.check_empty(&id).await?;
         let result = self.service.delete_group(caller, &id).await;
-        self.audit_change(caller, ("DeleteGroups", format!("group {id}")), None, &result);
+        self.audit_change(caller, "DeleteGroups", format!("group {id}"), None, &result);
         Ok(result?)
     }
 
@@ -445,7 +446,7 @@ fn find_with_topics(
     id: &SubscriptionId,
     topics: &[TopicName],
 ) -> Result<Arc<Subscription>, ServiceError> {
-    let found = view.subscriptions.get(id).filter(|_| view.is_group(id));
+    let found = if view.is_group(id) { view.subscriptions.get(id) } else { None };
     let found = found.ok_or_else(|| GroupError::NoGroup(id.clone()))?;
     match topics.iter().find(|topic| !found.matched.contains(*topic)) {
         None => Ok(found.clone()),

@@ -125,7 +125,7 @@ impl Kafka {
         self.service.authorize(caller, Need::DescribeGroup(id.as_str()))?;
         let view = self.view_of_group(&id, wanted.as_ref()).await?;
         let is_listing = wanted.is_none();
-        let group = view.subscriptions.get(&id).filter(|_| view.is_group(&id));
+        let group = if view.is_group(&id) { view.subscriptions.get(&id) } else { None };
         let visible = self.service.visibility(caller)?;
         let all = || {
             let partitions = group.into_iter().flat_map(|group| view.partitions_of(group));
@@ -163,7 +163,7 @@ impl Kafka {
         let id = parse_name(group)?;
         self.service.authorize(caller, Need::on_group(Operation::Delete, &id))?;
         let view = self.view_of_group(&id, Some(&partitions)).await?;
-        let group = view.subscriptions.get(&id).filter(|_| view.is_group(&id));
+        let group = if view.is_group(&id) { view.subscriptions.get(&id) } else { None };
         let group = group.ok_or_else(|| GroupError::NoGroup(id.clone()))?;
         let mut results = ByPartition::new();
         let mut known = Vec::new();
@@ -188,13 +188,14 @@ impl Kafka {
         &self,
         caller: &Caller,
         view: &View,
-        (topic, number): &TopicPartition,
+        key: &TopicPartition,
         action: Option<Action>,
     ) -> Result<PartitionId, OffsetFailure> {
+        let (topic, number) = key;
         let name = topic.as_str();
         let need = action.map_or(Need::DescribeTopic(name), |action| Need::Topics(action, name));
         self.service.authorize(caller, need).map_err(OffsetFailure::Topic)?;
-        let found = view.partition_number(topic, *number).filter(|_| !topic.is_internal());
+        let found = if topic.is_internal() { None } else { view.partition_number(topic, *number) };
         let missing = || OffsetFailure::Topic(Refused::NoPartition(topic.clone(), *number).into());
         found.map(|partition| partition.id).ok_or_else(missing)
     }

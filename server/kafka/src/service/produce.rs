@@ -114,8 +114,14 @@ impl Kafka {
         let uses_append_time = self.uses_append_time(topic);
         let bound = |name| self.stored_config(topic, name)?.parse::<u64>().ok();
         let both = bound("message.timestamp.difference.max.ms");
-        let [before, after] = ["message.timestamp.before.max.ms", "message.timestamp.after.max.ms"]
-            .map(|name| bound(name).or(both).filter(|_| !uses_append_time).unwrap_or(u64::MAX));
+        let tolerance = |name| {
+            if uses_append_time {
+                return u64::MAX;
+            }
+            bound(name).or(both).unwrap_or(u64::MAX)
+        };
+        let before = tolerance("message.timestamp.before.max.ms");
+        let after = tolerance("message.timestamp.after.max.ms");
         Ok(ProduceTarget {
             topic: topic.clone(),
             partition: partition.id,
@@ -139,9 +145,11 @@ impl Kafka {
         let view = self.service.view();
         let summary = *records.summary();
         let compression = records.compression();
-        let pack =
-            || Pack::of_records(&records, view.compression(&target.topic), target.append_time);
-        let pack = (view.level >= PACKS_LEVEL).then(pack).flatten();
+        let pack = if view.level >= PACKS_LEVEL {
+            Pack::of_records(&records, view.compression(&target.topic), target.append_time)
+        } else {
+            None
+        };
         let needs_messages = pack.is_none()
             || target.is_compacted && summary.lacks_key
             || target.timestamps.start().0 > 0

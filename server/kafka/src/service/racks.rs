@@ -32,7 +32,8 @@ struct RecentRedirects {
 
 impl Redirects {
     /// Records a redirect, and returns `true`, unless there was a recent one.
-    fn admit(&self, key: (u64, PartitionId)) -> bool {
+    fn admit(&self, reader: u64, partition: PartitionId) -> bool {
+        let key = (reader, partition);
         let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let age = recent.period_start.map_or(Duration::MAX, |start| start.elapsed());
         if age >= REDIRECT_PERIOD {
@@ -64,8 +65,8 @@ impl Kafka {
         rack: &str,
     ) -> Option<i32> {
         let follower = follower_in_zone(view, partition, rack, self.service.identity().disk)?;
-        listening_broker(&self.listener, view, follower)
-            .filter(|_| self.state.redirects.admit((reader, partition.id)))
+        let broker = listening_broker(&self.listener, view, follower)?;
+        if self.state.redirects.admit(reader, partition.id) { Some(broker) } else { None }
     }
 
     /// Returns the broker id of a partition's leader, if that is another node.
@@ -79,6 +80,8 @@ impl Kafka {
 }
 
 fn listening_broker(listener: &str, view: &View, disk: DiskId) -> Option<i32> {
-    listener_address(view, disk, listener).filter(|_| view.is_up(disk))?;
+    if listener_address(view, disk, listener).is_none() || !view.is_up(disk) {
+        return None;
+    }
     broker_id_of(view, disk)
 }

@@ -88,6 +88,14 @@ struct Progress {
     room: (usize, usize),
 }
 
+/// The consumer for which the bounds of partitions are watched. See [`FetchLimits`] for the fields.
+#[derive(Clone, Copy)]
+struct Watcher {
+    reader: u64,
+    isolation: Isolation,
+    accepts_follower: bool,
+}
+
 type Slot = Result<Progress, ReadError>;
 
 /// The bounds of some partitions, each with its position in a request.
@@ -114,11 +122,12 @@ impl Kafka {
         let mut throttle = Duration::ZERO;
         let start = |position| self.start_read(caller, position, limits, rack, &mut throttle);
         let mut slots: Vec<Slot> = positions.iter().map(start).collect();
-        let reader = (limits.reader, limits.isolation, limits.accepts_follower);
+        let FetchLimits { reader, isolation, accepts_follower, .. } = limits;
+        let watcher = Watcher { reader, isolation, accepts_follower };
         let mut bytes = 0;
         let mut wait = Duration::ZERO;
         loop {
-            self.update_bounds(&mut slots, reader, wait, deadline).await;
+            self.update_bounds(&mut slots, watcher, wait, deadline).await;
             let is_full = self.fill_slots(&mut slots, limits, &mut bytes, share).await;
             // A fetch that waits holds only what it has read.
             share.resize(bytes);
@@ -173,13 +182,9 @@ impl Kafka {
             })
         });
         let mut slots: Vec<Slot> = slots.collect();
-        self.update_bounds(
-            &mut slots,
-            (reader, Isolation::ReadCommitted, false),
-            wait,
-            Instant::now() + wait,
-        )
-        .await;
+        let watcher =
+            Watcher { reader, isolation: Isolation::ReadCommitted, accepts_follower: false };
+        self.update_bounds(&mut slots, watcher, wait, Instant::now() + wait).await;
         for (end, slot) in ends.values_mut().zip(slots) {
             if let Ok(Progress { read: PartitionRead { bounds, .. }, .. })
             | Err(ReadError::OutOfRange(bounds)) = slot
@@ -206,8 +211,12 @@ impl Kafka {
         number: u32,
     ) -> Result<LogBounds, ServiceError> {
         let id = self.led_partition(&self.service.view(), topic, number)?.id;
-        let reader = (self.new_reader(), Isolation::ReadUncommitted, false);
-        let found = self.watch(vec![(0, (id, Offset(0)))], reader, Duration::ZERO);
+        let watcher = Watcher {
+            reader: self.new_reader(),
+            isolation: Isolation::ReadUncommitted,
+            accepts_follower: false,
+        };
+        let found = self.watch(vec![(0, (id, Offset(0)))], watcher, Duration::ZERO);
         found.await.pop().map_or(Err(Refused::NotReady.into()), |(_, bounds)| bounds)
     }
 
@@ -216,7 +225,8 @@ impl Kafka {
     pub(crate) async fn find_by_timestamp(
         &self,
         caller: &Caller,
-        (topic, number): (&TopicName, u32),
+        topic: &TopicName,
+        number: u32,
         at: WallTime,
         isolation: Isolation,
     ) -> Result<Option<(Offset, WallTime)>, ServiceError> {
@@ -247,15 +257,19 @@ impl Kafka {
     pub(crate) async fn find_max_timestamp(
         &self,
         caller: &Caller,
-        partition: (&TopicName, u32),
+        topic: &TopicName,
+        number: u32,
         isolation: Isolation,
     ) -> Result<Option<(Offset, WallTime)>, ServiceError> {
         let mut highest = None;
         let mut times = 0..NUMBER_MAX + 1;
         while !times.is_empty() {
             let at = WallTime(times.start.midpoint(times.end));
-            match self.find_by_timestamp(caller, partition, at, isolation).await? {
-                Some(found) => (highest, times.start) = (Some(found), found.1.0 + 1),
+            match self.find_by_timestamp(caller, topic, number, at, isolation).await? {
+                Some((offset, time)) => {
+                    highest = Some((offset, time));
+                    times.start = time.0 + 1;
+                }
                 None => times.end = at.0,
             }
         }
@@ -273,10 +287,9 @@ impl Kafka {
         let LogPosition { topic, partition, offset, bytes_max } = position;
         self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
         let view = self.service.view();
-        let followed = view.partition_number(topic, *partition);
-        let found = match followed.filter(|_| limits.accepts_follower && !topic.is_internal()) {
-            Some(found) => found,
-            None => self.led_partition(&view, topic, *partition)?,
+        let found = match view.partition_number(topic, *partition) {
+            Some(found) if limits.accepts_follower && !topic.is_internal() => found,
+            Some(_) | None => self.led_partition(&view, topic, *partition)?,
         };
         if !limits.accepts_follower
             && let Some(follower) = self.preferred_follower(&view, found, limits.reader, rack)
@@ -306,9 +319,14 @@ impl Kafka {
             ReadError::Failed(ServiceError::Refused(Refused::NotReady | Refused::Damaged(_)))
         );
         let view = self.service.view();
-        let found = view.partition_number(&position.topic, position.partition);
-        let found = found.filter(|_| is_refused && limits.accepts_follower);
-        found.and_then(|it| self.remote_leader(&view, it)).map_or(error, ReadError::Redirected)
+        if is_refused
+            && limits.accepts_follower
+            && let Some(partition) = view.partition_number(&position.topic, position.partition)
+            && let Some(leader) = self.remote_leader(&view, partition)
+        {
+            return ReadError::Redirected(leader);
+        }
+        error
     }
 
     /// Gets the bounds of all partitions, or with a `wait`, of those in the first shard that has
@@ -316,7 +334,7 @@ impl Kafka {
     async fn update_bounds(
         &self,
         slots: &mut [Slot],
-        reader: (u64, Isolation, bool),
+        watcher: Watcher,
         wait: Duration,
         deadline: Instant,
     ) {
@@ -328,7 +346,7 @@ impl Kafka {
                 watched.push((at, (one.read.id, one.read.next)));
             }
         }
-        let watches = by_shard.into_values().map(|all| Box::pin(self.watch(all, reader, wait)));
+        let watches = by_shard.into_values().map(|all| Box::pin(self.watch(all, watcher, wait)));
         let watches: Vec<_> = watches.collect();
         let found: WatchedBounds = if wait.is_zero() {
             future::join_all(watches).await.into_iter().flatten().collect()
@@ -353,9 +371,10 @@ impl Kafka {
     async fn watch(
         &self,
         watched: Vec<(usize, (PartitionId, Offset))>,
-        (reader, isolation, accepts_follower): (u64, Isolation, bool),
+        watcher: Watcher,
         wait: Duration,
     ) -> WatchedBounds {
+        let Watcher { reader, isolation, accepts_follower } = watcher;
         let (places, positions): (Vec<usize>, Vec<_>) = watched.into_iter().unzip();
         let kind = if accepts_follower { LocalRequest::ReplicaWatch } else { LocalRequest::Watch };
         let request = kind(LogWatch { reader, positions, isolation, wait });

@@ -117,7 +117,8 @@ impl Kafka {
         let detail = Some(format!("topic {topic}, partition {number}, offset {offset}"));
         self.audit_change(
             caller,
-            ("AlterShareGroupOffsets", format!("group {group}")),
+            "AlterShareGroupOffsets",
+            format!("group {group}"),
             detail,
             &result,
         );
@@ -143,7 +144,7 @@ impl Kafka {
             StartFrom::Latest => bounds.readable_end(isolation),
             StartFrom::Offset(offset) => offset,
             StartFrom::Time(at) => {
-                let found = self.find_by_timestamp(caller, (topic, *number), at, isolation).await?;
+                let found = self.find_by_timestamp(caller, topic, *number, at, isolation).await?;
                 found.map_or(bounds.readable_end(isolation), |(offset, _)| offset)
             }
         };
@@ -184,7 +185,8 @@ impl Kafka {
         let detail = Some(format!("topic {topic}"));
         self.audit_change(
             caller,
-            ("DeleteShareGroupOffsets", format!("group {group}")),
+            "DeleteShareGroupOffsets",
+            format!("group {group}"),
             detail,
             &result,
         );

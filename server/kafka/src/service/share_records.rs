@@ -51,7 +51,8 @@ impl Kafka {
         &self,
         caller: &Caller,
         group: &SubscriptionId,
-        (topic, number): (&TopicName, u32),
+        topic: &TopicName,
+        number: u32,
     ) -> Result<SharePartition, ServiceError> {
         self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
         let view = self.service.view();

@@ -17,7 +17,7 @@ type Instance = (SubscriptionId, String);
 pub(super) struct StaticJoins(Mutex<BTreeMap<Instance, oneshot::Sender<()>>>);
 
 /// A join in [`StaticJoins`], which it leaves when it is dropped.
-struct Turn<'a> {
+struct JoinGuard<'a> {
     joins: &'a StaticJoins,
     instance: Instance,
     replaced: oneshot::Receiver<()>,
@@ -32,7 +32,7 @@ impl StaticJoins {
     ) -> Option<T> {
         let (sender, replaced) = oneshot::channel();
         self.lock().insert(instance.clone(), sender);
-        let mut turn = Turn { joins: self, instance, replaced };
+        let mut turn = JoinGuard { joins: self, instance, replaced };
         tokio::select! {
             biased;
             _ = &mut turn.replaced => None,
@@ -45,7 +45,7 @@ impl StaticJoins {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for JoinGuard<'_> {
     fn drop(&mut self) {
         self.replaced.close();
         let mut joins = self.joins.lock();

@@ -134,7 +134,7 @@ impl Kafka {
         let default = defaults.topic(None);
         // As in Kafka, a default of the cluster takes precedence over the node's option.
         let is_set = defaults.0.contains_key(&ClusterDefault::Partitions);
-        let partitions = self.state.default_partitions.filter(|_| !is_set);
+        let partitions = if is_set { None } else { self.state.default_partitions };
         TopicConfig { partitions: partitions.unwrap_or(default.partitions), ..default }
     }
 
@@ -145,7 +145,8 @@ impl Kafka {
         topic: &TopicName,
         number: u32,
     ) -> Result<&'a Arc<Partition>, ServiceError> {
-        match view.partition_number(topic, number).filter(|_| !topic.is_internal()) {
+        let found = if topic.is_internal() { None } else { view.partition_number(topic, number) };
+        match found {
             Some(found) if found.leader == self.service.identity().disk => Ok(found),
             Some(_) => Err(Refused::NotReady.into()),
             None => Err(Refused::NoPartition(topic.clone(), number).into()),

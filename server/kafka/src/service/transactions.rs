@@ -89,9 +89,11 @@ impl Kafka {
     ) -> Result<Participant, ServiceError> {
         self.service.authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
         check_not_reserved(caller.protocol, &topic)?;
-        match view.partition_number(&topic, number).filter(|_| !topic.is_internal()) {
-            Some(partition) => Ok(Participant::Partition { id: partition.id, topic, number }),
-            None => Err(Refused::NoPartition(topic, number).into()),
+        match view.partition_number(&topic, number) {
+            Some(partition) if !topic.is_internal() => {
+                Ok(Participant::Partition { id: partition.id, topic, number })
+            }
+            Some(_) | None => Err(Refused::NoPartition(topic, number).into()),
         }
     }
 

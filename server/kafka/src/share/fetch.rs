@@ -235,11 +235,12 @@ fn encode(
 fn find(
     ctx: &RequestContext<'_>,
     session: &ShareSession,
-    (id, index): PartitionKey,
+    key: PartitionKey,
 ) -> Result<SharePartition, ResponseError> {
+    let (id, index) = key;
     let view = ctx.service.view();
-    let partition = (name_of(&view, id)?, index.cast_unsigned());
+    let topic = name_of(&view, id)?;
     ctx.kafka
-        .share_partition(ctx.caller, &session.group, partition)
+        .share_partition(ctx.caller, &session.group, topic, index.cast_unsigned())
         .map_err(|it| classify(&it, Scope::Read))
 }

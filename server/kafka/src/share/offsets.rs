@@ -149,8 +149,10 @@ fn all_partitions(
 
 /// Returns the id of a topic that the caller may see, and otherwise nil.
 fn visible_id(ctx: &RequestContext<'_>, topic: &str) -> Uuid {
-    let name = TopicName::parse_any(topic)
-        .ok()
-        .filter(|_| ctx.service.permits(ctx.caller, Need::DescribeTopic(topic)));
-    name.map(|name| topic_id(&ctx.service.view(), &name)).unwrap_or_default()
+    if let Ok(name) = TopicName::parse_any(topic)
+        && ctx.service.permits(ctx.caller, Need::DescribeTopic(topic))
+    {
+        return topic_id(&ctx.service.view(), &name);
+    }
+    Uuid::nil()
 }

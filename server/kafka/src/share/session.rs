@@ -49,14 +49,13 @@ struct Lease {
 
 impl ShareSession {
     pub(super) fn new(group: SubscriptionId, member: &str) -> Self {
-        let (partitions, lock_duration, held) = Default::default();
         Self {
             group,
             member: member.to_owned(),
             epoch: INITIAL_EPOCH,
-            partitions,
-            lock_duration,
-            held,
+            partitions: Default::default(),
+            lock_duration: Default::default(),
+            held: Default::default(),
         }
     }
 

@@ -33,7 +33,8 @@ impl Mqtt {
     /// layer then authorizes it.
     pub(super) fn acting<'a>(
         &self,
-        (caller, client): (&'a Caller, &str),
+        caller: &'a Caller,
+        client: &str,
         action: Action,
         requested: &str,
     ) -> Result<Cow<'a, Caller>, ServiceError> {

@@ -129,16 +129,18 @@ impl Mqtt {
     /// Reads a partition on the node's behalf. Permissions and quotas apply at delivery.
     pub(super) async fn read_mapped(
         &self,
-        place: (&TopicName, u32),
+        topic: &TopicName,
+        partition: u32,
         from: Offset,
         count_max: usize,
     ) -> Result<Page, ServiceError> {
-        self.fetch(place, FetchFrom::Offset(from), count_max, Duration::ZERO).await
+        self.fetch(topic, partition, FetchFrom::Offset(from), count_max, Duration::ZERO).await
     }
 
     pub(super) async fn fetch(
         &self,
-        (topic, partition): (&TopicName, u32),
+        topic: &TopicName,
+        partition: u32,
         from: FetchFrom,
         count_max: usize,
         wait: Duration,
@@ -154,7 +156,7 @@ impl Mqtt {
         topics: &[TopicName],
     ) -> Result<Vec<LogPosition>, ServiceError> {
         let end = async |topic: TopicName, number: u32| {
-            let read = || self.read_mapped((&topic, number), Offset(NUMBER_MAX), 1);
+            let read = || self.read_mapped(&topic, number, Offset(NUMBER_MAX), 1);
             let Page { partition_id: partition, end: offset, .. } = retry(read).await?;
             Ok::<_, ServiceError>(LogPosition { topic, number, partition, offset })
         };

@@ -28,7 +28,7 @@ const MISSED_DELAYED_MAX: usize = 100_000;
 const GONE_MAX: usize = 10_000;
 
 /// A message, the form in which a connection sends it, and the partition that holds it.
-pub(super) type Matched = (Arc<StoredMessage>, DeliveryOptions, (PartitionId, u32));
+pub(super) type MatchedMessage = (Arc<StoredMessage>, DeliveryOptions, (PartitionId, u32));
 
 /// The source from which a connection gets its messages of QoS 1 and 2.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,20 +71,20 @@ pub(super) struct Mailbox {
     /// The partition that holds the session.
     partition: u32,
     pub(super) feed: Feed,
-    messages: VecDeque<Matched>,
+    messages: VecDeque<MatchedMessage>,
     bytes: usize,
     /// Whether the connection should send an update.
     pub(super) is_notified: bool,
     /// Whether a message did not fit, and must be read from the log.
     pub(super) has_overflowed: bool,
     /// The messages since the overflow, for [`Feed::Hub`].
-    pub(super) missed: Option<Box<Missed>>,
+    pub(super) missed: Option<Box<MissedMessages>>,
     pub(super) waker: Option<Waker>,
 }
 
 /// The places of the messages that did not fit in a mailbox.
 #[derive(Debug, Default)]
-pub(super) struct Missed {
+pub(super) struct MissedMessages {
     /// The positions of the node's readers at the overflow.
     pub(super) from: BTreeMap<PartitionId, Offset>,
     /// The delayed messages that have fallen due since then. They can precede those positions.
@@ -239,7 +239,7 @@ impl Registry {
 }
 
 impl Mailbox {
-    pub(super) fn pop(&mut self) -> Option<Matched> {
+    pub(super) fn pop(&mut self) -> Option<MatchedMessage> {
         let matched = self.messages.pop_front()?;
         self.bytes -= matched.0.bytes();
         if self.messages.is_empty() {
@@ -250,7 +250,7 @@ impl Mailbox {
 
     /// Returns `false` if the message does not fit. After an overflow none does, so that the client
     /// sees no gap, and the log has the rest in order.
-    fn push(&mut self, matched: Matched) -> bool {
+    fn push(&mut self, matched: MatchedMessage) -> bool {
         let count_max = match matched.1.qos > Qos::AtMostOnce {
             true => Limit::MqttMailbox.applied_to(self.messages.len(), WAITING_MESSAGES_MAX),
             false => WAITING_MESSAGES_MAX,
@@ -282,7 +282,7 @@ impl Mailbox {
     ) {
         let missed = self.missed.get_or_insert_with(|| {
             let from = tailed.iter().map(|(partition, next)| (*partition, next.offset)).collect();
-            Box::new(Missed { from, ..Missed::default() })
+            Box::new(MissedMessages { from, ..MissedMessages::default() })
         });
         missed.count += 1;
         missed.is_reliable |= qos > Qos::AtMostOnce;

@@ -58,16 +58,15 @@ impl Mqtt {
         service.map_mqtt_topics(Box::new(settings.clone()));
         let lent_role = Arc::new(access::lent_role(&settings));
         let system = SystemTopics::new();
-        let (clock, hub, pauses, pending, retained_allowance) = Default::default();
         let state = MqttState {
             settings,
             limits,
-            clock,
-            hub,
-            pauses,
-            pending,
+            clock: Default::default(),
+            hub: Default::default(),
+            pauses: Default::default(),
+            pending: Default::default(),
             lent_role,
-            retained_allowance,
+            retained_allowance: Default::default(),
             system,
         };
         Self { service, state: Arc::new(state) }

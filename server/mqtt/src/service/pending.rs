@@ -23,7 +23,7 @@ type Index = FilterTrie<u64, Shared<oneshot::Receiver<()>>>;
 pub(super) struct PendingSubscriptions(Mutex<Index>);
 
 /// One SUBSCRIBE in progress. It ends when this is dropped.
-pub(super) struct Pending {
+pub(super) struct PendingSubscribe {
     mqtt: Mqtt,
     number: u64,
     filters: Vec<TopicFilter>,
@@ -37,20 +37,26 @@ impl PendingSubscriptions {
 }
 
 impl Mqtt {
-    pub(super) fn hold_publishes(&self, number: u64, filters: Vec<TopicFilter>) -> Pending {
+    pub(super) fn hold_publishes(
+        &self,
+        number: u64,
+        filters: Vec<TopicFilter>,
+    ) -> PendingSubscribe {
         let (sender, end) = oneshot::channel();
         let end = end.shared();
         let mut index = self.state.pending.lock();
         filters.iter().for_each(|filter| _ = index.insert(filter, number, end.clone()));
-        Pending { mqtt: self.clone(), number, filters, _end: sender }
+        PendingSubscribe { mqtt: self.clone(), number, filters, _end: sender }
     }
 
     /// Waits for the subscriptions in progress that match any of the messages.
     pub(super) async fn await_subscriptions(&self, messages: &[&MqttMessage]) {
         let ends: std::collections::BTreeMap<u64, _> = {
             let index = self.state.pending.lock();
-            let all = messages.iter().filter(|_| !index.is_empty());
-            let matching = all.flat_map(|message| index.matches(&message.topic));
+            if index.is_empty() {
+                return;
+            }
+            let matching = messages.iter().flat_map(|message| index.matches(&message.topic));
             matching.map(|(number, end)| (*number, end.clone())).collect()
         };
         if !ends.is_empty() {
@@ -60,7 +66,7 @@ impl Mqtt {
     }
 }
 
-impl Drop for Pending {
+impl Drop for PendingSubscribe {
     fn drop(&mut self) {
         let mut index = self.mqtt.state.pending.lock();
         self.filters.iter().for_each(|filter| _ = index.remove(filter, &self.number));

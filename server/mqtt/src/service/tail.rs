@@ -77,11 +77,10 @@ impl Mqtt {
                 _ => (FetchFrom::Offset(next.offset), None),
             };
             let from = KeyOrder::guard(&self.service.view(), &next.topic, from);
-            match self.fetch((&next.topic, next.number), from, MESSAGES_MAX, wait).await {
+            match self.fetch(&next.topic, next.number, from, MESSAGES_MAX, wait).await {
                 Ok(page) if page.partition_id == next.partition => {
                     let page = self.keep_key_order(page, &next, &mut order).await;
-                    is_refetching =
-                        self.dispatch((page, version), &mut next, &mut delayed).is_none();
+                    is_refetching = self.dispatch(page, version, &mut next, &mut delayed).is_none();
                 }
                 Ok(_) | Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
@@ -117,7 +116,8 @@ impl Mqtt {
     /// that has changed, because the rest may lack messages of a new subscription (rule H14).
     fn dispatch(
         &self,
-        (page, version): (Page, Option<u64>),
+        page: Page,
+        version: Option<u64>,
         next: &mut LogPosition,
         delayed: &mut Delayed,
     ) -> Option<()> {
@@ -154,7 +154,7 @@ impl Mqtt {
             else {
                 return;
             };
-            let read = self.read_mapped((&of.topic, of.number), offset, 1).await;
+            let read = self.read_mapped(&of.topic, of.number, offset, 1).await;
             let Some(page) = read.ok().filter(|it| it.partition_id == of.partition) else { return };
             delayed.pop_first();
             let record = page.records.into_iter().find(|record| record.header().offset == offset);

@@ -62,7 +62,7 @@ impl Kafka {
         let effect = if acl.is_denial { "Deny " } else { "" };
         let from = if host == Acl::WILDCARD { String::new() } else { format!(" from {host}") };
         let detail = format!("{effect}{operation:?} on {resource:?} {pattern:?} {name}{from}");
-        self.audit_change(caller, (api, format!("ACLs of {principal}")), Some(detail), &result);
+        self.audit_change(caller, api, format!("ACLs of {principal}"), Some(detail), &result);
         result
     }
 }

@@ -98,8 +98,8 @@ impl Kafka {
         }
         let result = self.service.change_defaults(caller, &edits).await;
         let names: Vec<&str> = changes.iter().map(|change| change.name.as_str()).collect();
-        let event = ("AlterConfigs", "defaults".to_owned());
-        self.audit_change(caller, event, Some(names.join(", ")), &result);
+        let detail = Some(names.join(", "));
+        self.audit_change(caller, "AlterConfigs", "defaults".to_owned(), detail, &result);
         result?;
         Ok(())
     }

@@ -52,7 +52,7 @@ impl Kafka {
     ) -> Result<Vec<ConfigEntry>, ServiceError> {
         self.service.authorize(caller, Need::on_topic(Operation::DescribeConfigs, name))?;
         let view = self.service.view();
-        let topic = view.topics.get(name).filter(|_| !name.is_internal());
+        let topic = if name.is_internal() { None } else { view.topics.get(name) };
         let config = &topic.ok_or_else(|| Refused::NoTopic(name.clone()))?.config;
         Ok(self.config_entries(Overrides::stored(&view, name), config))
     }
@@ -152,7 +152,8 @@ impl Kafka {
         &self,
         caller: &Caller,
         name: &TopicName,
-        (mode, changes): (AlterMode, Vec<ConfigChange>),
+        mode: AlterMode,
+        changes: Vec<ConfigChange>,
         validate_only: bool,
     ) -> Result<(), AdminError> {
         self.service.authorize(caller, Need::on_topic(Operation::AlterConfigs, name))?;
@@ -174,9 +175,12 @@ impl Kafka {
         if mode == AlterMode::Incremental {
             // A topic may lack these limits although they have defaults, and no text can say so.
             let is_named = |config: &str| changes.iter().any(|change| change.name == config);
-            patch.min_in_sync = patch.min_in_sync.filter(|_| is_named(MIN_IN_SYNC));
-            patch.message_bytes_max =
-                patch.message_bytes_max.filter(|_| is_named(MAX_MESSAGE_BYTES));
+            if !is_named(MIN_IN_SYNC) {
+                patch.min_in_sync = None;
+            }
+            if !is_named(MAX_MESSAGE_BYTES) {
+                patch.message_bytes_max = None;
+            }
         }
         if patch.compaction == Some(true) {
             self.service.check_compaction()?;

@@ -109,7 +109,7 @@ impl Kafka {
         let keys = DEFINITIONS.each_ref().map(|definition| key(&id, definition));
         let updates = keys.into_iter().zip(values.map(|it| it.map(SettingValue::Text))).collect();
         let result = self.service.change_metadata(ControlRequest::Set(updates)).await;
-        self.audit_change(caller, ("AlterConfigs", format!("group {id}")), None, &result);
+        self.audit_change(caller, "AlterConfigs", format!("group {id}"), None, &result);
         result?;
         let lock = self.share_settings(&id).1;
         if lock != lock_before {

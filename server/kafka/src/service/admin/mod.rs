@@ -42,14 +42,15 @@ impl Kafka {
         detail: Option<String>,
         result: &Result<T, ServiceError>,
     ) {
-        self.audit_change(caller, (api, format!("topic {topic}")), detail, result);
+        self.audit_change(caller, api, format!("topic {topic}"), detail, result);
     }
 
     /// Records an attempt to change a resource.
     pub(super) fn audit_change<T>(
         &self,
         caller: &Caller,
-        (api, resource): (&str, String),
+        api: &str,
+        resource: String,
         detail: Option<String>,
         result: &Result<T, ServiceError>,
     ) {

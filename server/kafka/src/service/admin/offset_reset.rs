@@ -52,7 +52,10 @@ fn sum_of_units(mut text: &str, units: &[(char, f64)]) -> Option<f64> {
     for &(unit, seconds) in units {
         if let Some((number, rest)) = text.split_once(unit) {
             let is_plain = number.chars().all(|it| it.is_ascii_digit() || it == '.' && unit == 'S');
-            sum += seconds * number.parse::<f64>().ok().filter(|_| is_plain)?;
+            if !is_plain {
+                return None;
+            }
+            sum += seconds * number.parse::<f64>().ok()?;
             text = rest;
         }
     }

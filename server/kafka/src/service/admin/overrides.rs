@@ -173,7 +173,7 @@ impl Overrides {
             Some(_) => number(RETENTION_BYTES),
             None => inherited.retention_bytes,
         };
-        let bytes = bytes.filter(|_| policy.contains(DELETE));
+        let bytes = if policy.contains(DELETE) { bytes } else { None };
         let bytes = bytes.map(|bytes| bytes.clamp(least, most));
         let message_bytes_max =
             number(MAX_MESSAGE_BYTES).map(|bytes| bytes.min(PAYLOAD_BYTES_MAX as u64) as u32);
@@ -204,9 +204,13 @@ impl Overrides {
         let rule = differing.clone().any(|name| name == TOMBSTONE_RETENTION);
         let rule = rule.then(|| DeletionRule::ShortTombstones.turn_on(topic));
         let (key, on) = DeletionRule::UncleanElection.turn_on(topic);
-        let [is_unclean, was_unclean] =
-            [self, stored].map(|it| it.get(UNCLEAN_ELECTION) == Some(TRUE));
-        let election = (is_unclean != was_unclean).then(|| (key, on.filter(|_| is_unclean)));
+        let is_unclean = self.get(UNCLEAN_ELECTION) == Some(TRUE);
+        let was_unclean = stored.get(UNCLEAN_ELECTION) == Some(TRUE);
+        let election = match (was_unclean, is_unclean) {
+            (false, true) => Some((key, on)),
+            (true, false) => Some((key, None)),
+            (false, false) | (true, true) => None,
+        };
         let texts = differing.map(|name| (setting_key(topic, name), value(name)));
         texts.chain(rule).chain(election).collect()
     }
@@ -214,7 +218,7 @@ impl Overrides {
     /// Sets a config to the value in effect. The default counts as set only if it was stored.
     fn correct(&mut self, name: &'static str, value: Option<String>, is_default: bool) {
         if self.get(name) != value.as_deref() {
-            self.put(name, value.filter(|_| !is_default));
+            self.put(name, if is_default { None } else { value });
         }
     }
 

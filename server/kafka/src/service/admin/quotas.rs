@@ -76,12 +76,7 @@ impl Kafka {
         for (name, edit) in edits {
             let result =
                 self.service.edit_if_allowed(caller, need, |_| Ok((edit.clone(), ()))).await;
-            self.audit_change(
-                caller,
-                ("AlterClientQuotas", format!("quota {name}")),
-                None,
-                &result,
-            );
+            self.audit_change(caller, "AlterClientQuotas", format!("quota {name}"), None, &result);
             result?;
         }
         Ok(())

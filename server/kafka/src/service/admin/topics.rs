@@ -117,7 +117,8 @@ impl Kafka {
         &self,
         caller: &Caller,
         name: &TopicName,
-        (count, assigned): (i32, Option<usize>),
+        count: i32,
+        assigned: Option<usize>,
         validate_only: bool,
     ) -> Result<(), AdminError> {
         self.service.authorize(caller, Need::on_topic(Operation::Alter, name))?;
@@ -157,7 +158,8 @@ impl Kafka {
     pub(crate) async fn delete_records(
         &self,
         caller: &Caller,
-        (topic, number): (&TopicName, u32),
+        topic: &TopicName,
+        number: u32,
         offset: i64,
     ) -> Result<Offset, AdminError> {
         self.service.authorize(caller, Need::on_topic(Operation::Delete, topic))?;

@@ -61,7 +61,8 @@ impl Kafka {
     pub(crate) async fn describe_producers(
         &self,
         caller: &Caller,
-        (topic, number): (&TopicName, u32),
+        topic: &TopicName,
+        number: u32,
     ) -> Result<Vec<ActiveProducer>, ServiceError> {
         self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
         self.producers_of(topic, number).await

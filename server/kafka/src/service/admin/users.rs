@@ -77,7 +77,8 @@ impl Kafka {
         let result = self.service.edit_if_allowed(caller, ALTER_USERS, decide).await;
         self.audit_change(
             caller,
-            ("AlterUserScramCredentials", format!("user {name}")),
+            "AlterUserScramCredentials",
+            format!("user {name}"),
             None,
             &result,
         );

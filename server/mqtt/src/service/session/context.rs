@@ -42,31 +42,40 @@ pub(super) struct SessionContext {
     pub(super) has_used_outbox: AtomicBool,
 }
 
-/// The deliveries that an update asks for: the first queue position, and their maximum number.
-pub(super) type Wanted = (u64, u32);
+/// The deliveries that an update asks for.
+#[derive(Clone, Copy)]
+pub(super) struct ReceiveWindow {
+    /// The first position in the session's queue.
+    pub(super) from: u64,
+    pub(super) count_max: u32,
+}
+
+impl ReceiveWindow {
+    pub(super) const EMPTY: Self = Self { from: 0, count_max: 0 };
+}
 
 impl SessionContext {
     /// Applies operations, and returns the result of each. Only one call may be in flight.
     pub(super) async fn update(
         &self,
         operations: Vec<Operation>,
-        wanted: Wanted,
+        wanted: ReceiveWindow,
     ) -> Result<(Vec<Result<(), SessionError>>, Updated), SessionFailure> {
         let is_single = operations.len() <= OPERATIONS_MAX;
         let mut results = Vec::new();
         let mut rest = &operations[..];
         loop {
             let (part, later) = rest.split_at(rest.len().min(OPERATIONS_MAX));
-            match self
-                .update_atomically(part.to_vec(), if is_single { wanted } else { (0, 0) })
-                .await?
-            {
+            let window = if is_single { wanted } else { ReceiveWindow::EMPTY };
+            match self.update_atomically(part.to_vec(), window).await? {
                 Ok(updated) if is_single => return Ok((vec![Ok(()); part.len()], updated)),
                 Ok(_) => results.extend(vec![Ok(()); part.len()]),
                 // A rejection does not name the operation that caused it.
                 Err(_) => {
                     for operation in part {
-                        let alone = self.update_atomically(vec![operation.clone()], (0, 0)).await?;
+                        let alone = self
+                            .update_atomically(vec![operation.clone()], ReceiveWindow::EMPTY)
+                            .await?;
                         results.push(alone.map(drop));
                     }
                 }
@@ -86,7 +95,7 @@ impl SessionContext {
     pub(super) async fn confirm_session(&self, is_late: bool) -> Result<(), SessionFailure> {
         let pauses = self.mqtt.state.pauses.count();
         if self.pauses.swap(pauses, Ordering::Relaxed) < pauses || is_late {
-            self.update(Vec::new(), (0, 0)).await?;
+            self.update(Vec::new(), ReceiveWindow::EMPTY).await?;
         }
         Ok(())
     }
@@ -118,7 +127,7 @@ impl SessionContext {
 
     /// Returns the caller that performs an action on an MQTT topic or a filter.
     pub(super) fn acting(&self, action: Action, on: &str) -> Result<Cow<'_, Caller>, ServiceError> {
-        self.mqtt.acting((&self.caller, &self.client), action, on)
+        self.mqtt.acting(&self.caller, &self.client, action, on)
     }
 
     /// Checks that the caller may still publish its will.
@@ -152,8 +161,9 @@ impl SessionContext {
     async fn update_atomically(
         &self,
         operations: Vec<Operation>,
-        (receive_from, receive_max): Wanted,
+        wanted: ReceiveWindow,
     ) -> Result<Result<Updated, SessionError>, SessionFailure> {
+        let ReceiveWindow { from: receive_from, count_max: receive_max } = wanted;
         let client = self.client.clone();
         let epoch = self.epoch;
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;

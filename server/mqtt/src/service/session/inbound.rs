@@ -6,7 +6,7 @@ use std::sync::Arc;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{MqttMessage, OPERATIONS_MAX, Operation, Qos, Updated};
 
-use super::context::{SessionContext, Wanted};
+use super::context::{ReceiveWindow, SessionContext};
 use super::protocol::{ClientRequest, PacketId, Publication, SessionEvent, SessionFailure};
 
 /// The number of waiting requests from which a connection is not read.
@@ -20,14 +20,14 @@ const UNUSED_PACKET_ID: u16 = 0;
 /// The requests of a client that have not been started.
 pub(super) struct Inbound {
     context: Arc<SessionContext>,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedRequest>,
     bytes: usize,
     /// The packet ids of QoS 2 messages for which the client has not sent PUBREL.
     pub(super) unreleased: BTreeSet<PacketId>,
 }
 
 /// A request in the queue.
-pub(super) struct Waiting {
+pub(super) struct QueuedRequest {
     pub(super) request: ClientRequest,
     bytes: usize,
     /// Whether it repeats a QoS 2 message.
@@ -68,7 +68,7 @@ impl Inbound {
             _ => {}
         }
         self.bytes += bytes;
-        self.waiting.push_back(Waiting { request, bytes, is_repeat });
+        self.waiting.push_back(QueuedRequest { request, bytes, is_repeat });
     }
 
     /// Returns the route of the first request. A message on the topic of the will follows earlier
@@ -89,7 +89,7 @@ impl Inbound {
     }
 
     /// Removes the leading requests with this route, leaving room for `reserved` operations.
-    pub(super) fn take(&mut self, route: Route, reserved: usize) -> Vec<Waiting> {
+    pub(super) fn take(&mut self, route: Route, reserved: usize) -> Vec<QueuedRequest> {
         let count_max = match route {
             Route::Topics => REQUESTS_MAX,
             // A request becomes up to two operations.
@@ -114,7 +114,7 @@ impl Inbound {
     }
 }
 
-impl Waiting {
+impl QueuedRequest {
     /// Returns the message to store, if this is the first arrival of one.
     fn new_message(&self) -> Option<&MqttMessage> {
         let ClientRequest::Publish(publication) = &self.request else { return None };
@@ -126,9 +126,10 @@ impl SessionContext {
     /// Carries out a batch for [`Route::Topics`], and returns the answers.
     pub(super) async fn run_publishes(
         &self,
-        batch: Vec<Waiting>,
+        batch: Vec<QueuedRequest>,
     ) -> Result<Vec<SessionEvent>, SessionFailure> {
-        let messages: Vec<&MqttMessage> = batch.iter().filter_map(Waiting::new_message).collect();
+        let messages: Vec<&MqttMessage> =
+            batch.iter().filter_map(QueuedRequest::new_message).collect();
         let mut outcomes = self.publish(&messages).await?.into_iter();
         let answers = batch.iter().filter_map(|waiting| match &waiting.request {
             ClientRequest::Publish(Publication { packet_id, message }) => {
@@ -146,8 +147,8 @@ impl SessionContext {
     pub(super) async fn run_update(
         &self,
         mut operations: Vec<Operation>,
-        batch: Vec<Waiting>,
-        wanted: Wanted,
+        batch: Vec<QueuedRequest>,
+        wanted: ReceiveWindow,
     ) -> Result<(Vec<SessionEvent>, Updated), SessionFailure> {
         let save = operations.iter().position(|one| matches!(one, Operation::Save { .. }));
         // Each answer, with the place of the operation that it depends on.
@@ -157,7 +158,7 @@ impl SessionContext {
                 answers.extend(PacketId::new(*id).map(|id| (Some(at), SessionEvent::Release(id))));
             }
         }
-        for Waiting { request, is_repeat, .. } in batch {
+        for QueuedRequest { request, is_repeat, .. } in batch {
             match request {
                 // The first arrival is stored, whatever the permissions and quotas are now.
                 ClientRequest::Publish(Publication { packet_id, message }) if is_repeat => {
@@ -165,10 +166,16 @@ impl SessionContext {
                 }
                 ClientRequest::Publish(Publication { packet_id, message }) => {
                     let qos = message.qos;
-                    let held = packet_id.filter(|_| self.is_persistent && qos == Qos::ExactlyOnce);
+                    let held = if self.is_persistent && qos == Qos::ExactlyOnce {
+                        packet_id
+                    } else {
+                        None
+                    };
                     let id = held.map_or(UNUSED_PACKET_ID, PacketId::get);
                     let place = self.publish_operation(id, message).await.map(|operation| {
-                        operations.extend(held.is_none().then_some(Operation::Release(id)));
+                        if held.is_none() {
+                            operations.push(Operation::Release(id));
+                        }
                         operations.push(operation);
                         operations.len() - 1
                     });

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::context::SessionContext;
 use super::protocol::{ConnectRequest, SessionFailure};
-use super::{MqttSession, Registration, Resumed};
+use super::{MqttSession, Registration, ResumedSession};
 use crate::Mqtt;
 use crate::service::calls::{Retries, retry};
 use crate::service::hub::Feed;
@@ -48,8 +48,9 @@ impl Mqtt {
             Some((message, delay_secs)) => {
                 // The session task knows no quotas, so a will is charged in advance (rule Z11).
                 let admitted =
-                    timeout(WILL_WAIT_MAX, self.admit_to_outbox((&caller, &client), &message));
-                let topic = admitted.await.map_err(|_| ServiceError::timed_out())??;
+                    timeout(WILL_WAIT_MAX, self.admit_to_outbox(&caller, &client, &message));
+                let admitted = admitted.await.map_err(|_| ServiceError::timed_out())?;
+                let topic = admitted?;
                 Some(Will { topic, message, delay_secs })
             }
             None => None,
@@ -96,7 +97,7 @@ impl Mqtt {
         };
         self.announce(&context.caller, &context.client, epoch, None);
         let session =
-            MqttSession::new(Arc::new(context), registration, (accepted, ends), receive_max);
+            MqttSession::new(Arc::new(context), registration, accepted, ends, receive_max);
         Ok((session, session_present))
     }
 
@@ -118,9 +119,12 @@ impl Mqtt {
         caller: &Caller,
         connect: Connect,
         registration: &mut Registration,
-    ) -> Result<Resumed, SessionFailure> {
+    ) -> Result<ResumedSession, SessionFailure> {
         let needs_owner = connect.will.is_some() && self.service.view().level >= OWNERS_LEVEL;
-        let owner = self.service.owner_for(caller)?.filter(|_| needs_owner).map(Box::new);
+        let owner = match self.service.owner_for(caller)? {
+            Some(owner) if needs_owner => Some(Box::new(owner)),
+            Some(_) | None => None,
+        };
         let sessions_max = self.state.limits.sessions_max.div_ceil(RETAINED_PARTITION);
         let mut retries = Retries::new();
         let reply = loop {
@@ -149,11 +153,11 @@ impl Mqtt {
             SessionReply::Refused(error) => Err(error.into()),
             SessionReply::Opened(opened) => {
                 let Opened { connected, progress, starts, has_queued, .. } = *opened;
-                Ok(Resumed { connected, progress, starts, has_queued })
+                Ok(ResumedSession { connected, progress, starts, has_queued })
             }
             SessionReply::Connected(connected) => {
                 let has_queued = connected.session_present;
-                Ok(Resumed { connected, progress: None, starts: Vec::new(), has_queued })
+                Ok(ResumedSession { connected, progress: None, starts: Vec::new(), has_queued })
             }
             _ => Err(unexpected_reply().into()),
         }
@@ -174,13 +178,13 @@ impl MqttSession {
         context.mqtt.state.hub.lock().mark_closing(context.number);
         self.is_closing = true;
         self.outbound.stream.iter_mut().for_each(|stream| stream.cursor.close());
-        let drained = poll_fn(|task| match self.poll_work(task) {
-            Ok(()) if self.work.is_some() => Poll::Pending,
+        let drained = poll_fn(|task| match self.poll_steps(task) {
+            Ok(()) if self.step.is_some() => Poll::Pending,
             Ok(()) | Err(_) => Poll::Ready(()),
         });
         // The client has no answer to the requests that are left, and repeats them.
         let _ = timeout(DRAIN_TIME_MAX, drained).await;
-        self.work = None;
+        self.step = None;
         let call = context.disconnect(is_normal || context.authorize_will().is_err(), expiry_secs);
         let (has_ended, ()) = futures_util::future::join(call, self.outbound.shares.close()).await;
         self.registration.may_be_open = !has_ended;

@@ -35,9 +35,9 @@ use sprawl_server_service::ServiceError;
 use tokio::time::{Sleep, sleep};
 
 use crate::Mqtt;
-use crate::service::pending::Pending;
+use crate::service::pending::PendingSubscribe;
 use crate::service::settings::is_system;
-use context::SessionContext;
+use context::{ReceiveWindow, SessionContext};
 use inbound::{Inbound, Route};
 use outbound::Outbound;
 use outgoing::RetainedCursor;
@@ -48,7 +48,7 @@ use subscribe::{Accepted, Subscriptions};
 /// The interval at which a connection's credential and permissions are checked again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-type Work = BoxFuture<'static, Result<Done, SessionFailure>>;
+type PendingStep = BoxFuture<'static, Result<StepOutcome, SessionFailure>>;
 
 /// A session while it has this connection.
 pub(crate) struct MqttSession {
@@ -56,7 +56,7 @@ pub(crate) struct MqttSession {
     subscriptions: Subscriptions,
     inbound: Inbound,
     outbound: Outbound,
-    work: Option<Work>,
+    step: Option<PendingStep>,
     answers: VecDeque<SessionEvent>,
     /// Whether the session task has news, which may be a takeover.
     is_notified: bool,
@@ -73,7 +73,7 @@ pub(crate) struct MqttSession {
 }
 
 /// A session as its task has given it to a connection.
-struct Resumed {
+struct ResumedSession {
     connected: Connected,
     /// `None` unless the session has cursors.
     progress: Option<Progress>,
@@ -90,11 +90,11 @@ struct Registration {
     may_be_open: bool,
 }
 
-/// The result of a [`Work`].
-enum Done {
+/// The result of a [`PendingStep`].
+enum StepOutcome {
     Published(Vec<SessionEvent>),
     Updated(Vec<SessionEvent>, Updated),
-    Stored(PacketId, Vec<Accepted>, Pending),
+    Stored(PacketId, Vec<Accepted>, PendingSubscribe),
     Subscribed(SessionEvent, Vec<RetainedCursor>),
     Unsubscribed(PacketId, Vec<Option<TopicFilter>>),
 }
@@ -103,14 +103,15 @@ impl MqttSession {
     fn new(
         context: Arc<SessionContext>,
         registration: Registration,
-        (resumed, ends): (Resumed, Vec<LogPosition>),
+        resumed: ResumedSession,
+        ends: Vec<LogPosition>,
         receive_max: usize,
     ) -> Self {
-        let Resumed { connected, progress, starts, has_queued } = resumed;
+        let ResumedSession { connected, progress, starts, has_queued } = resumed;
         let mut subscriptions = Subscriptions::new(context.mqtt.clone(), context.number);
         connected.subscriptions.into_iter().for_each(|one| _ = subscriptions.insert(one));
         let mut outbound = Outbound::new(context.clone(), receive_max);
-        let stream = |it| Stream::new(context.clone(), it, (&starts, &ends), &subscriptions).into();
+        let stream = |it| Stream::new(context.clone(), it, &starts, &ends, &subscriptions).into();
         outbound.stream = progress.map(stream);
         outbound.has_queued = has_queued;
         subscriptions.shared().for_each(|one| outbound.shares.join(one));
@@ -121,7 +122,7 @@ impl MqttSession {
             subscriptions,
             inbound: Inbound::new(context.clone(), &connected.unreleased),
             outbound,
-            work: None,
+            step: None,
             answers: VecDeque::new(),
             is_notified: false,
             checked_policy: None,
@@ -145,7 +146,7 @@ impl MqttSession {
 
     /// Returns whether the next poll starts to publish.
     pub(crate) fn is_about_to_publish(&self) -> bool {
-        self.work.is_none() && self.inbound.next_route() == Some(Route::Topics)
+        self.step.is_none() && self.inbound.next_route() == Some(Route::Topics)
     }
 
     /// Returns the number of the client's QoS 2 messages that await PUBREL.
@@ -179,7 +180,7 @@ impl MqttSession {
             return Poll::Ready(Ok(event));
         }
         // Discarded deliveries leave receipts and free slots, and new ones need a save.
-        if self.work.is_none() && self.needs_update() {
+        if self.step.is_none() && self.needs_update() {
             task.waker().wake_by_ref();
         }
         Poll::Pending
@@ -190,7 +191,7 @@ impl MqttSession {
         self.poll_mailbox(task)?;
         self.poll_recheck(task)?;
         self.outbound.shares.poll_leases(task);
-        self.poll_work(task)
+        self.poll_steps(task)
     }
 
     fn poll_mailbox(&mut self, task: &mut Context<'_>) -> Result<(), SessionFailure> {
@@ -219,11 +220,11 @@ impl MqttSession {
     }
 
     /// Runs batches until one is pending, or none is left.
-    fn poll_work(&mut self, task: &mut Context<'_>) -> Result<(), SessionFailure> {
-        while let Some(mut work) = self.work.take().or_else(|| self.start_work()) {
-            match work.poll_unpin(task) {
+    fn poll_steps(&mut self, task: &mut Context<'_>) -> Result<(), SessionFailure> {
+        while let Some(mut step) = self.step.take().or_else(|| self.start_step()) {
+            match step.poll_unpin(task) {
                 Poll::Pending => {
-                    self.work = Some(work);
+                    self.step = Some(step);
                     break;
                 }
                 Poll::Ready(Ok(done)) => self.on_done(done),
@@ -239,23 +240,24 @@ impl MqttSession {
 
     fn needs_update(&self) -> bool {
         let wants_news =
-            self.is_notified || self.outbound.has_queued && self.outbound.wanted().1 > 0;
+            self.is_notified || self.outbound.has_queued && self.outbound.wanted().count_max > 0;
         self.outbound.has_news(self.is_closing) || wants_news && !self.is_closing
     }
 
-    fn start_work(&mut self) -> Option<Work> {
+    fn start_step(&mut self) -> Option<PendingStep> {
         let route = match self.inbound.next_route() {
             Some(route) if self.has_just_updated || !self.needs_update() => route,
-            _ => self.needs_update().then_some(Route::Session)?,
+            _ if self.needs_update() => Route::Session,
+            _ => return None,
         };
         self.has_just_updated = route == Route::Session;
         let context = self.context.clone();
         match route {
             Route::Topics => {
                 let batch = self.inbound.take(route, 0);
-                Some(Box::pin(
-                    async move { context.run_publishes(batch).await.map(Done::Published) },
-                ))
+                Some(Box::pin(async move {
+                    context.run_publishes(batch).await.map(StepOutcome::Published)
+                }))
             }
             Route::Session => {
                 let save = self.outbound.stream.as_mut().and_then(|it| it.save(self.is_closing));
@@ -263,11 +265,12 @@ impl MqttSession {
                 let receipts: Vec<_> =
                     save.into_iter().chain(self.outbound.receipts.drain(..count)).collect();
                 let batch = self.inbound.take(route, receipts.len());
-                let wanted = if self.is_closing { (0, 0) } else { self.outbound.wanted() };
+                let wanted =
+                    if self.is_closing { ReceiveWindow::EMPTY } else { self.outbound.wanted() };
                 self.is_notified = false;
                 Some(Box::pin(async move {
                     let (answers, updated) = context.run_update(receipts, batch, wanted).await?;
-                    Ok(Done::Updated(answers, updated))
+                    Ok(StepOutcome::Updated(answers, updated))
                 }))
             }
             Route::Alone => {
@@ -281,20 +284,22 @@ impl MqttSession {
         }
     }
 
-    fn on_done(&mut self, done: Done) {
+    fn on_done(&mut self, done: StepOutcome) {
         match done {
-            Done::Published(answers) => self.answer(answers),
-            Done::Updated(answers, updated) => {
+            StepOutcome::Published(answers) => self.answer(answers),
+            StepOutcome::Updated(answers, updated) => {
                 self.outbound.on_updated(updated);
                 self.answer(answers);
             }
-            Done::Stored(packet_id, accepted, _pending) => self.on_stored(packet_id, accepted),
-            Done::Subscribed(answer, cursors) => {
+            StepOutcome::Stored(packet_id, accepted, _pending) => {
+                self.on_stored(packet_id, accepted)
+            }
+            StepOutcome::Subscribed(answer, cursors) => {
                 self.is_subscribing = false;
                 self.outbound.retained.extend(cursors);
                 self.answers.push_back(answer);
             }
-            Done::Unsubscribed(packet_id, filters) => {
+            StepOutcome::Unsubscribed(packet_id, filters) => {
                 let mut remove = |filter: TopicFilter| {
                     self.outbound.stop_filter(&filter);
                     self.subscriptions.remove(&filter)
@@ -346,8 +351,8 @@ impl MqttSession {
         let context = self.context.clone();
         let answer = SessionEvent::Subscribed(packet_id, granted);
         self.is_subscribing = true;
-        self.work = Some(Box::pin(async move {
-            Ok(Done::Subscribed(answer, context.retained_cursors(with_retained).await?))
+        self.step = Some(Box::pin(async move {
+            Ok(StepOutcome::Subscribed(answer, context.retained_cursors(with_retained).await?))
         }));
     }
 }
@@ -356,7 +361,7 @@ async fn change_subscriptions(
     context: Arc<SessionContext>,
     request: ClientRequest,
     excess: BTreeSet<usize>,
-) -> Result<Done, SessionFailure> {
+) -> Result<StepOutcome, SessionFailure> {
     match request {
         ClientRequest::Subscribe(id, filters) => {
             let parsed = filters.iter().flat_map(|one| one.filter.parse());
@@ -364,16 +369,16 @@ async fn change_subscriptions(
             let pending = context.mqtt.hold_publishes(context.number, allowed);
             // The client's earlier messages must precede the start of the subscription.
             context.await_outbox_briefly().await;
-            Ok(Done::Stored(id, context.subscribe(filters, excess).await?, pending))
+            Ok(StepOutcome::Stored(id, context.subscribe(filters, excess).await?, pending))
         }
         ClientRequest::Unsubscribe(id, texts) => {
             let filters: Vec<Option<TopicFilter>> =
                 texts.iter().map(|text| text.parse().ok()).collect();
             let operations =
                 filters.iter().flatten().cloned().map(Operation::Unsubscribe).collect();
-            let (results, _) = context.update(operations, (0, 0)).await?;
+            let (results, _) = context.update(operations, ReceiveWindow::EMPTY).await?;
             results.into_iter().collect::<Result<(), _>>()?;
-            Ok(Done::Unsubscribed(id, filters))
+            Ok(StepOutcome::Unsubscribed(id, filters))
         }
         ClientRequest::Publish(_) | ClientRequest::Release(_) => unreachable!("these are batched"),
     }

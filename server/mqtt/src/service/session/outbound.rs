@@ -20,9 +20,9 @@ use sprawl_server_service::ServiceError;
 use sprawl_server_service::authorization::Need;
 use tokio::time::Sleep;
 
-use super::context::{SessionContext, Wanted};
+use super::context::{ReceiveWindow, SessionContext};
 use super::outgoing::{Content, Origin, Outgoing, RetainedCursor};
-use super::overdue::Overdue;
+use super::overdue::OverdueMessages;
 use super::overflow::Overflow;
 use super::protocol::{Delivery, PacketId, Receipt, SessionEvent, SessionFailure};
 use super::shares::Shares;
@@ -49,7 +49,7 @@ pub(super) struct Outbound {
     pub(super) retained: VecDeque<RetainedCursor>,
     /// Deliveries from the session task whose messages have not been read yet.
     queued: VecDeque<QueuedDelivery>,
-    overdue: Overdue,
+    overdue: OverdueMessages,
     next_position: u64,
     reading: Option<BoxFuture<'static, Result<Read, SessionFailure>>>,
     /// The filter whose retained messages are being read.
@@ -71,14 +71,14 @@ pub(super) struct Outbound {
 /// A delivery that waits for the client's answer.
 struct InFlight {
     origin: Origin,
-    awaited: Awaited,
+    awaited: AwaitedPacket,
     /// The topic in whose rates the session counts the acknowledgement, if it does.
     counted_in: Option<TopicName>,
 }
 
 /// The packet that a delivery in flight waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Awaited {
+enum AwaitedPacket {
     Puback,
     Pubrec,
     Pubcomp,
@@ -100,7 +100,7 @@ impl Outbound {
             ready: VecDeque::new(),
             retained: VecDeque::new(),
             queued: VecDeque::new(),
-            overdue: Overdue::default(),
+            overdue: OverdueMessages::default(),
             next_position: 0,
             reading: None,
             reading_for: None,
@@ -115,8 +115,8 @@ impl Outbound {
     }
 
     /// Returns the deliveries that the next update should ask for.
-    pub(super) fn wanted(&self) -> Wanted {
-        (self.next_position, self.free_slots() as u32)
+    pub(super) fn wanted(&self) -> ReceiveWindow {
+        ReceiveWindow { from: self.next_position, count_max: self.free_slots() as u32 }
     }
 
     /// Returns whether the session task has to learn of receipts, or store the cursors.
@@ -141,14 +141,15 @@ impl Outbound {
         // QoS 2 counts at PUBREC, because a PUBREL that is sent again has no topic.
         let is_accepted = matches!(
             (&receipt, *awaited),
-            (Receipt::Acknowledged, Awaited::Puback) | (Receipt::Received, Awaited::Pubrec)
+            (Receipt::Acknowledged, AwaitedPacket::Puback)
+                | (Receipt::Received, AwaitedPacket::Pubrec)
         );
         if is_accepted && let Some(topic) = counted_in.take() {
             self.context.mqtt.service.count_receipt(topic);
         }
         let reason = match (receipt, *awaited) {
-            (Receipt::Received, Awaited::Pubrec) => {
-                *awaited = Awaited::Pubcomp;
+            (Receipt::Received, AwaitedPacket::Pubrec) => {
+                *awaited = AwaitedPacket::Pubcomp;
                 if !matches!(origin, Origin::Queue { .. }) {
                     return Some(SessionEvent::Release(id));
                 }
@@ -158,9 +159,9 @@ impl Outbound {
                 return None;
             }
             (Receipt::Undeliverable, _) => Some(DiscardReason::Undeliverable),
-            (Receipt::Acknowledged, Awaited::Puback)
-            | (Receipt::Rejected, Awaited::Pubrec)
-            | (Receipt::Completed, Awaited::Pubcomp) => None,
+            (Receipt::Acknowledged, AwaitedPacket::Puback)
+            | (Receipt::Rejected, AwaitedPacket::Pubrec)
+            | (Receipt::Completed, AwaitedPacket::Pubcomp) => None,
             _ => return None,
         };
         let InFlight { origin, .. } = self.in_flight.remove(&id)?;
@@ -182,7 +183,7 @@ impl Outbound {
             match content {
                 Content::Discard(reason) => self.finish(origin, Some(reason)),
                 Content::Release => {
-                    let id = self.track(origin, Awaited::Pubcomp, None);
+                    let id = self.track(origin, AwaitedPacket::Pubcomp, None);
                     return Ok(Some(SessionEvent::Release(id)));
                 }
                 Content::Message(stored, options) => {
@@ -402,8 +403,8 @@ impl Outbound {
                 self.finish(origin, None);
                 None
             }
-            Qos::AtLeastOnce => Some(self.track(origin, Awaited::Puback, counted_in())),
-            Qos::ExactlyOnce => Some(self.track(origin, Awaited::Pubrec, counted_in())),
+            Qos::AtLeastOnce => Some(self.track(origin, AwaitedPacket::Puback, counted_in())),
+            Qos::ExactlyOnce => Some(self.track(origin, AwaitedPacket::Pubrec, counted_in())),
         };
         let expiry_secs = millis_left.map(seconds);
         Some(Delivery { stored, options, packet_id, is_duplicate, expiry_secs })
@@ -413,7 +414,7 @@ impl Outbound {
     fn track(
         &mut self,
         origin: Origin,
-        awaited: Awaited,
+        awaited: AwaitedPacket,
         counted_in: Option<TopicName>,
     ) -> PacketId {
         let id = match origin {

@@ -137,10 +137,9 @@ impl SessionContext {
         let spans =
             same.map(|one| one.message.offset.0.saturating_sub(first.offset.0) as usize + 1);
         let count = spans.filter(|span| *span <= MESSAGES_MAX).max().unwrap_or(1);
-        let place = (&first.topic, first.number);
         let mut retries = Retries::new();
         loop {
-            let read = || self.mqtt.read_mapped(place, first.offset, count);
+            let read = || self.mqtt.read_mapped(&first.topic, first.number, first.offset, count);
             let page = retry(read).await?;
             let mut outgoing = Vec::new();
             while let Some(delivery) = deliveries.get(outgoing.len())

@@ -11,12 +11,12 @@ const BYTES_MAX: usize = 1 << 20;
 
 /// The messages that wait, by their due times and with their sizes.
 #[derive(Default)]
-pub(super) struct Overdue {
+pub(super) struct OverdueMessages {
     waiting: VecDeque<(WallTime, usize, Outgoing)>,
     bytes: usize,
 }
 
-impl Overdue {
+impl OverdueMessages {
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }

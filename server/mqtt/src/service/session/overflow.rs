@@ -26,7 +26,7 @@ use super::protocol::SessionFailure;
 use super::stream::is_deleted;
 use super::subscribe::Subscriptions;
 use crate::service::calls::retry;
-use crate::service::hub::Missed;
+use crate::service::hub::MissedMessages;
 use crate::service::message::StoredMessage;
 
 /// The time without a delivery after which a connection with a full mailbox is closed.
@@ -160,7 +160,7 @@ impl Backlog {
     /// Covers the messages up to `tails`, from which the mailbox has them again.
     fn new(
         context: &Arc<SessionContext>,
-        missed: Missed,
+        missed: MissedMessages,
         tails: Vec<LogPosition>,
         mut filters: Arc<[Filter]>,
         subscriptions: &Subscriptions,
@@ -236,8 +236,8 @@ async fn read(
             true => FetchFrom::Matching(from.offset, filters.clone()),
             false => FetchFrom::Offset(from.offset),
         };
-        let place = (&from.topic, from.number);
-        let page = context.mqtt.fetch(place, start, count_max, Duration::ZERO).await?;
+        let page =
+            context.mqtt.fetch(&from.topic, from.number, start, count_max, Duration::ZERO).await?;
         let next = page.next.min(page.end);
         if page.partition_id != from.partition || next <= from.offset {
             let reason = "a replica lacks messages that this node has read before";

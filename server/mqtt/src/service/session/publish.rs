@@ -25,26 +25,29 @@ impl Mqtt {
     /// returns its topic.
     pub(super) async fn admit_to_outbox(
         &self,
-        client: (&Caller, &str),
+        caller: &Caller,
+        client: &str,
         message: &MqttMessage,
     ) -> Result<TopicName, SessionFailure> {
         self.admit_retained(&[message]).await?.into_iter().collect::<Result<(), _>>()?;
         let stored = [message.to_extended()];
         // Each attempt checks the grant, which may be revoked during the wait for a quota.
         let admit = || async {
-            let topic = self.check_mqtt_message(client, message).await?;
+            let topic = self.check_mqtt_message(caller, client, message).await?;
             let write = Write::atomic(&topic, &stored);
-            self.service.charge_writes(client.0, std::iter::once(write)).map(|_| topic)
+            self.service.charge_writes(caller, std::iter::once(write)).map(|_| topic)
         };
         Ok(retry(admit).await?)
     }
 
     async fn check_mqtt_message(
         &self,
-        client: (&Caller, &str),
+        caller: &Caller,
+        client: &str,
         message: &MqttMessage,
     ) -> Result<TopicName, ServiceError> {
-        let mut prepared = self.prepare_mqtt_message(client, message, self.new_message_id())?;
+        let mut prepared =
+            self.prepare_mqtt_message(caller, client, message, self.new_message_id())?;
         self.service.check_schemas(std::slice::from_mut(&mut prepared)).await;
         prepared.into_verdict()?;
         Ok(self.settings().topic_of(&message.topic).clone())
@@ -52,17 +55,23 @@ impl Mqtt {
 
     fn prepare_mqtt_message(
         &self,
-        client: (&Caller, &str),
+        caller: &Caller,
+        client: &str,
         message: &MqttMessage,
         id: MessageId,
     ) -> Result<PreparedMessage, ServiceError> {
-        let caller = self.acting(client, Action::Publish, message.topic.as_str())?;
+        let caller = self.acting(caller, client, Action::Publish, message.topic.as_str())?;
         let Draft { envelope, payload } = message.to_draft(id);
         let deletes_retained = message.retain && payload.is_empty();
         // Below level 9, the table would miss an expired message, and keep the older one.
-        let ttl = message.expiry_secs.filter(|_| !message.retain || self.has_large_tables());
+        let ttl = match message.expiry_secs {
+            Some(secs) if !message.retain || self.has_large_tables() => {
+                Some(Duration::from_secs(secs.into()))
+            }
+            Some(_) | None => None,
+        };
         let message = NewMessage {
-            ttl: ttl.map(|secs| Duration::from_secs(secs.into())),
+            ttl,
             topic: self.settings().topic_of(&message.topic).to_string(),
             payload,
             id: Some(envelope.id.to_string()),
@@ -109,8 +118,7 @@ impl SessionContext {
             let mut bytes = 0;
             for (at, outcome) in outcomes.iter_mut().enumerate().filter(|(_, one)| is_open(one)) {
                 let id = ids[at].clone();
-                match self.mqtt.prepare_mqtt_message((&self.caller, &self.client), messages[at], id)
-                {
+                match self.mqtt.prepare_mqtt_message(&self.caller, &self.client, messages[at], id) {
                     Ok(prepared) => {
                         bytes += messages[at].payload.len();
                         places.push(at);
@@ -136,7 +144,7 @@ impl SessionContext {
         message: MqttMessage,
     ) -> Result<Operation, SessionFailure> {
         self.mqtt.await_subscriptions(&[&message]).await;
-        let topic = self.mqtt.admit_to_outbox((&self.caller, &self.client), &message).await?;
+        let topic = self.mqtt.admit_to_outbox(&self.caller, &self.client, &message).await?;
         self.has_used_outbox.store(true, Ordering::Relaxed);
         Ok(Operation::Publish { packet_id, topic, message: Box::new(message) })
     }

@@ -131,7 +131,8 @@ impl SessionContext {
     /// they are delivered again.
     pub(super) fn settle_share(
         &self,
-        (id, filter): (SubscriptionId, &TopicFilter),
+        id: SubscriptionId,
+        filter: &TopicFilter,
         tokens: Vec<AckToken>,
         request: fn(Vec<AckToken>) -> SettleRequest,
     ) {
@@ -157,8 +158,11 @@ impl SessionContext {
         let is_later =
             |start: &LogPosition| start.partition == token.partition && start.offset > offset;
         let is_current = !subscription.from.iter().any(is_later);
-        let stored =
-            StoredMessage::read(record, &topic, self.mqtt.settings()).filter(|_| is_current);
+        let stored = if is_current {
+            StoredMessage::read(record, &topic, self.mqtt.settings())
+        } else {
+            None
+        };
         let message = stored.and_then(|stored| {
             let options = [&subscription.options];
             let options = DeliveryOptions::combine(&stored.message, &self.client, options)?;

@@ -113,9 +113,13 @@ impl Shares {
             };
             while member.extension.get_or_insert_with(timer).poll_unpin(task).is_ready() {
                 member.extension = None;
-                let share = (id.clone(), &member.filter);
                 let tokens = member.leased.iter().copied();
-                self.context.settle_share(share, tokens.collect(), SettleRequest::extend_tracked);
+                self.context.settle_share(
+                    id.clone(),
+                    &member.filter,
+                    tokens.collect(),
+                    SettleRequest::extend_tracked,
+                );
             }
         }
     }
@@ -133,9 +137,13 @@ impl Shares {
     pub(super) fn send_acknowledgements(&mut self) {
         for (id, member) in self.members.iter_mut().filter(|(_, one)| !one.acknowledged.is_empty())
         {
-            let share = (id.clone(), &member.filter);
             let tokens = std::mem::take(&mut member.acknowledged);
-            self.context.settle_share(share, tokens, SettleRequest::ack_tracked);
+            self.context.settle_share(
+                id.clone(),
+                &member.filter,
+                tokens,
+                SettleRequest::ack_tracked,
+            );
         }
         self.members.retain(|_, one| one.subscription.is_some() || !one.leased.is_empty());
     }
@@ -154,8 +162,9 @@ impl Member {
     fn start_pull(&mut self, id: &SubscriptionId, free: usize, context: &Arc<SessionContext>) {
         let room = LEASED_MIN.max(2 * self.batch).saturating_sub(self.leased.len());
         let count = self.batch.min(free).min(room);
-        if let Some(subscription) =
-            self.subscription.clone().filter(|_| self.pull.is_none() && count > 0)
+        if self.pull.is_none()
+            && count > 0
+            && let Some(subscription) = self.subscription.clone()
         {
             let context = context.clone();
             let id = id.clone();

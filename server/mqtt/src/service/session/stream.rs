@@ -72,7 +72,8 @@ impl Stream {
     pub(super) fn new(
         context: Arc<SessionContext>,
         progress: Progress,
-        (starts, ends): (&[LogPosition], &[LogPosition]),
+        starts: &[LogPosition],
+        ends: &[LogPosition],
         subscriptions: &Subscriptions,
     ) -> Self {
         let view = context.mqtt.service.view();
@@ -120,11 +121,14 @@ impl Stream {
             && bytes < BATCH_BYTES_MAX
             && let Some(candidate) = self.poll_next(task, subscriptions, is_backlog_only)?
         {
-            bytes += candidate.1.bytes();
-            self.admit(candidate);
+            let (position, stored, options) = candidate;
+            bytes += stored.bytes();
+            self.admit(position, stored, options);
         }
-        let is_due = !self.held.is_empty() && self.cursor.is_saved();
-        Ok(is_due.then(|| Batch::Messages(std::mem::take(&mut self.held))))
+        if self.held.is_empty() || !self.cursor.is_saved() {
+            return Ok(None);
+        }
+        Ok(Some(Batch::Messages(std::mem::take(&mut self.held))))
     }
 
     /// Returns whether messages wait that are older than those in the hub.
@@ -154,7 +158,10 @@ impl Stream {
 
     fn taken_below(&self) -> Option<Vec<LogPosition>> {
         let SessionContext { mqtt, number, .. } = &*self.context;
-        self.catch_up.is_none().then(|| mqtt.state.hub.lock().taken_below(*number))?
+        if self.catch_up.is_some() {
+            return None;
+        }
+        mqtt.state.hub.lock().taken_below(*number)
     }
 
     /// Lets the hub pass on new messages again, and starts to read those before them from the log.
@@ -176,7 +183,12 @@ impl Stream {
         self.catch_up = Some(CatchUp::new(ranges));
     }
 
-    fn admit(&mut self, (position, stored, options): Candidate) {
+    fn admit(
+        &mut self,
+        position: LogPosition,
+        stored: Arc<StoredMessage>,
+        options: DeliveryOptions,
+    ) {
         let is_expired = stored.millis_left(|| self.context.mqtt.cluster_time()) == Some(0);
         let origin = if options.qos == Qos::AtMostOnce {
             Origin::Local
@@ -317,8 +329,8 @@ async fn read(
         if is_deleted(&context, &from) {
             return Ok(Answer::Deleted(from.partition));
         }
-        let place = (&from.topic, from.number);
-        context.mqtt.read_mapped(place, from.offset, count_max).await.map(Answer::Read)
+        let read = context.mqtt.read_mapped(&from.topic, from.number, from.offset, count_max);
+        read.await.map(Answer::Read)
     };
     Ok(retry(attempt).await?)
 }

@@ -13,7 +13,7 @@ use sprawl_core::tasks::mqtt::{
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::authorization::Need;
 
-use super::context::SessionContext;
+use super::context::{ReceiveWindow, SessionContext};
 use super::outgoing::RetainedCursor;
 use super::protocol::{FilterRequest, SendRetained, SessionFailure};
 use crate::Mqtt;
@@ -168,7 +168,7 @@ impl SessionContext {
         self.mqtt.ensure_tails(&ends);
         let valid = accepted.iter().flatten();
         let operations = valid.map(|(one, _)| Operation::Subscribe(one.clone())).collect();
-        let (results, _) = self.update(operations, (0, 0)).await?;
+        let (results, _) = self.update(operations, ReceiveWindow::EMPTY).await?;
         for (one, result) in accepted.iter_mut().filter(|one| one.is_ok()).zip(results) {
             if let Err(error) = result {
                 *one = Err(error.into());
