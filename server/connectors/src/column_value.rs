@@ -7,17 +7,21 @@ use sprawl_core::streams::{DataType, Value};
 const DAYS_MAX: u32 = 2_932_897;
 
 /// Converts JSON as SQL does. A small number for a date counts days, as in Avro and Debezium.
-pub(crate) fn read(json: &str, data_type: DataType) -> Result<Value, String> {
+pub(crate) fn read(json: &str, data_type: DataType) -> Option<Value> {
     match json.parse::<i32>() {
         Ok(days) if data_type == DataType::Date && days.unsigned_abs() < DAYS_MAX => {
-            Ok(Value::Date(days))
+            Some(Value::Date(days))
         }
-        Ok(_) | Err(_) => Value::read(json, data_type),
+        Ok(_) | Err(_) => Value::read(json, data_type).ok(),
     }
 }
 
 /// Returns the content of a JSON string, and any other JSON as it is.
 pub(crate) fn text(json: &str) -> String {
-    let content = json.starts_with('"').then(|| serde_json::from_str(json).ok());
-    content.flatten().unwrap_or_else(|| json.to_owned())
+    if json.starts_with('"')
+        && let Ok(content) = serde_json::from_str::<String>(json)
+    {
+        return content;
+    }
+    json.to_owned()
 }

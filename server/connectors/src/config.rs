@@ -286,7 +286,10 @@ fn parse_options<T: DeserializeOwned>(json: &str) -> Result<T, ConfigError> {
 /// templates and the configurations of Kafka Connect have them, or a whole number with `.0`.
 fn unquote(json: &str, error: &serde_path_to_error::Error<serde_json::Error>) -> Option<String> {
     let is_mistyped = error.inner().to_string().starts_with("invalid type");
-    let mut options: Value = serde_json::from_str(json).ok().filter(|_| is_mistyped)?;
+    if !is_mistyped {
+        return None;
+    }
+    let mut options: Value = serde_json::from_str(json).ok()?;
     let option = options.get_mut(error.path().to_string())?;
     let text = option.to_string();
     *option = serde_json::from_str(option.as_str().or(text.strip_suffix(".0"))?).ok()?;

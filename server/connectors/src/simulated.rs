@@ -62,8 +62,10 @@ struct Options {
 #[expect(missing_docs, reason = "config.rs documents the method")]
 impl Environment {
     pub async fn check(&self, _: &ConnectorConfig) -> Result<(), ConfigError> {
-        let absent = || ConfigError::Invalid("this simulation has no outside systems".to_owned());
-        has_outside_systems().then_some(()).ok_or_else(absent)
+        if has_outside_systems() {
+            return Ok(());
+        }
+        Err(ConfigError::Invalid("this simulation has no outside systems".to_owned()))
     }
 }
 

@@ -115,7 +115,10 @@ fn read_terms(
             return Err(NO_FIXED_LENGTH);
         }
         let found = UNITS.iter().find(|(names, _)| names.contains(&unit.as_str()));
-        terms.push((number, found.filter(|_| allowed(&unit)).ok_or(malformed)?.1));
+        match found {
+            Some((_, length)) if allowed(&unit) => terms.push((number, *length)),
+            Some(_) | None => return Err(malformed),
+        }
         if rest.is_empty() {
             return Ok(terms);
         }

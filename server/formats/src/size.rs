@@ -10,6 +10,17 @@ const FRACTION_DIGITS_MAX: usize = 18;
 const EXPECTED: &str = "a size is a number of bytes, or a number with KiB, MiB, GiB, TiB or KB, \
                         MB, GB, TB, such as 1.5GiB";
 
+/// The reason why a text is not a size.
+#[derive(Debug, thiserror::Error)]
+enum InvalidSize {
+    #[error("{}", EXPECTED)]
+    Malformed,
+    #[error("a comma in a size is ambiguous; write 1.5GiB or 1500MB, without separators")]
+    Comma,
+    #[error("the size is too large")]
+    TooLarge,
+}
+
 /// Parses a size in bytes, rounded down to a whole byte.
 ///
 /// Units ignore case. `KB`, `MB` and so on are powers of 1000; `KiB`, `Ki` and `K` are powers of
@@ -19,7 +30,7 @@ const EXPECTED: &str = "a size is a number of bytes, or a number with KiB, MiB, 
 ///
 /// The reason, which does not repeat `text`.
 pub fn parse(text: &str) -> Result<u64, String> {
-    match read(text)? {
+    match read(text).map_err(|error| error.to_string())? {
         // "1.000" is more likely a thousand than one.
         (_, true) => Err("a number of bytes has no fraction and no thousands separator".to_owned()),
         (bytes, false) => Ok(bytes),
@@ -33,26 +44,26 @@ pub fn parse_decimal(text: &str) -> Option<u64> {
 }
 
 /// Returns the size, and whether it is written as bytes with a fraction.
-fn read(text: &str) -> Result<(u64, bool), String> {
+fn read(text: &str) -> Result<(u64, bool), InvalidSize> {
     let text = text.trim();
     let text = text.strip_prefix('+').unwrap_or(text);
     if text.contains(',') {
-        let why = "a comma in a size is ambiguous; write 1.5GiB or 1500MB, without separators";
-        return Err(why.to_owned());
+        return Err(InvalidSize::Comma);
     }
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let unit = unit_bytes(&unit.trim_start().to_ascii_lowercase()).ok_or(EXPECTED)?;
+    let unit = unit_bytes(&unit.trim_start().to_ascii_lowercase()).ok_or(InvalidSize::Malformed)?;
     if matches!(number, "" | ".") || fraction.contains('.') {
-        return Err(EXPECTED.to_owned());
+        return Err(InvalidSize::Malformed);
     }
     let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS_MAX)];
     let scale = 10_u128.pow(fraction.len() as u32);
     let scaled = format!("{whole}{fraction}").parse::<u128>().ok();
     let bytes = scaled.and_then(|scaled| scaled.checked_mul(unit.into()));
     let bytes = bytes.and_then(|bytes| u64::try_from(bytes / scale).ok());
-    Ok((bytes.ok_or("the size is too large")?, unit == 1 && !matches!(fraction, "" | "0")))
+    let has_byte_fraction = unit == 1 && !matches!(fraction, "" | "0");
+    Ok((bytes.ok_or(InvalidSize::TooLarge)?, has_byte_fraction))
 }
 
 /// Returns the number of bytes in a lower-case unit.

@@ -87,7 +87,7 @@ impl<'a> Input<'a> {
     pub(crate) fn float(self) -> Result<f32, Violation> {
         let wide = self.double()?;
         let fits = (wide as f32).is_finite() == wide.is_finite();
-        fits.then_some(wide as f32).ok_or_else(|| expected("a number that fits a float"))
+        if fits { Ok(wide as f32) } else { Err(expected("a number that fits a float")) }
     }
 
     pub(crate) fn date(self) -> Result<Date, Violation> {

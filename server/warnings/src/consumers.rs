@@ -38,7 +38,7 @@ struct Cursor {
 
 /// The stalled cursors of one subscription in one topic.
 #[derive(Default)]
-struct Stalled {
+struct StalledCursors {
     partitions: Vec<Position>,
     longest: Duration,
     waiting: u64,
@@ -61,7 +61,7 @@ impl Consumers {
             let key = (subscription.id.clone(), subscription.created);
             let mut before = earlier.remove(&key).unwrap_or_default();
             let cursors = self.0.entry(key).or_default();
-            let mut topics: BTreeMap<&TopicName, Stalled> = BTreeMap::new();
+            let mut topics: BTreeMap<&TopicName, StalledCursors> = BTreeMap::new();
             for partition in view.partitions_of(subscription) {
                 let mut cursor = before.remove(&partition.id).unwrap_or_default();
                 let stalled = topics.entry(&partition.topic).or_default();
@@ -104,7 +104,7 @@ fn position(
     Some((Progress::new(retained, backlog.pending, stats.delayed), backlog.in_flight))
 }
 
-impl Stalled {
+impl StalledCursors {
     fn warning(&self, view: &View, of: &Subscription, topic: &TopicName) -> Option<Warning> {
         let place = match self.partitions[..] {
             [] => return None,
@@ -115,7 +115,7 @@ impl Stalled {
         if self.is_working && self.in_flight == 0 && view.has_moved_ranges(topic) {
             return None;
         }
-        let explanation = if self.in_flight > 0 {
+        let (cause, remedy) = if self.in_flight > 0 {
             (
                 "its consumers receive messages, but do not acknowledge them",
                 "look for a handler that hangs or fails on a message",
@@ -144,7 +144,7 @@ impl Stalled {
             roughly(self.longest),
             self.waiting,
         );
-        let warning = Warning::new(Kind::ConsumerStalled, summary, explanation);
+        let warning = Warning::new(Kind::ConsumerStalled, summary, cause, remedy);
         Some(Warning { topic: Some(topic.clone()), subscription: Some(of.id.clone()), ..warning })
     }
 }

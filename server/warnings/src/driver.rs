@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::consumers::{Consumers, explain};
-use crate::held::Held;
 use crate::hot_keys::HotKeys;
+use crate::leader_changes::LeaderChanges;
 use crate::node::NodeChecks;
 use crate::positions::{self, Features};
 use crate::readers::Readers;
@@ -43,7 +43,7 @@ struct Watcher {
     topics: Topics,
     consumers: Consumers,
     readers: Readers,
-    held: Held,
+    leader_changes: LeaderChanges,
     hot_keys: HotKeys,
 }
 
@@ -152,7 +152,7 @@ impl Watcher {
             });
             (name.clone(), leaders.collect::<Vec<_>>())
         });
-        self.held.observe(now, topics.collect());
+        self.leader_changes.observe(now, topics.collect());
         let current: BTreeSet<_> = all.iter().map(Warning::key).collect();
         let watched = now - self.began.unwrap_or(now);
         let held = earlier.warnings.iter().filter(|one| {
@@ -160,7 +160,7 @@ impl Watcher {
             let is_unknown = topic.is_some_and(|topic| match one.kind {
                 Kind::ConsumerStalled | Kind::UnreadExpiring if watched < LEARNING_TIME => true,
                 Kind::UnreadExpiring => {
-                    one.subscription.is_some() && self.held.contains(now, &topic.name)
+                    one.subscription.is_some() && self.leader_changes.is_recent(now, &topic.name)
                 }
                 Kind::TopicSilent => watched < SILENCE_HOLD_TIME && !self.topics.has_grown(topic),
                 _ => false,

@@ -53,7 +53,7 @@ impl HotKeys {
             );
             let remedy = "use a finer key, or none if order does not matter; a split cannot divide \
                           one key";
-            let warning = Warning::new(Kind::HotKey, summary, (cause.as_str(), remedy));
+            let warning = Warning::new(Kind::HotKey, summary, cause.as_str(), remedy);
             warnings.push(Warning { topic: Some(topic.clone()), ..warning });
         }
         warnings

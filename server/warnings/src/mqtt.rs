@@ -53,15 +53,14 @@ impl SessionLosses {
             return None;
         }
         let summary = String::from("persistent MQTT sessions have lost unread messages");
-        let explanation = (
-            "retention or a topic's deletion removed them while their clients were away or slow",
-            "keep the retention above the session expiry, or delete abandoned sessions; \
-             `sprawlctl mqtt sessions` lists their backlogs",
-        );
+        let cause =
+            "retention or a topic's deletion removed them while their clients were away or slow";
+        let remedy = "keep the retention above the session expiry, or delete abandoned sessions; \
+             `sprawlctl mqtt sessions` lists their backlogs";
         Some(Warning {
             reader: Some(String::from("MQTT sessions")),
             time_left: Some(Duration::ZERO),
-            ..Warning::new(Kind::UnreadExpiring, summary, explanation)
+            ..Warning::new(Kind::UnreadExpiring, summary, cause, remedy)
         })
     }
 }

@@ -25,7 +25,7 @@ const CHANGE_WEIGHT: f64 = 0.1;
 pub(crate) struct NodeChecks {
     retention: Retention,
     sessions: SessionLosses,
-    space: Space,
+    space: DiskSpace,
     disk: SlowDisk,
     /// The sum of each shard's durable entries, which changes with every write.
     written: Vec<u64>,
@@ -33,7 +33,7 @@ pub(crate) struct NodeChecks {
 }
 
 #[derive(Default)]
-struct Space {
+struct DiskSpace {
     countdown: Countdown,
     /// The previous headroom and size of the data directory, in bytes.
     previous: Option<(f64, f64)>,
@@ -75,7 +75,7 @@ impl NodeChecks {
         if !self.disk.observe(latency) {
             return None;
         }
-        let explanation = match shards.iter().any(|shard| shard.admission.waiting_bytes > 0) {
+        let (cause, remedy) = match shards.iter().any(|shard| shard.admission.waiting_bytes > 0) {
             true => ("publishes arrive faster than it writes", "use a faster disk, or add nodes"),
             false => (
                 "no publishes queue for it, so the device is throttled, shared or failing",
@@ -84,7 +84,7 @@ impl NodeChecks {
         };
         let latency = latency.or(shards.iter().map(|one| one.admission.commit_latency).max())?;
         let summary = format!("the disk of node {name} takes {} ms to write", latency.as_millis());
-        Some(Warning::new(Kind::DiskSlow, summary, explanation))
+        Some(Warning::new(Kind::DiskSlow, summary, cause, remedy))
     }
 
     fn check_links(&mut self, service: &Service) -> Option<Warning> {
@@ -100,7 +100,7 @@ impl NodeChecks {
                 slow.push(format!("{} ({now} ms, usually {usual})", node_name(&view, peer.disk)));
             }
         }
-        let explanation = match slow.len() {
+        let (cause, remedy) = match slow.len() {
             0 => return None,
             count if count > 1 && count == measured => (
                 "all its links are slow, so its own network or CPU is saturated",
@@ -114,11 +114,11 @@ impl NodeChecks {
         slow.truncate(NAMED_MAX);
         let summary =
             format!("node {} has slow round trips to {}", service.node_id(), slow.join(", "));
-        Some(Warning::new(Kind::LinkSlow, summary, explanation))
+        Some(Warning::new(Kind::LinkSlow, summary, cause, remedy))
     }
 }
 
-impl Space {
+impl DiskSpace {
     fn check(&mut self, name: &str, now: Duration, reading: &Reading) -> Option<Warning> {
         let room = |size: u64, used: u64| (size / 100 * FULL_PERCENT).saturating_sub(used);
         let total = Some(reading.disk_total_bytes).filter(|total| *total > 0)?;
@@ -131,8 +131,11 @@ impl Space {
             self.grown += (data - data_before - self.grown) * CHANGE_WEIGHT;
         }
         // A disk that is full has a health finding of its own.
-        let left = self.countdown.observe(now, headroom).filter(|_| headroom > 0.0)?;
-        let explanation = if in_limit < on_disk {
+        let left = match self.countdown.observe(now, headroom) {
+            Some(left) if headroom > 0.0 => left,
+            Some(_) | None => return None,
+        };
+        let (cause, remedy) = if in_limit < on_disk {
             (
                 "its data grows towards --disk-max-size",
                 "raise that limit, shorten the retention of the largest topics, or add nodes",
@@ -149,7 +152,7 @@ impl Space {
             )
         };
         let summary = format!("the disk of node {name} will be full in about {}", roughly(left));
-        let warning = Warning::new(Kind::DiskFilling, summary, explanation);
+        let warning = Warning::new(Kind::DiskFilling, summary, cause, remedy);
         Some(Warning { time_left: Some(left), ..warning })
     }
 }
@@ -165,7 +168,7 @@ mod tests {
             (0, None, "files outside", 800),
             (100, Some(5_000), "its data grows", 350),
         ] {
-            let mut space = Space::default();
+            let mut space = DiskSpace::default();
             let mut warning = None;
             for round in 0..=10 {
                 let reading = Reading {

@@ -47,7 +47,8 @@ pub(crate) enum Input {
     Unknown,
 }
 
-pub(crate) async fn collect((jobs, connectors, mirrors): &Features, view: &View) -> Vec<Reader> {
+pub(crate) async fn collect(features: &Features, view: &View) -> Vec<Reader> {
+    let (jobs, connectors, mirrors) = features;
     let (jobs, sinks, mirrors) =
         join3(jobs.all_jobs(), connectors.all_sinks(), mirrors.following_mirrors()).await;
     let jobs = jobs.into_iter().map(|one| of_job(one, view));
@@ -80,8 +81,9 @@ fn of_job(info: JobInfo, view: &View) -> Reader {
     };
     let mut inputs: BTreeMap<PartitionId, Input> = BTreeMap::new();
     // Several tasks can read one partition, and a silent one may be the slowest.
-    let tasks = info.tasks.iter().filter(|_| info.tasks.len() == info.job.parallelism as usize);
-    for input in tasks.flat_map(|task| &task.progress.inputs) {
+    let is_complete = info.tasks.len() == info.job.parallelism as usize;
+    let tasks = if is_complete { info.tasks.as_slice() } else { &[] };
+    for input in tasks.iter().flat_map(|task| &task.progress.inputs) {
         if let Some(partition) = view.partition_number(&input.topic, input.partition) {
             let next = Input::Local(input.offset);
             inputs.entry(partition.id).and_modify(|it| *it = next.min(*it)).or_insert(next);

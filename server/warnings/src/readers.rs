@@ -15,7 +15,7 @@ use sprawl_server_service::{Service, response};
 use tokio::time::timeout;
 
 use crate::positions::{Condition, Input, Reader};
-use crate::retention::expiring;
+use crate::retention::{RetentionShares, expiring};
 use crate::warning::{Kind, Warning, roughly};
 
 const READ_WAIT: Duration = Duration::from_secs(1);
@@ -25,10 +25,10 @@ const WORKING_TIME: Duration = Duration::from_secs(60);
 
 /// The state of each reader, by its label.
 #[derive(Default)]
-pub(crate) struct Readers(BTreeMap<String, Followed>);
+pub(crate) struct Readers(BTreeMap<String, ReaderProgress>);
 
 #[derive(Default)]
-struct Followed {
+struct ReaderProgress {
     cursors: BTreeMap<PartitionId, Cursor>,
     moved_at: Option<Duration>,
 }
@@ -68,10 +68,10 @@ impl Readers {
             for (&id, input) in &reader.inputs {
                 match (*input, stats.get(&id).zip(view.partitions.get(&id))) {
                     (Input::Remote { next, end }, _) => {
-                        one.observe(now, id, next, (Offset(0), end));
+                        one.observe(now, id, next, Offset(0), end);
                     }
                     (Input::Local(next), Some((stats, partition))) => {
-                        let progress = one.observe(now, id, next, (stats.start, stats.end));
+                        let progress = one.observe(now, id, next, stats.start, stats.end);
                         let cursor = one.cursors.entry(id).or_default();
                         let config = &partition.config;
                         let mean = stats.bytes as f64 / stats.on_disk.max(1) as f64;
@@ -81,9 +81,15 @@ impl Readers {
                         let by_age = cursor.share_of_age(time, config.retention);
                         let left = cursor.risk.observe(now, progress, by_age.max(by_size));
                         cursor.expiring = left.map(|left| {
-                            let place = (&partition.topic, partition.number);
-                            let consumer = (&*reader.label(), &*reader.remedy());
-                            expiring(consumer, place, progress, (by_age, by_size), left)
+                            expiring(
+                                &reader.label(),
+                                &reader.remedy(),
+                                &partition.topic,
+                                partition.number,
+                                progress,
+                                RetentionShares { by_age, by_size },
+                                left,
+                            )
                         });
                     }
                     (Input::Local(_) | Input::Unknown, _) => {}
@@ -113,18 +119,21 @@ impl Readers {
     }
 }
 
-impl Followed {
+impl ReaderProgress {
     fn observe(
         &mut self,
         now: Duration,
         id: PartitionId,
         next: Offset,
-        (start, end): (Offset, Offset),
+        start: Offset,
+        end: Offset,
     ) -> Progress {
         let cursor = self.cursors.entry(id).or_default();
         let next = next.max(start).min(end);
         cursor.is_behind = next < cursor.end;
-        cursor.oldest = cursor.oldest.filter(|_| cursor.is_behind);
+        if !cursor.is_behind {
+            cursor.oldest = None;
+        }
         cursor.next = next;
         cursor.end = end;
         let progress = Progress::new(start.0..end.0, end.0 - next.0, 0);
@@ -171,7 +180,7 @@ impl Followed {
                 reader.label(),
                 roughly(quiet),
             );
-            let warning = Warning::new(Kind::ConsumerStalled, summary, (cause, &*reader.remedy()));
+            let warning = Warning::new(Kind::ConsumerStalled, summary, cause, &reader.remedy());
             Warning { topic: Some(topic.clone()), ..warning }
         };
         topics.into_iter().map(warning).collect()
@@ -212,13 +221,12 @@ mod tests {
         let name = "copy".to_owned();
         let linger = Duration::from_secs(linger);
         let reader = Reader { kind: "job", name, condition, linger, inputs: BTreeMap::new() };
-        let mut one = Followed::default();
+        let mut one = ReaderProgress::default();
         let topic = "t".parse::<TopicName>().expect("a name");
         for round in 0..=20 {
             let now = Duration::from_secs(round * 10);
-            let bounds = (Offset(0), Offset(100));
-            one.observe(now, PartitionId(1), Offset(40), bounds);
-            one.observe(now, PartitionId(2), Offset(round * pace), bounds);
+            one.observe(now, PartitionId(1), Offset(40), Offset(0), Offset(100));
+            one.observe(now, PartitionId(2), Offset(round * pace), Offset(0), Offset(100));
         }
         one.stalls(Duration::from_secs(200), &reader, |_| &topic)
     }

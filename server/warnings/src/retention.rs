@@ -25,6 +25,12 @@ const READ_WAIT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Retention(BTreeMap<(PartitionId, SubscriptionId), (RetentionRisk, Expiry)>);
 
+/// The shares of a topic's two retention limits that a backlog has reached.
+pub(crate) struct RetentionShares {
+    pub(crate) by_age: f64,
+    pub(crate) by_size: f64,
+}
+
 /// A cursor that may be near a retention limit.
 struct Candidate {
     key: CursorKey,
@@ -124,7 +130,7 @@ impl Candidate {
             partition: status.number,
         };
         // The oldest unread message may be a delayed one, which retention keeps.
-        let age_max = age_max.filter(|_| age >= FOLLOWED_SHARE && status.delayed == 0);
+        let age_max = if age >= FOLLOWED_SHARE && status.delayed == 0 { age_max } else { None };
         let next = Offset(status.end.0.saturating_sub(backlog.pending));
         Some(Self {
             key,
@@ -145,9 +151,9 @@ impl Candidate {
     fn warning(&self, view: &View, left: Duration) -> Warning {
         let CursorKey { subscription, topic, partition } = &self.key;
         let name = consumer_name(view, &subscription.id);
-        let consumer = (name.as_str(), "start or add consumers");
-        let shares = (self.by_age, self.by_size);
-        let warning = expiring(consumer, (topic, *partition), self.progress, shares, left);
+        let action = "start or add consumers";
+        let shares = RetentionShares { by_age: self.by_age, by_size: self.by_size };
+        let warning = expiring(&name, action, topic, *partition, self.progress, shares, left);
         Warning { subscription: Some(subscription.id.clone()), ..warning }
     }
 
@@ -167,12 +173,15 @@ impl Candidate {
 
 /// Describes a backlog that has reached these shares of the two retention limits.
 pub(crate) fn expiring(
-    (name, action): (&str, &str),
-    (topic, partition): (&TopicName, u32),
+    name: &str,
+    action: &str,
+    topic: &TopicName,
+    partition: u32,
     progress: Progress,
-    (by_age, by_size): (f64, f64),
+    shares: RetentionShares,
     left: Duration,
 ) -> Warning {
+    let RetentionShares { by_age, by_size } = shares;
     let what = format!("messages of topic {topic} that {name} has not read");
     let summary = match left.is_zero() {
         true => format!("retention is deleting {what}"),
@@ -188,6 +197,6 @@ pub(crate) fn expiring(
     Warning {
         topic: Some(topic.clone()),
         time_left: Some(left),
-        ..Warning::new(Kind::UnreadExpiring, summary, (cause.as_str(), remedy.as_str()))
+        ..Warning::new(Kind::UnreadExpiring, summary, cause.as_str(), remedy.as_str())
     }
 }

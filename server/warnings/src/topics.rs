@@ -59,10 +59,13 @@ impl Topics {
             if messages > 0 || is_known {
                 pattern.observe(now, messages);
             }
-            if let Some(quiet) = pattern.overdue().filter(|_| !dead.contains(&topic.name)) {
+            if let Some(quiet) = pattern.overdue()
+                && !dead.contains(&topic.name)
+            {
                 let name = &topic.name;
                 let summary = format!("topic {name} has had no message for {}", roughly(quiet));
-                let warning = Warning::new(Kind::TopicSilent, summary, explain(view, topic));
+                let (cause, remedy) = explain(view, topic);
+                let warning = Warning::new(Kind::TopicSilent, summary, cause, remedy);
                 warnings.push(Warning { topic: Some(name.clone()), ..warning });
             }
             let total = grown.iter().map(|one| one.rate).sum::<f64>();

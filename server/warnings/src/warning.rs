@@ -107,7 +107,7 @@ impl Kind {
 }
 
 impl Warning {
-    pub(crate) fn new(kind: Kind, summary: String, (cause, remedy): (&str, &str)) -> Self {
+    pub(crate) fn new(kind: Kind, summary: String, cause: &str, remedy: &str) -> Self {
         Self {
             kind,
             topic: None,
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     fn filling(node: u64, left: u64) -> Warning {
-        let warning = Warning::new(Kind::DiskFilling, String::new(), ("", ""));
+        let warning = Warning::new(Kind::DiskFilling, String::new(), "", "");
         let node = Some(node.to_string());
         let time_left = Some(Duration::from_secs(left));
         Warning { node, time_left, since: WallTime(left), ..warning }

@@ -52,8 +52,20 @@ pub(super) enum RowError {
     /// The key of a tombstone names other columns than the table's key, which may change later.
     #[error("{0}")]
     OtherKey(String),
-    #[error("{0}")]
-    Invalid(String),
+    #[error("the payload is not a JSON object: {0}")]
+    NotAnObject(serde_json::Error),
+    #[error("the payload has no column of the table")]
+    NoKnownColumn,
+    #[error("key column {column} is missing or null")]
+    MissingKey { column: String },
+    #[error("mode insert cannot apply a tombstone")]
+    TombstoneInInsertMode,
+    #[error("a tombstone needs a key that is text")]
+    KeyNotText,
+    #[error("the key must be a JSON array of {count} values")]
+    KeyNotAnArray { count: usize },
+    #[error("column {column} needs base64, or hex after \\x")]
+    InvalidBytes { column: String },
 }
 
 /// The conversion of messages for one table. Without a key, each message is a plain insert.
@@ -195,7 +207,7 @@ impl RowMapping<'_> {
             let converted = if column.kind == ValueKind::Json {
                 (value != "null" || json_nulls.contains(index)).then(|| json_string(value))
             } else {
-                self.convert(column, value).map_err(RowError::Invalid)?
+                self.convert(column, value)?
             };
             Ok(format!("{}:{}", json_string(&column.name), converted.as_ref().unwrap_or(value)))
         });
@@ -251,7 +263,7 @@ impl RowMapping<'_> {
         if let Some(values) = record_key(self.table, key) {
             return Ok(values);
         }
-        let mut parts = key_parts(self.table, key).map_err(RowError::Invalid)?;
+        let mut parts = key_parts(self.table, key)?;
         if let Some(evidence) = self.evidence {
             match evidence.arrange(&parts) {
                 Some(arranged) => parts = arranged,
@@ -286,7 +298,7 @@ impl RowMapping<'_> {
                 values
             }
             None if table.key.is_empty() => {
-                return Err(RowError::Invalid("mode insert cannot apply a tombstone".to_owned()));
+                return Err(RowError::TombstoneInInsertMode);
             }
             None => match &self.key_mismatch {
                 Some(reason) => return Err(RowError::OtherKey(reason.clone())),
@@ -299,21 +311,21 @@ impl RowMapping<'_> {
             })
         };
         if let Some(index) = table.key.iter().find(is_missing) {
-            let column = &table.columns[*index].quoted;
-            return Err(RowError::Invalid(format!("key column {column} is missing or null")));
+            return Err(RowError::MissingKey { column: table.columns[*index].quoted.clone() });
         }
         if values.is_empty() {
-            return Err(RowError::Invalid("the payload has no column of the table".to_owned()));
+            return Err(RowError::NoKnownColumn);
         }
         Ok(values)
     }
 
     /// Like [`convert`], and also rewrites the values whose meaning depends on their field's type.
-    fn convert(&self, column: &Column, json: &str) -> Result<Option<String>, String> {
+    fn convert(&self, column: &Column, json: &str) -> Result<Option<String>, RowError> {
         let is_interval = column.sql_type.starts_with("interval");
-        let fields = self.fields.filter(|_| is_interval || column.kind == ValueKind::Integer);
+        let fields =
+            if is_interval || column.kind == ValueKind::Integer { self.fields } else { None };
         let field = fields.and_then(|row| row.field(&column.name));
-        let typed = field.and_then(|field| column_value::read(json, field.data_type).ok());
+        let typed = field.and_then(|field| column_value::read(json, field.data_type));
         Ok(Some(match typed {
             // PostgreSQL would take the milliseconds for seconds.
             Some(Value::Interval(_)) if is_interval && !json.starts_with('"') => {
@@ -348,8 +360,8 @@ fn payload_values(
     payload: &[u8],
     ignores_unknown_fields: bool,
 ) -> Result<BTreeMap<usize, String>, RowError> {
-    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(payload)
-        .map_err(|error| RowError::Invalid(format!("the payload is not a JSON object: {error}")))?;
+    let fields: BTreeMap<String, &RawValue> =
+        serde_json::from_slice(payload).map_err(RowError::NotAnObject)?;
     let mut values = BTreeMap::new();
     for (field, value) in fields {
         match table.position(&field) {
@@ -373,9 +385,9 @@ fn record_key(table: &Table, key: Option<&[u8]>) -> Option<BTreeMap<usize, Strin
 }
 
 /// Returns the JSON of each value of a message key, which must have one per key column.
-fn key_parts(table: &Table, key: Option<&[u8]>) -> Result<Vec<String>, String> {
+fn key_parts(table: &Table, key: Option<&[u8]>) -> Result<Vec<String>, RowError> {
     let key = key.and_then(|key| str::from_utf8(key).ok());
-    let key = key.ok_or("a tombstone needs a key that is text")?;
+    let key = key.ok_or(RowError::KeyNotText)?;
     if let [index] = table.key[..] {
         let is_json = match table.columns[index].kind {
             ValueKind::Text | ValueKind::Boolean | ValueKind::Bytes => false,
@@ -389,20 +401,20 @@ fn key_parts(table: &Table, key: Option<&[u8]>) -> Result<Vec<String>, String> {
     }
     let count = table.key.len();
     let parts = serde_json::from_str::<Vec<&RawValue>>(key).ok().filter(|all| all.len() == count);
-    let parts = parts.ok_or_else(|| format!("the key must be a JSON array of {count} values"))?;
+    let parts = parts.ok_or(RowError::KeyNotAnArray { count })?;
     Ok(parts.iter().map(|part| part.get().to_owned()).collect())
 }
 
 /// Rewrites a value of a SQL job or a decoded message that PostgreSQL would reject or misread.
 /// Returns `None` for any other value.
-fn convert(column: &Column, json: &str) -> Result<Option<String>, String> {
+fn convert(column: &Column, json: &str) -> Result<Option<String>, RowError> {
     Ok(match column.kind {
         ValueKind::Timestamp => utc_time(json).map(|time| json_string(&time)),
         ValueKind::Date => date_of_number(json).map(|date| json_string(&date)),
         ValueKind::Integer => json.trim_end_matches('0').strip_suffix('.').map(str::to_owned),
         ValueKind::Bytes => match serde_json::from_str::<String>(json) {
             Ok(text) if !text.starts_with(r"\x") => {
-                let reason = |_| format!(r"column {} needs base64, or hex after \x", column.quoted);
+                let reason = |_| RowError::InvalidBytes { column: column.quoted.clone() };
                 Some(json_string(&bytea_text(&STANDARD.decode(text).map_err(reason)?)))
             }
             Ok(_) | Err(_) => None,
@@ -427,7 +439,7 @@ fn utc_time(json: &str) -> Option<String> {
 /// Converts days or milliseconds since the Unix epoch.
 fn date_of_number(json: &str) -> Option<String> {
     json.parse::<f64>().ok()?;
-    let Value::Date(days) = column_value::read(json, DataType::Date).ok()? else { return None };
+    let Value::Date(days) = column_value::read(json, DataType::Date)? else { return None };
     let days = time::Duration::days(days.into());
     Some(OffsetDateTime::UNIX_EPOCH.date().checked_add(days)?.to_string())
 }

@@ -109,7 +109,10 @@ impl Database {
             config.password(password.expose());
         }
         let session = timeout(CONNECT_TIMEOUT, Session::start(&config, endpoint.clone())).await;
-        let session = session.map_err(|_| endpoint.unreachable("timed out"))??;
+        let session = match session {
+            Ok(started) => started?,
+            Err(_) => return Err(endpoint.unreachable("timed out")),
+        };
         let role = session.query_one(ROLE, &[]).await?;
         let is_standby: bool = role.try_get(0)?;
         let is_read_only: bool = role.try_get(1)?;
@@ -194,8 +197,9 @@ impl Session {
         // The statement reads no row, so its error can be shown in full.
         let is_invalid =
             is_row_error(&error) || error.code() == Some(&SqlState::FEATURE_NOT_SUPPORTED);
-        let Some(report) = error.as_db_error().filter(|_| is_invalid) else {
-            return Err(error.into());
+        let report = match error.as_db_error() {
+            Some(report) if is_invalid => report,
+            Some(_) | None => return Err(error.into()),
         };
         let detail = report.detail().map(|text| format!(" ({text})")).unwrap_or_default();
         Err(ConnectorError::fatal(format!("PostgreSQL: {}{detail}, in: {sql}", report.message())))

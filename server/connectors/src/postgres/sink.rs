@@ -10,7 +10,7 @@ use super::key_evidence::KeyEvidence;
 use super::row::{RowError, RowMapping};
 use super::session::{Database, Session};
 use super::sink_progress::InsertProgress;
-use super::sink_transaction::{RowWriter, Waiting};
+use super::sink_transaction::{RowWriter, WaitPolicy};
 use super::table::{Identifier, Table, list, quote};
 use super::url::PostgresUrl;
 use crate::batch::{Rejection, SinkBatch, SinkMessage};
@@ -128,7 +128,7 @@ pub(crate) struct PostgresSink {
     /// The progress in the database, in mode `insert`.
     inserted: Option<InsertProgress>,
     /// The unfinished batch of each partition.
-    settled: BTreeMap<u32, Settled>,
+    settled: BTreeMap<u32, SettledMessages>,
     /// The number of messages that the latest `write` wrote, if others wait for further rows.
     partial_write: Option<usize>,
     fields: Option<RowType>,
@@ -144,7 +144,7 @@ pub(crate) struct PostgresSink {
 
 /// The messages of an unfinished batch that a repeated `write` leaves out.
 #[derive(Clone, Default)]
-struct Settled {
+struct SettledMessages {
     /// The start of the batch. Its end may grow.
     first_offset: u64,
     /// Whether a row waited for other rows in the latest attempt.
@@ -208,7 +208,7 @@ impl PostgresSink {
         let session = self.take_session()?;
         let SinkBatch { partition, first_offset, .. } = *batch;
         let known = self.settled.get(&partition).filter(|one| one.first_offset == first_offset);
-        let mut settled = Settled { first_offset, ..known.cloned().unwrap_or_default() };
+        let mut settled = SettledMessages { first_offset, ..known.cloned().unwrap_or_default() };
         if let Some(inserted) = &self.inserted {
             settled.written = inserted.read(&session, batch).await?;
         }
@@ -239,7 +239,7 @@ impl PostgresSink {
         &mut self,
         session: &Session,
         batch: &SinkBatch,
-        settled: &mut Settled,
+        settled: &mut SettledMessages,
     ) -> Result<Option<(u64, String)>, ConnectorError> {
         let table = self.describe(session).await?;
         self.observe_keys(&table, &batch.messages);
@@ -270,9 +270,11 @@ impl PostgresSink {
             }
         }
         let waiting = match waits {
-            true if self.conflicts_can_pass && !self.config.inserts() => Waiting::AlsoForConflicts,
-            true => Waiting::ForMissingObjects,
-            false => Waiting::Never,
+            true if self.conflicts_can_pass && !self.config.inserts() => {
+                WaitPolicy::AlsoForConflicts
+            }
+            true => WaitPolicy::ForMissingObjects,
+            false => WaitPolicy::Never,
         };
         let attempt = RowWriter::prepare(session, &table, &rows).await?.attempt(waiting).await?;
         settled.written.extend(attempt.written);

@@ -27,7 +27,7 @@ const IS_INHERITED: &str = "SELECT EXISTS (SELECT FROM pg_inherits WHERE inhpare
 
 /// The conditions for which a row waits. Any other rejects it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Waiting {
+pub(super) enum WaitPolicy {
     Never,
     /// A foreign key is violated, or a partition or an enum value is missing.
     ForMissingObjects,
@@ -80,7 +80,7 @@ impl<'a> RowWriter<'a> {
     }
 
     /// Begins a transaction, and writes the rows that PostgreSQL accepts.
-    pub(super) async fn attempt(&self, waiting: Waiting) -> Result<Attempt, ConnectorError> {
+    pub(super) async fn attempt(&self, waiting: WaitPolicy) -> Result<Attempt, ConnectorError> {
         // The rows of one statement at the origin arrive as many statements.
         self.session.run("BEGIN; SET CONSTRAINTS ALL DEFERRED").await?;
         if self.write_all().await? {
@@ -111,7 +111,7 @@ impl<'a> RowWriter<'a> {
 
     /// Writes each row under a savepoint. A row that waits holds back only the later rows of its
     /// key, because one of the others may be what it, or another sink, is waiting for.
-    async fn write_each(&self, waiting: Waiting) -> Result<Attempt, ConnectorError> {
+    async fn write_each(&self, waiting: WaitPolicy) -> Result<Attempt, ConnectorError> {
         let mut attempt = Attempt::default();
         let mut held = BTreeSet::<&String>::new();
         let mut reset = KEEP_ROW;
@@ -212,8 +212,10 @@ fn row_error(result: Result<(), tokio_postgres::Error>) -> Result<Option<DbError
     let Err(error) = result else { return Ok(None) };
     // Extensions such as PostGIS report an invalid value as an internal error.
     let is_rejected = is_row_error(&error) || error.code() == Some(&SqlState::INTERNAL_ERROR);
-    let report = error.as_db_error().filter(|_| is_rejected).cloned();
-    report.map(Some).ok_or_else(|| error.into())
+    if is_rejected && let Some(report) = error.as_db_error() {
+        return Ok(Some(report.clone()));
+    }
+    Err(error.into())
 }
 
 fn violates_foreign_key(report: &DbError) -> bool {
@@ -233,8 +235,8 @@ fn is_invalid(report: &DbError) -> bool {
 }
 
 /// Describes a rejection that another writer or a migration can end.
-fn passing_condition(report: &DbError, waiting: Waiting) -> Option<String> {
-    if waiting == Waiting::Never {
+fn passing_condition(report: &DbError, waiting: WaitPolicy) -> Option<String> {
+    if waiting == WaitPolicy::Never {
         return None;
     }
     let code = report.code().code();
@@ -248,7 +250,7 @@ fn passing_condition(report: &DbError, waiting: Waiting) -> Option<String> {
             let name = quote(report.constraint().unwrap_or_default());
             format!("foreign key {name} needs a parent row, or still refers to a deleted one")
         }
-        _ if is_conflict(report) && waiting == Waiting::AlsoForConflicts => format!(
+        _ if is_conflict(report) && waiting == WaitPolicy::AlsoForConflicts => format!(
             "it conflicts with another row under constraint {}; if no later change resolves that, \
              change the other row, or set on_error to dead_letter",
             quote(report.constraint().unwrap_or_default())

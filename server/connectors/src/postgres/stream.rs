@@ -77,14 +77,17 @@ impl ChangeStream {
                 return Ok(None);
             };
             self.silent_since = None;
-            self.events = received.ok_or_else(ended)??.into_iter();
+            let events = received.ok_or_else(ended)?;
+            self.events = events?.into_iter();
         }
     }
 
     /// Returns the time for which the server has answered no heartbeat.
     pub(super) fn silence(&self) -> Duration {
-        let since = self.silent_since.filter(|_| self.queue.is_empty());
-        since.map_or(Duration::ZERO, |since| since.elapsed())
+        match self.silent_since {
+            Some(since) if self.queue.is_empty() => since.elapsed(),
+            Some(_) | None => Duration::ZERO,
+        }
     }
 
     /// Sets the position that heartbeats report as stored. Zero reports none.

@@ -271,8 +271,9 @@ impl S3Sink {
         let encoded = tokio::task::spawn_blocking(move || {
             encode(&batch, &config, fields.as_ref(), key.as_ref())
         });
-        let objects =
-            encoded.await.map_err(|error| ConnectorError::retryable(error.to_string()))??;
+        let encoded =
+            encoded.await.map_err(|error| ConnectorError::retryable(error.to_string()))?;
+        let objects = encoded?;
         let bytes: usize = objects.iter().map(|object| object.body.len()).sum();
         let upload = |Object { period, body, digest }| {
             // Query engines expect the files directly in the folder of their period.

@@ -82,7 +82,7 @@ impl Cell {
         let value = match data_type {
             T::Json => return Some(Self::Bytes(json.to_owned().into())),
             T::Text => return Some(Self::Bytes(column_value::text(json).into())),
-            _ => column_value::read(json, data_type.unconstrained()).ok()?,
+            _ => column_value::read(json, data_type.unconstrained())?,
         };
         Some(match (data_type, value) {
             (T::Bool, Value::Bool(flag)) => Self::Bool(flag),
@@ -96,8 +96,9 @@ impl Cell {
             (T::Timestamp | T::TimestampTz, Value::Timestamp(time)) => {
                 Self::Long(time.micros.max(-i64::MAX))
             }
-            (T::Decimal(Some(size)), number) => {
-                Self::Bytes(unscaled(&number.to_sql_text(), size)?.to_be_bytes().to_vec().into())
+            (T::Decimal(Some((digits, scale))), number) => {
+                let number = unscaled(&number.to_sql_text(), digits, scale)?;
+                Self::Bytes(number.to_be_bytes().to_vec().into())
             }
             _ => return None,
         })
@@ -105,7 +106,7 @@ impl Cell {
 }
 
 /// Returns the digits of a decimal at a scale, unless it would have to be rounded or is too large.
-fn unscaled(text: &str, (digits, scale): (u16, u16)) -> Option<i128> {
+fn unscaled(text: &str, digits: u16, scale: u16) -> Option<i128> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let fraction = fraction.trim_end_matches('0');
     let scale = usize::from(scale);
@@ -131,7 +132,7 @@ pub(super) struct ColumnBuffer<'a> {
 }
 
 impl<'a> ColumnBuffer<'a> {
-    pub(super) fn new((name, data_type): (&'a str, Option<DataType>)) -> Self {
+    pub(super) fn new(name: &'a str, data_type: Option<DataType>) -> Self {
         Self { name, data_type: data_type.map(stored_type), ..Self::default() }
     }
 

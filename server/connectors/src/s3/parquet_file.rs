@@ -112,7 +112,10 @@ impl<'a> ParquetLayout<'a> {
         let typed = self.fields.iter().map(|(name, data_type)| (name.as_str(), Some(*data_type)));
         let types = MESSAGE_COLUMNS.map(|(_, data_type)| data_type);
         let fixed = self.message_columns.iter().map(String::as_str).zip(types);
-        let mut columns: Vec<_> = typed.chain(fixed).map(ColumnBuffer::new).collect();
+        let mut columns: Vec<_> = typed
+            .chain(fixed)
+            .map(|(name, data_type)| ColumnBuffer::new(name, data_type))
+            .collect();
         for message in messages {
             for (column, cell) in columns.iter_mut().zip(self.cells(partition, message)) {
                 column.push(cell);
@@ -139,7 +142,7 @@ impl<'a> ParquetLayout<'a> {
     /// Returns the value that a message key has for a field.
     fn key_cell(&self, key: &[u8], field: &str, data_type: DataType) -> Option<Cell> {
         let key = str::from_utf8(key).ok()?;
-        let read = |json: &str| Cell::read(json, data_type).filter(|_| json != "null");
+        let read = |json: &str| if json == "null" { None } else { Cell::read(json, data_type) };
         let Some(known) = self.key else {
             let record: BTreeMap<String, &RawValue> = serde_json::from_str(key).ok()?;
             return read(record.get(field)?.get());
@@ -151,7 +154,10 @@ impl<'a> ParquetLayout<'a> {
         let position = known.parts.iter().position(holds_field)?;
         if known.parts.len() > 1 {
             let values: Vec<&RawValue> = serde_json::from_str(key).ok()?;
-            return read(values.get(position).filter(|_| values.len() == known.parts.len())?.get());
+            if values.len() != known.parts.len() {
+                return None;
+            }
+            return read(values.get(position)?.get());
         }
         // A single value is written as its text, so a string has no quotes.
         let is_text = data_type == DataType::Text && key != "null";
@@ -164,7 +170,7 @@ impl<'a> ParquetLayout<'a> {
     fn cells(&self, partition: u32, message: &SinkMessage) -> Vec<Option<Cell>> {
         let object: Option<BTreeMap<String, &RawValue>> =
             message.payload.as_ref().and_then(|payload| serde_json::from_slice(payload).ok());
-        let raw = message.payload.clone().filter(|_| object.is_none());
+        let raw = if object.is_none() { message.payload.clone() } else { None };
         let mut extra = object.unwrap_or_default();
         let mut cells = Vec::new();
         for (name, data_type) in &self.fields {

@@ -188,7 +188,7 @@ impl<'a> Decoder<'a> {
                 return Ok(());
             }
             // A negative count announces the size of the block, which readers use to skip it.
-            let size = (count < 0).then(|| self.length()).transpose()?;
+            let size = if count < 0 { Some(self.length()?) } else { None };
             let unread = self.input.0.len();
             for _ in 0..count.unsigned_abs() {
                 item(self, index)?;

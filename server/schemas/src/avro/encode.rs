@@ -99,7 +99,8 @@ impl<'a> Encoder<'a> {
     }
 
     fn scalar(&mut self, node: &Node, value: Input<'_>) -> Result<(), Violation> {
-        match (&node.kind, node.logical.filter(|_| !self.is_default)) {
+        let logical = if self.is_default { None } else { node.logical };
+        match (&node.kind, logical) {
             (Kind::Boolean, _) => self.out.push(value.boolean()?.into()),
             (Kind::Int, Some(Logical::Date)) => {
                 self.long(value.date()?.duration_since(EPOCH.date()).as_hours() / 24);

@@ -279,7 +279,7 @@ fn decimal_scale(attributes: &Attributes) -> Option<i32> {
     let precision = attributes.get("precision")?.as_u64()?;
     let scale = attributes.get("scale").map_or(Some(0), Value::as_u64)?;
     let valid = attributes.get("logicalType")? == "decimal" && precision >= scale.max(1);
-    scale.try_into().ok().filter(|_| valid)
+    if valid { scale.try_into().ok() } else { None }
 }
 
 fn qualify(name: &str, namespace: &str) -> Result<Name, SchemaError> {

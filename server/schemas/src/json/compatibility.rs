@@ -351,7 +351,10 @@ fn stands_alone(schema: &Subschema) -> bool {
 }
 
 fn unevaluated(schema: &Subschema, keyword: &str) -> usize {
-    schema.child(keyword).filter(|_| stands_alone(schema)).unwrap_or(Graph::ANYTHING)
+    match schema.child(keyword) {
+        Some(child) if stands_alone(schema) => child,
+        Some(_) | None => Graph::ANYTHING,
+    }
 }
 
 fn other_properties(object: &Subschema) -> usize {

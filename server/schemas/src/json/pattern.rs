@@ -53,10 +53,16 @@ pub(super) fn has_word_boundary(pattern: &str) -> bool {
 /// Rewrites `^(?=A)(?!B)C` as a schema that requires `^A` and `^C`, and forbids `^B`.
 fn split_look_ahead(pattern: &str) -> Option<Value> {
     let anchored = |part: &str| json!({ "pattern": format!("^(?:{part})") });
-    let mut rest = pattern.strip_prefix('^').filter(|_| has_look_ahead(pattern))?;
+    let mut rest = pattern.strip_prefix('^')?;
+    if !has_look_ahead(pattern) {
+        return None;
+    }
     let mut parts = Vec::new();
     while let Some(inner) = rest.strip_prefix("(?=").or_else(|| rest.strip_prefix("(?!")) {
-        let end = find_outside_groups(inner, ')').filter(|_| parts.len() < LOOK_AHEADS_MAX)?;
+        if parts.len() >= LOOK_AHEADS_MAX {
+            return None;
+        }
+        let end = find_outside_groups(inner, ')')?;
         let part = anchored(&inner[..end]);
         parts.push(if rest.starts_with("(?!") { json!({ "not": part }) } else { part });
         rest = &inner[end + 1..];

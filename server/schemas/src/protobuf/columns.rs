@@ -47,7 +47,8 @@ impl ProtobufSchema {
     /// The only top-level message that no other contains, with its position in the file.
     pub(super) fn row_message(&self) -> Option<(usize, &MessageType)> {
         let mut roots = self.roots();
-        roots.next().filter(|_| roots.next().is_none())
+        let first = roots.next()?;
+        if roots.next().is_some() { None } else { Some(first) }
     }
 
     fn roots(&self) -> impl Iterator<Item = (usize, &MessageType)> {

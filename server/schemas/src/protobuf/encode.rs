@@ -14,7 +14,7 @@ use crate::wire::put_signed_varint;
 
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
-type Written = Result<(), Violation>;
+type EncodeResult = Result<(), Violation>;
 
 impl ProtobufSchema {
     pub(crate) fn encode(&self, value: Input<'_>) -> Result<Vec<u8>, Violation> {
@@ -76,7 +76,7 @@ impl ProtobufSchema {
         value: Input<'_>,
         depth: usize,
         out: &mut Vec<u8>,
-    ) -> Written {
+    ) -> EncodeResult {
         let mut members = value.members()?;
         let mut oneofs = BTreeSet::new();
         for field in &message.fields {
@@ -98,7 +98,7 @@ impl ProtobufSchema {
         value: Input<'_>,
         depth: usize,
         out: &mut Vec<u8>,
-    ) -> Written {
+    ) -> EncodeResult {
         if field.label != Label::Repeated {
             return self.put_value(field, value, depth, out);
         }
@@ -129,7 +129,7 @@ impl ProtobufSchema {
         value: Input<'_>,
         depth: usize,
         out: &mut Vec<u8>,
-    ) -> Written {
+    ) -> EncodeResult {
         let number = field.number;
         let nested = || self.message_bytes(&self.messages[field.target], value, depth + 1);
         match field.kind {

@@ -130,7 +130,7 @@ impl Indexes {
             Kind::Enum(symbols) => (Type::Enum, self.0[symbols.full_name()]),
             _ => (declaration.r#type(), 0),
         };
-        let oneof = field.containing_oneof().filter(|_| !declaration.proto3_optional());
+        let oneof = if declaration.proto3_optional() { None } else { field.containing_oneof() };
         Field {
             name: field.name().to_owned(),
             number: field.number(),
@@ -148,7 +148,8 @@ fn absent(field: &FieldDescriptor) -> String {
         || field.parent_message().is_map_entry()
         || field.field_descriptor_proto().default_value.is_some();
     let mut output = Output::for_body(field.field_descriptor_proto().default_value().as_bytes());
-    match has_default.then(|| field.default_value()) {
+    let default = if has_default { Some(field.default_value()) } else { None };
+    match default {
         Some(Value::Bool(value)) => output.literal(value),
         Some(Value::I32(value)) => output.literal(value),
         Some(Value::I64(value)) => output.literal(value),

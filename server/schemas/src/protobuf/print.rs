@@ -67,7 +67,7 @@ struct Printer {
 ///
 /// Message indexes depend on this order, and maps and groups declare nested messages too. So a map
 /// or a group is printed after the messages that precede its own.
-struct Nested(Vec<MessageDescriptor>);
+struct NestedMessages(Vec<MessageDescriptor>);
 
 impl Printer {
     fn message(&mut self, message: &MessageDescriptor) {
@@ -78,20 +78,21 @@ impl Printer {
     fn body(&mut self, message: &MessageDescriptor) {
         self.options(&message.options());
         let declaration = message.descriptor_proto();
-        let mut nested = Nested(message.child_messages().collect());
+        let mut nested = NestedMessages(message.child_messages().collect());
         nested.0.reverse();
         let declared = declaration.field.iter();
         let fields: Vec<_> = declared.flat_map(|f| message.get_field_by_name(f.name())).collect();
         let oneof_of = |field: &FieldDescriptor| {
             let declaration = field.field_descriptor_proto();
-            declaration.oneof_index.filter(|_| !declaration.proto3_optional())
+            if declaration.proto3_optional() { None } else { declaration.oneof_index }
         };
         let mut members: HashMap<_, Vec<_>> = HashMap::new();
         for field in &fields {
             members.entry(oneof_of(field)).or_default().push(field);
         }
         for field in &fields {
-            let Some(oneof) = field.containing_oneof().filter(|_| oneof_of(field).is_some()) else {
+            let oneof = if oneof_of(field).is_some() { field.containing_oneof() } else { None };
+            let Some(oneof) = oneof else {
                 let inline = self.make_room(field, &mut nested);
                 self.field(field, inline, false);
                 continue;
@@ -125,10 +126,13 @@ impl Printer {
     fn make_room(
         &mut self,
         field: &FieldDescriptor,
-        nested: &mut Nested,
+        nested: &mut NestedMessages,
     ) -> Option<MessageDescriptor> {
         let kind = field.kind();
-        let inline = kind.as_message().filter(|_| field.is_map() || field.is_group())?;
+        let inline = kind.as_message()?;
+        if !field.is_map() && !field.is_group() {
+            return None;
+        }
         let position = nested.0.iter().rposition(|child| child == inline)?;
         for earlier in nested.0.split_off(position + 1).iter().rev() {
             self.message(earlier);

@@ -132,7 +132,10 @@ impl ProtobufSchema {
 pub(super) fn occurrences(bytes: &[u8]) -> impl Iterator<Item = Occurrence<'_>> {
     let mut input = Cursor(bytes);
     std::iter::from_fn(move || {
-        let (number, wire_type) = (!input.0.is_empty()).then(|| tag(&mut input))?.ok()?;
+        if input.0.is_empty() {
+            return None;
+        }
+        let (number, wire_type) = tag(&mut input).ok()?;
         value(&mut input, number, wire_type, 0).ok()
     })
 }

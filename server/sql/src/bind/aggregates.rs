@@ -18,7 +18,7 @@ const NULL: Expr = Expr::Literal(Value::Null);
 
 /// An aggregate function that is built from other ones.
 #[derive(Clone, Copy)]
-pub(super) enum Derived {
+pub(super) enum DerivedAggregate {
     BoolAnd,
     BoolOr,
     Variance { is_sample: bool },
@@ -55,7 +55,7 @@ impl Binder<'_> {
     pub(super) fn derived_aggregate(
         &mut self,
         written: &ast::Function,
-        derived: Derived,
+        derived: DerivedAggregate,
         name: &str,
         arity: &RangeInclusive<usize>,
     ) -> Result<Expr> {
@@ -78,11 +78,12 @@ impl Binder<'_> {
         let own = self.type_of(&value);
         let call = Call { value, filter: filter.map(scalar), is_distinct, order };
         match derived {
-            Derived::BoolAnd => self.logical(AggregateFunction::Min, &call, name),
-            Derived::BoolOr => self.logical(AggregateFunction::Max, &call, name),
-            Derived::Variance { is_sample } | Derived::Deviation { is_sample } => {
+            DerivedAggregate::BoolAnd => self.logical(AggregateFunction::Min, &call, name),
+            DerivedAggregate::BoolOr => self.logical(AggregateFunction::Max, &call, name),
+            DerivedAggregate::Variance { is_sample }
+            | DerivedAggregate::Deviation { is_sample } => {
                 let mut result = self.variance(&call, is_sample, name)?;
-                if matches!(derived, Derived::Deviation { .. }) {
+                if matches!(derived, DerivedAggregate::Deviation { .. }) {
                     result = Expr::Typed(Operation::Function(Function::Sqrt), vec![result]);
                 }
                 Ok(if matches!(own, T::Real | T::Double) {
@@ -91,9 +92,9 @@ impl Binder<'_> {
                     result
                 })
             }
-            Derived::Array => Ok(array_of(own, self.list(call))),
-            Derived::Json => Ok(self.list(call)),
-            Derived::Text => self.joined_text(call, separator),
+            DerivedAggregate::Array => Ok(array_of(own, self.list(call))),
+            DerivedAggregate::Json => Ok(self.list(call)),
+            DerivedAggregate::Text => self.joined_text(call, separator),
         }
     }
 

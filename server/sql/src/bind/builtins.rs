@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use sprawl_core::streams::expression::{Function, Operation, Operator, RegexFunction};
 use sprawl_core::streams::plan::AggregateFunction;
 
-use super::aggregates::Derived;
+use super::aggregates::DerivedAggregate;
 
 /// The maximum number of arguments of a function.
 const ARGUMENTS_MAX: usize = 256;
@@ -25,7 +25,7 @@ pub(super) enum Builtin {
     Date,
     /// This kind and the next need feature level 10.
     Operation(Operation),
-    Derived(Derived),
+    Derived(DerivedAggregate),
 }
 
 /// Each function, with the numbers of arguments that it takes. Its own name comes from the core.
@@ -86,21 +86,21 @@ const OTHERS: [(&str, Builtin, RangeInclusive<usize>); 10] = [
 ];
 /// The functions of typed plans. A custom function may have one of the new names, and then wins.
 const TYPED: [(&str, Builtin, RangeInclusive<usize>); 35] = [
-    ("ARRAY_AGG", Builtin::Derived(Derived::Array), 1..=1),
+    ("ARRAY_AGG", Builtin::Derived(DerivedAggregate::Array), 1..=1),
     ("ARRAY_TO_STRING", Builtin::Operation(Operation::ArrayToString), 2..=2),
-    ("BOOL_AND", Builtin::Derived(Derived::BoolAnd), 1..=1),
-    ("BOOL_OR", Builtin::Derived(Derived::BoolOr), 1..=1),
+    ("BOOL_AND", Builtin::Derived(DerivedAggregate::BoolAnd), 1..=1),
+    ("BOOL_OR", Builtin::Derived(DerivedAggregate::BoolOr), 1..=1),
     ("BTRIM", Builtin::Function(Function::Trim), 1..=2),
     ("CARDINALITY", Builtin::Function(Function::JsonArrayLength), 1..=1),
     ("DATE", Builtin::Date, 1..=1),
     ("DATE_BIN", Builtin::Operation(Operation::DateBin), 3..=3),
     ("DATE_TRUNC", Builtin::DateTrunc, 2..=3),
-    ("EVERY", Builtin::Derived(Derived::BoolAnd), 1..=1),
-    ("JSONB_AGG", Builtin::Derived(Derived::Json), 1..=1),
+    ("EVERY", Builtin::Derived(DerivedAggregate::BoolAnd), 1..=1),
+    ("JSONB_AGG", Builtin::Derived(DerivedAggregate::Json), 1..=1),
     ("JSONB_ARRAY_LENGTH", Builtin::Function(Function::JsonArrayLength), 1..=1),
     ("JSONB_BUILD_ARRAY", Builtin::Function(Function::JsonArray), 0..=ARGUMENTS_MAX),
     ("JSONB_BUILD_OBJECT", Builtin::Function(Function::JsonObject), 0..=ARGUMENTS_MAX),
-    ("JSON_AGG", Builtin::Derived(Derived::Json), 1..=1),
+    ("JSON_AGG", Builtin::Derived(DerivedAggregate::Json), 1..=1),
     ("JSON_BUILD_ARRAY", Builtin::Function(Function::JsonArray), 0..=ARGUMENTS_MAX),
     ("JSON_BUILD_OBJECT", Builtin::Function(Function::JsonObject), 0..=ARGUMENTS_MAX),
     ("LOG", Builtin::Function(Function::Log10), 1..=1),
@@ -110,17 +110,17 @@ const TYPED: [(&str, Builtin, RangeInclusive<usize>); 35] = [
     ("REGEXP_REPLACE", Builtin::Regex(RegexFunction::Replace), 3..=4),
     ("REGEXP_SPLIT_TO_ARRAY", Builtin::Regex(RegexFunction::Split), 2..=3),
     ("REGEXP_SUBSTR", Builtin::Regex(RegexFunction::Substr), 2..=2),
-    ("STDDEV", Builtin::Derived(Derived::Deviation { is_sample: true }), 1..=1),
-    ("STDDEV_POP", Builtin::Derived(Derived::Deviation { is_sample: false }), 1..=1),
-    ("STDDEV_SAMP", Builtin::Derived(Derived::Deviation { is_sample: true }), 1..=1),
-    ("STRING_AGG", Builtin::Derived(Derived::Text), 2..=2),
+    ("STDDEV", Builtin::Derived(DerivedAggregate::Deviation { is_sample: true }), 1..=1),
+    ("STDDEV_POP", Builtin::Derived(DerivedAggregate::Deviation { is_sample: false }), 1..=1),
+    ("STDDEV_SAMP", Builtin::Derived(DerivedAggregate::Deviation { is_sample: true }), 1..=1),
+    ("STRING_AGG", Builtin::Derived(DerivedAggregate::Text), 2..=2),
     ("TIMEZONE", Builtin::Timezone, 2..=2),
     ("TO_CHAR", Builtin::ToChar, 2..=2),
     ("TO_TIMESTAMP", Builtin::ToTimestamp, 1..=1),
     ("TRUNC", Builtin::Function(Function::Trunc), 1..=2),
-    ("VARIANCE", Builtin::Derived(Derived::Variance { is_sample: true }), 1..=1),
-    ("VAR_POP", Builtin::Derived(Derived::Variance { is_sample: false }), 1..=1),
-    ("VAR_SAMP", Builtin::Derived(Derived::Variance { is_sample: true }), 1..=1),
+    ("VARIANCE", Builtin::Derived(DerivedAggregate::Variance { is_sample: true }), 1..=1),
+    ("VAR_POP", Builtin::Derived(DerivedAggregate::Variance { is_sample: false }), 1..=1),
+    ("VAR_SAMP", Builtin::Derived(DerivedAggregate::Variance { is_sample: true }), 1..=1),
 ];
 const SYNONYMS: [(&str, &str); 7] = [
     ("CEILING", "CEIL"),

@@ -29,7 +29,10 @@ impl Binder<'_> {
                 .iter()
                 .any(|one| self.catalog.function_arity(one).is_some())
         };
-        let typed = builtins::find_typed(&upper).filter(|_| self.is_typed && !is_custom());
+        let typed = match builtins::find_typed(&upper) {
+            Some(found) if self.is_typed && !is_custom() => Some(found),
+            Some(_) | None => None,
+        };
         let Some((builtin, arity)) = typed.or_else(|| builtins::find(&upper)) else {
             return self.custom(call, &name);
         };

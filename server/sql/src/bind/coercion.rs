@@ -39,7 +39,9 @@ impl Binder<'_> {
     pub(crate) fn join_keys(&self, left: &Expr, right: &Expr) -> [Expr; 2] {
         let types = [left, right].map(|side| self.type_of(side));
         let known = types.into_iter().find(|one| !is_open(*one));
-        let target = match known.filter(|_| self.is_typed && types[0] != types[1]) {
+        let needs_cast = self.is_typed && types[0] != types[1];
+        let known = if needs_cast { known } else { None };
+        let target = match known {
             Some(_) if types.iter().any(|one| one.is_time()) => Some(T::TimestampTz),
             Some(_) if types.iter().any(|one| matches!(one, T::Real | T::Double)) => {
                 Some(T::Double)

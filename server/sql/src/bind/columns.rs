@@ -12,7 +12,7 @@ use crate::error::{Result, quoted, refuse, suggest};
 impl Binder<'_> {
     /// Gives a source the columns of its topic. Declared ones add to them or replace them.
     pub(crate) fn describe_source(&mut self, source: usize, topic: &TopicName, declared: &[Field]) {
-        let known = self.is_typed.then(|| self.catalog.columns(topic)).flatten();
+        let known = if self.is_typed { self.catalog.columns(topic) } else { None };
         let inherits = (known.is_some() || declared.is_empty()).then(|| topic.clone());
         let mut row = known.unwrap_or_else(|| RowType::new(Vec::new(), declared.is_empty()));
         row.inherits = inherits.into_iter().collect();
@@ -119,7 +119,8 @@ fn find<'r>(row: &'r RowType, name: &str, folds: bool) -> Option<&'r Field> {
         return row.field(name);
     }
     let mut alike = row.fields.iter().filter(|field| field.name.eq_ignore_ascii_case(name));
-    let only = alike.next().filter(|_| alike.next().is_none());
+    let first = alike.next();
+    let only = if alike.next().is_none() { first } else { None };
     row.field(&name.to_ascii_lowercase()).or_else(|| row.field(name)).or(only)
 }
 

@@ -45,7 +45,9 @@ pub(crate) fn constant(expr: &Expr) -> Option<Value> {
                 )
         )
     };
-    expr.nodes().all(is_cheap).then_some(())?;
+    if !expr.nodes().all(is_cheap) {
+        return None;
+    }
     evaluate(expr).ok()
 }
 
@@ -135,10 +137,12 @@ fn interval_text(interval: &Interval, at: Location) -> Result<String> {
     let is_plain = leading_precision.is_none()
         && last_field.is_none()
         && interval.fractional_seconds_precision.is_none();
-    let literal =
-        if let ast::Expr::Value(literal) = &**value { Some(&literal.value) } else { None };
-    let Some(ast::Value::SingleQuotedString(text) | ast::Value::Number(text, false)) =
-        literal.filter(|_| is_plain)
+    let literal = if is_plain && let ast::Expr::Value(literal) = &**value {
+        Some(&literal.value)
+    } else {
+        None
+    };
+    let Some(ast::Value::SingleQuotedString(text) | ast::Value::Number(text, false)) = literal
     else {
         return refuse(at, "this form of INTERVAL is not supported", INTERVAL_HINT);
     };

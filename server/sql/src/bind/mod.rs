@@ -173,7 +173,7 @@ impl<'a> Binder<'a> {
         let mut sources = self
             .slots_in(expr)
             .map(|slot| if let Slot::Input(source, _) = slot { Some(*source) } else { None });
-        let first = sources.next()??;
+        let first = sources.next().flatten()?;
         sources.all(|source| source == Some(first)).then_some(first)
     }
 }

@@ -120,7 +120,10 @@ impl Binder<'_> {
 
     fn unqualified(&mut self, name: &Ident) -> Result<Expr> {
         let sees_groups = matches!(self.clause, Clause::Select | Clause::Having | Clause::OrderBy);
-        if let Some(bound) = window_bound(name).filter(|_| self.has_window && sees_groups) {
+        if let Some(bound) = window_bound(name)
+            && self.has_window
+            && sees_groups
+        {
             return Ok(self.refer(bound));
         }
         let alias = self.aliases.iter().find(|(alias, _)| *alias == name.value);
@@ -133,8 +136,11 @@ impl Binder<'_> {
         };
         let may_fold =
             !matches!(self.clause, Clause::On | Clause::Where) && !self.slots.iter().any(is_read);
-        let alias = alias.or(folded.filter(|_| may_fold)).filter(|_| has == [false; 2]);
-        if let Some((_, expr)) = alias.filter(|_| self.clause != Clause::Aggregate) {
+        let folded = if may_fold { folded } else { None };
+        let alias = if has == [false; 2] { alias.or(folded) } else { None };
+        if let Some((_, expr)) = alias
+            && self.clause != Clause::Aggregate
+        {
             if matches!(self.clause, Clause::On | Clause::Where) {
                 let message = format!("WHERE and ON cannot use the alias {}", quoted(&name.value));
                 let hint = format!(
@@ -163,7 +169,7 @@ impl Binder<'_> {
     }
 
     fn column(&mut self, source: usize, name: &Ident) -> Result<Expr> {
-        let metadata = metadata_column(&name.value).filter(|_| name.quote_style.is_none());
+        let metadata = if name.quote_style.is_none() { metadata_column(&name.value) } else { None };
         if metadata.is_some() && source == 0 && self.scans_table {
             let message = format!("the rows of a table have no {}", name.value);
             let hint = "select it under another name in CREATE TABLE, or add EMIT CHANGES";

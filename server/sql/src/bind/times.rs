@@ -64,7 +64,7 @@ impl Binder<'_> {
     pub(super) fn formatted_time(&self, mut arguments: Vec<Expr>) -> Result<Expr> {
         const HINT: &str = "write a time, and a constant with YYYY MM DDD DD HH24 MI SS MS IW ID";
         let own = self.type_of(&arguments[0]);
-        let pattern = arguments.pop().filter(|_| own.is_time() || own == DataType::Any);
+        let pattern = if own.is_time() || own == DataType::Any { arguments.pop() } else { None };
         let Some(Expr::Literal(Value::Text(pattern))) = pattern else {
             return refuse(self.at, "this form of TO_CHAR is not supported", HINT);
         };

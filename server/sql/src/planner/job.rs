@@ -35,7 +35,9 @@ pub(super) fn plan_job(create: &Create, catalog: &dyn Catalog) -> Result<CreateJ
     } else if let Some(setting) = settings.get("state_ttl").or(settings.get("format")) {
         return needs_upgrade(setting.name.at, &format!("the option {}", setting.name.value));
     }
-    if let Some(aggregation) = plan.aggregation.as_ref().filter(|_| plan.key.is_empty()) {
+    if let Some(aggregation) = plan.aggregation.as_ref()
+        && plan.key.is_empty()
+    {
         // In the group row, `window_start` follows the keys.
         let has_start = create.kind == JobKind::Table && aggregation.window.is_some();
         let width = aggregation.keys.len() as u32 + u32::from(has_start);
@@ -59,7 +61,9 @@ pub(super) fn plan_job(create: &Create, catalog: &dyn Catalog) -> Result<CreateJ
 fn check_clauses(select: &Select) -> Result<()> {
     const HINT: &str = "a job never ends; sort or limit its output with a SELECT from the job";
     let has_distinct_on = select.distinct.iter().any(|distinct| !distinct.value.is_empty());
-    if let Some(first) = select.order_by.first().filter(|_| !has_distinct_on) {
+    if let Some(first) = select.order_by.first()
+        && !has_distinct_on
+    {
         return refuse(first.by.at, "a job cannot have ORDER BY", HINT);
     }
     if let Some(limit) = &select.limit {
@@ -132,7 +136,9 @@ fn check_ttl(create: &Create, settings: &Options<'_>, plan: &Plan) -> Result<()>
 fn check_parallelism(job: &CreateJob, settings: &Options<'_>) -> Result<()> {
     let is_single = job.plan.division(job.kind == JobKind::Table) == Division::Single;
     let is_split = is_single && job.options.parallelism > 1;
-    if let Some(setting) = settings.get("parallelism").filter(|_| is_split) {
+    if let Some(setting) = settings.get("parallelism")
+        && is_split
+    {
         let message = "a join with GROUP BY or DISTINCT, or into a table, needs parallelism = 1";
         let hint = "create a parallel stream for the join, and a second job that reads it";
         return refuse(setting.value.at, message, hint);

@@ -56,7 +56,9 @@ pub(super) fn plan_join(
     };
     let mut rest: Vec<Expr> = rest.into_iter().cloned().collect();
     if let (true, Some(left), Some(right)) = (binder.is_typed(), &left.time, &source.time) {
-        rest.iter_mut().for_each(|conjunct| compare_as_times(conjunct, (left, right)));
+        for conjunct in &mut rest {
+            compare_as_times(conjunct, left, right);
+        }
     }
     let condition = match rest.len() {
         0 | 1 => rest.pop(),
@@ -66,7 +68,7 @@ pub(super) fn plan_join(
 }
 
 /// Makes a comparison of the two event times one of times, however the messages spell them.
-fn compare_as_times(conjunct: &mut Expr, (left, right): Times<'_>) {
+fn compare_as_times(conjunct: &mut Expr, left: &Expr, right: &Expr) {
     let Expr::Typed(Operation::Operator(Operator::Compare(_) | Operator::Between), all) = conjunct
     else {
         return;
@@ -111,7 +113,9 @@ fn take_interval<'e>(
     at: Location,
 ) -> Result<(Times<'e>, JoinKind)> {
     let bounds_of = |conjunct: &'e Expr| {
-        comparisons(conjunct).into_iter().map(|comparison| time_bound(binder, comparison))
+        comparisons(conjunct)
+            .into_iter()
+            .map(|(first, comparison, second)| time_bound(binder, first, comparison, second))
     };
     let bounds: Vec<_> = conjuncts.iter().flat_map(|one| bounds_of(one)).flatten().collect();
     // A range of prices has the same form as a range of times, so a known time excludes the others.
@@ -147,7 +151,9 @@ fn take_interval<'e>(
 /// Reads an inequality whose terms are constants and one time of each side.
 fn time_bound<'e>(
     binder: &Binder<'_>,
-    (first, comparison, second): (&'e Expr, Comparison, &'e Expr),
+    first: &'e Expr,
+    comparison: Comparison,
+    second: &'e Expr,
 ) -> Option<TimeBound<'e>> {
     let (smaller, larger, gap) = match comparison {
         Comparison::Less => (first, second, 1),

@@ -43,7 +43,9 @@ pub(crate) fn plan(syntax: Syntax, catalog: &dyn Catalog) -> Result<Statement> {
 
 fn plan_query(select: &Select, catalog: &dyn Catalog) -> Result<Query> {
     let is_live = select.emit.is_some();
-    if let Some(first) = select.order_by.first().filter(|_| is_live) {
+    if let Some(first) = select.order_by.first()
+        && is_live
+    {
         let hint = "remove ORDER BY, or remove EMIT CHANGES to sort the rows that exist now";
         return refuse(first.by.at, "a live query cannot be sorted", hint);
     }

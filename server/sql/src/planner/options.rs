@@ -58,7 +58,9 @@ impl<'a> Options<'a> {
 
     /// Gives a plan that has a watermark the option `clock_tolerance`.
     pub(super) fn add_clock_tolerance(&self, plan: &mut Plan, catalog: &dyn Catalog) -> Result<()> {
-        if let Some(setting) = self.get("clock_tolerance").filter(|_| !catalog.is_extended()) {
+        if let Some(setting) = self.get("clock_tolerance")
+            && !catalog.is_extended()
+        {
             return needs_extension(setting.name.at, "the option clock_tolerance");
         }
         let tolerance = self.read("clock_tolerance", milliseconds)?;

@@ -98,8 +98,15 @@ pub(super) fn plan_select(
         || select.having.is_some()
         || binder.slots().iter().any(|slot| matches!(slot, Slot::Aggregate(_)));
     let layout = Layout::new(binder);
-    let (aggregation, items, key) = Default::default();
-    let plan = Plan { source, join, filter, aggregation, select: items, key, grace };
+    let plan = Plan {
+        source,
+        join,
+        filter,
+        aggregation: None,
+        select: Vec::new(),
+        key: Vec::new(),
+        grace,
+    };
     let mut plan = lay_out(&layout, plan, is_aggregated.then_some(grouping), results)?;
     if catalog.is_typed() {
         plan.add(Modifier::Revised);

@@ -53,7 +53,9 @@ impl<'a> Reader<'a> {
         let is_subquery =
             |two: &&[TokenWithSpan]| two[0] == Token::LParen && is_word(&two[1].token, "SELECT");
         let has_with = tokens.first().is_some_and(|first| is_word(&first.token, "WITH"));
-        if let Some(subquery) = tokens.windows(2).find(is_subquery).filter(|_| !has_with) {
+        if let Some(subquery) = tokens.windows(2).find(is_subquery)
+            && !has_with
+        {
             let hint = format!("{OWN_JOB_HINT}; or {FLINK_HINT}");
             return refuse(subquery[1].span.start, "subqueries are not supported", hint);
         }
@@ -189,7 +191,10 @@ impl<'a> Reader<'a> {
     pub(super) fn alias(&mut self) -> Result<Option<Name>> {
         let mut reserved = UNSUPPORTED.iter().flat_map(|(words, ..)| *words).chain(&CLAUSE_WORDS);
         let is_bare = matches!(self.peek(0), Token::Word(_)) && !reserved.any(|w| self.sees(w));
-        (is_bare || self.accept("AS")).then(|| self.identifier("an alias")).transpose()
+        if is_bare || self.accept("AS") {
+            return self.identifier("an alias").map(Some);
+        }
+        Ok(None)
     }
 
     /// Reads `WITH (name = value, …)`, if it comes next.

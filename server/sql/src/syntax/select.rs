@@ -21,7 +21,7 @@ pub(super) fn select(reader: &mut Reader<'_>) -> Result<Select> {
     }
     let order_by = if reader.accept("ORDER BY") { reader.list(sort_key)? } else { Vec::new() };
     let early_limit = limit(reader)?;
-    let emit = reader.accept("EMIT CHANGES").then(|| reader.settings()).transpose()?;
+    let emit = if reader.accept("EMIT CHANGES") { Some(reader.settings()?) } else { None };
     let limit = if early_limit.is_some() { early_limit } else { limit(reader)? };
     Ok(Select { union, order_by, limit, emit, ..first })
 }
@@ -34,10 +34,9 @@ fn branch(reader: &mut Reader<'_>) -> Result<Select> {
     let items = reader.list(item)?;
     reader.expect("FROM", "separate the columns with commas, and name a topic after FROM")?;
     let (from, join, unnest) = from(reader)?;
-    let filter = reader.accept("WHERE").then(|| reader.expression()).transpose()?;
+    let filter = if reader.accept("WHERE") { Some(reader.expression()?) } else { None };
     let group_by = if reader.accept("GROUP BY") { reader.list(group_key)? } else { Vec::new() };
-    let having = reader.accept("HAVING").then(|| reader.expression()).transpose()?;
-    let (union, order_by, limit, emit) = Default::default();
+    let having = if reader.accept("HAVING") { Some(reader.expression()?) } else { None };
     Ok(Select {
         at,
         distinct,
@@ -48,10 +47,10 @@ fn branch(reader: &mut Reader<'_>) -> Result<Select> {
         filter,
         group_by,
         having,
-        union,
-        order_by,
-        limit,
-        emit,
+        union: Default::default(),
+        order_by: Vec::new(),
+        limit: None,
+        emit: None,
     })
 }
 

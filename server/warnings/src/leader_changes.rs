@@ -13,9 +13,9 @@ pub(crate) type Leaders = Vec<Option<Epoch>>;
 
 /// The leaders of each topic, and the time until which its warnings are kept.
 #[derive(Default)]
-pub(crate) struct Held(BTreeMap<TopicName, (Leaders, Duration)>);
+pub(crate) struct LeaderChanges(BTreeMap<TopicName, (Leaders, Duration)>);
 
-impl Held {
+impl LeaderChanges {
     /// Records the leaders of all topics, because a warning can arrive after its author has failed.
     pub(crate) fn observe(&mut self, now: Duration, topics: Vec<(TopicName, Leaders)>) {
         let mut before = std::mem::take(&mut self.0);
@@ -30,7 +30,7 @@ impl Held {
     }
 
     /// Returns whether the absence of a warning about this topic would prove nothing.
-    pub(crate) fn contains(&self, now: Duration, topic: &TopicName) -> bool {
+    pub(crate) fn is_recent(&self, now: Duration, topic: &TopicName) -> bool {
         self.0.get(topic).is_some_and(|(_, until)| now < *until)
     }
 }
@@ -42,12 +42,12 @@ mod tests {
     #[test]
     fn warning_is_held_until_a_new_leader_has_a_trend() {
         let topic = "t".parse::<TopicName>().expect("a name");
-        let mut held = Held::default();
+        let mut changes = LeaderChanges::default();
         let rounds = [(0, Some(1)), (10, None), (20, Some(2)), (130, Some(2)), (140, Some(2))];
         let found = rounds.map(|(seconds, leader)| {
             let now = Duration::from_secs(seconds);
-            held.observe(now, vec![(topic.clone(), vec![leader.map(Epoch)])]);
-            held.contains(now, &topic)
+            changes.observe(now, vec![(topic.clone(), vec![leader.map(Epoch)])]);
+            changes.is_recent(now, &topic)
         });
         assert_eq!(found, [false, true, true, true, false]);
     }
