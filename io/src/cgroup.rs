@@ -146,8 +146,11 @@ fn locate<'a>(
         let mount_point = mount.next()?;
         let is_match = source.next()? == filesystem
             && (controller.is_empty() || has_controller(source.nth(1)?));
+        if !is_match {
+            return None;
+        }
         // A container may have only its own part of the hierarchy mounted.
-        let relative = group.strip_prefix(mounted_group).ok().filter(|_| is_match)?;
+        let relative = group.strip_prefix(mounted_group).ok()?;
         Some((mount_point, relative.to_owned()))
     })
 }

@@ -196,10 +196,12 @@ impl NodeHandle {
         keyring.reload().await?;
         // The archive comes first, so that retries during its outage do not use up data keys.
         if let Some(archive) = &self.archive {
-            archive.rotate_key().await.map_err(EncryptionError::Archive)?;
+            let rotated = archive.rotate_key().await;
+            rotated.map_err(|error| EncryptionError::Archive(error.to_string()))?;
         }
         if let Ok(backups) = self.backup_store(None) {
-            backups.rotate_keys(self.view().cluster).await.map_err(EncryptionError::Archive)?;
+            let rotated = backups.rotate_keys(self.view().cluster).await;
+            rotated.map_err(|error| EncryptionError::Archive(error.to_string()))?;
         }
         keyring.rotate_data_key().await
     }
@@ -211,7 +213,7 @@ impl NodeHandle {
     ///
     /// Fails if the location is malformed, or if this node cannot use it.
     pub fn backup_store(&self, location: Option<&str>) -> Result<BackupStore, LocationError> {
-        BackupStore::open(location, self.archive.as_ref(), (self.keyring.clone(), &self.view))
+        BackupStore::open(location, self.archive.as_ref(), self.keyring.clone(), &self.view)
     }
 
     /// Requests that this node's files be rewritten without deleted entries, after compacting by
@@ -323,7 +325,7 @@ impl NodeHandle {
             // The entry shard does not depend on leaders or moves, so that the order is kept.
             let is_pinned = pinned.as_ref().is_some_and(|pinned| pinned.holds(&item.topic));
             let entry = entry_partition(&view, &item).or(partition);
-            let entry = entry.filter(|_| !is_pinned);
+            let entry = if is_pinned { None } else { entry };
             if entry != previous.0 {
                 previous = (entry, entry.map_or(ShardId(0), |id| shard_of(id, shards)));
             }

@@ -89,8 +89,10 @@ pub(crate) struct StatsCollector<N> {
 impl<N: Network> StatsCollector<N> {
     /// Spawns the collector. Returns the channel for local requests.
     pub(crate) fn spawn(
-        (me, shared_view): (DiskId, Arc<RwLock<Arc<View>>>),
-        (network, incoming): (N, mpsc::Receiver<Incoming>),
+        me: DiskId,
+        shared_view: Arc<RwLock<Arc<View>>>,
+        network: N,
+        incoming: mpsc::Receiver<Incoming>,
         shards: ShardSenders,
         monitor: MonitorPort,
         stop: &WatchSender<Option<ExitReason>>,

@@ -136,8 +136,9 @@ impl<S: Storage> Task<S> {
             }
             self.storage.verify_index().await;
             let mut status = self.scrubber.lock();
-            (status.position, status.passes, status.completed) =
-                (None, status.passes + 1, requested);
+            status.position = None;
+            status.passes += 1;
+            status.completed = requested;
         }
     }
 
@@ -170,7 +171,7 @@ impl<S: Storage> Task<S> {
             let shard = self.inspectors.shard_of(partition);
             shard.run(move |it, _| it.rewrite_checkpoint(partition)).await;
         }
-        self.pace((partition, from), bytes, started).await;
+        self.pace(partition, from, bytes, started).await;
         // Later entries wait for the next pass, or a busy partition would never end.
         let Some(Range { end, .. }) = self.stored(partition, from).await else { return };
         while let Some(stored) = self.stored(partition, from).await.filter(|it| it.start < end) {
@@ -183,7 +184,7 @@ impl<S: Storage> Task<S> {
                     (stored.start.next(), 0)
                 }
             };
-            self.pace((partition, from), bytes, started).await;
+            self.pace(partition, from, bytes, started).await;
         }
     }
 
@@ -222,10 +223,11 @@ impl<S: Storage> Task<S> {
     }
 
     /// Records a read that began at `started`, and waits for as long as the rate demands.
-    async fn pace(&self, position: (PartitionId, EntryIndex), bytes: usize, started: Instant) {
+    async fn pace(&self, partition: PartitionId, from: EntryIndex, bytes: usize, started: Instant) {
         let rate = {
             let mut status = self.scrubber.lock();
-            (status.position, status.bytes) = (Some(position), status.bytes + bytes as u64);
+            status.position = Some((partition, from));
+            status.bytes += bytes as u64;
             status.rate.unwrap_or(SCRUB_RATE)
         };
         let micros = CHARGE_MIN.max(bytes as u64) * 1_000_000 / rate;

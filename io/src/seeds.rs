@@ -46,14 +46,25 @@ pub struct SeedName {
     pub resolver: Arc<dyn Resolver>,
 }
 
+/// The reason why a seed name did not resolve.
+#[derive(Debug, thiserror::Error)]
+enum ResolveError {
+    #[error("no addresses")]
+    NoAddresses,
+    #[error(transparent)]
+    Lookup(io::Error),
+    #[error("lookup timed out after {:?}", RESOLVE_TIMEOUT)]
+    TimedOut,
+}
+
 impl SeedName {
-    async fn resolve(&self) -> Result<BTreeSet<SocketAddr>, String> {
+    async fn resolve(&self) -> Result<BTreeSet<SocketAddr>, ResolveError> {
         let lookup = self.resolver.resolve(&self.host, self.port);
         match tokio::time::timeout(RESOLVE_TIMEOUT, lookup).await {
-            Ok(Ok(found)) if found.is_empty() => Err(format!("{self} (no addresses)")),
+            Ok(Ok(found)) if found.is_empty() => Err(ResolveError::NoAddresses),
             Ok(Ok(found)) => Ok(found.into_iter().take(NODES_MAX).collect()),
-            Ok(Err(error)) => Err(format!("{self} ({error})")),
-            Err(_) => Err(format!("{self} (lookup timed out after {RESOLVE_TIMEOUT:?})")),
+            Ok(Err(error)) => Err(ResolveError::Lookup(error)),
+            Err(_) => Err(ResolveError::TimedOut),
         }
     }
 }
@@ -93,7 +104,8 @@ impl Seeds {
         let required = self.addresses.clone();
         let mut resolved = ResolvedSeeds { all, required, unresolved: Vec::new() };
         let is_own_family = |address: &SocketAddr| address.is_ipv4() == self.own.is_ipv4();
-        for result in join_all(self.names.iter().map(SeedName::resolve)).await {
+        let results = join_all(self.names.iter().map(SeedName::resolve)).await;
+        for (name, result) in self.names.iter().zip(results) {
             match result {
                 Ok(found) => {
                     let has_own_family = found.iter().any(is_own_family);
@@ -101,7 +113,7 @@ impl Seeds {
                     resolved.required.extend(required);
                     resolved.all.extend(found);
                 }
-                Err(why) => resolved.unresolved.push(why),
+                Err(why) => resolved.unresolved.push(format!("{name} ({why})")),
             }
         }
         resolved

@@ -4,14 +4,24 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use sprawl_core::broker::log::{Compaction, CompactionOptions, CompactionScans, Record, Segment};
+use sprawl_core::broker::event::ArchiveDone;
+use sprawl_core::broker::log::{Compaction, CompactionScans, Record, Segment};
 use sprawl_core::cluster::remote::RemotePartition;
-use sprawl_core::ids::{Epoch, Offset};
 
-use super::segment::{SegmentBound, SegmentBuilder, SegmentIndex};
-use super::{
-    ArchiveClient, ArchiveReadError, NOTHING_TO_ARCHIVE, READ_AHEAD_BYTES, SegmentLocation,
-};
+use super::segment::{Generation, SegmentBound, SegmentBuilder, SegmentIndex};
+use super::{ArchiveClient, ArchiveError, ArchiveReadError, READ_AHEAD_BYTES, SegmentLocation};
+
+/// The segments that one compaction replaces, and the place of its output.
+pub(super) struct CompactionJob {
+    pub(super) home: RemotePartition,
+    pub(super) generation: Generation,
+    pub(super) segments: Vec<Segment>,
+    /// The locations of the first segments, if a restore has inherited them. The others are at
+    /// `home`.
+    pub(super) sources: Vec<RemotePartition>,
+    /// The size of the entries at which an output segment is full.
+    pub(super) bytes_max: u64,
+}
 
 /// Reads segments sequentially, from the first entry to the last.
 pub(super) struct SegmentReader<'a> {
@@ -31,9 +41,9 @@ impl SegmentReader<'_> {
             if let Some((name, location, index, number)) = &mut self.open
                 && *number < index.rows.len()
             {
-                let at = (&*index, *number);
                 let bytes_max = READ_AHEAD_BYTES as usize;
-                let blocks = self.client.read_blocks(name, location, at, bytes_max).await?;
+                let blocks =
+                    self.client.read_blocks(name, location, index, *number, bytes_max).await?;
                 *number += blocks.len();
                 // A point-in-time restore ends a segment before the end of its object.
                 let end = location.segment.end;
@@ -65,23 +75,15 @@ impl ArchiveClient {
         }
     }
 
-    /// Uploads compacted segments that are to replace `segments`. The first of those are at
-    /// `sources`, and the others at `home`.
+    /// Uploads compacted segments that are to replace those of `job`.
     pub(super) async fn compact(
         &self,
-        home: RemotePartition,
-        generation: (Epoch, u64),
-        segments: &[Segment],
-        sources: &[RemotePartition],
-        (terms, aborted): (CompactionOptions, &[(Offset, Offset)]),
-        bytes_max: u64,
-    ) -> Result<Vec<Segment>, String> {
+        job: CompactionJob,
+        rules: Compaction,
+    ) -> Result<ArchiveDone, ArchiveError> {
         let mut uploaded = Vec::new();
-        let rules = Compaction::new(terms).without(aborted);
-        let result = self
-            .rewrite((home, generation), segments, sources, rules, bytes_max, &mut uploaded)
-            .await;
-        self.clean_up_on_error(home, result, uploaded).await
+        let result = self.rewrite(&job, rules, &mut uploaded).await;
+        self.clean_up_on_error(job.home, result, uploaded).await.map(ArchiveDone::Compacted)
     }
 
     /// Finishes a compaction: returns the uploaded segments if `result` is `Ok`, and otherwise
@@ -89,9 +91,9 @@ impl ArchiveClient {
     pub(super) async fn clean_up_on_error(
         &self,
         home: RemotePartition,
-        result: Result<(), String>,
+        result: Result<(), ArchiveError>,
         uploaded: Vec<Segment>,
-    ) -> Result<Vec<Segment>, String> {
+    ) -> Result<Vec<Segment>, ArchiveError> {
         if let Err(reason) = result {
             // No entry will reference these segments, and the next attempt uses new names.
             let names = uploaded.iter().map(|one| one.name(home.cluster, home.partition));
@@ -105,15 +107,14 @@ impl ArchiveClient {
 
     async fn rewrite(
         &self,
-        (home, generation): (RemotePartition, (Epoch, u64)),
-        segments: &[Segment],
-        sources: &[RemotePartition],
+        job: &CompactionJob,
         rules: Compaction,
-        bytes_max: u64,
         compacted: &mut Vec<Segment>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ArchiveError> {
+        let CompactionJob { home, generation, bytes_max, .. } = *job;
+        let segments = job.segments.as_slice();
         let read_all = || SegmentReader {
-            sources: sources.iter().copied().collect(),
+            sources: job.sources.iter().copied().collect(),
             ..self.reader(home, segments)
         };
         let mut compaction = CompactionScans::new(rules, home.partition);
@@ -122,7 +123,7 @@ impl ArchiveClient {
             let mut reader = read_all();
             while let Some(records) = reader.next().await? {
                 for record in &records {
-                    compaction.scan(record).map_err(|error| error.to_string())?;
+                    compaction.scan(record)?;
                     if record.is_pack() {
                         tokio::task::yield_now().await;
                     }
@@ -138,7 +139,7 @@ impl ArchiveClient {
         let mut reader = read_all();
         while let Some(records) = reader.next().await? {
             for record in &records {
-                let kept = compaction.survivors(record).map_err(|error| error.to_string())?;
+                let kept = compaction.survivors(record)?;
                 // A segment ends only between entries (rule A9), and only before another message.
                 let is_new_entry = packer.end.is_some_and(|end| end.entry < record.header().index);
                 if !kept.is_empty() && is_new_entry && packer.log_bytes() >= bytes_max {
@@ -165,11 +166,11 @@ impl ArchiveClient {
     pub(super) async fn upload_rewritten(
         &self,
         home: RemotePartition,
-        generation: (Epoch, u64),
+        generation: Generation,
         packer: SegmentBuilder,
         compacted: &mut Vec<Segment>,
-    ) -> Result<(), String> {
-        let packed = packer.finish(generation).ok_or(NOTHING_TO_ARCHIVE)?;
+    ) -> Result<(), ArchiveError> {
+        let packed = packer.finish(generation).ok_or(ArchiveError::NothingToArchive)?;
         compacted.push(packed.segment);
         self.upload_segment(home, packed).await
     }

@@ -13,7 +13,7 @@ use sprawl_core::ids::{ClusterId, PartitionId};
 use sprawl_core::zoo::is_planted;
 use tokio::time::Instant;
 
-use super::ArchiveClient;
+use super::{ArchiveClient, ArchiveError};
 
 /// Deletes the objects of deleted topics, one partition at a time.
 pub(super) struct GarbageCollector {
@@ -62,12 +62,11 @@ impl GarbageCollector {
 
 impl ArchiveClient {
     /// Deletes all objects of a partition.
-    pub(super) async fn delete_partition(&self, home: RemotePartition) -> Result<(), String> {
+    pub(super) async fn delete_partition(&self, home: RemotePartition) -> Result<(), ArchiveError> {
         // Delete states before the segments that they reference, so that no restore sees a gap.
         for prefix in [Origin::prefix(home), Segment::prefix(home.cluster, home.partition)] {
             let all = self.list_all(&prefix).await;
-            self.remove(all.map_err(|error| format!("object store request failed: {error}"))?)
-                .await?;
+            self.remove(all.map_err(ArchiveError::Request)?).await?;
         }
         Ok(())
     }
@@ -78,11 +77,11 @@ impl ArchiveClient {
         &self,
         cluster: ClusterId,
         view: &View,
-    ) -> Result<BTreeSet<PartitionId>, String> {
+    ) -> Result<BTreeSet<PartitionId>, ArchiveError> {
         let mut orphaned = BTreeSet::new();
         for folder in [Segment::folder(cluster), Origin::folder(cluster)] {
             let found = self.list_folders(&folder).await;
-            let found = found.map_err(|error| format!("object store request failed: {error}"))?;
+            let found = found.map_err(ArchiveError::Request)?;
             let numbers = found.iter().filter_map(|name| u64::from_str_radix(name, 16).ok());
             let is_orphaned = |id: &PartitionId| {
                 view.has_deleted(*id)

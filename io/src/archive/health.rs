@@ -25,11 +25,11 @@ const UPLOAD_FAILURE_AGE_MAX: Duration = Duration::from_secs(120);
 #[derive(Debug)]
 pub(super) struct StoreHealth {
     is_probing: WatchSender<bool>,
-    results: Mutex<Results>,
+    results: Mutex<LatestResults>,
 }
 
 #[derive(Debug, Default)]
-struct Results {
+struct LatestResults {
     probed_at: Option<Instant>,
     probe_failure: Option<String>,
     upload_failure: Option<(Instant, String)>,
@@ -48,7 +48,7 @@ impl StoreHealth {
         self.results().upload_failure = failure.map(|reason| (Instant::now(), reason));
     }
 
-    fn results(&self) -> MutexGuard<'_, Results> {
+    fn results(&self) -> MutexGuard<'_, LatestResults> {
         self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -101,12 +101,13 @@ impl ArchiveClient {
     async fn probe(self) {
         let view = self.view();
         let read = async {
-            match view.cluster.filter(|_| view.store.is_some()) {
-                Some(cluster) => self.check_store(cluster).await,
+            let checked = match view.cluster {
+                Some(cluster) if view.store.is_some() => self.check_store(cluster).await,
                 // No marker exists yet. A not-found response still shows that the store is
                 // reachable.
-                None => self.exists("health-probe").await.map(drop),
-            }?;
+                Some(_) | None => self.exists("health-probe").await.map(drop),
+            };
+            checked.map_err(|error| error.to_string())?;
             let failed = self.health.results().failed_listing.clone();
             let Some((prefix, after)) = failed else { return Ok(()) };
             let page = self.list_page(&prefix, &after).await;

@@ -13,7 +13,7 @@ use sprawl_core::ids::{Boot, ClusterId, DiskId};
 use tokio::sync::{mpsc, oneshot};
 
 use super::gc::GarbageCollector;
-use super::{ArchiveClient, Superseded};
+use super::{ArchiveClient, ArchiveError, Superseded};
 use crate::call::{Call, ExitReason};
 use crate::sync::watch::WatchReceiver;
 
@@ -104,22 +104,24 @@ impl MetadataUploader {
     }
 
     /// Writes the node marker for this boot if it is missing.
-    async fn ensure_node_marker(&self, cluster: ClusterId) -> Result<(), String> {
+    async fn ensure_node_marker(&self, cluster: ClusterId) -> Result<(), ArchiveError> {
+        let (disk, boot) = self.node;
         match self.client.find_unmarked_node(cluster, &[self.node]).await? {
-            Some(_) => self.client.write_node_marker(cluster, self.node).await,
+            Some(_) => self.client.write_node_marker(cluster, disk, boot).await,
             None => Ok(()),
         }
     }
 
     /// Proposes this node's object store as the cluster's.
-    async fn propose_store(&self) -> Result<(), String> {
-        let Some(request) = self.client.adopt(self.node).await? else { return Ok(()) };
+    async fn propose_store(&self) -> Result<(), ArchiveError> {
+        let (disk, boot) = self.node;
+        let Some(request) = self.client.mark_store(disk, boot).await? else { return Ok(()) };
         let (answer, response) = oneshot::channel();
         // Any outcome other than a rejection shows up in the metadata.
         if self.control.send(Call { request, reply: answer }).await.is_ok()
             && let Ok(ControlResponse::Refused(reason)) = response.await
         {
-            return Err(reason.to_string());
+            return Err(ArchiveError::StoreRefused(reason));
         }
         Ok(())
     }
@@ -139,6 +141,7 @@ impl ArchiveClient {
         let snapshot = view.snapshot();
         let name = format!("{prefix}{version:016x}");
         let older = Superseded::From(prefix.clone());
-        self.replace(cluster, &prefix, &name, snapshot.into(), older).await
+        let replaced = self.replace(cluster, &prefix, &name, snapshot.into(), older).await;
+        replaced.map_err(|error| error.to_string())
     }
 }

@@ -8,6 +8,7 @@ mod browse;
 mod cache;
 mod compaction;
 pub(crate) mod encrypted;
+mod error;
 #[cfg(not(madsim))]
 pub mod folder;
 mod gc;
@@ -33,13 +34,14 @@ mod survivors;
 mod verify;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::ArchiveOptions;
 use sprawl_core::broker::event::{ArchiveDone, ArchiveWork};
-use sprawl_core::broker::log::{Record, Segment};
+use sprawl_core::broker::log::{Compaction, Record, Segment};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::error::ReadFailure;
@@ -57,14 +59,16 @@ use crate::keyring::Keyring;
 use crate::storage::{ReadError, Storage};
 pub use browse::{ArchivedTopic, VerifiedSegment};
 use cache::SegmentCache;
+use compaction::CompactionJob;
 use encrypted::{ArchiveKeysStatus, EncryptedStore, NO_ROOT_KEY, is_encrypted_object};
+use error::ArchiveError;
 use health::StoreHealth;
 pub(crate) use metadata_backup::MetadataUploader;
 use metered::MeteredStore;
 pub use metered::RequestCounts;
 use objects::{LISTED_MAX, ObjectError, ObjectFuture, ObjectStore};
 use read_failures::ReadFailures;
-use segment::{EncodedSegment, SegmentBuilder};
+use segment::{EncodedSegment, Generation, SegmentBuilder};
 use store_marker::StoreMarkerCache;
 use verify::NodeMarkerCache;
 
@@ -82,8 +86,6 @@ const SCAN_BYTES: usize = 1 << 20;
 const TAIL_BYTES: u64 = 16 << 10;
 /// Limit on the bytes read ahead when a segment block is fetched from the object store.
 const READ_AHEAD_BYTES: u64 = 4 << 20;
-/// Error for a request to archive no entries.
-const NOTHING_TO_ARCHIVE: &str = "there is nothing to archive";
 /// The leader epoch of a new partition. No earlier leader can have left objects behind.
 const FIRST_EPOCH: Epoch = Epoch(1);
 /// Capacity of the block cache.
@@ -196,11 +198,11 @@ impl ArchiveClient {
     }
 
     /// Rotates the archive key, after checking that the store is the cluster's.
-    pub(crate) async fn rotate_key(&self) -> Result<(), String> {
+    pub(crate) async fn rotate_key(&self) -> Result<(), ArchiveError> {
         let Some(store) = &self.encrypted else { return Ok(()) };
-        let cluster = self.view().cluster.ok_or("the node has not joined a cluster yet")?;
+        let cluster = self.view().cluster.ok_or(ArchiveError::NoCluster)?;
         self.check_store(cluster).await?;
-        store.rotate().await
+        Ok(store.rotate_key().await?)
     }
 
     /// Returns an error message for each object that a recent read found missing or corrupt.
@@ -269,13 +271,15 @@ impl ArchiveClient {
         result
     }
 
-    /// Executes archive work for a partition leader. An error is a one-line message.
+    /// Executes archive work for a partition leader.
     pub(crate) async fn execute<S: Storage>(
         &self,
         storage: &S,
-        (cluster, partition): (ClusterId, PartitionId),
-        (number, work): (u64, ArchiveWork),
-    ) -> Result<ArchiveDone, String> {
+        cluster: ClusterId,
+        partition: PartitionId,
+        number: u64,
+        work: ArchiveWork,
+    ) -> Result<ArchiveDone, ArchiveError> {
         let is_restore = matches!(work, ArchiveWork::Restore { .. });
         let permits = if is_restore { &self.restorers } else { &self.workers };
         // Each shard runs one large compaction at a time, and no upload should wait for that.
@@ -288,30 +292,30 @@ impl ArchiveClient {
         if !is_restore {
             self.check_store_cached(cluster).await?;
         }
+        let home = RemotePartition { cluster, partition };
         match work {
             ArchiveWork::Put { epoch, first, below, bytes_max } => {
-                let packer = match try_pack(storage, partition, (first, below), bytes_max).await? {
+                let packer = match try_pack(storage, partition, first..below, bytes_max).await? {
                     Ok(packer) => packer,
                     Err(failure) => return Ok(ArchiveDone::Unread(failure)),
                 };
-                let packed = packer.finish((epoch, 0)).ok_or(NOTHING_TO_ARCHIVE)?;
+                let generation = Generation { epoch, compaction: 0 };
+                let packed = packer.finish(generation).ok_or(ArchiveError::NothingToArchive)?;
                 let segment = packed.segment;
-                self.upload_segment(RemotePartition { cluster, partition }, packed).await?;
+                self.upload_segment(home, packed).await?;
                 Ok(ArchiveDone::Put(Box::new(segment)))
             }
             ArchiveWork::Compact { epoch, segments, terms, bytes_max } => {
-                let home = RemotePartition { cluster, partition };
-                let generation = (epoch, number);
-                let compacted =
-                    self.compact(home, generation, &segments, &[], (terms, &[]), bytes_max);
-                compacted.await.map(ArchiveDone::Compacted)
+                let generation = Generation { epoch, compaction: number };
+                let job =
+                    CompactionJob { home, generation, segments, sources: Vec::new(), bytes_max };
+                self.compact(job, Compaction::new(terms)).await
             }
             ArchiveWork::CompactWithout { epoch, segments, terms, bytes_max, aborted } => {
-                let home = RemotePartition { cluster, partition };
-                let rules = (terms, &aborted[..]);
-                let compacted =
-                    self.compact(home, (epoch, number), &segments, &[], rules, bytes_max);
-                compacted.await.map(ArchiveDone::Compacted)
+                let generation = Generation { epoch, compaction: number };
+                let job =
+                    CompactionJob { home, generation, segments, sources: Vec::new(), bytes_max };
+                self.compact(job, Compaction::new(terms).without(&aborted)).await
             }
             ArchiveWork::CompactRestored {
                 epoch,
@@ -321,23 +325,20 @@ impl ArchiveClient {
                 bytes_max,
                 aborted,
             } => {
-                let home = RemotePartition { cluster, partition };
-                let rules = (terms, &aborted[..]);
-                let compacted =
-                    self.compact(home, (epoch, number), &segments, &sources, rules, bytes_max);
-                compacted.await.map(ArchiveDone::Compacted)
+                let generation = Generation { epoch, compaction: number };
+                let job = CompactionJob { home, generation, segments, sources, bytes_max };
+                self.compact(job, Compaction::new(terms).without(&aborted)).await
             }
             ArchiveWork::Sweep { epoch, named: referenced } => {
                 let swept = self.sweep(cluster, partition, epoch, &referenced).await;
-                swept.map_err(|error| format!("object store request failed: {error}"))?;
+                swept.map_err(ArchiveError::Request)?;
                 Ok(ArchiveDone::Done)
             }
             ArchiveWork::Confirm { epoch, begins: start, segments, runs } => {
-                let generation = (RemotePartition { cluster, partition }, (epoch, number));
-                self.verify((storage, start), generation, segments, &runs).await
+                let generation = Generation { epoch, compaction: number };
+                self.verify(storage, start, home, generation, segments, &runs).await
             }
             ArchiveWork::PutSurvivors { blocks, bounds, runs } => {
-                let home = RemotePartition { cluster, partition };
                 self.put_survivors(storage, home, number, &blocks, &bounds, &runs).await
             }
             ArchiveWork::Remove { segments } => {
@@ -358,34 +359,31 @@ impl ArchiveClient {
             ArchiveWork::Restore { origin } => self.download_state(origin).await,
             // Uploads that are still in flight are left to garbage collection.
             ArchiveWork::Abandon => {
-                let removed = self.delete_partition(RemotePartition { cluster, partition }).await;
+                let removed = self.delete_partition(home).await;
                 removed.map(|()| ArchiveDone::Done)
             }
         }
     }
 
     /// Downloads the state that a partition is restored from.
-    async fn download_state(&self, origin: Origin) -> Result<ArchiveDone, String> {
+    async fn download_state(&self, origin: Origin) -> Result<ArchiveDone, ArchiveError> {
         let mut name = origin.name();
         let mut state = self.download(&name, STATE_BYTES_MAX).await;
         if state == Err(ObjectError::Absent) {
             // The source's leader may have replaced that state before it learned of the
             // restore.
             let newer = self.list_all(&Origin::prefix(origin.home)).await;
-            let newer =
-                newer.map_err(|error| format!("object store request failed: {error}"))?.pop();
+            let newer = newer.map_err(ArchiveError::Request)?.pop();
             name = newer.unwrap_or(name);
             state = self.download(&name, STATE_BYTES_MAX).await;
         }
-        state
-            .map(ArchiveDone::State)
-            .map_err(|error| format!("failed to read the object {name}: {error}"))
+        state.map(ArchiveDone::State).map_err(|error| ArchiveError::Download { name, error })
     }
 
-    async fn remove(&self, names: Vec<String>) -> Result<(), String> {
+    async fn remove(&self, names: Vec<String>) -> Result<(), ArchiveError> {
         for name in names {
             let removed = self.timed(self.objects.remove(&name)).await;
-            removed.map_err(|error| format!("failed to delete the object {name}: {error}"))?;
+            removed.map_err(|error| ArchiveError::Delete { name, error })?;
         }
         Ok(())
     }
@@ -398,7 +396,7 @@ impl ArchiveClient {
         name: &str,
         content: Bytes,
         older: Superseded,
-    ) -> Result<(), String> {
+    ) -> Result<(), ArchiveError> {
         let tail = content.len().saturating_sub(TAIL_BYTES as usize);
         self.upload_verified(cluster, name, content, tail).await?;
         // The new object is now current even if deletion fails. The next leader cleans up.
@@ -412,7 +410,7 @@ impl ArchiveClient {
         let removed = match older {
             Ok(_) if is_planted("oldest-state-restored") => Ok(()),
             Ok(older) => self.remove(older).await,
-            Err(error) => Err(format!("object store request failed: {error}")),
+            Err(error) => Err(ArchiveError::Request(error)),
         };
         if let Err(error) = removed {
             tracing::warn!(%error, "failed to delete the objects superseded by {name}");
@@ -431,11 +429,10 @@ impl ArchiveClient {
         loop {
             let found = self.list_page(prefix, &after).await?;
             folders.extend(found.iter().filter_map(folder));
-            let Some(last) =
-                found.last().filter(|_| Limit::ListedObjects.is_reached(found.len(), LISTED_MAX))
-            else {
+            let Some(last) = found.last() else { return Ok(folders) };
+            if !Limit::ListedObjects.is_reached(found.len(), LISTED_MAX) {
                 return Ok(folders);
-            };
+            }
             // Skip the rest of the last folder: `0` is the character after `/`.
             let past_folder = folder(last).map(|folder| format!("{prefix}{folder}0"));
             after = past_folder.unwrap_or_else(|| last.clone());
@@ -450,9 +447,9 @@ impl ArchiveClient {
             let mut found = self.list_page(prefix, &after).await?;
             let is_last = !Limit::ListedObjects.is_reached(found.len(), LISTED_MAX);
             all.append(&mut found);
-            match all.last().filter(|_| !is_last) {
-                Some(last) => after.clone_from(last),
-                None => return Ok(all),
+            match all.last() {
+                Some(last) if !is_last => after.clone_from(last),
+                Some(_) | None => return Ok(all),
             }
         }
     }
@@ -482,8 +479,8 @@ impl ArchiveClient {
         name: &str,
         object: Bytes,
         tail: usize,
-    ) -> Result<(), String> {
-        let failed = |error: ObjectError| format!("failed to upload the object {name}: {error}");
+    ) -> Result<(), ArchiveError> {
+        let failed = |error| ArchiveError::Upload { name: name.to_owned(), error };
         self.upload(name, object.clone()).await.map_err(failed)?;
         self.check_store(cluster).await?;
         let bytes = object.slice(tail..);
@@ -492,7 +489,7 @@ impl ArchiveClient {
         if read == (bytes, end) {
             Ok(())
         } else {
-            Err(format!("the object {name} read back differs from what was uploaded"))
+            Err(ArchiveError::ReadBackDiffers { name: name.to_owned() })
         }
     }
 
@@ -500,7 +497,7 @@ impl ArchiveClient {
         &self,
         home: RemotePartition,
         packed: EncodedSegment,
-    ) -> Result<(), String> {
+    ) -> Result<(), ArchiveError> {
         let EncodedSegment { object, segment, tail } = packed;
         let name = segment.name(home.cluster, home.partition);
         self.upload_verified(home.cluster, &name, object, tail as usize).await
@@ -546,13 +543,13 @@ async fn with_timeout<T>(
 async fn try_pack<S: Storage>(
     storage: &S,
     partition: PartitionId,
-    range: (EntryIndex, EntryIndex),
+    range: Range<EntryIndex>,
     bytes_max: u64,
-) -> Result<Result<SegmentBuilder, ReadFailure>, String> {
+) -> Result<Result<SegmentBuilder, ReadFailure>, ArchiveError> {
     match pack(storage, partition, range, bytes_max).await {
         Ok(packer) => Ok(Ok(packer)),
         Err(ReadError::Unreadable(failure)) => Ok(Err(failure)),
-        Err(ReadError::Failed(reason)) => Err(reason),
+        Err(ReadError::Failed(reason)) => Err(ArchiveError::Disk(reason)),
     }
 }
 
@@ -561,12 +558,12 @@ async fn try_pack<S: Storage>(
 async fn pack<S: Storage>(
     storage: &S,
     partition: PartitionId,
-    (first, below): (EntryIndex, EntryIndex),
+    range: Range<EntryIndex>,
     bytes_max: u64,
 ) -> Result<SegmentBuilder, ReadError> {
     let unreadable = |index, reason| ReadFailure { partition, index, reason };
     let mut packer = SegmentBuilder::new(partition);
-    let mut next = first;
+    let mut next = range.start;
     // A segment has at least one entry, and never ends inside an atomic batch (rule A1).
     let mut may_end = false;
     loop {
@@ -575,7 +572,7 @@ async fn pack<S: Storage>(
             return Err(unreadable(next, "the entry is missing".to_owned()).into());
         }
         for (index, bytes) in part {
-            if index >= below || may_end && packer.log_bytes() >= bytes_max {
+            if index >= range.end || may_end && packer.log_bytes() >= bytes_max {
                 return Ok(packer);
             }
             let record = Record::open(partition, bytes).map_err(|error| error.to_string());
@@ -584,13 +581,14 @@ async fn pack<S: Storage>(
                 found => Err(format!("found entry {found} in its place")),
             });
             let record = record.map_err(|reason| unreadable(next, reason))?;
-            (next, may_end) = (next.next(), !record.is_continued());
+            next = next.next();
+            may_end = !record.is_continued();
             if packer.add(&record) {
                 // Compressing a block is slow: let other tasks run.
                 tokio::task::yield_now().await;
             }
         }
-        if next >= below {
+        if next >= range.end {
             return Ok(packer);
         }
     }
@@ -606,7 +604,7 @@ mod tests {
     async fn segment_continues_to_the_end_of_a_batch() {
         let (storage, _folder) = sample::batches(1..=15).await;
         for (bytes_max, last) in [(0, 5), (1_000_000, 5), (1_100_000, 10), (u64::MAX, 15)] {
-            let range = (EntryIndex(1), EntryIndex(16));
+            let range = EntryIndex(1)..EntryIndex(16);
             let packed = pack(&storage, sample::PARTITION, range, bytes_max).await;
             let end = packed.expect("a segment").end.map(|end| end.entry);
             assert_eq!(end, Some(EntryIndex(last)), "{bytes_max} bytes");

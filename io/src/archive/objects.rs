@@ -34,6 +34,13 @@ pub enum ObjectError {
     Failed(String),
 }
 
+impl ObjectError {
+    /// Reports the error of a layer above the store as a failed request.
+    pub(super) fn failed(error: impl fmt::Display) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
 /// The future of an object store request.
 pub type ObjectFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ObjectError>> + Send + 'a>>;
 

@@ -37,7 +37,8 @@ impl ArchiveClient {
             Some(&(home, segment)) => {
                 let location = SegmentLocation { home, segment };
                 let found = self.seek_time(&location, WallTime(until.0 + 1)).await;
-                found.map_err(ArchiveReadError::Away)?.unwrap_or(segment.end)
+                let found = found.map_err(|error| ArchiveReadError::Away(error.to_string()))?;
+                found.unwrap_or(segment.end)
             }
         };
         Ok((point.origin.home, end.max(point.start)))

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::ArchiveClient;
 use super::objects::ObjectError;
+use super::{ArchiveClient, ArchiveError};
 
 /// Times for which "present" and "absent" results are cached, because thousands of partitions
 /// repeat the same existence check.
@@ -34,16 +34,16 @@ impl<T: PartialEq> CachedProbe<T> {
 
 impl ArchiveClient {
     /// Returns whether an object exists. Fails if the object store is unavailable.
-    pub(super) async fn exists(&self, name: &str) -> Result<bool, String> {
+    pub(super) async fn exists(&self, name: &str) -> Result<bool, ArchiveError> {
         Ok(self.size_of(name).await?.is_some())
     }
 
     /// Returns the size of an object, or `None` if it does not exist.
-    pub(super) async fn size_of(&self, name: &str) -> Result<Option<u64>, String> {
+    pub(super) async fn size_of(&self, name: &str) -> Result<Option<u64>, ArchiveError> {
         match self.timed(self.objects.get(name, 0..1)).await {
             Ok((_, size)) => Ok(Some(size)),
             Err(ObjectError::Absent) => Ok(None),
-            Err(error) => Err(format!("failed to look up the object {name}: {error}")),
+            Err(error) => Err(ArchiveError::Lookup { name: name.to_owned(), error }),
         }
     }
 }

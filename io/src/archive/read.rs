@@ -25,8 +25,9 @@ impl ArchiveClient {
         &self,
         location: &SegmentLocation,
         from: Offset,
-        (count_max, bytes_max): (usize, usize),
-    ) -> Result<Vec<Record>, String> {
+        count_max: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<Record>, ArchiveReadError> {
         let name = location.name();
         let started = Instant::now();
         let index = self.index(&name, location).await?;
@@ -37,7 +38,7 @@ impl ArchiveClient {
             if !found.is_empty() && started.elapsed() >= READ_TIME_MAX {
                 break;
             }
-            let block = self.block(&name, location, (&index, number), bytes_max).await?;
+            let block = self.block(&name, location, &index, number, bytes_max).await?;
             for record in block.iter().filter(|one| one.count_from(from) > 0) {
                 // A point-in-time restore ends a segment before the end of its object.
                 if record.header().offset >= location.segment.end {
@@ -59,15 +60,15 @@ impl ArchiveClient {
         &self,
         location: &SegmentLocation,
         at: WallTime,
-    ) -> Result<Option<Offset>, String> {
+    ) -> Result<Option<Offset>, ArchiveReadError> {
         let name = location.name();
         let index = self.index(&name, location).await?;
         let number = index.rows.partition_point(|row| row.to < at);
         if number == index.rows.len() {
             // Compaction removed the entries from that time; the next message follows the segment.
-            return Ok(Some(location.segment.end).filter(|_| location.segment.to >= at));
+            return Ok((location.segment.to >= at).then_some(location.segment.end));
         }
-        let block = self.block(&name, location, (&index, number), 0).await?;
+        let block = self.block(&name, location, &index, number, 0).await?;
         let found = block.iter().find(|one| one.header().time >= at);
         Ok(found.map(|one| one.header().offset.min(location.segment.end)))
     }
@@ -76,7 +77,7 @@ impl ArchiveClient {
         &self,
         name: &Arc<str>,
         location: &SegmentLocation,
-    ) -> Result<Arc<SegmentIndex>, String> {
+    ) -> Result<Arc<SegmentIndex>, ArchiveReadError> {
         if let Some(index) = self.cache.index(name) {
             return Ok(index);
         }
@@ -150,13 +151,14 @@ impl ArchiveClient {
         &self,
         name: &Arc<str>,
         location: &SegmentLocation,
-        (index, number): (&SegmentIndex, usize),
+        index: &SegmentIndex,
+        number: usize,
         bytes_max: usize,
-    ) -> Result<Arc<[Record]>, String> {
+    ) -> Result<Arc<[Record]>, ArchiveReadError> {
         if let Some(block) = self.cache.block(name, number) {
             return Ok(block);
         }
-        let blocks = self.read_blocks(name, location, (index, number), bytes_max).await;
+        let blocks = self.read_blocks(name, location, index, number, bytes_max).await;
         self.read_failures.record(name, &blocks, Instant::now());
         let blocks = blocks?;
         let blocks: Vec<Arc<[Record]>> = blocks.into_iter().map(Arc::from).collect();
@@ -169,7 +171,8 @@ impl ArchiveClient {
         &self,
         name: &Arc<str>,
         location: &SegmentLocation,
-        (index, number): (&SegmentIndex, usize),
+        index: &SegmentIndex,
+        number: usize,
         bytes_max: usize,
     ) -> Result<Vec<Vec<Record>>, ArchiveReadError> {
         let rows = &index.rows[number..];
@@ -179,8 +182,8 @@ impl ArchiveClient {
             let is_first = raw == 0;
             let is_wanted = raw < bytes_max
                 && !Limit::ArchiveReadAheadBytes.is_reached(bytes, READ_AHEAD_BYTES);
-            raw = raw + row.raw as usize;
-            bytes = bytes + u64::from(row.bytes);
+            raw += row.raw as usize;
+            bytes += u64::from(row.bytes);
             is_first || is_wanted
         });
         let rows = &rows[..wanted.count()];

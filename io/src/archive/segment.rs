@@ -54,6 +54,15 @@ impl SegmentBound {
     }
 }
 
+/// Tells apart the objects that are uploaded for the same entries.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Generation {
+    /// The epoch of the leader that uploads the segment.
+    pub(super) epoch: Epoch,
+    /// The number of the archive operation that rewrote the segment, or 0 for its first upload.
+    pub(super) compaction: u64,
+}
+
 /// Builds a segment from entries.
 pub(super) struct SegmentBuilder {
     partition: PartitionId,
@@ -154,11 +163,15 @@ impl SegmentBuilder {
         self.block.clear();
     }
 
-    /// Finishes the segment, or returns `None` if it is empty. `compaction` is 0 for a segment
-    /// built directly from the log.
-    pub(super) fn finish(mut self, (epoch, compaction): (Epoch, u64)) -> Option<EncodedSegment> {
+    /// Finishes the segment, or returns `None` if it is empty.
+    pub(super) fn finish(mut self, generation: Generation) -> Option<EncodedSegment> {
+        let Generation { epoch, compaction } = generation;
         self.seal();
-        let (start, ends) = self.start.zip(self.end).filter(|_| !self.rows.is_empty())?;
+        if self.rows.is_empty() {
+            return None;
+        }
+        let start = self.start?;
+        let ends = self.end?;
         let tail = self.object.len();
         for row in &self.rows {
             self.object.extend_from_slice(&row.at.to_le_bytes());
@@ -337,7 +350,9 @@ mod tests {
         let mut packer = SegmentBuilder::new(PARTITION);
         let full = records.iter().filter(|record| packer.add(record)).count();
         assert_eq!(full, 3);
-        let packed = packer.finish((Epoch(4), 0)).expect("segment is not empty");
+        let packed = packer
+            .finish(Generation { epoch: Epoch(4), compaction: 0 })
+            .expect("segment is not empty");
         (records, packed.object, packed.segment, packed.tail)
     }
 

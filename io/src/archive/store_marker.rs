@@ -18,18 +18,12 @@ use sprawl_core::ids::{Boot, ClusterId, DiskId};
 use sprawl_core::level::SECURITY_LEVEL;
 use sprawl_core::zoo::is_planted;
 
-use super::ArchiveClient;
-use super::encrypted::NO_ROOT_KEY;
 use super::probe_cache::CachedProbe;
+use super::{ArchiveClient, ArchiveError};
 
 /// The content of a marker object, and of one in an encrypted archive.
 const CONTENT: Bytes = Bytes::from_static(b"a cluster archives here\n");
 const ENCRYPTED_CONTENT: Bytes = Bytes::from_static(b"encrypted: a cluster archives here\n");
-
-const STORE_NOT_CHOSEN: &str = "the cluster has not chosen its object store yet";
-const WRONG_STORE: &str = "this node uses another object store than its cluster, or the store \
-     was emptied: configure the same store and prefix as on the other nodes, or copy all objects \
-     into this one; if they are permanently lost, run `sprawlctl archive adopt`";
 
 /// Cached result of the latest store marker lookup.
 #[derive(Debug, Default)]
@@ -54,19 +48,19 @@ impl StoreMarkerCache {
 impl ArchiveClient {
     /// Checks that the configured object store has the cluster's store marker, using a cached
     /// result if there is one.
-    pub(super) async fn check_store_cached(&self, cluster: ClusterId) -> Result<(), String> {
+    pub(super) async fn check_store_cached(&self, cluster: ClusterId) -> Result<(), ArchiveError> {
         match self.view().store.and_then(|marker| self.store_marker.get(marker)) {
             Some(true) => match self.needs_encrypted_marker().await? {
                 true => self.check_store(cluster).await,
                 false => Ok(()),
             },
-            Some(false) if !is_planted("any-store-taken") => Err(WRONG_STORE.to_owned()),
+            Some(false) if !is_planted("any-store-taken") => Err(ArchiveError::WrongStore),
             Some(false) | None => self.check_store(cluster).await,
         }
     }
 
     /// Checks that the configured object store has the cluster's store marker, bypassing the cache.
-    pub(super) async fn check_store(&self, cluster: ClusterId) -> Result<(), String> {
+    pub(super) async fn check_store(&self, cluster: ClusterId) -> Result<(), ArchiveError> {
         let committed = self.view().store;
         // Send a request even if no marker is committed yet.
         let name = committed
@@ -78,17 +72,17 @@ impl ArchiveClient {
             let is_encrypted = size == Some(ENCRYPTED_CONTENT.len() as u64);
             self.store_marker.is_encrypted.store(is_encrypted, Ordering::Relaxed);
         }
-        self.store_marker.insert(committed.ok_or(STORE_NOT_CHOSEN)?, exists);
+        self.store_marker.insert(committed.ok_or(ArchiveError::StoreNotChosen)?, exists);
         if !exists {
             return if is_planted("any-store-taken") {
                 Ok(())
             } else {
-                Err(WRONG_STORE.to_owned())
+                Err(ArchiveError::WrongStore)
             };
         }
         if self.needs_encrypted_marker().await? {
             let uploaded = self.upload(&name, ENCRYPTED_CONTENT).await;
-            uploaded.map_err(|error| format!("failed to upload the object {name}: {error}"))?;
+            uploaded.map_err(|error| ArchiveError::Upload { name, error })?;
             self.store_marker.is_encrypted.store(true, Ordering::Relaxed);
         }
         Ok(())
@@ -96,12 +90,13 @@ impl ArchiveClient {
 
     /// Checks that this node has the root key of an encrypted archive. Returns whether the node
     /// encrypts, but the marker does not say so yet.
-    async fn needs_encrypted_marker(&self) -> Result<bool, String> {
+    async fn needs_encrypted_marker(&self) -> Result<bool, ArchiveError> {
         let is_marked = self.store_marker.is_encrypted.load(Ordering::Relaxed);
         match &self.encrypted {
-            None if is_marked => Err(NO_ROOT_KEY.to_owned()),
+            None if is_marked => Err(ArchiveError::NoRootKey),
             Some(store) if self.view().level >= SECURITY_LEVEL => {
-                store.upload_key().await.map(|_| !is_marked)
+                store.upload_key().await?;
+                Ok(!is_marked)
             }
             Some(_) | None => Ok(false),
         }
@@ -118,8 +113,17 @@ impl ArchiveClient {
         &self,
         (disk, boot): (DiskId, Boot),
     ) -> Result<Option<ControlRequest>, String> {
+        self.mark_store(disk, boot).await.map_err(|error| error.to_string())
+    }
+
+    /// Does the work of [`adopt`](Self::adopt), with a typed error.
+    pub(super) async fn mark_store(
+        &self,
+        disk: DiskId,
+        boot: Boot,
+    ) -> Result<Option<ControlRequest>, ArchiveError> {
         let view = self.view();
-        let cluster = view.cluster.ok_or("the node has not joined a cluster yet")?;
+        let cluster = view.cluster.ok_or(ArchiveError::NoCluster)?;
         if view.store.is_some() && self.check_store(cluster).await.is_ok() {
             return Ok(None);
         }
@@ -131,7 +135,7 @@ impl ArchiveClient {
         let name = store.name(cluster);
         let content = if self.encrypted.is_some() { ENCRYPTED_CONTENT } else { CONTENT };
         let uploaded = self.upload(&name, content).await;
-        uploaded.map_err(|error| format!("failed to upload the object {name}: {error}"))?;
+        uploaded.map_err(|error| ArchiveError::Upload { name, error })?;
         Ok(Some(ControlRequest::Archive { store, instead_of: view.store }))
     }
 }

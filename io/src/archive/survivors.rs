@@ -6,8 +6,8 @@ use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{Boot, DiskId, EntryIndex, Offset, PartitionId};
 
-use super::segment::{SegmentBound, SegmentBuilder};
-use super::{ArchiveClient, NOTHING_TO_ARCHIVE};
+use super::segment::{Generation, SegmentBound, SegmentBuilder};
+use super::{ArchiveClient, ArchiveError};
 use crate::storage::{ReadError, Storage};
 
 impl ArchiveClient {
@@ -21,7 +21,7 @@ impl ArchiveClient {
         blocks: &[EntryIndex],
         bounds: &Segment,
         replicas: &[(DiskId, Boot)],
-    ) -> Result<ArchiveDone, String> {
+    ) -> Result<ArchiveDone, ArchiveError> {
         if let Some(disk) = self.find_unmarked_node(home.cluster, replicas).await? {
             return Ok(ArchiveDone::Unseen(disk));
         }
@@ -32,7 +32,7 @@ impl ArchiveClient {
             let messages = match read_block(storage, home.partition, index, from).await {
                 Ok(messages) => messages,
                 Err(ReadError::Unreadable(failure)) => return Ok(ArchiveDone::Unread(failure)),
-                Err(ReadError::Failed(reason)) => return Err(reason),
+                Err(ReadError::Failed(reason)) => return Err(ArchiveError::Disk(reason)),
             };
             for message in &messages {
                 packer.add(message);
@@ -42,14 +42,14 @@ impl ArchiveClient {
             tokio::task::yield_now().await;
         }
         packer.end = Some(SegmentBound::last(bounds));
-        let generation = (bounds.epoch, number);
+        let generation = Generation { epoch: bounds.epoch, compaction: number };
         let mut uploaded = Vec::new();
         let mut result = self.upload_rewritten(home, generation, packer, &mut uploaded).await;
         if let (Ok(()), Some(&segment)) = (&result, uploaded.first()) {
-            result = self.check(home, segment).await.map(drop).map_err(String::from);
+            result = self.check(home, segment).await.map(drop).map_err(ArchiveError::Read);
         }
         let segment = self.clean_up_on_error(home, result, uploaded).await?.pop();
-        Ok(ArchiveDone::Put(Box::new(segment.ok_or(NOTHING_TO_ARCHIVE)?)))
+        Ok(ArchiveDone::Put(Box::new(segment.ok_or(ArchiveError::NothingToArchive)?)))
     }
 }
 

@@ -11,12 +11,12 @@ use futures_util::{StreamExt as _, stream};
 use sprawl_core::broker::event::ArchiveDone;
 use sprawl_core::broker::log::Segment;
 use sprawl_core::cluster::remote::RemotePartition;
-use sprawl_core::ids::{Boot, ClusterId, DiskId, EntryIndex, Epoch};
+use sprawl_core::ids::{Boot, ClusterId, DiskId, EntryIndex};
 use sprawl_core::zoo::is_planted;
 
 use super::probe_cache::CachedProbe;
-use super::segment::SegmentBound;
-use super::{ArchiveClient, ArchiveReadError, NOTHING_TO_ARCHIVE, Superseded, try_pack};
+use super::segment::{Generation, SegmentBound};
+use super::{ArchiveClient, ArchiveError, ArchiveReadError, Superseded, try_pack};
 use crate::storage::Storage;
 
 /// Number of segments verified concurrently. Each is read in chunks of a few megabytes.
@@ -28,12 +28,12 @@ pub(super) struct NodeMarkerCache(Mutex<BTreeMap<DiskId, CachedProbe<Boot>>>);
 
 impl NodeMarkerCache {
     /// Returns whether the marker of a boot exists, or `None` if no fresh result is cached.
-    fn get(&self, (disk, boot): (DiskId, Boot)) -> Option<bool> {
+    fn get(&self, disk: DiskId, boot: Boot) -> Option<bool> {
         let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         cached.get(&disk)?.get(&boot)
     }
 
-    fn insert(&self, (disk, boot): (DiskId, Boot), exists: bool) {
+    fn insert(&self, disk: DiskId, boot: Boot, exists: bool) {
         let probe = CachedProbe::new(boot, exists);
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(disk, probe);
     }
@@ -44,7 +44,7 @@ fn prefix(cluster: ClusterId, disk: DiskId) -> String {
     format!("{cluster}/nodes/{disk}/")
 }
 
-fn name(cluster: ClusterId, (disk, boot): (DiskId, Boot)) -> String {
+fn name(cluster: ClusterId, disk: DiskId, boot: Boot) -> String {
     format!("{}{:016x}", prefix(cluster, disk), boot.0)
 }
 
@@ -53,13 +53,14 @@ impl ArchiveClient {
     pub(super) async fn write_node_marker(
         &self,
         cluster: ClusterId,
-        (disk, boot): (DiskId, Boot),
-    ) -> Result<(), String> {
+        disk: DiskId,
+        boot: Boot,
+    ) -> Result<(), ArchiveError> {
         let prefix = prefix(cluster, disk);
-        let name = name(cluster, (disk, boot));
+        let name = name(cluster, disk, boot);
         let content = disk.to_string().into();
         self.replace(cluster, &prefix, &name, content, Superseded::From(prefix.clone())).await?;
-        self.node_markers.insert((disk, boot), true);
+        self.node_markers.insert(disk, boot, true);
         Ok(())
     }
 
@@ -68,18 +69,18 @@ impl ArchiveClient {
         &self,
         cluster: ClusterId,
         replicas: &[(DiskId, Boot)],
-    ) -> Result<Option<DiskId>, String> {
-        for &replica in replicas {
-            let exists = match self.node_markers.get(replica) {
+    ) -> Result<Option<DiskId>, ArchiveError> {
+        for &(disk, boot) in replicas {
+            let exists = match self.node_markers.get(disk, boot) {
                 Some(cached) => cached,
                 None => {
-                    let found = self.exists(&name(cluster, replica)).await?;
-                    self.node_markers.insert(replica, found);
+                    let found = self.exists(&name(cluster, disk, boot)).await?;
+                    self.node_markers.insert(disk, boot, found);
                     found
                 }
             };
             if !exists {
-                return Ok(Some(replica.0));
+                return Ok(Some(disk));
             }
         }
         Ok(None)
@@ -92,14 +93,16 @@ impl ArchiveClient {
     /// it again.
     pub(super) async fn verify<S: Storage>(
         &self,
-        (storage, begins): (&S, EntryIndex),
-        (home, generation): (RemotePartition, (Epoch, u64)),
+        storage: &S,
+        begins: EntryIndex,
+        home: RemotePartition,
+        generation: Generation,
         segments: Vec<Segment>,
         replicas: &[(DiskId, Boot)],
-    ) -> Result<ArchiveDone, String> {
+    ) -> Result<ArchiveDone, ArchiveError> {
         let below = |segment: &Segment| ArchiveDone::Seen(segment.last.next());
         if is_planted("released-unseen") {
-            return segments.last().map(below).ok_or_else(|| NOTHING_TO_ARCHIVE.to_owned());
+            return segments.last().map(below).ok_or(ArchiveError::NothingToArchive);
         }
         self.check_store(home.cluster).await?;
         if let Some(disk) = self.find_unmarked_node(home.cluster, replicas).await? {
@@ -115,7 +118,7 @@ impl ArchiveClient {
                 Err(ArchiveReadError::Damaged(_)) if segment.last < begins => {}
                 // The next call starts with this segment and handles the error.
                 Err(_) if verified.is_some() => break,
-                Err(ArchiveReadError::Away(why)) => return Err(why),
+                Err(error @ ArchiveReadError::Away(_)) => return Err(error.into()),
                 Err(ArchiveReadError::Damaged(why)) => {
                     self.check_store(home.cluster).await?;
                     tracing::warn!(%why, "segment is missing or corrupt; uploading it again");
@@ -124,7 +127,7 @@ impl ArchiveClient {
             }
             verified = Some(segment);
         }
-        verified.as_ref().map(below).ok_or_else(|| NOTHING_TO_ARCHIVE.to_owned())
+        verified.as_ref().map(below).ok_or(ArchiveError::NothingToArchive)
     }
 
     /// Uploads a replacement for `segment`, built from its entries that are still retained on disk.
@@ -133,10 +136,10 @@ impl ArchiveClient {
         storage: &S,
         begins: EntryIndex,
         home: RemotePartition,
-        generation: (Epoch, u64),
+        generation: Generation,
         segment: Segment,
-    ) -> Result<ArchiveDone, String> {
-        let range = (segment.first.max(begins), segment.last.next());
+    ) -> Result<ArchiveDone, ArchiveError> {
+        let range = segment.first.max(begins)..segment.last.next();
         let mut packer = match try_pack(storage, home.partition, range, u64::MAX).await? {
             Ok(packer) => packer,
             Err(failure) => return Ok(ArchiveDone::Unread(failure)),

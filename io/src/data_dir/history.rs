@@ -34,7 +34,7 @@ impl BootHistory {
     }
 
     /// Whether a registered boot certainly ran from another copy of this directory.
-    pub(crate) fn contradicts(&self, current: Boot, (boot, run): (Boot, u64)) -> bool {
+    pub(crate) fn contradicts(&self, current: Boot, boot: Boot, run: u64) -> bool {
         let own = current.0.checked_sub(boot.0).and_then(|age| self.0.get(age as usize));
         own.is_some_and(|own| *own != run as u32) && !is_planted("boot-history-ignored")
     }
@@ -49,7 +49,7 @@ mod tests {
         let mut history = BootHistory::of(b"boot = 4\n");
         [50, 60, 70].into_iter().for_each(|run| history.begin(run));
         let history = BootHistory::of(history.line().as_bytes());
-        let contradicts = |(boot, run)| history.contradicts(Boot(7), (Boot(boot), run));
+        let contradicts = |(boot, run)| history.contradicts(Boot(7), Boot(boot), run);
         assert_eq!([(4, 1), (5, 50), (7, 70), (8, 1)].map(contradicts), [false; 4]);
         assert_eq!([(5, 60), (6, 61)].map(contradicts), [true; 2]);
     }

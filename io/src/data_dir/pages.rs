@@ -108,7 +108,9 @@ impl PageStore for PageFile {
     fn write(&self, page: &[u8]) -> Option<u64> {
         let mut space = self.lock();
         let stored = self.store(&mut space, page);
-        if let Some(error) = stored.as_ref().err().filter(|_| !space.is_failing) {
+        if let Err(error) = &stored
+            && !space.is_failing
+        {
             tracing::warn!(%error, "cannot write task state to disk; keeping it in memory");
         }
         space.is_failing = stored.is_err();

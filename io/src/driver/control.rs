@@ -16,7 +16,7 @@ use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{MachineRunner, Responders};
+use super::{LoopIo, MachineRunner, Responders};
 use crate::call::{Call, ExitReason};
 use crate::clock::Clock;
 use crate::halt::HaltCause;
@@ -92,7 +92,8 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
     pub(crate) fn new(
         control: Control,
         inbox: Inbox,
-        (clock, trace, raft, network): (C, T, RaftHandle, N),
+        LoopIo { clock, trace, network }: LoopIo<C, T, N>,
+        raft: RaftHandle,
         stop: WatchSender<Option<ExitReason>>,
         writer: WriterHandle,
         outputs: Outputs,

@@ -17,7 +17,7 @@ use sprawl_core::small_limits::Limit;
 use sprawl_core::state_machine::Machine;
 use tokio::sync::mpsc;
 
-use super::{INPUTS_MAX, MachineRunner};
+use super::{INPUTS_MAX, LoopIo, MachineRunner};
 use crate::call::ExitReason;
 use crate::clock::Clock;
 use crate::load::Gauges;
@@ -83,7 +83,10 @@ impl SecuritySource {
         view: &Arc<RwLock<Arc<View>>>,
     ) -> Option<Self> {
         let policy = network.security();
-        policy.is_configured().then(|| Self {
+        if !policy.is_configured() {
+            return None;
+        }
+        Some(Self {
             policy: policy.clone(),
             view: view.clone(),
             nonce_prefix: network.nonce_prefix(),
@@ -141,7 +144,7 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
     pub(crate) fn new(
         gossip: Gossip,
         inbox: Inbox,
-        (clock, trace, network): (C, T, N),
+        LoopIo { clock, trace, network }: LoopIo<C, T, N>,
         seeds: Vec<SocketAddr>,
         outputs: Outputs,
     ) -> Self {

@@ -28,6 +28,13 @@ pub(crate) use shard::ShardLoop;
 /// Maximum number of inputs handled before their effects are performed as one batch.
 const INPUTS_MAX: usize = 1_024;
 
+/// The clock, the tracer and the network of the control loop or the gossip loop.
+pub(crate) struct LoopIo<C, T, N> {
+    pub(crate) clock: C,
+    pub(crate) trace: T,
+    pub(crate) network: N,
+}
+
 /// A state machine with its clock, tracer and pending effects.
 struct MachineRunner<M: Machine, C, T> {
     machine: M,

@@ -47,7 +47,10 @@ pub async fn whole_batches<S: Storage>(
     };
     let failure = records.windows(2).find_map(next).map(|at| missing(partition, at)).or(failure);
     drop_partial_batch(&mut records);
-    failure.filter(|_| records.is_empty()).map_or(Ok(records), Err)
+    match failure {
+        Some(failure) if records.is_empty() => Err(failure),
+        Some(_) | None => Ok(records),
+    }
 }
 
 fn missing(partition: PartitionId, index: EntryIndex) -> ReadError {

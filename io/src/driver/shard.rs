@@ -1,4 +1,20 @@
 //! The driver loop of one shard.
+//!
+//! Each turn waits for one input, adds those that are already queued, and passes them all to the
+//! [`Shard`] state machine. Only then does it perform the effects, so that a busy shard makes few
+//! large writes and sends few large frames.
+//!
+//! The loop never waits for the result of an effect. Writes go to the node's writer, and reads and
+//! calls run in their own tasks. Each result comes back as a [`Completion`] in a later turn.
+//!
+//! For example, a publish produces a `Store` effect, and `Tell` effects for the followers. The
+//! writer sends [`Completion::Stored`] after its sync, and the followers' acknowledgements arrive
+//! as replication messages. The state machine decides which of these the `Reply` must wait for.
+//!
+//! The state machine relies on two guarantees:
+//!
+//! - The writes and erases of a partition reach the writer in the order of their effects.
+//! - A write is reported as stored only once it is durable.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -48,6 +64,9 @@ use crate::writer::{Job, WriterHandle};
 
 /// The error for work that needs the object store on a node that has none.
 const NO_OBJECT_STORE: &str = "the data is in the object store, but this node has none configured";
+
+/// The address of another node, and the disk that is expected there.
+type Destination = (SocketAddr, DiskId);
 
 /// The result of an asynchronous effect. There is at most one per effect in flight.
 pub(crate) enum Completion {
@@ -114,6 +133,14 @@ pub(crate) struct ShardLinks<N, P> {
     pub(crate) uses_latencies: bool,
 }
 
+/// The storage, the clock, the tracer and the links of a shard loop.
+pub(crate) struct ShardIo<S, C, T, N, P> {
+    pub(crate) storage: S,
+    pub(crate) clock: C,
+    pub(crate) trace: T,
+    pub(crate) links: ShardLinks<N, P>,
+}
+
 /// Drives one shard's state machine.
 pub(crate) struct ShardLoop<S, C, T, N, P> {
     runner: MachineRunner<Shard, C, T>,
@@ -127,10 +154,12 @@ pub(crate) struct ShardLoop<S, C, T, N, P> {
     clients: Responders<WaitingClient>,
     peer_responders: Responders<Responder>,
     reads: SharedReads,
+    /// The writes of this turn, which become one job for the writer.
     stores: Vec<WriteBatch>,
+    /// The partitions to erase after those writes.
     erased: Vec<PartitionId>,
     /// Buffered replication messages, by destination node.
-    outgoing: BTreeMap<(SocketAddr, DiskId), OutgoingBatch>,
+    outgoing: BTreeMap<Destination, OutgoingBatch>,
 }
 
 /// Buffered replication messages for one node, with their approximate size.
@@ -152,7 +181,7 @@ where
         shard: Shard,
         me: ShardId,
         inbox: Inbox,
-        (storage, clock, trace, links): (S, C, T, ShardLinks<N, P>),
+        ShardIo { storage, clock, trace, links }: ShardIo<S, C, T, N, P>,
         archive_client: Option<ArchiveClient>,
         writer: WriterHandle,
         outbox: Outbox,
@@ -185,6 +214,9 @@ where
             self.runner.update_deadline();
             let mut peers = Vec::new();
             let inputs_max = Limit::ShardInputs.get(INPUTS_MAX);
+
+            // Completions come before requests, so that a flood of new work cannot hold up the
+            // work in flight. `handle_inputs` polls the later channels, so they do not starve.
             tokio::select! {
                 biased;
                 reason = self.inbox.stopped.wait_for(Option::is_some) => {
@@ -221,11 +253,13 @@ where
                 Some(pending) = self.inbox.peers.recv() => peers.push(pending),
                 () = &mut self.runner.deadline => {}
             }
+
             // A woken task runs next, so each publish would otherwise get its own write.
             let is_publish = matches!(requests[..], [Call { request: Request::Publish(_), .. }]);
             if is_publish && self.storage.is_blocking() {
                 tokio::task::yield_now().await;
             }
+
             let started_at = self.runner.clock.now().since_start;
             self.handle_inputs(&mut completions, &mut requests, peers);
             self.runner.wake_if_due(ShardInput::Woke);
@@ -247,17 +281,23 @@ where
         {
             requests.push(pending);
         }
+
         completions.drain(..).for_each(|completion| self.on_completion(completion));
         while let Ok((from, message)) = self.inbox.local_messages.try_recv() {
             self.handle(ShardInput::Received { from, message });
         }
+
+        // Other tasks keep filling the channel. Without a limit, the turn might never get to its
+        // effects.
         for _ in 0..Limit::ShardInputs.get(INPUTS_MAX) {
             let Ok(batch) = self.inbox.replicas.try_recv() else { break };
             self.on_replica_batch(batch);
         }
+
         for Call { request, reply } in requests.drain(..) {
             self.on_request(request, reply);
         }
+
         while !Limit::ShardInputs.is_reached(peers.len(), INPUTS_MAX)
             && let Ok(pending) = self.inbox.peers.try_recv()
         {
@@ -285,7 +325,8 @@ where
     fn reply(&mut self, id: RequestId, response: Response) {
         let WaitingClient { reply, pulled_subscription } = self.clients.take(id);
         if let Err(Response::Pulled(undelivered)) = reply.send(response)
-            && let Some(subscription) = pulled_subscription.filter(|_| !undelivered.is_empty())
+            && let Some(subscription) = pulled_subscription
+            && !undelivered.is_empty()
         {
             let tokens = undelivered.into_iter().map(|message| message.token).collect();
             // This loop holds the receiver.
@@ -337,11 +378,11 @@ where
     /// reads for itself.
     fn on_read_done(&mut self, read: ReadId, result: Result<Vec<Record>, ReadFailure>) {
         for (read, range) in self.reads.end(read) {
-            match result.as_ref().ok().filter(|records| !records.is_empty()) {
-                Some(records) => {
+            match &result {
+                Ok(records) if !records.is_empty() => {
                     self.handle(ShardInput::ReadDone { read, result: Ok(records.clone()) })
                 }
-                None => self.read(read, range),
+                Ok(_) | Err(_) => self.read(read, range),
             }
         }
         self.handle(ShardInput::ReadDone { read, result });
@@ -355,6 +396,8 @@ where
         }
     }
 
+    /// Performs the effects of a turn. Writes and replication messages are collected, and leave
+    /// together at the end.
     async fn perform_effects(&mut self) {
         let effects = std::mem::take(&mut self.runner.effects);
         for effect in effects {
@@ -380,10 +423,10 @@ where
                     }
                 }
                 ShardEffect::Seek { read, partition, at, first, below } => {
-                    self.seek(read, partition, at, (first, below));
+                    self.seek(read, partition, at, first, below);
                 }
                 ShardEffect::Archive { partition, number, cluster, work } => {
-                    self.archive((cluster, partition), number, work);
+                    self.archive(cluster, partition, number, work);
                 }
                 ShardEffect::Recall { read, partition, home, segment, wanted } => {
                     self.read_remote(read, partition, SegmentLocation { home, segment }, wanted);
@@ -406,6 +449,9 @@ where
                 }
             }
         }
+
+        // Send before writing: `flush` waits if the writer's queue is full, and the followers can
+        // write their copies meanwhile.
         for (to, batch) in std::mem::take(&mut self.outgoing) {
             self.links.network.tell(to, Lane::Replica, frame::encode(batch.messages));
         }
@@ -430,7 +476,7 @@ where
     /// Buffers a replication message, and sends the node's buffer once it fills a frame.
     fn send_replica_message(
         &mut self,
-        to: (SocketAddr, DiskId),
+        to: Destination,
         partition: PartitionId,
         message: ReplicaMessage,
     ) {
@@ -445,6 +491,8 @@ where
 
     async fn store(&mut self) {
         let stores = std::mem::take(&mut self.stores);
+        // The map keeps the last number of each partition. Its writes become durable in order, so
+        // that number stands for the earlier ones too.
         let numbers: BTreeMap<PartitionId, u64> =
             stores.iter().map(|store| (store.partition, store.number)).collect();
         let completions = self.outbox.completions.clone();
@@ -461,7 +509,7 @@ where
     }
 
     /// Sends a request to another node.
-    fn call(&self, call: RequestId, to: (SocketAddr, DiskId), ask: &PeerRequest, wait: Duration) {
+    fn call(&self, call: RequestId, to: Destination, ask: &PeerRequest, wait: Duration) {
         let traffic = self.links.traffic.clone();
         let completions = self.outbox.completions.clone();
         // Enqueue the request here to preserve order: spawned tasks run in any order.
@@ -503,26 +551,28 @@ where
     }
 
     /// Runs an object store operation in the background.
-    fn archive(&self, place: (ClusterId, PartitionId), number: u64, work: ArchiveWork) {
+    fn archive(&self, cluster: ClusterId, partition: PartitionId, number: u64, work: ArchiveWork) {
         let storage = self.storage.clone();
         let completions = self.outbox.completions.clone();
         let archive_client = self.archive_client.clone();
         tokio::spawn(async move {
             let result = match archive_client {
                 Some(archive_client) => {
-                    archive_client.execute(&storage, place, (number, work)).await
+                    let done =
+                        archive_client.execute(&storage, cluster, partition, number, work).await;
+                    done.map_err(|error| error.to_string())
                 }
                 None => Err(NO_OBJECT_STORE.to_owned()),
             };
             if let Err(error) = &result {
                 tracing::warn!(
                     %error,
-                    partition = %place.1,
+                    %partition,
                     "object store operation failed; will retry"
                 );
             }
             // The shard stops only when the node does.
-            let _ = completions.send(Completion::Archived(place.1, number, result));
+            let _ = completions.send(Completion::Archived(partition, number, result));
         });
     }
 
@@ -542,18 +592,20 @@ where
             let done = match (wanted, archive_client) {
                 (RemoteRead::Messages { from, count_max, bytes_max }, Some(archive_client)) => {
                     let grant = READS.grant(bytes_max);
-                    let limits = (count_max, grant.bytes());
-                    let found = archive_client.read_messages(&place, from, limits).await;
+                    let found =
+                        archive_client.read_messages(&place, from, count_max, grant.bytes()).await;
+                    // A restored partition reads the segments of its source. The checksum of an
+                    // entry covers its partition, so those entries must be sealed again.
                     let is_own = place.home.partition == partition;
                     let found = found.map(|records| match is_own {
                         true => records,
                         false => records.iter().map(|one| one.moved_to(partition)).collect(),
                     });
-                    Completion::Read(read, found.map_err(failure))
+                    Completion::Read(read, found.map_err(|error| failure(error.to_string())))
                 }
                 (RemoteRead::Since(at), Some(archive_client)) => {
                     let found = archive_client.seek_time(&place, at).await;
-                    Completion::Seek(read, found.map_err(failure))
+                    Completion::Seek(read, found.map_err(|error| failure(error.to_string())))
                 }
                 (RemoteRead::Messages { .. }, None) => Completion::Read(read, none()),
                 (RemoteRead::Since(_), None) => {
@@ -582,7 +634,8 @@ where
         read: ReadId,
         partition: PartitionId,
         at: WallTime,
-        (first, below): (EntryIndex, EntryIndex),
+        first: EntryIndex,
+        below: EntryIndex,
     ) {
         let storage = self.storage.clone();
         let completions = self.outbox.completions.clone();

@@ -63,11 +63,20 @@ struct TaskLoop<C> {
     fetch_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
+/// The parts from which the task loop builds its state machine when it starts.
+pub(crate) struct TaskResources<C, T> {
+    pub(crate) clock: C,
+    pub(crate) trace: T,
+    pub(crate) node: DiskId,
+    pub(crate) pages: Option<Arc<dyn PageStore>>,
+}
+
 impl TaskLink {
     /// Prepares the loop without spawning it.
     pub(crate) fn new<C: Clock, T: TraceRaft + Send + 'static>(
-        (clock, trace, node, pages): (C, T, DiskId, Option<Arc<dyn PageStore>>),
-        (shards, shard_inspectors): (ShardSenders, Vec<Inspector<Shard>>),
+        TaskResources { clock, trace, node, pages }: TaskResources<C, T>,
+        shards: ShardSenders,
+        shard_inspectors: Vec<Inspector<Shard>>,
         time: ClusterClock,
         answers: AnswerSink,
         stop: WatchSender<Option<ExitReason>>,

@@ -167,7 +167,7 @@ impl ValueKey<'_> {
     /// checkpoint to decide whether the log is complete (rule P4d), so it stays in clear, at the
     /// same distance from the end.
     fn backfill_marker(self, value: &[u8]) -> [u8; 8] {
-        let end = value.last_chunk::<12>().filter(|_| matches!(self, Self::Checkpoint(_)));
+        let end = if matches!(self, Self::Checkpoint(_)) { value.last_chunk::<12>() } else { None };
         end.and_then(|end| end.first_chunk().copied()).unwrap_or([0xff; 8])
     }
 }

@@ -23,6 +23,24 @@ const TEXT_BYTES_MAX: u64 = 64 << 10;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which a key file is checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The hint that follows an error in the text.
+const EXPECTED: &str = "expected one key of 32 bytes per line, in base64 or hexadecimal, as \
+     printed by `sprawlctl encryption generate-key`";
+
+/// The reason why a source gave no root keys. It never quotes the text.
+#[derive(Debug, thiserror::Error)]
+enum LoadError {
+    #[error(transparent)]
+    Read(io::Error),
+    #[error("it is not UTF-8; {EXPECTED}")]
+    NotUtf8,
+    #[error("line {0} is not a key; {EXPECTED}")]
+    InvalidLine(usize),
+    #[error("it has no key; {EXPECTED}")]
+    NoKey,
+    #[error("it has {0} keys; the limit is {ROOT_KEYS_MAX}")]
+    TooManyKeys(usize),
+}
 
 /// Returns a new random root key, as a line of a key file without the line break.
 ///
@@ -47,7 +65,7 @@ impl KeySource {
             Self::Command(command) => run(command),
         });
         let text = read.await.map_err(io::Error::other).flatten();
-        let keys = text.map_err(|error| error.to_string()).and_then(|text| parse(&text));
+        let keys = text.map_err(LoadError::Read).and_then(|text| parse(&text));
         keys.map_err(|reason| {
             EncryptionError::Source(format!("cannot get the root key from {self}: {reason}"))
         })
@@ -95,7 +113,9 @@ impl Keyring {
         let result = async { self.set_root_keys(source.load().await?).await }.await;
         let problem = result.as_ref().err().map(EncryptionError::to_string);
         let mut state = self.state();
-        if let Some(reason) = problem.as_ref().filter(|_| problem != state.reload_problem) {
+        if let Some(reason) = &problem
+            && problem != state.reload_problem
+        {
             tracing::warn!(reason, "failed to reload the root keys; keeping the previous ones");
             state.reload_failures += 1;
         }
@@ -141,25 +161,22 @@ fn run(command: &str) -> io::Result<Vec<u8>> {
 }
 
 /// Parses one key per line. Ignores blank lines, and comments that start with `#`.
-fn parse(text: &[u8]) -> Result<RootKeys, String> {
-    const EXPECTED: &str = "expected one key of 32 bytes per line, in base64 or hexadecimal, as \
-         printed by `sprawlctl encryption generate-key`";
-    let text = std::str::from_utf8(text).map_err(|_| format!("it is not UTF-8; {EXPECTED}"))?;
+fn parse(text: &[u8]) -> Result<RootKeys, LoadError> {
+    let text = std::str::from_utf8(text).map_err(|_| LoadError::NotUtf8)?;
     let mut keys = Vec::new();
     for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
         for line in line.split('\r') {
             let key = line.split('#').next().unwrap_or_default().trim();
             if !key.is_empty() {
-                let invalid = || format!("line {number} is not a key; {EXPECTED}");
-                keys.push(decode(key).ok_or_else(invalid)?);
+                keys.push(decode(key).ok_or(LoadError::InvalidLine(number))?);
             }
         }
     }
-    let count = keys.len();
-    RootKeys::new(&keys).ok_or_else(|| match count {
-        0 => format!("it has no key; {EXPECTED}"),
-        _ => format!("it has {count} keys; the limit is {ROOT_KEYS_MAX}"),
-    })
+    match RootKeys::new(&keys) {
+        Some(roots) => Ok(roots),
+        None if keys.is_empty() => Err(LoadError::NoKey),
+        None => Err(LoadError::TooManyKeys(keys.len())),
+    }
 }
 
 fn decode(text: &str) -> Option<[u8; KEY_BYTES]> {

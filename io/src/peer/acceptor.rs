@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::drain::{self, DRAIN_START_MAX};
 use super::frame::{Frame, Kind};
-use super::framed::{CloseReason, FrameReader};
+use super::framed::{CloseReason, ConnectionCounters, FrameReader};
 use super::handshake::{Caller, reject_as_full};
 use super::hello::HandshakeError;
 use super::hub::Hub;
@@ -184,9 +184,10 @@ async fn on_accepted<S: Sockets>(hub: &Arc<Hub<S>>, from: SocketAddr, halves: Ha
 async fn serve_connection<S: Sockets>(
     hub: &Hub<S>,
     from: SocketAddr,
-    (reader, writer): Halves<S>,
+    halves: Halves<S>,
     handshake_permit: tokio::sync::OwnedSemaphorePermit,
 ) {
+    let (reader, writer) = halves;
     let handshake = async {
         let mut channel = hub.security.accept(PeerStream::new(reader, writer)).await?;
         let caller = hub.handshaker().accept(&mut channel).await?;
@@ -219,16 +220,17 @@ async fn serve_connection<S: Sockets>(
     let guard = (hub.counters.inbound.increment_scoped(), hub.security.count(binding.is_some()));
     let outbox = Arc::new(Outbox::new(caller.class.queue_bytes_max()));
     let peer_bytes = hub.counters.of_peer(caller.peer.disk);
-    let counters = (&*hub.counters, &*peer_bytes);
+    let counters = ConnectionCounters { node: &hub.counters, peer: &peer_bytes };
     let frames = FrameReader::new(stream.reader, &hub.timeouts, counters);
     let should_send = |_: &_| true;
-    let settings = (&hub.timeouts, hub.compress);
     let writer = &mut stream.writer;
     let ended = tokio::select! {
         biased;
         _ = close_signal.wait_for(|close| *close) => CloseReason::Replaced,
         ended = read_and_drain(hub, &caller, serial, frames, &outbox) => ended,
-        ended = framed::write(&outbox, writer, settings, counters, should_send, pending()) => ended,
+        ended = framed::write(
+            &outbox, writer, &hub.timeouts, hub.compress, counters, should_send, pending(),
+        ) => ended,
     };
     drop(guard);
     hub.connections.unregister(&caller, serial);
@@ -306,7 +308,7 @@ where
             Err(ended) => return ended,
         };
         let answer = match kind {
-            Kind::Ask => Some(Responder::new(outbox.clone(), hub.counters.clone(), (lane, id))),
+            Kind::Ask => Some(Responder::new(outbox.clone(), hub.counters.clone(), lane, id)),
             Kind::Tell => None,
             Kind::Drain => return CloseReason::Drained,
             Kind::Answer | Kind::Unanswered | Kind::Unheard | Kind::Outsider | Kind::Alive => {

@@ -41,7 +41,10 @@ impl KnownBoots {
 
     /// Resolves a peer's address. A peer with `moves` set is reached at its registered address.
     pub(super) fn resolve(&self, peer: Peer) -> Peer {
-        let known = peer.disk.filter(|_| peer.moves).and_then(|disk| self.addresses.get(&disk));
+        let known = match peer.disk {
+            Some(disk) if peer.moves => self.addresses.get(&disk),
+            Some(_) | None => None,
+        };
         Peer { address: known.copied().unwrap_or(peer.address), ..peer }
     }
 

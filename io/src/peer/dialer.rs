@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::calls::{Calls, Outcome};
 use super::drain::{self, DRAIN_MAX, DRAIN_START_MAX};
 use super::frame::{Frame, Kind};
-use super::framed::{CloseReason, FrameReader, ReadState};
+use super::framed::{CloseReason, ConnectionCounters, FrameReader, ReadState};
 use super::handshake::Dialed;
 use super::hello::HandshakeError;
 use super::hub::Hub;
@@ -243,7 +243,7 @@ async fn connect<S: Sockets>(
     link: &Link,
     route: Route,
 ) -> Result<(Channel, Dialed), NotDelivered> {
-    let failed = match relay::connect(hub, route, (link.class, link.address)).await {
+    let failed = match relay::connect(hub, route, link.class, link.address).await {
         Ok((channel, dialed)) => {
             hub.on_dialed(route.to, &dialed.peer);
             hub.report(RouteInput::Connected(route));
@@ -308,11 +308,10 @@ async fn run_connection<S: Sockets>(
 ) -> CloseReason {
     let _guard = (hub.counters.outbound.increment_scoped(), hub.security.count(binding.is_some()));
     let peer_bytes = hub.counters.of_peer(peer.disk);
-    let counters = (&*hub.counters, &*peer_bytes);
+    let counters = ConnectionCounters { node: &hub.counters, peer: &peer_bytes };
     let mut frames = FrameReader::new(reader, &hub.timeouts, counters);
     let should_send =
         |item: &QueuedFrame| link.prepare_send(item, peer, &hub.counters.dropped_unreachable);
-    let settings = (&hub.timeouts, hub.compress);
     // Reconnecting as soon as this node signs with a new key lets the peer remove the old one.
     let is_outdated = |keys: &KeyRing| keys.active() != proved.own || !keys.contains(proved.peer);
     let replace = async {
@@ -327,15 +326,17 @@ async fn run_connection<S: Sockets>(
         _ = identity.changed() => CloseReason::IdentityChanged,
         ended = link.read_responses(&mut frames) => ended,
         ended = framed::write(
-            &link.outbox, &mut writer, settings, counters, should_send, replace,
+            &link.outbox, &mut writer, &hub.timeouts, hub.compress, counters, should_send, replace,
         ) => ended,
         () = link.wait_until_idle(hub.timeouts.idle_max) => CloseReason::Idle,
     };
     if ended.needs_drain() {
         let (reader, unread) = frames.into_parts();
         let (delivered, confirmation) = oneshot::channel();
-        let connection = (PeerStream { reader, writer }, unread);
-        tokio::spawn(drain_connection(hub.clone(), link.clone(), connection, peer.disk, delivered));
+        let stream = PeerStream { reader, writer };
+        let draining =
+            drain_connection(hub.clone(), link.clone(), stream, unread, peer.disk, delivered);
+        tokio::spawn(draining);
         // An error means that the connection has ended, which allows the next one too.
         let _ = confirmation.await;
     }
@@ -347,14 +348,15 @@ async fn run_connection<S: Sockets>(
 async fn drain_connection<S: Sockets>(
     hub: Arc<Hub<S>>,
     link: Arc<Link>,
-    (PeerStream { reader, mut writer }, unread): (PeerStream, ReadState),
+    PeerStream { reader, mut writer }: PeerStream,
+    unread: ReadState,
     peer: DiskId,
     delivered: oneshot::Sender<()>,
 ) {
     let outstanding = link.calls.sent();
     let peer_bytes = hub.counters.of_peer(peer);
-    let settings = (&hub.timeouts, false);
-    let counters = (&*hub.counters, &*peer_bytes);
+    let compress = false;
+    let counters = ConnectionCounters { node: &hub.counters, peer: &peer_bytes };
     let mut frames = FrameReader::new(reader, &hub.timeouts, counters).resume(unread);
     let outbox = Outbox::new(link.class.queue_bytes_max());
     assert!(drain::announce(&outbox), "an empty queue has space for a frame without a body");
@@ -379,7 +381,9 @@ async fn drain_connection<S: Sockets>(
         biased;
         _ = stopped.wait_for(|stop| *stop) => {}
         () = receive => {}
-        _ = framed::write(&outbox, &mut writer, settings, counters, should_send, pending()) => {}
+        _ = framed::write(
+            &outbox, &mut writer, &hub.timeouts, compress, counters, should_send, pending(),
+        ) => {}
     }
     for id in outstanding {
         link.calls.resolve(id, Err(Unknown::Broken.into()));

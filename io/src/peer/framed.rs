@@ -75,6 +75,13 @@ impl CloseReason {
     }
 }
 
+/// The counters to which a connection adds its traffic.
+#[derive(Clone, Copy)]
+pub(super) struct ConnectionCounters<'a> {
+    pub(super) node: &'a Counters,
+    pub(super) peer: &'a PeerBytes,
+}
+
 /// What a [`FrameReader`] passes on to its successor on the same connection.
 pub(super) struct ReadState {
     /// The bytes that were read but not decoded yet.
@@ -96,11 +103,7 @@ pub(super) struct FrameReader<'a, R> {
 }
 
 impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
-    pub(super) fn new(
-        reader: R,
-        timeouts: &Timeouts,
-        (counters, peer): (&'a Counters, &'a PeerBytes),
-    ) -> Self {
+    pub(super) fn new(reader: R, timeouts: &Timeouts, counters: ConnectionCounters<'a>) -> Self {
         let read = BytesMut::new();
         Self {
             reader,
@@ -108,8 +111,8 @@ impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
             silent_at: None,
             silence_max: timeouts.silence_max,
             read_deadline: Deadline::default(),
-            counters,
-            peer,
+            counters: counters.node,
+            peer: counters.peer,
         }
     }
 
@@ -141,8 +144,8 @@ impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
     /// Reads the available bytes. Only time spent waiting here counts towards the read timeout, so
     /// backpressure from a full inbox does not close the connection.
     async fn fill(&mut self) -> Result<(), CloseReason> {
-        let should_send = frame::wanted_bytes(&self.buffer).unwrap_or(HEADER_BYTES);
-        let missing = should_send.saturating_sub(self.buffer.len()).min(GROWTH_BYTES_MAX);
+        let wanted = frame::wanted_bytes(&self.buffer).unwrap_or(HEADER_BYTES);
+        let missing = wanted.saturating_sub(self.buffer.len()).min(GROWTH_BYTES_MAX);
         let spare = self.buffer.capacity() - self.buffer.len();
         if spare < missing.max(SPARE_BYTES_MIN) {
             self.buffer.reserve(missing.max(READ_BYTES));
@@ -175,8 +178,9 @@ impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
 pub(super) async fn write<W: AsyncWrite + Unpin>(
     outbox: &Outbox,
     writer: &mut W,
-    (timeouts, compress): (&Timeouts, bool),
-    counters: (&Counters, &PeerBytes),
+    timeouts: &Timeouts,
+    compress: bool,
+    counters: ConnectionCounters<'_>,
     mut should_send: impl FnMut(&QueuedFrame) -> bool,
     stop: impl Future<Output = CloseReason>,
 ) -> CloseReason {
@@ -210,7 +214,7 @@ async fn write_batch<W: AsyncWrite + Unpin>(
     buffer: &mut BytesMut,
     writer: &mut W,
     mut compressor: Option<&mut FrameCompressor>,
-    (counters, peer): (&Counters, &PeerBytes),
+    ConnectionCounters { node: counters, peer }: ConnectionCounters<'_>,
 ) -> std::io::Result<()> {
     counters.frames_sent.add(batch.len());
     for QueuedFrame { frame, .. } in batch.drain(..) {

@@ -155,7 +155,9 @@ impl Handshaker<'_> {
         let (Reply::Registered(own), _) = exchange.receive_reply().await? else {
             return Err(HandshakeError::Protocol("expected a Registered message"));
         };
-        if own.is_some_and(|own| self.history.contradicts(self.me.boot, own)) {
+        if let Some((boot, run)) = own
+            && self.history.contradicts(self.me.boot, boot, run)
+        {
             return Err(HandshakeError::RefusedByPeer(Refusal::Twin));
         }
         if sends_first { Ok(()) } else { exchange.send_reply(&known).await }
@@ -166,7 +168,8 @@ impl Handshaker<'_> {
     pub(super) async fn dial(
         &self,
         Channel { stream, binding }: &mut Channel,
-        (class, dialed): (Class, SocketAddr),
+        class: Class,
+        dialed: SocketAddr,
         relay_to: Option<SocketAddr>,
     ) -> Result<Dialed, HandshakeError> {
         let nonce = self.rng.nonce();
@@ -187,8 +190,11 @@ impl Handshaker<'_> {
         if let Err(refusal) = self.check_peer(&peer) {
             return Err(exchange.refuse(refusal).await);
         }
-        let relay_to = relay_to.filter(|_| version >= RELAY_VERSION);
-        exchange.send_reply(&relay_to.map_or(Reply::Proof, |to| Reply::Relay { to })).await?;
+        let reply = match relay_to {
+            Some(to) if version >= RELAY_VERSION => Reply::Relay { to },
+            Some(_) | None => Reply::Proof,
+        };
+        exchange.send_reply(&reply).await?;
         match exchange.receive_reply().await? {
             (Reply::Accepted, key) => Ok(Dialed {
                 peer,
@@ -210,7 +216,7 @@ impl Handshaker<'_> {
         let transcript = start_transcript(binding.as_ref(), &message);
         let (min, max) = self.versions;
         let version = offered.1.min(max);
-        let hello = (version >= offered.0.max(min)).then(|| read_hello(rest)).transpose()?;
+        let hello = if version >= offered.0.max(min) { Some(read_hello(rest)?) } else { None };
         let mut exchange = Exchange { stream, keys: &self.keys, role: Role::Acceptor, transcript };
         if self.requires_tls && binding.is_none() {
             return Err(exchange.refuse(Refusal::TlsRequired).await);

@@ -190,8 +190,10 @@ impl<S: Sockets> Hub<S> {
 
     /// Resolves the current address of a peer.
     pub(super) fn resolve(&self, peer: Peer) -> Peer {
-        let relocated = |disk| lock(&self.relocated).get(&disk).copied();
-        let location = peer.disk.filter(|_| peer.moves).and_then(relocated);
+        let location = match peer.disk {
+            Some(disk) if peer.moves => lock(&self.relocated).get(&disk).copied(),
+            Some(_) | None => None,
+        };
         let known_boots = lock(&self.known_boots);
         let is_unregistered = |location: &Location| {
             known_boots.registered.get(&location.disk).is_none_or(|(boot, _)| *boot < location.boot)
@@ -214,7 +216,8 @@ impl<S: Sockets> Hub<S> {
     /// Returns the current route to an address.
     pub(super) fn route(&self, to: SocketAddr, class: Class) -> Route {
         let relay = |all: &WatchSender<Relays>| all.subscribe().get().get(&to).copied();
-        let bypass = relay(&self.bypasses).filter(|_| class.avoids_congestion());
+        let bypass = relay(&self.bypasses);
+        let bypass = if class.avoids_congestion() { bypass } else { None };
         Route::new(to, relay(&self.relays).or(bypass))
     }
 

@@ -61,11 +61,7 @@ impl std::fmt::Debug for Responder {
 }
 
 impl Responder {
-    pub(super) fn new(
-        outbox: Arc<Outbox>,
-        counters: Arc<Counters>,
-        (lane, id): (Lane, u64),
-    ) -> Self {
+    pub(super) fn new(outbox: Arc<Outbox>, counters: Arc<Counters>, lane: Lane, id: u64) -> Self {
         Self { outbox, counters, lane, id, has_responded: false }
     }
 

@@ -5,7 +5,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::{KeyRing, PeerSecurity};
+use super::{KeyRing, KeyRingError, PeerSecurity};
 use crate::reload::Requests;
 
 /// Maximum size of a key file in bytes.
@@ -60,8 +60,8 @@ fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-fn apply(security: &PeerSecurity, keys: KeyRing) -> Result<(), String> {
-    if security.set_keys(keys.clone()).map_err(|why| why.to_string())? {
+fn apply(security: &PeerSecurity, keys: KeyRing) -> Result<(), KeyRingError> {
+    if security.set_keys(keys.clone())? {
         let fingerprints: Vec<String> = keys.fingerprints().map(|one| one.to_string()).collect();
         tracing::info!(fingerprints = fingerprints.join(","), "loaded the cluster keys");
         if keys.accepts_no_key() {
@@ -84,7 +84,11 @@ async fn watch(path: PathBuf, security: PeerSecurity, first: KeyRing) {
         let Ok(current) = tokio::task::spawn_blocking(reading).await else { return };
         if (is_requested || current == previous) && current != handled {
             handled.clone_from(&current);
-            if let Err(why) = current.clone().and_then(|keys| apply(&security, keys)) {
+            let applied = match current.clone() {
+                Ok(keys) => apply(&security, keys).map_err(|error| error.to_string()),
+                Err(why) => Err(why),
+            };
+            if let Err(why) = applied {
                 security.counters().key_reload_failures.increment();
                 let path = path.display();
                 tracing::warn!(%path, why, "cannot reload the cluster key file; keeping the keys");

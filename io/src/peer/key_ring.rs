@@ -96,7 +96,7 @@ impl KeyRing {
     /// Fails if the file is not text, or as [`new`](Self::new) does.
     pub fn parse(file: &[u8]) -> Result<Self, KeyRingError> {
         let key = |line: &str| {
-            ClusterKey::new(line.as_bytes()).filter(|_| !line.eq_ignore_ascii_case(NO_KEY))
+            if line.eq_ignore_ascii_case(NO_KEY) { None } else { ClusterKey::new(line.as_bytes()) }
         };
         let lines = key_file_lines(file)?.into_iter();
         Self::new(lines.filter(|line| !line.starts_with('#')).map(key).collect())

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout};
 
 use super::frame::Kind;
-use super::framed::FrameReader;
+use super::framed::{ConnectionCounters, FrameReader};
 use super::handshake::Dialed;
 use super::hello::HandshakeError;
 use super::hub::Hub;
@@ -33,7 +33,8 @@ const CONNECTED: u8 = 1;
 pub(super) async fn connect<S: Sockets>(
     hub: &Hub<S>,
     route: Route,
-    (class, dialed): (Class, SocketAddr),
+    class: Class,
+    dialed: SocketAddr,
 ) -> Result<(Channel, Dialed), HandshakeError> {
     let limit = hub.timeouts.connect_max;
     let relayed = match route.relay {
@@ -51,7 +52,7 @@ pub(super) async fn connect<S: Sockets>(
             None => open(hub, route.to).await?,
         };
         let mut channel = hub.security.connect(stream).await?;
-        let dialed = hub.handshaker().dial(&mut channel, (class, dialed), None).await?;
+        let dialed = hub.handshaker().dial(&mut channel, class, dialed, None).await?;
         // The return to the direct link needs `Drain`, which not all older nodes know.
         if route.relay.is_some() {
             require_relay_version(&dialed)?;
@@ -63,7 +64,7 @@ pub(super) async fn connect<S: Sockets>(
 
 /// Whether a handshake over the route reaches the peer.
 pub(super) async fn probe<S: Sockets>(hub: &Hub<S>, route: Route) -> bool {
-    match connect(hub, route, unused_link(route.to)).await {
+    match connect(hub, route, Class::Bulk, unused_link(route.to)).await {
         Ok(_) => true,
         Err(HandshakeError::Io(_)) => false,
         // The peer has responded, and would respond the same over any other route.
@@ -79,8 +80,8 @@ pub(super) async fn probe<S: Sockets>(hub: &Hub<S>, route: Route) -> bool {
 /// once, so the time includes no wait for a shard.
 pub(super) async fn round_trip<S: Sockets>(hub: &Hub<S>, route: Route) -> Option<Duration> {
     // The probes of a round need distinct links, or they would replace each other at the peer.
-    let link = (Class::Data, route.relay.unwrap_or(unused_link(route.to).1));
-    let (Channel { mut stream, .. }, dialed) = connect(hub, route, link).await.ok()?;
+    let link = route.relay.unwrap_or(unused_link(route.to));
+    let (Channel { mut stream, .. }, dialed) = connect(hub, route, Class::Data, link).await.ok()?;
     require_relay_version(&dialed).ok()?;
     let mut request = BytesMut::new();
     let peer_bytes = hub.counters.of_peer(dialed.peer.disk);
@@ -88,7 +89,8 @@ pub(super) async fn round_trip<S: Sockets>(hub: &Hub<S>, route: Route) -> Option
     let sent_at = Instant::now();
     stream.writer.write_all(&request).await.ok()?;
     stream.writer.flush().await.ok()?;
-    let mut frames = FrameReader::new(stream.reader, &hub.timeouts, (&*hub.counters, &*peer_bytes));
+    let counters = ConnectionCounters { node: &hub.counters, peer: &peer_bytes };
+    let mut frames = FrameReader::new(stream.reader, &hub.timeouts, counters);
     let response = timeout(hub.timeouts.connect_max, frames.next()).await.ok()?.ok()?;
     (response.kind == Kind::Drain).then(|| sent_at.elapsed())
 }
@@ -144,8 +146,8 @@ fn may_relay<S: Sockets>(
 }
 
 /// Names a link that carries no traffic, so that the handshake replaces no connection at the peer.
-fn unused_link(to: SocketAddr) -> (Class, SocketAddr) {
-    (Class::Bulk, SocketAddr::new(to.ip(), 0))
+fn unused_link(to: SocketAddr) -> SocketAddr {
+    SocketAddr::new(to.ip(), 0)
 }
 
 async fn open<S: Sockets>(hub: &Hub<S>, to: SocketAddr) -> io::Result<PeerStream> {
@@ -160,7 +162,8 @@ async fn ask_relay<S: Sockets>(
     to: SocketAddr,
 ) -> Result<PeerStream, HandshakeError> {
     let mut channel = hub.security.connect(open(hub, relay).await?).await?;
-    let dialed = hub.handshaker().dial(&mut channel, unused_link(relay), Some(to)).await?;
+    let dialed =
+        hub.handshaker().dial(&mut channel, Class::Bulk, unused_link(relay), Some(to)).await?;
     require_relay_version(&dialed)?;
     Ok(channel.stream)
 }

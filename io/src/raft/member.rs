@@ -100,6 +100,13 @@ pub(crate) struct RaftMember<N, C> {
     stopped: WatchReceiver<Option<ExitReason>>,
 }
 
+/// The member's clock, its access to the disk, and the reporter of its events.
+pub(crate) struct MemberIo<C> {
+    pub(crate) clock: C,
+    pub(crate) writer: WriterHandle,
+    pub(crate) events: EventReporter,
+}
+
 impl<N: Network, C: Clock> RaftMember<N, C> {
     /// Creates the member from its stored state, along with the control loop's handle to it.
     pub(crate) fn new(
@@ -107,7 +114,7 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
         applied: AppliedState,
         bootstrap: BootstrapConfig,
         lanes: RaftLanes<N>,
-        (clock, writer, events): (C, WriterHandle, EventReporter),
+        MemberIo { clock, writer, events }: MemberIo<C>,
         stop: WatchSender<Option<ExitReason>>,
     ) -> Result<(Self, RaftHandle), BadMetadata> {
         // Bounded by the changes that the disk can commit while the control loop is busy.
@@ -391,7 +398,7 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
         };
         // A sole voter needs no acknowledgements.
         let alone = voters.len() == 1 && voters.contains(&NodeId(membership.node));
-        let acked = log.last_quorum_acked.filter(|_| is_leader && !alone);
+        let acked = if is_leader && !alone { log.last_quorum_acked } else { None };
         let quorum_acked = acked.map(|at| {
             let now = self.clock.now().since_start;
             let acked = now.0.saturating_sub(at.elapsed().as_micros() as u64);

@@ -38,7 +38,7 @@ use crate::seeds::Seeds;
 use crate::sync::watch::WatchReceiver;
 pub(crate) use events::EventReporter;
 pub use events::{PendingEffects, pending, synced};
-pub(crate) use member::{RaftLanes, RaftMember};
+pub(crate) use member::{MemberIo, RaftLanes, RaftMember};
 pub(crate) use state_machine::Decision;
 use state_machine::MetadataStateMachine;
 pub use stored::BadMetadata;

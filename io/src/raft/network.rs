@@ -281,7 +281,7 @@ fn truncate_to_frame(entries: &mut Vec<Entry>) -> Option<LogId> {
     let count = entries.iter().take_while(fits).count().max(1);
     let is_truncated = count < entries.len();
     entries.truncate(count);
-    entries.last().map(|entry| entry.log_id).filter(|_| is_truncated)
+    if is_truncated { entries.last().map(|entry| entry.log_id) } else { None }
 }
 
 /// Reassembles a snapshot from its chunks.

@@ -45,6 +45,21 @@ pub enum BadMetadata {
     },
 }
 
+/// The reason why one stored value cannot be decoded.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum BadValue {
+    #[error("value is too short")]
+    TooShort,
+    #[error("value is truncated")]
+    Truncated,
+    #[error("checksum mismatch")]
+    Checksum,
+    #[error("found entry {0} instead")]
+    Misplaced(u64),
+    #[error(transparent)]
+    Frame(wire::BadFrame),
+}
+
 /// A node's Raft id and cluster id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
 pub(crate) struct Membership {
@@ -233,13 +248,13 @@ fn add_checksum(seed: u32, frame: &[u8]) -> Bytes {
 }
 
 /// Verifies a value's checksum, and returns its frame.
-fn verify_checksum(seed: u32, bytes: &[u8]) -> Result<&[u8], String> {
+fn verify_checksum(seed: u32, bytes: &[u8]) -> Result<&[u8], BadValue> {
     let (checksum, frame) =
-        bytes.split_first_chunk::<CHECKSUM_BYTES>().ok_or("value is too short".to_owned())?;
+        bytes.split_first_chunk::<CHECKSUM_BYTES>().ok_or(BadValue::TooShort)?;
     if u32::from_le_bytes(*checksum) == crc32c_append(seed, frame) {
         Ok(frame)
     } else {
-        Err("checksum mismatch".to_owned())
+        Err(BadValue::Checksum)
     }
 }
 
@@ -269,19 +284,19 @@ pub(super) fn write_snapshot(StoredSnapshot { meta, view }: &StoredSnapshot) -> 
 }
 
 /// Decodes the entry stored at an index.
-pub(super) fn read_entry(ChangeIndex(index): ChangeIndex, bytes: &[u8]) -> Result<Entry, String> {
+pub(super) fn read_entry(ChangeIndex(index): ChangeIndex, bytes: &[u8]) -> Result<Entry, BadValue> {
     let frame = verify_checksum(checksum_seed(ENTRY, index), bytes)?;
-    let entry: Entry = wire::decode(frame).map_err(|error| error.to_string())?;
+    let entry: Entry = wire::decode(frame).map_err(BadValue::Frame)?;
     match entry.log_id.index {
         own if own == index => Ok(entry),
-        other => Err(format!("found entry {other} instead")),
+        other => Err(BadValue::Misplaced(other)),
     }
 }
 
 /// Decodes a cell's value.
-pub(super) fn read_cell<T: DeserializeOwned>(cell: Cell, bytes: &[u8]) -> Result<T, String> {
+pub(super) fn read_cell<T: DeserializeOwned>(cell: Cell, bytes: &[u8]) -> Result<T, BadValue> {
     let frame = verify_checksum(checksum_seed(kind(cell), 0), bytes)?;
-    wire::decode(frame).map_err(|error| error.to_string())
+    wire::decode(frame).map_err(BadValue::Frame)
 }
 
 async fn read<S: Storage, T: DeserializeOwned>(
@@ -294,21 +309,21 @@ async fn read<S: Storage, T: DeserializeOwned>(
     };
     match read_cell(cell, &bytes) {
         Err(_) if is_planted("damage-taken-for-none") => Ok(None),
-        read => read.map(Some).map_err(|why| damaged(what, &why)),
+        read => read.map(Some).map_err(|why| damaged(what, &why.to_string())),
     }
 }
 
 async fn snapshot<S: Storage>(storage: &S) -> Result<Option<StoredSnapshot>, BadMetadata> {
     let read = storage.cell(Cell::Snapshot).await?.as_ref().map(read_snapshot);
-    read.transpose().map_err(|why| damaged("the snapshot", &why))
+    read.transpose().map_err(|why| damaged("the snapshot", &why.to_string()))
 }
 
-fn read_snapshot(bytes: &Bytes) -> Result<StoredSnapshot, String> {
+fn read_snapshot(bytes: &Bytes) -> Result<StoredSnapshot, BadValue> {
     let body = verify_checksum(checksum_seed(kind(Cell::Snapshot), 0), bytes)?;
-    let (length, rest) = body.split_first_chunk::<4>().ok_or("value is too short")?;
+    let (length, rest) = body.split_first_chunk::<4>().ok_or(BadValue::TooShort)?;
     let length = u32::from_le_bytes(*length) as usize;
-    let (head, view) = rest.split_at_checked(length).ok_or("value is truncated")?;
-    let meta = wire::decode(head).map_err(|error| error.to_string())?;
+    let (head, view) = rest.split_at_checked(length).ok_or(BadValue::Truncated)?;
+    let meta = wire::decode(head).map_err(BadValue::Frame)?;
     Ok(StoredSnapshot { meta, view: bytes.slice_ref(view) })
 }
 
@@ -337,7 +352,8 @@ async fn log<S: Storage>(storage: &S) -> Result<BTreeMap<u64, Entry>, BadMetadat
         }
         for (index, bytes) in part {
             let entry = read_entry(index, &bytes);
-            let entry = entry.map_err(|why| damaged(&format!("entry {index}"), &why))?;
+            let entry =
+                entry.map_err(|why| damaged(&format!("entry {index}"), &why.to_string()))?;
             log.insert(index.0, entry);
         }
     }

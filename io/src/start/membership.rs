@@ -16,7 +16,7 @@ use super::{Options, StartError};
 use crate::call::ExitReason;
 use crate::clock::Clock;
 use crate::discovery::Discovery;
-use crate::driver::{GossipLoop, gossip};
+use crate::driver::{GossipLoop, LoopIo, gossip};
 use crate::load::Gauges;
 use crate::membership::Membership;
 use crate::peer::{Inbound, Lane, Peers, Sockets, VERSIONS};
@@ -85,9 +85,10 @@ pub(super) fn gossip_init(
 /// displace the original node.
 pub(super) fn spawn_gossip<C: Clock, T: Trace<Gossip>, S: Sockets>(
     seed: GossipInit,
-    (clock, trace, network): (C, T, Peers<S>),
+    io: LoopIo<C, T, Peers<S>>,
     inbound: &mut Inbound,
-    (load, discovery): (Gauges, &Discovery),
+    load: Gauges,
+    discovery: &Discovery,
     stop: &WatchSender<Option<ExitReason>>,
     known: bool,
 ) -> std::io::Result<(GossipHandle, oneshot::Receiver<()>)> {
@@ -110,9 +111,9 @@ pub(super) fn spawn_gossip<C: Clock, T: Trace<Gossip>, S: Sockets>(
     let mut inbox = gossip::Inbox {
         datagrams: inbound.datagrams(),
         requests: inbound.lane(Lane::Gossip),
-        me: network.identity(),
+        me: io.network.identity(),
         contacts: discovery.contacts.subscribe(),
-        security: gossip::SecuritySource::new(&network, &discovery.view),
+        security: gossip::SecuritySource::new(&io.network, &discovery.view),
         retired: retired.subscribe(),
         is_leaving: is_leaving.subscribe(),
         load,
@@ -120,13 +121,12 @@ pub(super) fn spawn_gossip<C: Clock, T: Trace<Gossip>, S: Sockets>(
     };
     let seeds = seed.contacts.clone();
     let outputs = gossip::Outputs { membership, verdicts, latencies };
-    let io = (clock, trace, network);
     let mut may_gossip = registered.subscribe();
     spawn("sprawl-gossip".to_owned(), stop, async move {
         if known {
             inbox.discard_until(&mut may_gossip).await;
         }
-        let gossip = Gossip::new(seed, io.0.now());
+        let gossip = Gossip::new(seed, io.clock.now());
         GossipLoop::new(gossip, inbox, io, seeds, outputs).run().await;
         // Signals that the loop has stopped.
         drop(stopped_sender);

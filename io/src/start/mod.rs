@@ -36,8 +36,8 @@ use crate::dead_letter_link::DeadLetterLink;
 use crate::discovery::Discovery;
 use crate::driver::control::Outputs;
 use crate::driver::inbound::{InboundLanes, ShardInbound};
-use crate::driver::tasks::{ExtensionSlot, TaskLink};
-use crate::driver::{ControlLoop, InboundLoop, ShardLoop, control, shard};
+use crate::driver::tasks::{ExtensionSlot, TaskLink, TaskResources};
+use crate::driver::{ControlLoop, InboundLoop, LoopIo, ShardLoop, control, shard};
 use crate::handle::{INBOX_REQUESTS_MAX, NodeHandle};
 use crate::inspect::{Inspector, Inspectors};
 use crate::keyring::Keyring;
@@ -45,7 +45,9 @@ use crate::load::{Gauge, Gauges};
 use crate::monitoring::{ActivitySource, MonitorLink};
 use crate::partition_stats::StatsCollector;
 use crate::peer::{Counters, Inbound, Incoming, Lane, Network, Peers, Sockets};
-use crate::raft::{BadMetadata, EventReporter, RaftHandle, RaftLanes, RaftMember, StoredState};
+use crate::raft::{
+    BadMetadata, EventReporter, MemberIo, RaftHandle, RaftLanes, RaftMember, StoredState,
+};
 use crate::scrubber::Scrubber;
 use crate::spawn::{spawn, spawn_task};
 use crate::storage::{Disk, OpenError, ReadError, Storage};
@@ -161,20 +163,23 @@ where
     let (network, mut inbound) = Peers::start_after(directory.history.clone(), sockets, peers);
     let search = options.cluster.bootstrap_config(&own_registration, &view, cluster);
     let raft_io = RaftLanes::new(network.clone(), &mut inbound);
-    let io = (clock.clone(), to_writer.clone(), EventReporter::new(trace.raft()));
+    let io = MemberIo {
+        clock: clock.clone(),
+        writer: to_writer.clone(),
+        events: EventReporter::new(trace.raft()),
+    };
     let (member, group) =
         RaftMember::new(stored, applied, search.clone(), raft_io, io, stop.clone())?;
     spawn("sprawl-raft".to_owned(), &stop, member.run())?;
     let discovery = spawn_discovery(search, network.clone(), &group, &stop)?;
     let others = contacts::read(directory.disk.files()).await;
-    let io = (clock.clone(), trace.clone(), network.clone());
+    let io = LoopIo { clock: clock.clone(), trace: trace.clone(), network: network.clone() };
     let seed = membership::gossip_init(&own_registration, known, others, &view, &options)?;
     let is_known = view.nodes.contains_key(&own_registration.disk);
     let gauges: Vec<Arc<Gauge>> = (0..options.shards).map(|_| Arc::default()).collect();
     let load = Gauges::new(gauges.clone(), origin.since_start);
-    let inputs = (load, &discovery);
     let (gossip, gossip_stopped) =
-        membership::spawn_gossip(seed, io, &mut inbound, inputs, &stop, is_known)?;
+        membership::spawn_gossip(seed, io, &mut inbound, load, &discovery, &stop, is_known)?;
     let registered = gossip.registered.subscribe();
     let bootstrap_id = Some(known.unwrap_or(cluster));
     let view = Arc::new(view);
@@ -190,7 +195,7 @@ where
     let (shutdown_sender, shutdown_requests) = mpsc::channel(1);
     let ended = WatchSender::new(None);
     let identity = directory.identity.clone();
-    let exit = (shutdown_sender, ended.subscribe());
+    let exit = ExitChannels { stop: shutdown_sender, ended: ended.subscribe() };
     let handle = resources.spawn_loops(identity, seed, links, replicas, &options, exit)?;
     let LoopResources { to_writer: writer, stop, .. } = resources;
     let membership = handle.membership.clone();
@@ -324,6 +329,12 @@ struct LoopResources<S, C, T> {
     stop: WatchSender<Option<ExitReason>>,
 }
 
+/// The channels through which the node's handle asks for a shutdown, and learns of the exit.
+struct ExitChannels {
+    stop: mpsc::Sender<()>,
+    ended: WatchReceiver<Option<ExitReason>>,
+}
+
 /// The channels to and from the running shard loops.
 struct RunningShards {
     senders: ShardSenders,
@@ -395,7 +406,7 @@ where
         links: ClusterLinks<N>,
         replicas: RecoveredReplicas,
         options: &Options,
-        (stop, ended): (mpsc::Sender<()>, WatchReceiver<Option<ExitReason>>),
+        ExitChannels { stop, ended }: ExitChannels,
     ) -> std::io::Result<NodeHandle> {
         let node = (identity.disk, identity.boot);
         let view = links.discovery.view.clone();
@@ -404,10 +415,16 @@ where
         let running = self.spawn_shards(node, &links, replicas, options, archive.as_ref());
         let RunningShards { senders, updates: shards, inbound, reports, activity, .. } = running;
         let ClusterLinks { network, peers, raft, traffic, gossip, fence, .. } = links;
-        let me = (identity.disk, view.clone());
-        let io = (network.clone(), links.stats_requests);
         let (monitor, port) = MonitorLink::new(activity);
-        let stats = StatsCollector::spawn(me, io, senders.clone(), port, &self.stop);
+        let stats = StatsCollector::spawn(
+            identity.disk,
+            view.clone(),
+            network.clone(),
+            links.stats_requests,
+            senders.clone(),
+            port,
+            &self.stop,
+        );
 
         let (control, requests) = mpsc::channel(Limit::QueuedRequests.get(INBOX_REQUESTS_MAX));
         let GossipHandle { membership, verdicts, latencies, retired, is_leaving, registered } =
@@ -422,11 +439,11 @@ where
         let raft_status = raft.status.clone();
         let wait_reason = raft.wait_reason.clone();
         let halts = raft.halts.clone();
-        let io = (self.clock.clone(), self.trace.clone(), raft, network);
+        let io = LoopIo { clock: self.clock.clone(), trace: self.trace.clone(), network };
         let creation = options.budget.creation;
         let writer = self.to_writer.clone();
         let machine = Control::recover(seed).with_policy(creation);
-        let driver = ControlLoop::new(machine, inbox, io, self.stop.clone(), writer, outputs);
+        let driver = ControlLoop::new(machine, inbox, io, raft, self.stop.clone(), writer, outputs);
         spawn("sprawl-control".to_owned(), &self.stop, driver.run())?;
 
         let stopped = self.stop.subscribe();
@@ -500,13 +517,25 @@ where
             ..shard_budget(options.budget, options.shards)
         };
         let senders = ShardSenders::from(requests);
-        let io = (self.clock.clone(), self.trace.clone(), node.0, self.pages.clone());
+        let resources = TaskResources {
+            clock: self.clock.clone(),
+            trace: self.trace.clone(),
+            node: node.0,
+            pages: self.pages.clone(),
+        };
         let answers = task_answers(&inboxes);
         let extensions = ExtensionSlot::default();
         let shards = || inboxes.iter().map(|(_, to)| inspector(to.clone())).collect();
-        let links = (senders.clone(), shards());
         let time = ClusterClock::new(self.origin);
-        let tasks = TaskLink::new(io, links, time, answers, self.stop.clone(), extensions.clone());
+        let tasks = TaskLink::new(
+            resources,
+            senders.clone(),
+            shards(),
+            time,
+            answers,
+            self.stop.clone(),
+            extensions.clone(),
+        );
         let dead_letters = inboxes.iter().map(|(_, to)| dead_letter_link(to.clone())).collect();
         let inspectors = Arc::new(Inspectors { shards: shards(), tasks: tasks.inspector() });
         let scrubber =
@@ -523,8 +552,12 @@ where
             let origin = self.origin;
             let seed = shard_rng_seed(&options.entropy, number);
             let seed = ShardSeed { me, shards, node, options: share, origin, replicas, seed };
-            let io =
-                (self.storage.clone(), self.clock.clone(), self.trace.clone(), shard_links.clone());
+            let io = shard::ShardIo {
+                storage: self.storage.clone(),
+                clock: self.clock.clone(),
+                trace: self.trace.clone(),
+                links: shard_links.clone(),
+            };
             let gauge = self.gauges[usize::from(number)].clone();
             let reports = report_sender.clone();
             let tasks = tasks.clone();

@@ -1,4 +1,11 @@
 //! Recovers the replicas on disk from their checkpoints and logs.
+//!
+//! The storage has already removed any torn write when it was opened. For each partition, this
+//! module reads the checkpoint, and then feeds the entries that the core's [`Recovery`] asks for,
+//! until the log ends. It writes nothing, so a crash during recovery changes nothing.
+//!
+//! A corrupt checkpoint or entry affects only its replica, which is told of the damage. Any other
+//! read error fails the start: it may be temporary, and must not pass for the end of the log.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +34,7 @@ pub(super) async fn recover<S: Storage>(
 ) -> Result<RecoveredReplicas, ReadError> {
     let mut recovered = Vec::new();
     if storage.is_blocking() {
+        // Each partition gets its own task, so that reads and replays run in parallel.
         let tasks = partitions.into_iter().map(|id| (storage.clone(), id)).collect::<Vec<_>>();
         let spawn = |(storage, id)| async move {
             let done = tokio::spawn(recover_replica::<S>(storage, id)).await;
@@ -40,6 +48,7 @@ pub(super) async fn recover<S: Storage>(
             recovered.push(recover_replica(storage.clone(), id).await?);
         }
     }
+
     let mut replicas = RecoveredReplicas::new();
     for (replica, accepted) in recovered {
         replicas.entry(shard_of(replica.id(), shards)).or_default().push((replica, accepted));
@@ -59,7 +68,10 @@ pub async fn recover_replica<S: Storage>(
         Err(error) => return Err(error),
     };
     let mut recovery = Recovery::begin(partition, checkpoint.as_deref());
-    unreadable.into_iter().for_each(|unreadable| recovery.damage(unreadable));
+    if let Some(unreadable) = unreadable {
+        recovery.damage(unreadable);
+    }
+
     while let Some(from) = recovery.unread() {
         if let Some(list) = recovery.wanted_list() {
             // After an error, the replay reads the same entry, and handles it.
@@ -67,8 +79,9 @@ pub async fn recover_replica<S: Storage>(
             recovery.feed_list(found.into_iter().next().map(|(_, bytes)| bytes));
             continue;
         }
-        match storage.scan(partition, from, Limit::RecoveryReadBytes.get(RECOVERY_READ_BYTES)).await
-        {
+
+        let bytes_max = Limit::RecoveryReadBytes.get(RECOVERY_READ_BYTES);
+        match storage.scan(partition, from, bytes_max).await {
             Ok(part) if part.is_empty() => break,
             Ok(part) => {
                 for (index, bytes) in part {
@@ -83,6 +96,7 @@ pub async fn recover_replica<S: Storage>(
             Err(error) => return Err(error),
         }
     }
+
     let replica = recovery.finish();
     if let Some(unreadable) = replica.damaged() {
         tracing::error!(
@@ -90,6 +104,9 @@ pub async fn recover_replica<S: Storage>(
             "stored data is corrupt; the replica waits for its repair"
         );
     }
+
+    // The epoch is stored apart from the log, because a replica may accept a leader before it has
+    // any entry of that leader.
     let accepted = storage.accepted(partition).await?.unwrap_or_default();
     Ok((replica, accepted))
 }

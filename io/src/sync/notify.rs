@@ -41,7 +41,7 @@ impl FifoNotify {
             let found = check().or_else(|| {
                 // Check again: a notification between the check and the registration would be
                 // missed.
-                self.register(listener, context.waker()).then(&mut check).flatten()
+                if self.register(listener, context.waker()) { check() } else { None }
             });
             found.map_or(Poll::Pending, Poll::Ready)
         });

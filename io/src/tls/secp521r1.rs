@@ -155,9 +155,11 @@ struct KeyExchange {
 
 impl ActiveKeyExchange for KeyExchange {
     fn complete(self: Box<Self>, peer: &[u8]) -> Result<SharedSecret, Error> {
-        let key =
-            PublicKey::from_sec1_bytes(peer).ok().filter(|_| peer.starts_with(&[UNCOMPRESSED]));
-        let shared = self.secret.diffie_hellman(&key.ok_or(PeerMisbehaved::InvalidKeyShare)?);
+        if !peer.starts_with(&[UNCOMPRESSED]) {
+            return Err(PeerMisbehaved::InvalidKeyShare.into());
+        }
+        let key = PublicKey::from_sec1_bytes(peer).map_err(|_| PeerMisbehaved::InvalidKeyShare)?;
+        let shared = self.secret.diffie_hellman(&key);
         Ok(SharedSecret::from(shared.raw_secret_bytes().as_slice()))
     }
 

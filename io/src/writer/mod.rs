@@ -1,10 +1,24 @@
 //! Group commit: one writer for all shards and the metadata log, followed by one syncer.
 //!
-//! While a batch is being synced, later batches are collected and written. One sync then covers
-//! them all, and their callbacks run. The writer syncs a small batch itself, which saves waking two
-//! threads. A batch that fails for lack of space is kept and retried, so
-//! an entry that was assigned an index is never dropped. Jobs that free space or change the
-//! metadata may overtake it ([`queue`]), and the storage reclaims deleted data.
+//! A sync is slow however little it covers, so all writes of a node share their syncs:
+//!
+//! 1. A loop submits a [`Job`]: a batch, and a callback for the moment when it is durable.
+//! 2. The [`Writer`] merges the jobs that have queued up, and writes them as one batch.
+//! 3. The [`Syncer`] syncs all batches that have been written, and runs their callbacks. Meanwhile
+//!    the writer continues, so batches grow with the load and no awaited job waits for a timer.
+//!
+//! When nothing else is in progress, the writer syncs a small batch itself, which saves waking two
+//! threads.
+//!
+//! # Guarantees
+//!
+//! - A callback runs only after a sync that began after its batch was written.
+//! - Callbacks run in the order in which their batches were written.
+//! - A batch that fails for lack of space is kept and retried, so an entry that was assigned an
+//!   index is never dropped. Jobs that free space or change the metadata may overtake it
+//!   ([`queue`]), and the storage reclaims deleted data.
+//! - Any other failure stops the node. A sync is never retried, because the system may have
+//!   dropped the writes, and would then report success for data that is not on the disk (rule X1).
 
 mod disk_wait;
 mod queue;
@@ -56,11 +70,22 @@ const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The room on the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Room {
+pub(crate) struct SpaceStatus {
     pub(crate) space: DiskSpace,
     /// Whether a full disk still takes small writes.
     pub(crate) has_reserve: bool,
     pub(crate) is_nearly_full: bool,
+}
+
+/// A failure after which nothing more may be acknowledged.
+#[derive(Debug, thiserror::Error)]
+enum DiskFailure {
+    #[error("{0}")]
+    Write(String),
+    #[error("{0}")]
+    Sync(String),
+    #[error("no space left on disk to sync")]
+    NoSpaceToSync,
 }
 
 /// The loops' handle for submitting jobs and watching disk space.
@@ -69,7 +94,7 @@ pub(crate) struct WriterHandle {
     jobs: mpsc::Sender<Job>,
     /// Notified when an awaited job is submitted.
     awaited: Arc<Notify>,
-    pub(crate) room: WatchReceiver<Room>,
+    pub(crate) room: WatchReceiver<SpaceStatus>,
     pub(crate) reclaimer: Reclaimer,
     pub(crate) disk_wait: DiskWait,
 }
@@ -101,7 +126,7 @@ pub(crate) struct Writer<D: Disk> {
     unsynced: Arc<AtomicUsize>,
     /// Resolves when the syncer stops, with an error if a sync failed.
     synced: oneshot::Receiver<()>,
-    room: WatchSender<Room>,
+    room: WatchSender<SpaceStatus>,
     stop: WatchSender<Option<ExitReason>>,
     is_full: bool,
     /// The capacity at the last check that found the disk free, or that first found it full.
@@ -129,12 +154,17 @@ impl<S: Storage> Syncer<S> {
     /// Syncs until the writer stops or the disk fails.
     pub(crate) async fn run(mut self) {
         let mut batches = Vec::new();
+        // The batches are taken before the sync begins. One that is written during the sync may
+        // not be covered by it, and waits for the next.
         while self.written.recv_many(&mut batches, UNSYNCED_BATCHES_MAX).await > 0 {
             self.disk_wait.begin(Waiter::Syncer);
             if let Err(reason) = sync(&self.storage).await {
                 return fail(&self.stop, reason);
             }
             self.disk_wait.end(Waiter::Syncer);
+
+            // The count drops only after the callbacks have run. At zero the writer may run
+            // callbacks itself, and those must not overtake these.
             let count = batches.len();
             batches.drain(..).flatten().for_each(|callback| callback());
             self.unsynced.fetch_sub(count, Ordering::Release);
@@ -145,14 +175,15 @@ impl<S: Storage> Syncer<S> {
 }
 
 /// Syncs all written batches. Any error is a disk failure (rule X1).
-async fn sync(storage: &impl Storage) -> Result<(), String> {
+async fn sync(storage: &impl Storage) -> Result<(), DiskFailure> {
     storage.sync().await.map_err(|error| match error {
-        CommitError::Failed(reason) => reason,
-        CommitError::NoSpace => "no space left on disk to sync".to_owned(),
+        CommitError::Failed(reason) => DiskFailure::Sync(reason),
+        CommitError::NoSpace => DiskFailure::NoSpaceToSync,
     })
 }
 
-fn fail(stop: &WatchSender<Option<ExitReason>>, reason: String) {
+fn fail(stop: &WatchSender<Option<ExitReason>>, failure: DiskFailure) {
+    let reason = failure.to_string();
     tracing::error!(reason, "disk failed; no further writes will be acknowledged");
     stop.set(Some(ExitReason::DiskFailed(reason)));
 }
@@ -167,7 +198,7 @@ impl<D: Disk> Writer<D> {
         let (jobs, received) = mpsc::channel(Limit::SubmittedWrites.get(QUEUE_JOBS_MAX));
         let (written, to_sync) = mpsc::channel(UNSYNCED_BATCHES_MAX);
         let (ended, synced) = oneshot::channel();
-        let room = WatchSender::new(Room::default());
+        let room = WatchSender::new(SpaceStatus::default());
         let followed = room.subscribe();
         let next_usage_check = Instant::now();
         let unsynced = Arc::new(AtomicUsize::new(0));
@@ -216,6 +247,7 @@ impl<D: Disk> Writer<D> {
     pub(crate) async fn run(mut self, finished: oneshot::Sender<()>) {
         match self.write_all().await {
             Ok(()) => {
+                // Closing the channel lets the syncer finish its batches and stop.
                 drop(self.written);
                 if self.synced.await.is_ok() {
                     self.storage.close().await;
@@ -228,12 +260,14 @@ impl<D: Disk> Writer<D> {
         drop(finished);
     }
 
-    async fn write_all(&mut self) -> Result<(), String> {
+    /// Collects and writes jobs, until all handles are dropped and the queue is empty.
+    async fn write_all(&mut self) -> Result<(), DiskFailure> {
         let mut fresh = Vec::new();
         let mut is_closed = false;
         // Whether the previous batch served several writers.
         let mut is_shared = false;
-        while !is_closed || !self.queue.is_empty() && !self.is_halted() {
+        while !is_closed || (!self.queue.is_empty() && !self.is_halted()) {
+            // While the queue is full, jobs stay in the channel, which then holds back the loops.
             let capacity = self.queue.free_slots();
             let until =
                 self.retry_at.map_or(self.next_usage_check, |at| at.min(self.next_usage_check));
@@ -246,6 +280,7 @@ impl<D: Disk> Writer<D> {
                 }
                 () = tokio::time::sleep_until(until) => {}
             }
+
             if !fresh.is_empty() && !fresh.iter().any(Job::is_awaited) {
                 self.linger(&mut fresh).await;
             }
@@ -261,11 +296,13 @@ impl<D: Disk> Writer<D> {
                 is_shared = fresh.iter().map(|job| job.batch.stores.len()).sum::<usize>() > 1;
             }
             fresh.drain(..).for_each(|job| self.queue.push(job));
+
             self.check_disk_usage().await;
             if self.retry_at.is_some_and(|at| at <= Instant::now()) {
                 self.retry_at = None;
                 self.queue.unblock_all();
             }
+
             while let Some(job) = self.queue.next() {
                 self.disk_wait.begin(Waiter::Writer);
                 self.write(job).await?;
@@ -304,7 +341,8 @@ impl<D: Disk> Writer<D> {
         }
     }
 
-    async fn write(&mut self, mut job: Job) -> Result<(), String> {
+    /// Writes a job, or puts it back into the queue if the disk has no space for it.
+    async fn write(&mut self, mut job: Job) -> Result<(), DiskFailure> {
         if is_planted("no-sync") {
             job.done.drain(..).for_each(|callback| callback());
         }
@@ -321,19 +359,21 @@ impl<D: Disk> Writer<D> {
             Err(CommitError::NoSpace) => {
                 self.queue.requeue(job);
                 self.retry_at.get_or_insert(Instant::now() + FULL_RETRY);
-                self.set_room(Room {
+                self.set_room(SpaceStatus {
                     space: DiskSpace::Full,
                     has_reserve: false,
                     is_nearly_full: true,
                 });
                 Ok(())
             }
-            Err(CommitError::Failed(reason)) => Err(reason),
+            Err(CommitError::Failed(reason)) => Err(DiskFailure::Write(reason)),
         }
     }
 
     /// Has a written job synced, and then runs its callbacks after those of all earlier jobs.
-    async fn complete(&mut self, job: Job) -> Result<(), String> {
+    async fn complete(&mut self, job: Job) -> Result<(), DiskFailure> {
+        // A sync here blocks the writer. That pays only if no other job waits to be written, and
+        // keeps the order of callbacks only if the syncer has none left.
         let is_alone = self.unsynced.load(Ordering::Acquire) == 0 && self.queue.is_empty();
         if self.storage.is_blocking() && is_alone && !job.is_large() {
             sync(&self.storage).await?;
@@ -365,38 +405,48 @@ impl<D: Disk> Writer<D> {
         if now < self.next_usage_check && (self.is_full || self.unchecked_bytes > 0) {
             return;
         }
+
         self.next_usage_check = now + USAGE_INTERVAL;
         self.unchecked_bytes = Limit::UncheckedBytes.get(UNCHECKED_BYTES_MIN);
         self.disk_wait.begin(Waiter::Writer);
         let usage = self.storage.usage().await;
         self.disk_wait.end(Waiter::Writer);
-        match usage {
-            Ok(usage @ Usage { used, capacity }) => {
-                self.capacity = if self.is_full { self.capacity } else { capacity };
-                // Once a configured limit has room again, the usage may be that of a much larger
-                // file system, which was never full.
-                let was_full = self.is_full && capacity / 2 <= self.capacity;
-                let threshold = if was_full { FREE_PERCENT } else { FULL_PERCENT };
-                let is_full = used.saturating_mul(100) >= capacity.saturating_mul(threshold);
-                let headroom = (capacity / 100 * FULL_PERCENT).saturating_sub(used);
-                self.unchecked_bytes =
-                    Limit::UncheckedBytes.get(UNCHECKED_BYTES_MIN).max(headroom / 2);
-                let is_blocked = self.retry_at.is_some();
-                self.set_room(Room {
-                    space: if is_full { DiskSpace::Full } else { DiskSpace::Free },
-                    has_reserve: is_full && !is_blocked && self.storage.has_reserve(usage),
-                    is_nearly_full: headroom < NEARLY_FULL_BYTES.min(capacity / 10),
-                });
-                if now >= self.reclaim_at && (is_full || self.storage.holds_deleted()) {
-                    self.reclaimer.request(if is_full { Reclaim::Deleted } else { Reclaim::Much });
-                    self.reclaim_at = now + RECLAIM_INTERVAL;
-                }
+        let usage = match usage {
+            Ok(usage) => usage,
+            Err(error) => {
+                tracing::warn!(%error, "failed to read disk usage");
+                return;
             }
-            Err(error) => tracing::warn!(%error, "failed to read disk usage"),
+        };
+
+        let Usage { used, capacity } = usage;
+        if !self.is_full {
+            self.capacity = capacity;
+        }
+        // Once a configured limit has room again, the usage may be that of a much larger
+        // file system, which was never full.
+        let was_full = self.is_full && capacity / 2 <= self.capacity;
+        let threshold = if was_full { FREE_PERCENT } else { FULL_PERCENT };
+        let is_full = used.saturating_mul(100) >= capacity.saturating_mul(threshold);
+
+        // Checks become more frequent as the disk fills, so that writes barely pass the threshold.
+        let headroom = (capacity / 100 * FULL_PERCENT).saturating_sub(used);
+        self.unchecked_bytes = Limit::UncheckedBytes.get(UNCHECKED_BYTES_MIN).max(headroom / 2);
+
+        let is_blocked = self.retry_at.is_some();
+        self.set_room(SpaceStatus {
+            space: if is_full { DiskSpace::Full } else { DiskSpace::Free },
+            has_reserve: is_full && !is_blocked && self.storage.has_reserve(usage),
+            is_nearly_full: headroom < NEARLY_FULL_BYTES.min(capacity / 10),
+        });
+
+        if now >= self.reclaim_at && (is_full || self.storage.holds_deleted()) {
+            self.reclaimer.request(if is_full { Reclaim::Deleted } else { Reclaim::Much });
+            self.reclaim_at = now + RECLAIM_INTERVAL;
         }
     }
 
-    fn set_room(&mut self, room: Room) {
+    fn set_room(&mut self, room: SpaceStatus) {
         self.room.set(room);
         let is_full = room.space == DiskSpace::Full;
         if std::mem::replace(&mut self.is_full, is_full) != is_full {

@@ -1,5 +1,13 @@
 //! The writer's FIFO job queue, and the rules for which jobs may overtake others while the disk is
 //! full.
+//!
+//! Normally jobs leave in the order in which they came. On a full disk, strict order would be a
+//! deadlock: the oldest job waits for space, and the deletion that would free it waits behind that
+//! job. So erases and checkpoints that free space may go first. So may metadata writes, because
+//! deleting a topic starts with one.
+//!
+//! Overtaking never changes what the disk holds in the end. A write that an erase or a replacing
+//! checkpoint has overtaken is dropped, and metadata writes keep their order among themselves.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -130,6 +138,8 @@ impl Queue {
             return self.replacements();
         };
         let job = self.jobs.remove(at)?;
+
+        // Written after the erase, these would bring back a part of the partition.
         for before in self.jobs.range_mut(..at) {
             before.batch.stores.retain(|store| !job.batch.erased.contains(&store.partition));
         }
@@ -150,6 +160,9 @@ impl Queue {
         if !is_allowed {
             return None;
         }
+
+        // Go from the newest write to the oldest, so that a replacing checkpoint is found before
+        // the writes that it makes obsolete.
         let mut found: Vec<WriteBatch> = Vec::new();
         for job in self.jobs.iter_mut().rev() {
             let mut rest = Vec::new();
@@ -157,19 +170,30 @@ impl Queue {
                 if found.iter().any(|newer| newer.partition == store.partition) {
                     continue;
                 }
-                if store.replaces_all() { &mut found } else { &mut rest }.push(store);
+                if store.replaces_all() {
+                    found.push(store);
+                } else {
+                    rest.push(store);
+                }
             }
             rest.reverse();
             job.batch.stores = rest;
         }
+
+        // A trimming checkpoint may depend on the earlier writes to its partition, so only the
+        // first write of each partition qualifies.
         let mut seen = BTreeSet::new();
         for job in &mut self.jobs {
             let may_proceed =
                 |store: &mut WriteBatch| seen.insert(store.partition) && store.makes_room();
             found.extend(job.batch.stores.extract_if(.., may_proceed));
         }
+
+        if found.is_empty() {
+            return None;
+        }
         let batch = Batch { stores: found, ..Batch::default() };
-        (!batch.stores.is_empty()).then(|| Job::new(JobKind::Replaces, batch, Callbacks::new()))
+        Some(Job::new(JobKind::Replaces, batch, Callbacks::new()))
     }
 
     /// Requeues a job that failed for lack of space, and blocks its kind until `unblock_all`.

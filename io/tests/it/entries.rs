@@ -51,13 +51,12 @@ impl TestLog {
         let id = index.to_string().parse().expect("valid ID");
         let envelope =
             Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
-        let (index, offset, is_message) = (EntryIndex(index), Offset(index - 1), true);
         let header = Header {
             epoch: Epoch(1),
-            index,
-            offset,
+            index: EntryIndex(index),
+            offset: Offset(index - 1),
             time: WallTime(1),
-            is_message,
+            is_message: true,
             timing: Timing::default(),
         };
         Record::seal(self.partition, header, &Body::Message(Draft { envelope, payload }))

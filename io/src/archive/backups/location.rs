@@ -79,7 +79,10 @@ fn parse_bucket(url: &str) -> Option<(&str, KeyPrefix)> {
     let is_valid = (3..=63).contains(&bucket.len())
         && bucket.bytes().all(is_allowed)
         && bucket.trim_matches(['-', '.']) == bucket;
-    is_valid.then_some((bucket, prefix.parse().ok()?))
+    if !is_valid {
+        return None;
+    }
+    Some((bucket, prefix.parse().ok()?))
 }
 
 #[cfg(not(madsim))]

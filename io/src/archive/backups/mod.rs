@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::encrypted::{EncryptedStore, NO_ROOT_KEY, is_encrypted_object};
 use super::objects::{LISTED_MAX, ObjectError, ObjectFuture, ObjectStore, upload_time};
-use super::{ArchiveClient, ArchiveReadError, REQUEST_TIMEOUT, with_timeout};
+use super::{ArchiveClient, ArchiveError, ArchiveReadError, REQUEST_TIMEOUT, with_timeout};
 use crate::keyring::Keyring;
 pub use location::LocationError;
 pub use segments::{pack_entries, unpack_entries};
@@ -43,22 +43,27 @@ impl BackupStore {
     pub(crate) fn open(
         location: Option<&str>,
         archive: Option<&ArchiveClient>,
-        (keyring, view): (Option<Keyring>, &Arc<RwLock<Arc<View>>>),
+        keyring: Option<Keyring>,
+        view: &Arc<RwLock<Arc<View>>>,
     ) -> Result<Self, LocationError> {
         let plain = location::open(location, archive)?;
         let encrypt = |keys| Arc::new(EncryptedStore::new(plain.clone(), keys, view.clone()));
         let encrypted = keyring.map(encrypt);
         let objects = encrypted.clone().map_or(plain, |store| store);
-        Ok(Self { objects, encrypted, archive: archive.filter(|_| location.is_none()).cloned() })
+        let archive = if location.is_none() { archive.cloned() } else { None };
+        Ok(Self { objects, encrypted, archive })
     }
 
     /// Wraps the keys of a cluster's backups under exactly this node's root keys.
-    pub(crate) async fn rotate_keys(&self, cluster: Option<ClusterId>) -> Result<(), String> {
+    pub(crate) async fn rotate_keys(&self, cluster: Option<ClusterId>) -> Result<(), ArchiveError> {
         let Some((encrypted, cluster)) = self.encrypted.as_ref().zip(cluster) else {
             return Ok(());
         };
-        let keys = self.list(&format!("{cluster}/keys/")).await.map_err(|it| it.to_string())?;
-        if keys.is_empty() { Ok(()) } else { encrypted.rotate().await }
+        let keys = self.list(&format!("{cluster}/keys/")).await?;
+        if !keys.is_empty() {
+            encrypted.rotate_key().await?;
+        }
+        Ok(())
     }
 
     /// Returns whether new objects are encrypted.
@@ -157,7 +162,7 @@ impl BackupStore {
     pub async fn check_place(&self, cluster: ClusterId) -> Result<(), ArchiveReadError> {
         let Some(archive) = &self.archive else { return Ok(()) };
         let check = || -> ObjectFuture<'_, ()> {
-            Box::pin(async move { archive.check_store(cluster).await.map_err(ObjectError::Failed) })
+            Box::pin(async move { archive.check_store(cluster).await.map_err(ObjectError::failed) })
         };
         request("find", "the store's marker", Duration::ZERO, check).await
     }

@@ -3,12 +3,14 @@
 use bytes::Bytes;
 use sprawl_core::broker::log::{Record, Segment, move_entry};
 use sprawl_core::cluster::remote::RemotePartition;
-use sprawl_core::ids::{Epoch, PartitionId};
+use sprawl_core::ids::PartitionId;
 use tokio::task::yield_now;
 
 use super::{download, request};
 use crate::archive::objects::{ObjectError, ObjectFuture, upload_time};
-use crate::archive::segment::{FOOTER_BYTES, SegmentBuilder, SegmentError, SegmentIndex, unpack};
+use crate::archive::segment::{
+    FOOTER_BYTES, Generation, SegmentBuilder, SegmentError, SegmentIndex, unpack,
+};
 use crate::archive::{ArchiveClient, ArchiveReadError, TAIL_BYTES};
 
 /// Encodes entries as a segment. Returns `None` if there are none.
@@ -19,7 +21,7 @@ pub async fn pack_entries(partition: PartitionId, entries: &[Record]) -> Option<
             yield_now().await;
         }
     }
-    builder.finish((Epoch::default(), 0)).map(|packed| (packed.segment, packed.object))
+    builder.finish(Generation::default()).map(|packed| (packed.segment, packed.object))
 }
 
 /// Decodes and verifies all entries of a segment's object.
@@ -93,7 +95,7 @@ impl ArchiveClient {
         let tail = object.len().saturating_sub(TAIL_BYTES as usize);
         let upload = || -> ObjectFuture<'_, ()> {
             let upload = self.upload_verified(home.cluster, &name, object.clone(), tail);
-            Box::pin(async move { upload.await.map_err(ObjectError::Failed) })
+            Box::pin(async move { upload.await.map_err(ObjectError::failed) })
         };
         request("write", &name, upload_time(object.len()), upload).await?;
         Ok(object.len() as u64)

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::ids::ClusterId;
+use sprawl_core::level::SECURITY_LEVEL;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use tokio::time::Instant;
@@ -32,6 +33,27 @@ const FOREIGN_KEYS_MAX: usize = 4 * DATA_KEYS_MAX;
 /// The phrases that mark the errors for a key that this node cannot get.
 pub(super) const WRONG_ROOT_KEY: &str = "wrong root key";
 pub(super) const KEY_LOST: &str = "is missing or corrupt, so its data cannot be decrypted";
+
+/// The reason why an archive key cannot be loaded or stored.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum ArchiveKeyError {
+    #[error("encrypted uploads wait until all nodes support feature level {SECURITY_LEVEL}")]
+    LevelTooLow,
+    #[error("{WRONG_ROOT_KEY}: the key object {name} needs root key {needed}, not {given}")]
+    WrongRootKey { name: String, needed: KeyId, given: String },
+    #[error("the key object {name} {KEY_LOST}")]
+    Lost { name: String },
+    #[error("the limit of {DATA_KEYS_MAX} archive keys is reached")]
+    TooManyKeys,
+    #[error("failed to list the key objects: {0}")]
+    List(ObjectError),
+    #[error("failed to read the key object {name}: {error}")]
+    Download { name: String, error: ObjectError },
+    #[error("incomplete response for the key object {name}")]
+    Incomplete { name: String },
+    #[error("failed to upload the key object {name}: {error}")]
+    Upload { name: String, error: ObjectError },
+}
 
 /// The keys of a cluster's archive, as one node last saw them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,7 +97,7 @@ struct State {
     checked: Option<(Vec<KeyId>, Instant)>,
     /// The root keys under which the latest successful check left the keys wrapped.
     wrapped_under: BTreeSet<KeyId>,
-    problem: Option<String>,
+    problem: Option<ArchiveKeyError>,
 }
 
 impl State {
@@ -107,7 +129,7 @@ impl ArchiveKeys {
             data_keys: state.own.len(),
             root_keys: state.wrapped_under.clone(),
             is_current: is_checked && state.problem.is_none(),
-            problem: state.problem.clone(),
+            problem: state.problem.as_ref().map(ArchiveKeyError::to_string),
         }
     }
 
@@ -117,7 +139,7 @@ impl ArchiveKeys {
         &self,
         cluster: ClusterId,
         sources: impl FnOnce() -> BTreeSet<ClusterId>,
-    ) -> Result<DataKey, String> {
+    ) -> Result<DataKey, ArchiveKeyError> {
         let _syncing = self.syncing.lock().await;
         let roots = self.keyring.root_keys();
         let is_fresh =
@@ -138,7 +160,7 @@ impl ArchiveKeys {
         &self,
         cluster: ClusterId,
         sources: BTreeSet<ClusterId>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ArchiveKeyError> {
         let _syncing = self.syncing.lock().await;
         let roots = self.keyring.root_keys();
         self.sync(cluster, sources, &roots, OtherRoots::Remove).await?;
@@ -146,7 +168,11 @@ impl ArchiveKeys {
     }
 
     /// Returns the key of an object. A missing key makes the object unavailable, never corrupt.
-    pub(super) async fn get(&self, cluster: ClusterId, id: KeyId) -> Result<DataKey, String> {
+    pub(super) async fn get(
+        &self,
+        cluster: ClusterId,
+        id: KeyId,
+    ) -> Result<DataKey, ArchiveKeyError> {
         if let Some(key) = self.cached(id) {
             return Ok(key);
         }
@@ -154,7 +180,7 @@ impl ArchiveKeys {
         let roots = self.keyring.root_keys();
         let wrapped = self.download(&name).await?;
         let key = unwrap_any(&name, &wrapped, &roots)?;
-        let key = key.ok_or_else(|| format!("the key object {name} {KEY_LOST}"))?;
+        let key = key.ok_or(ArchiveKeyError::Lost { name })?;
         let mut state = self.state();
         if Limit::ForeignKeys.is_reached(state.foreign.len(), FOREIGN_KEYS_MAX) {
             state.foreign.pop_first();
@@ -164,7 +190,11 @@ impl ArchiveKeys {
     }
 
     /// Checks that a key is in the bucket, and uploads it again if not.
-    pub(super) async fn confirm(&self, cluster: ClusterId, key: &DataKey) -> Result<(), String> {
+    pub(super) async fn confirm(
+        &self,
+        cluster: ClusterId,
+        key: &DataKey,
+    ) -> Result<(), ArchiveKeyError> {
         let name = name(cluster, key.id());
         let wrapped = self.download(&name).await?;
         self.rewrap(&name, key, wrapped, &self.keyring.root_keys(), OtherRoots::Keep).await?;
@@ -177,7 +207,7 @@ impl ArchiveKeys {
         sources: BTreeSet<ClusterId>,
         roots: &RootKeys,
         others: OtherRoots,
-    ) -> Result<(), String> {
+    ) -> Result<(), ArchiveKeyError> {
         let result = async {
             let mut wrapped_under = self.sync_own(cluster, roots, others).await?;
             if wrapped_under.is_empty() {
@@ -188,7 +218,7 @@ impl ArchiveKeys {
             for source in sources.into_iter().filter(|source| *source != cluster) {
                 self.sync_source(source, roots).await?;
             }
-            Ok::<_, String>(wrapped_under)
+            Ok::<_, ArchiveKeyError>(wrapped_under)
         };
         let result = result.await;
         let mut state = self.state();
@@ -209,7 +239,7 @@ impl ArchiveKeys {
         cluster: ClusterId,
         roots: &RootKeys,
         others: OtherRoots,
-    ) -> Result<BTreeSet<KeyId>, String> {
+    ) -> Result<BTreeSet<KeyId>, ArchiveKeyError> {
         let mut stored = self.download_all(cluster).await?;
         for (name, wrapped) in &stored {
             let cached = wrapped.first().and_then(|wrapped| self.cached(wrapped.id));
@@ -229,7 +259,11 @@ impl ArchiveKeys {
     }
 
     /// Adds this node's root keys to the keys of a cluster whose objects it still reads.
-    async fn sync_source(&self, source: ClusterId, roots: &RootKeys) -> Result<(), String> {
+    async fn sync_source(
+        &self,
+        source: ClusterId,
+        roots: &RootKeys,
+    ) -> Result<(), ArchiveKeyError> {
         for (name, wrapped) in self.download_all(source).await? {
             if let Ok(Some(key)) = unwrap_any(&name, &wrapped, roots) {
                 self.rewrap(&name, &key, wrapped, roots, OtherRoots::Keep).await?;
@@ -239,14 +273,14 @@ impl ArchiveKeys {
     }
 
     /// Creates a key, which is used only once it is in the bucket (rule E1).
-    async fn create(&self, cluster: ClusterId, roots: &RootKeys) -> Result<(), String> {
+    async fn create(&self, cluster: ClusterId, roots: &RootKeys) -> Result<(), ArchiveKeyError> {
         let mut key = self.keyring.generate_key();
         let (count, newest) = {
             let state = self.state();
             (state.own.len(), state.active().map(|key| key.created))
         };
         if count >= DATA_KEYS_MAX {
-            return Err(format!("the limit of {DATA_KEYS_MAX} archive keys is reached"));
+            return Err(ArchiveKeyError::TooManyKeys);
         }
         // The new key must be the newest, whatever the clocks of other nodes say.
         key.created = key.created.max(WallTime(newest.map_or(0, |newest| newest.0 + 1)));
@@ -265,7 +299,7 @@ impl ArchiveKeys {
         stored: Vec<WrappedKey>,
         roots: &RootKeys,
         others: OtherRoots,
-    ) -> Result<BTreeSet<KeyId>, String> {
+    ) -> Result<BTreeSet<KeyId>, ArchiveKeyError> {
         let roots_of = |all: &[WrappedKey]| all.iter().map(|one| one.root).collect::<BTreeSet<_>>();
         let before = roots_of(&stored);
         let ids = roots.ids();
@@ -278,7 +312,7 @@ impl ArchiveKeys {
         if after != before {
             let put = self.objects.put(name, WrappedKey::encode_all(&wrapped).into());
             let uploaded = with_timeout(REQUEST_TIMEOUT, put).await;
-            uploaded.map_err(|error| format!("failed to upload the key object {name}: {error}"))?;
+            uploaded.map_err(|error| ArchiveKeyError::Upload { name: name.to_owned(), error })?;
         }
         Ok(after)
     }
@@ -287,14 +321,14 @@ impl ArchiveKeys {
     async fn download_all(
         &self,
         cluster: ClusterId,
-    ) -> Result<BTreeMap<String, Vec<WrappedKey>>, String> {
+    ) -> Result<BTreeMap<String, Vec<WrappedKey>>, ArchiveKeyError> {
         let prefix = prefix(cluster);
         let mut names = Vec::<String>::new();
         // Nodes that rotate at the same time may exceed the limit slightly.
         while names.len() < 2 * DATA_KEYS_MAX {
             let after = names.last().cloned().unwrap_or_default();
             let page = with_timeout(REQUEST_TIMEOUT, self.objects.list(&prefix, &after)).await;
-            let page = page.map_err(|error| format!("failed to list the key objects: {error}"))?;
+            let page = page.map_err(ArchiveKeyError::List)?;
             let is_last = !Limit::ListedObjects.is_reached(page.len(), LISTED_MAX);
             names.extend(page);
             if is_last {
@@ -305,20 +339,23 @@ impl ArchiveKeys {
         downloads.buffered(LOOKUP_CONCURRENCY).try_collect().await
     }
 
-    async fn download_named(&self, name: String) -> Result<(String, Vec<WrappedKey>), String> {
+    async fn download_named(
+        &self,
+        name: String,
+    ) -> Result<(String, Vec<WrappedKey>), ArchiveKeyError> {
         let wrapped = self.download(&name).await?;
         Ok((name, wrapped))
     }
 
     /// Returns the wrappings in a key object, or none if it is missing or corrupt.
-    async fn download(&self, name: &str) -> Result<Vec<WrappedKey>, String> {
+    async fn download(&self, name: &str) -> Result<Vec<WrappedKey>, ArchiveKeyError> {
         match with_timeout(REQUEST_TIMEOUT, self.objects.get(name, 0..OBJECT_BYTES_MAX)).await {
             Ok((bytes, size)) if (bytes.len() as u64) < size.min(OBJECT_BYTES_MAX) => {
-                Err(format!("incomplete response for the key object {name}"))
+                Err(ArchiveKeyError::Incomplete { name: name.to_owned() })
             }
             Ok((bytes, _)) => Ok(WrappedKey::decode_all(&bytes).unwrap_or_default()),
             Err(ObjectError::Absent) => Ok(Vec::new()),
-            Err(error) => Err(format!("failed to read the key object {name}: {error}")),
+            Err(error) => Err(ArchiveKeyError::Download { name: name.to_owned(), error }),
         }
     }
 
@@ -337,11 +374,14 @@ fn unwrap_any(
     name: &str,
     wrapped: &[WrappedKey],
     roots: &RootKeys,
-) -> Result<Option<DataKey>, String> {
+) -> Result<Option<DataKey>, ArchiveKeyError> {
     let Some(first) = wrapped.first() else { return Ok(None) };
-    wrapped.iter().find_map(|one| roots.unwrap_key(one)).map(Some).ok_or_else(|| {
-        let needed = first.root;
-        let given = roots.describe();
-        format!("{WRONG_ROOT_KEY}: the key object {name} needs root key {needed}, not {given}")
-    })
+    match wrapped.iter().find_map(|one| roots.unwrap_key(one)) {
+        Some(key) => Ok(Some(key)),
+        None => Err(ArchiveKeyError::WrongRootKey {
+            name: name.to_owned(),
+            needed: first.root,
+            given: roots.describe(),
+        }),
+    }
 }

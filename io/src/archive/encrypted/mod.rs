@@ -24,6 +24,7 @@ use crate::keyring::{DataKey, Keyring};
 pub(super) use format::encrypted_size;
 pub use format::is_encrypted_object;
 use format::{CHUNK_BYTES, HEADER_BYTES, ObjectCipher, ObjectHeader};
+pub(super) use keys::ArchiveKeyError;
 use keys::ArchiveKeys;
 pub use keys::ArchiveKeysStatus;
 
@@ -70,7 +71,10 @@ impl EncryptedStore {
     #[must_use]
     pub fn status(&self) -> ArchiveKeysStatus {
         let status = self.keys.status();
-        ArchiveKeysStatus { problem: self.cluster().err().or(status.problem), ..status }
+        match self.cluster() {
+            Ok(_) => status,
+            Err(error) => ArchiveKeysStatus { problem: Some(error.to_string()), ..status },
+        }
     }
 
     /// Creates the key for later uploads, and removes the wrappings under root keys that this node
@@ -80,21 +84,27 @@ impl EncryptedStore {
     ///
     /// Fails if the store is unavailable, or has a key that this node cannot unwrap.
     pub async fn rotate(&self) -> Result<(), String> {
+        self.rotate_key().await.map_err(|error| error.to_string())
+    }
+
+    /// Does the work of [`rotate`](Self::rotate), with a typed error.
+    pub(super) async fn rotate_key(&self) -> Result<(), ArchiveKeyError> {
         self.keys.rotate(self.cluster()?, self.restore_sources()).await
     }
 
     /// Returns the key for uploads, after checking the key objects if that is due.
-    pub(super) async fn upload_key(&self) -> Result<(ClusterId, DataKey), String> {
+    pub(super) async fn upload_key(&self) -> Result<(ClusterId, DataKey), ArchiveKeyError> {
         let cluster = self.cluster()?;
         Ok((cluster, self.keys.active(cluster, || self.restore_sources()).await?))
     }
 
     /// Returns the cluster, once all of its nodes can read encrypted objects (rule U1).
-    fn cluster(&self) -> Result<ClusterId, String> {
+    fn cluster(&self) -> Result<ClusterId, ArchiveKeyError> {
         let view = self.view();
-        view.cluster.filter(|_| view.level >= SECURITY_LEVEL).ok_or_else(|| {
-            format!("encrypted uploads wait until all nodes support feature level {SECURITY_LEVEL}")
-        })
+        match view.cluster {
+            Some(cluster) if view.level >= SECURITY_LEVEL => Ok(cluster),
+            Some(_) | None => Err(ArchiveKeyError::LevelTooLow),
+        }
     }
 
     fn restore_sources(&self) -> BTreeSet<ClusterId> {
@@ -104,7 +114,7 @@ impl EncryptedStore {
     }
 
     async fn upload(&self, name: &str, content: Bytes) -> Result<(), ObjectError> {
-        let (cluster, key) = self.upload_key().await.map_err(ObjectError::Failed)?;
+        let (cluster, key) = self.upload_key().await.map_err(ObjectError::failed)?;
         let salt = self.keys.keyring.random();
         let content_bytes = content.len() as u64;
         let header = ObjectHeader { cluster, key: key.id(), salt, content_bytes };
@@ -119,7 +129,7 @@ impl EncryptedStore {
         self.objects.put(name, object.into()).await?;
         self.layouts().put(name.to_owned(), Layout::Encrypted(header));
         // The key may have been deleted, or stored while another store was mounted (rule E1).
-        self.keys.confirm(cluster, &key).await.map_err(ObjectError::Failed)
+        self.keys.confirm(cluster, &key).await.map_err(ObjectError::failed)
     }
 
     async fn read(&self, name: &str, part: Range<u64>) -> Result<(Bytes, u64), ObjectError> {
@@ -184,7 +194,7 @@ impl EncryptedStore {
             return Ok(None);
         }
         let stored = stored.slice(prefix.len()..);
-        let key = self.keys.get(header.cluster, header.key).await.map_err(ObjectError::Failed)?;
+        let key = self.keys.get(header.cluster, header.key).await.map_err(ObjectError::failed)?;
         let content = ObjectCipher::new(&key.secret, &header, name).decrypt(&part, &stored);
         Ok(content.map(|content| (content, size)))
     }

@@ -164,7 +164,7 @@ fn actual_region<E: ProvideErrorMetadata>(error: &SdkError<E>) -> Option<&str> {
     let is_redirect = matches!(response.status().as_u16(), 301 | 307);
     let codes = ["AuthorizationHeaderMalformed", "IllegalLocationConstraintException"];
     let is_misdirected = is_redirect || error.code().is_some_and(|code| codes.contains(&code));
-    response.headers().get("x-amz-bucket-region").filter(|_| is_misdirected)
+    if is_misdirected { response.headers().get("x-amz-bucket-region") } else { None }
 }
 
 fn invalid_listing(fault: &str) -> ObjectError {

@@ -161,7 +161,9 @@ fn read_record(file: &mut impl Read) -> Option<(Changes, u64)> {
     let mut header = &header[..];
     file.by_ref().take(header.get_u64_le()).read_to_end(&mut body).ok()?;
     file.read_exact(&mut end).ok()?;
-    (header.get_u32_le() == crc32c(&body)).then_some(())?;
+    if header.get_u32_le() != crc32c(&body) {
+        return None;
+    }
     Some((decode(&body).ok()?, decode_marker(&end)?))
 }
 

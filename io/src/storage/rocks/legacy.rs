@@ -97,7 +97,9 @@ impl<'a> OldLog<'a> {
 
     fn estimate_entry_bytes(&self) -> Option<u64> {
         let name = "rocksdb.aggregated-table-properties";
-        let properties = self.db.property_value_cf(&self.family, name).ok()??;
+        let Ok(Some(properties)) = self.db.property_value_cf(&self.family, name) else {
+            return None;
+        };
         let size = |name| properties.split_once(name)?.1.split(';').next()?.parse::<u64>().ok();
         let in_tables = size("raw key size=")? + size("raw value size=")?;
         Some(in_tables + self.property("rocksdb.size-all-mem-tables")?)

@@ -45,11 +45,12 @@ impl Salvage {
         };
         let database = CheckedDatabase::unchecked(path, options)?;
         let noted = SyncMarker::read(&marker_path(path)).ok().flatten();
-        let own = noted.filter(|_| !is_flagged).and_then(|noted| {
+        let open_intact = |noted| {
             let table = RocksTable::read_only(open_read_only(path, database.sizes, noted).ok()?);
             let is_intact = table.db.cf_handle(INDEX).is_some() && table.all().all(|it| it.is_ok());
             is_intact.then_some(table)
-        });
+        };
+        let own = if is_flagged { None } else { noted.and_then(open_intact) };
         let (table, copy): (Arc<dyn Table>, _) = match own {
             Some(table) => (Arc::new(table), None),
             None => {

@@ -2,6 +2,11 @@
 //!
 //! Copies go to packed files, apart from new entries, so a long-lived entry is rarely copied twice
 //! and the entries of a slow partition end up next to each other.
+//!
+//! A pass works in rounds, while reads and writes continue. Each round copies rows into one packed
+//! file, syncs it, points the index at the copies, and flushes the index, which deletes the old
+//! files. A crash at any step loses nothing: the table names either an original or a durable copy
+//! (rule X6).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -14,7 +19,7 @@ use sprawl_core::small_limits::Limit;
 
 use super::files::{FileId, failure};
 use super::packer::Packer;
-use super::reader::{Demand, EntryReader};
+use super::reader::{EntryReader, ReadAhead};
 use super::row::Row;
 use super::table::{Key, TableError};
 use super::usage::FileUsage;
@@ -54,7 +59,7 @@ pub(super) struct CleanerState {
 }
 
 /// Consecutive rows of a partition, and the row of their copy.
-struct Move {
+struct Relocation {
     partition: PartitionId,
     originals: Vec<Row>,
     copy: Row,
@@ -75,6 +80,7 @@ impl SegmentStore {
         if selected.is_empty() && scope == Reclaim::Much {
             return self.pack_scattered(CleanerProgress::default(), observer);
         }
+
         // This deletes the unused files, and moves all rows into the table.
         self.flush()?;
         let mut progress = CleanerProgress { of: selected.len(), ..CleanerProgress::default() };
@@ -173,6 +179,8 @@ impl SegmentStore {
             rows.extend(self.rows_in(id)?);
             count += 1;
         }
+
+        // Copied in this order, the rows of a partition become adjacent.
         rows.sort_unstable();
         Ok((rows, count))
     }
@@ -210,35 +218,40 @@ impl SegmentStore {
         if rows.is_empty() {
             return Ok(ControlFlow::Continue(()));
         }
+
         let mut packer = Packer::create(self)?;
-        let mut moves = Vec::<Move>::new();
+        let mut moves = Vec::<Relocation>::new();
         for (partition, end) in rows {
             let Some((row, records)) = self.read_row(partition, end)? else { continue };
             let first = row.indexes.start;
             let file = packer.id();
-            let continues = |last: &mut Move| {
+            let continues = |last: &mut Relocation| {
                 last.partition == partition && last.copy.continues_with(first, file)
             };
-            let mut current = moves.pop_if(continues).unwrap_or_else(|| Move {
+            let mut current = moves.pop_if(continues).unwrap_or_else(|| Relocation {
                 partition,
                 originals: Vec::new(),
                 copy: Row::starting(first, file),
             });
+
             let before = packer.bytes();
             records.iter().try_for_each(|record| packer.append(&mut current.copy, record))?;
             current.originals.push(row);
             moves.push(current);
+
             progress.copied_bytes += packer.bytes() - before;
             self.cleaned_bytes.fetch_add(packer.bytes() - before, Ordering::Relaxed);
             if observer(*progress).is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
+
+        // The index is locked for one replacement at a time, so that writes never wait for long.
         let id = packer.id();
         let bytes = packer.finish()?;
         self.index_mut().begin_install(id, bytes);
         let replace =
-            |one: &Move| self.index_mut().replace(one.partition, &one.originals, &one.copy);
+            |one: &Relocation| self.index_mut().replace(one.partition, &one.originals, &one.copy);
         let replaced = moves.iter().try_for_each(replace);
         self.index_mut().end_install();
         replaced.map(ControlFlow::Continue).map_err(failure)
@@ -263,9 +276,9 @@ impl SegmentStore {
     }
 
     fn read_entries(&self, partition: PartitionId, row: &Row) -> Result<Vec<Record>, ReadError> {
-        let demand = Demand { entries: usize::MAX, bytes: usize::MAX };
+        let read_ahead = ReadAhead { entries: usize::MAX, bytes: usize::MAX };
         let mut reader =
-            EntryReader::new(self, partition, row.indexes.clone(), demand).prefetch()?;
+            EntryReader::new(self, partition, row.indexes.clone(), read_ahead).prefetch()?;
         let mut records = Vec::new();
         while let Some(record) = reader.next_record()? {
             records.push(record?);

@@ -30,26 +30,31 @@ pub(super) fn intact_entries(of: PartitionId, first: u64, content: &Bytes) -> BT
     let open = |position: usize| {
         let mut rest = content.slice(position..);
         let length = rest.try_get_u32_le().ok()? as usize;
-        (length <= rest.len()).then(|| Record::open(of, rest.split_to(length)).ok())?
+        if length > rest.len() {
+            return None;
+        }
+        Record::open(of, rest.split_to(length)).ok()
     };
     let mut found = BTreeMap::new();
     let mut position = 0;
     // The entry after the intact start of the extent, and its position.
-    let mut next = (first, 0);
+    let mut next_index = first;
+    let mut next_position = 0;
     while position < content.len() {
         // The payload of the damaged entry may imitate entries. None stands in for that entry or an
         // earlier one, and the real later entries replace the others.
         let is_placed = |it: &Record| match it.header().index.0 {
-            index if position == next.1 => index == next.0,
-            index => index > next.0,
+            index if position == next_position => index == next_index,
+            index => index > next_index,
         };
         let Some(record) = open(position).filter(is_placed) else {
             position += 1;
             continue;
         };
         let end = position + LENGTH_BYTES + record.len();
-        if position == next.1 {
-            next = (next.0 + 1, end);
+        if position == next_position {
+            next_index += 1;
+            next_position = end;
         }
         found.insert(record.header().index.0, record.bytes().clone());
         position = end;

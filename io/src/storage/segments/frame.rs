@@ -84,12 +84,18 @@ impl Frame {
         frame
     }
 
+    /// Adds the operations of one partition. They are applied in order, so the truncation must
+    /// precede the entries that replace the truncated ones.
     fn add_store(&mut self, store: &WriteBatch) {
         let partition = store.partition;
         let operations = &mut self.operations;
-        operations.extend(store.accepted.map(|epoch| Operation::Accept(partition, epoch.0)));
-        let truncate = |last: u64| Operation::Truncate(partition, last.saturating_add(1));
-        operations.extend(store.cut_after.map(|last| truncate(last.0)));
+        if let Some(epoch) = store.accepted {
+            operations.push(Operation::Accept(partition, epoch.0));
+        }
+        if let Some(last) = store.cut_after {
+            operations.push(Operation::Truncate(partition, last.0.saturating_add(1)));
+        }
+
         for record in &store.records {
             let extent = Extent::of(record, self.entry_bytes);
             self.entry_bytes = extent.end_position();
@@ -102,9 +108,14 @@ impl Frame {
                 operations.push(Operation::Append(partition, extent));
             }
         }
+
+        // A trim shares its frame with the checkpoint that replaces the trimmed entries, so a crash
+        // cannot leave it without that checkpoint.
         if let Some(checkpoint) = &store.checkpoint {
             operations.push(Operation::Checkpoint(partition, checkpoint.bytes.clone()));
-            operations.extend(store.cut.map(|below| Operation::Trim(partition, below.0)));
+            if let Some(below) = store.cut {
+                operations.push(Operation::Trim(partition, below.0));
+            }
         }
     }
 
@@ -174,6 +185,8 @@ impl StoredFrame {
         let operation_bytes = header.get_u64_le();
         let entry_bytes = header.get_u64_le();
         let digest = header.get_u32_le();
+
+        // The sizes are not verified yet, so they must fit the file before they decide a read.
         let start = position + HEADER_BYTES as u64;
         let end = start.saturating_add(operation_bytes).saturating_add(entry_bytes);
         if end > length {

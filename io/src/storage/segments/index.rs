@@ -1,4 +1,11 @@
 //! The index: the result of applying all frames, of which the table holds an older version.
+//!
+//! A partition's log is a sequence of [`Row`]s that do not overlap. A row is keyed by its end, so
+//! the first key after an index leads to the row that holds it. The row that is still growing stays
+//! outside the table, so that an append does not encode it again.
+//!
+//! Writes and recovery share [`Index::apply`]. [`Index::freeze`] puts the log position into the
+//! same commit as the changes up to it, so a replay starts exactly where the table ends.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
@@ -24,6 +31,9 @@ const BUFFERED_BYTES_MAX: usize = 8 << 20;
 const OVERDUE_FACTOR: usize = 8;
 /// The number of rows that a deletion holds in memory at once.
 const REMOVED_ROWS_MAX: usize = 256;
+
+/// The partition and the index of the next entry to migrate, as stored at [`Key::Migration`].
+pub(super) type MigrationCursor = (u64, u64);
 
 /// The places of all entries, and all other stored values.
 pub(super) struct Index {
@@ -112,11 +122,16 @@ impl Index {
 
     /// Applies the frame that ends at `position`. After an error, the index must not be flushed.
     pub(super) fn apply(&mut self, frame: Frame, position: Position) -> Result<(), TableError> {
+        // An old frame would undo later appends and truncations.
+        assert!(position.sequence > self.position.sequence, "frames are applied once, in order");
         self.position = position;
+
         let usage = self.usage.update(position.file);
-        (usage.bytes, usage.live_bytes) = (position.byte, usage.live_bytes + frame.entry_bytes);
+        usage.bytes = position.byte;
+        usage.live_bytes += frame.entry_bytes;
         // These values move to the table, so their copies in the file count as deleted.
         usage.has_deleted |= frame.operations.iter().any(Operation::holds_value);
+
         let entries_start = position.byte - frame.entry_bytes;
         for operation in frame.operations {
             self.apply_operation(operation, entries_start)?;
@@ -170,15 +185,20 @@ impl Index {
     fn append(&mut self, partition: PartitionId, extent: Extent) -> Result<(), TableError> {
         let mut known = known_partition(&mut self.partitions, &mut self.table, partition);
         if extent.first < known.vacant.start || known.vacant.end < extent.end() {
+            // Rows may hold these indexes already. The new entries replace theirs, and the gap up
+            // to the next row is then known to be vacant.
             self.remove(partition, extent.first..extent.end())?;
             let next = self.rows(partition, extent.end()).next().transpose()?;
             known = known_partition(&mut self.partitions, &mut self.table, partition);
             known.vacant.end = next.map_or(u64::MAX, |row| row.indexes.start);
         }
         known.vacant.start = extent.end();
+
+        // Entries may be written below an earlier trim, where lookups would not find them.
         if !is_planted("index-start-not-lowered") {
             known.start = known.start.min(extent.first);
         }
+
         let file = self.position.file;
         if let Some(row) = known.open.take_if(|open| !open.continues_with(extent.first, file)) {
             put_row(&mut self.table, partition, &row);
@@ -202,6 +222,7 @@ impl Index {
     /// Deletes a range of a partition's entries.
     fn remove(&mut self, partition: PartitionId, indexes: Range<u64>) -> Result<(), TableError> {
         let Some(known) = self.partitions.get_mut(&partition) else { return Ok(()) };
+        // The loop below sees only the rows in the table.
         if let Some(row) = known.open.take_if(|open| open.overlaps(&indexes)) {
             put_row(&mut self.table, partition, &row);
         }
@@ -209,6 +230,7 @@ impl Index {
         if indexes.start <= known.start {
             known.start = known.start.max(indexes.end);
         }
+
         while from < indexes.end {
             let is_affected = |row: &Result<Row, TableError>| {
                 !row.as_ref().is_ok_and(|row| row.indexes.start >= indexes.end)
@@ -216,6 +238,7 @@ impl Index {
             let rows = self.stored_rows(partition, from).take_while(is_affected);
             let rows_max = Limit::RemovedRows.get(REMOVED_ROWS_MAX);
             let rows: Vec<Row> = rows.take(rows_max).collect::<Result<_, _>>()?;
+            // Fewer rows than the limit mean that these are the last.
             from = rows.get(rows_max - 1).map_or(u64::MAX, |last| last.indexes.end);
             for row in rows {
                 self.remove_row(partition, &row);
@@ -246,8 +269,10 @@ impl Index {
 
     /// Registers a packed file that is durable, and keeps it until `end_install`.
     pub(super) fn begin_install(&mut self, id: FileId, bytes: u64) {
+        assert!(id.is_packed(), "only packed files are installed");
         self.usage.update(id).bytes = bytes;
-        self.installing = Some(id).filter(|_| !is_planted("packed-file-deleted-early"));
+        // The file has no live bytes yet, so a concurrent flush would delete it.
+        self.installing = if is_planted("packed-file-deleted-early") { None } else { Some(id) };
     }
 
     pub(super) fn end_install(&mut self) {
@@ -261,6 +286,8 @@ impl Index {
         originals: &[Row],
         copy: &Row,
     ) -> Result<(), TableError> {
+        // Writes continued during the copy. Installing the copy of a row that was truncated or
+        // trimmed meanwhile would bring deleted entries back.
         for original in originals {
             let current = self.table.get(Key::Row(partition, original.indexes.end))?;
             if current != Some(original.encode()) && !is_planted("cleaner-restores-changed-row") {
@@ -274,13 +301,14 @@ impl Index {
     }
 
     /// Adds migrated rows, and records the entry with which the migration continues.
-    pub(super) fn import(&mut self, rows: &[(PartitionId, Row)], next: (u64, u64)) {
+    pub(super) fn import(&mut self, rows: &[(PartitionId, Row)], next: MigrationCursor) {
         rows.iter().for_each(|(partition, row)| self.insert_row(*partition, row));
         self.table.put(Key::Migration, encode(&next));
     }
 
     /// Records that the active log file has ended, and that the log continues at `position`.
     pub(super) fn on_sealed(&mut self, position: Position) {
+        assert!(position.sequence >= self.position.sequence, "the log never moves back");
         self.position = position;
     }
 
@@ -305,11 +333,13 @@ impl Index {
     /// Returns the changes that bring the table up to date, and the files that may be deleted once
     /// they are committed.
     pub(super) fn freeze(&mut self) -> (Arc<Changes>, Vec<FileId>) {
+        // The frames of the open rows will not be replayed again, so the table needs those rows.
         for (partition, known) in &mut self.partitions {
             if let Some(row) = known.open.take() {
                 put_row(&mut self.table, *partition, &row);
             }
         }
+
         let position = self.position;
         let installing = self.installing;
         let unused = self.usage.save(&mut self.table, |id| is_complete(id, position, installing));

@@ -1,4 +1,11 @@
 //! Appends frames to the log files, and syncs them.
+//!
+//! Frames have consecutive sequence numbers, and only the last file grows. [`LogWriter`] and
+//! [`LogSyncer`] have separate locks, so that appends continue during a sync.
+//!
+//! After each sync, the number of the last durable frame goes to the sync marker. A commit does not
+//! wait for the marker to be durable, so it may lag after a power loss, but it is never ahead.
+//! Recovery can therefore take a log that ends before the marker as proof of lost data (rule X3).
 
 use std::sync::{Arc, Mutex};
 
@@ -84,6 +91,7 @@ impl LogWriter {
             Some(active) => active,
             None => self.active.insert(Appender::new(create(&*self.files, self.position.file)?, 0)),
         };
+
         if end > self.allocated {
             let ahead = start
                 .max(Limit::PreallocatedBytes.get(PREALLOCATED_BYTES_MIN))
@@ -94,6 +102,8 @@ impl LogWriter {
                 self.allocated = wanted;
             }
         }
+
+        let before = active.position();
         if let Err(error) = frame::write(active, &head, batch) {
             self.allocated = start;
             active.truncate(start).map_err(failure)?;
@@ -101,6 +111,9 @@ impl LogWriter {
             self.syncer.sync_file(active.file(), self.position.sequence)?;
             return Err(write_error(error));
         }
+        // The index computes the places of entries from the frame's size.
+        assert_eq!(active.position() - before, end - start, "a frame has the size in its header");
+
         if Limit::WritebackBytes.is_reached(end - start, WRITEBACK_BYTES_MIN) {
             active.file().start_writeback(start, end - start);
         }
@@ -114,6 +127,7 @@ impl LogWriter {
     /// The file is synced first, so only the last log file can have a torn end (rule X4).
     pub(super) fn seal(&mut self) -> Result<Position, CommitError> {
         if let Some(mut active) = self.active.take_if(|active| active.position() > 0) {
+            // This releases the preallocated space that the file did not use.
             active.truncate(self.position.byte).map_err(failure)?;
             if !is_planted("file-sealed-without-sync") {
                 self.syncer.sync_file(active.file(), self.position.sequence)?;
@@ -128,6 +142,7 @@ impl LogWriter {
 /// Creates a segment file with a durable name.
 pub(super) fn create(files: &dyn FileSystem, id: FileId) -> Result<Arc<dyn File>, CommitError> {
     let file = files.create(&id.to_string()).map_err(write_error)?;
+    // Syncing a file does not sync its name, without which a power loss takes the whole file.
     if !is_planted("file-name-not-synced") {
         files.sync_names().map_err(failure)?;
     }
@@ -154,6 +169,9 @@ impl LogSyncer {
     pub(super) fn sync(&self) -> Result<(), CommitError> {
         let mut synced = lock(&self.synced);
         let durable = synced.clone().map_err(CommitError::Failed)?;
+
+        // A frame that is appended from here on may miss this sync. It sets `written` again, so
+        // that the next sync covers it.
         let written = lock(&self.written).take();
         if let Some((file, sequence)) = written.filter(|(_, sequence)| *sequence > durable) {
             self.sync_locked(&mut synced, &file, sequence)?;
@@ -172,17 +190,24 @@ impl LogSyncer {
         self.sync_locked(&mut synced, file, sequence)
     }
 
+    /// Syncs a file, and only then writes the marker. A failure stays in `synced` for good.
     fn sync_locked(
         &self,
         synced: &mut Result<u64, String>,
         file: &Arc<dyn File>,
         sequence: u64,
     ) -> Result<(), CommitError> {
-        let write_marker = |()| {
-            let written = self.marker.write_at(0, &encode_marker(sequence));
-            written.map_err(|error| format!("failed to write the sync marker: {error}"))
+        if let Ok(durable) = synced {
+            assert!(sequence >= *durable, "the sync marker never moves back");
+        }
+
+        let result = match file.sync() {
+            Ok(()) => {
+                let written = self.marker.write_at(0, &encode_marker(sequence));
+                written.map_err(|error| format!("failed to write the sync marker: {error}"))
+            }
+            Err(error) => Err(error.to_string()),
         };
-        let result = file.sync().map_err(|error| error.to_string()).and_then(write_marker);
         *synced = result.clone().map(|()| sequence);
         result.map_err(CommitError::Failed)
     }

@@ -12,6 +12,7 @@ use sprawl_core::zoo::is_planted;
 
 use super::SegmentStore;
 use super::files::failure;
+use super::index::MigrationCursor;
 use super::packer::Packer;
 use super::row::Row;
 use super::table::{Key, TableError, decode};
@@ -22,7 +23,7 @@ const PAGE_BYTES: usize = 1 << 20;
 /// The number of indexes after a corrupt block that are probed one by one. A block holds fewer.
 const PROBES_MAX: u64 = 4_096;
 /// The place after all entries.
-const END: (u64, u64) = (u64::MAX, u64::MAX);
+const END: MigrationCursor = (u64::MAX, u64::MAX);
 
 /// The partition logs of an earlier directory format.
 pub trait LegacyLog {
@@ -53,7 +54,8 @@ impl SegmentStore {
     /// [`CommitError`]. Nothing is lost, and the call may be repeated after a restart.
     pub fn migrate(&self, legacy: &dyn LegacyLog) -> Result<(), CommitError> {
         let stored = self.index().table().get(Key::Migration).map_err(failure)?;
-        let next: (u64, u64) = stored.map_or(Ok((0, 0)), |next| decode(&next)).map_err(failure)?;
+        let next: MigrationCursor =
+            stored.map_or(Ok((0, 0)), |next| decode(&next)).map_err(failure)?;
         let mut migration = Migration { store: self, legacy, packer: None, rows: Vec::new() };
         for partition in self.partitions().into_iter().filter(|partition| partition.0 >= next.0) {
             migration.copy_partition(partition, if partition.0 == next.0 { next.1 } else { 0 })?;
@@ -145,13 +147,17 @@ impl Migration<'_> {
         }
         while high - low > 1 {
             let middle = low + (high - low) / 2;
-            *(if is_readable(middle)? { &mut high } else { &mut low }) = middle;
+            if is_readable(middle)? {
+                high = middle;
+            } else {
+                low = middle;
+            }
         }
         Ok(high)
     }
 
     /// Makes the copies durable, and releases the entries before `next`.
-    fn commit(&mut self, next: (u64, u64)) -> Result<(), CommitError> {
+    fn commit(&mut self, next: MigrationCursor) -> Result<(), CommitError> {
         let release = || self.legacy.release(PartitionId(next.0), EntryIndex(next.1));
         if is_planted("migration-releases-early") {
             release();

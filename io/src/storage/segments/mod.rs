@@ -6,6 +6,23 @@
 //!
 //! The store starts no threads and reads no clock. RocksDB and real files are behind its traits in
 //! production, and the simulator provides faulty ones.
+//!
+//! # The life of an entry
+//!
+//! 1. [`SegmentStore::write`] appends its frame (`frame.rs`, `log.rs`), and records its place in
+//!    the index (`index.rs`, `row.rs`). It is now readable (`read.rs`).
+//! 2. [`SegmentStore::sync`] makes the frame durable, and then notes that in the sync marker.
+//! 3. [`SegmentStore::flush`] commits the index. A start no longer replays the frame
+//!    (`recovery.rs`).
+//! 4. If most of its file is unused, the entry is copied to a packed file (`cleaner.rs`).
+//! 5. A trim removes it from the index. A flush deletes the files in which nothing is left.
+//!
+//! # Guarantees
+//!
+//! - After a crash, the store holds a prefix of the batches, each of them whole. The prefix
+//!   includes every batch that was synced.
+//! - The table names only durable data, and a file is deleted only once the table does not name it.
+//! - After a write or sync has failed, except for lack of space, no later one succeeds.
 
 mod cleaner;
 mod damaged_extent;
@@ -145,6 +162,9 @@ impl SegmentStore {
         if is_overdue && let Err(error @ CommitError::Failed(_)) = self.flush() {
             return Err(error);
         }
+
+        // The writer stays locked until the index has the frame, so the index applies frames in
+        // the same order as a replay would.
         let frame = Frame::of(batch);
         let mut writer = lock(&self.writer);
         self.unless_failed(|| {
@@ -156,8 +176,10 @@ impl SegmentStore {
                 let position = writer.seal()?;
                 self.index_mut().on_sealed(position);
             }
+
             let (position, bytes) = writer.append(&frame, batch)?;
             self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+
             // A failure is recorded while the index is locked, so no flush sees half a frame.
             let mut index = self.index_mut();
             self.unless_failed(|| index.apply(frame, position).map_err(failure))
@@ -223,11 +245,16 @@ impl SegmentStore {
         if changes.is_empty() {
             return Ok(());
         }
+
+        // The changes may name frames that are not durable yet. If the table were committed first,
+        // a power loss could leave it pointing past the end of the log.
         if !is_planted("index-flushed-before-log") {
             self.sync()?;
         }
         self.unless_failed(|| self.table.commit(&changes))?;
         self.index_mut().on_committed();
+
+        // Until the commit, a crash would have brought back a table that needs these files.
         obsolete.drain(..).for_each(|id| self.remove_file(id));
         Ok(())
     }

@@ -1,4 +1,10 @@
 //! The read operations of [`Storage`](crate::storage::Storage), whose documentation applies.
+//!
+//! The index knows the offset and the time of only the first entry of each extent. A read by offset
+//! or time therefore searches the index for a safe place to start, and walks on from there.
+//!
+//! A read never passes over a corrupt entry that may hold a wanted message. It returns the messages
+//! before that entry, or fails if there are none.
 
 #![allow(clippy::missing_errors_doc, reason = "the errors are documented at the trait")]
 
@@ -13,7 +19,7 @@ use sprawl_core::time::WallTime;
 
 use super::SegmentStore;
 use super::index::Index;
-use super::reader::{Demand, EntryReader, index_error};
+use super::reader::{EntryReader, ReadAhead, index_error};
 use super::row::{Extent, Row};
 use super::table::{Key, TableError};
 use crate::storage::{Cell, ReadError, ReadRange};
@@ -35,11 +41,12 @@ impl SegmentStore {
 
     fn read_from(&self, start: u64, range: ReadRange) -> Result<Vec<Record>, ReadError> {
         let ReadRange { partition, from, below, count_max, bytes_max, .. } = range;
-        let demand = Demand { entries: count_max, bytes: bytes_max };
-        let mut reader = EntryReader::new(self, partition, start..below.0, demand).prefetch()?;
+        let read_ahead = ReadAhead { entries: count_max, bytes: bytes_max };
+        let mut reader =
+            EntryReader::new(self, partition, start..below.0, read_ahead).prefetch()?;
         let mut found = Vec::new();
         let mut bytes = 0;
-        let mut skipped = Skipped::default();
+        let mut skipped = SkippedEntries::default();
         let mut count = 0;
         while count < count_max {
             let entry = match reader.next_record() {
@@ -57,6 +64,7 @@ impl SegmentStore {
                 Err(_) => break,
             };
             let header = record.header();
+            // If this entry is not past `from`, the corrupt ones before it held no wanted message.
             skipped.resolve(header.offset <= from)?;
             if record.count_from(from) > 0 {
                 count += record.count_from(from);
@@ -90,9 +98,9 @@ impl SegmentStore {
         at: WallTime,
         indexes: Range<u64>,
     ) -> Result<Option<Offset>, ReadError> {
-        let demand = Demand { entries: 1, bytes: 1 };
-        let mut reader = EntryReader::new(self, partition, indexes, demand);
-        let mut skipped = Skipped::default();
+        let read_ahead = ReadAhead { entries: 1, bytes: 1 };
+        let mut reader = EntryReader::new(self, partition, indexes, read_ahead);
+        let mut skipped = SkippedEntries::default();
         while let Some(entry) = reader.next_record()? {
             match entry.map(|record| *record.header()) {
                 Ok(header) if header.time < at => skipped.resolve(true)?,
@@ -110,8 +118,9 @@ impl SegmentStore {
         from: EntryIndex,
         bytes_max: usize,
     ) -> Result<Vec<(EntryIndex, Bytes)>, ReadError> {
-        let demand = Demand { entries: usize::MAX, bytes: bytes_max };
-        let mut reader = EntryReader::new(self, partition, from.0..u64::MAX, demand).prefetch()?;
+        let read_ahead = ReadAhead { entries: usize::MAX, bytes: bytes_max };
+        let mut reader =
+            EntryReader::new(self, partition, from.0..u64::MAX, read_ahead).prefetch()?;
         let mut found = Vec::<(EntryIndex, Bytes)>::new();
         let mut bytes = 0;
         loop {
@@ -253,12 +262,12 @@ fn find_start(
 
 /// Corrupt entries that a search has passed, and that may or may not be the wanted one.
 #[derive(Default)]
-struct Skipped {
+struct SkippedEntries {
     first: Option<ReadFailure>,
     count: usize,
 }
 
-impl Skipped {
+impl SkippedEntries {
     fn add(&mut self, failure: ReadFailure) -> Result<(), ReadFailure> {
         self.first.get_or_insert(failure);
         self.count += 1;
@@ -272,7 +281,10 @@ impl Skipped {
     /// Fails with the first skipped entry, unless a later one shows that none was wanted.
     fn resolve(&mut self, is_irrelevant: bool) -> Result<(), ReadFailure> {
         self.count = 0;
-        self.first.take().filter(|_| !is_irrelevant).map_or(Ok(()), Err)
+        match self.first.take() {
+            Some(failure) if !is_irrelevant => Err(failure),
+            Some(_) | None => Ok(()),
+        }
     }
 }
 

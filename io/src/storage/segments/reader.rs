@@ -1,4 +1,7 @@
 //! Reads a range of a partition's entries from the segment files, in order.
+//!
+//! The reader alternates between two steps. `plan` looks up extents while the index is locked, and
+//! `load` reads them without the lock, so that reading entries does not hold up writes.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -32,7 +35,7 @@ const MISSING: &str = "the entry is missing";
 
 /// The amount of data that the caller expects to need.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Demand {
+pub(super) struct ReadAhead {
     pub(super) entries: usize,
     pub(super) bytes: usize,
 }
@@ -41,7 +44,7 @@ pub(super) struct Demand {
 pub(super) type RawEntry = Result<(EntryIndex, Bytes), ReadFailure>;
 
 /// Entries that have been looked up in the index.
-struct Planned {
+struct PlannedRead {
     indexes: Range<u64>,
     /// The open file and the extent, or the reason why there is none.
     place: Result<(Arc<dyn File>, Extent), String>,
@@ -54,8 +57,8 @@ pub(super) struct EntryReader<'a> {
     remaining: Range<u64>,
     /// The index that [`Self::next_record`] returns next, and the end of its range.
     expected: Range<u64>,
-    demand: Demand,
-    planned: VecDeque<Planned>,
+    read_ahead: ReadAhead,
+    planned: VecDeque<PlannedRead>,
     loaded: VecDeque<RawEntry>,
 }
 
@@ -64,7 +67,7 @@ impl<'a> EntryReader<'a> {
         store: &'a SegmentStore,
         partition: PartitionId,
         indexes: Range<u64>,
-        demand: Demand,
+        read_ahead: ReadAhead,
     ) -> Self {
         let remaining = indexes.clone();
         Self {
@@ -72,7 +75,7 @@ impl<'a> EntryReader<'a> {
             partition,
             remaining,
             expected: indexes,
-            demand,
+            read_ahead,
             planned: VecDeque::new(),
             loaded: VecDeque::new(),
         }
@@ -109,7 +112,10 @@ impl<'a> EntryReader<'a> {
             None => self.expected.end,
         };
         if found > expected {
-            entry.into_iter().for_each(|entry| self.loaded.push_front(entry));
+            // The gap is reported first, and the entry after it by the next call.
+            if let Some(entry) = entry {
+                self.loaded.push_front(entry);
+            }
             self.expected.start = found;
             return Ok(Some(Err(self.failure(expected, MISSING))));
         }
@@ -140,7 +146,7 @@ impl<'a> EntryReader<'a> {
     fn plan(&mut self) -> Result<(), ReadError> {
         let store = self.store;
         let index = store.index();
-        let mut left = self.demand;
+        let mut left = self.read_ahead;
         let mut files = 0;
         let mut last_file = None;
         for row in index.rows(self.partition, self.remaining.start) {
@@ -150,7 +156,10 @@ impl<'a> EntryReader<'a> {
                 Err(error) => return Err(index_error(self.partition, self.remaining.start, error)),
             };
             let Some(row) = row.slice(self.remaining.clone()) else { break };
-            files += usize::from(last_file.replace(row.file) != Some(row.file));
+            if last_file != Some(row.file) {
+                last_file = Some(row.file);
+                files += 1;
+            }
             if files > PLANNED_FILES_MAX || !self.plan_row(&row, &mut left)? {
                 return Ok(());
             }
@@ -160,15 +169,18 @@ impl<'a> EntryReader<'a> {
     }
 
     /// Plans the extents of a row. Returns whether more are needed.
-    fn plan_row(&mut self, row: &Row, left: &mut Demand) -> Result<bool, ReadError> {
-        let file = match (!row.is_lost()).then(|| self.store.open_file(row.file)) {
-            Some(Ok(file)) => Ok(file),
-            None => Err("the entry was unreadable when the data directory was migrated".to_owned()),
-            Some(Err(error)) if error.kind() == ErrorKind::NotFound => {
-                Err(format!("the segment file {} is missing", row.file))
-            }
-            Some(Err(error)) => {
-                return Err(ReadError::Failed(format!("cannot open {}: {error}", row.file)));
+    fn plan_row(&mut self, row: &Row, left: &mut ReadAhead) -> Result<bool, ReadError> {
+        let file = if row.is_lost() {
+            Err("the entry was unreadable when the data directory was migrated".to_owned())
+        } else {
+            match self.store.open_file(row.file) {
+                Ok(file) => Ok(file),
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    Err(format!("the segment file {} is missing", row.file))
+                }
+                Err(error) => {
+                    return Err(ReadError::Failed(format!("cannot open {}: {error}", row.file)));
+                }
             }
         };
         let file = match file {
@@ -176,10 +188,11 @@ impl<'a> EntryReader<'a> {
             Err(reason) => {
                 self.remaining.start = row.indexes.end;
                 self.planned
-                    .push_back(Planned { indexes: row.indexes.clone(), place: Err(reason) });
+                    .push_back(PlannedRead { indexes: row.indexes.clone(), place: Err(reason) });
                 return Ok(false);
             }
         };
+
         for extent in &row.extents {
             let indexes = extent.first.max(row.indexes.start)..extent.end().min(row.indexes.end);
             let entries = indexes.end - indexes.start;
@@ -187,7 +200,7 @@ impl<'a> EntryReader<'a> {
             left.entries = left.entries.saturating_sub(entries as usize);
             left.bytes = left.bytes.saturating_sub(bytes as usize);
             self.remaining.start = indexes.end;
-            self.planned.push_back(Planned { indexes, place: Ok((file.clone(), *extent)) });
+            self.planned.push_back(PlannedRead { indexes, place: Ok((file.clone(), *extent)) });
             if left.entries == 0
                 || left.bytes == 0
                 || self.planned.len() >= Limit::PlannedExtents.get(PLANNED_EXTENTS_MAX)
@@ -200,7 +213,7 @@ impl<'a> EntryReader<'a> {
 
     /// Reads the next planned extents that are close together.
     fn load(&mut self) {
-        let Some(Planned { indexes, place }) = self.planned.front() else { return };
+        let Some(PlannedRead { indexes, place }) = self.planned.front() else { return };
         let (file, start) = match place {
             Ok((file, extent)) => (file.clone(), extent.position),
             Err(reason) => {
@@ -209,6 +222,7 @@ impl<'a> EntryReader<'a> {
                 return;
             }
         };
+
         let mut count = 0;
         let mut end = start;
         for planned in &self.planned {
@@ -219,12 +233,14 @@ impl<'a> EntryReader<'a> {
             if count > 0 && !is_close {
                 break;
             }
-            count = count + 1;
+            count += 1;
             end = extent.end_position();
         }
+
         let span = file.read_at(start, (end - start) as usize);
         for _ in 0..count {
-            let Some(Planned { indexes, place: Ok((_, extent)) }) = self.planned.pop_front() else {
+            let Some(PlannedRead { indexes, place: Ok((_, extent)) }) = self.planned.pop_front()
+            else {
                 break;
             };
             let content = match &span {

@@ -1,4 +1,13 @@
 //! Recovery: replays the frames that the table does not cover, and removes a torn end (rule X4).
+//!
+//! An unreadable frame is either a write that a crash interrupted, or damage to acknowledged data.
+//! The first must be cut off, and the second must not be. Two facts tell them apart:
+//!
+//! - A file is synced before the next one is created, so only the last file can be torn.
+//! - The frames up to the sync marker were durable, so the log cannot end before it.
+//!
+//! The replay only reads, so a store that it rejects is unchanged. After it, recovery makes all
+//! that it found durable, because the node will treat every recovered entry as stored.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,21 +54,27 @@ pub(super) fn recover(
         Some(replay) => replay,
         None => initialize(files, &*table)?,
     };
+
     let mut index = Index::load(table, replay.position).map_err(index_error)?;
     let active = replay.run(|frame, position| index.apply(frame, position))?;
     let position = replay.position;
     index.on_sealed(position);
+
     if let Some(active) = &active {
-        make_durable(&**active, replay.verified_from, position.byte).map_err(open_error)?;
+        make_durable(&**active, replay.unsynced_from, position.byte).map_err(open_error)?;
     }
+
     // These are unfinished packed files, and files whose deletion was interrupted.
     let is_unused = |id: &&FileId| index.usage().get(**id).is_none() && **id != position.file;
     for id in replay.ids.iter().filter(is_unused) {
         files.remove(&id.to_string()).map_err(open_error)?;
     }
     files.sync_names().map_err(open_error)?;
+
+    // The marker comes last, because it must never be ahead of the durable frames.
     let marker = files.open(MARKER_FILE).map_err(open_error)?;
     write_marker(&*marker, position.sequence)?;
+
     let highest = index.usage().iter().map(|(id, _)| id).last();
     let next_packed = FileId::FIRST_PACKED.max(highest.map_or(FileId(0), FileId::next));
     Ok(Recovered { index, position, active, marker, next_packed })
@@ -71,7 +86,7 @@ fn initialize<'a>(files: &'a dyn FileSystem, table: &dyn Table) -> Result<Replay
     files.sync_names().map_err(open_error)?;
     let position = Position::START;
     table.commit(&Changes::from([(Key::Position, Some(encode(&position)))])).map_err(open_error)?;
-    Ok(Replay { files, ids: BTreeSet::new(), synced: 0, position, verified_from: None })
+    Ok(Replay { files, ids: BTreeSet::new(), synced: 0, position, unsynced_from: None })
 }
 
 pub(super) fn write_marker(marker: &dyn File, sequence: u64) -> Result<(), OpenError> {
@@ -84,9 +99,12 @@ pub(super) fn write_marker(marker: &dyn File, sequence: u64) -> Result<(), OpenE
 /// serve them from memory without ever writing them to the disk.
 fn make_durable(file: &dyn File, unsynced_from: Option<u64>, end: u64) -> std::io::Result<()> {
     file.truncate(end)?;
-    let from = unsynced_from.filter(|_| !is_planted("recovered-frames-not-rewritten"));
+    let from = match unsynced_from {
+        Some(from) if !is_planted("recovered-frames-not-rewritten") => from,
+        Some(_) | None => end,
+    };
     let step_bytes = Limit::RewriteBytes.get(REWRITE_BYTES);
-    for position in (from.unwrap_or(end)..end).step_by(step_bytes as usize) {
+    for position in (from..end).step_by(step_bytes as usize) {
         let content = file.read_at(position, step_bytes.min(end - position) as usize)?;
         file.write_at(position, &content)?;
     }
@@ -102,7 +120,7 @@ struct Replay<'a> {
     synced: u64,
     position: Position,
     /// The start of the first frame that is not known to have been synced.
-    verified_from: Option<u64>,
+    unsynced_from: Option<u64>,
 }
 
 impl<'a> Replay<'a> {
@@ -114,16 +132,18 @@ impl<'a> Replay<'a> {
             return if ids.is_empty() { Ok(None) } else { Err(corrupt("its index is missing")) };
         };
         let position: Position = decode(&position).map_err(index_error)?;
+
         if !names.iter().any(|name| name == MARKER_FILE) {
             return Err(corrupt("the sync marker of the segment files is missing"));
         }
         let marker = files.open(MARKER_FILE).and_then(|file| file.read_at(0, MARKER_BYTES + 1));
         let synced = decode_marker(&marker.map_err(open_error)?)
             .ok_or_else(|| corrupt("the sync marker of the segment files is invalid"))?;
+
         let usage = UsageMap::load(table).map_err(index_error)?;
         match usage.iter().find(|(id, _)| !ids.contains(id)) {
             Some((id, _)) => Err(missing(id)),
-            None => Ok(Some(Self { files, ids, synced, position, verified_from: None })),
+            None => Ok(Some(Self { files, ids, synced, position, unsynced_from: None })),
         }
     }
 
@@ -145,8 +165,10 @@ impl<'a> Replay<'a> {
             while let Some(frame) = self.next_frame(&*file, length, is_last)? {
                 apply(frame, self.position).map_err(index_error)?;
             }
+
+            // A crash explains only bytes that are left over in the last file.
             let byte = self.position.byte;
-            if length < byte || length > byte && !is_last {
+            if length < byte || (length > byte && !is_last) {
                 self.check_marker()?;
                 return Err(corrupt(&format!("{id} is unreadable from byte {}", byte.min(length))));
             }
@@ -175,12 +197,14 @@ impl<'a> Replay<'a> {
             let found = stored.sequence;
             return Err(corrupt(&format!("{id} holds write {found} after write {sequence}")));
         }
+
+        // Any part of an unsynced frame may be missing, so its header does not prove its entries.
         // In a frame that was synced, a bad entry is corruption, which affects only its partition.
         if is_last_file && stored.sequence > self.synced {
             if !is_planted("torn-frame-replayed") && !stored.is_intact(file).map_err(open_error)? {
                 return Ok(None);
             }
-            self.verified_from.get_or_insert(byte);
+            self.unsynced_from.get_or_insert(byte);
         }
         self.position = Position { file: id, byte: stored.end, sequence: stored.sequence };
         Ok(Some(stored.frame))

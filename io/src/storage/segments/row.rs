@@ -57,7 +57,8 @@ impl Extent {
             && next.offset <= self.offset.saturating_add(self.count.into())
             && self.bytes as usize + next.bytes as usize <= bytes_max;
         if fits {
-            (self.count, self.bytes) = (self.count + next.count, self.bytes + next.bytes);
+            self.count += next.count;
+            self.bytes += next.bytes;
         }
         fits
     }

@@ -116,7 +116,7 @@ fn next_frame(
     let length = file.length()?;
     let synced = at.sequence + 1..=synced.unwrap_or(0);
     let read = |byte| {
-        let stored = StoredFrame::read(file, byte, length).ok()??;
+        let Ok(Some(stored)) = StoredFrame::read(file, byte, length) else { return None };
         let is_valid = synced.contains(&stored.sequence)
             || stored.sequence == at.sequence + 1 && stored.is_intact(file).ok()?;
         let end = Position { byte: stored.end, sequence: stored.sequence, ..at };
@@ -170,7 +170,10 @@ impl SegmentStore {
             let keys = index.table().range(key(0)..=key(u64::MAX)).map_while(Result::ok);
             found.extend(keys.filter_map(|(key, _)| {
                 let Key::RowInFile(_, partition, end) = key else { return None };
-                let row = Row::decode(&index.table().get(Key::Row(partition, end)).ok()??).ok()?;
+                let Ok(Some(stored)) = index.table().get(Key::Row(partition, end)) else {
+                    return None;
+                };
+                let row = Row::decode(&stored).ok()?;
                 Some((partition, EntryIndex(row.indexes.start)..EntryIndex(end)))
             }));
         }

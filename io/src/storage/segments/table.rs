@@ -1,4 +1,8 @@
 //! The ordered key-value table that stores the index, and a write buffer in front of it.
+//!
+//! A lookup sees three layers, of which the newest wins: the recent changes, the frozen changes
+//! that are being committed, and the table. It thus gets the same answer before, during and after
+//! a commit, and the commit needs no lock on the index.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

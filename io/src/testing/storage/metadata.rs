@@ -6,7 +6,8 @@ use sprawl_core::ids::ChangeIndex;
 use super::{Harness, PAGES_MAX, assert_same, commit, ok, open};
 use crate::storage::{Batch, Cell, MetadataWrite, Storage};
 
-pub(super) fn entry((index, bytes): &(ChangeIndex, Bytes)) -> MetadataWrite {
+pub(super) fn entry(change: &(ChangeIndex, Bytes)) -> MetadataWrite {
+    let (index, bytes) = change;
     MetadataWrite::Entry(*index, bytes.clone())
 }
 

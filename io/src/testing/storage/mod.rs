@@ -145,7 +145,8 @@ async fn assert_holds(storage: &impl Storage, log: &ModelLog) {
 
 fn checkpoint_write(partition: PartitionId, applied: u64, bytes: &str) -> WriteBatch {
     let bytes = Bytes::from(bytes.to_owned());
-    let (applied, from) = (EntryIndex(applied), EntryIndex(applied + 1));
+    let from = EntryIndex(applied + 1);
+    let applied = EntryIndex(applied);
     let checkpoint = Some(Checkpoint { applied, from, bytes });
     WriteBatch { checkpoint, ..WriteBatch::of(partition) }
 }
