@@ -160,7 +160,9 @@ pub async fn serve_with_options(
         ClientProtocol::Http,
     );
     let kafka = acceptor.kafka(protocols.kafka, protocols.kafka_default_partitions, kafka, &slots);
-    let mqtt = protocols.mqtt.map(|default| acceptor.mqtt(default, mqtt, origins, &mqtt_slots));
+    let mqtt = protocols
+        .mqtt
+        .map(|(socket, settings)| acceptor.mqtt(socket, settings, mqtt, origins, &mqtt_slots));
     #[cfg(not(madsim))]
     let grpc = protocols.grpc.map(|listener| {
         let router = sprawl_server_grpc::router(service.clone());
@@ -228,9 +230,13 @@ fn describe(
     security: &SecuritySettings,
 ) -> Vec<ClientListener> {
     #[cfg(not(madsim))]
-    let (tls, grpc) = (security.tls.is_some(), protocols.grpc.as_ref());
+    let tls = security.tls.is_some();
     #[cfg(madsim)]
-    let (tls, grpc) = (false, None);
+    let tls = false;
+    #[cfg(not(madsim))]
+    let grpc = protocols.grpc.as_ref();
+    #[cfg(madsim)]
+    let grpc = None;
     let all = [
         (ListenerProtocol::Http, Some(api)),
         (ListenerProtocol::Kafka, protocols.kafka.as_ref().map(|(listener, _)| listener)),
@@ -307,7 +313,8 @@ impl Acceptor<'_> {
     /// Serves all MQTT listeners, which share their sessions and their connection limit.
     async fn mqtt(
         self,
-        (socket, settings): (TcpListener, MqttSettings),
+        socket: TcpListener,
+        settings: MqttSettings,
         options: MqttOptions,
         origins: AllowedOrigins,
         slots: &ConnectionSlots,

@@ -38,7 +38,10 @@ impl Authorization {
         if scheme.eq_ignore_ascii_case("bearer") {
             return Some(Self::Bearer(value.trim().to_owned()));
         }
-        let encoded = scheme.eq_ignore_ascii_case("basic").then_some(value.trim())?;
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return None;
+        }
+        let encoded = value.trim();
         let pair = String::from_utf8(STANDARD.decode(encoded).ok()?).ok()?;
         let (user, password) = pair.split_once(':')?;
         Some(Self::Basic(user.to_owned(), Password(password.to_owned())))

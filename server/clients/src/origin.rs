@@ -28,7 +28,11 @@ pub fn is_same_origin<B>(origin: &str, request: &Request<B>, checks_scheme: bool
 }
 
 fn split_port<'a>(authority: &'a str, default: &'a str) -> (&'a str, &'a str) {
-    authority.rsplit_once(':').filter(|_| !authority.ends_with(']')).unwrap_or((authority, default))
+    // The colons of an IPv6 address in brackets do not start a port.
+    if authority.ends_with(']') {
+        return (authority, default);
+    }
+    authority.rsplit_once(':').unwrap_or((authority, default))
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use sprawl_core::cluster::bootstrap::SEEDS_MAX;
 
+use super::value_error::ValueError;
+
 /// The maximum length of a DNS name.
 const HOST_BYTES_MAX: usize = 253;
 
@@ -38,20 +40,17 @@ pub(super) fn reachable(text: &str) -> Result<(String, Option<u16>), &'static st
 }
 
 /// Parses `host:port` entries that are separated by commas or white space.
-pub(super) fn seeds(text: &str) -> Result<Vec<(String, u16)>, String> {
+pub(super) fn seeds(text: &str) -> Result<Vec<(String, u16)>, ValueError> {
     let all = text.split(|c: char| c == ',' || c.is_whitespace());
     let all: Vec<&str> = all.filter(|seed| !seed.is_empty()).collect();
     if all.len() > SEEDS_MAX {
-        return Err(format!("at most {SEEDS_MAX} seeds are allowed"));
+        return Err(ValueError::TooMany { max: SEEDS_MAX, items: "seeds" });
     }
     all.into_iter().map(seed).collect()
 }
 
-fn seed(text: &str) -> Result<(String, u16), String> {
-    let wrong = || {
-        let shown = super::printable(text);
-        format!("invalid seed '{shown}': write HOST:PORT or [IPv6]:PORT, separated by commas")
-    };
+fn seed(text: &str) -> Result<(String, u16), ValueError> {
+    let wrong = || ValueError::Seed(super::printable(text));
     let (host_part, port) = text.rsplit_once(':').ok_or_else(wrong)?;
     let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(wrong)?;
     // Without brackets, the last group of an IPv6 address could be mistaken for the port.

@@ -8,6 +8,7 @@ use sprawl_io::archive::objects::{S3Keys, S3Options};
 
 use super::options::OptionId;
 use super::s3::endpoint;
+use super::value_error::ValueError;
 use super::{ConfigError, RawOptions, Source, path, rate};
 use crate::duration;
 
@@ -93,13 +94,13 @@ impl RawOptions {
         let conflicting = [OptionId::Seeds, OptionId::ClusterKey, OptionId::DataDir]
             .iter()
             .find_map(|key| self.0.get(key));
-        match conflicting.filter(|_| is_memory) {
-            Some((source, _)) => {
+        match conflicting {
+            Some((source, _)) if is_memory => {
                 let why = "cannot be used with --storage-type memory, which runs a single node \
                      without a data directory";
                 Err(ConfigError::Value(source.clone(), why.to_owned()))
             }
-            None => Ok(is_memory),
+            Some(_) | None => Ok(is_memory),
         }
     }
 
@@ -182,6 +183,6 @@ fn non_empty(text: &str) -> Result<String, &'static str> {
     if text.trim().is_empty() { Err("must not be empty") } else { Ok(text.to_owned()) }
 }
 
-pub(super) fn age(text: &str) -> Result<Duration, String> {
-    duration::parse(text).map_err(|error| error.to_string())
+pub(super) fn age(text: &str) -> Result<Duration, ValueError> {
+    Ok(duration::parse(text)?)
 }

@@ -135,8 +135,10 @@ pub(super) fn closest(name: &str) -> Option<&'static OptionSpec> {
         to(option.key_name).max(to(&variable))
     };
     // No option is this long, and the comparison takes quadratic memory.
-    let options = all_options().filter(|_| name.len() <= 100);
+    if name.len() > 100 {
+        return None;
+    }
     let best =
-        options.map(|option| (similarity(option), option)).max_by(|a, b| a.0.total_cmp(&b.0));
+        all_options().map(|option| (similarity(option), option)).max_by(|a, b| a.0.total_cmp(&b.0));
     best.filter(|(similarity, _)| *similarity >= SIMILARITY_MIN).map(|(_, option)| option)
 }

@@ -7,6 +7,7 @@ use sprawl_core::insight::history::HISTORY_BYTES_MAX;
 use sprawl_core::insight::thresholds::{Origin, Threshold, Thresholds};
 
 use super::options::OptionId;
+use super::value_error::ValueError;
 use super::{ConfigError, RawOptions, Source, boolean, file};
 use crate::settings::{InsightSettings, MonitorSettings, ThresholdSource, WebhookUrl};
 
@@ -128,7 +129,9 @@ impl RawOptions {
                 None => continue,
             };
             let value = self.parsed(key, |text| threshold_value(threshold, text))?;
-            if let Some(value) = value.filter(|_| includes(origin)) {
+            if let Some(value) = value
+                && includes(origin)
+            {
                 thresholds.set(threshold, value, origin).expect("the range was checked");
             }
         }
@@ -136,12 +139,13 @@ impl RawOptions {
     }
 }
 
-fn threshold_value(threshold: Threshold, text: &str) -> Result<f64, String> {
+fn threshold_value(threshold: Threshold, text: &str) -> Result<f64, ValueError> {
     if threshold.is_switch() {
-        return Ok(boolean(text)?.into());
+        let is_on = boolean(text).map_err(|why| ValueError::Syntax(why.to_owned()))?;
+        return Ok(is_on.into());
     }
-    let number = text.parse().map_err(|_| "must be a number")?;
-    threshold.check(number).map_err(|error| error.to_string())
+    let number = text.parse().map_err(|_| ValueError::NotANumber)?;
+    Ok(threshold.check(number)?)
 }
 
 fn interfaces(text: &str) -> Result<Vec<String>, &'static str> {
@@ -150,9 +154,9 @@ fn interfaces(text: &str) -> Result<Vec<String>, &'static str> {
     if names.is_empty() { Err("must name an interface, such as eth0") } else { Ok(names) }
 }
 
-fn topic_limit(text: &str) -> Result<usize, String> {
+fn topic_limit(text: &str) -> Result<usize, ValueError> {
     let limit = text.parse().ok().filter(|limit| *limit <= TOPIC_SERIES_MAX);
-    limit.ok_or_else(|| format!("must be a whole number from 0 to {TOPIC_SERIES_MAX}"))
+    limit.ok_or(ValueError::LimitRange { max: TOPIC_SERIES_MAX })
 }
 
 fn is_by_load(text: &str) -> Result<bool, &'static str> {

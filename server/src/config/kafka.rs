@@ -5,6 +5,8 @@ use std::time::Duration;
 use sprawl_server_kafka::Authentication;
 use sprawl_server_service::cluster::kafka_address::DEFAULT_LISTENER;
 
+use super::listener_text::ListenerError;
+use super::value_error::ValueError;
 use super::{Config, ListenerConfig, addresses, listener_text};
 use crate::tls_options::ClientTlsOptions;
 
@@ -28,46 +30,53 @@ pub struct KafkaListenerConfig {
     pub authentication: Option<Authentication>,
 }
 
-pub(super) fn transaction_timeout(text: &str) -> Result<Duration, String> {
-    let span = crate::duration::parse(text).map_err(|error| error.to_string())?;
+pub(super) fn transaction_timeout(text: &str) -> Result<Duration, ValueError> {
+    let span = crate::duration::parse(text)?;
     let fits = i32::try_from(span.as_millis()).is_ok_and(|millis| millis > 0);
-    fits.then_some(span).ok_or_else(|| format!("must be between 1ms and {}ms", i32::MAX))
+    if fits { Ok(span) } else { Err(ValueError::MillisRange { max: i32::MAX }) }
 }
 
-pub(super) fn listeners(text: &str, config: &Config) -> Result<Vec<KafkaListenerConfig>, String> {
+pub(super) fn listeners(
+    text: &str,
+    config: &Config,
+) -> Result<Vec<KafkaListenerConfig>, ListenerError> {
     let mut all: Vec<KafkaListenerConfig> = Vec::new();
     for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
-        let (name, rest) = entry.split_once("://").ok_or("write NAME://[IP]:PORT?KEY=VALUE&...")?;
+        let (name, rest) = entry.split_once("://").ok_or(ListenerError::MissingName)?;
         let name = name.to_ascii_uppercase();
         let is_word = name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
         if !is_word || !(1..=NAME_BYTES_MAX).contains(&name.len()) {
-            return Err(format!("a name has 1 to {NAME_BYTES_MAX} letters, digits, _ or -"));
+            return Err(ListenerError::InvalidName { bytes_max: NAME_BYTES_MAX });
         }
         if name == DEFAULT_LISTENER {
-            return Err(format!("{name} is the name of the listener of --kafka-port"));
+            return Err(ListenerError::ReservedName(name));
         }
         if all.iter().any(|other| other.name == name) {
-            return Err(format!("listener {name} is given twice"));
+            return Err(ListenerError::DuplicateName(name));
         }
         if all.len() == LISTENERS_MAX {
-            return Err(format!("at most {LISTENERS_MAX} listeners are allowed"));
+            return Err(ListenerError::TooMany { max: LISTENERS_MAX });
         }
-        all.push(listener(&name, rest, config).map_err(|why| format!("listener {name}: {why}"))?);
+        match listener(&name, rest, config) {
+            Ok(listener) => all.push(listener),
+            Err(cause) => return Err(ListenerError::Named { name, cause: Box::new(cause) }),
+        }
     }
     Ok(all)
 }
 
-fn listener(name: &str, text: &str, config: &Config) -> Result<KafkaListenerConfig, String> {
+fn listener(name: &str, text: &str, config: &Config) -> Result<KafkaListenerConfig, ListenerError> {
     let (bind, keys) = listener_text::parse(text, &KEYS, config)?;
     let advertised = keys.get("advertise").copied().map(addresses::reachable).transpose();
-    let (advertised_host, port) = advertised.map_err(|why| format!("advertise {why}"))?.unzip();
+    let (advertised_host, port) = advertised.map_err(ListenerError::Advertise)?.unzip();
     let address = ListenerConfig { bind, advertised_host, advertised_port: port.flatten() };
-    let tls = listener_text::tls(&keys, config.security.tls.options.as_ref())?;
+    let tls = listener_text::tls(&keys, config.security.tls.options.as_ref())
+        .map_err(ListenerError::Tls)?;
     let authentication = keys.get("auth").copied().map(str::parse::<Authentication>).transpose();
-    let authentication = authentication.map_err(|error| error.to_string())?;
+    let authentication = authentication.map_err(ListenerError::Authentication)?;
     let has_ca = tls.as_ref().is_some_and(|tls| tls.files.ca.is_some());
     if !has_ca && authentication.as_ref().is_some_and(Authentication::accepts_certificate) {
-        return Err("auth=certificate requires TLS with a client CA".to_owned());
+        return Err(ListenerError::NoClientCa);
     }
     Ok(KafkaListenerConfig { name: name.to_owned(), address, tls, authentication })
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use sprawl_io::certificates::TlsFiles;
+use sprawl_server_kafka::UnknownMethod;
 
 use super::Config;
 use crate::tls_options::ClientTlsOptions;
@@ -11,26 +12,58 @@ use crate::tls_options::ClientTlsOptions;
 /// The keys that [`tls`] reads.
 pub(super) const TLS_KEYS: [&str; 5] = ["tls", "cert", "key", "client-ca", "client-auth"];
 
+/// The reason why a list of Kafka or MQTT listeners is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ListenerError {
+    #[error("at most {max} listeners are allowed")]
+    TooMany { max: usize },
+    #[error("write NAME://[IP]:PORT?KEY=VALUE&...")]
+    MissingName,
+    #[error("a name has 1 to {bytes_max} letters, digits, _ or -")]
+    InvalidName { bytes_max: usize },
+    #[error("{0} is the name of the listener of --kafka-port")]
+    ReservedName(String),
+    #[error("listener {0} is given twice")]
+    DuplicateName(String),
+    /// An error in the settings of a named listener.
+    #[error("listener {name}: {cause}")]
+    Named { name: String, cause: Box<ListenerError> },
+    #[error("the bind address must be :PORT, IPv4:PORT or [IPv6]:PORT")]
+    BindAddress,
+    #[error("unknown key {key:?}; valid keys: {known}")]
+    UnknownKey { key: String, known: String },
+    #[error("{0} needs exactly one value")]
+    NotOneValue(String),
+    #[error("advertise {0}")]
+    Advertise(&'static str),
+    #[error("{0}")]
+    Tls(&'static str),
+    #[error(transparent)]
+    Authentication(UnknownMethod),
+    #[error("auth=certificate requires TLS with a client CA")]
+    NoClientCa,
+}
+
 /// Returns the bind address and the values. Only the `known` keys are allowed.
 pub(super) fn parse<'a>(
     text: &'a str,
     known: &[&str],
     config: &Config,
-) -> Result<(SocketAddr, BTreeMap<&'a str, &'a str>), String> {
+) -> Result<(SocketAddr, BTreeMap<&'a str, &'a str>), ListenerError> {
     let (bind, query) = text.split_once('?').unwrap_or((text, ""));
     let bind = match bind.strip_prefix(':') {
         Some(port) => port.parse().ok().map(|port| SocketAddr::new(config.http.ip(), port)),
         None => bind.parse().ok(),
     };
-    let bind = bind.ok_or("the bind address must be :PORT, IPv4:PORT or [IPv6]:PORT")?;
+    let bind = bind.ok_or(ListenerError::BindAddress)?;
     let mut keys = BTreeMap::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         if !known.contains(&key) {
-            return Err(format!("unknown key {key:?}; valid keys: {}", known.join(", ")));
+            return Err(ListenerError::UnknownKey { key: key.to_owned(), known: known.join(", ") });
         }
         if value.is_empty() || keys.insert(key, value).is_some() {
-            return Err(format!("{key} needs exactly one value"));
+            return Err(ListenerError::NotOneValue(key.to_owned()));
         }
     }
     Ok((bind, keys))

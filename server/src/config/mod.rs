@@ -44,6 +44,7 @@ mod show;
 mod spelling_tests;
 #[cfg(test)]
 mod tests;
+mod value_error;
 
 #[cfg(not(no_compat))]
 #[doc(hidden)]
@@ -55,6 +56,7 @@ pub use kafka::KafkaListenerConfig;
 use options::{OptionId, OptionSpec, ValueKind};
 pub use protocols::{ListenerConfig, MqttConfig, MqttListenerConfig, ProtocolConfig};
 use security::SecurityConfig;
+use value_error::ValueError;
 
 /// Minimum of `--disk-max-size`. Below it, the database's own files do not fit.
 const DISK_BYTES_MIN: u64 = 64 << 20;
@@ -380,7 +382,9 @@ fn validate_all(
     let mqtt_listeners = raw.mqtt_listeners(&config)?;
     let mqtt_limits = raw.mqtt_limits()?;
     let proxies = raw.proxies(&config, &protocols, listeners.as_deref(), &mqtt_listeners)?;
-    let rate = |text: &str| rate(text).map_err(|why| why.replace("for no limit", "to turn it off"));
+    let rate = |text: &str| {
+        rate(text).map_err(|why| why.to_string().replace("for no limit", "to turn it off"))
+    };
     let dedup_max_bytes = raw.size(OptionId::DedupMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;
     let cache_max_bytes = raw.size(OptionId::MemoryMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;
     let fixed_bytes =
@@ -522,28 +526,22 @@ impl RawOptions {
     }
 }
 
-fn rate(text: &str) -> Result<Option<NonZeroU64>, String> {
-    let rate = NonZeroU64::new(size::parse(text)?);
+fn rate(text: &str) -> Result<Option<NonZeroU64>, ValueError> {
+    let rate = NonZeroU64::new(size::parse(text).map_err(ValueError::Syntax)?);
     match rate {
-        Some(rate) if rate < RATE_MIN => {
-            Err(format!("must be at least {}, or 0 for no limit", size::render(RATE_MIN.get())))
-        }
+        Some(rate) if rate < RATE_MIN => Err(ValueError::RateTooLow { min: RATE_MIN.get() }),
         Some(_) | None => Ok(rate),
     }
 }
 
 /// Parses a memory limit, of which other options have already assigned `fixed_bytes`.
-fn memory_limit(text: &str, fixed_bytes: u64) -> Result<u64, String> {
-    let bytes = size::parse(text)?;
+fn memory_limit(text: &str, fixed_bytes: u64) -> Result<u64, ValueError> {
+    let bytes = size::parse(text).map_err(ValueError::Syntax)?;
     if bytes < MEMORY_LIMIT_MIN {
-        return Err(format!("must be at least {}", size::render(MEMORY_LIMIT_MIN)));
+        return Err(ValueError::SizeTooSmall { min: MEMORY_LIMIT_MIN });
     }
     if bytes < 2 * fixed_bytes {
-        return Err(format!(
-            "must be at least twice the {} of --memory-max-size, --dedup-max-size and \
-             --metrics-history-size",
-            size::render(fixed_bytes)
-        ));
+        return Err(ValueError::MemoryOvercommitted { fixed_bytes });
     }
     Ok(bytes)
 }
@@ -556,26 +554,26 @@ fn secret(text: &str) -> Result<Secret, &'static str> {
     if text.is_empty() { Err("must not be empty") } else { Ok(Secret(text.to_owned())) }
 }
 
-fn capacity(text: &str) -> Result<u32, String> {
+fn capacity(text: &str) -> Result<u32, ValueError> {
     let number = text.parse().ok().filter(|number| (1..=CAPACITY_MAX).contains(number));
-    number.ok_or_else(|| format!("must be a number between 1 and {CAPACITY_MAX}"))
+    number.ok_or(ValueError::NumberRange { max: CAPACITY_MAX })
 }
 
 fn path(text: &str) -> Result<PathBuf, &'static str> {
     if text.is_empty() { Err("must not be empty") } else { Ok(PathBuf::from(text)) }
 }
 
-fn name(text: &str, bytes_max: usize) -> Result<String, String> {
+fn name(text: &str, bytes_max: usize) -> Result<String, ValueError> {
     let fits = (1..=bytes_max).contains(&text.len());
     if fits && !text.chars().any(char::is_control) {
         return Ok(text.to_owned());
     }
-    Err(format!("must be 1 to {bytes_max} bytes long, without control characters"))
+    Err(ValueError::Name { bytes_max })
 }
 
-fn shards(text: &str) -> Result<u16, String> {
+fn shards(text: &str) -> Result<u16, ValueError> {
     let number = text.parse().ok().filter(|number| (1..=SHARDS_MAX).contains(number));
-    number.ok_or_else(|| format!("must be a number between 1 and {SHARDS_MAX}"))
+    number.ok_or(ValueError::NumberRange { max: SHARDS_MAX.into() })
 }
 
 /// Returns one shard per CPU, up to `SHARDS_MAX`.
@@ -584,7 +582,7 @@ fn shards_default() -> u16 {
     u16::try_from(processors).map_or(SHARDS_MAX, |processors| processors.min(SHARDS_MAX))
 }
 
-fn log_filter(text: &str) -> Result<String, String> {
+fn log_filter(text: &str) -> Result<String, ValueError> {
     let known = ["off", "error", "warn", "info", "debug", "trace"];
     let level = text.to_ascii_lowercase().replace("warning", "warn");
     if known.contains(&level.as_str()) {
@@ -593,8 +591,8 @@ fn log_filter(text: &str) -> Result<String, String> {
     let has_directives = text.contains(['=', ',']);
     match EnvFilter::try_new(text) {
         Ok(_) if has_directives => Ok(text.to_owned()),
-        Ok(_) => Err("must be off, error, warn, info, debug or trace".to_owned()),
-        Err(error) => Err(error.to_string()),
+        Ok(_) => Err(ValueError::LogLevel),
+        Err(error) => Err(ValueError::Syntax(error.to_string())),
     }
 }
 

@@ -6,7 +6,9 @@ use std::time::Duration;
 use sprawl_core::cluster::topic::PARTITIONS_MAX;
 use sprawl_core::tasks::mqtt::{LARGE_RETAINED_BYTES_MAX, LARGE_SUBSCRIPTIONS_MAX};
 
+use super::listener_text::ListenerError;
 use super::options::OptionId;
+use super::value_error::ValueError;
 use super::{Config, ConfigError, RawOptions, addresses, listener_text};
 use crate::duration;
 use crate::mqtt::{MqttLimits, MqttRule, MqttSettings};
@@ -127,13 +129,14 @@ impl RawOptions {
     ) -> Result<Vec<MqttListenerConfig>, ConfigError> {
         let listener = |entry: &str| {
             let (bind, keys) = listener_text::parse(entry, &listener_text::TLS_KEYS, config)?;
-            let tls = listener_text::tls(&keys, config.security.tls.options.as_ref())?;
+            let tls = listener_text::tls(&keys, config.security.tls.options.as_ref())
+                .map_err(ListenerError::Tls)?;
             Ok(MqttListenerConfig { bind, tls })
         };
         let all = self.parsed(OptionId::MqttListeners, |text| {
             let entries = text.split(',').map(str::trim).filter(|entry| !entry.is_empty());
             if entries.clone().count() > MQTT_LISTENERS_MAX {
-                return Err(format!("at most {MQTT_LISTENERS_MAX} listeners are allowed"));
+                return Err(ListenerError::TooMany { max: MQTT_LISTENERS_MAX });
             }
             entries.map(listener).collect()
         });
@@ -171,9 +174,9 @@ impl RawOptions {
     /// Parses an option as a duration of 1 to `most` whole seconds.
     fn seconds(&self, key: OptionId, most: u64) -> Result<Option<Duration>, ConfigError> {
         self.parsed(key, |text| {
-            let span = duration::parse(text).map_err(|error| error.to_string())?;
+            let span = duration::parse(text)?;
             let fits = span.subsec_nanos() == 0 && (1..=most).contains(&span.as_secs());
-            fits.then_some(span).ok_or_else(|| format!("must be 1 to {most} whole seconds"))
+            if fits { Ok(span) } else { Err(ValueError::SecondsRange { max: most }) }
         })
     }
 
@@ -187,12 +190,12 @@ impl RawOptions {
 }
 
 /// Parses rules that are separated by commas.
-fn mqtt_rules(text: &str) -> Result<Vec<MqttRule>, String> {
+fn mqtt_rules(text: &str) -> Result<Vec<MqttRule>, ValueError> {
     let rules = text.split(',').map(str::trim).filter(|rule| !rule.is_empty());
     if rules.clone().count() > MqttSettings::RULES_MAX {
-        return Err(format!("at most {} rules are allowed", MqttSettings::RULES_MAX));
+        return Err(ValueError::TooMany { max: MqttSettings::RULES_MAX, items: "rules" });
     }
-    rules.map(str::parse).collect()
+    rules.map(|rule| rule.parse::<MqttRule>().map_err(ValueError::Syntax)).collect()
 }
 
 #[cfg(test)]

@@ -124,8 +124,11 @@ fn host_and_port(url: &str) -> (&str, Option<&str>) {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let authority = rest.split(['/', '?']).next().unwrap_or_default();
     let address = authority.rsplit('@').next().unwrap_or_default();
-    let (host, port) = address.rsplit_once(':').filter(|_| !address.ends_with(']')).unzip();
-    (host.unwrap_or(address).trim_matches(['[', ']']), port)
+    let (host, port) = match address.rsplit_once(':') {
+        Some((host, port)) if !address.ends_with(']') => (host, Some(port)),
+        Some(_) | None => (address, None),
+    };
+    (host.trim_matches(['[', ']']), port)
 }
 
 fn is_private(host: &str) -> bool {

@@ -137,7 +137,8 @@ impl Variables<'_> {
         name: &str,
         parse: impl Fn(&Setting) -> Result<T, TelemetryError>,
     ) -> Option<T> {
-        or_ignored(parse(&or_ignored(self.get(name))??))
+        let setting = or_ignored(self.get(name)).flatten()?;
+        or_ignored(parse(&setting))
     }
 
     /// Parses an exporter's option for one signal, or else for all signals.

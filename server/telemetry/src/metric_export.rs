@@ -40,7 +40,8 @@ impl MetricExport {
         let started = unix_nanos();
         let run = move || {
             for (families, time) in scrapes {
-                match post(&collector, protobuf::encode(&resource, &families, (started, time))) {
+                let times = protobuf::Times { start: started, scrape: time };
+                match post(&collector, protobuf::encode(&resource, &families, times)) {
                     Ok(()) => outcomes.on_success(),
                     Err(error) => outcomes.on_failure(&error),
                 }
@@ -77,12 +78,24 @@ impl MetricExport {
     }
 }
 
+/// The reason why an export failed.
+#[derive(Debug, thiserror::Error)]
+enum PostError {
+    /// The root cause of a failure to connect, send or receive.
+    #[error("{0}")]
+    Transport(String),
+    #[error("the collector responded with {0}")]
+    Status(reqwest::StatusCode),
+}
+
 /// Makes one attempt. Values are cumulative, so the next export makes up for a lost one.
-fn post(collector: &Collector, body: Vec<u8>) -> Result<(), String> {
+fn post(collector: &Collector, body: Vec<u8>) -> Result<(), PostError> {
     let request = collector.client.post(collector.endpoint.url.clone());
     let request = request.header(CONTENT_TYPE, "application/x-protobuf").body(body);
-    let status = request.send().map_err(|error| root_cause(&error.without_url()))?.status();
-    if status.is_success() { Ok(()) } else { Err(format!("the collector responded with {status}")) }
+    let response =
+        request.send().map_err(|error| PostError::Transport(root_cause(&error.without_url())))?;
+    let status = response.status();
+    if status.is_success() { Ok(()) } else { Err(PostError::Status(status)) }
 }
 
 fn root_cause(error: &dyn Error) -> String {

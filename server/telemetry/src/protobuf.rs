@@ -13,7 +13,11 @@ use prost::Message as _;
 use sprawl_server_formats::metrics::{Family, Histogram, Labels, Number, Series};
 
 /// The start of counting and the time of the scrape, in nanoseconds since the Unix epoch.
-type Times = (u64, u64);
+#[derive(Clone, Copy)]
+pub(super) struct Times {
+    pub(super) start: u64,
+    pub(super) scrape: u64,
+}
 
 /// Encodes one request with all families that have a series.
 pub(super) fn encode(
@@ -58,7 +62,7 @@ fn metric(family: &Family, times: Times) -> otlp::Metric {
     otlp::Metric { name, description, data: Some(data), ..Default::default() }
 }
 
-fn number_point(labels: &Labels, value: Number, (start, time): Times) -> otlp::NumberDataPoint {
+fn number_point(labels: &Labels, value: Number, times: Times) -> otlp::NumberDataPoint {
     let value = match value {
         Number::Integer(count) => {
             count.try_into().map_or(Value::AsDouble(count as f64), Value::AsInt)
@@ -67,8 +71,8 @@ fn number_point(labels: &Labels, value: Number, (start, time): Times) -> otlp::N
     };
     otlp::NumberDataPoint {
         attributes: attributes(labels),
-        start_time_unix_nano: start,
-        time_unix_nano: time,
+        start_time_unix_nano: times.start,
+        time_unix_nano: times.scrape,
         value: Some(value),
         ..Default::default()
     }
@@ -78,13 +82,13 @@ fn number_point(labels: &Labels, value: Number, (start, time): Times) -> otlp::N
 fn histogram_point(
     labels: &Labels,
     histogram: &Histogram,
-    (start, time): Times,
+    times: Times,
 ) -> otlp::HistogramDataPoint {
     let bounds = histogram.buckets.iter().map(|(bound, _)| *bound);
     otlp::HistogramDataPoint {
         attributes: attributes(labels),
-        start_time_unix_nano: start,
-        time_unix_nano: time,
+        start_time_unix_nano: times.start,
+        time_unix_nano: times.scrape,
         sum: Some(histogram.sum),
         count: histogram.count(),
         bucket_counts: histogram.buckets.iter().map(|(_, count)| *count).collect(),
@@ -118,7 +122,7 @@ mod tests {
             Family::new("wait", "", Series::Histograms(vec![(Vec::new(), waits)])),
         ];
         let resource = opentelemetry_sdk::Resource::builder_empty().build();
-        let bytes = encode(&resource, &families, (1, 2));
+        let bytes = encode(&resource, &families, Times { start: 1, scrape: 2 });
         let request = ExportMetricsServiceRequest::decode(&*bytes).expect("a valid request");
         let metrics = &request.resource_metrics[0].scope_metrics[0].metrics;
         let data: Vec<_> = metrics.iter().filter_map(|metric| metric.data.as_ref()).collect();

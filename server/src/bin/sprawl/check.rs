@@ -58,7 +58,8 @@ pub(super) fn run(mut config: Config, extras: &ExtraConfig) -> anyhow::Result<()
 
 /// Fails if the data directory cannot be a directory, or the archive's local files are missing.
 fn check_storage(config: &Config) -> anyhow::Result<()> {
-    if let Some(data) = config.data_dir.as_ref().filter(|_| !config.in_memory)
+    if !config.in_memory
+        && let Some(data) = &config.data_dir
         && let Some(existing) = data.ancestors().find(|path| path.exists())
     {
         ensure!(existing.is_dir(), "--data-dir: {} is not a directory", existing.display());

@@ -51,7 +51,9 @@ impl BoundProtocols {
         limits: ConnectionLimits,
     ) -> anyhow::Result<ProtocolListeners> {
         let Self { kafka, mqtt, grpc, config } = self;
-        let kafka = kafka.zip(config.kafka).map(|kafka| advertise_kafka(kafka, node, resolved));
+        let kafka = kafka
+            .zip(config.kafka)
+            .map(|(listener, config)| advertise_kafka(listener, config, node, resolved));
         Ok(ProtocolListeners {
             kafka: kafka.transpose()?,
             kafka_default_partitions: config.kafka_default_partitions,
@@ -157,7 +159,8 @@ pub(super) fn bind_hint(what: &str, port: u16, error: &io::Error) -> String {
 /// Returns the part of the startup line that names the listeners, such as `MQTT on ADDRESS, `.
 pub(super) fn describe(
     protocols: &ProtocolListeners,
-    (named, further): &(KafkaOptions, MqttOptions),
+    named: &KafkaOptions,
+    further: &MqttOptions,
 ) -> io::Result<String> {
     let kafka = protocols.kafka.as_ref().map(|(listener, _)| listener);
     let mqtt = protocols.mqtt.as_ref().map(|(listener, _)| listener);
@@ -172,7 +175,8 @@ pub(super) fn describe(
 
 /// Pairs the Kafka listener with the address that clients get in metadata responses.
 fn advertise_kafka(
-    (listener, config): (TcpListener, ListenerConfig),
+    listener: TcpListener,
+    config: ListenerConfig,
     node: &Config,
     resolved: IpAddr,
 ) -> anyhow::Result<(TcpListener, AdvertisedAddress)> {

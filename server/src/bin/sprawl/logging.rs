@@ -65,7 +65,11 @@ fn with_moved_targets(filter: &str) -> String {
     named.sort_by_key(|(module, _)| module.len());
     let added = named.into_iter().flat_map(|(module, level)| {
         MOVED_TARGETS.iter().filter_map(move |(old, new)| {
-            let below = module.strip_prefix(old).or(old.starts_with(module).then_some(""))?;
+            let below = match module.strip_prefix(old) {
+                Some(below) => below,
+                None if old.starts_with(module) => "",
+                None => return None,
+            };
             Some(format!("sprawl_server_{new}{below}{level}"))
         })
     });

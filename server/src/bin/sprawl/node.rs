@@ -131,7 +131,7 @@ async fn run_node(
     crate::tls::warn_about_exposure(&config, &security);
     let mut signals = StopSignals::listen()?;
     let data = data_dir(&config);
-    let memory = config.in_memory.then(|| TmpfsDir::create(&data)).transpose()?;
+    let memory = if config.in_memory { Some(TmpfsDir::create(&data)?) } else { None };
     let http = listeners.api.local_addr().context("cannot get the address of the HTTP listener")?;
     let address = tokio::select! {
         biased;
@@ -480,7 +480,8 @@ fn announce(
         Some(listener) => format!("health on http://{}, ", listener.local_addr()?),
         None => String::new(),
     };
-    let others = listeners::describe(protocols, options)?;
+    let (kafka, mqtt) = options;
+    let others = listeners::describe(protocols, kafka, mqtt)?;
     let url = format!("{}://{http}", crate::tls::scheme(config));
     let printed = print(&format!(
         "sprawl {VERSION}: node {name} at {at}, HTTP on {url}, {health}{others}data in {data}\n"

@@ -51,46 +51,67 @@ pub struct AuthenticationConfig {
     pub session_ttl: Option<Duration>,
 }
 
+/// The reason why an option of authentication is invalid. It never quotes the token.
+#[derive(Debug, thiserror::Error)]
+enum AuthOptionError {
+    #[error("cannot be used together with --admin-token")]
+    TwoTokens,
+    #[error("has no effect without --admin-token")]
+    NoToken,
+    #[error("the token must be one word of visible ASCII, without a line break")]
+    TokenCharacters,
+    #[error(
+        "the token must have {} to {} characters; `openssl rand -hex 32` prints a good one",
+        TOKEN_CHARS.start(),
+        TOKEN_CHARS.end()
+    )]
+    TokenLength,
+    #[error("cannot read the file: {0}")]
+    Read(std::io::Error),
+    #[error("{0}")]
+    Encoding(String),
+    #[error(transparent)]
+    Duration(duration::InvalidDuration),
+    #[error("must be from 1s to 365d")]
+    TtlRange,
+}
+
 impl RawOptions {
     pub(super) fn validate_authentication(&self, config: &mut Config) -> Result<(), ConfigError> {
         let given = self.parsed(ADMIN_TOKEN.key, admin_token)?;
         let from_file = self.parsed(ADMIN_TOKEN_FILE.key, |path| match given {
-            Some(_) => Err("cannot be used together with --admin-token".to_owned()),
+            Some(_) => Err(AuthOptionError::TwoTokens),
             None => read_admin_token(path),
         })?;
         let admin_token = given.or(from_file);
         let session_ttl = self.parsed(SESSION_TTL.key, |text| match admin_token {
             Some(_) => session_ttl(text),
-            None => Err("has no effect without --admin-token".to_owned()),
+            None => Err(AuthOptionError::NoToken),
         })?;
         config.security.authentication = AuthenticationConfig { admin_token, session_ttl };
         Ok(())
     }
 }
 
-fn admin_token(text: &str) -> Result<SecretHash, String> {
+fn admin_token(text: &str) -> Result<SecretHash, AuthOptionError> {
     // Other characters do not survive in an HTTP header.
     if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err("the token must be one word of visible ASCII, without a line break".to_owned());
+        return Err(AuthOptionError::TokenCharacters);
     }
     if !TOKEN_CHARS.contains(&text.len()) {
-        return Err(format!(
-            "the token must have {} to {} characters; `openssl rand -hex 32` prints a good one",
-            TOKEN_CHARS.start(),
-            TOKEN_CHARS.end()
-        ));
+        return Err(AuthOptionError::TokenLength);
     }
     Ok(SecretHash::of(text.as_bytes()))
 }
 
-fn read_admin_token(path: &str) -> Result<SecretHash, String> {
+fn read_admin_token(path: &str) -> Result<SecretHash, AuthOptionError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-    read.map_err(|error| format!("cannot read the file: {error}"))?;
-    admin_token(text::utf8(&bytes)?.trim())
+    read.map_err(AuthOptionError::Read)?;
+    admin_token(text::utf8(&bytes).map_err(AuthOptionError::Encoding)?.trim())
 }
 
-fn session_ttl(text: &str) -> Result<Duration, String> {
-    let ttl = duration::parse(text).map_err(|error| error.to_string())?;
-    SESSION_TTLS.contains(&ttl).then_some(ttl).ok_or_else(|| "must be from 1s to 365d".to_owned())
+fn session_ttl(text: &str) -> Result<Duration, AuthOptionError> {
+    let ttl = duration::parse(text).map_err(AuthOptionError::Duration)?;
+    if SESSION_TTLS.contains(&ttl) { Ok(ttl) } else { Err(AuthOptionError::TtlRange) }
 }

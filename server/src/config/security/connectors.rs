@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use super::security_option;
 use crate::config::options::{OptionSpec, ValueKind};
+use crate::config::value_error::ValueError;
 use crate::config::{Config, ConfigError, RawOptions, addresses, path};
 use crate::settings::AdvertisedAddress;
 
@@ -45,16 +46,14 @@ impl RawOptions {
     }
 }
 
-fn destinations(text: &str) -> Result<Vec<AdvertisedAddress>, String> {
+fn destinations(text: &str) -> Result<Vec<AdvertisedAddress>, ValueError> {
     let all = text.split(',').map(str::trim).filter(|one| !one.is_empty());
     if all.clone().count() > DESTINATIONS_MAX {
-        return Err(format!("at most {DESTINATIONS_MAX} destinations are allowed"));
+        return Err(ValueError::TooMany { max: DESTINATIONS_MAX, items: "destinations" });
     }
     let parse = |one| match addresses::reachable(one) {
         Ok((host, Some(port))) => Ok(AdvertisedAddress { host, port }),
-        Ok((_, None)) | Err(_) => {
-            Err("each destination must be HOST:PORT or [IPv6]:PORT, without wildcards".to_owned())
-        }
+        Ok((_, None)) | Err(_) => Err(ValueError::Destination),
     };
     all.map(parse).collect()
 }

@@ -12,6 +12,7 @@ use serde::Deserialize;
 use sprawl_server_http::api::codec::decode;
 use sprawl_server_service::auth::provider_settings::is_loopback;
 
+use super::error::FetchError;
 use super::keys::KeySet;
 use super::{KeySource, OidcProvider};
 use crate::providers::client::{StartError, tls_config};
@@ -58,7 +59,7 @@ impl Discovery {
     }
 
     /// Reads the keys from their file or URL, or from the URL in the discovery document.
-    pub(super) async fn fetch_keys(&self) -> Result<KeySet, String> {
+    pub(super) async fn fetch_keys(&self) -> Result<KeySet, FetchError> {
         if let KeySource::File(path) = &self.provider.keys {
             return KeySet::parse(read_file(path).await?.as_bytes());
         }
@@ -66,20 +67,20 @@ impl Discovery {
         if self.provider.keys != KeySource::Discovery {
             return KeySet::parse(&document);
         }
-        let ProviderMetadata { issuer, jwks_uri } = decode::parse(&document)
-            .map_err(|_| "its discovery document is not JSON with an issuer and a jwks_uri")?;
+        let ProviderMetadata { issuer, jwks_uri } =
+            decode::parse(&document).map_err(|_| FetchError::InvalidDocument)?;
         if issuer != self.provider.settings.issuer {
-            return Err(format!("its discovery document names another issuer: {issuer:?}"));
+            return Err(FetchError::OtherIssuer(issuer));
         }
-        let url = Url::parse(&jwks_uri).map_err(|_| "its jwks_uri is not a URL")?;
+        let url = Url::parse(&jwks_uri).map_err(|_| FetchError::InvalidKeysUrl)?;
         if !self.is_secure(&url) {
-            return Err("the jwks_uri of its discovery document does not use https".to_owned());
+            return Err(FetchError::InsecureKeysUrl);
         }
         KeySet::parse(&self.get(&url).await?)
     }
 
     /// Downloads the configured key set, or else the discovery document.
-    pub(super) async fn fetch_document(&self) -> Result<Vec<u8>, String> {
+    pub(super) async fn fetch_document(&self) -> Result<Vec<u8>, FetchError> {
         self.get(&self.document).await
     }
 
@@ -96,62 +97,67 @@ impl Discovery {
     }
 
     /// Downloads the claims of an access token's user.
-    pub(super) async fn fetch_user_info(&self, url: Url, token: &str) -> Result<Vec<u8>, String> {
+    pub(super) async fn fetch_user_info(
+        &self,
+        url: Url,
+        token: &str,
+    ) -> Result<Vec<u8>, FetchError> {
         if !self.is_secure(&url) {
-            return Err("its endpoint is not an https URL".to_owned());
+            return Err(FetchError::InsecureEndpoint);
         }
         let request = self.client.get(url).header(ACCEPT, "application/json").bearer_auth(token);
-        let response = request.send().await.map_err(describe)?;
+        let response = request.send().await.map_err(transport_error)?;
         match response.status() {
             StatusCode::OK => read_body(response).await,
-            status => Err(format!("the status is {status}")),
+            status => Err(FetchError::Status(status)),
         }
     }
 
-    async fn get(&self, url: &Url) -> Result<Vec<u8>, String> {
+    async fn get(&self, url: &Url) -> Result<Vec<u8>, FetchError> {
         let origin = url.origin().ascii_serialization();
-        self.download(url).await.map_err(|why| format!("GET {origin}{}: {why}", url.path()))
+        self.download(url).await.map_err(|cause| FetchError::Get {
+            url: format!("{origin}{}", url.path()),
+            cause: Box::new(cause),
+        })
     }
 
-    async fn download(&self, url: &Url) -> Result<Vec<u8>, String> {
+    async fn download(&self, url: &Url) -> Result<Vec<u8>, FetchError> {
         let mut request = self.client.get(url.clone()).header(ACCEPT, "application/json");
         // A Kubernetes API server names its keys by another address, for which its own CA vouches.
         // Any other host could use the token against the issuer.
         let is_trusted =
             url.origin() == self.document.origin() || self.provider.settings.ca.is_some();
-        let token_file = self.provider.token_file.as_ref().filter(|_| is_trusted);
+        let token_file = if is_trusted { self.provider.token_file.as_ref() } else { None };
         if let Some(path) = token_file {
             // Read each time, because the kubelet replaces the token before it expires.
             request = request.bearer_auth(read_file(path).await?.trim());
         }
-        let response = request.send().await.map_err(describe)?;
+        let response = request.send().await.map_err(transport_error)?;
         let status = response.status();
         if token_file.is_none()
             && matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
         {
-            return Err(format!(
-                "the status is {status}; set --oidc-token-file and --oidc-jwks-url"
-            ));
+            return Err(FetchError::TokenNeeded(status));
         }
         if status != StatusCode::OK {
-            return Err(format!("the status is {status}"));
+            return Err(FetchError::Status(status));
         }
         read_body(response).await
     }
 }
 
-pub(super) async fn read_body(mut response: Response) -> Result<Vec<u8>, String> {
+pub(super) async fn read_body(mut response: Response) -> Result<Vec<u8>, FetchError> {
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(describe)? {
+    while let Some(chunk) = response.chunk().await.map_err(transport_error)? {
         if body.len() + chunk.len() > DOCUMENT_BYTES_MAX {
-            return Err(format!("the response is larger than {DOCUMENT_BYTES_MAX} bytes"));
+            return Err(FetchError::TooLarge { bytes_max: DOCUMENT_BYTES_MAX });
         }
         body.extend_from_slice(&chunk);
     }
     Ok(body)
 }
 
-pub(super) async fn read_file(path: &Path) -> Result<String, String> {
+pub(super) async fn read_file(path: &Path) -> Result<String, FetchError> {
     let owned = path.to_owned();
     let read = tokio::task::spawn_blocking(move || {
         let text = io::read_to_string(File::open(owned)?.take(DOCUMENT_BYTES_MAX as u64 + 1))?;
@@ -161,7 +167,11 @@ pub(super) async fn read_file(path: &Path) -> Result<String, String> {
         }
     });
     let read = read.await.unwrap_or_else(|error| Err(io::Error::other(error)));
-    read.map_err(|error| format!("cannot read {}: {error}", path.display()))
+    read.map_err(|error| FetchError::File { path: path.to_owned(), error })
+}
+
+fn transport_error(error: reqwest::Error) -> FetchError {
+    FetchError::Transport(describe(error))
 }
 
 pub(super) fn describe(error: reqwest::Error) -> String {

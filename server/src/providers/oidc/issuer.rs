@@ -150,7 +150,7 @@ async fn refresh_keys(discovery: Discovery, shared: Arc<Shared>) {
     let mut reloads = sprawl_io::reload::Requests::subscribe();
     loop {
         let number = shared.fetches_started.fetch_add(1, Ordering::SeqCst) + 1;
-        let fetched = discovery.fetch_keys().await;
+        let fetched = discovery.fetch_keys().await.map_err(|error| error.to_string());
         let problem = match &fetched {
             Ok(keys) => keys.is_empty().then_some("it publishes no supported signing key"),
             Err(problem) => Some(problem.as_str()),

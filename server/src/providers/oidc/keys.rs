@@ -11,6 +11,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use sprawl_server_http::api::codec::decode;
 
+use super::error::FetchError;
 use super::token::{SignedToken, signature_algorithm};
 
 /// The maximum number of signing keys that a provider may publish.
@@ -59,11 +60,11 @@ struct Jwk {
 
 impl KeySet {
     /// Reads a key set. Skips keys of other types or purposes, as RFC 7517 requires.
-    pub(super) fn parse(json: &[u8]) -> Result<Self, String> {
-        let PublishedKeys { keys } = decode::parse(json).map_err(|_| "its key set is invalid")?;
+    pub(super) fn parse(json: &[u8]) -> Result<Self, FetchError> {
+        let PublishedKeys { keys } = decode::parse(json).map_err(|_| FetchError::InvalidKeySet)?;
         let keys: Vec<_> = keys.into_iter().filter_map(SigningKey::parse).collect();
         if keys.len() > KEYS_MAX {
-            return Err(format!("the key set has more than {KEYS_MAX} signing keys"));
+            return Err(FetchError::TooManyKeys { max: KEYS_MAX });
         }
         Ok(Self(keys))
     }

@@ -14,6 +14,7 @@ use crate::duration::wall_now;
 
 mod claims;
 mod discovery;
+mod error;
 mod issuer;
 mod keys;
 mod sign_on;

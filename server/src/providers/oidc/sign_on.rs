@@ -109,7 +109,8 @@ impl SignOn {
     }
 
     async fn discover(&self) -> Result<Endpoints, VerifyError> {
-        let document = self.discovery.fetch_document().await.map_err(|why| self.failed(&why))?;
+        let document =
+            self.discovery.fetch_document().await.map_err(|why| self.failed(&why.to_string()))?;
         let metadata: SignOnMetadata = decode::parse(&document).map_err(|_| {
             self.failed("its discovery document lacks authorization_endpoint or token_endpoint")
         })?;
@@ -133,7 +134,7 @@ impl SignOn {
         let Endpoints { token, takes_basic, .. } = self.endpoints().await?;
         let secret = match &self.client.secret_file {
             // Read each time, so that a new secret needs no restart.
-            Some(path) => Some(read_file(path).await.map_err(|why| self.failed(&why))?),
+            Some(path) => Some(read_file(path).await.map_err(|why| self.failed(&why.to_string()))?),
             None => None,
         };
         let mut request = self.discovery.post(token);
@@ -160,7 +161,7 @@ impl SignOn {
         let request = self.token_request(grant).await?;
         let response = request.send().await.map_err(|error| self.failed(&describe(error)))?;
         let status = response.status();
-        let body = read_body(response).await.map_err(|why| self.failed(&why))?;
+        let body = read_body(response).await.map_err(|why| self.failed(&why.to_string()))?;
         let TokenResponse { id_token, access_token, error } =
             decode::parse(&body).unwrap_or_default();
         match (id_token, error.as_deref().unwrap_or("no ID token")) {
@@ -181,7 +182,7 @@ impl SignOn {
         let cause = match self.discovery.fetch_user_info(url, token).await {
             Ok(json) if claims::parse(&json).is_ok() => return Some(json),
             Ok(_) => "the response is not a JSON object; turn off its signing".to_owned(),
-            Err(cause) => cause,
+            Err(cause) => cause.to_string(),
         };
         let issuer = self.provider.settings.issuer.as_str();
         tracing::warn!(issuer, cause = cause.as_str(), "single sign-on goes on without UserInfo");
