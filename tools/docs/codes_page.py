@@ -12,12 +12,7 @@ Each finding of `/health` has one of these codes.
 """
 PROBLEMS = "The `type` of an HTTP error is `urn:sprawl:problem:` followed by one of these names."
 AUDIT = """
-In the [audit log](../operating/security/audit.md#actions), a change of one of these objects has the
-action `OBJECT.create` for a POST, `OBJECT.update` for a PUT or PATCH, or `OBJECT.delete`.
-"""
-OTHER_ACTIONS = """
-The following actions have names of their own. Any other change is named after the fixed words of
-its route, as in `cluster.rebalance`, `topic.redrive` and `subscription.seek`.
+The [audit log](../operating/security/audit.md#actions) records changes over HTTP as these actions.
 """
 # Python has another name for this status.
 STATUS_NAMES = {"PAYLOAD_TOO_LARGE": "REQUEST_ENTITY_TOO_LARGE"}
@@ -27,8 +22,7 @@ def codes() -> list[str]:
     blocks = ["# Codes and actions", INTRODUCTION]
     blocks += ["## Health codes", HEALTH, health_codes()]
     blocks += ["## Problem types", PROBLEMS, problem_types()]
-    blocks += ["## Audit actions", AUDIT, audit_table("OBJECTS", "Object")]
-    return [*blocks, OTHER_ACTIONS, audit_table("SPECIAL_ACTIONS", "Action")]
+    return [*blocks, "## Audit actions", AUDIT, audit_actions()]
 
 
 def variants(source: str, enum: str) -> dict[str, str]:
@@ -64,9 +58,10 @@ def problem_types() -> str:
     return complete_table(["Status", "Type", "Meaning"], rows, len(meanings), "Kind")
 
 
-def audit_table(constant: str, heading: str) -> str:
-    source = (ROOT / "server/http/src/api/audit/record.rs").read_text()
-    count, entries = re.findall(rf"const {constant}: .*?; (\d+)\] = (.*?)\];", source, re.DOTALL)[0]
-    pairs = re.findall(r'\("(.+?)", "(.+?)"\)', entries)
-    rows = [[code(name), code(route)] for route, name in pairs]
-    return complete_table([heading, "Route"], rows, int(count), constant)
+def audit_actions() -> str:
+    source = (ROOT / "server/http/src/api/routes/table.rs").read_text()
+    rows = []
+    for path, routes in re.findall(r'"(/\S*)" \{([^}]*)\}', source):
+        for method, action in re.findall(r'(\w+) => [^;]*Some\("(.+)"\);', routes):
+            rows.append([code(action), code(f"{method} {path}")])
+    return complete_table(["Action", "Route"], sorted(rows), source.count('Some("'), "routes!")

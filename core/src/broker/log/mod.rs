@@ -83,6 +83,7 @@ use backfill::BackfillState;
 pub use bounds::{Isolation, LogBounds};
 pub(crate) use cache::{CacheRead, EntryCache, EvictOutcome};
 pub use carried::{CARRIED_BYTES_MAX, CarriedMessage};
+pub(crate) use checkpoint::BadCheckpoint;
 pub use checkpoint::{Checkpoint, is_intact_checkpoint};
 pub use committed_offset::{CommitStamp, CommittedOffset, OFFSET_METADATA_BYTES_MAX, OffsetRecord};
 pub use compaction::{Compaction, CompactionOptions};

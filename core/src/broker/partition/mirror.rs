@@ -56,12 +56,8 @@ impl Partition {
             bytes += entry.len();
         }
         let count = copy.until.0 - copy.from.0;
-        let records = self.replica.append_copies(
-            messages,
-            (copy.from, copy.until),
-            packing,
-            ctx.cluster_time,
-        );
+        let records =
+            self.replica.append_copies(messages, copy.from..copy.until, packing, ctx.cluster_time);
         self.uncounted.push(&records, copied, bytes);
         self.await_offset(reply, Offset(self.replica.log_end().0 - 1), count, ctx);
         self.write(records, ctx);

@@ -310,7 +310,7 @@ impl Replication {
         if let Some(floor) = ctx.view.offset_floor(partition)
             && !is_planted("unclean-leader-reuses-offsets")
         {
-            let lost = (ctx.replica.log_end(), floor);
+            let lost = ctx.replica.log_end()..floor;
             let packing = Packing::of_copies(ctx.view, partition);
             records.extend(ctx.replica.append_copies(Vec::new(), lost, packing, time));
         }

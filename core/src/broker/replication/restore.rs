@@ -89,7 +89,7 @@ impl State {
     /// `inherit` next, which adapts the rest of the state to the remaining segments.
     fn cut(&mut self, end: Offset, until: WallTime) {
         self.end = end.max(self.start).min(self.end);
-        self.archive.cut((self.start, self.end), until);
+        self.archive.cut(self.start, self.end, until);
         if let Some(newest) = self.archive.segments().next_back() {
             self.time_index.cut(newest.end, newest.to);
         }
