@@ -32,7 +32,9 @@ impl<R: Read> Lines<R> {
             self.number += 1;
             let number = self.number;
             ensure!(bytes.len() <= PAYLOAD_BYTES_MAX, "line {number} is longer than 64 MiB");
-            if let Some(encoding) = wide_encoding(&bytes).filter(|_| number == 1) {
+            if number == 1
+                && let Some(encoding) = wide_encoding(&bytes)
+            {
                 bail!("the input is {encoding}; save it as UTF-8");
             }
             let Ok(line) = std::str::from_utf8(&bytes) else {

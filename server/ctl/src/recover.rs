@@ -70,7 +70,8 @@ pub(crate) async fn run(arguments: Arguments, format: Format) -> anyhow::Result<
         );
     }
     // Only a node's start may turn encryption on.
-    let disk = EncryptedDisk::with_source(disk, source.filter(|_| needs_key)).await?;
+    let source = if needs_key { source } else { None };
+    let disk = EncryptedDisk::with_source(disk, source).await?;
     let report = survey(&disk, &keep).await?;
     if is_unsafe {
         recover(&disk, &keep).await?;

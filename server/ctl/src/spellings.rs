@@ -30,8 +30,10 @@ pub(crate) fn with_positional_topic(command: Command, given: &[&'static str]) ->
         it.get_short() == Some('t') && matches!(it.get_long(), Some("topic" | "topics"))
     };
     let is_topic = |it: &Arg| it.get_value_names().is_some_and(|names| names[0] == "TOPIC");
-    let has_positional = command.get_positionals().any(is_topic);
-    let flag = command.get_arguments().find(is_flag).filter(|_| !has_positional).cloned();
+    if command.get_positionals().any(is_topic) {
+        return command;
+    }
+    let flag = command.get_arguments().find(is_flag).cloned();
     let Some(flag) = flag else { return command };
     // In `quotas update q --principal a b`, the stray word must not replace the topics.
     let is_optional_list =

@@ -77,14 +77,15 @@ impl Authority {
     /// Issues the certificate of a client, as `clients/NAME.crt` and `clients/NAME.key`.
     pub(super) fn issue_client(&self, name: &str, validity: Duration) -> anyhow::Result<Issued> {
         let usages = [ExtendedKeyUsagePurpose::ClientAuth];
-        self.issue(&format!("clients/{name}"), (name, &[]), &usages, validity)
+        self.issue(&format!("clients/{name}"), name, &[], &usages, validity)
     }
 
     /// Issues a certificate that expires no later than the CA.
     fn issue(
         &self,
         stem: &str,
-        (name, hosts): (&str, &[String]),
+        name: &str,
+        hosts: &[String],
         usages: &[ExtendedKeyUsagePurpose],
         validity: Duration,
     ) -> anyhow::Result<Issued> {
@@ -102,7 +103,8 @@ impl Authority {
 
 /// Issues both certificates of a node into `nodes/NAME/`: `api` for clients, and `peer` for nodes.
 pub(super) fn issue_node(
-    (api_ca, peer_ca): (&Authority, &Authority),
+    api_ca: &Authority,
+    peer_ca: &Authority,
     node: &NodeSpec,
     validity: Duration,
 ) -> anyhow::Result<Issued> {
@@ -110,11 +112,11 @@ pub(super) fn issue_node(
     let mut hosts = node.hosts.clone();
     let local = LOCAL_HOSTS.map(str::to_owned);
     hosts.extend(local.into_iter().filter(|host| !node.hosts.contains(host)));
-    let subject = (node.name.as_str(), &hosts[..]);
     let folder = node_folder(&node.name);
-    let mut api = api_ca.issue(&format!("{folder}/api"), subject, &[ServerAuth], validity)?;
+    let mut api =
+        api_ca.issue(&format!("{folder}/api"), &node.name, &hosts, &[ServerAuth], validity)?;
     let usages = [ServerAuth, ClientAuth];
-    let peer = peer_ca.issue(&format!("{folder}/peer"), subject, &usages, validity)?;
+    let peer = peer_ca.issue(&format!("{folder}/peer"), &node.name, &hosts, &usages, validity)?;
     api.files.extend(peer.files);
     Ok(Issued { files: api.files, expires: api.expires.min(peer.expires) })
 }

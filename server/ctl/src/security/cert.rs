@@ -44,7 +44,7 @@ pub(super) fn cert(arguments: &Arguments, format: Format) -> anyhow::Result<()> 
             let node = with_hosts(dir, node)?;
             let next =
                 "a node loads these files without a restart, if its configuration names them";
-            (authority::issue_node((&api_ca, &peer_ca), &node, *valid_for)?, next.to_owned())
+            (authority::issue_node(&api_ca, &peer_ca, &node, *valid_for)?, next.to_owned())
         }
         (None, Some(name)) => {
             let next = format!("to grant access, add cert:{name} to the members of a role");

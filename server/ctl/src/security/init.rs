@@ -80,8 +80,9 @@ pub(super) fn init(arguments: &Arguments, format: Format) -> anyhow::Result<()> 
     let exports = variables.map(|(name, value)| format!("export {name}={}\n", shell_word(&value)));
     all.push(NewFile::secret(ENVIRONMENT, exports.concat()));
     for node in &nodes {
-        let cas = (&api_ca, &peer_ca);
-        all.extend(authority::issue_node(cas, &node.spec, arguments.valid_for)?.files);
+        all.extend(
+            authority::issue_node(&api_ca, &peer_ca, &node.spec, arguments.valid_for)?.files,
+        );
         let text = configuration(node, &nodes, &installed, arguments);
         all.push(NewFile::public(node.config_file(), text));
     }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use anyhow::{anyhow, ensure};
 use rustls::pki_types::DnsName;
 use sprawl_server_formats::duration;
 
@@ -20,7 +21,7 @@ pub(super) struct NodeSpec {
 }
 
 /// Parses `NAME[=HOST,...]`.
-pub(super) fn node(text: &str) -> Result<NodeSpec, String> {
+pub(super) fn node(text: &str) -> anyhow::Result<NodeSpec> {
     let (given, hosts) = match text.split_once('=') {
         Some((given, hosts)) => (given, hosts.split(',').map(host).collect::<Result<_, _>>()?),
         None => (text, Vec::new()),
@@ -29,29 +30,27 @@ pub(super) fn node(text: &str) -> Result<NodeSpec, String> {
 }
 
 /// Parses a name, which becomes a file name and the common name of a certificate.
-pub(super) fn name(text: &str) -> Result<String, String> {
+pub(super) fn name(text: &str) -> anyhow::Result<String> {
     let text = text.trim();
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-@".contains(c);
     let starts_well = text.starts_with(|c: char| c.is_ascii_alphanumeric());
     if starts_well && text.len() <= NAME_BYTES_MAX && text.chars().all(is_allowed) {
         return Ok(text.to_owned());
     }
-    Err(format!(
+    Err(anyhow!(
         "a name starts with a letter or digit, and has at most {NAME_BYTES_MAX} letters, digits \
          and characters of . _ - @"
     ))
 }
 
 /// Parses the validity period of a certificate.
-pub(super) fn validity(text: &str) -> Result<Duration, String> {
-    let period = duration::parse(text).map_err(|error| error.to_string())?;
-    if period < VALIDITY_MIN {
-        return Err("must be at least 1m; write a unit, as in 90d".to_owned());
-    }
+pub(super) fn validity(text: &str) -> anyhow::Result<Duration> {
+    let period = duration::parse(text)?;
+    ensure!(period >= VALIDITY_MIN, "must be at least 1m; write a unit, as in 90d");
     Ok(period)
 }
 
-fn host(text: &str) -> Result<String, String> {
+fn host(text: &str) -> anyhow::Result<String> {
     let text = text.trim();
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     match bare.parse::<IpAddr>() {
@@ -59,7 +58,7 @@ fn host(text: &str) -> Result<String, String> {
         Err(_) if DnsName::try_from(text).is_ok() => {
             Ok(text.trim_end_matches('.').to_ascii_lowercase())
         }
-        Ok(_) | Err(_) => Err(format!(
+        Ok(_) | Err(_) => Err(anyhow!(
             "{text:?} is not a host; give the DNS name or IP address at which the node is \
              reached, without a port"
         )),

@@ -24,7 +24,8 @@ pub(super) fn urls(text: &str) -> String {
         let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
         // A later `@` may end a password that has a slash.
         let is_ambiguous = rest[authority.len()..].contains('@');
-        let host = authority.rsplit('@').next().filter(|_| !is_ambiguous).unwrap_or(REDACTED);
+        let host =
+            if is_ambiguous { REDACTED } else { authority.rsplit('@').next().unwrap_or(REDACTED) };
         format!("{scheme}://{host}{}", &word[word.trim_end().len()..])
     };
     text.split_inclusive(char::is_whitespace).map(shorten).collect()

@@ -26,7 +26,7 @@ pub(super) struct Screen {
 impl Screen {
     pub(super) fn open() -> io::Result<Self> {
         let is_foreground = termios::tcgetpgrp(io::stdin()) == Ok(rustix::process::getpgrp());
-        let saved = termios::tcgetattr(io::stdin()).ok().filter(|_| is_foreground);
+        let saved = if is_foreground { termios::tcgetattr(io::stdin()).ok() } else { None };
         let (sender, quit) = mpsc::channel(1);
         let screen = Self { saved, quit };
         if let Some(mut settings) = screen.saved.clone() {
