@@ -1,6 +1,7 @@
 //! `sprawlctl archive` and `sprawlctl restore`: list, verify and restore the archives that clusters
 //! keep in the object store.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -13,9 +14,9 @@ use sprawl_server_formats::duration;
 use crate::backup::restore::Options;
 use crate::backup::{self, Address};
 use crate::client::{Client, RetryingClient};
-use crate::output;
-use crate::output::{Format, plain};
+use crate::output::{Format, plain, row};
 use crate::restore_catalog::restore_catalog;
+use crate::{models, output, show};
 
 /// Time for which a request is retried while the object store is unavailable.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -102,7 +103,7 @@ pub(crate) async fn archive(
             Format::Json => adopted.to_string(),
             Format::Text => format!(
                 "cluster {} now archives to this object store",
-                plain(&adopted["cluster_id"])
+                plain(&models::Adopted::read(&adopted).cluster_id)
             ),
         })?;
         return Ok(true);
@@ -112,7 +113,7 @@ pub(crate) async fn archive(
         None | Some(Command::Adopt) => print_archives(&archives, format),
         Some(Command::Verify { cluster, topics }) => {
             let archive = select_archive(&archives, cluster.as_deref(), true)?;
-            verify(&client, archive, &topics, format).await
+            verify(&client, &archive, &topics, format).await
         }
     }
 }
@@ -139,21 +140,19 @@ pub(crate) async fn restore(
         return backup::restore::restore(&client, &address, &topics, options).await;
     }
     if check || lost || access || catalog || archive {
-        return restore_archive(&client, &arguments, &Value::Null, format).await;
+        return restore_archive(&client, &arguments, &BTreeMap::new(), format).await;
     }
     let question = json!({"cluster_id": from, "topics": topics, "until": arguments.until});
     let plan = backup::restore::plan(&client, &question).await?;
     // The archive knows of later revocations, so `--access` is the safer source.
-    options.has_access = plan["has_archive"] == false;
+    options.has_access = plan.has_archive == Some(false);
     let is_complete = backup::restore::follow_plan(&client, &plan, options).await?;
-    let left: Vec<_> = topics.iter().filter(|topic| plan["topics"].get(topic).is_none()).collect();
-    if plan["backup"].is_string() || !topics.is_empty() && left.is_empty() {
+    let left: Vec<_> = topics.iter().filter(|topic| !plan.topics.contains_key(*topic)).collect();
+    if plan.backup.is_some() || !topics.is_empty() && left.is_empty() {
         return Ok(is_complete);
     }
-    if plan["has_archive"] == true {
-        return Ok(
-            restore_archive(&client, &arguments, &plan["topics"], format).await? && is_complete
-        );
+    if plan.has_archive == Some(true) {
+        return Ok(restore_archive(&client, &arguments, &plan.topics, format).await? && is_complete);
     }
     left.iter()
         .for_each(|topic| output::warn(&format!("no archive or backup has topic '{topic}'")));
@@ -169,13 +168,13 @@ pub(crate) async fn restore(
 async fn restore_archive(
     client: &RetryingClient,
     arguments: &Arguments,
-    restored: &Value,
+    restored: &BTreeMap<String, String>,
     format: Format,
 ) -> anyhow::Result<bool> {
     let Arguments { check, lost, access, catalog, ref from, ref until, ref topics, .. } =
         *arguments;
     let archives = list_archives(client).await?;
-    let archive = select_archive(&archives, from.as_deref(), lost)?;
+    let archive = &select_archive(&archives, from.as_deref(), lost)?;
     if check {
         return verify(client, archive, topics, format).await;
     }
@@ -184,7 +183,7 @@ async fn restore_archive(
     }
     let mut is_complete =
         catalog || restore_topics(client, archive, restored, arguments, format).await?;
-    if catalog || !lost && topics.is_empty() && archive["has_catalog"] == true {
+    if catalog || !lost && topics.is_empty() && archive.has_catalog {
         is_complete &= restore_catalog(client, archive, until.as_deref(), format).await?;
     }
     Ok(is_complete)
@@ -192,20 +191,21 @@ async fn restore_archive(
 
 async fn restore_topics(
     client: &RetryingClient,
-    archive: &Value,
-    restored: &Value,
+    archive: &models::Archive,
+    restored: &BTreeMap<String, String>,
     arguments: &Arguments,
     format: Format,
 ) -> anyhow::Result<bool> {
     let Arguments { lost, ref retention, ref until, ref topics, .. } = *arguments;
     let path = "/store/archives/restore";
-    let cluster = &archive["cluster_id"];
+    let cluster = &archive.cluster_id;
     let titles = ["TOPIC", "MESSAGES", "LOST", "NEWEST", "SUBSCRIPTIONS"];
     let mut rows = vec![titles.map(str::to_owned).to_vec()];
     let mut failures = Vec::new();
     let mut notes = Vec::new();
-    for topic in select_topics(archive, if lost { "lost" } else { "topics" }, topics) {
-        if restored.get(&topic).is_some() {
+    let archived = if lost { &archive.lost } else { &archive.topics };
+    for topic in select_topics(archived, topics) {
+        if restored.contains_key(&topic) {
             continue;
         }
         if !lost && topics.is_empty() && is_audit_conflict(client, &topic).await? {
@@ -214,27 +214,35 @@ async fn restore_topics(
         }
         let mut body = json!({"cluster_id": cluster, "topic": topic});
         for (field, value) in [("retention", retention), ("until", until)] {
-            value.iter().for_each(|value| body[field] = json!(value));
+            if let Some(value) = value {
+                body[field] = json!(value);
+            }
         }
         match client.request(Method::POST, path, Some(&body), SCAN_TIMEOUT).await {
             Ok(response) => {
                 if format == Format::Json {
                     output::line(&response.to_string())?;
                 }
-                if let Some(count @ 1..) = response["lost"].as_u64().filter(|_| !lost) {
+                let result = models::RestoredTopic::read(&response);
+                if !lost && let Some(count @ 1..) = result.lost {
                     failures
                         .push(format!("{topic}: at least {count} messages had not been archived"));
                 }
-                let fields = ["topic", "message_count", "lost", "newest_message", "subscriptions"];
-                rows.push(fields.map(|field| plain(&response[field])).to_vec());
-                notes.extend(until.as_ref().and_then(|_| describe_cut(&response)));
-                let taken = response["names_taken"].as_array().into_iter().flatten();
-                failures.extend(taken.map(|id| {
-                    format!(
-                        "{topic}: subscription {} was not restored because its name is in use",
-                        plain(id)
-                    )
-                }));
+                rows.push(row![
+                    result.topic,
+                    result.message_count,
+                    result.lost,
+                    result.newest_message,
+                    result.subscriptions
+                ]);
+                if until.is_some() {
+                    notes.extend(describe_cut(&result));
+                }
+                for id in &result.names_taken {
+                    failures.push(format!(
+                        "{topic}: subscription {id} was not restored because its name is in use"
+                    ));
+                }
             }
             Err(failure) => failures.push(format!("{topic}: {failure}")),
         }
@@ -246,10 +254,7 @@ async fn restore_topics(
             None => "messages stored after NEWEST had not been archived and were not restored",
             Some(_) => "messages stored after NEWEST were not restored",
         })?;
-    } else if format == Format::Text
-        && failures.is_empty()
-        && restored.as_object().is_none_or(|it| it.is_empty())
-    {
+    } else if format == Format::Text && failures.is_empty() && restored.is_empty() {
         output::line(if lost { "no partitions are lost" } else { "there is nothing to restore" })?;
     }
     failures.iter().for_each(|failure| output::warn(&failure.to_string()));
@@ -257,31 +262,40 @@ async fn restore_topics(
 }
 
 /// Describes the messages that a point-in-time restore of a topic lacks, if there are any.
-fn describe_cut(response: &Value) -> Option<String> {
-    let topic = &response["topic"];
-    let later = &response["left_out"];
-    let expired = &response["expired"];
-    (*later != 0 || *expired != 0).then(|| {
-        let topic = plain(topic);
-        format!(
-            "{topic}: {later} later messages left out, {expired} removed by retention or a purge"
-        )
-    })
+fn describe_cut(result: &models::RestoredTopic) -> Option<String> {
+    if result.left_out == Some(0) && result.expired == Some(0) {
+        return None;
+    }
+    let topic = plain(&result.topic);
+    let later = json!(result.left_out);
+    let expired = json!(result.expired);
+    Some(format!(
+        "{topic}: {later} later messages left out, {expired} removed by retention or a purge"
+    ))
 }
 
 async fn restore_access(
     client: &RetryingClient,
-    archive: &Value,
+    archive: &models::Archive,
     format: Format,
 ) -> anyhow::Result<bool> {
     let path = "/store/archives/restore-access";
-    let body = json!({"cluster_id": archive["cluster_id"]});
+    let body = json!({"cluster_id": archive.cluster_id});
     let response = client.request(Method::POST, path, Some(&body), SCAN_TIMEOUT).await?;
-    // An older node reports no ACLs.
-    let counts: Vec<_> = ["roles", "users", "tokens", "quotas", "acls"]
-        .into_iter()
-        .filter_map(|kind| response.get(kind).map(|count| format!("{kind}: {count}")))
-        .collect();
+    let restored = models::RestoredAccess::read(&response);
+    let mut counts = Vec::new();
+    for (kind, count) in [
+        ("roles", restored.roles),
+        ("users", restored.users),
+        ("tokens", restored.tokens),
+        ("quotas", restored.quotas),
+        ("acls", restored.acls),
+    ] {
+        // An older node reports no ACLs.
+        if let Some(count) = count {
+            counts.push(format!("{kind}: {count}"));
+        }
+    }
     output::result(&response, &format!("restored {}", counts.join(", ")), format)?;
     Ok(true)
 }
@@ -293,42 +307,34 @@ async fn is_audit_conflict(client: &RetryingClient, topic: &str) -> anyhow::Resu
 
 async fn list_archives(client: &RetryingClient) -> anyhow::Result<Vec<Value>> {
     let response = client.request(Method::GET, "/store/archives", None, SCAN_TIMEOUT).await?;
-    Ok(response["archives"].as_array().cloned().unwrap_or_default())
+    Ok(models::ArchiveList::read(&response).archives)
 }
 
 fn print_archives(archives: &[Value], format: Format) -> anyhow::Result<bool> {
-    if format == Format::Json {
-        archives.iter().try_for_each(|archive| output::line(&archive.to_string()))?;
-        return Ok(true);
-    }
-    let mut rows = vec![["CLUSTER", "NODES", "TOPICS", ""].map(str::to_owned).to_vec()];
-    for archive in archives {
-        let topics = archive["topics"].as_array().map_or(0, Vec::len).to_string();
-        let own = if archive["is_own"] == true { "this cluster" } else { "" };
-        let note = archive["problem"].as_str().unwrap_or(own).to_owned();
-        let cluster = plain(&archive["cluster_id"]);
-        let nodes = plain(&archive["nodes"]);
-        rows.push(vec![cluster, nodes, topics, note]);
-    }
-    output::table(&rows)?;
+    let titles = ["CLUSTER", "NODES", "TOPICS", ""];
+    show::items(archives, &titles, format, |archive: models::Archive| {
+        let own = if archive.is_own == Some(true) { "this cluster" } else { "" };
+        let note = archive.problem.as_deref().unwrap_or(own);
+        row![archive.cluster_id, archive.nodes, archive.topics.len(), note]
+    })?;
     Ok(true)
 }
 
 /// Selects the archive of cluster `id`. Without an id, selects the node's own archive if `own` is
 /// set, and otherwise the only foreign one.
-fn select_archive<'a>(
-    archives: &'a [Value],
+fn select_archive(
+    archives: &[Value],
     id: Option<&str>,
     own: bool,
-) -> anyhow::Result<&'a Value> {
-    let is_match = |archive: &&Value| match id {
-        Some(id) => archive["cluster_id"] == id,
-        None => archive["is_own"] == own,
+) -> anyhow::Result<models::Archive> {
+    let is_match = |archive: &models::Archive| match id {
+        Some(id) => archive.cluster_id.as_deref() == Some(id),
+        None => archive.is_own == Some(own),
     };
-    let mut found = archives.iter().filter(is_match);
+    let mut found = archives.iter().map(models::Archive::read).filter(is_match);
     let flag = if own { "--cluster" } else { "--from" };
     match (found.next(), found.next()) {
-        (Some(only), None) => match only["problem"].as_str() {
+        (Some(only), None) => match &only.problem {
             None => Ok(only),
             Some(problem) => bail!("{problem}"),
         },
@@ -342,41 +348,36 @@ fn select_archive<'a>(
     }
 }
 
-/// Returns `topics`, or all topics in the archive's field `list` if `topics` is empty.
-fn select_topics(archive: &Value, list: &str, topics: &[String]) -> Vec<String> {
-    let all = archive[list].as_array().into_iter().flatten().map(plain);
-    if topics.is_empty() { all.collect() } else { topics.to_vec() }
+/// Returns the topics that the user has named, or else all that are archived.
+fn select_topics(archived: &[String], named: &[String]) -> Vec<String> {
+    if named.is_empty() { archived.to_vec() } else { named.to_vec() }
 }
 
 /// Verifies the archived data of the topics. Returns whether all of it is intact.
 async fn verify(
     client: &RetryingClient,
-    archive: &Value,
+    archive: &models::Archive,
     topics: &[String],
     format: Format,
 ) -> anyhow::Result<bool> {
     let path = "/store/archives/check";
-    let cluster = &archive["cluster_id"];
+    let cluster = &archive.cluster_id;
     let mut rows = vec![["TOPIC", "OBJECTS", "MESSAGES", "BYTES"].map(str::to_owned).to_vec()];
     let spinner = ProgressBar::new_spinner();
     let mut problems = Vec::new();
-    for topic in select_topics(archive, "topics", topics) {
+    for topic in select_topics(&archive.topics, topics) {
         let mut sums = [0; 3];
         let mut next = json!({"cluster_id": cluster, "topic": topic});
         loop {
             let response = client.request(Method::POST, path, Some(&next), SCAN_TIMEOUT).await?;
-            let fields = ["objects", "messages", "bytes"].map(|field| response[field].as_u64());
-            for (sum, found) in sums.iter_mut().zip(fields) {
+            let check = models::ArchiveCheck::read(&response);
+            for (sum, found) in sums.iter_mut().zip([check.objects, check.messages, check.bytes]) {
                 *sum += found.context("the node's response lacks a count")?;
             }
             spinner.set_message(format!("{topic}: {} messages verified", sums[1]));
             spinner.tick();
-            problems.extend(response["problems"].as_array().into_iter().flatten().map(plain));
-            let partition = &response["next"]["partition"];
-            let from = &response["next"]["from"];
-            if response["next"].is_null() {
-                break;
-            }
+            problems.extend(check.problems);
+            let Some(models::CheckPosition { partition, from }) = check.next else { break };
             next = json!({"cluster_id": cluster, "topic": topic, "partition": partition,
                 "from": from});
         }
@@ -386,7 +387,7 @@ async fn verify(
                 "bytes": bytes});
             output::line(&summary.to_string())?;
         }
-        rows.push([topic].into_iter().chain(sums.map(|sum| sum.to_string())).collect());
+        rows.push(row![topic, objects, messages, bytes]);
     }
     spinner.finish_and_clear();
     if format == Format::Text {

@@ -5,7 +5,8 @@ use reqwest::Url;
 use serde_json::Value;
 
 use crate::client::Client;
-use crate::output::{self, Format, plain};
+use crate::output::{self, Format, row};
+use crate::{models, show};
 
 /// The maximum number of events that one request returns.
 const PAGE_MAX: usize = 1_000;
@@ -53,22 +54,25 @@ pub(crate) async fn audit(
     let mut before = None;
     while events.len() < arguments.limit {
         let page = client.get(&arguments.path(arguments.limit - events.len(), before)).await?;
-        events.extend(page["events"].as_array().into_iter().flatten().cloned());
-        before = page["next"].as_u64();
+        let page = models::AuditPage::read(&page);
+        events.extend(page.events);
+        before = page.next;
         if before.is_none() {
             break;
         }
     }
     events.reverse();
-    match format {
-        Format::Json => events.iter().try_for_each(|event| output::line(&event.to_string()))?,
-        Format::Text => {
-            let fields = ["time", "principal", "address", "action", "resource", "outcome"];
-            let rows = events.iter().map(|event| fields.map(|field| plain(&event[field])).to_vec());
-            let titles = fields.map(str::to_ascii_uppercase).to_vec();
-            output::table(&[titles].into_iter().chain(rows).collect::<Vec<_>>())?;
-        }
-    }
+    let titles = ["TIME", "PRINCIPAL", "ADDRESS", "ACTION", "RESOURCE", "OUTCOME"];
+    show::items(&events, &titles, format, |event: models::AuditEvent| {
+        row![
+            event.time,
+            event.principal,
+            event.address,
+            event.action,
+            event.resource,
+            event.outcome
+        ]
+    })?;
     if before.is_some() {
         output::warn("there may be older events; --limit shows more");
     }

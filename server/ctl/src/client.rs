@@ -12,7 +12,7 @@ use sprawl_core::backoff::Backoff;
 use tokio::time::Instant;
 
 use crate::credentials::Credentials;
-use crate::{output, trust};
+use crate::{models, output, trust};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a response, in addition to any long-poll wait of the request.
@@ -96,8 +96,9 @@ impl NodeResponse {
 
     /// Returns the `detail` of the problem document, or the status if there is none.
     pub(crate) fn detail(&self) -> String {
+        let problem = models::Problem::read(&self.body);
         // The schema registry has Confluent's error format.
-        let detail = self.body["detail"].as_str().or(self.body["message"].as_str());
+        let detail = problem.detail.or(problem.message);
         let status = || format!("the node responded with {}", self.status);
         let detail = detail.map_or_else(status, str::to_owned);
         match self.hint {
@@ -340,8 +341,13 @@ impl Client {
                     let next = index.wrapping_add(1);
                     let order = Ordering::Relaxed;
                     let _ = self.current_node.compare_exchange(index, next, order, order);
-                    let is_last = failed.is_multiple_of(self.nodes.len());
-                    after.take_if(|_| is_last).map_or(backoff, |after| after.max(backoff))
+                    // One node's `Retry-After` must not delay the attempt at the next node, so it
+                    // applies only once all of them have failed.
+                    if failed.is_multiple_of(self.nodes.len()) {
+                        after.take().map_or(backoff, |after| after.max(backoff))
+                    } else {
+                        backoff
+                    }
                 }
             };
             if self.found_no_node() {
@@ -360,7 +366,10 @@ impl Client {
 
     /// Deletes the temporary resources of a command. A failure only prints a warning.
     pub(crate) async fn clean_up(&self, paths: impl Iterator<Item = String>) {
-        for path in paths.filter(|_| !self.found_no_node()) {
+        for path in paths {
+            if self.found_no_node() {
+                continue;
+            }
             let result =
                 self.request(Method::DELETE, &path, None, Duration::ZERO, CLEANUP_TIMEOUT).await;
             let why = match result {

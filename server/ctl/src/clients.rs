@@ -4,8 +4,8 @@ use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use crate::client::Client;
-use crate::output::{self, Format, plain};
-use crate::{show, units, url_path};
+use crate::output::{self, Format, plain, row};
+use crate::{models, show, units, url_path};
 
 /// The maximum number of connections that one request returns.
 const PAGE_MAX: u16 = 1_000;
@@ -90,15 +90,16 @@ impl Selection {
                 ("limit", limit.as_deref()),
             ];
             let page = client.get(&url_path::build(&["clients"], &query)).await?;
-            rows.extend(page["clients"].as_array().into_iter().flatten().cloned());
-            let missing = plain(&page["missing_nodes"]);
+            let page = models::ConnectionPage::read(&page);
+            rows.extend(page.clients);
+            let missing = plain(&page.missing_nodes);
             if !missing.is_empty() {
                 output::warn(&format!("the list lacks nodes that did not respond: {missing}"));
             }
-            after = page["next"].as_str().map(str::to_owned);
+            after = page.next;
             if after.is_none() {
-                if page["total"].as_u64() > Some(rows.len() as u64) {
-                    output::warn(&format!("{} connections match; --all lists them", page["total"]));
+                if page.total > rows.len() as u64 {
+                    output::warn(&format!("{} connections match; --all lists them", page.total));
                 }
                 return Ok(rows);
             }
@@ -107,22 +108,20 @@ impl Selection {
 }
 
 fn print(connections: &[Value], format: Format) -> anyhow::Result<()> {
-    if matches!(format, Format::Json) {
-        return connections.iter().try_for_each(|one| output::line(&one.to_string()));
-    }
     let titles = ["ID", "NODE", "PROTOCOL", "ADDRESS", "PRINCIPAL", "IN", "OUT", "AGE", "NAME"];
-    let mut rows = vec![titles.map(str::to_owned).to_vec()];
-    for one in connections {
-        let texts =
-            ["id", "node", "protocol", "address", "principal"].map(|name| plain(&one[name]));
-        let rest = [
-            units::byte_rate(&one["received_bytes_per_second"]),
-            units::byte_rate(&one["sent_bytes_per_second"]),
-            units::known(&one["age"], units::span),
-            // Anyone can choose a name, so even in a pipe it must not add a row.
-            plain(&one["name"]).replace(char::is_control, "?"),
-        ];
-        rows.push(texts.into_iter().chain(rest).collect());
-    }
-    output::table(&rows)
+    show::items(connections, &titles, format, |connection: models::Connection| {
+        // Anyone can choose a name, so even in a pipe it must not add a row.
+        let name = plain(&connection.name).replace(char::is_control, "?");
+        row![
+            connection.id,
+            connection.node,
+            connection.protocol,
+            connection.address,
+            connection.principal,
+            units::byte_rate(connection.received_bytes_per_second),
+            units::byte_rate(connection.sent_bytes_per_second),
+            units::known(connection.age, units::span),
+            name
+        ]
+    })
 }

@@ -8,8 +8,8 @@ use clap::Subcommand;
 use reqwest::{Method, Url};
 
 use crate::client::Client;
-use crate::output::{Format, plain};
-use crate::{defaults, output, recover, show};
+use crate::output::{Format, plain, row};
+use crate::{defaults, models, output, recover, show};
 
 /// Time for which a request is retried while the cluster cannot commit it.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -72,16 +72,17 @@ pub(crate) async fn run(client: &Client, command: Command, format: Format) -> an
         .with_retries(RETRY_TIMEOUT)
         .request(Method::POST, &path, None, Duration::ZERO)
         .await?;
+    let departure = models::Departure::read(&response);
     output::line(&match format {
         Format::Json => response.to_string(),
-        Format::Text if is_forced && response["waits"] == true => format!(
+        Format::Text if is_forced && departure.waits => format!(
             "{} is not known to be down, so it will leave once other nodes have its data. To \
              abandon that data, repeat the command after the node has been down for a few \
              seconds",
-            plain(&response["node_id"])
+            plain(&departure.node_id)
         ),
         Format::Text => {
-            let node = plain(&response["node_id"]);
+            let node = plain(&departure.node_id);
             format!("{node} is leaving; `sprawlctl nodes` lists it until it has left")
         }
     })?;
@@ -95,9 +96,11 @@ async fn rebalance(client: &Client, format: Format) -> anyhow::Result<bool> {
         Format::Json => output::line(&response.to_string())?,
         Format::Text => {
             let titles = ["NODE", "PARTITIONS", "LEADS"];
-            let fields = ["node_id", "partitions", "leads"];
-            show::items(&response["nodes"], titles, fields)?;
-            output::line(&plain(&response["status"]))?;
+            let balance = models::Balance::read(&response);
+            show::table(&balance.nodes, &titles, |node| {
+                row![node.node_id, node.partitions, node.leads]
+            })?;
+            output::line(&plain(&balance.status))?;
         }
     }
     Ok(true)

@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use reqwest::Method;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use sprawl_core::ids::TopicName;
 
 use crate::client::Client;
-use crate::output::{self, Format, plain};
-use crate::{input_file, show, values};
+use crate::output::{self, Format, plain, row};
+use crate::{input_file, models, show, values};
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -100,12 +100,7 @@ pub(crate) async fn connectors(
     format: Format,
 ) -> anyhow::Result<bool> {
     let (name, action) = match command.unwrap_or(Command::List) {
-        Command::List => {
-            let titles =
-                ["CONNECTOR", "TYPE", "TOPIC", "STATUS", "LAG", "MESSAGES", "DEAD LETTERS"];
-            let fields = ["name", "type", "topic", "status", "lag", "messages", "dead_letters"];
-            return show::list(client, ("/connectors", "connectors"), titles, fields, format).await;
-        }
+        Command::List => return show::one(client, "/connectors", list, format).await,
         Command::Show(ConnectorName { name }) => {
             return show::one(client, &format!("/connectors/{name}"), describe, format).await;
         }
@@ -124,9 +119,24 @@ pub(crate) async fn connectors(
     let node = client.with_retries(RETRY_TIMEOUT);
     let path = format!("/connectors/{name}/{action}");
     let response = node.request(Method::POST, &path, None, Duration::ZERO).await?;
-    let text = format!("connector {name} is {}", plain(&response["status"]));
+    let text = format!("connector {name} is {}", plain(&models::Connector::read(&response).status));
     output::result(&response, &text, format)?;
     Ok(true)
+}
+
+fn list(response: &Value) -> anyhow::Result<()> {
+    let titles = ["CONNECTOR", "TYPE", "TOPIC", "STATUS", "LAG", "MESSAGES", "DEAD LETTERS"];
+    show::table(&models::ConnectorList::read(response).connectors, &titles, |connector| {
+        row![
+            connector.name,
+            connector.kind,
+            connector.topic,
+            connector.status,
+            connector.lag,
+            connector.messages,
+            connector.dead_letters
+        ]
+    })
 }
 
 /// Creates a connector, without retries: a repeated request would report that it exists.
@@ -172,10 +182,21 @@ fn read_config(text: Option<String>, file: Option<PathBuf>) -> anyhow::Result<Op
 }
 
 fn describe(connector: &Value) -> anyhow::Result<()> {
-    let names = "name type topic status error lag messages dead_letters dead_letter_topic \
-                 created_at owner rate_quotas";
-    show::fields(names.split(' ').map(|name| (name, &connector[name])))?;
+    let connector = models::Connector::read(connector);
+    output::table(&[
+        row!["name", connector.name],
+        row!["type", connector.kind],
+        row!["topic", connector.topic],
+        row!["status", connector.status],
+        row!["error", connector.error],
+        row!["lag", connector.lag],
+        row!["messages", connector.messages],
+        row!["dead_letters", connector.dead_letters],
+        row!["dead_letter_topic", connector.dead_letter_topic],
+        row!["created_at", connector.created_at],
+        row!["owner", connector.owner],
+        row!["rate_quotas", connector.rate_quotas],
+    ])?;
     output::line("")?;
-    let config = connector["config"].as_object().into_iter().flat_map(Map::iter);
-    show::fields(config.map(|(name, value)| (name.as_str(), value)))
+    show::fields(connector.config.iter().map(|(name, value)| (name.as_str(), value)))
 }

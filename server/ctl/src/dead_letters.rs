@@ -11,13 +11,13 @@ use sprawl_core::cluster::topic::DEAD_LETTERS;
 use sprawl_core::ids::TopicName;
 
 use crate::client::{Client, RequestError, RetryingClient};
-use crate::decode::{self, DecodeOption};
+use crate::decode::DecodeOption;
 use crate::deletion::Consent;
 use crate::envelope::{self, DecryptionOptions, Decryptor};
-use crate::output;
-use crate::output::{Format, plain};
+use crate::output::{Format, row};
 use crate::reader::Reader;
 use crate::topics::TopicArgument;
+use crate::{models, output};
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,8 +27,6 @@ const MOVE_WAIT: Duration = Duration::from_secs(300);
 const REDRIVE_MAX: u64 = 1_000;
 /// The most characters of a payload or an error in the table.
 const PREVIEW_CHARS: usize = 60;
-/// The header that names the topic a dead letter came from.
-const SOURCE_HEADER: &str = "Sprawl-Dead-Topic";
 
 /// The subcommands of `dead-letters`.
 #[derive(Debug, Subcommand)]
@@ -120,19 +118,17 @@ pub(crate) async fn dead_letters(
 
 impl DeadLetterQueue {
     /// Finds the dead-letter topic, given its own name or that of the original topic.
-    async fn find(
-        node: &RetryingClient,
-        Selection { topic, all }: Selection,
-    ) -> anyhow::Result<Self> {
+    async fn find(node: &RetryingClient, selection: Selection) -> anyhow::Result<Self> {
+        let Selection { topic, all } = selection;
         let named = topic.name()?;
-        let count =
-            |described: &Value| described["partitions"].as_array().map_or(0, Vec::len) as u32;
+        let count = |described: &Value| models::Topic::read(described).partition_count() as u32;
         let described = node.find(&format!("/topics/{named}")).await?;
-        let configured =
-            described.as_ref().and_then(|one| one["config"]["dead_letter_topic"].as_str());
-        let target = configured.map(str::parse).transpose()?.or(topic::dead_letters(&named));
+        let config = described.as_ref().map(models::Topic::read).unwrap_or_default().config;
+        let configured = models::TopicConfig::read(&config).dead_letter_topic;
+        let target =
+            configured.as_deref().map(str::parse).transpose()?.or(topic::dead_letters(&named));
         let is_system = named.as_str().split('.').next() == Some(DEAD_LETTERS);
-        let target = target.filter(|_| !is_system);
+        let target = if is_system { None } else { target };
         if let Some(target) = &target
             && let Some(found) = node.find(&format!("/topics/{target}")).await?
         {
@@ -154,7 +150,7 @@ impl DeadLetterQueue {
     async fn starts_with_dead_letter(&self, node: &RetryingClient) -> anyhow::Result<bool> {
         for mut reader in self.readers() {
             if let Some(first) = reader.read(node, 1, Duration::ZERO).await?.first() {
-                return Ok(first["headers"][SOURCE_HEADER].is_string());
+                return Ok(models::Message::read(first).dead_letter_headers().topic.is_some());
             }
         }
         Ok(false)
@@ -165,7 +161,7 @@ impl DeadLetterQueue {
     }
 
     fn selects(&self, message: &Value) -> bool {
-        let from = message["headers"][SOURCE_HEADER].as_str();
+        let from = models::Message::read(message).dead_letter_headers().topic;
         let is_wanted = |from| self.source.as_ref().is_none_or(|source| source.as_str() == from);
         self.all || from.is_some_and(is_wanted)
     }
@@ -199,7 +195,7 @@ impl DeadLetterQueue {
                     decryptor.decrypt(message)?;
                     match format {
                         Format::Json => output::message(message, format)?,
-                        Format::Text => rows.push(row(message, reader.partition)),
+                        Format::Text => rows.push(table_row(message, reader.partition)),
                     }
                     left = left.saturating_sub(1);
                 }
@@ -242,12 +238,12 @@ impl DeadLetterQueue {
         let (count, _) = self.scan(node).await?;
         let wanted = max.map_or(count, |max| max.min(count));
         let path = format!("/topics/{}/redrive", self.topic);
-        let mut redriven = 0;
+        let mut redriven = 0_u64;
         let mut left = count;
         let mut missing = BTreeSet::new();
         let mut outdated = 0;
         let mut has_unverified = false;
-        let mut not_found = Value::Null;
+        let mut not_found = None;
         while chosen.is_some() || (redriven < wanted && left > 0) {
             let oldest = || json!({ "max": (wanted - redriven).min(REDRIVE_MAX) });
             let mut body = chosen.clone().unwrap_or_else(oldest);
@@ -266,17 +262,17 @@ impl DeadLetterQueue {
             let response = response.map_err(|why| {
                 anyhow::anyhow!("redrive failed after {redriven} messages: {why}")
             })?;
-            let number = |field: &str| response[field].as_u64().unwrap_or_default();
-            redriven = redriven + number("redriven");
-            left = number("left");
-            outdated += number("outdated");
-            has_unverified |= number("unverified") > 0;
-            missing.extend(response["missing_topics"].as_array().into_iter().flatten().map(plain));
+            let batch = models::Redriven::read(&response);
+            redriven += batch.redriven;
+            left = batch.left;
+            outdated += batch.outdated;
+            has_unverified |= batch.unverified > 0;
+            missing.extend(batch.missing_topics);
             if chosen.is_some() {
-                not_found = response["not_found"].clone();
+                not_found = batch.not_found;
                 break;
             }
-            if number("redriven") == 0 {
+            if batch.redriven == 0 {
                 break;
             }
         }
@@ -298,12 +294,13 @@ impl DeadLetterQueue {
             text += &format!("; skipped those of missing topics: {}", missing.join(", "));
             result["missing_topics"] = json!(missing);
         }
-        if !not_found.is_null() {
-            text += &format!("; no messages are at the offsets {not_found}");
-            result["not_found"] = not_found.clone();
+        if let Some(offsets) = &not_found {
+            let offsets = json!(offsets);
+            text += &format!("; no messages are at the offsets {offsets}");
+            result["not_found"] = offsets;
         }
         output::result(&result, &text, format)?;
-        Ok(not_found.is_null())
+        Ok(not_found.is_none())
     }
 
     async fn purge(
@@ -333,16 +330,30 @@ fn lacks_recipients(error: &RequestError) -> bool {
     text.contains("unknown field 'to'") || text.contains("needs feature level 10")
 }
 
-fn row(message: &Value, partition: u32) -> Vec<String> {
-    let origin = ["Topic", "Id", "Subscription", "Reason", "Attempts"];
-    let origin = origin.map(|name| plain(&message["headers"][format!("Sprawl-Dead-{name}")]));
-    let other = if message["payload_base64"].is_string() { "(binary)" } else { "(null)" };
-    let other = if message[envelope::ERROR_FIELD].is_string() { "(unreadable)" } else { other };
-    let decoded = decode::decoded(message);
-    let payload = decoded.as_deref().or(message["payload"].as_str()).unwrap_or(other);
-    let error = message["headers"]["Sprawl-Dead-Error"].as_str().unwrap_or("-");
-    let rest = [partition.to_string(), plain(&message["offset"]), preview(error), preview(payload)];
-    [plain(&message["timestamp"])].into_iter().chain(origin).chain(rest).collect()
+fn table_row(json: &Value, partition: u32) -> Vec<String> {
+    let message = models::Message::read(json);
+    let origin = message.dead_letter_headers();
+    let other = if json[envelope::ERROR_FIELD].is_string() {
+        "(unreadable)"
+    } else if message.payload_base64.is_some() {
+        "(binary)"
+    } else {
+        "(null)"
+    };
+    let decoded = message.decoded.map(Value::to_string);
+    let payload = decoded.as_deref().or(message.payload.flatten()).unwrap_or(other);
+    row![
+        message.timestamp,
+        origin.topic,
+        origin.id,
+        origin.subscription,
+        origin.reason,
+        origin.attempts,
+        partition,
+        message.offset,
+        preview(origin.error.unwrap_or("-")),
+        preview(payload)
+    ]
 }
 
 fn preview(text: &str) -> String {

@@ -1,7 +1,6 @@
 //! The `--decode` option, with which the node decodes payloads by their registered schemas.
 
 use clap::Args;
-use serde_json::Value;
 
 /// The choice of a command that prints messages between payloads and their decoded form.
 #[derive(Clone, Copy, Debug, Default, Args)]
@@ -16,9 +15,4 @@ impl DecodeOption {
     pub(crate) fn parameter(self) -> &'static str {
         if self.decode { "&decode=true" } else { "" }
     }
-}
-
-/// Returns the decoded payload of a message as JSON text, if the node has added one.
-pub(crate) fn decoded(message: &Value) -> Option<String> {
-    message.get("decoded").map(Value::to_string)
 }

@@ -10,7 +10,7 @@ use crate::client::RetryingClient;
 use crate::deletion::Consent;
 use crate::output::{Format, plain};
 use crate::topic_limit::TopicLimit;
-use crate::{output, units, values};
+use crate::{models, output, units, values};
 
 const PATH: &str = "/cluster/defaults";
 /// The defaults whose lowering deletes messages or offsets.
@@ -90,15 +90,19 @@ impl Arguments {
             ("retention_bytes", explained("--retention-bytes", self.retention_bytes)),
             ("max_message_bytes", self.max_message_bytes),
             ("group_expires", explained("--group-expires", self.group_expires)),
-            ("reset", (!reset.is_empty()).then(|| Value::from(reset))),
+            ("reset", values::non_empty(reset)),
         ])
     }
 }
 
 fn may_lower(name: &str, current: &Value, change: &Value) -> bool {
     let old = current[name].as_f64().unwrap_or(f64::INFINITY);
-    let is_reset = lists(&change["reset"], name) && lists(&current["configured"], name);
+    let is_reset = lists(&change["reset"], name) && is_configured(current, name);
     is_reset || change[name].as_f64().is_some_and(|new| new < old)
+}
+
+fn is_configured(defaults: &Value, name: &str) -> bool {
+    models::Defaults::read(defaults).configured.iter().any(|configured| configured == name)
 }
 
 fn lists(names: &Value, name: &str) -> bool {
@@ -110,7 +114,7 @@ fn print_table(defaults: &Value) -> anyhow::Result<()> {
     let fields = defaults.as_object().into_iter().flatten();
     for (name, value) in fields.filter(|(name, _)| name.as_str() != "configured") {
         let value = units::setting(name, value).unwrap_or_else(|| plain(value));
-        let source = if lists(&defaults["configured"], name) { "cluster" } else { "built-in" };
+        let source = if is_configured(defaults, name) { "cluster" } else { "built-in" };
         rows.push(vec![name.clone(), value, source.to_owned()]);
     }
     output::table(&rows)

@@ -10,7 +10,7 @@ use sprawl_core::time::WallTime;
 use sprawl_server_formats::{duration, text};
 
 use crate::client::{Client, RequestError};
-use crate::output;
+use crate::{models, output};
 
 /// The flag of the commands that delete messages.
 #[derive(Clone, Copy, Debug, Args)]
@@ -58,16 +58,16 @@ impl Deletion {
     /// Says on standard error how many messages will be deleted. Returns whether there may be any.
     pub(crate) async fn announce(self, client: &Client, topic: &TopicName) -> bool {
         let described = match client.get(&format!("/topics/{topic}")).await {
-            Ok(described) => described,
+            Ok(described) => models::Topic::read(&described),
             // The change itself reports these failures.
             Err(RequestError::NotFound(_)) => return false,
             Err(_) if client.found_no_node() => return false,
             // A topic that cannot be read must still be deletable.
-            Err(_) => Value::Null,
+            Err(_) => models::Topic::default(),
         };
-        let total = described["message_count"].as_u64().unwrap_or_default();
+        let total = described.message_count.unwrap_or_default();
         let starts_compaction = matches!(self, Self::Retention { compacts: true, .. })
-            && described["config"]["compaction"] != true
+            && !models::TopicConfig::read(&described.config).compaction
             && total > 0;
         if starts_compaction {
             output::warn(&format!(
@@ -87,23 +87,32 @@ impl Deletion {
     }
 
     /// Returns `None` if an affected partition does not answer.
-    async fn count(self, client: &Client, topic: &TopicName, described: &Value) -> Option<u64> {
+    async fn count(
+        self,
+        client: &Client,
+        topic: &TopicName,
+        described: &models::Topic,
+    ) -> Option<u64> {
         let mut count = 0;
-        for (number, partition) in (0_u32..).zip(described["partitions"].as_array()?) {
+        for (number, partition) in (0_u32..).zip(described.partitions.as_ref()?) {
             if matches!(self, Self::Range { partition: Some(chosen), .. } if chosen != number) {
                 continue;
             }
-            let held =
-                partition["message_count"].as_u64().filter(|_| partition["serving"] == true)?;
-            let start = partition["start_offset"].as_u64()?;
+            if !partition.serving {
+                return None;
+            }
+            let held = partition.message_count?;
+            let start = partition.start_offset?;
             count += held.min(match self {
                 Self::Range { before, .. } => before.unwrap_or(u64::MAX).saturating_sub(start),
                 Self::Retention { seconds, bytes, .. } => {
-                    let first_kept = match seconds.filter(|_| held > 0) {
-                        Some(seconds) => offset_at_age(client, topic, number, seconds).await?,
-                        None => start,
+                    let first_kept = match seconds {
+                        Some(seconds) if held > 0 => {
+                            offset_at_age(client, topic, number, seconds).await?
+                        }
+                        Some(_) | None => start,
                     };
-                    let size = partition["bytes"].as_u64()?;
+                    let size = partition.bytes?;
                     let excess = size.saturating_sub(bytes.unwrap_or(u64::MAX));
                     let by_size = (held as f64 * excess as f64 / size.max(1) as f64).ceil() as u64;
                     by_size.max(first_kept.saturating_sub(start))
@@ -124,6 +133,8 @@ async fn offset_at_age(
     let millis = duration::wall_now().0.saturating_sub((seconds * 1e3) as u64);
     let time = duration::rfc3339(WallTime(millis));
     let path = format!("/topics/{topic}/messages?partition={partition}&at={time}&max=1");
-    let page = client.get(&path).await.ok()?;
-    page["messages"][0]["offset"].as_u64().or(page["next_offset"].as_u64())
+    let mut page = client.get(&path).await.ok()?;
+    let messages = models::take_messages(&mut page).unwrap_or_default();
+    let first = messages.first().and_then(|message| models::Message::read(message).offset);
+    first.or(models::PagePosition::read(&page).next_offset)
 }

@@ -10,11 +10,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Subcommand;
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 use sprawl_io::encryption::generate_root_key;
 
 use crate::client::Client;
-use crate::output::{self, Format, plain};
+use crate::models;
+use crate::output::{self, Format, row};
 
 /// Extra time for a rotation, which may run the key command and update the object store.
 const ROTATION_WAIT: Duration = Duration::from_secs(60);
@@ -52,7 +53,7 @@ pub(crate) async fn run(
     };
     match format {
         Format::Json => output::line(&status.to_string())?,
-        Format::Text => output::table(&rows(&status))?,
+        Format::Text => output::table(&rows(&models::Encryption::read(&status)))?,
     }
     Ok(true)
 }
@@ -75,34 +76,27 @@ fn generate_key(file: Option<&Path>, format: Format) -> anyhow::Result<()> {
     output::result(&json!({ "file": name }), &text, format)
 }
 
-fn rows(status: &Value) -> Vec<Vec<String>> {
-    let list = |ids: &Value| {
-        ids.as_array().into_iter().flatten().map(plain).collect::<Vec<_>>().join(", ")
-    };
-    let is_enabled = status["enabled"] == true;
-    let mut rows = vec![
-        ("node", plain(&status["node_id"])),
-        ("encryption", if is_enabled { "on" } else { "off" }.to_owned()),
-    ];
-    if is_enabled {
+fn rows(status: &models::Encryption) -> Vec<Vec<String>> {
+    let state = if status.enabled { "on" } else { "off" };
+    let mut rows = vec![row!["node", status.node_id], row!["encryption", state]];
+    if status.enabled {
         rows.extend([
-            ("root keys", list(&status["root_key_ids"])),
-            ("data key", plain(&status["data_key_id"])),
-            ("data key created", plain(&status["data_key_created_at"])),
-            ("data keys", plain(&status["data_keys"])),
+            row!["root keys", status.root_key_ids.join(", ")],
+            row!["data key", status.data_key_id],
+            row!["data key created", status.data_key_created_at],
+            row!["data keys", status.data_keys],
         ]);
     }
-    let archive = &status["archive"];
-    if archive.is_object() {
+    if let Some(archive) = &status.archive {
         rows.extend([
-            ("archive key", plain(&archive["data_key_id"])),
-            ("archive root keys", list(&archive["root_key_ids"])),
-            ("archive current", if archive["current"] == true { "yes" } else { "no" }.to_owned()),
+            row!["archive key", archive.data_key_id],
+            row!["archive root keys", archive.root_key_ids.join(", ")],
+            row!["archive current", if archive.current { "yes" } else { "no" }],
         ]);
     }
-    let problems = [&status["problem"], &archive["problem"]];
-    rows.extend(
-        problems.into_iter().filter(|one| !one.is_null()).map(|one| ("problem", plain(one))),
-    );
-    rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect()
+    let archive_problem = status.archive.as_ref().and_then(|archive| archive.problem.as_ref());
+    for problem in status.problem.iter().chain(archive_problem) {
+        rows.push(row!["problem", problem]);
+    }
+    rows
 }

@@ -9,6 +9,7 @@ use clap::Args;
 use serde_json::Value;
 use sprawl_client::{DecryptionError, Keyring};
 
+use crate::models;
 use crate::output::{self, Format};
 
 /// The field of a printed message that replaces the payload if it cannot be decrypted.
@@ -65,7 +66,7 @@ impl Decryptor {
             Ok(Err(binary)) => ("payload_base64", STANDARD.encode(binary.as_bytes())),
             Err(DecryptionError::NotEncrypted) if self.allow_plaintext => return Ok(true),
             Err(error) => {
-                let position = output::position(message);
+                let position = output::position(&models::Message::read(message));
                 output::warn(&format!("cannot decrypt {position}: {error}"));
                 self.has_failed = true;
                 (ERROR_FIELD, error.to_string())

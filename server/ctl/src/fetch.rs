@@ -10,6 +10,7 @@ use sprawl_server_formats::duration;
 use crate::client::Client;
 use crate::decode::DecodeOption;
 use crate::envelope::DecryptionOptions;
+use crate::models;
 use crate::output::{self, Format};
 use crate::reader::{LAST_MESSAGES_MAX, Reader};
 
@@ -91,7 +92,7 @@ async fn mention_other_partitions(client: &Client, topic: &TopicName) {
     let node = client.with_retries(Duration::ZERO);
     // The messages are already printed, so a failure here does not fail the command.
     let Ok(Some(described)) = node.find(&format!("/topics/{topic}")).await else { return };
-    let count = described["partitions"].as_array().map_or(0, Vec::len);
+    let count = models::Topic::read(&described).partition_count();
     if count > 1 {
         output::warn(&format!(
             "read only partition 0 of {count} partitions; choose one with --partition, or follow \

@@ -11,15 +11,13 @@ use serde_json::{Value, json};
 use sprawl_core::ids::TopicName;
 
 use crate::client::Client;
-use crate::output::{self, Format};
-use crate::{input_file, show};
+use crate::output::{self, Format, row};
+use crate::{input_file, models, show};
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The types of parameters and results.
 const TYPES: [&str; 4] = ["int", "float", "text", "bool"];
-/// The fields of a function, in the order in which they are printed.
-const FIELDS: [&str; 5] = ["name", "parameters", "returns", "bytes", "created_at"];
 /// The first bytes of a module in the binary format.
 const WASM_MAGIC: &[u8] = b"\0asm";
 
@@ -67,12 +65,8 @@ pub(crate) async fn functions(
     format: Format,
 ) -> anyhow::Result<bool> {
     match command.unwrap_or(Command::List) {
-        Command::List => {
-            let titles = ["FUNCTION", "PARAMETERS", "RETURNS", "BYTES", "CREATED"];
-            show::list(client, ("/functions", "functions"), titles, FIELDS, format).await
-        }
+        Command::List => show::one(client, "/functions", list, format).await,
         Command::Show { name } => {
-            let describe = |one: &Value| show::fields(FIELDS.iter().map(|f| (*f, &one[f])));
             show::one(client, &format!("/functions/{name}"), describe, format).await
         }
         Command::Create(definition) => create(client, definition, format).await,
@@ -81,6 +75,30 @@ pub(crate) async fn functions(
             show::delete(client, &format!("/functions/{name}"), &done, format).await
         }
     }
+}
+
+fn list(response: &Value) -> anyhow::Result<()> {
+    let titles = ["FUNCTION", "PARAMETERS", "RETURNS", "BYTES", "CREATED"];
+    show::table(&models::FunctionList::read(response).functions, &titles, |function| {
+        row![
+            function.name,
+            function.parameters,
+            function.returns,
+            function.bytes,
+            function.created_at
+        ]
+    })
+}
+
+fn describe(function: &Value) -> anyhow::Result<()> {
+    let function = models::Function::read(function);
+    output::table(&[
+        row!["name", function.name],
+        row!["parameters", function.parameters],
+        row!["returns", function.returns],
+        row!["bytes", function.bytes],
+        row!["created_at", function.created_at],
+    ])
 }
 
 async fn create(client: &Client, definition: Definition, format: Format) -> anyhow::Result<bool> {

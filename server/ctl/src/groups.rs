@@ -1,5 +1,6 @@
 //! `sprawlctl groups`: lists, shows, creates, updates and deletes consumer groups.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -9,8 +10,8 @@ use serde_json::{Map, Value, json};
 use sprawl_core::ids::SubscriptionId;
 
 use crate::client::{Client, RetryingClient};
-use crate::output::{Format, plain};
-use crate::{output, show, subscriptions, units, values};
+use crate::output::{Format, plain, row};
+use crate::{models, output, show, subscriptions, units, values};
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -80,9 +81,14 @@ pub(crate) struct GroupSettings {
 
 impl GroupSettings {
     /// Returns the fields that were given. Labels are added to `labels`, the group's current ones.
-    fn fields(self, topics: Vec<String>, labels: &Value) -> Map<String, Value> {
-        let metadata = (!self.metadata.is_empty()).then(|| {
-            let mut labels = labels.as_object().cloned().unwrap_or_default();
+    fn fields(
+        self,
+        topics: Vec<String>,
+        mut labels: BTreeMap<String, Value>,
+    ) -> Map<String, Value> {
+        let metadata = if self.metadata.is_empty() {
+            None
+        } else {
             for (name, value) in self.metadata {
                 if value.is_empty() {
                     labels.remove(&name);
@@ -90,11 +96,11 @@ impl GroupSettings {
                     labels.insert(name, value.into());
                 }
             }
-            Value::Object(labels)
-        });
+            Some(Value::Object(labels.into_iter().collect()))
+        };
         let mut fields = self.delivery.fields();
         fields.extend(values::object([
-            ("topics", (!topics.is_empty()).then(|| topics.into())),
+            ("topics", values::non_empty(topics)),
             ("session_timeout", self.session_timeout),
             ("metadata", metadata),
         ]));
@@ -102,9 +108,9 @@ impl GroupSettings {
     }
 }
 
-fn label(text: &str) -> Result<(String, String), String> {
+fn label(text: &str) -> anyhow::Result<(String, String)> {
     let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
-    let (name, value) = pair.ok_or("expected NAME=VALUE")?;
+    let (name, value) = pair.context("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
@@ -119,7 +125,7 @@ pub(crate) async fn groups(
         Command::List => return list(client, format).await,
         Command::Show { group } => return describe(&get(&node, &group).await?, format),
         Command::Create { group, topics, from, settings } => {
-            let mut fields = settings.fields(topics, &Value::Null);
+            let mut fields = settings.fields(topics, BTreeMap::new());
             fields.extend(values::object([("id", Some(json!(group))), ("from", from)]));
             let path = "/consumer-groups".to_owned();
             (Method::POST, path, Some(Value::Object(fields)), format!("created group {group}"))
@@ -127,7 +133,7 @@ pub(crate) async fn groups(
         Command::Update { group, topics, settings } => {
             // PUT resets omitted settings, so the request repeats the current ones.
             let current = get(&node, &group).await?;
-            let changed = settings.fields(topics, &current["metadata"]);
+            let changed = settings.fields(topics, models::Group::read(&current).metadata);
             anyhow::ensure!(!changed.is_empty(), "no setting was given; try --help");
             let mut fields = current.as_object().cloned().unwrap_or_default();
             fields.retain(|name, _| !MEMBER_FIELDS.contains(&name.as_str()));
@@ -139,7 +145,8 @@ pub(crate) async fn groups(
             (Method::DELETE, group_path(&group), None, format!("deleted group {group}"))
         }
         Command::RemoveMember { group, member } => {
-            let id = find_member(&get(&node, &group).await?, &member).with_context(|| {
+            let current = models::Group::read(&get(&node, &group).await?);
+            let id = find_member(&current, &member).with_context(|| {
                 format!("group '{group}' has no member '{member}'; `groups show` lists them")
             })?;
             (Method::DELETE, format!("/subscriptions/{id}"), None, format!("removed member {id}"))
@@ -157,46 +164,39 @@ pub(crate) fn group_path(group: &SubscriptionId) -> String {
 }
 
 /// Returns the id of the member that has this instance id, in the description of a group.
-pub(crate) fn instance_member<'a>(group: &'a Value, instance: &str) -> Option<&'a str> {
-    assignments(group).find(|one| one["instance_id"] == instance)?["member_id"].as_str()
+pub(crate) fn instance_member<'a>(group: &'a models::Group, instance: &str) -> Option<&'a str> {
+    let member =
+        group.assignments.iter().find(|one| one.instance_id.as_deref() == Some(instance))?;
+    member.member_id.as_deref()
 }
 
 async fn get(node: &RetryingClient, group: &SubscriptionId) -> anyhow::Result<Value> {
     Ok(node.request(Method::GET, &group_path(group), None, Duration::ZERO).await?)
 }
 
-fn assignments(group: &Value) -> impl Iterator<Item = &Value> {
-    group["assignments"].as_array().into_iter().flatten()
-}
-
-fn find_member(group: &Value, name: &str) -> Option<String> {
-    let qualified = format!("{}~{name}", plain(&group["id"]));
-    let mut ids = assignments(group).filter_map(|one| one["member_id"].as_str());
+fn find_member(group: &models::Group, name: &str) -> Option<String> {
+    let qualified = format!("{}~{name}", plain(&group.id));
+    let mut ids = group.assignments.iter().filter_map(|one| one.member_id.as_deref());
     let by_id = ids.find(|id| *id == name || *id == qualified);
     by_id.or_else(|| instance_member(group, name)).map(str::to_owned)
 }
 
 async fn list(client: &Client, format: Format) -> anyhow::Result<bool> {
-    let mut response = client.get("/consumer-groups").await?;
+    let response = client.get("/consumer-groups").await?;
     if format == Format::Json {
         output::line(&response.to_string())?;
         return Ok(true);
     }
-    let Some(groups) = response.get_mut("groups") else {
+    let Some(groups) = models::GroupList::read(&response).groups else {
         anyhow::bail!("the node's response has no groups");
     };
-    for group in groups.as_array_mut().into_iter().flatten() {
-        if let Some(members) = group.get_mut("members") {
-            *members = members.as_array().map(Vec::len).into();
-        }
-        // A blank cell would shift the columns for scripts that split at white space.
-        if let Some(topics) = group.get_mut("topics").filter(|topics| **topics == json!([])) {
-            *topics = Value::Null;
-        }
-    }
     let titles = ["GROUP", "TOPICS", "STATE", "MEMBERS", "GENERATION", "LAG", "PROTOCOL"];
-    let fields = ["id", "topics", "state", "members", "generation", "lag", "protocol"];
-    show::items(groups, titles, fields)?;
+    show::table(&groups, &titles, |group| {
+        // A blank cell would shift the columns for scripts that split at white space.
+        let topics = if group.topics.is_empty() { None } else { Some(&group.topics) };
+        let members = group.members.as_ref().map(Vec::len);
+        row![group.id, topics, group.state, members, group.generation, group.lag, group.protocol]
+    })?;
     Ok(true)
 }
 
@@ -209,27 +209,24 @@ fn describe(group: &Value, format: Format) -> anyhow::Result<bool> {
     let fields = fields.map(|(name, value)| (name.as_str(), value));
     show::settings(fields.filter(|(name, _)| !MEMBER_FIELDS.contains(name)))?;
     output::line("")?;
-    let mut rows =
-        vec![["MEMBER", "INSTANCE", "IDLE", "PARTITIONS", "HOST"].map(str::to_owned).to_vec()];
-    rows.extend(assignments(group).map(|member| {
-        vec![
-            plain(&member["member_id"]),
-            plain(&member["instance_id"]),
-            units::known(&member["idle"], units::span),
-            partition_list(&member["partitions"]),
-            plain(&member["host"]),
+    let titles = ["MEMBER", "INSTANCE", "IDLE", "PARTITIONS", "HOST"];
+    show::table(&models::Group::read(group).assignments, &titles, |member| {
+        row![
+            member.member_id,
+            member.instance_id,
+            units::known(member.idle, units::span),
+            partition_list(&member.partitions),
+            member.host
         ]
-    }));
-    output::table(&rows)?;
+    })?;
     Ok(true)
 }
 
 /// Formats the partitions of a member, such as `orders/0,2 refunds/1`.
-fn partition_list(partitions: &Value) -> String {
-    let partitions = partitions.as_array().map_or(&[][..], Vec::as_slice);
-    let topics = partitions.chunk_by(|a, b| a["topic"] == b["topic"]).map(|same| {
-        let numbers: Vec<String> = same.iter().map(|one| plain(&one["partition"])).collect();
-        format!("{}/{}", plain(&same[0]["topic"]), numbers.join(","))
+fn partition_list(partitions: &[models::AssignedPartition]) -> String {
+    let topics = partitions.chunk_by(|a, b| a.topic == b.topic).map(|same| {
+        let numbers: Vec<String> = same.iter().map(|one| plain(&one.partition)).collect();
+        format!("{}/{}", plain(&same[0].topic), numbers.join(","))
     });
     if partitions.is_empty() { "-".to_owned() } else { topics.collect::<Vec<_>>().join(" ") }
 }
@@ -240,10 +237,13 @@ mod tests {
 
     #[test]
     fn partitions_are_listed_by_topic() {
-        let entry = |topic: &str, partition: u32| json!({"topic": topic, "partition": partition});
-        let partitions = json!([entry("a", 0), entry("a", 2), entry("b", 1)]);
+        let entry = |topic: &str, partition: u64| models::AssignedPartition {
+            topic: Some(topic.to_owned()),
+            partition: Some(partition),
+        };
+        let partitions = [entry("a", 0), entry("a", 2), entry("b", 1)];
         assert_eq!(partition_list(&partitions), "a/0,2 b/1");
-        assert_eq!(partition_list(&json!([])), "-");
+        assert_eq!(partition_list(&[]), "-");
     }
 
     #[test]
@@ -252,6 +252,7 @@ mod tests {
             {"member_id": "g~01", "instance_id": null},
             {"member_id": "g~02", "instance_id": "worker"},
         ]});
+        let group = models::Group::read(&group);
         for name in ["g~02", "02", "worker"] {
             assert_eq!(find_member(&group, name).as_deref(), Some("g~02"), "{name}");
         }

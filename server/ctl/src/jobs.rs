@@ -10,8 +10,8 @@ use sprawl_core::ids::TopicName;
 use sprawl_server_formats::size;
 
 use crate::client::{self, Client, OpenResponse};
-use crate::output::{self, Format, plain};
-use crate::{rows, show, url_path};
+use crate::output::{self, Format, plain, row};
+use crate::{models, rows, show, url_path};
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -75,26 +75,13 @@ pub(crate) async fn jobs(
     format: Format,
 ) -> anyhow::Result<bool> {
     let (name, action, body) = match command.unwrap_or(Command::List) {
-        Command::List => {
-            let titles = ["JOB", "KIND", "STATUS", "LAG", "IN", "OUT", "LATE", "FAILED", "SOURCES"];
-            let fields = [
-                "name",
-                "kind",
-                "status",
-                "lag",
-                "rows_in",
-                "rows_out",
-                "rows_late",
-                "rows_failed",
-                "sources",
-            ];
-            return show::list(client, ("/jobs", "jobs"), titles, fields, format).await;
-        }
+        Command::List => return show::one(client, "/jobs", list, format).await,
         Command::Show(JobName { name }) => {
-            return show::one(client, &format!("/jobs/{name}"), describe, format).await;
+            let print = |job: &Value| describe(&models::Job::read(job));
+            return show::one(client, &format!("/jobs/{name}"), print, format).await;
         }
         Command::Explain(JobName { name }) => {
-            let plan = client.get(&format!("/jobs/{name}")).await?["plan"].take();
+            let plan = models::Job::read(&client.get(&format!("/jobs/{name}")).await?).plan;
             output::result(&json!({"plan": plan}), plain(&plan).trim_end(), format)?;
             return Ok(true);
         }
@@ -111,24 +98,63 @@ pub(crate) async fn jobs(
     let node = client.with_retries(RETRY_TIMEOUT);
     let path = format!("/jobs/{name}/{action}");
     let job = node.request(Method::POST, &path, body.as_ref(), Duration::ZERO).await?;
-    output::result(&job, &status_line(&job), format)?;
+    output::result(&job, &status_line(&models::Job::read(&job)), format)?;
     Ok(true)
 }
 
+fn list(response: &Value) -> anyhow::Result<()> {
+    let titles = ["JOB", "KIND", "STATUS", "LAG", "IN", "OUT", "LATE", "FAILED", "SOURCES"];
+    show::table(&models::JobList::read(response).jobs, &titles, |job| {
+        row![
+            job.name,
+            job.kind,
+            job.status,
+            job.lag,
+            job.rows_in,
+            job.rows_out,
+            job.rows_late,
+            job.rows_failed,
+            job.sources
+        ]
+    })
+}
+
 /// Describes the status of a job in one line.
-pub(crate) fn status_line(job: &Value) -> String {
-    format!("job {} is {}", plain(&job["name"]), plain(&job["status"]))
+pub(crate) fn status_line(job: &models::Job) -> String {
+    format!("job {} is {}", plain(&job.name), plain(&job.status))
 }
 
 /// Prints a job's fields, its statement and its inputs.
-pub(crate) fn describe(job: &Value) -> anyhow::Result<()> {
-    let names = "name kind status error sources topic errors_topic parallelism created_at lag \
-                 watermark state_bytes state_limit rows_in rows_out rows_late rows_failed \
-                 owner rate_quotas revision waiting_for advice";
-    show::fields(names.split(' ').map(|name| (name, &job[name])))?;
-    output::line(&format!("\n{}\n", plain(&job["sql"]).trim()))?;
+pub(crate) fn describe(job: &models::Job) -> anyhow::Result<()> {
+    output::table(&[
+        row!["name", job.name],
+        row!["kind", job.kind],
+        row!["status", job.status],
+        row!["error", job.error],
+        row!["sources", job.sources],
+        row!["topic", job.topic],
+        row!["errors_topic", job.errors_topic],
+        row!["parallelism", job.parallelism],
+        row!["created_at", job.created_at],
+        row!["lag", job.lag],
+        row!["watermark", job.watermark],
+        row!["state_bytes", job.state_bytes],
+        row!["state_limit", job.state_limit],
+        row!["rows_in", job.rows_in],
+        row!["rows_out", job.rows_out],
+        row!["rows_late", job.rows_late],
+        row!["rows_failed", job.rows_failed],
+        row!["owner", job.owner],
+        row!["rate_quotas", job.rate_quotas],
+        row!["revision", job.revision],
+        row!["waiting_for", job.waiting_for],
+        row!["advice", job.advice],
+    ])?;
+    output::line(&format!("\n{}\n", plain(&job.sql).trim()))?;
     let titles = ["TASK", "TOPIC", "PARTITION", "OFFSET", "LAG"];
-    show::items(&job["inputs"], titles, ["task", "topic", "partition", "offset", "lag"])
+    show::table(&job.inputs, &titles, |input| {
+        row![input.task, input.topic, input.partition, input.offset, input.lag]
+    })
 }
 
 impl Lookup {

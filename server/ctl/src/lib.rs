@@ -30,6 +30,7 @@ mod keyring;
 mod lines;
 mod memory;
 mod mirror;
+mod models;
 mod mqtt;
 mod offsets;
 mod output;

@@ -11,8 +11,8 @@ use sprawl_core::ids::TopicName;
 use sprawl_server_formats::duration;
 
 use crate::client::{Client, RequestError};
-use crate::output::{self, Format, plain};
-use crate::{input_file, show, units, values};
+use crate::output::{self, Format, plain, row};
+use crate::{input_file, models, show, units, values};
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -181,7 +181,7 @@ pub(crate) async fn mirror(
     };
     let node = client.with_retries(RETRY_TIMEOUT);
     let response = node.request(method, &path, body.as_ref(), Duration::ZERO).await?;
-    output::result(&response, &summary(&response), format)?;
+    output::result(&response, &summary(&models::Mirror::read(&response)), format)?;
     Ok(true)
 }
 
@@ -197,10 +197,9 @@ impl LinkOptions {
             Some(file) => Some(input_file::text(&file)?.into()),
             None => None,
         };
-        let given = |list: Vec<String>| (!list.is_empty()).then(|| Value::from(list));
         Ok(values::object([
-            ("source", given(source)),
-            ("topics", given(topics)),
+            ("source", values::non_empty(source)),
+            ("topics", values::non_empty(topics)),
             ("token_secret", self.token_secret),
             ("ca_pem", ca_pem),
             ("rate_limit", self.rate_limit),
@@ -234,13 +233,16 @@ async fn promote(client: &Client, promotion: Promotion, format: Format) -> anyho
             let strict = json!({"dry_run": true});
             let wait = timeout + PROMOTION_WAIT;
             let refusal = node.request(Method::POST, &path, Some(&strict), wait).await.err();
-            refusal.iter().for_each(|differences| output::warn(&differences.to_string()));
+            if let Some(differences) = refusal {
+                output::warn(&differences.to_string());
+            }
         }
         output::result(&report, &format!("mirror {name} can switch over"), format)?;
         return Ok(true);
     }
     output::result(&report, &format!("promoted mirror {name}; its topics are writable"), format)?;
-    if items(&report["topics"]).is_empty() {
+    let report = models::PromotionReport::read(&report);
+    if report.topics.is_empty() {
         output::warn(&format!("mirror {name} had copied no topic"));
     }
     if format == Format::Text {
@@ -250,15 +252,13 @@ async fn promote(client: &Client, promotion: Promotion, format: Format) -> anyho
 }
 
 /// Prints the offsets that a promotion may have lost, if there are any.
-fn print_missing(report: &Value) -> anyhow::Result<()> {
-    let mut rows = vec![cells(["TOPIC", "PARTITION", "MAY BE MISSING FROM", "KNOWN MISSING"])];
-    for topic in items(&report["topics"]) {
-        for partition in items(&topic["partitions"]) {
-            let Some(from) = partition["missing_from"].as_u64() else { continue };
-            let known = offset_range(&partition["missing_from"], &partition["missing_until"]);
-            let name = plain(&topic["topic"]);
-            let number = plain(&partition["partition"]);
-            rows.push(vec![name, number, from.to_string(), known]);
+fn print_missing(report: &models::PromotionReport) -> anyhow::Result<()> {
+    let mut rows = vec![row!["TOPIC", "PARTITION", "MAY BE MISSING FROM", "KNOWN MISSING"]];
+    for topic in &report.topics {
+        for partition in &topic.partitions {
+            let Some(from) = partition.missing_from else { continue };
+            let known = offset_range(partition.missing_from, partition.missing_until);
+            rows.push(row![topic.topic, partition.partition, from, known]);
         }
     }
     if rows.len() > 1 { output::table(&rows) } else { Ok(()) }
@@ -279,23 +279,20 @@ async fn fail_back(client: &Client, failback: Failback, format: Format) -> anyho
     let response =
         client.request(Method::POST, &path, Some(&body), FAILBACK_WAIT, Duration::ZERO).await?;
     let is_done = response.status.is_success();
-    let diverged = items(&response.body["diverged"]);
+    let models::FailbackReport { mirror, diverged } = models::FailbackReport::read(&response.body);
     if !is_done && diverged.is_empty() {
         bail!("{}", response.detail());
     }
     match format {
         Format::Json => output::line(&response.body.to_string())?,
-        Format::Text if is_done => output::line(&summary(&response.body["mirror"]))?,
+        Format::Text if is_done => output::line(&summary(&mirror))?,
         Format::Text => {}
     }
     if format == Format::Text && !diverged.is_empty() {
-        let mut rows = vec![cells(["TOPIC", "PARTITION", "DIVERGED OFFSETS", "KEPT IN"])];
-        rows.extend(diverged.iter().map(|range| {
-            let [topic, partition, kept_in] =
-                ["topic", "partition", "kept_in"].map(|field| plain(&range[field]));
-            vec![topic, partition, offset_range(&range["from"], &range["until"]), kept_in]
-        }));
-        output::table(&rows)?;
+        let titles = ["TOPIC", "PARTITION", "DIVERGED OFFSETS", "KEPT IN"];
+        show::table(&diverged, &titles, |range| {
+            row![range.topic, range.partition, offset_range(range.from, range.until), range.kept_in]
+        })?;
     }
     ensure!(
         is_done,
@@ -305,53 +302,55 @@ async fn fail_back(client: &Client, failback: Failback, format: Format) -> anyho
     Ok(true)
 }
 
-fn summary(mirror: &Value) -> String {
-    output::cell(&format!("mirror {} is {}", plain(&mirror["name"]), plain(&mirror["status"])))
+fn summary(mirror: &models::Mirror) -> String {
+    output::cell(&format!("mirror {} is {}", plain(&mirror.name), plain(&mirror.status)))
 }
 
 fn list(response: &Value) -> anyhow::Result<()> {
-    let mut rows = vec![cells(["MIRROR", "STATUS", "LAG", "LAG TIME", "ERROR"])];
-    rows.extend(items(&response["mirrors"]).iter().map(|mirror| progress_row(mirror, "name")));
-    output::table(&rows)
+    let titles = ["MIRROR", "STATUS", "LAG", "LAG TIME", "ERROR"];
+    show::table(&models::MirrorList::read(response).mirrors, &titles, |mirror| {
+        let lag_time = units::known(mirror.lag_seconds, units::span);
+        row![mirror.name, mirror.status, mirror.lag_messages, lag_time, mirror.error]
+    })
 }
 
 fn describe(mirror: &Value) -> anyhow::Result<()> {
-    let names = "name status error stage switchover_error source source_cluster topics \
-                 token_secret rate_limit compression lag_messages lag_seconds last_contact \
-                 created_at owner rate_quotas";
-    show::fields(names.split(' ').map(|name| (name, &mirror[name])))?;
+    let mirror = models::Mirror::read(mirror);
+    output::table(&[
+        row!["name", mirror.name],
+        row!["status", mirror.status],
+        row!["error", mirror.error],
+        row!["stage", mirror.stage],
+        row!["switchover_error", mirror.switchover_error],
+        row!["source", mirror.source],
+        row!["source_cluster", mirror.source_cluster],
+        row!["topics", mirror.topics],
+        row!["token_secret", mirror.token_secret],
+        row!["rate_limit", mirror.rate_limit],
+        row!["compression", mirror.compression],
+        row!["lag_messages", mirror.lag_messages],
+        row!["lag_seconds", mirror.lag_seconds],
+        row!["last_contact", mirror.last_contact],
+        row!["created_at", mirror.created_at],
+        row!["owner", mirror.owner],
+        row!["rate_quotas", mirror.rate_quotas],
+    ])?;
     output::line("")?;
-    let mut rows = vec![cells(["TOPIC", "STATUS", "LAG", "LAG TIME", "ERROR"])];
-    rows.extend(items(&mirror["mirrored"]).iter().map(|topic| progress_row(topic, "topic")));
-    output::table(&rows)?;
-    let report = &mirror["promotion"];
-    if report.is_null() {
-        return Ok(());
-    }
-    let manner = if report["forced"] == true { "by force" } else { "as planned" };
-    output::line(&format!("\npromoted {manner} at {}", plain(&report["promoted_at"])))?;
+    let titles = ["TOPIC", "STATUS", "LAG", "LAG TIME", "ERROR"];
+    show::table(&mirror.mirrored, &titles, |topic| {
+        let lag_time = units::known(topic.lag_seconds, units::span);
+        row![topic.topic, topic.status, topic.lag_messages, lag_time, topic.error]
+    })?;
+    let Some(report) = &mirror.promotion else { return Ok(()) };
+    let manner = if report.forced { "by force" } else { "as planned" };
+    output::line(&format!("\npromoted {manner} at {}", plain(&report.promoted_at)))?;
     print_missing(report)
 }
 
-/// Returns the table row of a mirror or a topic, whose name is in `name_field`.
-fn progress_row(item: &Value, name_field: &str) -> Vec<String> {
-    let [name, status, lag, error] =
-        [name_field, "status", "lag_messages", "error"].map(|field| plain(&item[field]));
-    vec![name, status, lag, units::known(&item["lag_seconds"], units::span), error]
-}
-
 /// Formats the offsets from `from` to below `until` as `FIRST-LAST`, or a dash if there are none.
-fn offset_range(from: &Value, until: &Value) -> String {
-    match from.as_u64().zip(until.as_u64()) {
+fn offset_range(from: Option<u64>, until: Option<u64>) -> String {
+    match from.zip(until) {
         Some((from, until)) if from < until => format!("{from}-{}", until - 1),
         Some(_) | None => "-".to_owned(),
     }
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
-}
-
-fn cells<const N: usize>(titles: [&str; N]) -> Vec<String> {
-    titles.map(str::to_owned).to_vec()
 }

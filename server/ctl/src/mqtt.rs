@@ -1,11 +1,11 @@
 //! `sprawlctl mqtt`: lists, shows and deletes MQTT sessions and retained messages.
 
 use clap::{Args, Subcommand};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::client::Client;
-use crate::output::{self, Format};
-use crate::{show, url_path};
+use crate::output::{self, Format, row};
+use crate::{models, show, url_path};
 
 /// The maximum number of items that one request returns.
 const PAGE_MAX: usize = 1_000;
@@ -69,10 +69,17 @@ pub(crate) async fn mqtt(
 ) -> anyhow::Result<bool> {
     match command {
         Command::Sessions(range) => {
-            let sessions = range.read(client, "sessions", "sessions", None).await?;
+            let sessions = range.read(client, "sessions", None).await?;
             let titles = ["CLIENT ID", "CONNECTED", "NODE", "EXPIRY", "QUEUED"];
-            let fields = ["client_id", "connected", "node", "expiry", "queued"];
-            print(sessions, titles, fields, format)?;
+            show::items(&sessions, &titles, format, |session: models::MqttSession| {
+                row![
+                    session.client_id,
+                    session.connected,
+                    session.node,
+                    session.expiry,
+                    session.queued
+                ]
+            })?;
         }
         Command::Session { client_id } => {
             show::one(client, &path(&["sessions", &client_id], &[]), describe, format).await?;
@@ -82,10 +89,12 @@ pub(crate) async fn mqtt(
             show::delete(client, &path, &format!("deleted session {client_id}"), format).await?;
         }
         Command::Retained { filter, range } => {
-            let messages = range.read(client, "retained", "messages", Some(&filter)).await?;
+            let messages = range.read(client, "retained", Some(&filter)).await?;
             messages.iter().for_each(warn_if_unmapped);
             let titles = ["NAME", "TOPIC", "QOS", "BYTES", "EXPIRES"];
-            print(messages, titles, ["name", "topic", "qos", "bytes", "expires_at"], format)?;
+            show::items(&messages, &titles, format, |message: models::RetainedMessage| {
+                row![message.name, message.topic, message.qos, message.bytes, message.expires_at]
+            })?;
         }
         Command::GetRetained { name, topic } => {
             let query = [("name", Some(name.as_str())), ("topic", topic.as_deref())];
@@ -102,12 +111,11 @@ pub(crate) async fn mqtt(
 }
 
 impl Range {
-    /// Reads the array `field` from the pages of `/mqtt/RESOURCE`.
+    /// Reads the sessions or messages from the pages of `/mqtt/RESOURCE`.
     async fn read(
         self,
         client: &Client,
         resource: &str,
-        field: &str,
         filter: Option<&str>,
     ) -> anyhow::Result<Vec<Value>> {
         let mut items = Vec::new();
@@ -116,9 +124,11 @@ impl Range {
             let limit = (self.limit - items.len()).min(PAGE_MAX).to_string();
             let query = [("filter", filter), ("limit", Some(&limit)), ("after", after.as_deref())];
             let page = client.get(&path(&[resource], &query)).await?;
-            items.extend(page[field].as_array().into_iter().flatten().cloned());
-            let Some(next) = page["next"].as_str() else { return Ok(items) };
-            after = Some(next.to_owned());
+            let page = models::MqttPage::read(&page);
+            items.extend(page.sessions);
+            items.extend(page.messages);
+            let Some(next) = page.next else { return Ok(items) };
+            after = Some(next);
         }
         output::warn("the list may continue; raise --limit, or use --after");
         Ok(items)
@@ -130,31 +140,35 @@ fn path(segments: &[&str], parameters: &[(&str, Option<&str>)]) -> String {
     url_path::build(&[&["mqtt"], segments].concat(), parameters)
 }
 
-fn print<const N: usize>(
-    items: Vec<Value>,
-    titles: [&str; N],
-    fields: [&str; N],
-    format: Format,
-) -> anyhow::Result<()> {
-    match format {
-        Format::Json => items.iter().try_for_each(|item| output::line(&item.to_string())),
-        Format::Text => show::items(&Value::Array(items), titles, fields),
-    }
-}
-
 fn warn_if_unmapped(message: &Value) {
-    if let Some(mapped) = message.get("maps_to") {
+    let message = models::RetainedMessage::read(message);
+    if let Some(mapped) = message.maps_to {
+        // As JSON, the names are quoted and escaped.
+        let mapped = json!(mapped);
         output::warn(&format!(
             "subscribers do not get {} from topic {}, because that name maps to topic {mapped}",
-            message["name"], message["topic"]
+            json!(message.name),
+            json!(message.topic)
         ));
     }
 }
 
 fn describe(session: &Value) -> anyhow::Result<()> {
-    let names = ["client_id", "connected", "node", "expiry", "queued", "has_will"];
-    let paused = session.get("will_paused").map(|reason| ("will_paused", reason));
-    show::fields(names.into_iter().map(|name| (name, &session[name])).chain(paused))?;
+    let session = models::MqttSession::read(session);
+    let mut rows = vec![
+        row!["client_id", session.client_id],
+        row!["connected", session.connected],
+        row!["node", session.node],
+        row!["expiry", session.expiry],
+        row!["queued", session.queued],
+        row!["has_will", session.has_will],
+    ];
+    if let Some(reason) = &session.will_paused {
+        rows.push(row!["will_paused", reason]);
+    }
+    output::table(&rows)?;
     output::line("")?;
-    show::items(&session["subscriptions"], ["FILTER", "QOS"], ["filter", "qos"])
+    show::table(&session.subscriptions, &["FILTER", "QOS"], |subscription| {
+        row![subscription.filter, subscription.qos]
+    })
 }

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use sprawl_core::ids::{SubscriptionId, TopicName};
 
 use crate::client::{Client, RetryingClient};
-use crate::output::{Format, plain};
-use crate::{output, units, values};
+use crate::output::{Format, plain, row};
+use crate::{models, output, show, units, values};
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,11 +29,11 @@ enum Command {
     /// Lists the offsets and lag of all groups; the default
     List(Selection),
     /// Shows a group's offset and lag in each partition of a topic, and the totals
-    Show(Cursors),
+    Show(GroupTopic),
     /// Sets the next offset that a group reads from one partition; a lower offset rewinds
     Commit {
         #[command(flatten)]
-        cursors: Cursors,
+        group_topic: GroupTopic,
         /// The partition number
         #[arg(long)]
         partition: u32,
@@ -50,7 +50,7 @@ enum Command {
     /// Moves a group to another position in a topic
     Reset {
         #[command(flatten)]
-        cursors: Cursors,
+        group_topic: GroupTopic,
         #[command(flatten)]
         target: Target,
     },
@@ -72,7 +72,7 @@ struct Selection {
 
 /// A group and one of its topics.
 #[derive(Debug, Args)]
-struct Cursors {
+struct GroupTopic {
     /// The group, or a plain subscription
     #[arg(short, long)]
     group: SubscriptionId,
@@ -92,7 +92,7 @@ pub(crate) struct Target {
     partition: Option<u32>,
 }
 
-impl Cursors {
+impl GroupTopic {
     fn path(&self) -> String {
         format!("/offsets/{}/{}", self.topic, self.group)
     }
@@ -134,16 +134,14 @@ pub(crate) async fn offsets(
         "--group, --topic and --partition must follow the subcommand"
     );
     let command = command.unwrap_or(Command::List(selection));
-    let (method, path, body, list) = match command {
-        Command::List(selection) => {
-            (Method::GET, format!("/offsets{}", selection.query()), None, "offsets")
+    let (method, path, body) = match command {
+        Command::List(selection) => (Method::GET, format!("/offsets{}", selection.query()), None),
+        Command::Show(group_topic) => (Method::GET, group_topic.path(), None),
+        Command::Reset { group_topic, target } => {
+            (Method::PUT, group_topic.path(), Some(target.body(None)))
         }
-        Command::Show(cursors) => (Method::GET, cursors.path(), None, "partitions"),
-        Command::Reset { cursors, target } => {
-            (Method::PUT, cursors.path(), Some(target.body(None)), "partitions")
-        }
-        Command::Commit { cursors, partition, offset, generation, member } => {
-            let Cursors { group, topic } = cursors;
+        Command::Commit { group_topic, partition, offset, generation, member } => {
+            let GroupTopic { group, topic } = group_topic;
             let body = Value::Object(values::object([
                 ("topic", Some(json!(topic))),
                 ("group_id", Some(json!(group))),
@@ -160,7 +158,7 @@ pub(crate) async fn offsets(
         }
     };
     let response = node.request(method, &path, body.as_ref(), Duration::ZERO).await?;
-    print(&response, list, format)
+    print(&response, format)
 }
 
 /// Moves a subscription or group, and prints its offsets. Returns whether every partition answered.
@@ -173,15 +171,23 @@ pub(crate) async fn seek(
 ) -> anyhow::Result<bool> {
     let path = format!("/subscriptions/{id}/seek");
     let body = target.body(topic);
-    print(&node.request(Method::POST, &path, Some(&body), Duration::ZERO).await?, "offsets", format)
+    print(&node.request(Method::POST, &path, Some(&body), Duration::ZERO).await?, format)
 }
 
-/// Prints the array `list` of a response. Returns whether it covers every partition.
-fn print(response: &Value, list: &str, format: Format) -> anyhow::Result<bool> {
-    let partitions = response[list].as_array().context("the node's response has no offsets")?;
+/// Prints the offsets in a response. Returns whether it covers every partition.
+fn print(response: &Value, format: Format) -> anyhow::Result<bool> {
+    let list = models::Offsets::read(response);
+    let mut partitions =
+        list.offsets.or(list.partitions).context("the node's response has no offsets")?;
     // A response about one topic and group names them once.
-    let field = |one: &Value, name: &str| plain(one.get(name).unwrap_or(&response[name]));
-    let age = |one: &Value| units::known(&one["lag_seconds"], units::span);
+    for one in &mut partitions {
+        if one.topic.is_none() {
+            one.topic.clone_from(&list.topic);
+        }
+        if one.group_id.is_none() {
+            one.group_id.clone_from(&list.group_id);
+        }
+    }
     if format == Format::Json {
         output::line(&response.to_string())?;
     } else {
@@ -196,26 +202,32 @@ fn print(response: &Value, list: &str, format: Format) -> anyhow::Result<bool> {
             "IN FLIGHT",
             "MEMBER",
         ];
-        let mut rows = vec![titles.map(str::to_owned).to_vec()];
-        for one in partitions {
-            let mut row = vec![field(one, "group_id"), field(one, "topic")];
-            row.extend(["partition", "offset", "end_offset", "lag"].map(|name| plain(&one[name])));
-            row.extend([age(one), plain(&one["in_flight"]), plain(&one["member_id"])]);
-            rows.push(row);
-        }
-        output::table(&rows)?;
-        if let Some(lag) = response.get("lag") {
-            output::line(&format!("total lag {}, at most {} behind", plain(lag), age(response)))?;
+        show::table(&partitions, &titles, |one| {
+            row![
+                one.group_id,
+                one.topic,
+                one.partition,
+                one.offset,
+                one.end_offset,
+                one.lag,
+                units::known(one.lag_seconds, units::span),
+                one.in_flight,
+                one.member_id
+            ]
+        })?;
+        if let Some(lag) = &list.lag {
+            let age = units::known(list.lag_seconds, units::span);
+            output::line(&format!("total lag {}, at most {age} behind", plain(lag)))?;
         }
     }
-    let mut is_complete = response["truncated"] != true;
+    let mut is_complete = !list.truncated;
     if !is_complete {
         output::warn("the list is incomplete; narrow it with --group or --topic");
     }
-    for one in partitions.iter().filter(|one| !one["error"].is_null()) {
-        let topic = field(one, "topic");
-        let partition = plain(&one["partition"]);
-        output::warn(&format!("{topic}/{partition}: {}", plain(&one["error"])));
+    for one in partitions.iter().filter(|one| one.error.is_some()) {
+        let topic = plain(&one.topic);
+        let partition = plain(&one.partition);
+        output::warn(&format!("{topic}/{partition}: {}", plain(&one.error)));
         is_complete = false;
     }
     Ok(is_complete)

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use clap::ValueEnum;
 use serde_json::Value;
 
-use crate::decode;
+use crate::models;
 
 /// The width to which a column is padded at most. A longer cell shifts the rest of its row.
 const COLUMN_CHARS_MAX: usize = 256;
@@ -94,31 +94,35 @@ pub(crate) fn message(message: &Value, format: Format) -> anyhow::Result<()> {
 
 /// Prints a message like [`message`]. Returns `false` if the reader has closed the pipe.
 pub(crate) fn write_message(message: &Value, format: Format) -> anyhow::Result<bool> {
-    if format == Format::Text {
-        if let Some(json) = decode::decoded(message) {
-            return write(json.as_bytes());
-        }
-        if let Some(error) = message["decode_error"].as_str() {
-            warn(&format!("cannot decode {}: {error}", position(message)));
-        }
+    if format == Format::Json {
+        return write(message.to_string().as_bytes());
     }
-    match (format, message["payload"].as_str(), message["payload_base64"].as_str()) {
-        (Format::Json, _, _) => write(message.to_string().as_bytes()),
-        (Format::Text, Some(text), _) => write(text.as_bytes()),
-        (Format::Text, None, Some(encoded)) => {
+    let message = models::Message::read(message);
+    if let Some(decoded) = message.decoded {
+        return write(decoded.to_string().as_bytes());
+    }
+    if let Some(error) = message.decode_error {
+        warn(&format!("cannot decode {}: {error}", position(&message)));
+    }
+    match (message.payload, message.payload_base64) {
+        (Some(Some(text)), _) => write(text.as_bytes()),
+        (_, Some(encoded)) => {
             write(&STANDARD.decode(encoded).context("the node sent an invalid payload_base64")?)
         }
         // A null payload prints like an empty one.
-        (Format::Text, None, None) if message.get("payload").is_some() => write(b""),
-        (Format::Text, None, None) => bail!("the node sent a message without a payload"),
+        (Some(None), None) => write(b""),
+        (None, None) => bail!("the node sent a message without a payload"),
     }
 }
 
 /// Names the topic, partition and offset of a message.
-pub(crate) fn position(message: &Value) -> String {
-    let [topic, partition, offset] =
-        ["topic", "partition", "offset"].map(|name| plain(&message[name]));
-    format!("{topic}/{partition} offset {offset}")
+pub(crate) fn position(message: &models::Message<'_>) -> String {
+    format!(
+        "{}/{} offset {}",
+        plain(&message.topic),
+        plain(&message.partition),
+        plain(&message.offset)
+    )
 }
 
 /// Prints a table, with each column as wide as its widest cell.
@@ -156,15 +160,70 @@ pub(crate) fn continue_table(rows: &[Vec<String>], widths: &mut Vec<usize>) -> V
     rows.iter().map(lay_out).collect()
 }
 
-/// Formats a JSON value for display: strings without quotes, and null as a dash.
-pub(crate) fn plain(value: &Value) -> String {
-    match value {
-        Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
-        Value::Array(items) => items.iter().map(plain).collect::<Vec<_>>().join(","),
-        Value::Bool(_) | Value::Number(_) | Value::Object(_) => value.to_string(),
+/// Builds the row of a table from values of any types that [`plain`] formats.
+macro_rules! row {
+    ($($cell:expr),* $(,)?) => {
+        Vec::from([$($crate::output::plain(&$cell)),*])
+    };
+}
+pub(crate) use row;
+
+/// Formats a value for display: text without quotes, a list with commas, and no value as a dash.
+pub(crate) fn plain<T: Plain>(value: &T) -> String {
+    value.to_plain()
+}
+
+/// A value that [`plain`] can format.
+pub(crate) trait Plain {
+    fn to_plain(&self) -> String;
+}
+
+impl Plain for Value {
+    fn to_plain(&self) -> String {
+        match self {
+            Value::Null => "-".to_owned(),
+            Value::String(text) => text.clone(),
+            Value::Array(items) => plain(items),
+            Value::Bool(_) | Value::Number(_) | Value::Object(_) => self.to_string(),
+        }
     }
 }
+
+impl<T: Plain> Plain for Option<T> {
+    fn to_plain(&self) -> String {
+        self.as_ref().map_or_else(|| "-".to_owned(), plain)
+    }
+}
+
+impl<T: Plain> Plain for Vec<T> {
+    fn to_plain(&self) -> String {
+        self.iter().map(plain).collect::<Vec<_>>().join(",")
+    }
+}
+
+impl<T: Plain + ?Sized> Plain for &T {
+    fn to_plain(&self) -> String {
+        T::to_plain(self)
+    }
+}
+
+impl Plain for f64 {
+    fn to_plain(&self) -> String {
+        // JSON writes 30.0 where `Display` writes 30.
+        Value::from(*self).to_string()
+    }
+}
+
+macro_rules! plain_as_displayed {
+    ($($displayed:ty),*) => {$(
+        impl Plain for $displayed {
+            fn to_plain(&self) -> String {
+                ToString::to_string(self)
+            }
+        }
+    )*};
+}
+plain_as_displayed!(str, String, bool, u32, u64, usize, i64);
 
 #[cfg(test)]
 mod tests {
@@ -174,6 +233,12 @@ mod tests {
     fn control_characters_are_escaped_and_text_is_not() {
         assert_eq!(escape(b"\x1b]0;title\x07\r\xff"), r"\x1b]0;title\x07\x0d\xff");
         assert_eq!(escape("é\t→\n".as_bytes()), "é\t→\n");
+    }
+
+    #[test]
+    fn typed_values_print_like_their_json() {
+        let names = vec!["a", "b"];
+        assert_eq!(row![Some(30.0_f64), None::<u64>, names, true], ["30.0", "-", "a,b", "true"]);
     }
 
     #[test]

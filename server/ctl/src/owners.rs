@@ -8,8 +8,8 @@ use serde_json::Value;
 use sprawl_core::ids::TopicName;
 
 use crate::client::Client;
-use crate::output::{self, Format, plain};
-use crate::show;
+use crate::output::{self, Format, plain, row};
+use crate::{models, show};
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,7 +48,8 @@ pub(crate) async fn owners(
             let node = client.with_retries(RETRY_TIMEOUT);
             let path = format!("/{kind}s/{name}/take-ownership");
             let response = node.request(Method::POST, &path, None, Duration::ZERO).await?;
-            let text = format!("{kind} {name} belongs to {}", plain(&response["owner"]));
+            let owner = plain(&models::Actor::read(&response).owner);
+            let text = format!("{kind} {name} belongs to {owner}");
             output::result(&response, &text, format)?;
             Ok(true)
         }
@@ -57,10 +58,14 @@ pub(crate) async fn owners(
 
 fn list(response: &Value) -> anyhow::Result<()> {
     let titles = ["KIND", "NAME", "OWNER", "READS", "WRITES", "SUSPENDED"];
-    let mut rows = vec![titles.map(str::to_owned).to_vec()];
-    for actor in response["actors"].as_array().into_iter().flatten() {
-        let fields = ["kind", "name", "owner", "reads", "writes"].map(|name| &actor[name]);
-        rows.push(fields.into_iter().chain([&actor["suspension"]["detail"]]).map(plain).collect());
-    }
-    output::table(&rows)
+    show::table(&models::ActorList::read(response).actors, &titles, |actor| {
+        row![
+            actor.kind,
+            actor.name,
+            actor.owner,
+            actor.reads,
+            actor.writes,
+            actor.suspension.detail
+        ]
+    })
 }

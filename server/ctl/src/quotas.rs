@@ -8,8 +8,8 @@ use serde_json::{Map, Value, json};
 use sprawl_core::cluster::access::AccessName;
 
 use crate::client::Client;
-use crate::output::{Format, plain};
-use crate::{output, show, values};
+use crate::output::{Format, row};
+use crate::{models, output, show, values};
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -88,7 +88,7 @@ impl Definition {
     fn into_fields(self) -> (AccessName, Map<String, Value>) {
         let mut fields = values::object([
             ("principal", self.principal.map(Value::from)),
-            ("topics", (!self.topics.is_empty()).then(|| self.topics.into())),
+            ("topics", values::non_empty(self.topics)),
             ("shared", self.shared.map(Value::from)),
         ]);
         let limits = [
@@ -115,8 +115,8 @@ pub(crate) async fn quotas(
     let node = client.with_retries(RETRY_TIMEOUT);
     let path = |name: &AccessName| format!("/quotas/{name}");
     let (method, path, body, done) = match command.unwrap_or(Command::List) {
-        Command::List => return print(&client.get("/quotas").await?, format, list),
-        Command::Show { name } => return print(&client.get(&path(&name)).await?, format, describe),
+        Command::List => return show::one(client, "/quotas", list, format).await,
+        Command::Show { name } => return show::one(client, &path(&name), describe, format).await,
         Command::Create(definition) => {
             let (name, mut fields) = definition.into_fields();
             let has_limit = LIMITS.iter().any(|(field, _)| fields.contains_key(*field));
@@ -143,39 +143,55 @@ pub(crate) async fn quotas(
     Ok(true)
 }
 
-fn print(
-    response: &Value,
-    format: Format,
-    as_text: fn(&Value) -> anyhow::Result<()>,
-) -> anyhow::Result<bool> {
-    match format {
-        Format::Json => output::line(&response.to_string())?,
-        Format::Text => as_text(response)?,
-    }
-    Ok(true)
+/// Returns the limits of a quota, in the order of `LIMITS`.
+fn limits_of(quota: &models::Quota) -> [Option<u64>; LIMITS.len()] {
+    [
+        quota.publish_messages_per_second,
+        quota.publish_bytes_per_second,
+        quota.consume_messages_per_second,
+        quota.consume_bytes_per_second,
+        quota.max_connections,
+        quota.max_topics,
+        quota.max_stored_bytes,
+    ]
 }
 
 fn list(response: &Value) -> anyhow::Result<()> {
     let titles = ["QUOTA", "PRINCIPAL", "TOPICS", "SHARED", "THROTTLED", "LIMITS"];
-    let mut rows = vec![titles.map(str::to_owned).to_vec()];
-    for quota in response["quotas"].as_array().into_iter().flatten() {
-        let set = LIMITS.iter().filter(|(field, _)| !quota[field].is_null());
-        let limits: Vec<_> = set.map(|(field, flag)| format!("{flag}={}", quota[field])).collect();
-        let mut row = ["name", "principal", "topics", "shared"].map(|f| plain(&quota[f])).to_vec();
-        row.extend([plain(&quota["usage"]["throttled"]), limits.join(" ")]);
-        rows.push(row);
-    }
-    output::table(&rows)
+    show::table(&models::QuotaList::read(response).quotas, &titles, |quota| {
+        let mut limits = Vec::new();
+        for ((_, flag), limit) in LIMITS.into_iter().zip(limits_of(quota)) {
+            if let Some(limit) = limit {
+                limits.push(format!("{flag}={limit}"));
+            }
+        }
+        row![
+            quota.name,
+            quota.principal,
+            quota.topics,
+            quota.shared,
+            quota.usage.throttled,
+            limits.join(" ")
+        ]
+    })
 }
 
 fn describe(quota: &Value) -> anyhow::Result<()> {
-    let names = ["name", "principal", "topics", "shared"].into_iter();
-    let settings = names.chain(LIMITS.map(|(field, _)| field)).map(|name| (name, &quota[name]));
-    let usage = [
-        ("topics in use", "topics"),
-        ("stored bytes", "stored_bytes"),
-        ("connections to this node", "connections"),
-        ("throttled on this node", "throttled"),
+    let quota = models::Quota::read(quota);
+    let mut rows = vec![
+        row!["name", quota.name],
+        row!["principal", quota.principal],
+        row!["topics", quota.topics],
+        row!["shared", quota.shared],
     ];
-    show::fields(settings.chain(usage.map(|(title, name)| (title, &quota["usage"][name]))))
+    for ((field, _), limit) in LIMITS.into_iter().zip(limits_of(&quota)) {
+        rows.push(row![field, limit]);
+    }
+    rows.extend([
+        row!["topics in use", quota.usage.topics],
+        row!["stored bytes", quota.usage.stored_bytes],
+        row!["connections to this node", quota.usage.connections],
+        row!["throttled on this node", quota.usage.throttled],
+    ]);
+    output::table(&rows)
 }

@@ -11,6 +11,7 @@ use sprawl_core::ids::TopicName;
 
 use crate::client::RetryingClient;
 use crate::decode::DecodeOption;
+use crate::models;
 
 /// The maximum of `--last`, whose messages are held in memory.
 pub(crate) const LAST_MESSAGES_MAX: u64 = 100_000;
@@ -93,7 +94,9 @@ impl Reader {
             let mut older = VecDeque::new();
             while !reader.is_done() {
                 let page = reader.read(node, upper - reader.next, Duration::ZERO).await?;
-                older.extend(page.into_iter().filter(|it| it["offset"].as_u64() < Some(upper)));
+                older.extend(
+                    page.into_iter().filter(|it| models::Message::read(it).offset < Some(upper)),
+                );
                 older.drain(..older.len().saturating_sub(wanted));
             }
             older.append(&mut found);
@@ -123,11 +126,10 @@ impl Reader {
         let query = format!("partition={partition}&offset={next}&max={max}&wait={millis}ms{id}");
         let path = format!("/topics/{topic}/messages?{query}{zone}{}", self.decode.parameter());
         let mut page = node.request(Method::GET, &path, None, wait).await?;
-        let offsets = page["next_offset"].as_u64().zip(page["end_offset"].as_u64());
+        let position = models::PagePosition::read(&page);
+        let offsets = position.next_offset.zip(position.end_offset);
         let (next, end) = offsets.context("the node's response has no offsets")?;
-        let Value::Array(messages) = page["messages"].take() else {
-            anyhow::bail!("the node's response has no messages");
-        };
+        let messages = models::take_messages(&mut page)?;
         anyhow::ensure!(
             next > self.next || messages.is_empty(),
             "the node returned messages without advancing the offset"
@@ -135,8 +137,8 @@ impl Reader {
         // A page that does not advance ends a bounded read.
         self.end = if next > self.next { self.end.or(Some(end)) } else { Some(end.min(next)) };
         self.next = next;
-        self.partition_id = page["partition_id"].as_u64();
-        self.start = page["start_offset"].as_u64().unwrap_or_default();
+        self.partition_id = position.partition_id;
+        self.start = position.start_offset.unwrap_or_default();
         Ok(messages)
     }
 }

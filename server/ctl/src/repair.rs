@@ -10,7 +10,8 @@ use sprawl_io::data_dir::{DataDir, IDENTITY_FILE};
 use sprawl_io::storage::rocks::RocksOptions;
 
 use crate::client::Client;
-use crate::output::{self, Format, plain};
+use crate::models;
+use crate::output::{self, Format, plain, row};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The most polls for which a scrub waits for the repairs that it has caused.
@@ -52,57 +53,63 @@ pub(crate) async fn scrub(client: &Client, format: Format) -> anyhow::Result<boo
         .with_retries(Duration::ZERO)
         .request(Method::POST, "/store/scrub", None, Duration::ZERO)
         .await?;
+    let started = models::StartedPass::read(&started);
     let mut repair_polls = 0..REPAIR_POLLS_MAX;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let report = client.get("/store/damage").await?;
-        let has_reached =
-            |field: &str| report["scrubber"][field].as_u64() >= started["request"].as_u64();
+        let response = client.get("/store/damage").await?;
+        let report = models::Damage::read(&response);
         ensure!(
-            report["node_id"] == started["node_id"] && has_reached("requested"),
+            report.node_id == started.node_id && report.scrubber.requested >= started.request,
             "node {} restarted or became unreachable during the pass; run the command again",
-            plain(&started["node_id"])
+            plain(&started.node_id)
         );
-        let is_repairing = |it: &Value| it["entries"].as_u64() > it["unavailable"].as_u64();
-        let waits = report["replicas"].as_array().is_some_and(|all| all.iter().any(is_repairing));
-        if has_reached("completed") && !(waits && repair_polls.next().is_some()) {
-            return print_damage(&report, format);
+        if report.scrubber.completed < started.request {
+            continue;
+        }
+        let is_repairing =
+            report.replicas.iter().any(|replica| replica.entries > replica.unavailable);
+        if !is_repairing || repair_polls.next().is_none() {
+            return print_damage(&response, format);
         }
     }
 }
 
-fn print_damage(report: &Value, format: Format) -> anyhow::Result<bool> {
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+fn print_damage(response: &Value, format: Format) -> anyhow::Result<bool> {
+    let report = models::Damage::read(response);
     let mut rows =
         vec![["TOPIC", "PARTITION", "STATE", "ENTRIES", "DETAIL"].map(str::to_owned).to_vec()];
-    for replica in list(&report["replicas"]) {
-        let mut add = |state: &str, entries: &Value, detail: &Value| {
-            let state =
-                format!("{state}{}", if replica["offline"] == true { ", offline" } else { "" });
-            let topic = plain(&replica["topic"]);
-            let partition = plain(&replica["partition"]);
-            rows.push(vec![topic, partition, state, plain(entries), plain(detail)]);
-        };
-        let lost = list(&replica["lost"]);
-        lost.iter().for_each(|run| add("lost", &run["entries"], &run["description"]));
-        if lost.is_empty() {
-            let state = match (replica["entries"].as_u64(), replica["unavailable"].as_u64()) {
+    for replica in &report.replicas {
+        let offline = if replica.offline { ", offline" } else { "" };
+        for loss in &replica.lost {
+            let state = format!("lost{offline}");
+            rows.push(row![
+                replica.topic,
+                replica.partition,
+                state,
+                loss.entries,
+                loss.description
+            ]);
+        }
+        if replica.lost.is_empty() {
+            let state = match (replica.entries, replica.unavailable) {
                 (Some(0), _) => "unrecovered",
                 (_, Some(0)) => "repairing",
                 (_, _) => "waiting",
             };
-            add(state, &Value::Null, &replica["reason"]);
+            let state = format!("{state}{offline}");
+            rows.push(row![replica.topic, replica.partition, state, "-", replica.reason]);
         }
     }
     let is_intact = rows.len() == 1;
     let summary = format!(
         "node {}: {}; {} entries repaired and {} passes of the scrubber since its start",
-        plain(&report["node_id"]),
+        plain(&report.node_id),
         if is_intact { "no known damage" } else { "damaged" },
-        report["repaired_entries"],
-        report["scrubber"]["passes"]
+        json!(report.repaired_entries),
+        json!(report.scrubber.passes)
     );
-    output::result(report, &summary, format)?;
+    output::result(response, &summary, format)?;
     if !is_intact && matches!(format, Format::Text) {
         output::table(&rows)?;
     }
@@ -128,7 +135,8 @@ pub(crate) async fn salvage(
         .request(Method::POST, "/store/salvage", Some(&body), SALVAGE_WAIT)
         .await?;
     let verb = if dry_run { "would give up" } else { "gave up" };
-    let text = format!("{verb} {} of {topic}/{partition}", plain(&loss["description"]));
+    let description = plain(&models::Loss::read(&loss).description);
+    let text = format!("{verb} {description} of {topic}/{partition}");
     output::result(&loss, &text, format).map(|()| true)
 }
 
@@ -155,7 +163,9 @@ fn salvage_directory(
     });
     let mut lines = vec![format!("problem: {}", plan.problem), format!("lost writes: {lost}")];
     lines.extend(plan.damaged_files.iter().map(|name| format!("missing or cut short: {name}")));
-    lines.extend(plan.rebuilds_index().then(|| "the index is rebuilt from its copy".to_owned()));
+    if plan.rebuilds_index() {
+        lines.push("the index is rebuilt from its copy".to_owned());
+    }
     if is_dry_run {
         lines.push("this was a dry run".to_owned());
     } else {

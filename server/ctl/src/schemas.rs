@@ -9,8 +9,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::client::{Client, RequestError};
-use crate::output::{self, Format, plain};
-use crate::{input_file, show, url_path};
+use crate::output::{self, Format, plain, row};
+use crate::{input_file, models, show, url_path};
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -100,7 +100,7 @@ pub(crate) async fn schemas(
         Command::Register(candidate) => {
             let path = candidate.subject.path(&["versions"], None);
             let response = send(client, Method::POST, &path, Some(&candidate.body()?)).await?;
-            let id = plain(&response["id"]);
+            let id = plain(&models::SchemaId::read(&response).id);
             let subject = &candidate.subject.name;
             output::result(&response, &format!("registered schema {id} under {subject}"), format)?;
             Ok(true)
@@ -195,27 +195,32 @@ fn list(items: &Value) -> anyhow::Result<()> {
 }
 
 fn describe(version: &Value) -> anyhow::Result<()> {
+    let version = models::SchemaVersion::read(version);
     // The registry leaves out the type of an Avro schema.
-    let kind = version.get("schemaType").cloned().unwrap_or_else(|| "AVRO".into());
-    let fields = ["subject", "version", "id"].map(|name| (name, &version[name]));
-    let references = version["references"].as_array().into_iter().flatten().map(|reference| {
-        let [name, subject, number] = ["name", "subject", "version"].map(|f| plain(&reference[f]));
-        Value::from(format!("{name}={subject}:{number}"))
-    });
-    let references: Vec<Value> = references.collect();
-    let references = references.iter().map(|reference| ("reference", reference));
-    show::fields(fields.into_iter().chain([("type", &kind)]).chain(references))?;
-    output::line(&format!("\n{}", plain(&version["schema"]).trim_end()))
+    let kind = version.schema_type.as_deref().unwrap_or("AVRO");
+    let mut rows = vec![
+        row!["subject", version.subject],
+        row!["version", version.version],
+        row!["id", version.id],
+        row!["type", kind],
+    ];
+    for reference in &version.references {
+        let name = plain(&reference.name);
+        let subject = plain(&reference.subject);
+        let number = plain(&reference.version);
+        rows.push(row!["reference", format!("{name}={subject}:{number}")]);
+    }
+    output::table(&rows)?;
+    output::line(&format!("\n{}", plain(&version.schema).trim_end()))
 }
 
 async fn check(client: &Client, candidate: &Candidate, format: Format) -> anyhow::Result<bool> {
     let segments = ["registry", "compatibility", "subjects", &candidate.subject.name, "versions"];
     let path = url_path::build(&segments, &[("verbose", Some("true"))]);
     let response = send(client, Method::POST, &path, Some(&candidate.body()?)).await?;
-    let is_compatible = response["is_compatible"] == true;
+    let models::Compatibility { is_compatible, messages } = models::Compatibility::read(&response);
     let verdict = if is_compatible { "compatible" } else { "incompatible" };
-    let reasons = response["messages"].as_array().into_iter().flatten();
-    let reasons: String = reasons.map(|why| format!("\n  {}", output::cell(&plain(why)))).collect();
+    let reasons: String = messages.iter().map(|why| format!("\n  {}", output::cell(why))).collect();
     output::result(&response, &format!("{verdict}{reasons}"), format)?;
     Ok(is_compatible)
 }
@@ -238,7 +243,8 @@ async fn compatibility(
     let fallback = subject.is_some().then_some("true");
     let path = url_path::build(&segments, &[("defaultToGlobal", fallback)]);
     let response = send(client, Method::GET, &path, None).await?;
-    output::result(&response, &plain(&response["compatibilityLevel"]), format)?;
+    let config = models::RegistryConfig::read(&response);
+    output::result(&response, &plain(&config.compatibility_level), format)?;
     Ok(true)
 }
 

@@ -7,56 +7,71 @@ use reqwest::Method;
 use serde_json::Value;
 
 use crate::client::Client;
-use crate::output::{Format, plain};
-use crate::{output, units};
+use crate::output::{Format, plain, row};
+use crate::{models, output, units};
 
 /// The time for which a failed deletion is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Lists the topics.
 pub(crate) async fn topics(client: &Client, format: Format) -> anyhow::Result<bool> {
+    one(client, "/topics", topic_table, format).await
+}
+
+fn topic_table(response: &Value) -> anyhow::Result<()> {
     let titles = ["TOPIC", "MESSAGES", "SUBSCRIBERS", "PARTITIONS", "NODES"];
-    let fields = ["name", "message_count", "subscriber_count", "partitions", "nodes"];
-    list(client, ("/topics", "topics"), titles, fields, format).await
+    table(&models::TopicList::read(response).topics, &titles, |topic| {
+        row![topic.name, topic.message_count, topic.subscriber_count, topic.partitions, topic.nodes]
+    })
 }
 
 /// Lists the durable subscriptions.
 pub(crate) async fn subscriptions(client: &Client, format: Format) -> anyhow::Result<bool> {
+    one(client, "/subscriptions", subscription_table, format).await
+}
+
+fn subscription_table(response: &Value) -> anyhow::Result<()> {
     let titles = ["SUBSCRIPTION", "TOPICS", "FROM", "ACK WAIT, S", "PENDING", "IN FLIGHT"];
-    let fields = ["id", "topics", "from", "ack_wait", "pending", "in_flight"];
-    list(client, ("/subscriptions", "subscriptions"), titles, fields, format).await
+    table(&models::SubscriptionList::read(response).subscriptions, &titles, |subscription| {
+        row![
+            subscription.id,
+            subscription.topics,
+            subscription.from,
+            subscription.ack_wait,
+            subscription.pending,
+            subscription.in_flight
+        ]
+    })
 }
 
 /// Lists the nodes of the cluster.
 pub(crate) async fn nodes(client: &Client, format: Format) -> anyhow::Result<bool> {
-    one(client, "/cluster/status", |status| node_table(&status["nodes"]), format).await
+    let describe = |status: &Value| node_table(&models::ClusterStatus::read(status).nodes);
+    one(client, "/cluster/status", describe, format).await
 }
 
 /// Prints nodes. The API calls the controller `leader`, which text keeps for partitions.
-fn node_table(nodes: &Value) -> anyhow::Result<()> {
-    let mut nodes = nodes.clone();
-    for node in nodes.as_array_mut().into_iter().flatten() {
-        if node["role"] == "leader" {
-            node["role"] = "controller".into();
-        }
-    }
-    items(&nodes, NODE_TITLES, NODE_FIELDS)
+fn node_table(nodes: &[models::Node]) -> anyhow::Result<()> {
+    let titles =
+        ["NODE", "STATE", "ROLE", "DOWN SINCE", "LEAVING", "PARTITIONS", "HTTP", "KAFKA", "ZONE"];
+    table(nodes, &titles, |node| {
+        let role = match node.role.as_deref() {
+            Some("leader") => Some("controller"),
+            other => other,
+        };
+        row![
+            node.node_id,
+            node.state,
+            role,
+            node.down_since,
+            node.leaving,
+            node.partitions,
+            node.http_address,
+            node.kafka_address,
+            node.zone
+        ]
+    })
 }
-
-/// The fields of a node to print, in the order of `NODE_TITLES`.
-const NODE_FIELDS: [&str; 9] = [
-    "node_id",
-    "state",
-    "role",
-    "down_since",
-    "leaving",
-    "partitions",
-    "http_address",
-    "kafka_address",
-    "zone",
-];
-const NODE_TITLES: [&str; 9] =
-    ["NODE", "STATE", "ROLE", "DOWN SINCE", "LEAVING", "PARTITIONS", "HTTP", "KAFKA", "ZONE"];
 
 /// Shows which nodes hold each partition.
 pub(crate) async fn dht(client: &Client, format: Format) -> anyhow::Result<bool> {
@@ -66,13 +81,10 @@ pub(crate) async fn dht(client: &Client, format: Format) -> anyhow::Result<bool>
         Format::Text => {
             let titles = ["KEY", "TOPIC", "PARTITION", "EPOCH", "OWNERS"];
             let mut rows = vec![titles.map(str::to_owned).to_vec()];
-            for (key, parts) in response["topic_map"].as_object().into_iter().flatten() {
-                for part in parts.as_array().into_iter().flatten() {
-                    let fields = ["topic", "partition", "epoch", "owners"];
-                    let cells = fields.map(|field| plain(&part[field]));
-                    rows.push(
-                        [key.chars().take(KEY_CHARS).collect()].into_iter().chain(cells).collect(),
-                    );
+            for (key, placements) in models::Dht::read(&response).topic_map {
+                let key: String = key.chars().take(KEY_CHARS).collect();
+                for models::Placement { topic, partition, epoch, owners } in placements {
+                    rows.push(row![key, topic, partition, epoch, owners]);
                 }
             }
             output::table(&rows)?;
@@ -83,17 +95,6 @@ pub(crate) async fn dht(client: &Client, format: Format) -> anyhow::Result<bool>
 
 /// The number of digits of a hash key in the table, which is enough to tell keys apart.
 const KEY_CHARS: usize = 12;
-
-/// Gets `path` and prints the array `name` of the response, with one column per field.
-pub(crate) async fn list<const N: usize>(
-    client: &Client,
-    (path, name): (&str, &str),
-    titles: [&str; N],
-    fields: [&str; N],
-    format: Format,
-) -> anyhow::Result<bool> {
-    one(client, path, |response| items(&response[name], titles, fields), format).await
-}
 
 /// Gets `path` and prints the response: as JSON, or as text with `describe`.
 pub(crate) async fn one(
@@ -123,16 +124,28 @@ pub(crate) async fn delete(
     Ok(true)
 }
 
-/// Prints a JSON array as a table, with one column per field.
-pub(crate) fn items<const N: usize>(
-    list: &Value,
-    titles: [&str; N],
-    fields: [&str; N],
+/// Prints a table with one row per item.
+pub(crate) fn table<T>(
+    items: &[T],
+    titles: &[&str],
+    to_row: impl Fn(&T) -> Vec<String>,
 ) -> anyhow::Result<()> {
-    let mut rows = vec![titles.map(str::to_owned).to_vec()];
-    let items = list.as_array().map_or(&[][..], Vec::as_slice);
-    rows.extend(items.iter().map(|item| fields.map(|f| plain(&item[f])).to_vec()));
+    let mut rows: Vec<Vec<String>> = vec![titles.iter().map(plain).collect()];
+    rows.extend(items.iter().map(to_row));
     output::table(&rows)
+}
+
+/// Prints each item as a line of JSON, or its model as the row of a table.
+pub(crate) fn items<T: for<'a> models::FromJson<'a> + Default>(
+    items: &[Value],
+    titles: &[&str],
+    format: Format,
+    to_row: impl Fn(T) -> Vec<String>,
+) -> anyhow::Result<()> {
+    match format {
+        Format::Json => items.iter().try_for_each(|item| output::line(&item.to_string())),
+        Format::Text => table(items, titles, |item| to_row(T::from_json(item).unwrap_or_default())),
+    }
 }
 
 /// Prints names and values in two columns.
@@ -145,10 +158,13 @@ pub(crate) fn fields<'a>(fields: impl Iterator<Item = (&'a str, &'a Value)>) -> 
 pub(crate) fn settings<'a>(
     fields: impl Iterator<Item = (&'a str, &'a Value)>,
 ) -> anyhow::Result<()> {
-    let rows = fields.map(|(name, value)| {
-        vec![name.to_owned(), units::setting(name, value).unwrap_or_else(|| plain(value))]
-    });
-    output::table(&rows.collect::<Vec<_>>())
+    let rows: Vec<_> = fields.map(|(name, value)| setting_row(name, value)).collect();
+    output::table(&rows)
+}
+
+/// Returns the name and the value of a setting, with its unit if it has one.
+pub(crate) fn setting_row(name: &str, value: &Value) -> Vec<String> {
+    vec![name.to_owned(), units::setting(name, value).unwrap_or_else(|| plain(value))]
 }
 
 /// Says on standard error how the durations and sizes in a request were understood.
@@ -180,7 +196,7 @@ pub(crate) async fn status(client: &Client, format: Format) -> anyhow::Result<bo
             }
             output::table(&rows)?;
             output::line("")?;
-            node_table(&response[MEMBERS])?;
+            node_table(&models::NodeStatus::read(&response).cluster_members)?;
         }
     }
     Ok(true)

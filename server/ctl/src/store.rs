@@ -7,8 +7,8 @@ use reqwest::Method;
 use serde_json::Value;
 
 use crate::client::Client;
-use crate::output::{Format, plain};
-use crate::{output, progress, repair};
+use crate::output::{Format, plain, row};
+use crate::{models, output, progress, repair};
 
 /// Interval between polls of a compaction's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -46,8 +46,12 @@ pub(crate) async fn store(
     match format {
         Format::Json => output::line(&response.to_string())?,
         Format::Text => {
-            print_tiers(&response)?;
-            print_segment_files(&response["segment_files"])?;
+            let store = models::Store::read(&response);
+            print_tiers(&store)?;
+            // An older node does not report its segment files.
+            if let Some(files) = &store.segment_files {
+                print_segment_files(files)?;
+            }
         }
     }
     Ok(true)
@@ -56,53 +60,55 @@ pub(crate) async fn store(
 async fn compact(client: &Client) -> anyhow::Result<Value> {
     let client = client.with_retries(RETRY_TIMEOUT);
     let started = client.request(Method::POST, "/store/compact", None, Duration::ZERO).await?;
-    let request = started["request"].as_u64().unwrap_or_default();
+    let started = models::StartedPass::read(&started);
+    let request = started.request.unwrap_or_default();
     let mut bar = progress::bar(0);
     let mut before = 0;
     loop {
         let status = client.request(Method::GET, "/store", None, Duration::ZERO).await?;
-        let number = |field: &str| status["compaction"][field].as_u64().unwrap_or_default();
-        let completed = number("completed");
+        let store = models::Store::read(&status);
+        let models::Compaction { done, parts, completed } = store.compaction;
         anyhow::ensure!(
-            status["node_id"] == started["node_id"] && completed >= before,
+            store.node_id == started.node_id && completed >= before,
             "node {} restarted or became unreachable during the compaction; run the command again",
-            plain(&started["node_id"])
+            plain(&started.node_id)
         );
         if completed >= request {
             bar.finish_and_clear();
             return Ok(status);
         }
-        if bar.length() != Some(number("parts")) {
-            bar = progress::bar(number("parts"));
+        if bar.length() != Some(parts) {
+            bar = progress::bar(parts);
         }
-        bar.set_position(number("done"));
+        bar.set_position(done);
         before = completed;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn print_tiers(response: &Value) -> anyhow::Result<()> {
+fn print_tiers(store: &models::Store) -> anyhow::Result<()> {
     let titles = ["TIER", "MESSAGES", "BYTES", "TOPICS", "OLDEST", "NEWEST"];
-    let fields = ["message_count", "used_bytes", "topics", "oldest_message", "newest_message"];
     let mut rows = vec![titles.map(str::to_owned).to_vec()];
-    for tier in ["memory", "disk", "cloud"] {
-        let usage = &response[tier];
-        if usage["enabled"] == true {
-            let cells = fields.map(|field| plain(&usage[field]));
-            rows.push([tier.to_owned()].into_iter().chain(cells).collect());
+    for (name, tier) in [("memory", &store.memory), ("disk", &store.disk), ("cloud", &store.cloud)]
+    {
+        if tier.enabled {
+            rows.push(row![
+                name,
+                tier.message_count,
+                tier.used_bytes,
+                tier.topics,
+                tier.oldest_message,
+                tier.newest_message
+            ]);
         }
     }
     output::table(&rows)
 }
 
-/// Prints the statistics of the segment files, unless the node is too old to report them.
-fn print_segment_files(files: &Value) -> anyhow::Result<()> {
-    if files.is_null() {
-        return Ok(());
-    }
-    let titles = ["SEGMENT FILES", "BYTES", "LIVE", "WRITTEN", "CLEANED"];
-    let fields = ["count", "bytes", "live_bytes", "written_bytes", "cleaned_bytes"];
-    let cells = fields.map(|field| plain(&files[field]));
+fn print_segment_files(files: &models::SegmentFiles) -> anyhow::Result<()> {
     output::line("")?;
-    output::table(&[titles.map(str::to_owned).to_vec(), cells.to_vec()])
+    output::table(&[
+        row!["SEGMENT FILES", "BYTES", "LIVE", "WRITTEN", "CLEANED"],
+        row![files.count, files.bytes, files.live_bytes, files.written_bytes, files.cleaned_bytes],
+    ])
 }

@@ -81,7 +81,7 @@ impl Settings {
     }
 }
 
-fn backoff(text: &str) -> Result<Value, String> {
+fn backoff(text: &str) -> anyhow::Result<Value> {
     if values::is_none(text) {
         return Ok(Value::Array(Vec::new()));
     }
@@ -89,11 +89,11 @@ fn backoff(text: &str) -> Result<Value, String> {
 }
 
 /// Parses the value of `--filter`.
-pub(crate) fn filter(text: &str) -> Result<Value, String> {
+pub(crate) fn filter(text: &str) -> anyhow::Result<Value> {
     if values::is_none(text) {
         return Ok(Value::Null);
     }
-    serde_json::from_str(text).map_err(|error| format!("expected JSON, or none: {error}"))
+    serde_json::from_str(text).map_err(|error| anyhow::anyhow!("expected JSON, or none: {error}"))
 }
 
 /// Runs a subcommand of `subscriptions`.

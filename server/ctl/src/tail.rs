@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::client::{Client, RetryingClient};
 use crate::decode::DecodeOption;
 use crate::envelope::{DecryptionOptions, Decryptor};
+use crate::models;
 use crate::output::Format;
 use crate::reader::{LAST_MESSAGES_MAX, Reader};
 use crate::topics::TopicArgument;
@@ -106,7 +107,7 @@ async fn follow(
     while left > 0 && !arguments.no_follow {
         if checked.elapsed() >= GROWTH_CHECK_INTERVAL {
             let added = open(node, &topic, Start::Earliest, partitions).await?;
-            partitions = partitions + added.len();
+            partitions += added.len();
             checked = Instant::now();
             idle.extend(added);
         }
@@ -142,7 +143,8 @@ async fn newest(
         // A producer's timestamps can go back, which must not reorder a partition.
         let mut time = None;
         for message in reader.clone().decoding(decode).preceding(node, count).await? {
-            let own = message["timestamp"].as_str().and_then(|it| duration::parse_time(it).ok());
+            let timestamp = models::Message::read(&message).timestamp;
+            let own = timestamp.and_then(|it| duration::parse_time(it).ok());
             time = own.max(time);
             newest.push((time, message));
         }
@@ -162,9 +164,9 @@ async fn open(
     let described =
         node.request(Method::GET, &format!("/topics/{topic}"), None, Duration::ZERO).await?;
     let mut readers = VecDeque::new();
-    let partitions = described["partitions"].as_array().into_iter().flatten();
+    let partitions = models::Topic::read(&described).partitions.unwrap_or_default();
     for (number, partition) in (0..).zip(partitions).skip(known) {
-        let end = partition["end_offset"].as_u64().filter(|_| partition["serving"] == true);
+        let end = if partition.serving { partition.end_offset } else { None };
         readers.push_back(match (from, end) {
             (Start::Earliest, _) => Reader::new(topic, number, 0),
             (Start::Latest, Some(end)) => Reader::new(topic, number, end),

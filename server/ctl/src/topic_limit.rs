@@ -17,7 +17,7 @@ pub(crate) struct TopicLimit {
 
 impl TopicLimit {
     /// Parses a duration, or `none`.
-    pub(crate) fn age(given: &str) -> Result<Self, String> {
+    pub(crate) fn age(given: &str) -> anyhow::Result<Self> {
         let assumption = bare_number(given).map(|number| match number {
             "0" => "0 means 0 seconds; for no limit, write none".to_owned(),
             _ => format!("{number} means {number} seconds; for days, write {number}d"),
@@ -26,7 +26,7 @@ impl TopicLimit {
     }
 
     /// Parses a size, or `none`.
-    pub(crate) fn size(given: &str) -> Result<Self, String> {
+    pub(crate) fn size(given: &str) -> anyhow::Result<Self> {
         let assumption = bare_number(given)
             .map(|number| format!("{number} means {number} bytes; other units are MiB and GiB"));
         Ok(Self { value: values::bytes_or_none(given)?, assumption })

@@ -10,9 +10,9 @@ use sprawl_core::ids::TopicName;
 
 use crate::client::{Client, RetryingClient};
 use crate::deletion::{Consent, Deletion};
-use crate::output::{Format, plain};
+use crate::output::{Format, plain, row};
 use crate::topic_limit::TopicLimit;
-use crate::{output, show, values};
+use crate::{models, output, show, values};
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -188,16 +188,16 @@ impl Settings {
     }
 }
 
-fn auto_split(text: &str) -> Result<Value, String> {
+fn auto_split(text: &str) -> anyhow::Result<Value> {
     if values::is_none(text) {
         return Ok(false.into());
     }
     let value = serde_json::from_str::<Value>(text).ok();
     let value = value.filter(|value| value.is_boolean() || value.is_object());
-    value.ok_or_else(|| "expected true, false, or a JSON object".to_owned())
+    value.context("expected true, false, or a JSON object")
 }
 
-fn required_schema(text: &str) -> Result<Value, String> {
+fn required_schema(text: &str) -> anyhow::Result<Value> {
     Ok(if values::is_none(text) { Value::Null } else { json!({"subject": text}) })
 }
 
@@ -280,19 +280,20 @@ async fn move_range(
 ) -> anyhow::Result<bool> {
     let node = client.with_retries(Duration::ZERO);
     let response = node.request(Method::POST, path, body.as_ref(), Duration::ZERO).await?;
-    let verb = if response["state"] == "done" { "moved" } else { "moving" };
-    output::result(&response, &format!("{verb} {}", describe_move(&response)), format)?;
+    let range_move = models::RangeMove::read(&response);
+    let verb = if range_move.state == "done" { "moved" } else { "moving" };
+    output::result(&response, &format!("{verb} {}", describe_move(&range_move)), format)?;
     Ok(true)
 }
 
-fn describe_move(range_move: &Value) -> String {
-    let from = plain(&range_move["from"]);
-    let to = plain(&range_move["to"]);
-    format!("keys {} from partition {from} to {to}", key_range(&range_move["key_range"]))
+fn describe_move(range_move: &models::RangeMove) -> String {
+    let from = plain(&range_move.from);
+    let to = plain(&range_move.to);
+    format!("keys {} from partition {from} to {to}", key_range(&range_move.key_range))
 }
 
-fn key_range(range: &Value) -> String {
-    let ends = range["first"].as_str().zip(range["last"].as_str());
+fn key_range(range: &models::KeyRange) -> String {
+    let ends = range.first.as_ref().zip(range.last.as_ref());
     ends.map_or_else(|| "-".to_owned(), |(first, last)| format!("{first}-{last}"))
 }
 
@@ -301,37 +302,58 @@ async fn describe(
     topic: &TopicName,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let mut described =
+    let described =
         node.request(Method::GET, &format!("/topics/{topic}"), None, Duration::ZERO).await?;
     if format == Format::Json {
         output::line(&described.to_string())?;
         return Ok(true);
     }
-    let summary = ["name", "message_count", "subscribers"].map(|name| (name, &described[name]));
-    let config = described["config"].as_object().into_iter().flatten();
-    let config = config.map(|(name, value)| (name.as_str(), value));
-    let route = ["dead_letter_owner", "dead_letter_paused"].into_iter();
-    let route = route.filter_map(|name| Some((name, described.get(name)?)));
-    show::settings(summary.into_iter().chain(config).chain(route))?;
-    output::line("")?;
-    let partitions = described.get_mut("partitions").and_then(Value::as_array_mut);
-    for range in partitions.into_iter().flatten().filter_map(|one| one.get_mut("key_range")) {
-        *range = key_range(range).into();
-    }
-    let columns = [
-        ("PARTITION", "partition"),
-        ("LEADER", "leader"),
-        ("REPLICAS", "replicas"),
-        ("IN SYNC", "in_sync"),
-        ("START", "start_offset"),
-        ("END", "end_offset"),
-        ("BYTES", "bytes"),
-        ("DELAYED", "delayed"),
-        ("HOT", "hot"),
-        ("KEY RANGE", "key_range"),
+    let topic = models::Topic::read(&described);
+    let mut rows = vec![
+        row!["name", topic.name],
+        row!["message_count", topic.message_count],
+        row!["subscribers", topic.subscribers],
     ];
-    show::items(&described["partitions"], columns.map(|one| one.0), columns.map(|one| one.1))?;
-    for range_move in described["moves"].as_array().into_iter().flatten() {
+    for (name, value) in topic.config.as_object().into_iter().flatten() {
+        rows.push(show::setting_row(name, value));
+    }
+    if let Some(owner) = &topic.dead_letter_owner {
+        rows.push(row!["dead_letter_owner", owner]);
+    }
+    if let Some(reason) = &topic.dead_letter_paused {
+        rows.push(row!["dead_letter_paused", reason]);
+    }
+    output::table(&rows)?;
+    output::line("")?;
+
+    let titles = [
+        "PARTITION",
+        "LEADER",
+        "REPLICAS",
+        "IN SYNC",
+        "START",
+        "END",
+        "BYTES",
+        "DELAYED",
+        "HOT",
+        "KEY RANGE",
+    ];
+    let partitions = topic.partitions.unwrap_or_default();
+    show::table(&partitions, &titles, |partition| {
+        row![
+            partition.partition,
+            partition.leader,
+            partition.replicas,
+            partition.in_sync,
+            partition.start_offset,
+            partition.end_offset,
+            partition.bytes,
+            partition.delayed,
+            partition.hot,
+            key_range(&partition.key_range)
+        ]
+    })?;
+    for range_move in &topic.moves {
         output::line(&format!("moving {}", describe_move(range_move)))?;
     }
     Ok(true)

@@ -19,22 +19,22 @@ pub(crate) fn number(value: f64) -> String {
 }
 
 /// Formats a count or a rate.
-pub(crate) fn amount(value: &Value) -> String {
+pub(crate) fn amount(value: Option<f64>) -> String {
     known(value, number)
 }
 
 /// Formats a value from 0 to 100.
-pub(crate) fn percent(value: &Value) -> String {
+pub(crate) fn percent(value: Option<f64>) -> String {
     known(value, |percent| format!("{percent:.1}%"))
 }
 
 /// Formats a value from 0 to 1 as a percentage.
-pub(crate) fn share(value: &Value) -> String {
+pub(crate) fn share(value: Option<f64>) -> String {
     known(value, |share| format!("{:.0}%", 100.0 * share))
 }
 
 /// Formats bytes per second in the largest binary unit that fits.
-pub(crate) fn byte_rate(value: &Value) -> String {
+pub(crate) fn byte_rate(value: Option<f64>) -> String {
     known(value, |rate| format!("{}/s", size(rate)))
 }
 
@@ -79,15 +79,13 @@ fn exact_span(seconds: &Value) -> Option<String> {
     Some(format!("{}{unit}", seconds / size))
 }
 
-/// Formats a JSON number with `format`, and anything else as a dash.
-pub(crate) fn known(value: &Value, format: impl Fn(f64) -> String) -> String {
-    value.as_f64().map_or_else(|| "-".to_owned(), format)
+/// Formats a number with `format`, and an unknown one as a dash.
+pub(crate) fn known(value: Option<f64>, format: impl Fn(f64) -> String) -> String {
+    value.map_or_else(|| "-".to_owned(), format)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -95,7 +93,7 @@ mod tests {
         let numbers = [-0.0, 0.00002, 0.0625, 1.5, 10.0, 99.99, 1200.4, -3.0].map(number);
         assert_eq!(numbers, ["0", "2.00e-5", "0.0625", "1.5", "10", "100", "1200", "-3"]);
         assert_eq!([0.25, 300.0, 5_400.0].map(span), ["0.25s", "5m", "1.5h"]);
-        let rates = [json!(12), json!(1536), json!(null)].map(|rate| byte_rate(&rate));
+        let rates = [Some(12.0), Some(1536.0), None].map(byte_rate);
         assert_eq!(rates, ["12 B/s", "1.5 KiB/s", "-"]);
     }
 }

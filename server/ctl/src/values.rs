@@ -1,5 +1,6 @@
 //! Parsers that turn flag values into the JSON values of a request.
 
+use anyhow::{Context as _, bail};
 use serde_json::{Map, Value};
 use sprawl_server_formats::{duration, size};
 
@@ -9,43 +10,48 @@ pub(crate) fn is_none(text: &str) -> bool {
 }
 
 /// Parses a duration into seconds.
-pub(crate) fn seconds(text: &str) -> Result<Value, String> {
-    let span = duration::parse(text).map_err(|error| error.to_string())?;
+pub(crate) fn seconds(text: &str) -> anyhow::Result<Value> {
+    let span = duration::parse(text)?;
     Ok(span.as_secs_f64().into())
 }
 
 /// Parses a duration into seconds, or `none`.
-pub(crate) fn seconds_or_none(text: &str) -> Result<Value, String> {
+pub(crate) fn seconds_or_none(text: &str) -> anyhow::Result<Value> {
     if is_none(text) { Ok(Value::Null) } else { seconds(text) }
 }
 
 /// Parses a size into bytes, or `none`.
-pub(crate) fn bytes_or_none(text: &str) -> Result<Value, String> {
+pub(crate) fn bytes_or_none(text: &str) -> anyhow::Result<Value> {
     if is_none(text) {
         return Ok(Value::Null);
     }
-    size::parse(text).map(Value::from)
+    size::parse(text).map(Value::from).map_err(anyhow::Error::msg)
 }
 
 /// Parses a whole number, or `none`.
-pub(crate) fn number_or_none(text: &str) -> Result<Value, String> {
+pub(crate) fn number_or_none(text: &str) -> anyhow::Result<Value> {
     if is_none(text) {
         return Ok(Value::Null);
     }
-    text.parse::<u32>().map(Value::from).map_err(|_| "expected a whole number, or none".to_owned())
+    text.parse::<u32>().map(Value::from).context("expected a whole number, or none")
 }
 
 /// Parses a string, or `none`.
-pub(crate) fn text_or_none(text: &str) -> Result<Value, String> {
+pub(crate) fn text_or_none(text: &str) -> anyhow::Result<Value> {
     Ok(if is_none(text) { Value::Null } else { text.into() })
 }
 
 /// Parses a position in a partition. An offset becomes a number; the node checks anything else.
-pub(crate) fn position(text: &str) -> Result<Value, String> {
+pub(crate) fn position(text: &str) -> anyhow::Result<Value> {
     match text.trim() {
-        "" => Err("expected earliest, latest, an offset, or an RFC 3339 time".to_owned()),
+        "" => bail!("expected earliest, latest, an offset, or an RFC 3339 time"),
         text => Ok(text.parse::<u64>().map_or_else(|_| text.into(), Value::from)),
     }
+}
+
+/// Returns the values of a repeatable flag as a list, or `None` if it was not given.
+pub(crate) fn non_empty(list: Vec<String>) -> Option<Value> {
+    if list.is_empty() { None } else { Some(list.into()) }
 }
 
 /// Builds an object of the fields that were given.

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::client::Client;
 use crate::output::{self, Format, plain};
-use crate::show;
+use crate::{models, show};
 
 /// Prints the warnings that the client may see.
 pub(crate) async fn warnings(client: &Client, format: Format) -> anyhow::Result<bool> {
@@ -14,20 +14,23 @@ pub(crate) async fn warnings(client: &Client, format: Format) -> anyhow::Result<
 }
 
 fn list(response: &Value) -> anyhow::Result<()> {
-    if response["partial"] == true {
+    let models::WarningList { warnings, partial } = models::WarningList::read(response);
+    if partial {
         output::warn("the list is incomplete: a node did not report, or there are too many");
     }
-    let Some(all) = response["warnings"].as_array().filter(|all| !all.is_empty()) else {
+    if warnings.is_empty() {
         // Scripts compare the output, so only a terminal gets the hint.
         if io::stderr().is_terminal() {
             output::warn("for current faults, such as low memory, run `sprawlctl diagnose`");
         }
         return output::line("no warnings");
-    };
-    for warning in all {
-        output::line(&format!("{}: {}", plain(&warning["kind"]), plain(&warning["summary"])))?;
-        for field in ["since", "cause", "remedy"] {
-            output::line(&format!("  {field:6}  {}", plain(&warning[field])))?;
+    }
+    for warning in &warnings {
+        output::line(&format!("{}: {}", plain(&warning.kind), plain(&warning.summary)))?;
+        let details =
+            [("since", &warning.since), ("cause", &warning.cause), ("remedy", &warning.remedy)];
+        for (field, text) in details {
+            output::line(&format!("  {field:6}  {}", plain(text)))?;
         }
     }
     Ok(())

@@ -35,11 +35,10 @@ pub(crate) struct Arguments {
     horizon: Duration,
 }
 
-fn parse_horizon(text: &str) -> Result<Duration, String> {
-    match duration::parse(text).map_err(|error| error.to_string())? {
-        horizon if horizon.as_millis() == 0 => Err("the horizon must be at least 1ms".to_owned()),
-        horizon => Ok(horizon),
-    }
+fn parse_horizon(text: &str) -> anyhow::Result<Duration> {
+    let horizon = duration::parse(text)?;
+    ensure!(horizon.as_millis() > 0, "the horizon must be at least 1ms");
+    Ok(horizon)
 }
 
 /// Prints a summary, or one JSON object per row.
@@ -228,7 +227,9 @@ fn print_summary(mut replay: Replay<'_>) -> anyhow::Result<()> {
             }
         }
         anomalies += usize::from(anomaly.is_some());
-        if let Some(anomaly) = anomaly.filter(|_| anomalies <= LISTED_ANOMALIES_MAX) {
+        if let Some(anomaly) = anomaly
+            && anomalies <= LISTED_ANOMALIES_MAX
+        {
             let kind = anomaly.kind.name().to_owned();
             let explanation = anomaly.explain("The value", &units::number);
             listed.push(vec![row.line.to_string(), row.timestamp.clone(), kind, explanation]);

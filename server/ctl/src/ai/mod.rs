@@ -14,8 +14,8 @@ use reqwest::Method;
 use serde_json::Value;
 
 use crate::client::Client;
-use crate::output::{Format, plain};
-use crate::{output, show, units};
+use crate::output::{Format, plain, row};
+use crate::{models, output, show, units};
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,72 +64,83 @@ pub(crate) async fn ai(
         Format::Json => output::line(&response.to_string())?,
         Format::Text => print(&response)?,
     }
-    if response["partial"] == true {
+    if models::Completeness::read(&response).partial {
         output::warn(predictions::PARTIAL_NOTICE);
     }
     Ok(true)
 }
 
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
-}
-
 fn print_status(response: &Value) -> anyhow::Result<()> {
-    let summary = [("status", &response["status"]), ("controller", &response["coordinator"])];
-    show::fields(summary.into_iter())?;
+    let insight = models::InsightStatus::read(response);
+    output::table(&[row!["status", insight.status], row!["controller", insight.coordinator]])?;
     output::line("")?;
     let titles = [
         "RESOURCE", "STATUS", "SAMPLES", "STEP", "PERIOD", "TREND/H", "COVERAGE", "MODEL", "ERROR",
     ];
-    let mut rows = vec![titles.map(str::to_owned).to_vec()];
-    for model in items(&response["models"]) {
-        let weight = |member: &Value| member["weight"].as_f64().unwrap_or(0.0);
-        let members = items(&model["members"]).iter().filter(|member| weight(member) > 0.0);
-        let best = members.max_by(|a, b| weight(a).total_cmp(&weight(b))).unwrap_or(&Value::Null);
-        rows.push(vec![
-            plain(&model["resource"]),
-            plain(&model["status"]),
-            plain(&model["samples"]),
-            units::known(&model["step_seconds"], units::span),
-            units::known(&model["period_seconds"], units::span),
-            units::amount(&model["trend_per_hour"]),
-            units::share(&model["coverage"]),
-            plain(&best["name"]),
-            units::amount(&best["error"]),
-        ]);
-    }
-    output::table(&rows)
+    show::table(&insight.models, &titles, |model| {
+        let members = model.members.iter().filter(|member| member.weight > 0.0);
+        let best =
+            members.max_by(|a, b| a.weight.total_cmp(&b.weight)).cloned().unwrap_or_default();
+        row![
+            model.resource,
+            model.status,
+            model.samples,
+            units::known(model.step_seconds, units::span),
+            units::known(model.period_seconds, units::span),
+            units::amount(model.trend_per_hour),
+            units::share(model.coverage),
+            best.name,
+            units::amount(best.error)
+        ]
+    })
 }
 
 fn print_anomalies(response: &Value) -> anyhow::Result<()> {
-    if items(&response["anomalies"]).is_empty() {
+    let anomalies = models::AnomalyList::read(response).anomalies;
+    if anomalies.is_empty() {
         return output::line("no anomalies");
     }
     let titles = ["TIME", "RESOURCE", "NODE", "TOPIC", "KIND", "EXPLANATION"];
-    let fields = ["time", "resource", "node", "topic", "kind", "explanation"];
-    show::items(&response["anomalies"], titles, fields)
+    show::table(&anomalies, &titles, |anomaly| {
+        row![
+            anomaly.time,
+            anomaly.resource,
+            anomaly.node,
+            anomaly.topic,
+            anomaly.kind,
+            anomaly.explanation
+        ]
+    })
 }
 
 fn print_recommendations(response: &Value) -> anyhow::Result<()> {
-    let current = &response["current_nodes"];
-    let recommended = &response["recommended_nodes"];
-    output::line(&format!("nodes: {} now, {} recommended", plain(current), plain(recommended)))?;
-    let recommendations = items(&response["recommendations"]);
-    if recommendations.is_empty() {
+    let list = models::RecommendationList::read(response);
+    let current = plain(&list.current_nodes);
+    let recommended = plain(&list.recommended_nodes);
+    output::line(&format!("nodes: {current} now, {recommended} recommended"))?;
+    if list.recommendations.is_empty() {
         return output::line("no recommendations");
     }
-    for advice in recommendations {
-        let text = |field: &str| output::cell(&plain(&advice[field]));
-        let cost = advice["monthly_cost_change"].as_f64().filter(|change| *change != 0.0);
+    for advice in list.recommendations {
+        let text = |field: &Option<String>| output::cell(&plain(field));
+        let cost = advice.monthly_cost_change.filter(|change| *change != 0.0);
         let cost = cost.map_or(String::new(), |change| format!(", monthly cost {change:+.2}"));
-        let confidence = units::share(&advice["confidence"]);
-        output::line(&format!("\n{}: {}\n  {}", text("action"), text("summary"), text("reason")))?;
-        output::line(&format!("  confidence {confidence}{cost}, since {}", text("since")))?;
+        let confidence = units::share(advice.confidence);
+        output::line(&format!(
+            "\n{}: {}\n  {}",
+            text(&advice.action),
+            text(&advice.summary),
+            text(&advice.reason)
+        ))?;
+        output::line(&format!("  confidence {confidence}{cost}, since {}", text(&advice.since)))?;
     }
     Ok(())
 }
 
 fn print_training(response: &Value) -> anyhow::Result<()> {
-    let [series, samples, status] = ["series", "samples", "status"].map(|it| plain(&response[it]));
+    let training = models::TrainingResult::read(response);
+    let series = plain(&training.series);
+    let samples = plain(&training.samples);
+    let status = plain(&training.status);
     output::line(&format!("refitted {series} series from {samples} samples; status: {status}"))
 }

@@ -5,12 +5,11 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
-use serde_json::Value;
 use sprawl_server_formats::duration;
 
 use crate::client::RetryingClient;
-use crate::output::{Format, plain};
-use crate::{output, units};
+use crate::output::{Format, row};
+use crate::{models, output, units};
 
 /// The warning for a response that lacks the data of some nodes.
 pub(super) const PARTIAL_NOTICE: &str = "some nodes did not answer, so their data is missing";
@@ -53,7 +52,7 @@ impl Resource {
         }
     }
 
-    fn format(self, value: &Value) -> String {
+    fn format(self, value: Option<f64>) -> String {
         match self {
             Self::Cpu | Self::Memory | Self::Disk => units::percent(value),
             Self::Network => units::byte_rate(value),
@@ -85,15 +84,23 @@ pub(super) async fn run(
     for resource in resources {
         let path = format!("/ai/predictions?resource={}&{query}", resource.name());
         let response = node.request(Method::GET, &path, None, Duration::ZERO).await?;
-        is_partial |= response["partial"] == true;
+        let prediction = models::Prediction::read(&response);
+        is_partial |= prediction.partial;
         if format == Format::Json {
             output::line(&response.to_string())?;
         }
         let horizon = units::span(arguments.horizon.as_secs_f64());
-        let mut row = vec![resource.name().to_owned(), plain(&response["status"]), horizon];
-        row.extend(["value", "lower", "upper", "peak"].map(|it| resource.format(&response[it])));
-        row.extend([units::share(&response["confidence"]), plain(&response["model"])]);
-        rows.push(row);
+        rows.push(row![
+            resource.name(),
+            prediction.status,
+            horizon,
+            resource.format(prediction.value),
+            resource.format(prediction.lower),
+            resource.format(prediction.upper),
+            resource.format(prediction.peak),
+            units::share(prediction.confidence),
+            prediction.model
+        ]);
     }
     if format == Format::Text {
         output::table(&rows)?;

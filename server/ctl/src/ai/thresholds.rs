@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use anyhow::Context as _;
 use clap::Subcommand;
 use reqwest::Method;
 use serde_json::Value;
 
 use crate::client::RetryingClient;
 use crate::output::{Format, plain};
-use crate::{output, values};
+use crate::{models, output, values};
 
 /// The subcommands of `ai thresholds`.
 #[derive(Debug, Subcommand)]
@@ -49,8 +50,7 @@ pub(super) async fn run(
 
 /// Fails with the names of the nodes that did not reload, if there are any.
 fn check_reloaded(response: &Value) -> anyhow::Result<()> {
-    let nodes = response["not_reloaded"].as_array().into_iter().flatten();
-    let nodes: Vec<String> = nodes.map(plain).collect();
+    let nodes = models::Thresholds::read(response).not_reloaded;
     anyhow::ensure!(
         nodes.is_empty(),
         "these nodes did not confirm the reload: {}",
@@ -65,26 +65,27 @@ fn print_table(response: &Value) -> anyhow::Result<()> {
         None => plain(value),
     };
     let mut rows = vec![["THRESHOLD", "VALUE", "EFFECTIVE", "SOURCE"].map(str::to_owned).to_vec()];
-    for (name, source) in response["sources"].as_object().into_iter().flatten() {
-        let effective = response["effective"].get(name).unwrap_or(&response[name]);
+    let thresholds = models::Thresholds::read(response);
+    for (name, source) in &thresholds.sources {
+        let effective = thresholds.effective.get(name).unwrap_or(&response[name]);
         rows.push(vec![name.clone(), text(&response[name]), text(effective), plain(source)]);
     }
     output::table(&rows)
 }
 
 /// Parses `NAME=VALUE`. The node checks the name and the range.
-fn parse_assignment(text: &str) -> Result<(String, Value), String> {
+fn parse_assignment(text: &str) -> anyhow::Result<(String, Value)> {
     let (name, value) = text
         .split_once('=')
         .filter(|(name, _)| !name.trim().is_empty())
-        .ok_or("expected NAME=VALUE, such as cpu_scale_up_threshold=75")?;
+        .context("expected NAME=VALUE, such as cpu_scale_up_threshold=75")?;
     let value = match value.trim().to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" => Value::Bool(true),
         "false" | "no" | "off" => Value::Bool(false),
         word if word == "default" || values::is_none(word) => Value::Null,
         number => {
             let number = number.parse().ok().filter(|number: &f64| number.is_finite());
-            number.ok_or("expected a number such as 0.75, true, false or none")?.into()
+            number.context("expected a number such as 0.75, true, false or none")?.into()
         }
     };
     Ok((name.trim().to_ascii_lowercase().replace('-', "_"), value))

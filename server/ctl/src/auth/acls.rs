@@ -1,10 +1,11 @@
 //! `sprawlctl acls`: lists the Kafka ACLs.
 
 use clap::Subcommand;
+use serde_json::Value;
 
 use crate::client::Client;
-use crate::output::Format;
-use crate::show;
+use crate::output::{Format, row};
+use crate::{models, show};
 
 /// The subcommands of `acls`.
 #[derive(Debug, Subcommand)]
@@ -20,19 +21,21 @@ pub(crate) async fn acls(
     format: Format,
 ) -> anyhow::Result<bool> {
     match command.unwrap_or(Command::List) {
-        Command::List => {
-            let titles =
-                ["PRINCIPAL", "PERMISSION", "OPERATION", "RESOURCE", "PATTERN", "NAME", "HOST"];
-            let fields = [
-                "principal",
-                "permission",
-                "operation",
-                "resource_type",
-                "pattern_type",
-                "name",
-                "host",
-            ];
-            show::list(client, ("/auth/acls", "acls"), titles, fields, format).await
-        }
+        Command::List => show::one(client, "/auth/acls", list, format).await,
     }
+}
+
+fn list(response: &Value) -> anyhow::Result<()> {
+    let titles = ["PRINCIPAL", "PERMISSION", "OPERATION", "RESOURCE", "PATTERN", "NAME", "HOST"];
+    show::table(&models::AclList::read(response).acls, &titles, |acl| {
+        row![
+            acl.principal,
+            acl.permission,
+            acl.operation,
+            acl.resource_type,
+            acl.pattern_type,
+            acl.name,
+            acl.host
+        ]
+    })
 }

@@ -15,8 +15,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::client::Client;
-use crate::output::{Format, plain};
-use crate::{output, show};
+use crate::output::{Format, plain, row};
+use crate::{models, output, show};
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,14 +48,15 @@ pub(crate) async fn auth(
         Command::Login { user } => {
             let body = json!({"username": user, "password": password::read("password")?});
             let session = send(client, Method::POST, "/auth/login", Some(body)).await?;
-            report(&session, &plain(&session["token"]), format)
+            report(&session, &plain(&models::Session::read(&session).token), format)
         }
         Command::Logout => {
             send(client, Method::POST, "/auth/logout", None).await?;
             report(&json!({"status": "logged out"}), "logged out", format)
         }
         Command::ChangePassword => {
-            let principal = plain(&client.get("/auth/whoami").await?["principal"]);
+            let identity = models::Identity::read(&client.get("/auth/whoami").await?);
+            let principal = plain(&identity.principal);
             let name = principal.strip_prefix("user:").with_context(|| {
                 format!("{principal} is not a local user; use `users update NAME --password`")
             })?;
@@ -87,8 +88,8 @@ fn describe(object: &Value, format: Format) -> anyhow::Result<bool> {
     if format == Format::Json {
         return report(object, "", format);
     }
-    let grants = object["grants"].as_array().into_iter().flatten().map(|grant| {
-        let parts = ["actions", "topics", "groups"].map(|field| plain(&grant[field]));
+    let grants = models::Grants::read(object).grants.into_iter().map(|grant| {
+        let parts = row![grant.actions, grant.topics, grant.groups];
         Value::from(parts.join(":").trim_end_matches(':'))
     });
     let grants: Vec<Value> = grants.collect();
@@ -101,5 +102,8 @@ fn describe(object: &Value, format: Format) -> anyhow::Result<bool> {
 /// Returns the values of a repeatable flag as a list, or `None` if it was not given. An empty value
 /// gives an empty list.
 fn given_list(values: Vec<String>) -> Option<Value> {
-    (!values.is_empty()).then(|| values.into_iter().filter(|value| !value.is_empty()).collect())
+    if values.is_empty() {
+        return None;
+    }
+    Some(values.into_iter().filter(|value| !value.is_empty()).collect())
 }

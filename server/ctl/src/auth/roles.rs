@@ -7,8 +7,8 @@ use sprawl_core::cluster::access::AccessName;
 
 use super::{describe, given_list, report, send};
 use crate::client::Client;
-use crate::output::Format;
-use crate::{show, values};
+use crate::output::{Format, row};
+use crate::{models, show, values};
 
 const PATH: &str = "/auth/roles";
 
@@ -110,11 +110,7 @@ pub(crate) async fn roles(
     format: Format,
 ) -> anyhow::Result<bool> {
     match command.unwrap_or(Command::List) {
-        Command::List => {
-            let titles = ["ROLE", "CLUSTER", "MEMBERS", "DESCRIPTION"];
-            let fields = ["name", "cluster", "members", "description"];
-            show::list(client, (PATH, "roles"), titles, fields, format).await
-        }
+        Command::List => show::one(client, PATH, list, format).await,
         Command::Show { name } => describe(&client.get(&format!("{PATH}/{name}")).await?, format),
         Command::Create { name, settings } => {
             let mut fields = settings.fields();
@@ -137,4 +133,11 @@ pub(crate) async fn roles(
             report(&deleted, &format!("deleted role {name}"), format)
         }
     }
+}
+
+fn list(response: &Value) -> anyhow::Result<()> {
+    let titles = ["ROLE", "CLUSTER", "MEMBERS", "DESCRIPTION"];
+    show::table(&models::RoleList::read(response).roles, &titles, |role| {
+        row![role.name, role.cluster, role.members, role.description]
+    })
 }

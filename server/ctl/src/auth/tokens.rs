@@ -7,8 +7,8 @@ use sprawl_core::cluster::access::AccessName;
 
 use super::{describe, given_list, report, send};
 use crate::client::Client;
-use crate::output::{Format, plain};
-use crate::{show, values};
+use crate::output::{Format, plain, row};
+use crate::{models, show, values};
 
 const PATH: &str = "/auth/tokens";
 
@@ -102,11 +102,7 @@ pub(crate) async fn tokens(
     format: Format,
 ) -> anyhow::Result<bool> {
     match command.unwrap_or(Command::List) {
-        Command::List => {
-            let titles = ["ID", "PRINCIPAL", "KIND", "ROLES", "EXPIRES", "EXPIRED"];
-            let fields = ["id", "principal", "kind", "roles", "expires_at", "expired"];
-            show::list(client, (PATH, "tokens"), titles, fields, format).await
-        }
+        Command::List => show::one(client, PATH, list, format).await,
         Command::Show { name } => describe(&client.get(&format!("{PATH}/{name}")).await?, format),
         Command::Create { name, description, settings } => {
             let mut fields = settings.fields();
@@ -116,7 +112,7 @@ pub(crate) async fn tokens(
                 ("description", description),
             ]));
             let token = send(client, Method::POST, PATH, Some(fields.into())).await?;
-            report(&token, &plain(&token["token"]), format)
+            report(&token, &plain(&models::Token::read(&token).token), format)
         }
         Command::Update { name, settings } => {
             let fields = settings.fields();
@@ -128,7 +124,7 @@ pub(crate) async fn tokens(
         Command::Rotate { name, overlap, expiry } => {
             // A request that arrives late must not replace the secret of a later attempt.
             let current = client.get(&format!("{PATH}/{name}")).await?;
-            let rotations = current.get("rotations").cloned();
+            let rotations = models::Token::read(&current).rotations.map(Value::from);
             anyhow::ensure!(rotations.is_some(), "the node cannot rotate tokens; upgrade it first");
             let fields = values::object([
                 ("overlap", overlap),
@@ -138,7 +134,7 @@ pub(crate) async fn tokens(
             ]);
             let path = format!("{PATH}/{name}/rotate");
             let token = send(client, Method::POST, &path, Some(fields.into())).await?;
-            report(&token, &plain(&token["token"]), format)
+            report(&token, &plain(&models::Token::read(&token).token), format)
         }
         Command::EndOverlap { name } => {
             let path = format!("{PATH}/{name}/previous-secrets");
@@ -150,4 +146,11 @@ pub(crate) async fn tokens(
             report(&deleted, &format!("revoked token {name}"), format)
         }
     }
+}
+
+fn list(response: &Value) -> anyhow::Result<()> {
+    let titles = ["ID", "PRINCIPAL", "KIND", "ROLES", "EXPIRES", "EXPIRED"];
+    show::table(&models::TokenList::read(response).tokens, &titles, |token| {
+        row![token.id, token.principal, token.kind, token.roles, token.expires_at, token.expired]
+    })
 }

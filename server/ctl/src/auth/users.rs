@@ -7,8 +7,8 @@ use sprawl_core::cluster::access::AccessName;
 
 use super::{describe, given_list, password, report, send};
 use crate::client::Client;
-use crate::output::Format;
-use crate::{show, values};
+use crate::output::{Format, row};
+use crate::{models, show, values};
 
 const PATH: &str = "/auth/users";
 
@@ -56,11 +56,7 @@ pub(crate) async fn users(
     format: Format,
 ) -> anyhow::Result<bool> {
     let (method, path, body, done) = match command.unwrap_or(Command::List) {
-        Command::List => {
-            let titles = ["USER", "ROLES", "CREATED"];
-            let fields = ["name", "roles", "created_at"];
-            return show::list(client, (PATH, "users"), titles, fields, format).await;
-        }
+        Command::List => return show::one(client, PATH, list, format).await,
         Command::Show { name } => {
             return describe(&client.get(&format!("{PATH}/{name}")).await?, format);
         }
@@ -70,7 +66,7 @@ pub(crate) async fn users(
             (Method::POST, PATH.to_owned(), Some(body), format!("created user {name}"))
         }
         Command::Update { name, roles, password } => {
-            let password = password.then(password::read_new).transpose()?.map(Value::from);
+            let password = if password { Some(Value::from(password::read_new()?)) } else { None };
             let fields = values::object([("roles", given_list(roles)), ("password", password)]);
             anyhow::ensure!(!fields.is_empty(), "no setting was given; try --help");
             let body = Some(Value::Object(fields));
@@ -81,4 +77,11 @@ pub(crate) async fn users(
         }
     };
     report(&send(client, method, &path, body).await?, &done, format)
+}
+
+fn list(response: &Value) -> anyhow::Result<()> {
+    let titles = ["USER", "ROLES", "CREATED"];
+    show::table(&models::UserList::read(response).users, &titles, |user| {
+        row![user.name, user.roles, user.created_at]
+    })
 }

@@ -10,8 +10,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::client::{Client, RetryingClient};
-use crate::output::{self, Format, plain};
-use crate::url_path;
+use crate::output::{self, Format, plain, row};
+use crate::{models, show, url_path};
 
 /// Time for which a request is retried while no node completes it.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -108,12 +108,11 @@ impl Address {
         url_path::build(&segments, &place)
     }
 
-    fn of_operation(operation: &Value) -> Self {
-        let text = |field: &str| operation[field].as_str().map(str::to_owned);
+    fn of_operation(operation: &models::Operation) -> Self {
         Self {
-            name: plain(&operation["backup"]),
-            location: text("location"),
-            cluster: text("cluster_id"),
+            name: plain(&operation.backup),
+            location: operation.location.clone(),
+            cluster: operation.cluster_id.clone(),
         }
     }
 }
@@ -130,8 +129,7 @@ pub(crate) async fn run(
         None => back_up(&client, &arguments, format).await,
         Some(Command::List { location }) => {
             let path = url_path::build(&["backups"], &[("location", location.as_deref())]);
-            let fields = ["name", "time", "topics", "messages", "bytes", "cluster_id", "problem"];
-            print_list(&get(&client, &path).await?["backups"], &fields, format)
+            print_backups(&get(&client, &path).await?, format).map(|()| true)
         }
         Some(Command::Verify(address)) => verify(&client, &address, format).await,
         Some(Command::Delete(address)) => {
@@ -140,32 +138,17 @@ pub(crate) async fn run(
             operation::report(&ended, &format!("deleted backup {}", address.name), format)
         }
         Some(Command::Operations) => {
-            let fields =
-                ["number", "kind", "backup", "status", "started_at", "problem_count", "error"];
-            print_list(&get(&client, "/backup-operations").await?["operations"], &fields, format)
+            print_operations(&get(&client, "/backup-operations").await?, format).map(|()| true)
         }
         Some(Command::Schedules) => {
-            let fields = [
-                "name",
-                "every",
-                "keep",
-                "location",
-                "last_backup_at",
-                "next_backup_at",
-                "failing",
-            ];
-            let mut all = get(&client, "/backup-schedules").await?["schedules"].take();
-            for one in all.as_array_mut().into_iter().flatten().filter(|_| format == Format::Text) {
-                one["every"] = format!("{}s", one["every"].as_f64().unwrap_or_default()).into();
-            }
-            print_list(&all, &fields, format)
+            print_schedules(&get(&client, "/backup-schedules").await?, format).map(|()| true)
         }
         Some(Command::Schedule { name, every, keep, location }) => {
             let body = json!({"every": every, "keep": keep, "location": location});
             let set =
                 client.request(Method::PUT, &schedule(&name), Some(&body), REQUEST_TIMEOUT).await?;
-            let text =
-                format!("schedule {name} makes a backup every {every}, and keeps {}", set["keep"]);
+            let kept = json!(models::Schedule::read(&set).keep);
+            let text = format!("schedule {name} makes a backup every {every}, and keeps {kept}");
             output::result(&set, &text, format).map(|()| true)
         }
         Some(Command::Unschedule { name }) => {
@@ -194,8 +177,8 @@ async fn back_up(
 ) -> anyhow::Result<bool> {
     let Arguments { name, location, full, no_archive, .. } = arguments;
     let is_plain = name.is_none() && location.is_none() && !full && !no_archive;
-    let is_supported =
-        client.find("/backup-operations").await?.is_some_and(|it| it["supported"] == true);
+    let operations = client.find("/backup-operations").await?;
+    let is_supported = operations.is_some_and(|list| models::OperationList::read(&list).supported);
     let backup = if is_plain && !is_supported {
         client.request(Method::POST, "/backup", None, REQUEST_TIMEOUT).await?
     } else {
@@ -205,7 +188,8 @@ async fn back_up(
             body["no_archive"] = true.into();
         }
         let ended = operation::perform(client, Method::POST, "/backups", Some(&body)).await?;
-        if let Some(error) = ended["error"].as_str() {
+        let ended = models::Operation::read(&ended);
+        if let Some(error) = &ended.error {
             anyhow::bail!("the backup is incomplete; run it again: {error}");
         }
         get(client, &Address::of_operation(&ended).path(None)).await?
@@ -213,16 +197,26 @@ async fn back_up(
     if format == Format::Json {
         return output::line(&backup.to_string()).map(|()| true);
     }
-    print_list(&backup["archived"], &["topic", "messages", "bytes"], format)?;
-    let kinds = ["subscriptions", "users", "schemas", "functions", "jobs", "connectors"];
-    output::line(&kinds.map(|kind| format!("{kind}: {}", backup[kind])).join(", "))?;
-    if let Some(name) = backup["name"].as_str() {
-        let uploaded = &backup["uploaded_bytes"];
-        let bytes = &backup["bytes"];
+    let backup = models::Backup::read(&backup);
+    show::table(&backup.archived, &["TOPIC", "MESSAGES", "BYTES"], |topic| {
+        row![topic.topic, topic.messages, topic.bytes]
+    })?;
+    let counts = [
+        ("subscriptions", backup.subscriptions),
+        ("users", backup.users),
+        ("schemas", backup.schemas),
+        ("functions", backup.functions),
+        ("jobs", backup.jobs),
+        ("connectors", backup.connectors),
+    ];
+    output::line(&counts.map(|(kind, count)| format!("{kind}: {}", json!(count))).join(", "))?;
+    if let Some(name) = &backup.name {
+        let uploaded = json!(backup.uploaded_bytes);
+        let bytes = json!(backup.bytes);
         output::line(&format!("backup {name}: uploaded {uploaded} of {bytes} bytes"))?;
     }
-    let cluster = plain(&backup["cluster_id"]);
-    let time = plain(&backup["time"]);
+    let cluster = plain(&backup.cluster_id);
+    let time = plain(&backup.time);
     output::line(&format!("the backup of cluster {cluster} is complete up to {time}"))?;
     Ok(true)
 }
@@ -231,16 +225,51 @@ async fn get(client: &RetryingClient, path: &str) -> anyhow::Result<Value> {
     Ok(client.request(Method::GET, path, None, REQUEST_TIMEOUT).await?)
 }
 
-/// Prints some fields of each item as a table, or each item as a line of JSON.
-fn print_list(items: &Value, fields: &[&str], format: Format) -> anyhow::Result<bool> {
-    let mut items = items.as_array().into_iter().flatten();
-    if format == Format::Json {
-        return items.try_for_each(|item| output::line(&item.to_string())).map(|()| true);
-    }
-    let mut rows =
-        vec![fields.iter().map(|field| field.to_uppercase().replace('_', " ")).collect()];
-    rows.extend(
-        items.map(|item| fields.iter().map(|field| plain(&item[field])).collect::<Vec<_>>()),
-    );
-    output::table(&rows).map(|()| true)
+fn print_backups(response: &Value, format: Format) -> anyhow::Result<()> {
+    let backups = models::BackupList::read(response).backups;
+    let titles = ["NAME", "TIME", "TOPICS", "MESSAGES", "BYTES", "CLUSTER ID", "PROBLEM"];
+    show::items(&backups, &titles, format, |backup: models::BackupSummary| {
+        row![
+            backup.name,
+            backup.time,
+            backup.topics,
+            backup.messages,
+            backup.bytes,
+            backup.cluster_id,
+            backup.problem
+        ]
+    })
+}
+
+fn print_operations(response: &Value, format: Format) -> anyhow::Result<()> {
+    let operations = models::OperationList::read(response).operations;
+    let titles = ["NUMBER", "KIND", "BACKUP", "STATUS", "STARTED AT", "PROBLEM COUNT", "ERROR"];
+    show::items(&operations, &titles, format, |operation: models::Operation| {
+        row![
+            operation.number,
+            operation.kind,
+            operation.backup,
+            operation.status,
+            operation.started_at,
+            operation.problem_count,
+            operation.error
+        ]
+    })
+}
+
+fn print_schedules(response: &Value, format: Format) -> anyhow::Result<()> {
+    let schedules = models::ScheduleList::read(response).schedules;
+    let titles =
+        ["NAME", "EVERY", "KEEP", "LOCATION", "LAST BACKUP AT", "NEXT BACKUP AT", "FAILING"];
+    show::items(&schedules, &titles, format, |schedule: models::Schedule| {
+        row![
+            schedule.name,
+            format!("{}s", schedule.every),
+            schedule.keep,
+            schedule.location,
+            schedule.last_backup_at,
+            schedule.next_backup_at,
+            schedule.failing
+        ]
+    })
 }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use reqwest::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{REQUEST_TIMEOUT, get};
 use crate::client::{RequestError, RetryingClient};
 use crate::output::{self, Format, plain};
-use crate::progress;
+use crate::{models, progress};
 
 const OPERATIONS: &str = "/backup-operations";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -22,9 +22,10 @@ pub(super) async fn perform(
     body: Option<&Value>,
 ) -> anyhow::Result<Value> {
     loop {
-        while let Some(other) = find(client, |it| it["status"] == "running").await? {
-            let kind = plain(&other["kind"]);
-            let name = plain(&other["backup"]);
+        while let Some(other) = find(client, models::Operation::is_running).await? {
+            let running = models::Operation::read(&other);
+            let kind = plain(&running.kind);
+            let name = plain(&running.backup);
             output::warn(&format!("waiting for the running {kind} of {name}"));
             follow(client, other).await?;
         }
@@ -40,45 +41,51 @@ pub(super) async fn perform(
 
 /// Prints the outcome of an operation. Returns whether it did all of its work.
 pub(super) fn report(ended: &Value, success: &str, format: Format) -> anyhow::Result<bool> {
-    if format == Format::Json || ended["status"] == "complete" {
+    let operation = models::Operation::read(ended);
+    if format == Format::Json || operation.is_complete() {
         output::result(ended, success, format)?;
     }
-    Ok(warn_of_failures(ended))
+    Ok(warn_of_failures(&operation))
 }
 
 /// Prints the error and the problems of an operation. Returns whether it has none.
-pub(super) fn warn_of_failures(ended: &Value) -> bool {
-    let listed: Vec<_> = ended["problems"].as_array().into_iter().flatten().map(plain).collect();
-    listed.iter().for_each(|problem| output::warn(problem));
-    let unlisted = ended["problem_count"].as_u64().unwrap_or(0).saturating_sub(listed.len() as u64);
+pub(super) fn warn_of_failures(ended: &models::Operation) -> bool {
+    for problem in &ended.problems {
+        output::warn(problem);
+    }
+    let unlisted = ended.problem_count.unwrap_or(0).saturating_sub(ended.problems.len() as u64);
     if unlisted > 0 {
         output::warn(&format!("and {unlisted} more problems"));
     }
-    ended["error"].as_str().into_iter().for_each(output::warn);
-    ended["status"] == "complete"
+    if let Some(error) = &ended.error {
+        output::warn(error);
+    }
+    ended.is_complete()
 }
 
-async fn follow(client: &RetryingClient, mut operation: Value) -> anyhow::Result<Value> {
+async fn follow(client: &RetryingClient, mut record: Value) -> anyhow::Result<Value> {
     let bar = progress::byte_bar();
-    let number = operation["number"].clone();
-    while operation["status"] == "running" {
-        bar.set_message(plain(&operation["phase"]));
-        bar.set_length(operation["total_bytes"].as_u64().unwrap_or(0));
-        bar.set_position(operation["done_bytes"].as_u64().unwrap_or(0));
+    let mut operation = models::Operation::read(&record);
+    let number = json!(operation.number);
+    while operation.is_running() {
+        bar.set_message(plain(&operation.phase));
+        bar.set_length(operation.total_bytes);
+        bar.set_position(operation.done_bytes);
         tokio::time::sleep(POLL_INTERVAL).await;
-        let found = find(client, |it| it["number"] == number).await.with_context(|| {
+        let found = find(client, |it| it.number == operation.number).await.with_context(|| {
             format!("operation {number} may still be running; see `sprawlctl backup operations`")
         })?;
-        operation = found.with_context(|| format!("the record of operation {number} is gone"))?;
+        record = found.with_context(|| format!("the record of operation {number} is gone"))?;
+        operation = models::Operation::read(&record);
     }
     bar.finish_and_clear();
-    Ok(operation)
+    Ok(record)
 }
 
 async fn find(
     client: &RetryingClient,
-    is_wanted: impl Fn(&Value) -> bool,
+    is_wanted: impl Fn(&models::Operation) -> bool,
 ) -> anyhow::Result<Option<Value>> {
-    let all = get(client, OPERATIONS).await?;
-    Ok(all["operations"].as_array().into_iter().flatten().find(|it| is_wanted(it)).cloned())
+    let list = models::OperationList::read(&get(client, OPERATIONS).await?);
+    Ok(list.operations.into_iter().find(|record| is_wanted(&models::Operation::read(record))))
 }

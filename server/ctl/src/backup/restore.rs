@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::{Address, REQUEST_TIMEOUT, get, operation, print_list};
+use super::{Address, REQUEST_TIMEOUT, get, operation};
 use crate::client::{RequestError, RetryingClient};
-use crate::output::{self, Format, plain};
+use crate::output::{self, Format, plain, row};
+use crate::{models, show};
 
 /// The most topics in one request, whose names must fit into the record of its operation.
 const TOPICS_MAX: usize = 60;
@@ -22,33 +23,40 @@ pub(crate) struct Options<'a> {
 }
 
 /// Asks which backups a restore should use. An older node knows none.
-pub(crate) async fn plan(client: &RetryingClient, question: &Value) -> anyhow::Result<Value> {
+pub(crate) async fn plan(
+    client: &RetryingClient,
+    question: &Value,
+) -> anyhow::Result<models::RestorePlan> {
     let path = "/store/archives/plan-restore";
     match client.request(Method::POST, path, Some(question), REQUEST_TIMEOUT).await {
-        Err(RequestError::NotFound(_)) => Ok(json!({"has_archive": true})),
-        other => Ok(other?),
+        Err(RequestError::NotFound(_)) => {
+            Ok(models::RestorePlan { has_archive: Some(true), ..models::RestorePlan::default() })
+        }
+        other => Ok(models::RestorePlan::read(&other?)),
     }
 }
 
 /// Restores what a plan takes from backups. Returns whether nothing is missing.
 pub(crate) async fn follow_plan(
     client: &RetryingClient,
-    plan: &Value,
+    plan: &models::RestorePlan,
     options: Options<'_>,
 ) -> anyhow::Result<bool> {
     let mut by_backup: BTreeMap<String, Vec<(String, String)>> = BTreeMap::new();
-    by_backup.extend(plan["backup"].as_str().map(|name| (name.to_owned(), Vec::new())));
-    for (topic, backup) in plan["topics"].as_object().into_iter().flatten() {
-        by_backup.entry(plain(backup)).or_default().push((topic.clone(), topic.clone()));
+    if let Some(name) = &plan.backup {
+        by_backup.insert(name.clone(), Vec::new());
+    }
+    for (topic, backup) in &plan.topics {
+        by_backup.entry(backup.clone()).or_default().push((topic.clone(), topic.clone()));
     }
     let mut is_complete = true;
     for (name, topics) in by_backup {
-        let cluster = plan["cluster_id"].as_str().map(str::to_owned);
+        let cluster = plan.cluster_id.clone();
         is_complete &=
             restore(client, &Address { name, location: None, cluster }, &topics, options).await?;
     }
-    for problem in plan["problems"].as_array().into_iter().flatten() {
-        output::warn(&plain(problem));
+    for problem in &plan.problems {
+        output::warn(problem);
         is_complete = false;
     }
     Ok(is_complete)
@@ -69,47 +77,49 @@ pub(crate) async fn restore(
         let names: Vec<_> =
             part.iter().map(|(topic, new)| json!({"topic": topic, "as": new})).collect();
         let mut body = json!({"topics": names, "access": options.has_access});
-        options.retention.iter().for_each(|retention| body["retention"] = json!(retention));
+        if let Some(retention) = options.retention {
+            body["retention"] = json!(retention);
+        }
         let ended = operation::perform(client, Method::POST, &path, Some(&body)).await?;
+        let ended = models::Operation::read(&ended);
         if operation::warn_of_failures(&ended) {
             let backup = get(client, &Address::of_operation(&ended).path(None)).await?;
-            print_restored(&backup, part, options)?;
-        } else if ended["error"].is_null() && part.len() != 1 {
+            print_restored(&models::Backup::read(&backup), part, options)?;
+        } else if ended.error.is_none() && part.len() != 1 {
             output::warn(&format!("whatever is not listed was restored from backup {}", from.name));
         }
-        is_complete &= ended["status"] == "complete";
+        is_complete &= ended.is_complete();
     }
     Ok(is_complete)
 }
 
 fn print_restored(
-    backup: &Value,
+    backup: &models::Backup,
     topics: &[(String, String)],
     options: Options<'_>,
 ) -> anyhow::Result<()> {
     let mut rows = Vec::new();
-    for old in backup["archived"].as_array().into_iter().flatten() {
-        let own = plain(&old["topic"]);
+    for old in &backup.archived {
+        let own = plain(&old.topic);
         let named = topics.iter().filter(|(topic, _)| *topic == own).map(|(_, new)| new);
         for name in named.chain(topics.is_empty().then_some(&own)) {
-            let subscriptions = if *name == own { old["subscriptions"].clone() } else { json!([]) };
+            let subscriptions =
+                if *name == own { old.subscriptions.clone() } else { Some(Vec::new()) };
             rows.push(json!({
-                "status": "restored", "topic": name, "message_count": old["messages"], "lost": 0,
-                "newest_message": old["newest_message"], "subscriptions": subscriptions,
-                "names_taken": [], "left_out": 0, "expired": 0, "backup": backup["name"],
+                "status": "restored", "topic": name, "message_count": old.messages, "lost": 0,
+                "newest_message": old.newest_message, "subscriptions": subscriptions,
+                "names_taken": [], "left_out": 0, "expired": 0, "backup": backup.name,
             }));
         }
     }
-    let fields = ["topic", "message_count", "newest_message", "subscriptions"];
-    print_list(&json!(rows), &fields, options.format)?;
+    let titles = ["TOPIC", "MESSAGE COUNT", "NEWEST MESSAGE", "SUBSCRIPTIONS"];
+    show::items(&rows, &titles, options.format, |topic: models::RestoredTopic| {
+        row![topic.topic, topic.message_count, topic.newest_message, topic.subscriptions]
+    })?;
     if options.format == Format::Json {
         return Ok(());
     }
-    output::line(&format!(
-        "restored backup {} of {}",
-        plain(&backup["name"]),
-        plain(&backup["time"])
-    ))?;
+    output::line(&format!("restored backup {} of {}", plain(&backup.name), plain(&backup.time)))?;
     if topics.is_empty() {
         output::line("jobs continue from their state; connectors and mirrors are paused")?;
     }

@@ -4,7 +4,6 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -14,6 +13,7 @@ use super::messages::{MessageSet, Messages};
 use super::schedule::Schedule;
 use super::stats::Latencies;
 use crate::client::RetryingClient;
+use crate::models;
 
 /// The most subscriptions that the topics are divided among.
 const SUBSCRIPTIONS_MAX: usize = 8;
@@ -111,13 +111,12 @@ impl Delivery {
             acknowledged?;
             let mut pulled = pulled?;
             let now = Instant::now();
-            let messages =
-                pulled["messages"].as_array_mut().context("the node's response has no messages")?;
+            let mut messages = models::take_messages(&mut pulled)?;
             self.with_received(|received| {
-                received.record(&self.messages, messages, &schedule, now)
+                received.record(&self.messages, &messages, &schedule, now)
             });
             self.progress.send_replace(());
-            tokens = messages.iter_mut().map(|message| message["ack_token"].take()).collect();
+            tokens = messages.iter_mut().map(models::take_ack_token).collect();
         }
     }
 
@@ -143,7 +142,7 @@ impl Delivery {
 impl Received {
     fn record(&mut self, run: &Messages, messages: &[Value], schedule: &Schedule, now: Instant) {
         for message in messages {
-            let number = message["id"].as_str().and_then(|id| run.number(id));
+            let number = models::MessageId::read(message).id.and_then(|id| run.number(id));
             let Some(number) = number.filter(|number| *number < schedule.messages) else {
                 continue;
             };

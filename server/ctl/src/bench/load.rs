@@ -17,6 +17,7 @@ use super::messages::Messages;
 use super::schedule::Schedule;
 use super::stats::PublishStats;
 use crate::client::{Client, NodeResponse, RequestError};
+use crate::models;
 
 /// Minimum backoff before a retry. A longer `Retry-After` takes precedence.
 const BACKOFF: Duration = Duration::from_millis(100);
@@ -89,7 +90,8 @@ impl Load {
             workers.spawn(self.clone().work(connection));
         }
         while let Some(ended) = workers.join_next().await {
-            ended.context("a publisher task failed")??;
+            let published = ended.context("a publisher task failed")?;
+            published?;
         }
         for batch in self.next.load(Ordering::Relaxed)..self.schedule.batches() {
             let unsent = self.schedule.batch_messages(batch);
@@ -232,26 +234,24 @@ fn batch_outcomes(result: &Result<NodeResponse, RequestError>, messages: usize) 
 
 /// Classifies the result for one message: a whole response body, or one item of a batch response.
 fn item_outcome(item: &Value) -> Outcome {
-    match (&item["status"], item["status"].as_u64()) {
-        (Value::String(word), _) if word == "published" => {
-            Outcome::Stored { duplicate: item["duplicate"] == true }
-        }
-        (_, Some(status)) => {
-            let status = u16::try_from(status).unwrap_or_default();
-            match status {
-                429 | 503 | 504 => {
-                    Outcome::Retry { kind: rejection_kind(status, item), after: None }
-                }
-                _ => Outcome::Failed { kind: rejection_kind(status, item) },
-            }
-        }
-        _ => Outcome::Failed { kind: "unrecognized response".to_owned() },
+    // The status is a word for a stored message, and an HTTP status code for a rejected one.
+    let published = models::Published::read(item);
+    if published.status == Some("published") {
+        return Outcome::Stored { duplicate: published.duplicate };
+    }
+    let Some(status) = models::Problem::read(item).status else {
+        return Outcome::Failed { kind: "unrecognized response".to_owned() };
+    };
+    let status = u16::try_from(status).unwrap_or_default();
+    match status {
+        429 | 503 | 504 => Outcome::Retry { kind: rejection_kind(status, item), after: None },
+        _ => Outcome::Failed { kind: rejection_kind(status, item) },
     }
 }
 
 /// Names a rejection by its status and the last segment of its problem type.
 fn rejection_kind(status: u16, problem: &Value) -> String {
-    let word = problem["type"].as_str().and_then(|name| name.rsplit(':').next());
+    let word = models::Problem::read(problem).kind.and_then(|name| name.rsplit(':').next());
     word.map_or_else(|| status.to_string(), |word| format!("{status} {word}"))
 }
 

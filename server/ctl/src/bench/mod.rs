@@ -77,9 +77,10 @@ pub(crate) struct Arguments {
     patience: Duration,
 }
 
-fn payload_size(text: &str) -> Result<u64, String> {
-    let bytes = Some(size::parse(text)?).filter(|bytes| *bytes <= SIZE_MAX);
-    bytes.ok_or_else(|| format!("the maximum is {}", size::render(SIZE_MAX)))
+fn payload_size(text: &str) -> anyhow::Result<u64> {
+    let bytes = size::parse(text).map_err(anyhow::Error::msg)?;
+    anyhow::ensure!(bytes <= SIZE_MAX, "the maximum is {}", size::render(SIZE_MAX));
+    Ok(bytes)
 }
 
 /// Runs the benchmark and prints the report. Returns whether every message was stored and, with
@@ -141,7 +142,10 @@ async fn run(
             biased;
             () = delivery.wait_for_all(&stats.stored) => {}
             // A subscriber task ends only on an error.
-            Some(ended) = subscribers.join_next() => ended.context("a subscriber task failed")??,
+            Some(ended) = subscribers.join_next() => {
+                let received = ended.context("a subscriber task failed")?;
+                received?;
+            }
         }
     }
     let delivery = delivery.map(Arc::as_ref);

@@ -4,38 +4,43 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use crate::models;
 use crate::output::plain;
 
-/// A problem, its remedy, and the codes of the health findings that would explain it.
-pub(super) type Problem = (String, &'static str, &'static [&'static str]);
+/// A problem of the cluster, with its remedy.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Problem {
+    pub(super) detail: String,
+    pub(super) advice: &'static str,
+    /// The codes of the health findings that would explain it.
+    pub(super) causes: &'static [&'static str],
+}
 
 /// Returns the problems in one node's view of the cluster, each with advice.
 pub(super) fn find_problems(status: &Value) -> Vec<Problem> {
     let mut problems: Vec<Problem> = Vec::new();
-    let has_leader = !status["leader"].is_null();
-    if status["cluster_id"].is_null() || has_leader && status["registered"] == false {
+    let status = models::ClusterStatus::read(status);
+    let has_leader = status.leader.is_some();
+    if status.cluster_id.is_none() || has_leader && status.registered == Some(false) {
         let advice = "check /health/ready on this node to see what it is waiting for";
-        problems.push((
-            "the node has not joined a cluster yet".to_owned(),
-            advice,
-            &["node_not_registered"],
-        ));
+        let detail = "the node has not joined a cluster yet".to_owned();
+        problems.push(Problem { detail, advice, causes: &["node_not_registered"] });
     } else if !has_leader {
         let advice = "start the nodes that are down; a majority of the voters is required";
         let causes = &["no_cluster_leader", "node_not_registered"];
-        problems.push(("the cluster has no controller".to_owned(), advice, causes));
+        let detail = "the cluster has no controller".to_owned();
+        problems.push(Problem { detail, advice, causes });
     }
-    let nodes = status["nodes"].as_array().map_or(&[][..], Vec::as_slice);
-    for node in nodes {
-        let failed = node["state"] == "failed" || !node["down_since"].is_null();
+    for node in &status.nodes {
+        let failed = node.state.as_deref() == Some("failed") || node.down_since.is_some();
         if failed {
-            let since = match &node["down_since"] {
-                Value::Null => String::new(),
-                since => format!(" since {}", plain(since)),
+            let since = match &node.down_since {
+                None => String::new(),
+                Some(since) => format!(" since {since}"),
             };
             // Without a leader, a decommission cannot be committed.
             let advice = match has_leader {
-                true if node["leaving"] == "draining" || node["leaving"] == "at_once" => {
+                true if matches!(node.leaving.as_deref(), Some("draining" | "at_once")) => {
                     "start it so that its data can move to other nodes; if it is gone \
                      permanently, run `sprawlctl cluster decommission --at-once NODE`, which \
                      loses data that only it holds"
@@ -46,67 +51,67 @@ pub(super) fn find_problems(status: &Value) -> Vec<Problem> {
                 false => "start it",
             };
             // A node that is being decommissioned needs other advice than its incident gives.
-            let causes: &[&str] = if node["leaving"].is_null() { &["nodes_down"] } else { &[] };
-            let detail = format!("node {} is down{since}", plain(&node["node_id"]));
-            problems.push((detail, advice, causes));
+            let causes: &[&str] = if node.leaving.is_none() { &["nodes_down"] } else { &[] };
+            let detail = format!("node {} is down{since}", plain(&node.node_id));
+            problems.push(Problem { detail, advice, causes });
         }
     }
+    problems.extend(partition_problems(&status.partitions));
+    if let Some(off) = status.clock_off {
+        let advice = "correct the machine's clock, and keep it synchronized with NTP";
+        let detail = format!("the clock differs by {off:.1} s from cluster time");
+        problems.push(Problem { detail, advice, causes: &["clock_skew"] });
+    }
+    problems
+}
+
+fn partition_problems(partitions: &models::PartitionHealth) -> Vec<Problem> {
     let start = "start the nodes that are down";
     let restore =
         "restore their archived data with `sprawlctl restore --lost`, or delete their topics";
-    for (field, what, advice, causes) in [
-        ("leaderless", "partitions have no leader", start, &["partitions_leaderless"][..]),
-        ("lost", "partitions are lost because no disk has a complete replica", restore, &[]),
-        (
-            "under_replicated",
-            "partitions are under-replicated",
-            start,
-            &["nodes_down", "disk_stalled"],
-        ),
-    ] {
-        let count = &status["partitions"][field];
-        if count.as_u64().is_some_and(|count| count > 0) {
-            let named = plain(&status["partitions"][format!("{field}_partitions")]);
-            problems.push((format!("{} {what}: {named}", plain(count)), advice, causes));
-        }
+    let mut problems = Vec::new();
+    if let Some(count @ 1..) = partitions.leaderless {
+        let names = plain(&partitions.leaderless_partitions);
+        let detail = format!("{count} partitions have no leader: {names}");
+        problems.push(Problem { detail, advice: start, causes: &["partitions_leaderless"] });
     }
-    if let Some(off) = status["clock_off"].as_f64() {
-        let advice = "correct the machine's clock, and keep it synchronized with NTP";
-        problems.push((
-            format!("the clock differs by {off:.1} s from cluster time"),
-            advice,
-            &["clock_skew"],
-        ));
+    if let Some(count @ 1..) = partitions.lost {
+        let names = plain(&partitions.lost_partitions);
+        let detail =
+            format!("{count} partitions are lost because no disk has a complete replica: {names}");
+        problems.push(Problem { detail, advice: restore, causes: &[] });
+    }
+    if let Some(count @ 1..) = partitions.under_replicated {
+        let names = plain(&partitions.under_replicated_partitions);
+        let detail = format!("{count} partitions are under-replicated: {names}");
+        problems.push(Problem { detail, advice: start, causes: &["nodes_down", "disk_stalled"] });
     }
     problems
 }
 
 /// Returns the disagreements between the nodes' views, each with advice.
 pub(super) fn find_disagreements(all: &[Value]) -> Vec<Problem> {
-    let values = |field: &str| {
-        let value = all.iter().map(|status| &status[field]).filter(|value| !value.is_null());
-        value.map(plain).collect::<BTreeSet<String>>().into_iter().collect::<Vec<_>>()
-    };
+    let mut clusters = BTreeSet::<String>::new();
+    let mut leaders = BTreeSet::<String>::new();
+    for status in all.iter().map(models::ClusterStatus::read) {
+        clusters.extend(status.cluster_id);
+        leaders.extend(status.leader);
+    }
     let mut problems: Vec<Problem> = Vec::new();
-    let clusters = values("cluster_id");
+    let clusters = Vec::from_iter(clusters);
     if clusters.len() > 1 {
         let detail =
             format!("the nodes belong to {} clusters: {}", clusters.len(), clusters.join(", "));
-        problems.push((
-            detail,
-            "wipe the nodes of the wrong cluster, and restart them with the full seed list",
-            &[],
-        ));
+        let advice =
+            "wipe the nodes of the wrong cluster, and restart them with the full seed list";
+        problems.push(Problem { detail, advice, causes: &[] });
     }
-    let leaders = values("leader");
+    let leaders = Vec::from_iter(leaders);
     if clusters.len() == 1 && leaders.len() > 1 {
         let detail =
             format!("the nodes report {} different leaders: {}", leaders.len(), leaders.join(", "));
-        problems.push((
-            detail,
-            "run diagnose again; if this persists, check the network between the nodes",
-            &[],
-        ));
+        let advice = "run diagnose again; if this persists, check the network between the nodes";
+        problems.push(Problem { detail, advice, causes: &[] });
     }
     problems
 }
@@ -127,7 +132,7 @@ mod tests {
         let changed = |path: &str, value: Value| {
             let mut status = good.clone();
             *status.pointer_mut(path).expect("a field") = value;
-            find_problems(&status).into_iter().map(|(detail, ..)| detail).collect::<Vec<_>>()
+            find_problems(&status).into_iter().map(|problem| problem.detail).collect::<Vec<_>>()
         };
         assert_eq!(changed("/leader", Value::Null), ["the cluster has no controller"]);
         assert_eq!(changed("/registered", json!(false)), ["the node has not joined a cluster yet"]);

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::{CLUSTER_STATUS, Finding};
+use crate::models;
 use crate::output::{self, plain};
 
 /// A root cause that one or more nodes report.
@@ -14,22 +15,22 @@ pub(super) struct Incident {
 
 /// Adds the incidents of a node's `/health`. Nodes of earlier releases report none.
 pub(super) fn collect(all: &mut Vec<Incident>, node: &str, health: &Value) {
-    for document in items(&health["incidents"]) {
-        let known = all.iter_mut().find(|one| one.document["cause"] == document["cause"]);
-        let Some(known) = known else {
-            all.push(Incident { document: document.clone(), nodes: vec![node.to_owned()] });
+    for document in models::Health::read(health).incidents {
+        let reported = models::Incident::read(&document);
+        let Some(known) = all.iter_mut().find(|one| one.report().cause == reported.cause) else {
+            all.push(Incident { document, nodes: vec![node.to_owned()] });
             continue;
         };
         known.nodes.push(node.to_owned());
-        if document["status"] == "critical" {
-            known.document["status"] = document["status"].clone();
+        if reported.status == "critical" {
+            known.document["status"] = "critical".into();
         }
-        let mut symptoms = items(&known.document["symptoms"]).to_vec();
-        symptoms.retain(|symptom| !items(&document["symptoms"]).contains(symptom));
-        symptoms.extend_from_slice(items(&document["symptoms"]));
+        let mut symptoms = known.report().symptoms;
+        symptoms.retain(|symptom| !reported.symptoms.contains(symptom));
+        symptoms.extend(reported.symptoms);
         known.document["symptoms"] = symptoms.into();
     }
-    all.sort_by_key(|one| one.document["status"] != "critical");
+    all.sort_by_key(|one| one.report().status != "critical");
 }
 
 impl Incident {
@@ -46,17 +47,18 @@ impl Incident {
 
     /// Prints the incident, and under it the findings that it explains.
     pub(super) fn print(&self, level: &str, findings: &[Finding]) -> anyhow::Result<()> {
-        let code = plain(&self.document["code"]);
-        output::line(&format!("{level:8}  {} [{code}]", plain(&self.document["cause"])))?;
-        for field in ["effect", "remedy"] {
-            if let Some(text) = self.document[field].as_str() {
+        let report = self.report();
+        let code = plain(&report.code);
+        output::line(&format!("{level:8}  {} [{code}]", plain(&report.cause)))?;
+        for (field, text) in [("effect", &report.effect), ("remedy", &report.remedy)] {
+            if let Some(text) = text {
                 output::line(&format!("          {field}: {text}"))?;
             }
         }
         output::line(&format!("          reported by {}", self.nodes.join(", ")))?;
         let mut lines = Vec::new();
-        for symptom in items(&self.document["symptoms"]) {
-            lines.push(format!("{} [{}]", plain(&symptom["detail"]), plain(&symptom["code"])));
+        for symptom in report.symptoms.iter().map(models::Finding::read) {
+            lines.push(format!("{} [{}]", plain(&symptom.detail), plain(&symptom.code)));
         }
         for finding in findings.iter().filter(|finding| finding.code.is_none()) {
             let Finding { node, subject, detail, causes, .. } = finding;
@@ -80,11 +82,13 @@ impl Incident {
     }
 
     fn has(&self, code: &str) -> bool {
-        let symptoms = items(&self.document["symptoms"]);
-        self.document["code"] == code || symptoms.iter().any(|symptom| symptom["code"] == code)
+        let report = self.report();
+        let mut symptoms = report.symptoms.iter().map(models::Finding::read);
+        report.code.as_deref() == Some(code)
+            || symptoms.any(|symptom| symptom.code.as_deref() == Some(code))
     }
-}
 
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[][..], Vec::as_slice)
+    fn report(&self) -> models::Incident {
+        models::Incident::read(&self.document)
+    }
 }

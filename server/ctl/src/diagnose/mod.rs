@@ -9,8 +9,8 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use crate::client::{Client, NodeResponse, RequestError};
-use crate::output;
 use crate::output::Format;
+use crate::{models, output};
 use incidents::Incident;
 
 /// The endpoint that shows the whole cluster.
@@ -157,9 +157,13 @@ fn print_report(incidents: &[Incident], mut findings: Vec<Finding>) -> anyhow::R
 async fn ownerless_actors(client: &Client, node: &str) -> Vec<Finding> {
     let response = client.request_once(node, Method::GET, "/owners", None, Duration::ZERO).await;
     let body = response.map(|response| response.body).unwrap_or_default();
-    let actors = body["actors"].as_array().filter(|_| body["authentication"] == true);
-    let finding = |actor: &Value| {
-        let [kind, name] = ["kind", "name"].map(|field| output::plain(&actor[field]));
+    let list = models::ActorList::read(&body);
+    if !list.authentication {
+        return Vec::new();
+    }
+    let finding = |actor: &models::Actor| {
+        let kind = output::plain(&actor.kind);
+        let name = output::plain(&actor.name);
         let advice = match kind.as_str() {
             "job" | "connector" | "mirror" => format!("run `sprawlctl owners take {kind} {name}`"),
             _ => "set it again".to_owned(),
@@ -174,10 +178,11 @@ async fn ownerless_actors(client: &Client, node: &str) -> Vec<Finding> {
             causes: &[],
         }
     };
-    actors.into_iter().flatten().filter(|actor| actor["owner"].is_null()).map(finding).collect()
+    list.actors.iter().filter(|actor| actor.owner.is_none()).map(finding).collect()
 }
 
-fn cluster_finding(node: &str, (detail, advice, causes): cluster::Problem) -> Finding {
+fn cluster_finding(node: &str, problem: cluster::Problem) -> Finding {
+    let cluster::Problem { detail, advice, causes } = problem;
     Finding {
         node: node.to_owned(),
         subject: CLUSTER_STATUS.to_owned(),
@@ -218,13 +223,13 @@ fn endpoint_findings(
         }
     };
     let mut all = Vec::new();
-    for found in response.body["findings"].as_array().into_iter().flatten() {
-        let subject = output::plain(&found["subject"]);
+    for found in models::Health::read(&response.body).findings.unwrap_or_default() {
+        let subject = output::plain(&found.subject);
         let is_critical =
-            found["status"] == "critical" || CRITICAL_SUBJECTS.contains(&subject.as_str());
+            found.status == "critical" || CRITICAL_SUBJECTS.contains(&subject.as_str());
         let level = if is_critical { "critical" } else { "warning" };
-        let detail = output::plain(&found["detail"]);
-        let code = found["code"].as_str().map(str::to_owned);
+        let detail = output::plain(&found.detail);
+        let code = found.code;
         all.push(Finding { code, ..finding(level, format!("{subject}: {detail}"), "") });
     }
     if all.is_empty() {

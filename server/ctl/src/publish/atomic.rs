@@ -8,8 +8,8 @@ use sprawl_core::ids::TopicName;
 
 use super::{Arguments, message, payloads, send, template};
 use crate::client::Client;
-use crate::output;
 use crate::output::Format;
+use crate::{models, output};
 
 /// Reads the whole input, and appends it as one batch. The message ids make retries safe.
 pub(super) async fn append(
@@ -28,9 +28,10 @@ pub(super) async fn append(
     }
     let path = format!("/topics/{topic}/partitions/{partition}/append");
     let response = send(client, &path, &body, "the batch", arguments.patience).await?;
-    let first = response["first_offset"].as_u64().context("the node's response has no offset")?;
+    let appended = models::Appended::read(&response);
+    let first = appended.first_offset.context("the node's response has no offset")?;
     let last = first.saturating_add(count - 1);
-    let note = if response["duplicate"] == true { " duplicate" } else { "" };
+    let note = if appended.duplicate { " duplicate" } else { "" };
     let text = format!("partition {partition} offsets {first} to {last}{note}");
     output::result(&response, &text, format)?;
     Ok(true)

@@ -25,8 +25,8 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::envelope::KeyringOption;
 use crate::lines::{self, Lines};
-use crate::output::Format;
-use crate::{output, progress, random, values};
+use crate::output::{Format, plain};
+use crate::{models, output, progress, random, values};
 
 /// The most failures that are printed individually.
 const FAILURES_PRINTED_MAX: u64 = 10;
@@ -155,7 +155,10 @@ pub(crate) async fn publish(
     if arguments.atomic {
         return atomic::append(&client, &arguments, format).await;
     }
-    let (client, arguments, template) = (&client, &arguments, &template(&arguments)?);
+    // The future of each publish moves these references, and not the values.
+    let client = &client;
+    let arguments = &arguments;
+    let template = &template(arguments)?;
     let payloads = payloads(arguments)?;
     let bar = progress::bar(arguments.count);
     let mut pace = arguments.interval.filter(|interval| !interval.is_zero()).map(|interval| {
@@ -175,7 +178,7 @@ pub(crate) async fn publish(
                 tokio::time::sleep_until(start).await;
             }
             let message = message(template, arguments, item)?;
-            let subject = format!("message {}", output::plain(&message["id"]));
+            let subject = format!("message {}", plain(&message["id"]));
             let sent = send(client, "/publish", &message, &subject, arguments.patience).await;
             match arguments.unit() {
                 Some(unit) => sent.with_context(|| format!("{unit} {number}")),
@@ -360,7 +363,7 @@ async fn send(
     if response.status.is_success() {
         return Ok(response.body);
     }
-    let stored = match response.body.get("stored").and_then(Value::as_str) {
+    let stored = match models::Problem::read(&response.body).stored {
         Some("no") => "was not stored",
         Some(_) | None => "may not have been stored",
     };
@@ -371,11 +374,12 @@ fn print(response: &Value, format: Format) -> anyhow::Result<()> {
     match format {
         Format::Json => output::line(&response.to_string()),
         Format::Text => {
-            let field = |name: &str| output::plain(&response[name]);
-            let partition = field("partition");
-            let offset = field("offset");
-            let note = if response["duplicate"] == true { " duplicate" } else { "" };
-            output::line(&format!("{} partition {partition} offset {offset}{note}", field("id")))
+            let published = models::Published::read(response);
+            let id = plain(&published.id);
+            let partition = plain(&published.partition);
+            let offset = plain(&published.offset);
+            let note = if published.duplicate { " duplicate" } else { "" };
+            output::line(&format!("{id} partition {partition} offset {offset}{note}"))
         }
     }
 }

@@ -16,7 +16,7 @@ use super::plan::Plan;
 use super::ports::Ports;
 use crate::client::Client;
 use crate::credentials::Credentials;
-use crate::output;
+use crate::{models, output};
 
 /// The time within which the cluster must form, and should recover from a fault.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -197,15 +197,18 @@ fn reserve_ports(plan: &Plan) -> io::Result<Vec<Ports>> {
 
 /// Finds an obstacle in the `/cluster/status` of a cluster that should have `size` nodes.
 fn obstacle_in(status: &Value, size: usize) -> Option<&'static str> {
-    let nodes = status["nodes"].as_array().map_or(&[][..], Vec::as_slice);
-    let up = nodes.iter().filter(|node| node["state"] == "healthy" && node["down_since"].is_null());
-    let voters = nodes.iter().filter(|node| node["role"] == "leader" || node["role"] == "voter");
-    let partitions = &status["partitions"];
+    let models::ClusterStatus { leader, nodes, partitions, .. } =
+        models::ClusterStatus::read(status);
+    let up = nodes
+        .iter()
+        .filter(|node| node.state.as_deref() == Some("healthy") && node.down_since.is_none());
+    let voters =
+        nodes.iter().filter(|node| matches!(node.role.as_deref(), Some("leader" | "voter")));
     if up.count() < size {
         Some("a node is down, or has not joined")
-    } else if status["leader"].is_null() || voters.count() < 2 * (size / 3) + 1 {
+    } else if leader.is_none() || voters.count() < 2 * (size / 3) + 1 {
         Some("the controller or a voter is missing")
-    } else if partitions["leaderless"] != 0 || partitions["under_replicated"] != 0 {
+    } else if partitions.leaderless != Some(0) || partitions.under_replicated != Some(0) {
         Some("a partition lacks a leader or a replica")
     } else {
         None

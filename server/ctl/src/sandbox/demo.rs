@@ -7,6 +7,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::client::{Client, RequestError};
+use crate::models;
 
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time between two orders, and between two pulls.
@@ -51,11 +52,14 @@ async fn produce(client: Client) {
 async fn consume(client: Client) {
     let path = "/subscriptions/demo-billing";
     loop {
-        let pulled = send(&client, Method::GET, &format!("{path}/messages?max=100"), None).await;
-        for message in pulled["messages"].as_array().map_or(&[][..], Vec::as_slice) {
-            let payload = message["payload"].as_str().unwrap_or_default();
+        let mut pulled =
+            send(&client, Method::GET, &format!("{path}/messages?max=100"), None).await;
+        let messages = models::take_messages(&mut pulled).unwrap_or_default();
+        for message in &messages {
+            let message = models::Message::read(message);
+            let payload = message.payload.flatten().unwrap_or_default();
             let order: Value = serde_json::from_str(payload).unwrap_or_default();
-            let mut body = json!({"tokens": [message["ack_token"]]});
+            let mut body = json!({"tokens": [message.ack_token]});
             let verb = if order["amount"].is_number() {
                 "ack"
             } else {

@@ -3,21 +3,31 @@
 use serde_json::Value;
 
 use super::splitter::Statement;
+use crate::models;
 
 /// The most characters of the line that are shown on each side of the caret.
 const CONTEXT_CHARS_MAX: usize = 60;
 
 /// Formats `detail` with the position and the hint of a problem document, if it has them.
 pub(super) fn describe(statement: &Statement, detail: &str, problem: &Value) -> String {
-    let index = |name| usize::try_from(problem[name].as_u64()?.checked_sub(1)?).ok();
-    let excerpt = index("line").zip(index("column")).and_then(|at| excerpt(statement, at));
-    let hint = problem["hint"].as_str().filter(|hint| !hint.is_empty());
-    let lines = [Some(detail.to_owned()), excerpt, hint.map(|hint| format!("hint: {hint}"))];
-    lines.into_iter().flatten().collect::<Vec<_>>().join("\n")
+    let problem = models::SqlProblem::read(problem);
+    let index = |number: Option<u64>| usize::try_from(number?.checked_sub(1)?).ok();
+    let mut lines = vec![detail.to_owned()];
+    if let Some(line) = index(problem.line)
+        && let Some(column) = index(problem.column)
+    {
+        lines.extend(excerpt(statement, line, column));
+    }
+    if let Some(hint) = problem.hint
+        && !hint.is_empty()
+    {
+        lines.push(format!("hint: {hint}"));
+    }
+    lines.join("\n")
 }
 
 /// Shows a line of the statement under its number in the input. Positions count from 0.
-fn excerpt(statement: &Statement, (line, column): (usize, usize)) -> Option<String> {
+fn excerpt(statement: &Statement, line: usize, column: usize) -> Option<String> {
     // Every character must take one column, or the caret would be misplaced.
     let printable = |character: char| if character.is_control() { ' ' } else { character };
     let text: Vec<char> = statement.text.split('\n').nth(line)?.chars().map(printable).collect();

@@ -11,7 +11,7 @@ use super::splitter::Statement;
 use super::{diagnostic, live};
 use crate::client::{self, Client, OpenResponse};
 use crate::output::{self, Format, plain};
-use crate::{jobs, rows};
+use crate::{jobs, models, rows};
 
 /// The settings that all statements of one command share.
 #[derive(Debug)]
@@ -106,18 +106,19 @@ impl Session<'_> {
             return rows::print(body, self.format);
         }
         let answer: Value = serde_json::from_slice(body).map_err(invalid)?;
-        let job = &answer["job"];
+        let summary = models::SqlSummary::read(&answer);
+        let job = &summary.job;
         let keyword = statement.text.get(..4).unwrap_or_default();
         let text = match kind.as_str() {
             "job" if self.format == Format::Text && keyword.eq_ignore_ascii_case("DESC") => {
                 return jobs::describe(job);
             }
             "job" if is_created => {
-                format!("created {} {}", plain(&job["kind"]), plain(&job["name"]))
+                format!("created {} {}", plain(&job.kind), plain(&job.name))
             }
             "job" => jobs::status_line(job),
-            "plan" => plain(&answer["plan"]).trim_end().to_owned(),
-            "dropped" => format!("dropped job {}", plain(&answer["name"])),
+            "plan" => plain(&summary.plan).trim_end().to_owned(),
+            "dropped" => format!("dropped job {}", plain(&summary.name)),
             _ => answer.to_string(),
         };
         output::result(&answer, &text, self.format)

@@ -9,7 +9,7 @@ use sprawl_core::ids::SubscriptionId;
 
 use super::printer::Printer;
 use crate::client::{Client, RequestError, RetryingClient};
-use crate::{groups, output};
+use crate::{groups, models, output};
 
 /// The time that the last acknowledgement and the leave may take together.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,7 +40,8 @@ impl Member {
         loop {
             let joined =
                 node.request(Method::POST, "/subscribe", Some(&self.join), Duration::ZERO).await?;
-            let id = joined["id"].as_str().context("the node's response has no member id")?;
+            let joined = models::Subscribed::read(&joined);
+            let id = joined.id.as_deref().context("the node's response has no member id")?;
             self.id = Some(id.to_owned());
             if self.has_other_filter(node, &joined).await? {
                 bail!("group '{}' has another filter; change it with `groups update`", self.group);
@@ -83,14 +84,14 @@ impl Member {
     async fn has_other_filter(
         &self,
         node: &RetryingClient,
-        joined: &Value,
+        joined: &models::Subscribed,
     ) -> anyhow::Result<bool> {
         // The node treats a null filter as an omitted one, and does not report it.
         if self.join.get("filter").is_some_and(Value::is_null) {
             let group = node.find(&groups::group_path(&self.group)).await?;
-            return Ok(group.is_some_and(|group| !group["filter"].is_null()));
+            return Ok(group.is_some_and(|group| !models::Group::read(&group).filter.is_null()));
         }
-        Ok(joined["ignored"].as_array().is_some_and(|names| names.contains(&"filter".into())))
+        Ok(joined.ignored.iter().any(|name| name == "filter"))
     }
 
     /// Fails if joining again would undo someone's decision: it would re-create a deleted group, or
@@ -99,6 +100,7 @@ impl Member {
         let Some(described) = node.find(&groups::group_path(&self.group)).await? else {
             bail!("consumer group '{}' was deleted", self.group);
         };
+        let described = models::Group::read(&described);
         if let Some(instance) = self.join["instance_id"].as_str()
             && groups::instance_member(&described, instance).is_some_and(|holder| holder != old)
         {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::Arguments;
 use super::printer::Printer;
 use crate::client::RetryingClient;
-use crate::output;
+use crate::{models, output};
 
 /// The time after which the node deletes the temporary subscription of a killed process.
 const TEMPORARY_EXPIRY: Duration = Duration::from_secs(600);
@@ -27,7 +27,7 @@ pub(super) async fn follow(
         && let Some(existing) = node.find(&format!("/subscriptions/{id}")).await?
     {
         // An existing subscription keeps its filter only if the request repeats it.
-        body["filter"] = existing["filter"].clone();
+        body["filter"] = models::Subscription::read(&existing).filter;
     }
     if arguments.temporary {
         body["expires"] = Value::from(TEMPORARY_EXPIRY.as_secs());

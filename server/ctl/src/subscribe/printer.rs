@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::bail;
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::client::{RequestError, RetryingClient};
 use crate::decode::DecodeOption;
 use crate::envelope::Decryptor;
-use crate::output;
 use crate::output::Format;
+use crate::{models, output};
 
 /// The long-poll wait of one pull.
 const WAIT: Duration = Duration::from_secs(20);
@@ -73,9 +72,7 @@ impl Printer {
             let decode = self.decode.parameter();
             let path = format!("/subscriptions/{id}/messages?max={max}&wait={wait}s{decode}");
             let mut pulled = node.request(Method::GET, &path, None, WAIT).await?;
-            let Some(messages) = pulled.get_mut("messages").and_then(Value::as_array_mut) else {
-                bail!("the node's response has no messages");
-            };
+            let mut messages = models::take_messages(&mut pulled)?;
             let mut unprinted = Vec::new();
             let mut messages = messages.iter_mut();
             while let Some(message) = messages.next() {
@@ -83,13 +80,13 @@ impl Printer {
                 let is_shown = is_readable || self.format == Format::Json;
                 if is_shown && !output::write_message(message, self.format)? {
                     self.left = 0;
-                    unprinted.push(message["ack_token"].take());
-                    unprinted.extend(messages.map(|rest| rest["ack_token"].take()));
+                    unprinted.push(models::take_ack_token(message));
+                    unprinted.extend(messages.map(models::take_ack_token));
                     break;
                 }
                 // An acknowledgement would lose the message if the keyring is the wrong one.
                 if is_readable {
-                    self.printed.push(message["ack_token"].clone());
+                    self.printed.push(models::take_ack_token(message));
                 }
                 self.left = self.left.saturating_sub(1);
             }

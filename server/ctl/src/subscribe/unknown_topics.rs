@@ -3,6 +3,7 @@
 use sprawl_core::ids::TopicName;
 
 use crate::client::{Client, RequestError};
+use crate::models;
 
 /// The least similarity, from 0 to 1, at which another topic is suggested.
 const SIMILARITY_MIN: f64 = 0.6;
@@ -21,11 +22,10 @@ pub(super) async fn describe(client: &Client, topics: &[String]) -> Vec<String> 
     if unknown.is_empty() {
         return Vec::new();
     }
-    let list = client.get("/topics").await.unwrap_or_default();
+    let list = models::TopicList::read(&client.get("/topics").await.unwrap_or_default());
     let describe = |topic: &String| {
-        let known = list["topics"].as_array().into_iter().flatten();
+        let known = list.topics.iter().filter_map(|it| it.name.as_deref());
         let closest = known
-            .filter_map(|it| it["name"].as_str())
             .map(|name| (strsim::normalized_damerau_levenshtein(topic, name), name))
             .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
             .max_by(|a, b| a.0.total_cmp(&b.0));

@@ -13,6 +13,7 @@ use serde_json::{Map, Value, json};
 use sprawl_server_formats::duration;
 
 use crate::client::Client;
+use crate::models;
 use crate::output::{self, Format, plain};
 use crate::security::files::{self, NewFile};
 
@@ -76,9 +77,10 @@ pub(crate) async fn run(
     let cluster = collect(client, best, CLUSTER_PATHS).await;
     missing.extend(cluster.missing);
     missing.iter().for_each(|why| output::warn(why));
-    let members = own.bodies.get("/status").and_then(|it| it["cluster_members"].as_array());
-    if let Some(members) = members.filter(|members| members.len() > answers.len()) {
-        let all: Value = members.iter().map(|member| member["http_address"].clone()).collect();
+    let status = own.bodies.get("/status").map(models::NodeStatus::read).unwrap_or_default();
+    if status.cluster_members.len() > answers.len() {
+        let all: Vec<_> =
+            status.cluster_members.iter().map(|member| &member.http_address).collect();
         output::warn(&format!("to include every node's own state, pass -n {}", plain(&all)));
     }
     let nodes: Map<String, Value> =
@@ -95,7 +97,9 @@ async fn collect(client: &Client, node: &str, paths: &[&str]) -> Answers {
     for path in paths {
         match client.request_once(node, Method::GET, path, None, Duration::ZERO).await {
             // An unhealthy node sends its findings with an error status.
-            Ok(mut it) if it.status.is_success() || it.body["findings"].is_array() => {
+            Ok(mut it)
+                if it.status.is_success() || models::Health::read(&it.body).findings.is_some() =>
+            {
                 redact::response(&mut it.body);
                 answers.bodies.insert((*path).to_owned(), it.body);
             }

@@ -11,6 +11,7 @@ use reqwest::Method;
 use serde_json::Value;
 
 use super::Check;
+use crate::models;
 
 /// The most publishes in flight.
 const PARALLEL_MAX: usize = 32;
@@ -35,7 +36,8 @@ impl fmt::Display for Position {
 impl Position {
     /// Reads the position from a publish response or a message.
     pub(super) fn from_json(value: &Value) -> anyhow::Result<Self> {
-        match (value["partition"].as_u64(), value["offset"].as_u64()) {
+        let message = models::Message::read(value);
+        match (message.partition, message.offset) {
             (Some(partition), Some(offset)) => Ok(Self { partition, offset }),
             _ => bail!("the node's response has no partition and offset"),
         }
@@ -60,7 +62,7 @@ impl Check {
         let mut duplicated = Vec::new();
         for (number, response) in numbers.iter().zip(&responses) {
             let position = Position::from_json(response)?;
-            if response["duplicate"] != true || position != positions[*number] {
+            if !models::Published::read(response).duplicate || position != positions[*number] {
                 duplicated.push((*number, Some(position)));
             }
         }
@@ -87,14 +89,17 @@ impl Check {
         let mut lost = Vec::new();
         let mut duplicated = Vec::new();
         for (number, position) in positions.iter().enumerate() {
-            let id = &self.samples[number].id;
-            match found.get(position).filter(|message| message["id"] == id.as_str()) {
+            let id = self.samples[number].id.as_str();
+            match found
+                .get(position)
+                .filter(|message| models::Message::read(message).id == Some(id))
+            {
                 None => lost.push((number, Some(*position))),
                 Some(message) => self.compare("read back", number, *position, message)?,
             }
         }
         for (position, message) in &found {
-            let id = message["id"].as_str().unwrap_or_default();
+            let id = models::Message::read(message).id.unwrap_or_default();
             match numbers.get(id) {
                 Some(number) if positions[*number] == *position => {}
                 Some(number) => duplicated.push((*number, Some(*position))),
@@ -131,7 +136,7 @@ impl Check {
     async fn partitions(&self, positions: &[Position]) -> anyhow::Result<BTreeSet<u64>> {
         let topic = format!("/topics/{}", self.name);
         let described = self.node.request(Method::GET, &topic, None, Duration::ZERO).await?;
-        let listed = described["partitions"].as_array().map_or(0, Vec::len);
+        let listed = models::Topic::read(&described).partition_count();
         let listed = 0..u64::try_from(listed)?;
         Ok(listed.chain(positions.iter().map(|position| position.partition)).collect())
     }
@@ -147,16 +152,13 @@ impl Check {
             let query = format!("partition={partition}&offset={next}&max={PAGE_MESSAGES_MAX}");
             let path = format!("/topics/{name}/messages?{query}");
             let mut page = self.node.request(Method::GET, &path, None, Duration::ZERO).await?;
-            for message in
-                page["messages"].as_array_mut().context("the node's response has no messages")?
-            {
-                let position = Position::from_json(message)?;
-                found.insert(position, message.take());
+            for message in models::take_messages(&mut page)? {
+                let position = Position::from_json(&message)?;
+                found.insert(position, message);
             }
-            let next_offset =
-                page["next_offset"].as_u64().context("the node's response has no next_offset")?;
-            let end =
-                page["end_offset"].as_u64().context("the node's response has no end_offset")?;
+            let page = models::PagePosition::read(&page);
+            let next_offset = page.next_offset.context("the node's response has no next_offset")?;
+            let end = page.end_offset.context("the node's response has no end_offset")?;
             if next_offset <= next || next_offset >= end {
                 return Ok(());
             }

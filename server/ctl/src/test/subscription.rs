@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::Check;
 use super::log::Position;
+use crate::models;
 
 /// The time after which an unacknowledged message is redelivered.
 const ACK_WAIT: Duration = Duration::from_millis(500);
@@ -80,7 +81,7 @@ impl Check {
                 repeated += self.acknowledge(&messages, epoch, &mut confirmed).await?.len();
                 continue;
             };
-            let id = message["id"].as_str().unwrap_or_default();
+            let id = models::Message::read(message).id.unwrap_or_default();
             let position = Position::from_json(message)?;
             let more = match messages.len() - 1 {
                 0 => String::new(),
@@ -99,8 +100,8 @@ impl Check {
     async fn epoch(&self) -> anyhow::Result<u64> {
         let path = format!("/topics/{}", self.name);
         let topic = self.node.request(Method::GET, &path, None, Duration::ZERO).await?;
-        let partitions = topic["partitions"].as_array().into_iter().flatten();
-        Ok(partitions.filter_map(|partition| partition["epoch"].as_u64()).sum())
+        let partitions = models::Topic::read(&topic).partitions.unwrap_or_default();
+        Ok(partitions.iter().filter_map(|partition| partition.epoch).sum())
     }
 
     async fn pull(&self, wait: Duration, max: usize) -> anyhow::Result<Vec<Value>> {
@@ -108,10 +109,7 @@ impl Check {
         let millis = wait.as_millis();
         let path = format!("/subscriptions/{name}/messages?max={max}&wait={millis}ms");
         let mut pulled = self.node.request(Method::GET, &path, None, wait).await?;
-        match pulled["messages"].take() {
-            Value::Array(messages) => Ok(messages),
-            _ => anyhow::bail!("the node's response has no messages"),
-        }
+        models::take_messages(&mut pulled)
     }
 
     /// Acknowledges the messages, and returns those that need not come again.
@@ -125,7 +123,7 @@ impl Check {
             return Ok(Vec::new());
         }
         let tokens: Option<Vec<&str>> =
-            messages.iter().map(|message| message["ack_token"].as_str()).collect();
+            messages.iter().map(|message| models::Message::read(message).ack_token).collect();
         let tokens = tokens.context("received a message without an ack_token")?;
         let body = json!({ "tokens": tokens });
         let path = format!("/subscriptions/{}/ack", self.name);
@@ -138,11 +136,11 @@ impl Check {
             Ok(response) => response,
             Err(_) => self.node.request(Method::POST, &path, Some(&body), Duration::ZERO).await?,
         };
-        let expired = response["expired"].as_array().map_or(&[][..], Vec::as_slice);
+        let expired = models::Settled::read(&response).expired;
         let mut settled = Vec::new();
-        for message in messages {
+        for (message, token) in messages.iter().zip(tokens) {
             let position = Position::from_json(message)?;
-            let is_accepted = !expired.contains(&message["ack_token"]);
+            let is_accepted = !expired.iter().any(|expired| expired == token);
             if is_accepted {
                 confirmed.insert(position, epoch);
             }

@@ -2,48 +2,9 @@
 
 use serde_json::Value;
 
-use crate::output::{self, plain};
+use crate::models;
+use crate::output::{self, plain, row};
 use crate::units::{amount, byte_rate, known, percent, share, size};
-
-/// The title of a column, its field, and the format of its values.
-type Column = (&'static str, &'static str, fn(&Value) -> String);
-
-const NODES: &[Column] = &[
-    ("NODE", "node", plain),
-    ("ZONE", "zone", plain),
-    ("MSG/S", "message_rate", amount),
-    ("IN", "byte_rate", byte_rate),
-    ("OUT/S", "delivery_rate", amount),
-    ("CPU", "cpu", percent),
-    ("MEM", "memory", percent),
-    ("DISK", "disk", percent),
-    ("NETWORK", "network", byte_rate),
-    ("CONNS", "connections", amount),
-    ("CORES", "process", cores),
-    ("MEMORY", "process", memory),
-];
-const TOPICS: &[Column] = &[
-    ("TOPIC", "topic", plain),
-    ("MSG/S", "message_rate", amount),
-    ("IN", "byte_rate", byte_rate),
-    ("OUT/S", "delivery_rate", amount),
-];
-const SUBSCRIPTIONS: &[Column] = &[
-    ("SUBSCRIPTION", "subscription", plain),
-    ("OUT/S", "delivery_rate", amount),
-    ("ACK/S", "ack_rate", amount),
-    ("BACKLOG", "backlog", amount),
-];
-const ADVICE: &[Column] =
-    &[("ADVICE", "action", plain), ("CONFIDENCE", "confidence", share), ("", "summary", plain)];
-
-/// The tables of a frame: the field of the metrics, the columns, and the text if there is no row.
-const TABLES: [(&str, &[Column], &str); 4] = [
-    ("nodes", NODES, "no nodes"),
-    ("topics", TOPICS, "no active topics"),
-    ("subscriptions", SUBSCRIPTIONS, "no active subscriptions"),
-    ("recommendations", ADVICE, "no advice"),
-];
 
 /// The bars of the chart, lowest first.
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
@@ -63,80 +24,155 @@ impl Line {
     }
 }
 
+/// One table of a frame.
+struct Table {
+    titles: Vec<String>,
+    rows: Vec<Vec<String>>,
+    /// The line that replaces a table without rows.
+    notice: String,
+}
+
 /// Lays out the metrics, and shortens the longest tables to fit into `height` lines.
 pub(super) fn render(metrics: &Value, height: usize) -> Vec<Line> {
-    let mut lines = summary(metrics);
-    let mut counts = TABLES.map(|(field, ..)| items(&metrics[field]).len());
+    let metrics = models::ClusterMetrics::read(metrics);
+    let mut lines = summary(&metrics);
+    let tables = tables(&metrics);
+    let mut counts: Vec<usize> = tables.iter().map(|table| table.rows.len()).collect();
     // Each table also takes a blank line and a title.
-    let room = height.saturating_sub(lines.len() + 2 * TABLES.len());
+    let room = height.saturating_sub(lines.len() + 2 * tables.len());
     while counts.iter().sum::<usize>() > room
         && let Some(longest) = counts.iter_mut().max()
     {
         *longest -= 1;
     }
-    for ((field, columns, empty), count) in TABLES.into_iter().zip(counts) {
+    for (table, count) in tables.into_iter().zip(counts) {
         lines.push(Line::new(""));
-        match metrics[field].as_array() {
-            None => lines.push(Line::new(&format!("{field} are not available"))),
-            Some(all) if all.is_empty() => lines.push(Line::new(empty)),
-            Some(all) => lines.extend(table(all, count, columns)),
-        }
+        lines.extend(lay_out(table, count));
     }
     lines
 }
 
-fn cores(process: &Value) -> String {
-    let allowed = amount(&process["cpu_allowed_cores"]);
-    known(&process["cpu_used_cores"], |used| format!("{used:.2} of {allowed}"))
+fn tables(metrics: &models::ClusterMetrics) -> [Table; 4] {
+    let models::ClusterMetrics { nodes, topics, subscriptions, recommendations, .. } = metrics;
+    let notice = |is_reported: bool, name: &str, if_empty: &str| {
+        if is_reported { if_empty.to_owned() } else { format!("{name} are not available") }
+    };
+    [
+        Table {
+            titles: row![
+                "NODE", "ZONE", "MSG/S", "IN", "OUT/S", "CPU", "MEM", "DISK", "NETWORK", "CONNS",
+                "CORES", "MEMORY"
+            ],
+            rows: nodes.iter().flatten().map(node_row).collect(),
+            notice: notice(nodes.is_some(), "nodes", "no nodes"),
+        },
+        Table {
+            titles: row!["TOPIC", "MSG/S", "IN", "OUT/S"],
+            rows: topics.iter().flatten().map(topic_row).collect(),
+            notice: notice(topics.is_some(), "topics", "no active topics"),
+        },
+        Table {
+            titles: row!["SUBSCRIPTION", "OUT/S", "ACK/S", "BACKLOG"],
+            rows: subscriptions.iter().flatten().map(subscription_row).collect(),
+            notice: notice(subscriptions.is_some(), "subscriptions", "no active subscriptions"),
+        },
+        Table {
+            titles: row!["ADVICE", "CONFIDENCE", ""],
+            rows: recommendations.iter().flatten().map(advice_row).collect(),
+            notice: notice(recommendations.is_some(), "recommendations", "no advice"),
+        },
+    ]
 }
 
-fn memory(process: &Value) -> String {
-    let allowed = known(&process["memory_allowed_bytes"], size);
-    known(&process["memory_used_bytes"], |used| format!("{} of {allowed}", size(used)))
+fn node_row(node: &models::NodeMetrics) -> Vec<String> {
+    row![
+        node.node,
+        node.zone,
+        amount(node.message_rate),
+        byte_rate(node.byte_rate),
+        amount(node.delivery_rate),
+        percent(node.cpu),
+        percent(node.memory),
+        percent(node.disk),
+        byte_rate(node.network),
+        amount(node.connections),
+        cores(&node.process),
+        memory(&node.process)
+    ]
 }
 
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
+fn topic_row(topic: &models::TopicMetrics) -> Vec<String> {
+    row![
+        topic.topic,
+        amount(topic.message_rate),
+        byte_rate(topic.byte_rate),
+        amount(topic.delivery_rate)
+    ]
 }
 
-fn summary(metrics: &Value) -> Vec<Line> {
-    let cluster = &metrics["cluster"];
-    let [published, delivered, acked, backlog] =
-        ["message_rate", "delivery_rate", "ack_rate", "backlog"].map(|it| amount(&cluster[it]));
-    let [cpu, memory, disk] = ["cpu", "memory", "disk"].map(|it| percent(&cluster[it]));
-    let time = plain(&metrics["time"]);
-    let bytes = byte_rate(&cluster["byte_rate"]);
+fn subscription_row(load: &models::SubscriptionMetrics) -> Vec<String> {
+    row![load.subscription, amount(load.delivery_rate), amount(load.ack_rate), amount(load.backlog)]
+}
+
+fn advice_row(advice: &models::Recommendation) -> Vec<String> {
+    row![advice.action, share(advice.confidence), advice.summary]
+}
+
+fn cores(process: &models::ProcessSample) -> String {
+    let allowed = amount(process.cpu_allowed_cores);
+    known(process.cpu_used_cores, |used| format!("{used:.2} of {allowed}"))
+}
+
+fn memory(process: &models::ProcessSample) -> String {
+    let allowed = known(process.memory_allowed_bytes, size);
+    known(process.memory_used_bytes, |used| format!("{} of {allowed}", size(used)))
+}
+
+fn summary(metrics: &models::ClusterMetrics) -> Vec<Line> {
+    let cluster = &metrics.cluster;
+    let published = amount(cluster.message_rate);
+    let delivered = amount(cluster.delivery_rate);
+    let acked = amount(cluster.ack_rate);
+    let backlog = amount(cluster.backlog);
+    let cpu = percent(cluster.cpu);
+    let memory = percent(cluster.memory);
+    let disk = percent(cluster.disk);
+    let time = plain(&metrics.time);
+    let bytes = byte_rate(cluster.byte_rate);
     let mut lines = vec![
         Line::new(&format!("{time}  cpu {cpu}  memory {memory}  disk {disk}")),
         Line::new(&format!(
             "in {published}/s ({bytes})  out {delivered}/s  acked {acked}/s  backlog {backlog}"
         )),
     ];
-    lines.extend(chart(items(&metrics["history"]["series"]["message_rate"])));
-    if metrics["partial"] == true {
-        lines.push(Line::new(&format!("no answer from {}", plain(&metrics["missing_nodes"]))));
+    lines.extend(chart(&metrics.history.series.message_rate));
+    if metrics.partial {
+        lines.push(Line::new(&format!("no answer from {}", plain(&metrics.missing_nodes))));
     }
     lines
 }
 
 /// Draws the latest message rates as bars, unless all of them are zero.
-fn chart(rates: &[Value]) -> Option<Line> {
+fn chart(rates: &[Option<f64>]) -> Option<Line> {
     let rates = &rates[rates.len().saturating_sub(CHART_POINTS_MAX)..];
-    let peak = rates.iter().filter_map(Value::as_f64).reduce(f64::max).filter(|it| *it > 0.0)?;
+    let peak = rates.iter().flatten().copied().reduce(f64::max).filter(|it| *it > 0.0)?;
     let top = BARS.len() - 1;
     let bar = |rate: f64| BARS[((rate / peak * top as f64).round() as usize).min(top)];
-    let bars: String = rates.iter().map(|rate| rate.as_f64().map_or(' ', bar)).collect();
-    Some(Line::new(&format!("{}  peak {}/s", bars.trim_start(), amount(&peak.into()))))
+    let bars: String = rates.iter().map(|rate| rate.map_or(' ', bar)).collect();
+    Some(Line::new(&format!("{}  peak {}/s", bars.trim_start(), amount(Some(peak)))))
 }
 
-/// Lays out the first `count` items.
-fn table(all: &[Value], count: usize, columns: &[Column]) -> Vec<Line> {
-    let mut titles: Vec<String> = columns.iter().map(|(title, ..)| (*title).to_owned()).collect();
-    if count < all.len() {
-        titles[0] += &format!(" ({count} of {})", all.len());
+/// Lays out the first `count` rows.
+fn lay_out(table: Table, count: usize) -> Vec<Line> {
+    let Table { mut titles, mut rows, notice } = table;
+    if rows.is_empty() {
+        return vec![Line::new(&notice)];
     }
-    let row = |item: &Value| columns.iter().map(|(_, field, show)| show(&item[field])).collect();
-    let rows: Vec<_> = [titles].into_iter().chain(all.iter().take(count).map(row)).collect();
+    if count < rows.len() {
+        titles[0] += &format!(" ({count} of {})", rows.len());
+    }
+    rows.truncate(count);
+    rows.insert(0, titles);
     let lines = output::table_lines(&rows).into_iter().enumerate();
     lines.map(|(index, text)| Line { text, is_title: index == 0 }).collect()
 }
@@ -155,9 +191,9 @@ mod tests {
             "memory_used_bytes": 3 << 20,
             "memory_allowed_bytes": 1 << 30,
         });
-        let lines = table(&[json!({"process": process})], 1, NODES);
-        assert!(lines[1].text.contains("0.25 of 1.5  3.0 MiB of 1.0 GiB"), "{lines:?}");
-        assert_eq!(cores(&Value::Null), "-");
+        let lines = render(&json!({"nodes": [{"process": process}]}), usize::MAX);
+        assert!(lines[4].text.contains("0.25 of 1.5  3.0 MiB of 1.0 GiB"), "{lines:?}");
+        assert_eq!(cores(&models::ProcessSample::default()), "-");
     }
 
     #[test]

@@ -36,13 +36,10 @@ pub(crate) struct Arguments {
     once: bool,
 }
 
-fn parse_interval(text: &str) -> Result<Duration, String> {
-    match duration::parse(text).map_err(|error| error.to_string())? {
-        interval if interval < INTERVAL_MIN => {
-            Err("the interval must be at least 100ms".to_owned())
-        }
-        interval => Ok(interval),
-    }
+fn parse_interval(text: &str) -> anyhow::Result<Duration> {
+    let interval = duration::parse(text)?;
+    anyhow::ensure!(interval >= INTERVAL_MIN, "the interval must be at least 100ms");
+    Ok(interval)
 }
 
 /// Shows frames until it is interrupted or has printed `--count` of them.
@@ -147,7 +144,13 @@ async fn show_live(client: &Client, arguments: &Arguments, first: Value) -> anyh
             () = screen.quit_key() => return Ok(true),
             _ = resized.recv() => {}
             fetched = &mut next => {
-                failure = fetched.map(|fetched| metrics = fetched).err();
+                match fetched {
+                    Ok(fetched) => {
+                        metrics = fetched;
+                        failure = None;
+                    }
+                    Err(error) => failure = Some(error),
+                }
                 next = Box::pin(fetch_next(client, arguments));
             }
         }
