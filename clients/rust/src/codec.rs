@@ -194,7 +194,7 @@ impl Reader {
         for _ in 0..self.u32()? {
             let name = self.string()?;
             let length = self.u32()?;
-            let value = (length != u32::MAX).then(|| self.take(length as usize)).transpose()?;
+            let value = if length == u32::MAX { None } else { Some(self.take(length as usize)?) };
             headers.push(Header { name, value });
         }
         Ok(headers)
@@ -222,7 +222,7 @@ impl Reader {
         flag: u16,
         read: impl FnOnce(&mut Self) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
-        (flag != 0).then(|| read(self)).transpose()
+        if flag == 0 { Ok(None) } else { read(self).map(Some) }
     }
 
     fn time(&mut self) -> Result<SystemTime, Error> {

@@ -51,7 +51,9 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
 
 async fn measure(folder: &Path, is_scrubbing: bool) -> anyhow::Result<Round> {
     let mut flags = vec!["--bind-port=0", "--http-port=0", "--log-level=error"];
-    flags.extend((!is_scrubbing).then_some("--scrub-rate=0"));
+    if !is_scrubbing {
+        flags.push("--scrub-rate=0");
+    }
     let data = tempfile::tempdir_in(folder)?;
     let node = Node::start_with(data.path(), &flags)?;
     let nodes = Nodes::at(std::slice::from_ref(&node.address));

@@ -82,7 +82,9 @@ async fn measure(folder: &Path, setup: Setup, tls: &TlsConnector) -> anyhow::Res
     if setup != Setup::Plain {
         flags.extend([file("tls-cert"), file("tls-key"), format!("--admin-token={ADMIN_TOKEN}")]);
     }
-    flags.extend((setup == Setup::Encrypted).then(|| file("encryption-key-file")));
+    if setup == Setup::Encrypted {
+        flags.push(file("encryption-key-file"));
+    }
     let data = tempfile::tempdir_in(folder)?;
     let node =
         Node::start_with(data.path(), &flags.iter().map(String::as_str).collect::<Vec<_>>())?;

@@ -98,9 +98,8 @@ impl Writer for StreamWriter {
         loop {
             let request = self.client.publish(self.requests.current(), self.batch);
             let response = tokio::time::timeout(RETRY_MAX, request).await;
-            let rejection =
-                response.context("timed out waiting for JetStream to acknowledge")??;
-            let Some(rejection) = rejection else { return Ok(()) };
+            let response = response.context("timed out waiting for JetStream to acknowledge")?;
+            let Some(rejection) = response? else { return Ok(()) };
             ensure!(started.elapsed() < RETRY_MAX, "JetStream rejected a publish: {rejection}");
             back_off().await;
         }

@@ -37,7 +37,7 @@ mod host {
 mod providers {
     pub(crate) mod ldap {
         pub(crate) fn check_filter(template: &str) -> Result<(), &'static str> {
-            template.starts_with('(').then_some(()).ok_or("is not a valid LDAP filter")
+            if template.starts_with('(') { Ok(()) } else { Err("is not a valid LDAP filter") }
         }
     }
 }

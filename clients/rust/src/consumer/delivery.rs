@@ -32,8 +32,8 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    pub(super) fn new(worker: Arc<Worker>, (message, ticket): Buffered, taker: Taker) -> Self {
-        Self { message, worker, ticket: Some(ticket), taker }
+    pub(super) fn new(worker: Arc<Worker>, buffered: Buffered, taker: Taker) -> Self {
+        Self { message: buffered.message, worker, ticket: Some(buffered.ticket), taker }
     }
 
     /// Gives the reason for the nack or dead letter that follows. A dead letter has the last one of

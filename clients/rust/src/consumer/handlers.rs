@@ -56,7 +56,7 @@ impl Consumer {
                 }
             }
         };
-        let closed = self.worker.wait_for(|state| (state.phase == Phase::Closed).then_some(()));
+        let closed = self.worker.wait_until(|state| state.phase == Phase::Closed);
         let error = tokio::select! {
             error = dispatch => error,
             () = closed => Error::Closed,
@@ -73,18 +73,19 @@ impl Consumer {
     fn spawn<F>(
         &self,
         tasks: &mut JoinSet<()>,
-        (message, ticket): Buffered,
+        buffered: Buffered,
         handler: &mut impl FnMut(Delivery) -> F,
     ) where
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
+        let Buffered { message, ticket } = &buffered;
         let worker = self.worker.clone();
         let job = Job { worker: worker.clone(), ticket: ticket.clone(), action: Action::Release };
         let topic = message.topic.clone();
         let partition = message.partition;
         let offset = message.offset;
         let attempt = message.attempt;
-        let delivery = Delivery::new(worker.clone(), (message, ticket), Taker::Handler);
+        let delivery = Delivery::new(worker.clone(), buffered, Taker::Handler);
         let started = std::panic::catch_unwind(AssertUnwindSafe(|| handler(delivery)));
         tasks.spawn(CURRENT.scope(worker, async move {
             let result = match started {
@@ -93,7 +94,9 @@ impl Consumer {
             };
             let cause = result.unwrap_or_else(|panic| Err(panic_error(panic.as_ref()))).err();
             // An error may quote the plaintext of an encrypted message.
-            if let Some(cause) = cause.as_ref().filter(|_| job.worker.settings.keyring.is_none()) {
+            if let Some(cause) = &cause
+                && job.worker.settings.keyring.is_none()
+            {
                 job.ticket.explain(cause);
             }
             let error = cause.map(|it| Error::Handler {

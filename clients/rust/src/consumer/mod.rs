@@ -128,7 +128,7 @@ impl Consumer {
                 return result;
             }
             let is_ready = |state: &State| state.has_result(taker) || state.paused_until != pause;
-            let ready = self.while_running(self.worker.wait_for(|it| is_ready(it).then_some(())));
+            let ready = self.while_running(self.worker.wait_until(is_ready));
             match pause {
                 Some(end) => timeout_at(end, ready).await.unwrap_or(Ok(()))?,
                 None => ready.await?,

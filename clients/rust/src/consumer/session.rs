@@ -37,7 +37,11 @@ pub(super) struct DeliverySettings {
     pub(super) has_backoff: bool,
 }
 
-pub(super) type Joined = (Arc<Session>, DeliverySettings);
+/// The result of joining a group, or of attaching to a subscription.
+pub(super) struct Joined {
+    pub(super) session: Arc<Session>,
+    pub(super) delivery: DeliverySettings,
+}
 
 impl DeliverySettings {
     pub(super) fn parse(description: &Value) -> Result<Self, Error> {
@@ -82,10 +86,10 @@ impl Subscription {
     }
 
     async fn describe(&self, path: &str, joined: &Value) -> Result<Joined, Error> {
-        let timeout = self.is_group.then(|| period(joined, "session_timeout")).transpose()?;
+        let timeout = if self.is_group { Some(period(joined, "session_timeout")?) } else { None };
         let body = self.transport.call(&Request::json(Method::GET, path, None)).await?;
-        let settings = DeliverySettings::parse(&decode(&body)?)?;
-        Ok((Arc::new(Session { path: path.to_owned(), timeout }), settings))
+        let delivery = DeliverySettings::parse(&decode(&body)?)?;
+        Ok(Joined { session: Arc::new(Session { path: path.to_owned(), timeout }), delivery })
     }
 }
 

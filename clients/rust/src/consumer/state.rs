@@ -91,7 +91,11 @@ struct Lease {
     is_settled: bool,
 }
 
-pub(super) type Buffered = (ReceivedMessage, Arc<Ticket>);
+/// A message that was pulled, and that the application does not have yet.
+pub(super) struct Buffered {
+    pub(super) message: ReceivedMessage,
+    pub(super) ticket: Arc<Ticket>,
+}
 
 pub(super) struct State {
     pub(super) session: Arc<Session>,
@@ -137,11 +141,11 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn new((session, delivery): Joined, settings: &Settings) -> Self {
+    pub(super) fn new(joined: Joined, settings: &Settings) -> Self {
         Self {
-            session,
+            session: joined.session,
             is_lost: false,
-            delivery,
+            delivery: joined.delivery,
             phase: Phase::Open,
             receivers: 0,
             dispatchers: 0,
@@ -207,13 +211,16 @@ impl State {
         self.prefetched_at = (is_prefetch && !is_member).then_some(now);
         for (message, token) in messages {
             let is_ordered = is_member && message.deliver_at.is_none();
-            let sequence = message.key.clone().filter(|_| is_ordered).map(|key| KeySequence {
-                pull,
-                topic: message.topic.clone(),
-                partition: message.partition,
-                priority: message.priority,
-                key,
-            });
+            let sequence = match &message.key {
+                Some(key) if is_ordered => Some(KeySequence {
+                    pull,
+                    topic: message.topic.clone(),
+                    partition: message.partition,
+                    priority: message.priority,
+                    key: key.clone(),
+                }),
+                _ => None,
+            };
             self.received += 1;
             let number = self.received;
             let session = self.session.clone();
@@ -236,7 +243,7 @@ impl State {
                 is_settled: false,
             };
             self.leases.insert(number, lease);
-            self.buffer.push_back((message, ticket));
+            self.buffer.push_back(Buffered { message, ticket });
         }
     }
 
@@ -271,17 +278,19 @@ impl State {
             return Some(Err(Error::Closed));
         }
         self.paused_until.take_if(|end| *end <= now);
-        let first = self.first_for(taker).and_then(|it| self.leases.get(&self.buffer[it].1.number));
+        let first =
+            self.first_for(taker).and_then(|it| self.leases.get(&self.buffer[it].ticket.number));
         if first.is_some_and(|lease| lease.deadline < now) {
             self.forget_ended(now);
         }
         let Some(index) = self.first_for(taker) else { return self.pull_error.take().map(Err) };
-        let (message, ticket) = self.buffer.remove(index)?;
+        let buffered = self.buffer.remove(index)?;
         if taker == Taker::Handler {
+            let ticket = &buffered.ticket;
             self.running.insert(ticket.number, Some(ticket.clone()));
             self.busy_keys.extend(ticket.key.clone());
         }
-        Some(Ok((message, ticket)))
+        Some(Ok(buffered))
     }
 
     /// Records the success of a handler, and returns its settlement.
@@ -441,7 +450,7 @@ impl State {
         match taker {
             Taker::Receiver => (!self.buffer.is_empty()).then_some(0),
             Taker::Handler if self.paused_until.is_some() => None,
-            Taker::Handler => self.buffer.iter().position(|(_, ticket)| is_free(ticket)),
+            Taker::Handler => self.buffer.iter().position(|it| is_free(&it.ticket)),
         }
     }
 
@@ -478,9 +487,11 @@ impl State {
     /// Removes the selected messages from the buffer, and returns their tickets.
     fn unbuffer(&mut self, is_selected: impl Fn(&Ticket) -> bool) -> Vec<Arc<Ticket>> {
         let mut removed = Vec::new();
-        self.buffer.retain(|(_, ticket)| {
-            let is_removed = is_selected(ticket);
-            removed.extend(is_removed.then(|| ticket.clone()));
+        self.buffer.retain(|buffered| {
+            let is_removed = is_selected(&buffered.ticket);
+            if is_removed {
+                removed.push(buffered.ticket.clone());
+            }
             !is_removed
         });
         removed

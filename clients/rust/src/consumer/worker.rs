@@ -41,6 +41,13 @@ struct TokenResponse {
     expired: HashSet<String>,
 }
 
+/// A failed pull.
+struct PullFailure {
+    error: Error,
+    /// Whether the consumer retries it. Otherwise, a waiting call gets the error.
+    is_retried: bool,
+}
+
 impl Worker {
     pub(super) fn new(subscription: Subscription, settings: Settings, state: State) -> Self {
         Self { subscription, settings, state: Mutex::new(state), changed: Notify::new() }
@@ -56,6 +63,7 @@ impl Worker {
     /// Waits until `check` returns a value.
     pub(super) async fn wait_for<T>(&self, check: impl Fn(&State) -> Option<T>) -> T {
         loop {
+            // Subscribe before the check, or a change right after it would be missed.
             let changed = self.changed.notified();
             let found = check(&self.state());
             match found {
@@ -63,6 +71,11 @@ impl Worker {
                 None => changed.await,
             }
         }
+    }
+
+    /// Waits until `condition` holds.
+    pub(super) async fn wait_until(&self, condition: impl Fn(&State) -> bool) {
+        self.wait_for(move |state| if condition(state) { Some(()) } else { None }).await;
     }
 
     /// Waits for the settlements that are queued now, and returns the first failure since the
@@ -75,7 +88,7 @@ impl Worker {
     /// Waits for the settlements that are queued now.
     pub(super) async fn drain(&self) {
         let target = self.state().queued;
-        self.wait_for(|state| (state.sent >= target).then_some(())).await;
+        self.wait_until(|state| state.sent >= target).await;
     }
 
     /// Works until the consumer is closed, or its close times out.
@@ -108,7 +121,7 @@ impl Worker {
             let is_done = |state: &State| state.phase != Phase::Open && !state.has_handlers();
             tokio::select! {
                 biased;
-                () = self.wait_for(|state| is_done(state).then_some(())) => {}
+                () = self.wait_until(is_done) => {}
                 () = self.closing_for(close_timeout / 4 * 3) => {}
             }
         };
@@ -136,7 +149,7 @@ impl Worker {
     }
 
     async fn closing(&self) {
-        self.wait_for(|state| (state.phase != Phase::Open).then_some(())).await;
+        self.wait_until(|state| state.phase != Phase::Open).await;
     }
 
     async fn pull_until_close(&self, close_timeout: Duration) {
@@ -144,7 +157,7 @@ impl Worker {
             self.closing().await;
             // A cancelled pull may leave messages leased. Only leaving a group releases those.
             if !self.subscription.is_group {
-                let idle = self.wait_for(|state| (!state.is_pulling).then_some(()));
+                let idle = self.wait_until(|state| !state.is_pulling);
                 let _ = timeout(LAST_PULL_WAIT_MAX.min(close_timeout / 2), idle).await;
                 self.update(|state| state.release(|_| true));
             }
@@ -165,7 +178,7 @@ impl Worker {
             let Some(pull) = pull else { continue };
             let result = self.pull(pull).await;
             self.update(|state| state.is_pulling = false);
-            let Err((error, is_retried)) = result else {
+            let Err(PullFailure { error, is_retried }) = result else {
                 failures = 0;
                 continue;
             };
@@ -180,24 +193,24 @@ impl Worker {
         }
     }
 
-    /// Rejoins the group if necessary, and makes one long poll. An error comes with whether the
-    /// consumer retries it.
-    async fn pull(&self, pull: Pull) -> Result<(), (Error, bool)> {
-        let sent = self.wait_for(|state| (state.sent >= pull.after).then_some(()));
+    /// Rejoins the group if necessary, and makes one long poll.
+    async fn pull(&self, pull: Pull) -> Result<(), PullFailure> {
+        let sent = self.wait_until(|state| state.sent >= pull.after);
         let _ = timeout(SETTLE_WAIT_MAX, sent).await;
         if self.state().phase != Phase::Open {
             return Ok(());
         }
         let classify = |error: Error, is_lost: bool| {
             let is_retried = is_lost || error.is_retryable();
-            (error, is_retried)
+            PullFailure { error, is_retried }
         };
         let (mut session, is_lost) = self.session();
         if is_lost {
             let joined = self.subscription.join().await.map_err(|error| classify(error, false))?;
-            session = joined.0.clone();
+            session = joined.session.clone();
             self.update(|state| {
-                (state.session, state.delivery) = joined;
+                state.session = joined.session;
+                state.delivery = joined.delivery;
                 state.is_lost = false;
             });
         }
@@ -261,7 +274,7 @@ impl Worker {
         };
         let transport = &self.subscription.transport;
         let mut explained = options.clone();
-        let reason = tickets[0].error.get().filter(|_| verb == "nack");
+        let reason = if verb == "nack" { tickets[0].error.get() } else { None };
         if let Some(reason) = reason {
             explained["error"] = json!(reason);
         }
@@ -304,7 +317,7 @@ impl Worker {
             let is_replaced = |state: &State| state.delivery.ack_wait != ack_wait;
             tokio::select! {
                 biased;
-                () = self.wait_for(|state| is_replaced(state).then_some(())) => {}
+                () = self.wait_until(is_replaced) => {}
                 () = sleep(retry_after.max(ack_wait / 6)) => {}
             }
             retry_after = Duration::ZERO;

@@ -284,7 +284,10 @@ async fn removed_member_drops_its_buffer_and_joins_again() {
 async fn outage_is_retried_and_a_deleted_subscription_is_an_error() {
     let mut statuses = [503, 404].into_iter();
     let fail = move |it: &Request| {
-        let status = it.line.contains("/messages?").then(|| statuses.next())??;
+        if !it.line.contains("/messages?") {
+            return None;
+        }
+        let status = statuses.next()?;
         Some(Reply::problem(status, "no"))
     };
     let node = node_with((LONG, LONG), Vec::new(), fail).await;

@@ -42,8 +42,9 @@ pub fn decide(
         ("scale_down", size - 1, limits.scale_down_cooldown_seconds)
     };
     let recommendation = advice.recommendations.iter().find(|one| one.action == action);
-    let Some(recommendation) = recommendation.filter(|_| advised != size) else {
-        return keep("Steady", "no change of size is advised".into());
+    let recommendation = match recommendation {
+        Some(recommendation) if advised != size => recommendation,
+        _ => return keep("Steady", "no change of size is advised".into()),
     };
     let advises = format!("the cluster advises {advised} nodes");
     let target = clamp(limits, wanted);

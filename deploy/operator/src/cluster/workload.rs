@@ -73,7 +73,6 @@ impl<'a> Workload<'a> {
         };
         let checks_store = self.cluster.spec.s3.is_some() && self.pods.values().any(is_outdated);
         let pods = self.pods.iter().zip(nodes).map(|((ordinal, pod), node)| async move {
-            let node = node.map_err(|error| error.to_string());
             // Before the view, because this can take seconds, and the view must be recent.
             let store_problem = match &node {
                 Ok(node) if checks_store => store_problem(node, pod).await,
@@ -83,7 +82,7 @@ impl<'a> Workload<'a> {
                 is_ready: pod_is_ready(pod),
                 is_terminating: is_deleted(pod),
                 is_outdated: is_outdated(pod),
-                view: read_view(node, pod).await,
+                view: read_view(node, pod).await.map_err(|error| error.to_string()),
                 store_problem,
             };
             (*ordinal, state)
@@ -232,16 +231,12 @@ async fn store_problem(node: &Node, pod: &Pod) -> Option<String> {
     }
 }
 
-async fn read_view(
-    node: std::result::Result<Node, String>,
-    pod: &Pod,
-) -> std::result::Result<ClusterView, String> {
-    let view = node?.get::<ClusterView>("/cluster/status").await;
-    let view = view.map_err(|error| error.to_string())?;
+async fn read_view(node: Result<Node>, pod: &Pod) -> Result<ClusterView> {
+    let view = node?.get::<ClusterView>("/cluster/status").await?;
     let name = pod.name_any();
     if view.node_id == name {
         Ok(view)
     } else {
-        Err(format!("another node has the address of {name}"))
+        Err(Error::ClusterUnavailable(format!("another node has the address of {name}")))
     }
 }

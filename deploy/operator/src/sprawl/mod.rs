@@ -50,35 +50,36 @@ impl Node {
     pub async fn find<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
         match self.request(Method::GET, path, None).await? {
             (StatusCode::NOT_FOUND, _) => Ok(None),
-            response => self.decode(response).map(Some),
+            (status, body) => self.decode(status, &body).map(Some),
         }
     }
 
     /// Reads the node's health, which has status 503 if a finding is critical.
     pub async fn health(&self) -> Result<Health> {
         let (status, body) = self.request(Method::GET, "/health", None).await?;
-        serde_json::from_slice(&body).or_else(|_| self.decode((status, body)))
+        serde_json::from_slice(&body).or_else(|_| self.decode(status, &body))
     }
 
     /// Requests a change, and returns the response.
     pub async fn send(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value> {
-        self.decode(self.request(method, path, body).await?)
+        let (status, response) = self.request(method, path, body).await?;
+        self.decode(status, &response)
     }
 
     /// Deletes a resource if it exists.
     pub async fn delete(&self, path: &str) -> Result<()> {
         match self.request(Method::DELETE, path, None).await? {
             (StatusCode::NOT_FOUND, _) => Ok(()),
-            response => self.decode::<Value>(response).map(drop),
+            (status, body) => self.decode::<Value>(status, &body).map(drop),
         }
     }
 
-    fn decode<T: DeserializeOwned>(&self, (status, body): (StatusCode, Bytes)) -> Result<T> {
+    fn decode<T: DeserializeOwned>(&self, status: StatusCode, body: &[u8]) -> Result<T> {
         if status.is_success() {
             // The parser's message could quote the body, which may hold a token.
-            return serde_json::from_slice(&body).map_err(|_| self.unavailable("invalid response"));
+            return serde_json::from_slice(body).map_err(|_| self.unavailable("invalid response"));
         }
-        let problem: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let problem: Value = serde_json::from_slice(body).unwrap_or_default();
         let detail = problem["detail"].as_str().map_or_else(|| status.to_string(), str::to_owned);
         Err(match status.as_u16() {
             401 => Error::InvalidSecret(format!(
@@ -147,7 +148,7 @@ mod tests {
         let address = SocketAddr::from(([127, 0, 0, 1], 0));
         let node = Node { name: "demo-0".into(), address, tls: None, authorization: None };
         let status = StatusCode::from_u16(status).expect("status");
-        let error = node.decode::<ClusterView>((status, body.into())).expect_err("an error");
+        let error = node.decode::<ClusterView>(status, body.as_bytes()).expect_err("an error");
         (error.reason(), error.to_string())
     }
 

@@ -47,10 +47,14 @@ impl Comparison {
     /// Measures the baselines first, so that each row is complete as soon as it is measured.
     pub(super) async fn run(self, settings: &Settings) -> anyhow::Result<()> {
         let has_append = self.has_append && settings.has_append;
-        let nats_server = settings.nats_server.as_deref().filter(|_| self.has_jetstream);
+        let nats_server = if self.has_jetstream { settings.nats_server.as_deref() } else { None };
         let mut names: Vec<&str> = Vec::new();
-        names.extend(has_append.then_some("append"));
-        names.extend(nats_server.map(|_| "JetStream"));
+        if has_append {
+            names.push("append");
+        }
+        if nats_server.is_some() {
+            names.push("JetStream");
+        }
         let mut baselines: Vec<Option<f64>> = vec![None; names.len()];
         print_header("system", &names);
         if has_append {

@@ -82,17 +82,49 @@ pub enum Step {
     Restart(u32),
 }
 
+/// The reason why no working node may be removed or restarted yet.
+#[derive(Debug, thiserror::Error)]
+enum WaitReason {
+    #[error("{explanation}")]
+    NoController { explanation: String },
+    #[error("{0} is handing over its replicas")]
+    NodeLeaving(String),
+    #[error("the StatefulSet controller has not seen the latest change")]
+    StaleTemplate,
+    #[error("pod {0} is stopping")]
+    PodStopping(String),
+    #[error("pod {0} is not ready")]
+    PodNotReady(String),
+    #[error("{explanation}")]
+    NoView { explanation: String },
+    #[error("{explanation}")]
+    StoreProblem { explanation: String },
+    #[error("{0} has not joined the cluster")]
+    NotJoined(String),
+    #[error("the controller does not see {0} as healthy")]
+    Unhealthy(String),
+    #[error("{0} partitions are under-replicated")]
+    UnderReplicated(u64),
+    #[error("{0} partitions have no leader")]
+    Leaderless(u64),
+    #[error("the metadata group has {voters} of {wanted} voters")]
+    TooFewVoters { voters: usize, wanted: usize },
+}
+
 /// Returns the next step towards `target` nodes with the current template.
 pub fn plan(observed: &Observed, target: u32, deletes_claims: bool) -> Step {
     let step = observed
         .split()
         .map(Step::Halt)
         .or_else(|| observed.restore_members())
-        .or_else(|| observed.delete_claims().filter(|_| deletes_claims))
+        .or_else(|| if deletes_claims { observed.delete_claims() } else { None })
         .or_else(|| observed.continue_decommissions(target))
         .or_else(|| observed.grow(target))
         .or_else(|| observed.replace_broken_pod());
-    step.unwrap_or_else(|| observed.disrupt(target).unwrap_or_else(Step::Wait))
+    if let Some(step) = step {
+        return step;
+    }
+    observed.disrupt(target).unwrap_or_else(|reason| Step::Wait(reason.to_string()))
 }
 
 /// Returns the reason that describes a cluster which is not done.
@@ -150,9 +182,10 @@ impl Observed {
 
     /// Returns the members whose claims do not record that yet, with the view that lists them.
     pub fn unrecorded(&self) -> Vec<(u32, &ClusterView)> {
-        let Some(view) = self.controller().filter(|_| self.split().is_none()) else {
+        let Some(view) = self.controller() else { return Vec::new() };
+        if self.split().is_some() {
             return Vec::new();
-        };
+        }
         let is_unrecorded = |(ordinal, claim): &(&u32, &ClaimState)| {
             let own = self.pods.get(ordinal).and_then(|pod| pod.view.as_ref().ok());
             let has_joined = own.is_some_and(|own| own.registered) && self.is_member(**ordinal);
@@ -205,11 +238,14 @@ impl Observed {
     }
 
     fn grow(&self, target: u32) -> Option<Step> {
+        if target <= self.replicas {
+            return None;
+        }
         let is_blocked = |ordinal: &u32| {
             let is_terminating = self.claims.get(ordinal).is_some_and(|claim| claim.is_terminating);
             is_terminating || self.pods.contains_key(ordinal)
         };
-        (target > self.replicas).then(|| match (self.replicas..target).find(is_blocked) {
+        Some(match (self.replicas..target).find(is_blocked) {
             Some(old) => {
                 Step::Wait(format!("the old pod or claim of {} still exists", self.pod(old)))
             }
@@ -234,10 +270,12 @@ impl Observed {
     }
 
     /// Starts to remove or restart a working node, or returns the reason to wait.
-    fn disrupt(&self, target: u32) -> Result<Step, String> {
-        let controller = self.controller().ok_or_else(|| self.missing_controller())?;
+    fn disrupt(&self, target: u32) -> Result<Step, WaitReason> {
+        let Some(controller) = self.controller() else {
+            return Err(WaitReason::NoController { explanation: self.missing_controller() });
+        };
         if let Some(member) = controller.nodes.iter().find(|member| member.leaving.is_some()) {
-            return Err(format!("{} is handing over its replicas", member.node_id));
+            return Err(WaitReason::NodeLeaving(member.node_id.clone()));
         }
         if target < self.replicas {
             let highest = self.replicas - 1;
@@ -253,24 +291,28 @@ impl Observed {
         self.check_nodes(0..self.replicas, true)?;
         self.check_replication(controller)?;
         if !self.is_template_current {
-            return Err("the StatefulSet controller has not seen the latest change".into());
+            return Err(WaitReason::StaleTemplate);
         }
         if let Some((old, _)) = self.pods.range(self.replicas..).next() {
-            return Err(format!("pod {} is stopping", self.pod(*old)));
+            return Err(WaitReason::PodStopping(self.pod(*old)));
         }
         self.restart_next(controller)
     }
 
     /// Chooses an outdated pod. Impaired ones go first, because the new template may repair them.
-    fn restart_next(&self, controller: &ClusterView) -> Result<Step, String> {
+    fn restart_next(&self, controller: &ClusterView) -> Result<Step, WaitReason> {
         let outdated = self.pods.iter().filter(|(_, pod)| pod.is_outdated);
         let next = outdated.max_by_key(|(ordinal, pod)| {
             let is_controller = self.pod(**ordinal) == controller.node_id;
             (pod.view.is_err(), pod.store_problem.is_some(), !is_controller, **ordinal)
         });
         let Some((ordinal, _)) = next else { return Ok(Step::Done) };
+        // The new template may have broken access to the store, so it must not reach more pods.
         let mut updated = self.pods.values().filter(|pod| !pod.is_outdated);
-        updated.find_map(|pod| pod.store_problem.clone()).map_or(Ok(Step::Restart(*ordinal)), Err)
+        if let Some(explanation) = updated.find_map(|pod| pod.store_problem.clone()) {
+            return Err(WaitReason::StoreProblem { explanation });
+        }
+        Ok(Step::Restart(*ordinal))
     }
 
     /// With `is_restart`, the controller's word is enough for an outdated pod that gives no view.
@@ -278,39 +320,42 @@ impl Observed {
         &self,
         ordinals: impl Iterator<Item = u32>,
         is_restart: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), WaitReason> {
         for ordinal in ordinals {
             let name = self.pod(ordinal);
             let pod = self.pods.get(&ordinal).filter(|pod| pod.is_ready && !pod.is_terminating);
-            let pod = pod.ok_or_else(|| format!("pod {name} is not ready"))?;
+            let Some(pod) = pod else { return Err(WaitReason::PodNotReady(name)) };
             let is_registered = match &pod.view {
+                Ok(view) => view.registered,
                 Err(_) if is_restart && pod.is_outdated => true,
-                view => view.as_ref()?.registered,
+                Err(error) => return Err(WaitReason::NoView { explanation: error.clone() }),
             };
-            let member = self.member(ordinal).filter(|_| is_registered);
-            let member = member.ok_or_else(|| format!("{name} has not joined the cluster"))?;
+            let member = match self.member(ordinal) {
+                Some(member) if is_registered => member,
+                _ => return Err(WaitReason::NotJoined(name)),
+            };
             if member.down_since.is_some() || member.state != "healthy" {
-                return Err(format!("the controller does not see {name} as healthy"));
+                return Err(WaitReason::Unhealthy(name));
             }
         }
         Ok(())
     }
 
-    fn check_replication(&self, controller: &ClusterView) -> Result<(), String> {
+    fn check_replication(&self, controller: &ClusterView) -> Result<(), WaitReason> {
         // The views were read at different moments, so any of them may be the newest.
         for view in self.views().filter(|view| view.metadata_version >= controller.metadata_version)
         {
             match (view.partitions.leaderless, view.partitions.under_replicated) {
                 (0, 0) => {}
-                (0, count) => return Err(format!("{count} partitions are under-replicated")),
-                (count, _) => return Err(format!("{count} partitions have no leader")),
+                (0, count) => return Err(WaitReason::UnderReplicated(count)),
+                (count, _) => return Err(WaitReason::Leaderless(count)),
             }
         }
         let votes = |member: &&Member| ["leader", "voter"].contains(&member.role.as_str());
         let voters = controller.nodes.iter().filter(votes).count();
         let wanted = (controller.nodes.len() / 3 * 2 + 1).min(VOTERS_MAX);
         if voters < wanted {
-            return Err(format!("the metadata group has {voters} of {wanted} voters"));
+            return Err(WaitReason::TooFewVoters { voters, wanted });
         }
         Ok(())
     }
