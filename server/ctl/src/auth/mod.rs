@@ -83,20 +83,34 @@ fn report(response: &Value, text: &str, format: Format) -> anyhow::Result<bool> 
     output::result(response, text, format).map(|()| true)
 }
 
-/// Prints the fields of an object. Grants come last, one per line, in the syntax of `--grant`.
+/// Prints the fields of an object. Grants come last, one per line.
 fn describe(object: &Value, format: Format) -> anyhow::Result<bool> {
     if format == Format::Json {
         return report(object, "", format);
     }
-    let grants = models::Grants::read(object).grants.into_iter().map(|grant| {
-        let parts = row![grant.actions, grant.topics, grant.groups];
-        Value::from(parts.join(":").trim_end_matches(':'))
-    });
-    let grants: Vec<Value> = grants.collect();
+    let grants = grant_lines(object);
     let fields = object.as_object().into_iter().flatten().filter(|(name, _)| *name != "grants");
     let fields = fields.map(|(name, value)| (name.as_str(), value));
-    show::fields(fields.chain(grants.iter().map(|grant| ("grant", grant))))?;
+    show::fields(fields.chain(grants.iter().map(|(label, grant)| (*label, grant))))?;
     Ok(true)
+}
+
+/// Returns an object's grants with their labels, in the syntax of `--grant` and `--mqtt-grant`.
+fn grant_lines(object: &Value) -> Vec<(&'static str, Value)> {
+    let mut lines = Vec::new();
+    for grant in models::Grants::read(object).grants {
+        let parts = row![grant.actions, grant.topics, grant.groups];
+        let actions = &parts[0];
+        let text = parts.join(":");
+        let text = text.trim_end_matches(':');
+        if text != actions || grant.mqtt_topics.is_empty() {
+            lines.push(("grant", Value::from(text)));
+        }
+        for filter in &grant.mqtt_topics {
+            lines.push(("mqtt_grant", Value::from(format!("{actions}:{filter}"))));
+        }
+    }
+    lines
 }
 
 /// Returns the values of a repeatable flag as a list, or `None` if it was not given. An empty value
@@ -106,4 +120,21 @@ fn given_list(values: Vec<String>) -> Option<Value> {
         return None;
     }
     Some(values.into_iter().filter(|value| !value.is_empty()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::grant_lines;
+
+    #[test]
+    fn grants_on_mqtt_topics_are_shown() {
+        let role = json!({"grants": [
+            {"actions": ["consume"], "topics": ["orders"], "groups": []},
+            {"actions": ["publish"], "topics": [], "groups": [], "mqtt_topics": ["a/#"]},
+        ]});
+        let expected = [("grant", json!("consume:orders")), ("mqtt_grant", json!("publish:a/#"))];
+        assert_eq!(grant_lines(&role), expected);
+    }
 }

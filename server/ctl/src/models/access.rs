@@ -25,6 +25,7 @@ models! {
         actions: Option<Vec<String>>,
         topics: Option<Vec<String>>,
         groups: Option<Vec<String>>,
+        mqtt_topics: Vec<String>,
     }
 
     /// The response of `/auth/users`.
