@@ -36,8 +36,7 @@ impl ArchiveClient {
             Some((_, segment)) if segment.from > until => segment.start,
             Some(&(home, segment)) => {
                 let location = SegmentLocation { home, segment };
-                let found = self.seek_time(&location, WallTime(until.0 + 1)).await;
-                let found = found.map_err(|error| ArchiveReadError::Away(error.to_string()))?;
+                let found = self.seek_time(&location, WallTime(until.0 + 1)).await?;
                 found.unwrap_or(segment.end)
             }
         };
