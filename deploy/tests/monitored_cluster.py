@@ -16,7 +16,7 @@ import urllib.request
 from pathlib import Path
 
 import yaml
-from nodes import AUTHENTICATION, BINARIES, Node, reserve_port, wait_for
+from nodes import AUTHENTICATION, BINARIES, Node, reserve_port, running_cluster, wait_for
 
 MONITORING = Path(__file__).parents[1] / "monitoring"
 RULE_FILES = [MONITORING / "prometheus" / name for name in ("recording.yaml", "alerts.yaml")]
@@ -46,21 +46,16 @@ class Cluster:
         provider.bind(("127.0.0.1", 0))
 
         self.nodes = [Node(folder, AUTHENTICATION, name) for name in NAMES]
-        flags = ["--seeds", ",".join(f"127.0.0.1:{node.peer_port}" for node in self.nodes)]
-        flags += ["--health-port", "0", "--shards", "1", "--disk-max-size", "1GiB"]
+        flags = ["--health-port", "0", "--shards", "1", "--disk-max-size", "1GiB"]
         flags += ["--storage-type", "folder", "--archive-folder", "objects"]
         flags += ["--oidc-issuer", f"http://127.0.0.1:{provider.getsockname()[1]}"]
         flags += ["--oidc-audience", "sprawl"]
         for node in self.nodes:
             node.flags += flags + self._security_flags(node.name)
             node.certificate = str(self.ca)
-            node.start()
-            stack.push(node)
-        for node in self.nodes:
-            node.wait_until_ready()
+        stack.enter_context(running_cluster(self.nodes))
 
         first = self.nodes[0]
-        wait_for("three voters", lambda: "\nsprawl_raft_voters 3\n" in self.metrics(first), 60)
         token = {"name": "prometheus", "roles": ["monitor"]}
         self.token = first.call("POST", "/auth/tokens", token)["token"]
         first.call("POST", "/quotas", {"name": "orders", "publish_messages_per_second": 1000})
@@ -69,7 +64,7 @@ class Cluster:
 
         source = stack.enter_context(Node(folder, ["--shards", "1"], "source"))
         source.create_topic("invoices", 1)
-        mirror = {"name": "dr", "source": [f"http://{target(source)}"], "topics": ["invoices"]}
+        mirror = {"name": "dr", "source": [source.url], "topics": ["invoices"]}
         first.call("POST", "/mirrors", mirror)
 
     def _security_flags(self, name):
@@ -83,10 +78,6 @@ class Cluster:
             "--encryption-key-file": "root.key",
         }
         return [f"{flag}={self.secrets / file}" for flag, file in files.items()]
-
-    @staticmethod
-    def metrics(node):
-        return node.request("GET", "/metrics")[1]
 
     def scrape(self, node, accept):
         """Returns the media type and the text of a node's metrics."""

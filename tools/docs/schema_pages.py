@@ -1,18 +1,18 @@
 """The pages that come from schemas: the node's OpenAPI document, and the operator's CRDs."""
 
 import json
-import re
-import subprocess
+import sys
 import tempfile
-import threading
 from collections.abc import Iterator
-from http.client import HTTPConnection
 from pathlib import Path
 
 import yaml  # type: ignore[import-untyped]
-from pages import ROOT, DocsError, Object, code, heading_link, prose, sentences, table
+from pages import ROOT, Object, code, heading_link, prose, sentences, table
 
-NODE_SECONDS_MAX = 60
+sys.path.append(str(ROOT / "server/tests/interop"))
+
+from nodes import Node
+
 FIELD_HEADER = ["Field", "Type", "Description"]
 CONSTRAINTS = {
     "default": "Default",
@@ -36,7 +36,7 @@ only if you set that object.
 
 
 def http_api(binaries: Path) -> list[str]:
-    document = fetch_openapi(binaries / "sprawl")
+    document = fetch_openapi(binaries)
     groups: dict[str, list[str]] = {}
     for path, operations in sorted(document["paths"].items()):
         for method, operation in sorted(operations.items()):
@@ -70,27 +70,12 @@ def operator_fields() -> list[str]:
     return blocks
 
 
-def fetch_openapi(program: Path) -> Object:
-    flags = ["--bind-port=0", "--http-port=0", "--shards=1", "--log-level=error"]
+def fetch_openapi(binaries: Path) -> Object:
     with (
         tempfile.TemporaryDirectory() as folder,
-        subprocess.Popen(
-            [program, "--data-dir", folder, *flags], env={}, stdout=subprocess.PIPE, text=True
-        ) as node,
+        Node(folder, ["--shards", "1"], kafka=False, binaries=binaries) as node,
     ):
-        watchdog = threading.Timer(NODE_SECONDS_MAX, node.kill)
-        watchdog.start()
-        try:
-            assert node.stdout
-            address = re.search(r"HTTP on http://([\d.:]+)", node.stdout.readline())
-            if not address:
-                raise DocsError(f"{program} did not print its HTTP address")
-            connection = HTTPConnection(address[1])
-            connection.request("GET", "/openapi.json")
-            return json.load(connection.getresponse())
-        finally:
-            watchdog.cancel()
-            node.kill()
+        return node.get("/openapi.json")
 
 
 def describe_operation(operation: Object) -> list[str]:

@@ -1,4 +1,8 @@
-"""Starts Sprawl nodes as child processes on loopback, for all Python tests and tools."""
+"""Starts Sprawl nodes as child processes on loopback, for all Python tests and tools.
+
+Its callers have different packages installed, so it uses only the standard library. It also starts
+old releases, so they must know every flag that it always passes.
+"""
 
 import contextlib
 import http.client
@@ -53,6 +57,9 @@ class Node:
     With `tls`, it has a self-signed certificate. With `kafka`, it serves Kafka clients on `port`,
     or `address`. `variables` are added to its environment.
     """
+
+    # The time limit for one response, and for the retries of `call`.
+    request_seconds = 30
 
     def __init__(
         self,
@@ -144,12 +151,13 @@ class Node:
 
     def request(self, method, path, body=None):
         """Sends one HTTP request, and returns the status and the text of the response."""
+        timeout = self.request_seconds
         if self.certificate:
             client = http.client.HTTPSConnection(
-                "127.0.0.1", self.http_port, timeout=30, context=self._tls_context()
+                "127.0.0.1", self.http_port, timeout=timeout, context=self._tls_context()
             )
         else:
-            client = http.client.HTTPConnection("127.0.0.1", self.http_port, timeout=30)
+            client = http.client.HTTPConnection("127.0.0.1", self.http_port, timeout=timeout)
         headers = {"Authorization": f"Bearer {ADMIN_TOKEN}"} if ADMIN_TOKEN in self.flags else {}
         with contextlib.closing(client):
             client.request(method, path, None if body is None else json.dumps(body), headers)
@@ -163,7 +171,7 @@ class Node:
             response = self.request(method, path, body)
             return response[0] != 503 and response
 
-        status, text = wait_for(f"{method} {path}", attempt)
+        status, text = wait_for(f"{method} {path}", attempt, self.request_seconds)
         assert status in (200, 201, 202), f"{method} {path}: {status} {text}"
         return json.loads(text)
 

@@ -7,7 +7,6 @@ Usage: upgrade.py RELEASED_BINARIES CURRENT_BINARIES
 import contextlib
 import http.client
 import itertools
-import json
 import re
 import sys
 import threading
@@ -41,9 +40,7 @@ NEW_FEATURES = [
 
 
 def status(cluster, node, method, path, body):
-    client = http.client.HTTPConnection(cluster.addresses[node], timeout=60)
-    client.request(method, path, None if body is None else json.dumps(body))
-    return client.getresponse().status
+    return cluster.nodes[node].request(method, path, body)[0]
 
 
 def directory_format(cluster, node):
@@ -72,13 +69,13 @@ def assert_downgrade_is_rejected(cluster, node, released):
 def exchange_messages(cluster, numbers):
     """Publishes through every running node, and receives all of it through each in turn."""
     sent = []
-    for node in cluster.processes:
+    for node in cluster.running:
         for number in itertools.islice(numbers, 20):
             message = {"id": str(number), "key": f"key-{number % 7}", "payload": "x" * 500}
             for topic in ["orders", "prices"]:
                 cluster.call("POST", "/publish", {"topic": topic, **message}, node)
             sent.append(message["id"])
-    missing, nodes = set(sent), itertools.cycle(cluster.processes)
+    missing, nodes = set(sent), itertools.cycle(cluster.running)
 
     def receive():
         page = cluster.call("GET", "/subscriptions/audit/messages?wait=1s", node=next(nodes))
