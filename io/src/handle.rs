@@ -275,6 +275,8 @@ impl NodeHandle {
     /// key range has moved, a producer's messages keep that order only within each key.
     pub async fn request(&self, request: Request) -> Response {
         let shards = u16::try_from(self.shards.len()).expect("the shard count fits in u16");
+        // Publishes to a topic that does not exist yet enter at shard 0. The pin is held until the
+        // response, so that later ordered publishes enter there too and cannot overtake.
         let (entry, _pinned) = {
             let view = self.view();
             let pinned = if let Request::Publish(submission) = &request {

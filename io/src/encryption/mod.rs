@@ -113,6 +113,7 @@ impl<D: Disk> Disk for EncryptedDisk<D> {
     }
 
     fn page_store(&self) -> Result<Option<Arc<dyn PageStore>>, OpenError> {
+        // The page store needs no wrapper, because it encrypts its pages with a key of its own.
         self.disk.page_store()
     }
 }

@@ -125,7 +125,7 @@ pub(crate) struct Writer<D: Disk> {
     /// The number of batches that the syncer has yet to complete.
     unsynced: Arc<AtomicUsize>,
     /// Resolves when the syncer stops, with an error if a sync failed.
-    synced: oneshot::Receiver<()>,
+    syncer_ended: oneshot::Receiver<()>,
     room: WatchSender<SpaceStatus>,
     stop: WatchSender<Option<ExitReason>>,
     is_full: bool,
@@ -197,7 +197,7 @@ impl<D: Disk> Writer<D> {
     ) -> (Self, Syncer<D::Storage>, WriterHandle) {
         let (jobs, received) = mpsc::channel(Limit::SubmittedWrites.get(QUEUE_JOBS_MAX));
         let (written, to_sync) = mpsc::channel(UNSYNCED_BATCHES_MAX);
-        let (ended, synced) = oneshot::channel();
+        let (ended, syncer_ended) = oneshot::channel();
         let room = WatchSender::new(SpaceStatus::default());
         let followed = room.subscribe();
         let next_usage_check = Instant::now();
@@ -229,7 +229,7 @@ impl<D: Disk> Writer<D> {
             retry_at: None,
             written,
             unsynced,
-            synced,
+            syncer_ended,
             room,
             unchecked_bytes: 0,
             stop: stop.clone(),
@@ -249,7 +249,7 @@ impl<D: Disk> Writer<D> {
             Ok(()) => {
                 // Closing the channel lets the syncer finish its batches and stop.
                 drop(self.written);
-                if self.synced.await.is_ok() {
+                if self.syncer_ended.await.is_ok() {
                     self.storage.close().await;
                 }
             }

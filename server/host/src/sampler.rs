@@ -143,6 +143,7 @@ impl MachineSampler {
 
     fn packets(&mut self, listed: &[InterfaceSample], seconds: f64) -> Vec<PacketSample> {
         let drops = listed.iter().filter_map(|one| Some((one.name.clone(), one.drops?)));
+        // Sysfs gives only totals of drops, so their rate needs the previous sample.
         let before = std::mem::replace(&mut self.drops, drops.collect());
         let rate = |count: u64| count as f64 / seconds;
         let sample = |one: &InterfaceSample| {

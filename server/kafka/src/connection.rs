@@ -1,5 +1,9 @@
 //! One client connection: reads frames, runs their requests in order, and writes the responses in
 //! the same order.
+//!
+//! `Requests` reads and `write_responses` writes, with a queue between them. Only produce requests
+//! are pipelined: the reading half submits one and moves on, and the writing half awaits its
+//! outcome. After any other request, reading waits until the response is written.
 
 use std::io::{self, IoSlice};
 use std::pin::pin;
@@ -102,7 +106,8 @@ struct Requests<'a, R> {
     kafka: &'a Kafka,
     permit: &'a ConnectionPermit,
     session: Session,
-    reader: u64,
+    /// Identifies this connection in its fetches.
+    reader_id: u64,
     fetch_session: Option<OpenSession>,
     share_session: Option<ShareSession>,
     producers: &'a Producers,
@@ -121,7 +126,7 @@ pub async fn serve_connection(
     let (input, output) = tokio::io::split(stream);
     let (outgoing, queued) = mpsc::channel(Limit::KafkaPipeline.get(PIPELINE_MAX));
     let session = Session::open(&kafka, &permit).await;
-    let reader = kafka.new_reader();
+    let reader_id = kafka.new_reader();
     let input = BufReader::new(input);
     let producers = Producers::default();
     let requests = Requests {
@@ -129,13 +134,14 @@ pub async fn serve_connection(
         kafka: &kafka,
         permit: &permit,
         session,
-        reader,
+        reader_id,
         fetch_session: None,
         share_session: None,
         producers: &producers,
         outgoing,
     };
-    // After the last request, the responses that are still pending are written.
+    // This future never completes, so that pending responses are still written after the last
+    // request. The end of `run` drops the queue's sender, which lets the writing half finish.
     let reading = async {
         log_end(service, &permit, &requests.run().await);
         std::future::pending().await
@@ -144,7 +150,9 @@ pub async fn serve_connection(
         biased;
         () = reading => {}
         written = write_responses(output, queued, service, &producers) => {
-            written.err().iter().for_each(|reason| log_end(service, &permit, reason));
+            if let Err(reason) = written {
+                log_end(service, &permit, &reason);
+            }
         }
     }
     statistics.connections.fetch_sub(1, Ordering::Relaxed);
@@ -234,9 +242,10 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         let mut share = self.share_session.take();
         let service = &self.kafka.service;
         let ctx = self.context(head)?;
-        let reader = Reader { id: self.reader, quota: &self.permit.quota, session: &mut session };
+        let reader =
+            Reader { id: self.reader_id, quota: &self.permit.quota, session: &mut session };
         // These wait for other members, up to the group's rebalance timeout.
-        let is_barrier = matches!(key, ApiKey::JoinGroup | ApiKey::SyncGroup);
+        let awaits_rebalance = matches!(key, ApiKey::JoinGroup | ApiKey::SyncGroup);
         let shutdown = async {
             service.shutting_down().await;
             sleep(SHUTDOWN_WAIT_MAX).await;
@@ -244,7 +253,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         let response = tokio::select! {
             biased;
             parts = dispatch::handle(&ctx, key, head, body, reader, &mut share) => Ok(parts?),
-            () = sleep(REQUEST_WAIT_MAX), if !is_barrier => Err(Closed::Ended),
+            () = sleep(REQUEST_WAIT_MAX), if !awaits_rebalance => Err(Closed::Ended),
             () = shutdown => Err(Closed::Ended),
             () = self.permit.connection.closed() => Err(Closed::Ended),
         };

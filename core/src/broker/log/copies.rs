@@ -33,6 +33,7 @@ impl Copied {
                 all.push((*message.header(), Self::Message(message.body()?)));
             }
             if entry.is_pack() && packing.is_on() {
+                // The pack was expanded only to check its messages.
                 all.truncate(start);
                 all.push((*entry.header(), Self::Pack(Pack::detach(entry)?)));
             }
@@ -104,6 +105,7 @@ impl Replica {
     /// would take far more of the topic's size limit than it does at the source.
     fn append_filler(&mut self, gap: u64, packing: Packing, buffer: &mut BytesMut) -> Record {
         let timing = Timing::of_removed();
+        // A log's time never decreases, so zero gives the filler the time of the entry before it.
         let time = WallTime(0);
         if gap > 1 && packing.is_on() {
             let pack = Pack::of_lost(gap.min(PACK_MESSAGES_MAX) as u32);
@@ -127,6 +129,7 @@ impl Replica {
         if let Some(sequence) = &sequence {
             self.uncommitted_sequences.insert(sequence, offset);
         }
+        // Copies are not deduplicated. If an id repeats, it refers to its latest copy.
         if let Some(known) = id.and_then(|id| self.uncommitted_ids.push(id, offset)) {
             *known = offset;
         }

@@ -183,6 +183,8 @@ impl Partition {
             }
         }
 
+        // The origin is the partition that had the key before any move. Sequence numbers are also
+        // compared by origin, because they arrive in order only within each (rule V4).
         let origin =
             filter.and_then(|_| origin_of(&ctx.resources.view, &self.view.topic, &draft.envelope));
 
@@ -203,6 +205,8 @@ impl Partition {
             }
             DedupStatus::New => {
                 let Accepted { packing, run, records, replies, payload_bytes } = accepted;
+                // A redriven dead letter conflicts only with later messages of its own key, so its
+                // expected offset may pass over those of other keys.
                 if let Some(expected) = &mut options.expected
                     && let Some(key) = &draft.envelope.key
                     && let Some(target) = take_target(&mut draft.envelope.headers)

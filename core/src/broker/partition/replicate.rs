@@ -6,6 +6,10 @@
 //! commit index. A leader applies entries here, one at a time, because each may complete requests
 //! or start deliveries. A follower has already applied them within replication.
 //!
+//! A publish leaves through `write`, as `ShardEffect::Store` for the disk and `ShardEffect::Tell`
+//! for the followers. The local sync comes back through `on_stored`, and each follower's through
+//! `on_replica_message`. Whichever the commit needs last triggers it.
+//!
 //! An entry counts against the shard's budget as in flight until it is durable here, and as
 //! uncommitted until it is applied. So a slow disk or follower holds back new publishes, and does
 //! not exhaust the memory.

@@ -56,10 +56,15 @@ impl SourcePolicy {
     }
 
     /// The follower from which `me` should backfill, if one is clearly better than the leader.
-    pub(super) fn preferred(&self, me: DiskId, of: &Partition, view: &View) -> Option<DiskId> {
-        let best = self.best_follower(me, of, view)?;
+    pub(super) fn preferred(
+        &self,
+        me: DiskId,
+        partition: &Partition,
+        view: &View,
+    ) -> Option<DiskId> {
+        let best = self.best_follower(me, partition, view)?;
         let follower = self.cost(me, best, view);
-        let leader = self.cost(me, of.leader, view);
+        let leader = self.cost(me, partition.leader, view);
         let class = |cost: Cost| (cost.is_congested, cost.is_other_zone);
         let is_faster = leader.round_trip < Duration::MAX
             && follower.round_trip <= leader.round_trip / 2
@@ -70,18 +75,24 @@ impl SourcePolicy {
     }
 
     /// The cheapest other follower that has all committed entries.
-    pub(super) fn best_follower(&self, me: DiskId, of: &Partition, view: &View) -> Option<DiskId> {
+    pub(super) fn best_follower(
+        &self,
+        me: DiskId,
+        partition: &Partition,
+        view: &View,
+    ) -> Option<DiskId> {
+        // Without a threshold, the policy always chooses the leader.
         self.lag_min?;
-        complete_followers(me, of, view).min_by_key(|disk| self.cost(me, *disk, view))
+        complete_followers(me, partition, view).min_by_key(|disk| self.cost(me, *disk, view))
     }
 
     /// On the leader, whether another follower is likely a better source for `to`: it shares a zone
     /// with `to` while the leader does not, or only the leader's link to `to` is congested.
-    pub(super) fn has_better_source(&self, to: DiskId, of: &Partition, view: &View) -> bool {
-        let own = self.cost(of.leader, to, view);
-        complete_followers(to, of, view).any(|disk| {
+    pub(super) fn has_better_source(&self, to: DiskId, partition: &Partition, view: &View) -> bool {
+        let own = self.cost(partition.leader, to, view);
+        complete_followers(to, partition, view).any(|disk| {
             own.is_other_zone && !is_other_zone(disk, to, view)
-                || own.is_congested && !self.cost(of.leader, disk, view).is_congested
+                || own.is_congested && !self.cost(partition.leader, disk, view).is_congested
         })
     }
 
@@ -104,10 +115,10 @@ fn is_other_zone(one: DiskId, other: DiskId, view: &View) -> bool {
 /// The live ISR members with a complete log, other than the leader and `except`.
 fn complete_followers<'a>(
     except: DiskId,
-    of: &'a Partition,
+    partition: &'a Partition,
     view: &'a View,
 ) -> impl Iterator<Item = DiskId> + 'a {
     let is_complete = move |member: &&IsrMember| member.holds_committed() && view.is_live(member);
-    let members = of.in_sync.iter().filter(is_complete).map(|member| member.disk);
-    members.filter(move |disk| *disk != except && *disk != of.leader)
+    let members = partition.in_sync.iter().filter(is_complete).map(|member| member.disk);
+    members.filter(move |disk| *disk != except && *disk != partition.leader)
 }

@@ -32,6 +32,8 @@ impl Shard {
             return self.await_topic(reply, message, ctx);
         };
         let PublishRoute::Direct(location) = self.publish_route(id, &message.topic, reply) else {
+            // This node leads the partition, but a move of its key range may reject the message. It
+            // then needs retries, like a message that is forwarded to another node.
             let now = ctx.now.since_start;
             let retry = self.retry_state(reply, ROUTE_WAIT, now).unwrap_or(RetryState::new(now));
             let purpose = ForwardPurpose::Whole(reply);

@@ -36,6 +36,7 @@ pub(super) fn update(
     }
     let before = state.read::<(i64, Value)>(&key).map_or(0, |(rows, _)| rows);
     let after = before + sign as i64;
+    // Only `MIN` and `MAX` read a value back, so a count does not store it.
     let is_count = matches!(accumulator, Accumulator::DistinctCount(_));
     if after > 0 {
         state.write(key.clone(), &(after, if is_count { &Value::Null } else { value }));
@@ -50,6 +51,7 @@ pub(super) fn update(
         && after == 0
         && best.total_cmp(value).is_eq()
     {
+        // The last row with the best value is gone. The next key holds the second best.
         let next = state.seek(prefix, &key).and_then(|(_, row)| wire::decode(&row).ok());
         *best = next.map_or(Value::Null, |(_, next): (i64, Value)| next);
     }

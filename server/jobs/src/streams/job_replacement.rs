@@ -31,6 +31,7 @@ impl Jobs {
         basis: &View,
     ) -> Result<(JobEntry, bool), ServiceError> {
         self.service.sync_catalog().await?;
+        // The old definition only stops running, so the permission to pause it is enough here.
         let old = match JobEntry::find(&self.service.view(), &statement.name) {
             Some(_) => self.job_to_change(caller, &statement.name, Intent::Pause).await?,
             None => None,
@@ -54,6 +55,7 @@ impl Jobs {
         new.revision.number = old.revision.number + 1;
         let outputs = vec![new.definition.output.clone(), new.definition.errors.clone()];
         let replace = self.service.edit_catalog(|view| {
+            // The checks above hold only for `old`, which may have been replaced meanwhile.
             let current = JobEntry::find(view, &old.name)
                 .filter(|job| job.revision == old.revision && job.definition == old.definition);
             let changed = || format!("job '{}' has just changed; try again", old.name);
@@ -81,9 +83,11 @@ impl Jobs {
         for topic in new.sources() {
             let is_common =
                 old.sources().contains(&topic) && new.plan.joined_table() != Some(topic);
-            let basis = if is_common { old } else { new };
+            let definition = if is_common { old } else { new };
             for cursor in self.open_cursors(topic).await? {
-                let start = basis.starts.iter().find(|(id, _)| *id == cursor.id);
+                // A new cursor is at the first retained message. A start before it is left out,
+                // because a partition without a start is read from its first message.
+                let start = definition.starts.iter().find(|(id, _)| *id == cursor.id);
                 starts.extend(start.copied().filter(|(_, offset)| *offset >= cursor.next));
             }
         }

@@ -48,6 +48,7 @@ pub(crate) async fn describe_acls(
     ctx: &RequestContext<'_>,
     request: DescribeAclsRequest,
 ) -> DescribeAclsResponse {
+    // Both requests filter by the same fields, so this conversion lets them share `selects`.
     let filter = DeleteAclsFilter::default()
         .with_resource_type_filter(request.resource_type_filter)
         .with_resource_name_filter(request.resource_name_filter)
@@ -59,14 +60,15 @@ pub(crate) async fn describe_acls(
     let listed = ctx.kafka.list_acls(ctx.caller, Operation::Describe).await;
     let (error_code, message) = status(listed.as_ref().err());
     let mut resources: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for rule in listed.into_iter().flatten().filter(|binding| selects(&filter, binding)) {
+    for binding in listed.into_iter().flatten().filter(|binding| selects(&filter, binding)) {
         let description = AclDescription::default()
-            .with_principal(text(rule.principal))
-            .with_host(text(rule.host))
-            .with_operation(encode(&OPERATIONS, rule.operation))
-            .with_permission_type(encode(&PERMISSIONS, rule.is_denial));
-        let types = (encode(&RESOURCE_TYPES, rule.resource), encode(&PATTERN_TYPES, rule.pattern));
-        resources.entry((types, rule.name)).or_default().push(description);
+            .with_principal(text(binding.principal))
+            .with_host(text(binding.host))
+            .with_operation(encode(&OPERATIONS, binding.operation))
+            .with_permission_type(encode(&PERMISSIONS, binding.is_denial));
+        let types =
+            (encode(&RESOURCE_TYPES, binding.resource), encode(&PATTERN_TYPES, binding.pattern));
+        resources.entry((types, binding.name)).or_default().push(description);
     }
     let resources = resources.into_iter().map(|(((resource, pattern), name), acls)| {
         DescribeAclsResource::default()
@@ -115,6 +117,7 @@ pub(crate) async fn delete_acls(
     let listed = ctx.kafka.list_acls(ctx.caller, Operation::Alter).await;
     let listed = check_size(request.filters.len()).and(listed);
     let mut results = Vec::new();
+    // Several filters may select one binding. It is deleted once, and each reports that outcome.
     let mut deleted = BTreeMap::new();
     for filter in request.filters {
         let mut matching = Vec::new();
@@ -137,18 +140,18 @@ pub(crate) async fn delete_acls(
     DeleteAclsResponse::default().with_filter_results(results)
 }
 
-fn matching_acl(rule: Acl, error: Option<&ServiceError>) -> DeleteAclsMatchingAcl {
+fn matching_acl(binding: Acl, error: Option<&ServiceError>) -> DeleteAclsMatchingAcl {
     let (error_code, message) = status(error);
     DeleteAclsMatchingAcl::default()
         .with_error_code(error_code)
         .with_error_message(message)
-        .with_resource_type(encode(&RESOURCE_TYPES, rule.resource))
-        .with_resource_name(text(rule.name))
-        .with_pattern_type(encode(&PATTERN_TYPES, rule.pattern))
-        .with_principal(text(rule.principal))
-        .with_host(text(rule.host))
-        .with_operation(encode(&OPERATIONS, rule.operation))
-        .with_permission_type(encode(&PERMISSIONS, rule.is_denial))
+        .with_resource_type(encode(&RESOURCE_TYPES, binding.resource))
+        .with_resource_name(text(binding.name))
+        .with_pattern_type(encode(&PATTERN_TYPES, binding.pattern))
+        .with_principal(text(binding.principal))
+        .with_host(text(binding.host))
+        .with_operation(encode(&OPERATIONS, binding.operation))
+        .with_permission_type(encode(&PERMISSIONS, binding.is_denial))
 }
 
 fn parse_binding(creation: &AclCreation) -> Result<Acl, ServiceError> {
@@ -169,23 +172,23 @@ fn parse_binding(creation: &AclCreation) -> Result<Acl, ServiceError> {
 }
 
 /// Returns whether a filter selects a binding. An unknown code selects nothing.
-fn selects(filter: &DeleteAclsFilter, rule: &Acl) -> bool {
+fn selects(filter: &DeleteAclsFilter, binding: &Acl) -> bool {
     let has_code = |wanted: i8, own: i8| wanted == ANY || wanted == own;
     let has_text = |wanted: &Option<StrBytes>, own: &str| {
         wanted.as_ref().is_none_or(|wanted| wanted.as_str() == own)
     };
     let has_resource = if filter.pattern_type_filter == MATCH {
-        filter.resource_name_filter.as_ref().is_none_or(|name| rule.selects(name))
+        filter.resource_name_filter.as_ref().is_none_or(|name| binding.selects(name))
     } else {
-        has_code(filter.pattern_type_filter, encode(&PATTERN_TYPES, rule.pattern))
-            && has_text(&filter.resource_name_filter, &rule.name)
+        has_code(filter.pattern_type_filter, encode(&PATTERN_TYPES, binding.pattern))
+            && has_text(&filter.resource_name_filter, &binding.name)
     };
     has_resource
-        && has_code(filter.resource_type_filter, encode(&RESOURCE_TYPES, rule.resource))
-        && has_code(filter.operation, encode(&OPERATIONS, rule.operation))
-        && has_code(filter.permission_type, encode(&PERMISSIONS, rule.is_denial))
-        && has_text(&filter.principal_filter, &rule.principal)
-        && has_text(&filter.host_filter, &rule.host)
+        && has_code(filter.resource_type_filter, encode(&RESOURCE_TYPES, binding.resource))
+        && has_code(filter.operation, encode(&OPERATIONS, binding.operation))
+        && has_code(filter.permission_type, encode(&PERMISSIONS, binding.is_denial))
+        && has_text(&filter.principal_filter, &binding.principal)
+        && has_text(&filter.host_filter, &binding.host)
 }
 
 fn check_size(items: usize) -> Result<(), ServiceError> {
