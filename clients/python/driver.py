@@ -34,7 +34,8 @@ def admin(client: sprawl.Client, settings: Settings) -> bool:
     def names() -> list[str]:
         return [topic["name"] for topic in client.list_topics()]
 
-    topic, temporary = settings["topic"], f"{settings['topic']}.temporary"
+    topic = settings["topic"]
+    temporary = f"{settings['topic']}.temporary"
     client.create_topic(topic, partitions=settings["partitions"])
     client.create_topic(temporary)
     assert len(client.describe_topic(topic)["partitions"]) == settings["partitions"]
@@ -105,7 +106,8 @@ def open_consumer(client: sprawl.Client, settings: Settings) -> sprawl.Consumer:
 
 
 def work(client: sprawl.Client, settings: Settings) -> bool:
-    url, consumer = urlsplit(settings["handler"]), open_consumer(client, settings)
+    url = urlsplit(settings["handler"])
+    consumer = open_consumer(client, settings)
 
     def handle(message: sprawl.Message) -> None:
         payload = (message.payload or b"").decode()
@@ -128,7 +130,8 @@ def work(client: sprawl.Client, settings: Settings) -> bool:
 
 
 def consume(client: sprawl.Client, settings: Settings) -> bool:
-    consumer, seen = open_consumer(client, settings), set()
+    consumer = open_consumer(client, settings)
+    seen = set()
     for message in consumer:
         position = {"partition": message.partition, "offset": message.offset}
         if message.error:
@@ -152,7 +155,8 @@ def consume(client: sprawl.Client, settings: Settings) -> bool:
 
 
 def bench(client: sprawl.Client, settings: Settings) -> bool:
-    payload, topic = os.urandom(BENCH_PAYLOAD_BYTES), settings["topic"]
+    payload = os.urandom(BENCH_PAYLOAD_BYTES)
+    topic = settings["topic"]
     outcomes: Counter[bool] = Counter()
 
     def count(future: Future[sprawl.Receipt]) -> None:
@@ -169,7 +173,8 @@ def bench(client: sprawl.Client, settings: Settings) -> bool:
 
 def main() -> int:
     commands = {one.__name__: one for one in (admin, manage, produce, consume, work, bench)}
-    command, settings = commands[sys.argv[1]], json.loads(sys.argv[2])
+    command = commands[sys.argv[1]]
+    settings = json.loads(sys.argv[2])
     options = pick(settings, "token", "ca_cert", "client_cert", "client_key", "close_timeout")
     if tokens := settings.get("tokens"):
         options["token_provider"] = itertools.chain(tokens, itertools.repeat(tokens[-1])).__next__

@@ -43,7 +43,8 @@ def member_items(name: str, owner: type) -> Iterator[str]:
     annotations = inspect.get_annotations(owner)
     attributes = re.findall(r"\bself\.([a-z]\w*)(?=[^(\n]* = )", inspect.getsource(owner))
     for member in filter(PUBLIC_NAME.fullmatch, {*vars(owner), *annotations, *attributes}):
-        path, value = f"{name}.{member}", getattr(owner, member, None)
+        path = f"{name}.{member}"
+        value = getattr(owner, member, None)
         if member == "__init__" and name in CREATED_BY_SDK:
             continue
         if member in annotations:

@@ -12,7 +12,10 @@ from drivers import LANGUAGES, Driver, driver_command
 from nodes import Node
 
 SECONDS = int(os.environ.get("CLIENT_BENCH_SECONDS", "10"))
-TOPIC, CONNECTIONS, BATCH_MESSAGES, PAYLOAD_BYTES = "bench", 4, 1000, 1024
+TOPIC = "bench"
+CONNECTIONS = 4
+BATCH_MESSAGES = 1000
+PAYLOAD_BYTES = 1024
 MEDIA_TYPE = "application/vnd.sprawl.batch"
 # Retention keeps the run from filling the disk.
 TOPIC_SETTINGS = {"partitions": 4, "retention_bytes": "64MiB"}
@@ -23,7 +26,8 @@ def publish_raw(node, deadline):
     payload = struct.pack("<I", PAYLOAD_BYTES) + os.urandom(PAYLOAD_BYTES)
     body = struct.pack("<BBIHI", 1, 1, BATCH_MESSAGES, 1, len(TOPIC)) + TOPIC.encode() + payload
     body += (b"\0\0" + payload) * (BATCH_MESSAGES - 1)
-    headers, stored = {"Content-Type": MEDIA_TYPE, "Accept": MEDIA_TYPE}, 0
+    headers = {"Content-Type": MEDIA_TYPE, "Accept": MEDIA_TYPE}
+    stored = 0
     connection = http.client.HTTPConnection("127.0.0.1", node.http_port, timeout=60)
     with contextlib.closing(connection):
         while time.monotonic() < deadline:

@@ -56,7 +56,9 @@ class Call:
     """One call of a worker's handler, which blocks until the test ends it."""
 
     def __init__(self, key, payload, attempt):
-        self.key, self.number, self.attempt = key, int(payload), attempt
+        self.key = key
+        self.number = int(payload)
+        self.attempt = attempt
         self.started_at = time.monotonic()
         self.outcome = queue.SimpleQueue()
 
@@ -94,7 +96,8 @@ class Proxy(Server):
 
     def __init__(self, node):
         super().__init__()
-        self._port, self._requests = node.http_port, []
+        self._port = node.http_port
+        self._requests = []
         #: The status with which to refuse a route.
         self.refusals = {}
         #: Replaces the size of each pull, which otherwise depends on the speed of the machine.
@@ -107,8 +110,11 @@ class Proxy(Server):
         return [json.loads(request.content) for request in self.seen(route)]
 
     def respond(self, request, content):
-        url, path, headers = urlsplit(request.path), request.path, request.headers
-        route, query = url.path.rpartition("/")[2], dict(parse_qsl(url.query))
+        url = urlsplit(request.path)
+        path = request.path
+        headers = request.headers
+        route = url.path.rpartition("/")[2]
+        query = dict(parse_qsl(url.query))
         seen = SimpleNamespace(route=route, query=query, headers=headers, content=content)
         status = self.refusals.get(route)
         self._requests.append(seen)

@@ -30,7 +30,8 @@ def decrypt(message):
     envelope = base64.b64decode(message["payload_base64"])
     assert envelope[:5] == b"\x89SPE\x01"
     end = 6 + envelope[5]
-    key_id, nonce = envelope[6:end].decode(), envelope[end : end + 12]
+    key_id = envelope[6:end].decode()
+    nonce = envelope[end : end + 12]
     associated = envelope[:end] + message["key"].encode()
     return key_id, nonce, AESGCM(KEYS[key_id]).decrypt(nonce, envelope[end + 12 :], associated)
 

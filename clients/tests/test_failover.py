@@ -6,8 +6,12 @@ from nodes import Node, running_cluster, wait_for
 
 pytestmark = pytest.mark.long
 
-TOPIC, GROUP = "orders", "billing"
-PARTITIONS, KEYS, COUNT, RATE = 3, 16, 1500, 300
+TOPIC = "orders"
+GROUP = "billing"
+PARTITIONS = 3
+KEYS = 16
+COUNT = 1500
+RATE = 300
 CONSUMED_BEFORE_KILL = 50
 
 

@@ -33,7 +33,8 @@ def test_close_reports_unsent_messages_at_its_deadline(driver, proxy):
 
 def test_close_reports_acks_and_handlers_at_its_deadline(driver, node, proxy, topic):
     publish(node, topic, "ab")
-    proxy.pull_size, proxy.refusals["ack"] = 2, 503
+    proxy.pull_size = 2
+    proxy.refusals["ack"] = 503
     with Worker(driver, subscription=topic, close_timeout=0.2) as worker:
         worker.next().succeed()
         worker.next()

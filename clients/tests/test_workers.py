@@ -51,7 +51,8 @@ def test_default_retry_delay_grows_and_failures_are_logged(driver, node, proxy, 
     node.call("POST", f"{path}/nack", {"tokens": [second_attempt, lease()]})
     publish(node, topic, "c")
     # One pull takes all three, so that no retry can come between them.
-    proxy.pull_size, proxy.refusals["messages"] = 3, 503
+    proxy.pull_size = 3
+    proxy.refusals["messages"] = 503
     with Worker(driver, subscription=topic) as worker:
         worker.process.wait_until("the warning", lambda: "unavailable" in worker.process.log())
         proxy.refusals.clear()
@@ -112,7 +113,8 @@ def test_fast_consumer_pulls_in_batches_that_it_marks_as_prefetched(driver, node
 @pytest.mark.long
 def test_crash_costs_the_neighbours_no_attempt(driver, node, topic):
     publish(node, topic, [None] * 12)
-    attempts, poison = {}, 8
+    attempts = {}
+    poison = 8
     for _ in range(2):
         with Worker(driver, subscription=topic, ack_wait=6) as worker:
             while (call := worker.next()).number != poison:

@@ -16,7 +16,14 @@ import urllib.request
 from pathlib import Path
 
 import yaml
-from nodes import AUTHENTICATION, BINARIES, Node, reserve_port, running_cluster, wait_for
+from nodes import (
+    AUTHENTICATION,
+    BINARIES,
+    Node,
+    reserve_port,
+    running_cluster,
+    wait_for,
+)
 
 MONITORING = Path(__file__).parents[1] / "monitoring"
 RULE_FILES = [MONITORING / "prometheus" / name for name in ("recording.yaml", "alerts.yaml")]
@@ -91,7 +98,8 @@ class Cluster:
         """Publishes through every node, consumes in the group, and sends a Kafka request."""
         for node in self.nodes:
             node.call("POST", "/publish", {"topic": "orders", "key": node.name, "payload": "hi"})
-        first, member = self.nodes[0], f"/subscriptions/{self.member['id']}"
+        first = self.nodes[0]
+        member = f"/subscriptions/{self.member['id']}"
         tokens = [one["ack_token"] for one in first.get(f"{member}/messages?max=10")["messages"]]
         if tokens:
             first.call("POST", f"{member}/ack", {"tokens": tokens})

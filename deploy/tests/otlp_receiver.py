@@ -77,7 +77,10 @@ class Receiver(http.server.ThreadingHTTPServer):
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True)
         self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
-        self.status, self.requests, self.spans, self.metrics = 200, [], [], []
+        self.status = 200
+        self.requests = []
+        self.spans = []
+        self.metrics = []
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
     def __exit__(self, *_):

@@ -111,7 +111,8 @@ def test_mirrored_cluster_has_a_restricted_address_and_the_token_of_the_other(ow
     values = yaml.safe_load((CHART / f"values-{own}.yaml").read_text())
     values["serviceMonitor"] |= PRODUCTION["serviceMonitor"]
     objects = render(PRODUCTION | values)
-    service, flags = objects["Service/sprawl"]["spec"], node_flags(objects)
+    service = objects["Service/sprawl"]["spec"]
+    flags = node_flags(objects)
     assert service["type"] == "LoadBalancer" and service["loadBalancerSourceRanges"]
     assert {"tls-cert", "admin-token-file", "connector-secrets-dir"} <= set(flags)
     volumes = {one["name"]: one for one in node_template(objects)["spec"]["volumes"]}
@@ -242,7 +243,8 @@ def test_spreading(zones, hosts, expected):
 def test_connectors_get_their_allow_list_and_every_key_of_their_secret():
     assert not [flag for flag in node_flags(render()) if flag.startswith("connector")]
     objects = render({"connectors": {"allow": ["db:5432", "[fd00::1]:443"], "secretName": "keys"}})
-    flags, pod = node_flags(objects), node_template(objects)["spec"]
+    flags = node_flags(objects)
+    pod = node_template(objects)["spec"]
     assert flags["connector-allow"] == "db:5432,[fd00::1]:443"
     mounts = {one["mountPath"]: one["name"] for one in pod["containers"][0]["volumeMounts"]}
     volumes = {one["name"]: one for one in pod["volumes"]}
@@ -459,7 +461,8 @@ def local_command(pod, objects, secrets, root):
     (container,) = pod["spec"]["containers"]
     volumes = {volume["name"]: volume for volume in pod["spec"]["volumes"]}
     for mount in container["volumeMounts"]:
-        folder, volume = Path(f"{root}{mount['mountPath']}"), volumes.get(mount["name"], {})
+        folder = Path(f"{root}{mount['mountPath']}")
+        volume = volumes.get(mount["name"], {})
         folder.mkdir(parents=True)
         if secret := volume.get("secret"):
             for item in secret["items"]:
@@ -493,7 +496,8 @@ class LocalNode:
     """The chart's node with every feature, in a private network without DNS or S3."""
 
     def __init__(self, sandbox):
-        self.sandbox, self.objects = sandbox, render(EVERYTHING)
+        self.sandbox = sandbox
+        self.objects = render(EVERYTHING)
         self.secrets = create_secrets(sandbox.folder / "security")
         template = node_template(self.objects)
         (self.container,) = template["spec"]["containers"]
@@ -584,7 +588,8 @@ def test_service_monitor_settings_reach_the_metrics(node, tmp_path):
     token = node.sprawlctl(tmp_path, ["tokens", "create", "prometheus", "--role=monitor"])
     secrets = node.secrets | {"sprawl-monitor": {"token": token.strip()}}
     (endpoint,) = node.objects["ServiceMonitor/sprawl"]["spec"]["endpoints"]
-    tls, authorization = endpoint["tlsConfig"], endpoint["authorization"]
+    tls = endpoint["tlsConfig"]
+    authorization = endpoint["authorization"]
 
     def read(reference):
         return secrets[reference["name"]][reference["key"]]

@@ -64,7 +64,8 @@ def test_first_pod_rejoins_with_an_empty_volume(release):
 
 
 def test_documented_steps_add_and_remove_a_node(release):
-    cluster_id, first_pods = release.wait_until_healthy(3), release.pod_uids()
+    cluster_id = release.wait_until_healthy(3)
+    first_pods = release.pod_uids()
     with under_load(release) as disruptions:
         release.upgrade("--set=replicaCount=4")
         assert release.wait_until_healthy(4) == cluster_id

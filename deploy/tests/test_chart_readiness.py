@@ -18,7 +18,8 @@ class Release:
     """Three pods, which all exist before any of them is ready, as a cold start needs."""
 
     def __init__(self, kubernetes):
-        self.kubernetes, self.api = kubernetes, kubernetes.api
+        self.kubernetes = kubernetes
+        self.api = kubernetes.api
         self.namespace = kubernetes.new_namespace()
         self.helm("install")
         wait_for("the pods", lambda: all(self.uid(ordinal) for ordinal in range(3)), 90)

@@ -61,7 +61,8 @@ def test_ingress_and_service_annotations_follow_the_spec_without_a_restart(clust
 
 
 def test_scaling_to_five_nodes_and_back_loses_nothing(cluster):
-    cluster_id, first_pods = cluster.wait_until_ready(3), cluster.pod_uids()
+    cluster_id = cluster.wait_until_ready(3)
+    first_pods = cluster.pod_uids()
     with under_load(cluster) as disruptions:
         assert cluster.resize(5) == cluster_id
         wait_for_replicas_on_every_node(cluster)
@@ -184,7 +185,8 @@ def test_autoscaler_follows_advice_within_its_cost_ceiling_and_cooldown(cluster)
 
 
 def test_deleting_the_cluster_keeps_its_data_unless_asked(cluster):
-    cluster_id, spec = cluster.wait_until_ready(3), cluster.resource.get()["spec"]
+    cluster_id = cluster.wait_until_ready(3)
+    spec = cluster.resource.get()["spec"]
     with Load(cluster).running() as load:
         pass
     cluster.resource.delete()

@@ -88,10 +88,12 @@ def test_single_node_obeys_its_disruption_budget_and_skips_no_peer_tls_mode(clus
         )
 
     cluster.create(replicas=1)
-    cluster_id, pods = cluster.wait_until_ready(1), cluster.pod_uids()
+    cluster_id = cluster.wait_until_ready(1)
+    pods = cluster.pod_uids()
     report_disruption(time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()))
     cluster.create_security_secrets()
-    cluster.authority, cluster.token = None, None
+    cluster.authority = None
+    cluster.token = None
     for mode in ("accept", "prefer", "required"):
         cluster.resource.change(peerTls={"secretName": "sprawl-peer-tls", "mode": mode})
     wait_for_message(cluster, "disruption budget")
@@ -120,7 +122,8 @@ def test_second_cluster_must_be_accepted(cluster):
 
 def test_missed_decommission_rejoins_and_an_unusable_store_stops_the_rollout(cluster):
     cluster.create()
-    cluster_id, old = cluster.wait_until_ready(3), cluster.members()["demo-1"]
+    cluster_id = cluster.wait_until_ready(3)
+    old = cluster.members()["demo-1"]
     assert all(node["zone"] for node in cluster.members().values())
     cluster.resource.change(paused=True)
     cluster.resource.wait_for("Paused")

@@ -83,7 +83,8 @@ def test_invalid_resource_is_rejected(kubectl, kind, change, parts):
     ("kind", "change", "parts"), INVALID_CHANGES, ids=case_names(INVALID_CHANGES)
 )
 def test_invalid_change_is_rejected(kubectl, kind, change, parts):
-    name, patch = example(kind)["metadata"]["name"], json.dumps({"spec": change})
+    name = example(kind)["metadata"]["name"]
+    patch = json.dumps({"spec": change})
     error = kubectl("patch", f"sprawl{kind}", name, "--type=merge", f"--patch={patch}")
     assert all(part in error for part in parts), error
 

@@ -68,7 +68,8 @@ class Parent:
     """A span of an instrumented client."""
 
     def __init__(self, flags="01"):
-        self.trace, self.id = secrets.token_hex(16), secrets.token_hex(8)
+        self.trace = secrets.token_hex(16)
+        self.id = secrets.token_hex(8)
         self.headers = {"traceparent": f"00-{self.trace}-{self.id}-{flags}"}
 
 
@@ -163,7 +164,8 @@ def binary_batch(topic):
 
 @pytest.mark.parametrize("topic", ["raw", "batch", "binary", "append"])
 def test_each_http_endpoint_adds_the_context(node, traces, topic):
-    client, message = Parent(), {"payload": SECRET}
+    client = Parent()
+    message = {"payload": SECRET}
     node.create_topic(topic)
     path, body, count = {
         "raw": ("/topics/raw/messages", SECRET.encode(), 1),
@@ -204,7 +206,8 @@ def test_event_stream_continues_the_trace(node, traces):
 
 
 def test_kafka_records_are_unchanged_and_their_traces_continue(node, traces):
-    client, settings = Parent(), {"bootstrap.servers": node.address}
+    client = Parent()
+    settings = {"bootstrap.servers": node.address}
     sent = [None, [("a", None), ("traceparent", client.headers["traceparent"].encode())]]
     producer = Producer(settings)
     node.create_topic("records")
@@ -222,7 +225,8 @@ def test_kafka_records_are_unchanged_and_their_traces_continue(node, traces):
 
 
 def test_message_keeps_its_own_traceparent(node, traces):
-    client, producer = Parent(), Parent()
+    client = Parent()
+    producer = Parent()
     sent = [{"TraceParent": producer.headers["traceparent"]}, {"traceparent": "invalid"}]
     for headers in sent:
         node.publish("own", client.headers, headers=headers)
@@ -245,7 +249,8 @@ def test_message_at_a_limit_is_stored_without_a_context(node):
 
 
 def test_retry_in_another_trace_is_a_duplicate(node, traces):
-    first, second = Parent(), Parent()
+    first = Parent()
+    second = Parent()
     assert not node.publish("retried", first.headers, id="once")["duplicate"]
     assert node.publish("retried", second.headers, id="once")["duplicate"]
     (stored,) = node.stored_headers("retried")
@@ -344,7 +349,8 @@ def test_all_metrics_are_exported_with_their_types(tmp_path, receiver):
 
 
 def test_https_endpoint_gets_the_headers_and_the_client_certificate(tmp_path):
-    certificate, key = str(tmp_path / "cert.pem"), str(tmp_path / "key.pem")
+    certificate = str(tmp_path / "cert.pem")
+    key = str(tmp_path / "key.pem")
     command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=otlp"]
     command += ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE"]
     subprocess.run([*command, "-keyout", key, "-out", certificate], check=True, capture_output=True)

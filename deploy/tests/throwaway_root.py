@@ -46,7 +46,8 @@ class ThrowawayRoot:
     """`mounts` maps paths in the copy to the folders that appear there, read-only."""
 
     def __init__(self, folder, mounts, binary):
-        self.folder, self.mounts = Path(folder) / "overlay", dict(mounts)
+        self.folder = Path(folder) / "overlay"
+        self.mounts = dict(mounts)
         self.environment = {"PATH": PATH, "LC_ALL": "C"}
         self.children = []
         # Other users cannot read the cache folder from which a development build loads RocksDB.

@@ -38,7 +38,9 @@ def back_up(node: Node, name: str) -> dict[str, Any]:
 
     As a control, another thread syncs a file on the disk that the nodes share with MinIO.
     """
-    done, waits, syncs = threading.Event(), [], []
+    done = threading.Event()
+    waits = []
+    syncs = []
 
     def sync() -> None:
         with tempfile.TemporaryFile(buffering=0) as file:
@@ -59,7 +61,8 @@ def back_up(node: Node, name: str) -> dict[str, Any]:
         assert operation["status"] != "failed", operation
         return bool(operation["status"] == "complete")
 
-    client, control = threading.Thread(target=probe), threading.Thread(target=sync)
+    client = threading.Thread(target=probe)
+    control = threading.Thread(target=sync)
     began = time.monotonic()
     client.start()
     control.start()

@@ -51,14 +51,18 @@ def publish(node: Node, numbers: range) -> None:
 
 def await_rows(node: Node, count: int) -> Row:
     """Waits until the job has read `count` rows, and has written their results."""
-    done, progressed, shown = 0, time.monotonic(), time.monotonic()
+    done = 0
+    progressed = time.monotonic()
+    shown = time.monotonic()
     while done < count:
         time.sleep(0.5)
-        job, now = node.get("/jobs/totals"), time.monotonic()
+        job = node.get("/jobs/totals")
+        now = time.monotonic()
         if job["status"] == "failed" or now - progressed > STALL_SECONDS:
             raise RuntimeError(f"the job stopped after {done:,} rows: {job['error']}")
         if (job["rows_in"] or 0) > done:
-            done, progressed = job["rows_in"], now
+            done = job["rows_in"]
+            progressed = now
         if now - shown > 15:
             print(f"{done:,} rows", file=sys.stderr)
             shown = now
@@ -89,10 +93,13 @@ def fail_over(leader: Node, survivor: Node) -> float:
 
 def count_wrong(node: Node, keys: int) -> int:
     """Returns the number of keys whose newest result in the output topic is wrong or missing."""
-    is_right, offset, end = bytearray(keys), 0, 1
+    is_right = bytearray(keys)
+    offset = 0
+    end = 1
     while offset < end:
         page = node.get(f"/topics/totals/messages?offset={offset}&max=1000")
-        offset, end = page["next_offset"], page["end_offset"]
+        offset = page["next_offset"]
+        end = page["end_offset"]
         for row in json.loads(f"[{','.join(one['payload'] for one in page['messages'])}]"):
             number = int(row["account"][1:], 16) * INVERSE % 2**64
             events = 1 if number % REPEAT else 2
@@ -111,9 +118,11 @@ def measure(nodes: list[Node], keys: int) -> bool:
     print(f"| GROUP BY over {keys:,} keys, on three nodes | |\n|---|---|")
     report("Peak RSS of a node before the job, MB", f"{max(usage(n)[1] for n in nodes):.0f}")
 
-    began, before = time.monotonic(), {node: usage(node)[0] for node in nodes}
+    began = time.monotonic()
+    before = {node: usage(node)[0] for node in nodes}
     run(nodes[0], STATEMENT)
-    job, leader = await_rows(nodes[0], keys), task_leader(nodes)
+    job = await_rows(nodes[0], keys)
+    leader = task_leader(nodes)
     cpu = {node: usage(node)[0] - before[node] for node in nodes}
     report("Events/s", f"{keys / (time.monotonic() - began):,.0f}")
     report("Events per CPU second of the busiest node", f"{keys / max(cpu.values()):,.0f}")

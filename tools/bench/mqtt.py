@@ -21,7 +21,10 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "server/tests/interop"
 
 from nodes import Node, reserve_port, running_cluster, wait_for
 
-CONNACK, PUBLISH, PUBACK, SUBACK = 2, 3, 4, 9
+CONNACK = 2
+PUBLISH = 3
+PUBACK = 4
+SUBACK = 9
 RUN_SECONDS = 10
 # The unacknowledged messages of a publisher, as in mosquitto's clients.
 WINDOW = 20
@@ -32,7 +35,8 @@ def text(value: str) -> bytes:
 
 
 def frame(first: int, body: bytes) -> bytes:
-    length, digits = len(body), b""
+    length = len(body)
+    digits = b""
     while length > 127:
         length, digits = length >> 7, digits + bytes([length & 127 | 128])
     return bytes([first]) + digits + bytes([length]) + body
@@ -42,7 +46,10 @@ class Client:
     """An MQTT 3.1.1 connection that acknowledges what it gets, and counts packets by type."""
 
     def __init__(self, port: int, name: str, is_persistent: bool = False) -> None:
-        self.name, self.counts, self.unread, self.sent = name, [0] * 16, b"", 0
+        self.name = name
+        self.counts = [0] * 16
+        self.unread = b""
+        self.sent = 0
         self.topics: set[bytes] | None = None
         self.socket = socket.create_connection(("127.0.0.1", port))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -66,11 +73,15 @@ class Client:
     def read(self) -> None:
         more = self.socket.recv(1 << 20)
         assert more, f"the connection of {self.name} was closed"
-        data, at, acks = self.unread + more, 0, []
+        data = self.unread + more
+        at = 0
+        acks = []
         while at + 2 <= len(data):
-            start, length = at + 2, data[at + 1]
+            start = at + 2
+            length = data[at + 1]
             if length > 127:
-                start, length = at + 3, length - 128 + (int.from_bytes(data[at + 2 : at + 3]) << 7)
+                start = at + 3
+                length = length - 128 + (int.from_bytes(data[at + 2 : at + 3]) << 7)
             if start + length > len(data):
                 break
             kind = data[at] >> 4
@@ -93,7 +104,8 @@ def serve(
     after_read: Callable[[Client], None] = lambda _: None,
 ) -> None:
     """Reads from the clients until a condition holds, which is checked every 20 ms."""
-    by_socket, deadline = {one.socket.fileno(): one for one in clients}, time.monotonic() + 1_200
+    by_socket = {one.socket.fileno(): one for one in clients}
+    deadline = time.monotonic() + 1_200
     with select.epoll() as poller:
         for number in by_socket:
             poller.register(number, select.EPOLLIN)
@@ -130,7 +142,8 @@ def cpu_seconds(pid: int) -> float:
 
 def throughput(port: int) -> int:
     """Returns the acknowledged messages of 1,000 publishers."""
-    payload, clients = bytes(100), [Client(port, f"p{number}") for number in range(1_000)]
+    payload = bytes(100)
+    clients = [Client(port, f"p{number}") for number in range(1_000)]
     await_each(clients, CONNACK)
     end = time.monotonic() + RUN_SECONDS
 
@@ -146,7 +159,8 @@ def throughput(port: int) -> int:
 def fan_out(port: int) -> int:
     """Returns the deliveries to 500 persistent sessions. The publisher stays at most 500 ahead."""
     clients = subscribers([port], [f"s{number}" for number in range(500)], "all")
-    publisher, end = Client(port, "publisher"), time.monotonic() + RUN_SECONDS
+    publisher = Client(port, "publisher")
+    end = time.monotonic() + RUN_SECONDS
 
     def refill() -> bool:
         ahead = publisher.sent - min(one.counts[PUBLISH] for one in clients)
@@ -186,7 +200,8 @@ def rates() -> None:
         counts = []
         for name in ("mosquitto", "Sprawl"):
             with broker(name) as (port, pid):
-                before, count = cpu_seconds(pid), case(port)
+                before = cpu_seconds(pid)
+                count = case(port)
                 cost = (cpu_seconds(pid) - before) / count * 1e6
             print(f"{case.__name__}, {name}: {count / RUN_SECONDS:,.0f}/s, {cost:.1f} µs of CPU")
             counts.append(count)
@@ -213,7 +228,8 @@ def count_retained(port: int, expected: int) -> None:
 
 def fleet(scale: float) -> None:
     names = [f"d{number}" for number in range(int(100_000 * scale))]
-    online, states = names[: len(names) // 10], [f"state/{a}/{b}" for a in names for b in range(10)]
+    online = names[: len(names) // 10]
+    states = [f"state/{a}/{b}" for a in names for b in range(10)]
     with tempfile.TemporaryDirectory() as folder:
         nodes, ports = map(list, zip(*(mqtt_node(folder, f"node-{n}") for n in "123"), strict=True))
         with running_cluster(nodes):

@@ -82,10 +82,12 @@ def measure(count: int) -> None:
             node.start()
             node.wait_until_ready()
             options = "WITH (grace = '1s') " if "GROUP BY" in select else ""
-            began, (cpu_before, _) = time.monotonic(), usage(node)
+            began = time.monotonic()
+            (cpu_before, _) = usage(node)
             run(node, f"CREATE STREAM {job} {options}AS {select}")
             status = settle(node, job, 600)
-            rate, (cpu, peak) = count / (time.monotonic() - began), usage(node)
+            rate = count / (time.monotonic() - began)
+            (cpu, peak) = usage(node)
             print(
                 f"| {job} | {rate:,.0f} | {rate / published:.2f} | "
                 f"{count / (cpu - cpu_before):,.0f} | {status['state_bytes'] / 1e3:,.0f} | "

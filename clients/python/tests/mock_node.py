@@ -83,7 +83,9 @@ def parse_publish(body):
         return stream.read(number(4)).decode()
 
     def message():
-        flags, _topic, id = number(2), text(), text()
+        flags = number(2)
+        _topic = text()
+        id = text()
         key = text() if flags & 0x04 else None
         headers = {text(): text() for _ in range(number(4))} if flags & 0x10 else {}
         return SimpleNamespace(id=id, key=key, headers=headers, payload=stream.read(number(4)))
@@ -129,7 +131,8 @@ class MockNode(http.server.ThreadingHTTPServer):
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True)
         self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
-        self.requests, self.pulls = [], queue.Queue()
+        self.requests = []
+        self.pulls = queue.Queue()
         self.scripts = collections.defaultdict(collections.deque)
         self.ack_wait = 30
 

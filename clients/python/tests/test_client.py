@@ -10,7 +10,8 @@ from sprawl import ApiError, Client, ClosedError, TransportError
 
 
 def test_administration_fails_over_and_sends_the_token(start_node):
-    unready, ready = start_node(), start_node()
+    unready = start_node()
+    ready = start_node()
     unready.script("a%2Fb", problem(503))
     with refusing_url() as down, Client([down, unready.url, ready.url], token="abc\n") as client:
         client.create_topic("a/b", partitions=2)
@@ -52,7 +53,8 @@ def test_invalid_settings_are_rejected_without_quoting_secrets(arguments):
 
 
 def test_mutual_tls(start_node, tmp_path):
-    certificate, key = tmp_path / "certificate.pem", tmp_path / "key.pem"
+    certificate = tmp_path / "certificate.pem"
+    key = tmp_path / "key.pem"
     command = ["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=test"]
     command += ["-addext", "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out", certificate]
     subprocess.run(command, check=True, capture_output=True)

@@ -63,7 +63,8 @@ def test_close_of_a_subscription_releases_what_was_not_handed_out(node, client):
 
 
 def test_close_waits_for_the_handler_and_then_leaves(node, client):
-    entered, release = threading.Event(), threading.Event()
+    entered = threading.Event()
+    release = threading.Event()
     node.deliver(*messages("ab"))
     consumer = client.join("g", "t")
     threading.Thread(target=consumer.run, args=[lambda _: (entered.set(), release.wait())]).start()
@@ -229,7 +230,8 @@ def test_updated_backoff_replaces_the_default_delay(node, client):
 
 
 def test_window_doubles_while_fast_and_shrinks_at_once():
-    window, sizes = Window(10), [1]
+    window = Window(10)
+    sizes = [1]
     for elapsed in (0, 0, 0, 0, 0.3, 5):
         window.on_response(sizes[-1], 0)
         sizes.append(window.next_size(elapsed))

@@ -30,7 +30,8 @@ def test_every_waiting_thread_wakes_after_a_wait_that_timed_out():
 
 
 def test_wait_and_as_completed_accept_it():
-    stored, failed = ReceiptFuture(), ReceiptFuture()
+    stored = ReceiptFuture()
+    failed = ReceiptFuture()
     threading.Timer(0.01, failed.resolve, [NotStored("no")]).start()
     done = futures.wait([stored, failed], WAIT_SECONDS, futures.FIRST_EXCEPTION)
     assert done == ({failed}, {stored})

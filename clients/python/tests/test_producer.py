@@ -29,7 +29,8 @@ def publish(client, keys, **options):
 
 @pytest.mark.parametrize("failure", [DROP, problem(502), problem(504), (200, {}, b"garbage")])
 def test_retry_sends_the_same_ids_and_ciphertext_to_the_next_node(start_node, failure):
-    first, second = start_node(), start_node()
+    first = start_node()
+    second = start_node()
     first.script("batch", failure)
     with Client([first.url, second.url]) as client:
         assert publish(client, "kk", keyring=Keyring({"k": bytes(32)})) == [None, None]

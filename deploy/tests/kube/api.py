@@ -54,7 +54,8 @@ class Api:
         # The list's version is current. Resuming at that of an object would replay old changes.
         existing = self.get(path)
         yield from (("ADDED", item) for item in existing["items"])
-        version, is_last = int(existing["metadata"]["resourceVersion"]), False
+        version = int(existing["metadata"]["resourceVersion"])
+        is_last = False
         while not is_last:
             # One more request after the stop gives a slow reader the changes that it has missed.
             is_last = stop is not None and stop.is_set()

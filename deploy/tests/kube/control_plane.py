@@ -11,7 +11,8 @@ from nodes import wait_for
 from .api import API_PORT, Api
 from .sandbox import GATEWAY
 
-ETCD_CLIENTS, ETCD_PEERS = "http://127.0.0.1:2379", "http://127.0.0.1:2380"
+ETCD_CLIENTS = "http://127.0.0.1:2379"
+ETCD_PEERS = "http://127.0.0.1:2380"
 SERVER = f"https://{GATEWAY}:{API_PORT}"
 
 
@@ -19,9 +20,11 @@ class Kubernetes:
     """A control plane. Its address is reachable only through `sandbox`."""
 
     def __init__(self, sandbox):
-        self.sandbox, self.folder = sandbox, sandbox.folder
+        self.sandbox = sandbox
+        self.folder = sandbox.folder
         self.certificate = self.folder / "certs/apiserver.crt"
-        self._namespaces, self._kubelet = itertools.count(1), None
+        self._namespaces = itertools.count(1)
+        self._kubelet = None
         token = secrets.token_hex(16)
         self.kubeconfig = self.write_kubeconfig("admin", token)
         sandbox.environment["KUBECONFIG"] = str(self.kubeconfig)

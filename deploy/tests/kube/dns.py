@@ -10,7 +10,8 @@ import struct
 from .sandbox import GATEWAY
 
 HEADER = struct.Struct("!6H")
-AUTHORITATIVE_RESPONSE, NO_SUCH_NAME = 0x8580, 3
+AUTHORITATIVE_RESPONSE = 0x8580
+NO_SUCH_NAME = 3
 TYPE_A = 1
 # An A record for the name of the question, with a TTL of 0. The address follows.
 RECORD = struct.pack("!3HIH", 0xC000 | HEADER.size, TYPE_A, 1, 0, 4)
@@ -18,7 +19,8 @@ RECORD = struct.pack("!3HIH", 0xC000 | HEADER.size, TYPE_A, 1, 0, 4)
 
 class Dns:
     def __init__(self, api):
-        self._api, self._slices = api, {}
+        self._api = api
+        self._slices = {}
         self._socket = socket.socket(type=socket.SOCK_DGRAM)
         self._socket.bind((GATEWAY, 53))
 
@@ -44,11 +46,13 @@ class Dns:
             self._socket.sendto(self._respond(query), client)
 
     def _respond(self, query):
-        labels, position = [], HEADER.size
+        labels = []
+        position = HEADER.size
         while length := query[position]:
             labels.append(query[position + 1 : position + 1 + length].decode().lower())
             position += 1 + length
-        name, (kind,) = ".".join(labels), struct.unpack_from("!H", query, position + 1)
+        name = ".".join(labels)
+        (kind,) = struct.unpack_from("!H", query, position + 1)
         slices = list(self._slices.values())
         found = [address for records in slices for owner, address in records if owner == name]
         answers = [RECORD + socket.inet_aton(address) for address in found if kind == TYPE_A]

@@ -27,7 +27,8 @@ def main(folder):
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     threading.excepthook = _exit_on_error
     api = Api(os.environ["KUBECONFIG"])
-    storage, dns = Storage(api, folder / "volumes"), Dns(api)
+    storage = Storage(api, folder / "volumes")
+    dns = Dns(api)
     for task in (storage.watch_claims, storage.watch_volumes, dns.watch_endpoints, dns.serve):
         threading.Thread(target=task, daemon=True).start()
     for number in range(MACHINES):

@@ -38,7 +38,9 @@ class Load:
 
     def __init__(self, cluster):
         self.topic = f"load-{next(_topic_numbers)}"
-        self._cluster, self._acknowledged, self._longest_stall = cluster, {}, 0
+        self._cluster = cluster
+        self._acknowledged = {}
+        self._longest_stall = 0
         cluster.call("PUT", f"/topics/{self.topic}", {"partitions": PARTITIONS, "replication": 3})
 
     @contextlib.contextmanager
@@ -55,7 +57,8 @@ class Load:
         """Checks that the topic has each acknowledged message once, at its acknowledged offset."""
         stored = {}
         for partition in range(PARTITIONS):
-            path, offset = f"/topics/{self.topic}/messages?partition={partition}&max=1000", 0
+            path = f"/topics/{self.topic}/messages?partition={partition}&max=1000"
+            offset = 0
             while (page := self._cluster.get(f"{path}&offset={offset}"))["messages"]:
                 for message in page["messages"]:
                     assert message["id"] not in stored, f"{message['id']} is stored twice"
@@ -101,10 +104,12 @@ class Disruptions:
 
     def __init__(self, cluster, topic):
         # Each set of pods that were down together, and the exit code of each deleted pod.
-        self.outages, self.exit_codes = [], {}
+        self.outages = []
+        self.exit_codes = {}
         # The topic's partitions at the start of each pod's deletion, in the order of deletion.
         self.deletions = {}
-        self._cluster, self._topic = cluster, topic
+        self._cluster = cluster
+        self._topic = topic
         self._started = {name for name, pod in cluster.pods().items() if is_ready(pod)}
 
     @contextlib.contextmanager

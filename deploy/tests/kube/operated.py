@@ -66,8 +66,10 @@ class Resource:
     """A SprawlCluster, SprawlTopic, SprawlUser or SprawlMirror."""
 
     def __init__(self, pods, manifest):
-        self._pods, self._api = pods, pods.api
-        self.kind, self.name = manifest["kind"], manifest["metadata"]["name"]
+        self._pods = pods
+        self._api = pods.api
+        self.kind = manifest["kind"]
+        self.name = manifest["metadata"]["name"]
         self._path = f"{GROUP}/namespaces/{pods.namespace}/{self.kind.lower()}s/{self.name}"
         pods.kubectl("create", "--validate=strict", "--filename=-", input=json.dumps(manifest))
 
@@ -100,7 +102,8 @@ class Resource:
         return eventually(f"{kind} of {self.kind} {self.name} to be {reason}", reached, seconds)
 
     def event_reasons(self):
-        uid, events = self.get()["metadata"]["uid"], self._pods.list("events").values()
+        uid = self.get()["metadata"]["uid"]
+        events = self._pods.list("events").values()
         return {event["reason"] for event in events if event["involvedObject"].get("uid") == uid}
 
 
@@ -109,7 +112,8 @@ class OperatedCluster(SprawlPods):
 
     def __init__(self, operator):
         super().__init__(operator.kubernetes, example("cluster")["metadata"]["name"])
-        self.operator, self.resource = operator, None
+        self.operator = operator
+        self.resource = None
 
     def create(self, **spec):
         self.resource = Resource(self, example("cluster", **spec))

@@ -26,10 +26,13 @@ class PodWorker:
 
     def __init__(self, api, storage, folder, pod):
         metadata = pod["metadata"]
-        self.name, self.spec = metadata["name"], pod["spec"]
+        self.name = metadata["name"]
+        self.spec = pod["spec"]
         self.folder = folder / metadata["uid"]
         self.log = folder / f"{metadata['namespace']}_{self.name}.log"
-        self._api, self._storage, self._metadata = api, storage, metadata
+        self._api = api
+        self._storage = storage
+        self._metadata = metadata
         self._path = f"/api/v1/namespaces/{metadata['namespace']}/pods/{self.name}"
         self._number = next(_pod_numbers)
         self.address = str(ipaddress.ip_address(GATEWAY) + self._number)
@@ -40,9 +43,13 @@ class PodWorker:
         init_policy = "Never" if policy == "Never" else "OnFailure"
         self._init = [Container(self, c, init_policy) for c in self.spec.get("initContainers", [])]
         self._main = [Container(self, c, policy) for c in self.spec["containers"]]
-        self._volumes, self._refresh_at, self._mount_error = None, 0, None
+        self._volumes = None
+        self._refresh_at = 0
+        self._mount_error = None
         self._grace_seconds = metadata.get("deletionGracePeriodSeconds")
-        self._reported, self._conditions, self._start_time = None, {}, timestamp()
+        self._reported = None
+        self._conditions = {}
+        self._start_time = timestamp()
 
     def update(self, pod, is_gone):
         self._grace_seconds = 0 if is_gone else pod["metadata"].get("deletionGracePeriodSeconds")
@@ -85,7 +92,8 @@ class PodWorker:
                 self._volumes = {v["name"]: self._volume(v) for v in self.spec.get("volumes", [])}
                 self._refresh_at = time.monotonic() + VOLUME_REFRESH_SECONDS
             except (MissingInputError, ApiError) as error:
-                self._mount_error, self._refresh_at = str(error), time.monotonic() + 1
+                self._mount_error = str(error)
+                self._refresh_at = time.monotonic() + 1
         for container in [c for c in self._init if c.exit_code != 0][:1] or self._main:
             container.poll()
 
@@ -98,7 +106,8 @@ class PodWorker:
         if "emptyDir" in volume:
             return folder, True
         for name, content in self.inputs.files(volume).items():
-            path, staged = folder / name, self.folder / "staged"
+            path = folder / name
+            staged = self.folder / "staged"
             if not path.exists() or path.read_bytes() != content:
                 path.parent.mkdir(parents=True, exist_ok=True)
                 staged.write_bytes(content)
@@ -119,7 +128,8 @@ class PodWorker:
     @contextlib.contextmanager
     def _network(self):
         """Holds a network namespace on the bridge. It has no default route."""
-        link, pipe = f"pod{self._number}", subprocess.PIPE
+        link = f"pod{self._number}"
+        pipe = subprocess.PIPE
         command = ["unshare", "--net", "sh", "-c", "echo; read -r _"]
         with subprocess.Popen(command, stdin=pipe, stdout=pipe) as holder:
             holder.stdout.readline()

@@ -33,7 +33,8 @@ def expand(text, variables):
 
 class PodInputs:
     def __init__(self, api, pod):
-        self._api, self._pod = api, pod
+        self._api = api
+        self._pod = pod
         self._namespace = f"/api/v1/namespaces/{pod['metadata']['namespace']}"
 
     def environment(self, container):
@@ -78,7 +79,8 @@ class PodInputs:
                 if (address := service["spec"].get("clusterIP", "None")) != "None":
                     name = service["metadata"]["name"].upper().replace("-", "_")
                     port = str(service["spec"]["ports"][0]["port"])
-                    links[f"{name}_SERVICE_HOST"], links[f"{name}_SERVICE_PORT"] = address, port
+                    links[f"{name}_SERVICE_HOST"] = address
+                    links[f"{name}_SERVICE_PORT"] = port
                     links[f"{name}_PORT"] = f"tcp://{address}:{port}"
         return links
 

@@ -11,10 +11,13 @@ class Probe:
     """Runs one probe of a container at its period, and counts equal results in a row."""
 
     def __init__(self, spec, container, address, execute):
-        self._spec, self._address, self._execute = spec, address, execute
+        self._spec = spec
+        self._address = address
+        self._execute = execute
         self._ports = {p.get("name"): p["containerPort"] for p in container.get("ports", [])}
         self._due = time.monotonic() + spec.get("initialDelaySeconds", 0)
-        self._last, self._streak = None, 0
+        self._last = None
+        self._streak = 0
 
     def poll(self):
         """Returns True or False when a check reaches that result's threshold, or else None."""
@@ -40,7 +43,8 @@ class Probe:
         if action["scheme"] == "HTTPS":
             # The kubelet does not verify certificates either.
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
             client = http.client.HTTPSConnection(
                 self._address, port, timeout=timeout, context=context
             )

@@ -14,7 +14,8 @@ from .sandbox import DIE_WITH_PARENT
 
 LAUNCHER = Path(__file__).with_name("container.py")
 # Shorter than the kubelet's 10 s and 5 min, to save test time.
-FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 2, 16
+FIRST_BACKOFF_SECONDS = 2
+MAX_BACKOFF_SECONDS = 16
 
 _logger = logging.getLogger(__name__)
 
@@ -27,11 +28,19 @@ class Container:
     """A container of `pod`, which is a `PodWorker`. `restart` is a restart policy."""
 
     def __init__(self, pod, spec, restart):
-        self.exit_code, self.ready, self.finished = None, False, False
-        self._pod, self._spec, self._restart = pod, spec, restart
-        self._process, self._probes, self._starts = None, {}, 0
-        self._state, self._last_state = {"waiting": {"reason": "ContainerCreating"}}, {}
-        self._start_at, self._kill_at = 0, None
+        self.exit_code = None
+        self.ready = False
+        self.finished = False
+        self._pod = pod
+        self._spec = spec
+        self._restart = restart
+        self._process = None
+        self._probes = {}
+        self._starts = 0
+        self._state = {"waiting": {"reason": "ContainerCreating"}}
+        self._last_state = {}
+        self._start_at = 0
+        self._kill_at = None
 
     def poll(self):
         if self._process and self._process.poll() is not None:
@@ -144,10 +153,14 @@ class Container:
         reason = "Error" if code else "Completed"
         details = {"exitCode": self.exit_code, "reason": reason, "finishedAt": timestamp()}
         ended = {"terminated": self._state["running"] | details}
-        self._process, self._kill_at, self.ready = None, None, False
+        self._process = None
+        self._kill_at = None
+        self.ready = False
         if self._restart == "Never" or (self._restart == "OnFailure" and code == 0):
-            self._state, self.finished = ended, True
+            self._state = ended
+            self.finished = True
         else:
-            self._state, self._last_state = {"waiting": {"reason": "CrashLoopBackOff"}}, ended
+            self._state = {"waiting": {"reason": "CrashLoopBackOff"}}
+            self._last_state = ended
             backoff = min(FIRST_BACKOFF_SECONDS * 2 ** (self._starts - 1), MAX_BACKOFF_SECONDS)
             self._start_at = time.monotonic() + backoff

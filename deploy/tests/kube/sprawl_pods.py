@@ -32,12 +32,15 @@ class SprawlPods:
     """The nodes of the StatefulSet `name`, in a new namespace that admits only restricted pods."""
 
     def __init__(self, kubernetes, name):
-        self.kubernetes, self.api, self.name = kubernetes, kubernetes.api, name
+        self.kubernetes = kubernetes
+        self.api = kubernetes.api
+        self.name = name
         policy = {"pod-security.kubernetes.io/enforce": "restricted"}
         self.namespace = kubernetes.new_namespace(policy)
         self.core = f"/api/v1/namespaces/{self.namespace}"
         self.host = f"{name}.{self.namespace}.svc"
-        self.authority, self.token = None, None
+        self.authority = None
+        self.token = None
 
     def close(self):
         self.api.delete(self.core)

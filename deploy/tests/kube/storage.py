@@ -24,7 +24,8 @@ def storage_class(name, expandable=True):
 
 class Storage:
     def __init__(self, api, folder):
-        self._api, self._folder = api, folder
+        self._api = api
+        self._folder = folder
         default = storage_class("standard")
         default["metadata"]["annotations"] = {"storageclass.kubernetes.io/is-default-class": "true"}
         api.create("/apis/storage.k8s.io/v1/storageclasses", default)
@@ -39,7 +40,8 @@ class Storage:
             metadata = claim["metadata"]
             if change == "DELETED" or "deletionTimestamp" in metadata:
                 continue
-            name, size = f"pvc-{metadata['uid']}", claim["spec"]["resources"]["requests"]["storage"]
+            name = f"pvc-{metadata['uid']}"
+            size = claim["spec"]["resources"]["requests"]["storage"]
             node = metadata.get("annotations", {}).get("volume.kubernetes.io/selected-node")
             if node and not (self._folder / name).exists():
                 self._create(name, size, claim, node)

@@ -69,7 +69,8 @@ def send(client, topic, records):
 
 
 def receive(client, count):
-    messages, deadline = [], time.monotonic() + TIMEOUT
+    messages = []
+    deadline = time.monotonic() + TIMEOUT
     while len(messages) < count:
         assert time.monotonic() < deadline, f"received {len(messages)} of {count} messages"
         if (message := client.poll(0.1)) is not None:
@@ -82,7 +83,8 @@ def read_all(node, topic, settings=None, partitions=1):
     """Reads a topic from its start to its end, without joining a group."""
     reading = {"enable.partition.eof": True, "enable.auto.commit": False, "check.crcs": True}
     reading["fetch.wait.max.ms"] = 50
-    messages, unfinished = [], set(range(partitions))
+    messages = []
+    unfinished = set(range(partitions))
     with consumer(node, "reader", {**reading, **(settings or {})}) as client:
         client.assign([TopicPartition(topic, index, OFFSET_BEGINNING) for index in unfinished])
         while unfinished:

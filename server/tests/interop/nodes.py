@@ -73,9 +73,13 @@ class Node:
         variables=None,
         peer_port=None,
     ):
-        self.folder, self.name, self.flags = Path(folder), name, list(flags)
-        self.binaries, self.variables = binaries, variables or {}
-        self.peer_port, self.http_port = peer_port or reserve_port(), reserve_port()
+        self.folder = Path(folder)
+        self.name = name
+        self.flags = list(flags)
+        self.binaries = binaries
+        self.variables = variables or {}
+        self.peer_port = peer_port or reserve_port()
+        self.http_port = reserve_port()
         self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.http_port}"
         self.port = reserve_port() if kafka else None
         self.address = f"127.0.0.1:{self.port}" if kafka else None
@@ -97,7 +101,8 @@ class Node:
         assert "panicked" not in self.log.read_text(), self.log_tail()
 
     def _create_certificate(self):
-        certificate, key = self.folder / "ca-cert", self.folder / "key.pem"
+        certificate = self.folder / "ca-cert"
+        key = self.folder / "key.pem"
         command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2"]
         command += ["-subj", "/CN=localhost", "-keyout", key, "-out", certificate]
         command += ["-addext", "subjectAltName=DNS:localhost,IP:127.0.0.1"]

@@ -75,7 +75,8 @@ def exchange_messages(cluster, numbers):
             for topic in ["orders", "prices"]:
                 cluster.call("POST", "/publish", {"topic": topic, **message}, node)
             sent.append(message["id"])
-    missing, nodes = set(sent), itertools.cycle(cluster.running)
+    missing = set(sent)
+    nodes = itertools.cycle(cluster.running)
 
     def receive():
         page = cluster.call("GET", "/subscriptions/audit/messages?wait=1s", node=next(nodes))
@@ -91,7 +92,9 @@ class Load:
     """Publishes without a pause, and repeats each batch until a node has acknowledged it."""
 
     def __init__(self, cluster):
-        self.cluster, self.acknowledged, self.is_running = cluster, [], True
+        self.cluster = cluster
+        self.acknowledged = []
+        self.is_running = True
         cluster.create_topic("load", {"partitions": 4})
         self.thread = threading.Thread(target=self.publish, daemon=True)
         self.thread.start()
@@ -118,7 +121,8 @@ class Load:
 
 def main():
     released, current = (Path(argument).resolve() for argument in sys.argv[1:])
-    numbers, sent = itertools.count(), []
+    numbers = itertools.count()
+    sent = []
     with running(released) as cluster:
 
         def restart(node, binaries=current):

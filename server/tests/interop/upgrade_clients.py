@@ -27,7 +27,9 @@ class Orders:
     """Kafka transactions write a topic, which a Kafka group and SQL jobs read."""
 
     def __init__(self, nodes):
-        self.nodes, self.rounds, self.tables = nodes, 0, []
+        self.nodes = nodes
+        self.rounds = 0
+        self.tables = []
         self.servers = {"bootstrap.servers": ",".join(n.address for n in nodes), "log_level": 0}
         nodes[0].create_topic("orders", 3)
         self.producer = Producer({**self.servers, "transactional.id": "shop"})
@@ -54,7 +56,8 @@ class Orders:
     def consume(self):
         """A new member continues at the offsets that the previous one committed."""
         group = {"group.id": "billing", "auto.offset.reset": "earliest"}
-        settings, received = {**self.servers, **group, "enable.auto.commit": False}, []
+        settings = {**self.servers, **group, "enable.auto.commit": False}
+        received = []
         with contextlib.closing(Consumer(settings)) as consumer:
 
             def receive():
@@ -88,7 +91,9 @@ class Sessions:
     """One persistent MQTT session for each node, whose messages are queued during a restart."""
 
     def __init__(self, ports):
-        self.ports, self.rounds, self.queued = ports, 0, set()
+        self.ports = ports
+        self.rounds = 0
+        self.queued = set()
         for port in ports:
             self.subscribe(port)
 
@@ -139,7 +144,8 @@ def upgrade(nodes, mqtt_ports, current):
     def level():
         return nodes[0].get("/status")["feature_level"]
 
-    orders, sessions = Orders(nodes), Sessions(mqtt_ports)
+    orders = Orders(nodes)
+    sessions = Sessions(mqtt_ports)
     orders.check()
     # The last restart reads what was stored at the new feature level.
     for node in [*nodes, nodes[0]]:

@@ -130,7 +130,8 @@ class AsyncConsumer:
 
         Cancellation loses no message.
         """
-        inbox, message = self._consumer._inbox, None
+        inbox = self._consumer._inbox
+        message = None
 
         def take() -> bool:
             nonlocal message

@@ -29,7 +29,9 @@ from ._transport import Transport, segment
 FilePath = str | os.PathLike[str]
 Child = TypeVar("Child", Producer, Consumer)
 
-TIMEOUT_SECONDS, RETRY_TIMEOUT_SECONDS, CLOSE_TIMEOUT_SECONDS = 15, 30, 20
+TIMEOUT_SECONDS = 15
+RETRY_TIMEOUT_SECONDS = 30
+CLOSE_TIMEOUT_SECONDS = 20
 
 
 class Client(ProcessLocal):
@@ -69,7 +71,8 @@ class Client(ProcessLocal):
         self._transport = Transport(
             urls, Credentials(token, token_provider), tls, timeout, retry_timeout
         )
-        self._senders, self._close_timeout = Senders(), close_timeout
+        self._senders = Senders()
+        self._close_timeout = close_timeout
         self._children: weakref.WeakSet[Producer | Consumer] = weakref.WeakSet()
 
     def _reset(self) -> None:
@@ -159,7 +162,8 @@ class Client(ProcessLocal):
         finally:
             self._transport.close()
         if late := [error for error in errors if isinstance(error, CloseError)]:
-            unsent, unsettled = sum(e.unsent for e in late), sum(e.unsettled for e in late)
+            unsent = sum(e.unsent for e in late)
+            unsettled = sum(e.unsettled for e in late)
             raise close_error(unsent=unsent, unsettled=unsettled) from late[0].__cause__
         if errors:
             raise errors[0]

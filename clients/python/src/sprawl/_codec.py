@@ -11,7 +11,9 @@ from ._options import check_range
 
 MEDIA_TYPE = "application/vnd.sprawl.batch"
 _VERSION = 1
-_PUBLISH_REQUEST, _PUBLISH_RESULTS, _PULL_RESPONSE = 1, 2, 4
+_PUBLISH_REQUEST = 1
+_PUBLISH_RESULTS = 2
+_PULL_RESPONSE = 4
 _TOPIC, _ID, _KEY, _CONTENT_TYPE, _HEADERS, _DELAY, _TTL, _PRIORITY = (1 << n for n in range(8))
 _PRODUCER, _CREATE_TIME, _ACK_TOKEN, _PAYLOAD = (1 << n for n in range(8, 12))
 _DUPLICATE = _UNKNOWN = _GENERATION = 0x001
@@ -19,7 +21,8 @@ _RETRY_AFTER = 0x004
 _NULL_LENGTH = 0xFFFFFFFF
 _SECONDS_MAX = 100 * 365 * 24 * 3600
 _U8, _U16, _U32, _U64 = (struct.Struct(f"<{code}") for code in "BHIQ")
-_START, _POSITION = struct.Struct("<BBI"), struct.Struct("<IQ")
+_START = struct.Struct("<BBI")
+_POSITION = struct.Struct("<IQ")
 _STATUS_STORED = _U16.pack(200)
 #: The result of a stored message up to its id: status (skipped), flags, partition, offset, length.
 _STORED = struct.Struct("<2xHIQI")
@@ -48,7 +51,8 @@ def encode_message(
     priority: int | None,
 ) -> bytes:
     """Encodes one item. Each item names its topic, so items can be batched in any combination."""
-    flags, parts = _TOPIC | _ID, [b"", _string(topic), _string(id)]
+    flags = _TOPIC | _ID
+    parts = [b"", _string(topic), _string(id)]
     if key is not None:
         flags |= _KEY
         parts += (_U32.pack(len(key)), key)
@@ -114,7 +118,8 @@ def _milliseconds(name: str, seconds: float) -> bytes:
 
 class _Reader:
     def __init__(self, body: bytes) -> None:
-        self.body, self.position = body, 0
+        self.body = body
+        self.position = 0
 
     def unpack(self, layout: struct.Struct) -> tuple[Any, ...]:
         values = layout.unpack_from(self.body, self.position)
@@ -193,7 +198,9 @@ def _read_failure(reader: _Reader) -> ApiError:
     if flags & _ID:
         reader.string()
     retry_after = reader.number(_U32) if flags & _RETRY_AFTER else 0
-    type, _title, detail = reader.string(), reader.string(), reader.string()
+    type = reader.string()
+    _title = reader.string()
+    detail = reader.string()
     return api_error(status, type, detail, bool(flags & _UNKNOWN), retry_after)
 
 
@@ -212,7 +219,8 @@ def _read_message(reader: _Reader, previous_topic: str | None) -> Message:
     if flags & _CONTENT_TYPE:
         message.content_type = reader.string()
     for _ in range(reader.number(_U32) if flags & _HEADERS else 0):
-        name, length = reader.string(), reader.number(_U32)
+        name = reader.string()
+        length = reader.number(_U32)
         message.header_list.append((name, None if length == _NULL_LENGTH else reader.take(length)))
     if flags & _DELAY:
         message.deliver_at = reader.time()
@@ -221,10 +229,12 @@ def _read_message(reader: _Reader, previous_topic: str | None) -> Message:
     if flags & _PRIORITY:
         message.priority = reader.number(_U8)
     if flags & _PRODUCER:
-        message.producer, message.sequence = reader.string(), reader.number(_U64)
+        message.producer = reader.string()
+        message.sequence = reader.number(_U64)
     if flags & _CREATE_TIME:
         message.create_time = reader.time()
-    message.attempt, message._token = reader.number(_U32), reader.string()
+    message.attempt = reader.number(_U32)
+    message._token = reader.string()
     if flags & _PAYLOAD:
         message._payload = reader.blob()
     return message

@@ -30,7 +30,9 @@ class Consumer:
         options: ConsumerOptions,
         close_timeout: float,
     ) -> None:
-        self._transport, self._name, self._close_timeout = transport, name, close_timeout
+        self._transport = transport
+        self._name = name
+        self._close_timeout = close_timeout
         request = _subscription.subscribe_request(topics, name, is_group, options)
         if options.update_existing:
             _subscription.update_if_present(transport, name, request)

@@ -17,7 +17,8 @@ class Credentials(ProcessLocal):
         if token is not None and provider:
             raise ValueError("token and token_provider exclude each other")
         self._token = None if token is None else _validate(token)
-        self._provider, self._expires_at = provider, -math.inf
+        self._provider = provider
+        self._expires_at = -math.inf
 
     def _reset(self) -> None:
         self._lock = threading.Lock()

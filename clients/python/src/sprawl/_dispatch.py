@@ -54,7 +54,8 @@ class Dispatcher:
     """State that the inbox's monitor guards."""
 
     def __init__(self, inbox: Inbox, options: ConsumerOptions) -> None:
-        self._inbox, self._concurrency = inbox, options.concurrency
+        self._inbox = inbox
+        self._concurrency = options.concurrency
         # A handler's error may quote a decrypted payload.
         self._sends_errors = options.keyring is None
         self._retries = Retries(options)
@@ -62,7 +63,8 @@ class Dispatcher:
 
     def run(self, handler: Callable[[Message], object]) -> None:
         check_callable(handler)
-        run, changed = Run(), self._inbox.changed
+        run = Run()
+        changed = self._inbox.changed
 
         def handle(message: Message) -> None:
             with self._handling(run, message, threading.current_thread()):
@@ -91,7 +93,8 @@ class Dispatcher:
 
     async def run_async(self, handler: Callable[[Message], Awaitable[object]]) -> None:
         check_callable(handler)
-        run, count = Run(), 0
+        run = Run()
+        count = 0
         tasks: set[asyncio.Task[None]] = set()
 
         async def handle(message: Message) -> None:
@@ -117,7 +120,8 @@ class Dispatcher:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _take_async(self, run: Run) -> Message | None:
-        message, pause = None, None
+        message = None
+        pause = None
 
         def poll() -> bool:
             nonlocal message, pause
@@ -161,7 +165,8 @@ class Dispatcher:
             yield
             settlement = ACK
         except UnusableHandlerError as error:
-            settlement, run.interruption = RELEASE, error
+            settlement = RELEASE
+            run.interruption = error
         except Exception as error:  # noqa: BLE001 - a failed handler affects only its message.
             failure = error_text(error) if self._sends_errors else None
             log.exception("the handler failed for %r, attempt %d", message, message.attempt)
@@ -177,7 +182,8 @@ class Dispatcher:
     def _finish(
         self, run: Run, message: Message, settlement: Settlement | None, failure: str | None
     ) -> None:
-        inbox, changed = self._inbox, self._inbox.changed
+        inbox = self._inbox
+        changed = self._inbox.changed
         with changed:
             delay = None
             if settlement is ACK:

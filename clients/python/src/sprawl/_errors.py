@@ -8,7 +8,9 @@ class SprawlError(Exception):
 
     def __init__(self, detail: str, status: int | None = None, type: str | None = None) -> None:
         super().__init__(detail if status is None else f"{detail} (status {status})")
-        self.detail, self.status, self.type = detail, status, type
+        self.detail = detail
+        self.status = status
+        self.type = type
 
 
 class RequestError(SprawlError):
@@ -69,17 +71,20 @@ def api_error(
 ) -> ApiError:
     error = ApiError(detail, status, type)
     error.is_retriable = status in RETRIABLE_STATUSES
-    error.is_ambiguous, error.retry_after = is_ambiguous, retry_after
+    error.is_ambiguous = is_ambiguous
+    error.retry_after = retry_after
     return error
 
 
 def close_error(*, unsent: int = 0, unsettled: int = 0) -> CloseError:
     error = CloseError(f"closed with {unsent} messages not sent and {unsettled} not settled")
-    error.unsent, error.unsettled = unsent, unsettled
+    error.unsent = unsent
+    error.unsettled = unsettled
     return error
 
 
 def transport_error(detail: str, *, is_ambiguous: bool) -> TransportError:
     error = TransportError(detail)
-    error.is_retriable, error.is_ambiguous = True, is_ambiguous
+    error.is_retriable = True
+    error.is_ambiguous = is_ambiguous
     return error

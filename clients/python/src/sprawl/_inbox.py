@@ -43,11 +43,16 @@ class Inbox:
     def __init__(
         self, transport: Transport, request: Json, is_group: bool, options: ConsumerOptions
     ) -> None:
-        self._transport, self._options, self._is_group = transport, options, is_group
-        self._request, self._pid, self._changed = request, os.getpid(), Monitor()
+        self._transport = transport
+        self._options = options
+        self._is_group = is_group
+        self._request = request
+        self._pid = os.getpid()
+        self._changed = Monitor()
         self._buffer: deque[Message] = deque()
         self._leases: dict[Message, Pull] = {}
-        self._window, self._outages = Window(options.prefetch), OutageLog("consuming")
+        self._window = Window(options.prefetch)
+        self._outages = OutageLog("consuming")
         self._settler = Settler(transport, self._changed, self._discard, self._lose_membership)
         self._error: Exception | None = None
         self._is_wanted = self._is_pulling = self._has_left = self.is_stopped = False
@@ -172,7 +177,8 @@ class Inbox:
                 return
             settler.abandoned.set()
             self._changed.notify_all()
-            unsettled, error = settler.unconfirmed + self._abandoned_handlers, settler.take_error()
+            unsettled = settler.unconfirmed + self._abandoned_handlers
+            error = settler.take_error()
         if isinstance(error, ApiError):
             raise error
         if unsettled:
@@ -210,7 +216,8 @@ class Inbox:
         def is_due() -> bool:
             return not self._seeks and (not self._session or (self._is_wanted and self._room() > 0))
 
-        failures, pause = 0, 0.0
+        failures = 0
+        pause = 0.0
         while True:
             with self._changed:
                 if failures:
@@ -219,14 +226,16 @@ class Inbox:
                     self._changed.wait(self._give_back())
                 if self.is_stopped:
                     return
-                session, self._is_pulling = self._session, True
+                session = self._session
+                self._is_pulling = True
             try:
                 if session:
                     self._pull(session)
                     self._outages.succeeded()
                     failures = 0
                 else:
-                    self._session, pause = subscribe(self._transport, self._request), 0
+                    self._session = subscribe(self._transport, self._request)
+                    pause = 0
             except RequestError as error:
                 if error.is_retriable:
                     self._outages.failed(error)
@@ -254,7 +263,9 @@ class Inbox:
         return None
 
     def _pull(self, session: Session) -> None:
-        options, transport, count = self._options, self._transport, self._room()
+        options = self._options
+        transport = self._transport
+        count = self._room()
         if self.is_adaptive:
             count = min(count, self._window.next_size(time.monotonic()))
         with self._changed:
@@ -266,7 +277,8 @@ class Inbox:
             is_prefetch = count > 1 or any(not message._is_settled for message in self._leases)
         headers = {"Sprawl-Prefetch": "true"} if is_prefetch else None
         path = f"{session.path}/messages?max={count}&wait={duration(options.poll_wait)}"
-        node, timeout = transport.node, transport.timeout + options.poll_wait
+        node = transport.node
+        timeout = transport.timeout + options.poll_wait
         body = transport.send(node, "GET", path, None, timeout, headers, is_binary=True)
         try:
             messages = decode_pull(body)
@@ -350,14 +362,16 @@ class Inbox:
             with self._changed:
                 if self._settler.is_closed:
                     return
-                session, now = self._session, time.monotonic()
+                session = self._session
+                now = time.monotonic()
                 if not session:
                     self._changed.wait()
                     continue
                 if (remaining := renewed_at + session.renewal_interval - now) > 0:
                     self._changed.wait(remaining)
                     continue
-                renewed_at, oldest = now, now - self._options.max_lease
+                renewed_at = now
+                oldest = now - self._options.max_lease
                 self._withdraw([m for m, p in self._leases.items() if p.received_at < oldest])
                 held = list(self._leases)
             try:
@@ -403,4 +417,5 @@ def _decrypt(message: Message, options: ConsumerOptions) -> None:
     try:
         message._payload = options.keyring.decrypt(payload, message.key_bytes)
     except DecryptionError as error:
-        message._payload, message.error = None, error.with_traceback(None)
+        message._payload = None
+        message.error = error.with_traceback(None)

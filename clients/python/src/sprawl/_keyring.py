@@ -14,7 +14,9 @@ from ._errors import DecryptionError, KeyringError
 
 MAGIC = b"\x89SPE"
 VERSION = 1
-KEY_BYTES, NONCE_BYTES, TAG_BYTES = 32, 12, 16
+KEY_BYTES = 32
+NONCE_BYTES = 12
+TAG_BYTES = 16
 FILE_BYTES_MAX = 1 << 20
 _KEY_ID_START = len(MAGIC) + 2
 _KEY_ID = re.compile(r"[A-Za-z0-9._-]{1,64}")
@@ -100,7 +102,8 @@ class Keyring:
             if not _KEY_ID.fullmatch(name):
                 raise DecryptionError("the envelope has an invalid key id")
             raise DecryptionError(f"the keyring has no key {name}")
-        nonce, sealed = envelope[nonce_start:nonce_end], envelope[nonce_end:]
+        nonce = envelope[nonce_start:nonce_end]
+        sealed = envelope[nonce_end:]
         associated = envelope[:nonce_start] + (message_key or b"")
         try:
             return self._ciphers[key_id].decrypt(nonce, sealed, associated)

@@ -61,15 +61,19 @@ class Lane:
         lock: "threading.RLock",
         on_done: Callable[[int, int], None],
     ) -> None:
-        self._transport, self._options, self._on_done = transport, options, on_done
+        self._transport = transport
+        self._options = options
+        self._on_done = on_done
         self._changed = threading.Condition(lock)
         self._queue: deque[Record] = deque()
         self._queued_bytes = 0
         self._first_in_flight = math.inf
         self._flush_through = 0
         self._in_flight: list[Record] = []
-        self._senders, self._is_scheduled = senders, False
-        self._failures, self._not_before = 0, 0.0
+        self._senders = senders
+        self._is_scheduled = False
+        self._failures = 0
+        self._not_before = 0.0
         self._last_error: RequestError | None = None
         # A 413 lowers this limit until the refused messages are done.
         self._retry_messages_max = options.batch_messages
@@ -79,7 +83,8 @@ class Lane:
     def append(self, record: Record) -> None:
         """Queues a message, and wakes the thread if it starts or fills the next batch."""
         self._queue.append(record)
-        count, bytes_before = len(self._queue), self._queued_bytes
+        count = len(self._queue)
+        bytes_before = self._queued_bytes
         self._queued_bytes += len(record.item)
         if not self._is_scheduled:
             self._is_scheduled = True
@@ -143,12 +148,14 @@ class Lane:
                 self._transport.publish_outages.failed(self._last_error)
             elif outcomes and isinstance(outcomes[0][1], Receipt):
                 self._transport.publish_outages.succeeded()
-        size, self.thread = 0, threading.current_thread()
+        size = 0
+        self.thread = threading.current_thread()
         for record, outcome in outcomes:
             record.resolve(outcome)
             size += len(record.item)
         with self._changed:
-            self._first_in_flight, self.thread = math.inf, None
+            self._first_in_flight = math.inf
+            self.thread = None
             self._on_done(len(outcomes), size)
             self._is_scheduled = bool(self._queue)
             return self._is_scheduled
@@ -157,12 +164,14 @@ class Lane:
         """Waits for a batch, or for expired messages. Returns none if the queue is empty."""
         queue = self._queue
         while queue:
-            now, expired = time.monotonic(), []
+            now = time.monotonic()
+            expired = []
             while queue and self._deadline(queue[0]) <= now:
                 expired.append(queue.popleft())
             if expired:
                 return expired, True
-            first, due = queue[0], self._not_before
+            first = queue[0]
+            due = self._not_before
             if not (first.sequence <= self._flush_through or self._is_batch_full()):
                 due = max(due, first.queued_at + self._options.linger)
             if due <= now:
@@ -172,8 +181,10 @@ class Lane:
 
     def _take_batch(self) -> list[Record]:
         # New messages never join a retry, where they could overtake a refused one of their key.
-        queue, batch = self._queue, [self._queue.popleft()]
-        is_retry, size = batch[0].is_retry, len(batch[0].item)
+        queue = self._queue
+        batch = [self._queue.popleft()]
+        is_retry = batch[0].is_retry
+        size = len(batch[0].item)
         if not is_retry:
             self._retry_messages_max = self._options.batch_messages
         while queue and queue[0].is_retry == is_retry and len(batch) < self._retry_messages_max:
@@ -185,7 +196,8 @@ class Lane:
 
     def _publish(self, batch: list[Record]) -> list[Receipt | RequestError] | None:
         """Returns one result per message, or None if the batch has to be split."""
-        transport, node = self._transport, self._transport.node
+        transport = self._transport
+        node = self._transport.node
         remaining = self._deadline(batch[0]) - time.monotonic()
         timeout = min(transport.timeout, max(remaining, ATTEMPT_SECONDS_MIN))
         try:
@@ -213,9 +225,11 @@ class Lane:
             self._requeue(batch[::-1])
             return []
         outcomes: list[tuple[Record, Outcome]] = []
-        retries, retry_after = [], 0.0
+        retries = []
+        retry_after = 0.0
         # The keys of later messages in the batch that are stored, and that may be.
-        stored, uncertain = set(), set()
+        stored = set()
+        uncertain = set()
         self._last_error = None
         for record, result in zip(reversed(batch), reversed(results), strict=True):
             key = record.order_key

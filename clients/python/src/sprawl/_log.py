@@ -20,7 +20,8 @@ class OutageLog:
 
     def failed(self, error: RequestError) -> None:
         if error.status != 429 and (now := time.monotonic()) >= self._next_report:
-            self._next_report, self._is_reported = now + OUTAGE_REPORT_SECONDS, True
+            self._next_report = now + OUTAGE_REPORT_SECONDS
+            self._is_reported = True
             log.warning("the broker is unavailable for %s; retrying: %s", self._activity, error)
 
     def succeeded(self) -> None:

@@ -15,11 +15,14 @@ class Window:
     """The number of messages to pull, which follows the speed of the application."""
 
     def __init__(self, limit: int) -> None:
-        self._limit, self._size = limit, 1
-        self._count, self._received_at = 0, 0.0
+        self._limit = limit
+        self._size = 1
+        self._count = 0
+        self._received_at = 0.0
 
     def on_response(self, count: int, now: float) -> None:
-        self._count, self._received_at = count, now
+        self._count = count
+        self._received_at = now
         if not count:
             # The pace before a pause says little about the messages after it.
             self.reset()
@@ -41,16 +44,19 @@ class Retries:
     """The reaction of `run` to failed handlers, if the subscription has no backoff."""
 
     def __init__(self, options: ConsumerOptions) -> None:
-        self._options, self._failures = options, 0
+        self._options = options
+        self._failures = 0
         #: No handler starts before this time.
         self.resume_at = 0.0
 
     def on_success(self) -> None:
-        self._failures, self.resume_at = 0, 0.0
+        self._failures = 0
+        self.resume_at = 0.0
 
     def on_failure(self, attempt: int, now: float) -> float:
         """Returns the delay before the next attempt."""
-        first, longest = self._options.retry_delay, self._options.max_retry_delay
+        first = self._options.retry_delay
+        longest = self._options.max_retry_delay
         self._failures += 1
         if self._failures >= FAILURES_BEFORE_PAUSE:
             self.resume_at = now + first

@@ -31,8 +31,10 @@ class Producer(ProcessLocal):
     def __init__(
         self, transport: Transport, senders: Senders, options: ProducerOptions, close_timeout: float
     ) -> None:
-        self._transport, self._senders = transport, senders
-        self._options, self._close_timeout = options, close_timeout
+        self._transport = transport
+        self._senders = senders
+        self._options = options
+        self._close_timeout = close_timeout
         self._is_closed = False
         self._enter_process()
 
@@ -41,7 +43,8 @@ class Producer(ProcessLocal):
         self._lock = lock = threading.RLock()
         self._changed = Monitor(lock)
         # With its parent's prefix, a child's messages would be dropped as duplicates.
-        self._id_prefix, self._id_numbers = os.urandom(12).hex(), itertools.count()
+        self._id_prefix = os.urandom(12).hex()
+        self._id_numbers = itertools.count()
         self._sequence = self._buffered_messages = self._buffered_bytes = 0
         self._lanes = [
             Lane(self._transport, self._senders, self._options, lock, self._on_done)
@@ -155,7 +158,8 @@ class Producer(ProcessLocal):
         """Queues the record if the buffer has space. The caller holds the lock."""
         if self._is_closed:
             raise ClosedError("the producer is closed")
-        options, size = self._options, self._buffered_bytes + len(record.item)
+        options = self._options
+        size = self._buffered_bytes + len(record.item)
         # An empty buffer takes a message of any size.
         if self._buffered_messages and (
             self._buffered_messages >= options.buffer_messages or size > options.buffer_bytes
@@ -168,7 +172,8 @@ class Producer(ProcessLocal):
         self._sequence += 1
         self._buffered_messages += 1
         self._buffered_bytes = size
-        record.sequence, record.queued_at = self._sequence, time.monotonic()
+        record.sequence = self._sequence
+        record.queued_at = time.monotonic()
         self._lanes[lane % LANES].append(record)
         return True
 

@@ -32,8 +32,10 @@ class Settler:
         on_done: Callable[[list[Message]], None],
         ends_membership: Callable[[Session, RequestError], bool],
     ) -> None:
-        self._transport, self._changed = transport, changed
-        self._on_done, self._ends_membership = on_done, ends_membership
+        self._transport = transport
+        self._changed = changed
+        self._on_done = on_done
+        self._ends_membership = ends_membership
         self._queue: deque[tuple[Session, Settlement, Message]] = deque()
         self._queued = self._done = self._failed = 0
         self._error: SprawlError | None = None

@@ -33,7 +33,8 @@ class Session:
         return min(self.ack_wait, self.timeout or self.ack_wait) / RENEWALS_PER_PERIOD
 
     def adopt(self, settings: Json) -> None:
-        self.ack_wait, self.has_backoff = settings["ack_wait"], bool(settings.get("backoff"))
+        self.ack_wait = settings["ack_wait"]
+        self.has_backoff = bool(settings.get("backoff"))
 
 
 def subscribe_request(

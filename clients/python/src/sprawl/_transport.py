@@ -19,7 +19,8 @@ from ._fork import ProcessLocal
 from ._log import OutageLog
 
 FAILOVER_STATUSES = frozenset({502, 503, 504})
-BACKOFF_SECONDS_MIN, BACKOFF_SECONDS_MAX = 0.05, 2.0
+BACKOFF_SECONDS_MIN = 0.05
+BACKOFF_SECONDS_MAX = 2.0
 RETRY_AFTER_SECONDS_MAX = 3600
 IDLE_CONNECTIONS_MAX = 16
 #: Shorter than the 30 s after which a node closes an idle connection.
@@ -49,8 +50,10 @@ class Node:
             raise ValueError("a node URL must look like http://HOST:PORT or https://HOST:PORT")
         if "@" in parts.netloc or parts.query or parts.fragment:
             raise ValueError("a node URL must have no credentials, query or fragment")
-        self.is_tls, self.name = parts.scheme == "https", parts.netloc
-        self.host, self.port = parts.hostname, parts.port or (443 if self.is_tls else 80)
+        self.is_tls = parts.scheme == "https"
+        self.name = parts.netloc
+        self.host = parts.hostname
+        self.port = parts.port or (443 if self.is_tls else 80)
         self.prefix = quote(parts.path.rstrip("/"), safe="/%")
         self.is_untrusted = False
         self.idle: list[tuple[http.client.HTTPConnection, float]] = []
@@ -75,7 +78,9 @@ class Transport(ProcessLocal):
         if not tls and any(node.is_tls for node in self._nodes):
             tls = ssl.create_default_context()
         self._credentials = credentials
-        self._tls, self.timeout, self.retry_timeout = tls, timeout, retry_timeout
+        self._tls = tls
+        self.timeout = timeout
+        self.retry_timeout = retry_timeout
         self.publish_outages = OutageLog("publishing")
         self._is_closed = False
         self.node = self._nodes[0]
@@ -100,7 +105,8 @@ class Transport(ProcessLocal):
         """Sends JSON and returns JSON, with retries. The request must be safe to repeat."""
         deadline = time.monotonic() + (retry_timeout or self.retry_timeout)
         content = None if body is None else json.dumps(body).encode()
-        failures, was_ambiguous = 0, False
+        failures = 0
+        was_ambiguous = False
         while True:
             if cancel and cancel.is_set():
                 raise ClosedError("the request was cancelled by close")
@@ -270,7 +276,9 @@ def _problem(response: http.client.HTTPResponse, content: bytes) -> ApiError:
     with contextlib.suppress(ValueError):
         if isinstance(parsed := json.loads(content), dict):
             document = parsed
-    status, type, stored = response.status, document.get("type"), document.get("stored")
+    status = response.status
+    type = document.get("type")
+    stored = document.get("stored")
     # Authentication and size checks reject a request before it is read, and omit `stored`.
     is_ambiguous = stored != "no" if stored else not 400 <= status < 500
     detail = str(document.get("detail") or response.reason)

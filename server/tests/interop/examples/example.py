@@ -28,7 +28,8 @@ class Example:
     """A running example that writes to `topic`. Leaving the block kills it."""
 
     def __init__(self, name, cluster, topic, arguments=(), variables=None):
-        self.cluster, self.topic = cluster, topic
+        self.cluster = cluster
+        self.topic = topic
         self.log = cluster[0].folder / f"{name}.log"
         jvm = [*QUICK_JVM, *LOG_TIMES, f"-Djava.io.tmpdir={self.log.parent}"]
         environment = {
@@ -97,7 +98,8 @@ def read(address, topic):
 
 def drain(client):
     """Returns the committed records up to the end of each partition, by partition and offset."""
-    records, ended = [], set()
+    records = []
+    ended = set()
     while len(ended) < PARTITIONS:
         record = client.poll(WAIT_SECONDS_MAX)
         assert record is not None, f"only partitions {ended} reached their end"

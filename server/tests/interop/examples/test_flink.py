@@ -21,7 +21,8 @@ def test_each_total_is_written_once_across_a_restore(cluster, tmp_path):
     urls = ",".join(f"{node.url}/registry" for node in cluster)
     encode = AvroSerializer(SchemaRegistryClient({"url": urls}), json.dumps(ORDER))
     producer = Producer({"bootstrap.servers": servers(cluster), "enable.idempotence": True})
-    totals, expected = Counter(), []
+    totals = Counter()
+    expected = []
 
     def send(number):
         customer = f"customer-{number % 11}"

@@ -61,7 +61,8 @@ def set_retention(address):
 
 
 def retention(address):
-    admin, topic = AdminClient({"bootstrap.servers": address}), ConfigResource("topic", "orders")
+    admin = AdminClient({"bootstrap.servers": address})
+    topic = ConfigResource("topic", "orders")
     return admin.describe_configs([topic])[topic].result()["retention.ms"].value
 
 

@@ -83,10 +83,12 @@ class Client(contextlib.AbstractContextManager):
         return messages
 
     def fetch_all(self, topic, partition=0):
-        messages, offset = [], 0
+        messages = []
+        offset = 0
         while True:
             page = self.Fetch(topic=topic, partition=partition, offset=offset, max=1000)
-            messages, offset = [*messages, *page.messages], page.next_offset
+            messages = [*messages, *page.messages]
+            offset = page.next_offset
             if offset == page.end_offset:
                 return messages
 

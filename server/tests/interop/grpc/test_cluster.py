@@ -56,7 +56,8 @@ def test_nothing_is_lost_or_reordered_when_the_leader_dies(tmp_path):
     nodes = {name: GrpcNode(tmp_path, name=name) for name in ("node-1", "node-2", "node-3")}
     with running_cluster(list(nodes.values())), contextlib.ExitStack() as stack:
         clients = {name: stack.enter_context(Client(node)) for name, node in nodes.items()}
-        first, sent = clients["node-1"], numbered(400)
+        first = clients["node-1"]
+        sent = numbered(400)
         status = first.GetClusterStatus()
         assert sorted((node.node_id, node.voter) for node in status.nodes) == [
             (n, True) for n in nodes

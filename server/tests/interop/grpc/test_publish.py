@@ -111,7 +111,8 @@ def test_large_messages_fit_the_default_limit_of_clients(client, topic):
     requests = [PublishStreamRequest(messages=[{"topic": topic, "payload": one}]) for one in sent]
     assert [one.results[0].stored for one in client.PublishStream(requests)] == [STORED_YES] * 20
     assert payloads(client.fetch_all(topic)) == sent
-    name, pulled = client.subscription(topic), []
+    name = client.subscription(topic)
+    pulled = []
     while len(pulled) < len(sent):
         messages = client.Pull(subscription=name, wait=seconds(5)).messages
         client.Ack(subscription=name, tokens=tokens(messages))

@@ -74,7 +74,9 @@ def test_health_knows_the_services(client):
 
 
 def test_trace_context_reaches_the_span_and_the_message(tmp_path):
-    spans, trace, parent = [], "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
+    spans = []
+    trace = "0af7651916cd43dd8448eb211c80319c"
+    parent = "b7ad6b7169203331"
 
     class Collector(http.server.BaseHTTPRequestHandler):
         def do_POST(self):
@@ -90,7 +92,8 @@ def test_trace_context_reaches_the_span_and_the_message(tmp_path):
         variables = {"OTEL_EXPORTER_OTLP_TRACES_ENDPOINT": endpoint}
         variables["OTEL_BSP_SCHEDULE_DELAY"] = "50"
         with GrpcNode(tmp_path, variables=variables) as node, Client(node) as client:
-            topic, name = node.create_topic("traced"), "sprawl.v1.PublisherService/Publish"
+            topic = node.create_topic("traced")
+            name = "sprawl.v1.PublisherService/Publish"
             client.metadata = [("traceparent", f"00-{trace}-{parent}-01")]
             client.Publish(message={"topic": topic})
             (span,) = wait_for("the span", lambda: [one for one in spans if one.name == name])

@@ -41,7 +41,8 @@ def instance(cls, broker_id, transport="PLAINTEXT", sasl_mechanism=None, partiti
     node = nodes[transport]
     settings = {"transport": transport, "sasl_mechanism": sasl_mechanism, "partitions": partitions}
     broker = cls("127.0.0.1", node.port, broker_id, external=True, **settings)
-    broker.ssl_dir, broker.get_topic_names = str(node.folder), node.topics
+    broker.ssl_dir = str(node.folder)
+    broker.get_topic_names = node.topics
     return broker
 
 
@@ -76,7 +77,8 @@ def pytest_load_initial_conftests():
     # The fixtures only check that the Kafka distribution is a directory.
     os.environ.update(KAFKA_VERSION=KAFKA_VERSION, KAFKA_ROOT=str(Path.cwd()))
     # The source archive lacks `test/__init__.py` and `test/service.py`.
-    package, service = types.ModuleType("test"), types.ModuleType("test.service")
+    package = types.ModuleType("test")
+    service = types.ModuleType("test.service")
     package.__path__ = [str(Path.cwd() / "test")]
     service.ExternalService = service.SpawnedService = ExternalService
     sys.modules.update({"test": package, "test.service": service})

@@ -16,7 +16,9 @@ from clients import consumer, producer, read_all
 
 KILLS = int(os.environ.get("KAFKA_KILLS", "3"))
 PARTITIONS = 6
-INPUT, OUTPUT, GROUP = "input", "output", "transformer"
+INPUT = "input"
+OUTPUT = "output"
+GROUP = "transformer"
 # The load is a burst of this many records every 10 ms.
 BURST_RECORDS = 12
 TRANSACTION_RECORDS_MAX = 5000
@@ -64,14 +66,17 @@ class Workload:
             "bootstrap.servers": ",".join(node.address for node in cluster),
             "reconnect.backoff.max.ms": 500,
         }
-        self.stop_producing, self.stop = threading.Event(), threading.Event()
+        self.stop_producing = threading.Event()
+        self.stop = threading.Event()
         # The number of acknowledged records, and the committed input offset, of each partition.
-        self.acknowledged, self.copied = [0] * PARTITIONS, [0] * PARTITIONS
+        self.acknowledged = [0] * PARTITIONS
+        self.copied = [0] * PARTITIONS
         self.failures = []
 
     def produce(self):
         """Sends 0, 1, 2… to each partition, and returns the number of records in each."""
-        client, sent = producer(self.node, {**self.settings, "enable.idempotence": True}), 0
+        client = producer(self.node, {**self.settings, "enable.idempotence": True})
+        sent = 0
         while not self.stop_producing.wait(0.01):
             for _ in range(BURST_RECORDS):
                 number, partition = divmod(sent, PARTITIONS)
@@ -159,7 +164,8 @@ def assert_same(found, expected):
 
 @pytest.mark.timeout(120 + 40 * KILLS)
 def test_killed_leaders_lose_double_and_reorder_nothing(cluster):
-    workload, nodes = Workload(cluster), {node.name: node for node in cluster}
+    workload = Workload(cluster)
+    nodes = {node.name: node for node in cluster}
 
     def wait_until_copied(ends):
         def is_copied():
@@ -184,7 +190,8 @@ def test_killed_leaders_lose_double_and_reorder_nothing(cluster):
                 # The nodes take turns, so that the coordinators are killed too.
                 partitions = cluster[0].partitions(INPUT) + cluster[0].partitions(OUTPUT)
                 leaders = sorted({p["leader"] for p in partitions if p["leader"]})
-                victim, began = nodes[leaders[kill % len(leaders)]], time.monotonic()
+                victim = nodes[leaders[kill % len(leaders)]]
+                began = time.monotonic()
                 victim.kill()
                 wait_for_progress()
                 print(f"killed {victim.name}; recovered in {time.monotonic() - began:.1f} s")

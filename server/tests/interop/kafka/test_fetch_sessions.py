@@ -8,7 +8,9 @@ from test_wire import FETCH, MIB, connect, exchange, frame, string
 
 from clients import producer, send
 
-OUT_OF_RANGE, SESSION_NOT_FOUND, INVALID_EPOCH = 1, 70, 71
+OUT_OF_RANGE = 1
+SESSION_NOT_FOUND = 70
+INVALID_EPOCH = 71
 
 
 def array(items):
@@ -17,7 +19,8 @@ def array(items):
 
 class Session:
     def __init__(self, connection, topic):
-        self.connection, self.topic = connection, string(topic)
+        self.connection = connection
+        self.topic = string(topic)
         self.id = self.epoch = self.error = 0
 
     def fetch(self, offsets=(), forget=(), bytes_max=MIB):
@@ -32,7 +35,8 @@ class Session:
             return struct.unpack(layout, response.read(struct.calcsize(layout)))
 
         _, self.error, self.id, topics = read(">ihii")
-        self.epoch, found = self.epoch + 1 if self.id else 0, {}
+        self.epoch = self.epoch + 1 if self.id else 0
+        found = {}
         for _ in range(topics):
             assert response.read(len(self.topic)) == self.topic
             for _ in range(*read(">i")):
@@ -81,6 +85,7 @@ def test_wrong_epoch_is_refused(session):
 def test_session_belongs_to_its_connection(node, name, session):
     with connect(node) as connection:
         other = Session(connection, name)
-        other.id, other.epoch = session.id, session.epoch
+        other.id = session.id
+        other.epoch = session.epoch
         assert (other.fetch(), other.error) == ({}, SESSION_NOT_FOUND)
     assert (session.fetch(), session.error) == ({}, 0)

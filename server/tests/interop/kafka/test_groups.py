@@ -146,7 +146,8 @@ def test_consumer_protocol_moves_only_the_partitions_of_the_new_member(node, top
         "consumer.heartbeat.interval.ms", "200", incremental_operation=AlterConfigOpType.SET
     )
     # An automatic commit would take offsets away from the explicit one.
-    client, settings = admin(node), {"group.protocol": "consumer", "enable.auto.commit": False}
+    client = admin(node)
+    settings = {"group.protocol": "consumer", "enable.auto.commit": False}
     group = ConfigResource("group", topic, incremental_configs=[interval])
     result(client.incremental_alter_configs([group]))
     with consumer(node, topic, settings) as first:

@@ -135,7 +135,8 @@ def test_connections_of_a_listener_with_its_own_certificate_are_counted(node, po
         metric = r'sprawl_tls_client_connections_total{outcome="established"} (\d+)'
         return int(re.search(metric, node.request("GET", "/metrics")[1])[1])
 
-    first, second = established(), established()
+    first = established()
+    second = established()
     assert_served(ports["mutual"], certified(pki))
     # Each scrape adds its own connection.
     assert established() - second > second - first
@@ -158,7 +159,8 @@ def test_auth_needs_authentication_on_the_node(tmp_path):
 
 
 def test_clients_get_the_addresses_of_their_listener_on_three_nodes(tmp_path):
-    outside, partial = [reserve_port() for _ in range(3)], reserve_port()
+    outside = [reserve_port() for _ in range(3)]
+    partial = reserve_port()
     nodes = [
         Node(tmp_path, [f"--kafka-listeners=OUTSIDE://:{port}?advertise=localhost"], f"n{port}")
         for port in outside

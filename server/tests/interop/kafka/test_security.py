@@ -140,7 +140,8 @@ def test_client_without_credentials_gets_no_metadata(node):
 
 
 def test_denied_topic_is_neither_listed_nor_written_nor_read(node, topic):
-    ann, secret = login(node, "ann"), node.create_topic("payroll")
+    ann = login(node, "ann")
+    secret = node.create_topic("payroll")
     node.call("POST", "/publish", {"topic": secret, "payload": "salary"})
     listed = producer(node, ann).list_topics(timeout=TIMEOUT).topics
     assert topic in listed and secret not in listed
@@ -163,7 +164,8 @@ def test_denied_group_and_transactional_id_are_rejected(node, topic):
 
 def test_acl_takes_effect_until_it_is_deleted(node, topic):
     node.create_user("bob", PASSWORD, [])
-    bob, client = login(node, "bob"), admin(node, login(node, "root"))
+    bob = login(node, "bob")
+    client = admin(node, login(node, "root"))
     resource = (ResourceType.TOPIC, topic, ResourcePatternType.LITERAL)
     rule = (*resource, "User:bob", "*", AclOperation.WRITE, AclPermissionType.ALLOW)
     assert produce_error(producer(node, bob), topic) == KafkaError.TOPIC_AUTHORIZATION_FAILED
@@ -189,7 +191,8 @@ def https_status(node, token, method, path, body=None):
 
 def test_share_subscription_follows_the_denials_and_the_deletion_of_its_group(node, topic):
     token = node.call("POST", "/auth/tokens", {"name": "sharer", "roles": ["shop"]})["token"]
-    client, group = admin(node, login(node, "root")), "shop.workers"
+    client = admin(node, login(node, "root"))
+    group = "shop.workers"
     setting = ConfigEntry(
         "share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET
     )
@@ -212,7 +215,8 @@ def test_share_subscription_follows_the_denials_and_the_deletion_of_its_group(no
 
 def test_denial_overrides_a_role_over_http_too(node, topic):
     token = node.call("POST", "/auth/tokens", {"name": "denied", "roles": ["shop"]})["token"]
-    client, status = admin(node, login(node, "root")), partial(https_status, node, token)
+    client = admin(node, login(node, "root"))
+    status = partial(https_status, node, token)
     for host, expected in [("192.0.2.1", 200), ("127.0.0.1", 403)]:
         denial = AclBinding("topic", topic, "literal", "token:denied", host, "read", "deny")
         result(client.create_acls([denial]))
@@ -225,7 +229,8 @@ def test_denial_overrides_a_role_over_http_too(node, topic):
 def test_publish_quota_slows_a_producer_without_losing_records(node, topic):
     quota = {"name": "slow", "topics": [topic], "publish_messages_per_second": 100}
     node.call("POST", "/quotas", quota)
-    ann, began = login(node, "ann"), time.monotonic()
+    ann = login(node, "ann")
+    began = time.monotonic()
     send(producer(node, {**ann, "batch.num.messages": 50}), topic, numbered(400))
     # The budget holds 100 records, and the last batch may leave a debt of 50.
     assert time.monotonic() - began > 2

@@ -29,7 +29,8 @@ def test_limit_counts_headers_and_applies_after_compression(node, topic):
 
 @pytest.mark.parametrize("codec", ["none", "zstd"])
 def test_large_record_is_read_and_dead_lettered(node, topic, codec):
-    dead, value = node.create_topic(f"{topic}-dead"), b"x" * 11_000_000
+    dead = node.create_topic(f"{topic}-dead")
+    value = b"x" * 11_000_000
     settings = {"max_message_bytes": 20_000_000, "dead_letter_topic": dead}
     node.call("PATCH", f"/topics/{topic}", settings)
     client = producer(node, {**LARGE, "compression.type": codec})

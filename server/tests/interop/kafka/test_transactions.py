@@ -97,7 +97,8 @@ def test_offsets_commit_and_abort_with_their_transaction(node, topic):
 
 
 def test_position_passes_aborted_records_at_the_end(node, topic):
-    client, partition = begin(node, topic), TopicPartition(topic, 0, 0)
+    client = begin(node, topic)
+    partition = TopicPartition(topic, 0, 0)
     send(client, topic, [b"x"])
     client.commit_transaction(TIMEOUT)
     with consumer(node, topic, {"check.crcs": True, "fetch.wait.max.ms": 50}) as reader:

@@ -14,7 +14,8 @@ TOPIC = "orders"
 def test_replica_outside_the_isr_takes_over_without_reusing_offsets(tmp_path):
     nodes = {name: Node(tmp_path, name=name) for name in ("node-1", "node-2", "node-3")}
     with running_cluster(list(nodes.values())):
-        client, config = admin(nodes["node-1"]), {"unclean.leader.election.enable": "true"}
+        client = admin(nodes["node-1"])
+        config = {"unclean.leader.election.enable": "true"}
         result(client.create_topics([NewTopic(TOPIC, 1, 2, config=config)]))
         assert send(producer(nodes["node-1"]), TOPIC, [b"kept"]) == [0]
         # A follower that is slow to store the first record leaves the ISR for a while.

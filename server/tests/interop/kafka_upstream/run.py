@@ -82,7 +82,8 @@ async def run_case(case, environment, options):
 
 
 async def run_cases(cases, environment, options):
-    results, slots = {}, asyncio.Semaphore(options.jobs)
+    results = {}
+    slots = asyncio.Semaphore(options.jobs)
 
     async def run(case):
         async with slots:

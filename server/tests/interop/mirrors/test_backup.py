@@ -150,7 +150,8 @@ def test_restore_until_cuts_within_and_between_segments(tmp_path, store):
         publish_apart(old, "orders", range(30, 40))
         publish(old, "later", range(3))
         consume(old, 35)
-        backup, original = old.call("POST", "/backup"), messages(old, "orders")
+        backup = old.call("POST", "/backup")
+        original = messages(old, "orders")
     with Node(tmp_path, store, name="new") as new:
         for count, until in {
             0: "2020-01-01T00:00:00Z",

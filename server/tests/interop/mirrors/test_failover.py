@@ -19,7 +19,8 @@ from nodes import wait_for
 def consume(node, count):
     """Joins the group, and acknowledges messages until `count` says that they are enough."""
     joined = {"group": "billing", "topics": ["orders"], "from": "earliest"}
-    member, seen = node.call("POST", "/subscribe", joined)["id"], []
+    member = node.call("POST", "/subscribe", joined)["id"]
+    seen = []
 
     def is_done():
         pulled = node.get(f"/subscriptions/{member}/messages?max=50&wait=200ms")["messages"]

@@ -76,7 +76,8 @@ def test_restore_to_a_time_takes_a_re_created_topic_from_its_backup(tmp_path, st
     with Node(tmp_path, store, name="old") as old:
         publish(old, "orders", range(3))
         old.call("POST", "/backup")
-        original, until = messages(old, "orders"), publish_apart(old, "orders", [3])
+        original = messages(old, "orders")
+        until = publish_apart(old, "orders", [3])
         old.call("DELETE", "/topics/orders")
         publish(old, "orders", [4])
         old.call("POST", "/backup")
@@ -249,7 +250,8 @@ def test_restore_continues_after_its_node_is_killed(tmp_path, store):
         for first in range(0, 400, 20):
             publish(old, "orders", range(first, first + 20), payload=os.urandom(5_000).hex())
         ctl(old, "backup", "--name", "all")
-        original, cluster = messages(old, "orders"), old.get("/backups/all")["cluster_id"]
+        original = messages(old, "orders")
+        cluster = old.get("/backups/all")["cluster_id"]
     shutil.rmtree(tmp_path / "objects" / cluster)
     with Node(tmp_path, store, name="new") as new:
         new.call("POST", "/backups/all/restore")

@@ -122,7 +122,8 @@ def test_leader_serves_other_zones_and_judges_offsets(cluster):
 
 def test_kafka_consumer_reads_from_its_rack(cluster):
     leader, follower, _ = create(cluster, "racks")
-    writer, before = producer(leader), served(follower)
+    writer = producer(leader)
+    before = served(follower)
     wait_for("three brokers", lambda: len(writer.list_topics("racks", 30).brokers) == 3)
     send(writer, "racks", numbered(50))
     with consumer(leader, "near", {"client.rack": follower.name}) as client:

@@ -134,7 +134,8 @@ def test_kafka_commit_keeps_its_metadata(pair):
 def test_share_group_keeps_its_configs(pair):
     east, west = pair
     old, new = (AdminClient({"bootstrap.servers": node.address}) for node in pair)
-    name, operation = "share.auto.offset.reset", AlterConfigOpType.SET
+    name = "share.auto.offset.reset"
+    operation = AlterConfigOpType.SET
     entry = ConfigEntry(name, "earliest", incremental_operation=operation)
     group = ConfigResource(ResourceType.GROUP, "workers", incremental_configs=[entry])
     old.incremental_alter_configs([group])[group].result(30)

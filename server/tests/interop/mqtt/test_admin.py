@@ -16,7 +16,8 @@ def node(tmp_path):
 
 
 def test_sessions_are_listed_described_and_deleted(node, connect):
-    online, offline = connect("a", will=Will("status")), connect("b/1", persistent=True)
+    online = connect("a", will=Will("status"))
+    offline = connect("b/1", persistent=True)
     offline.subscribe("lamps/+", 2)
     offline.disconnect()
     online.publish("lamps/1", b"on")
@@ -38,7 +39,8 @@ def test_sessions_are_listed_described_and_deleted(node, connect):
 
 def test_retained_messages_are_listed_and_deleted(node, connect):
     assert node.retained("#") == []
-    client, topics = connect(), ["doors/1", "lamps/1", "lamps/2"]
+    client = connect()
+    topics = ["doors/1", "lamps/1", "lamps/2"]
     for topic in topics:
         client.publish(topic, b"on", retain=True)
     assert node.retained("#") == topics
@@ -85,7 +87,9 @@ def test_sprawlctl_manages_sessions_and_retained_messages(node, connect):
 
 
 def test_metrics_count_connections_messages_and_errors(node, connect, dial):
-    replaced, client, broken = connect("a"), connect("a"), connect()
+    replaced = connect("a")
+    client = connect("a")
+    broken = connect()
     broken.send(frame(0))
     for closed in (replaced, broken):
         closed.wait_until_closed()

@@ -152,7 +152,8 @@ def test_exceeding_the_receive_maximum_closes_the_connection(connect, name):
 
 @pytest.mark.long
 def test_subscriber_that_does_not_acknowledge_is_disconnected(node, connect, name):
-    stalled, publisher = connect(ReceiveMaximum=1), connect()
+    stalled = connect(ReceiveMaximum=1)
+    publisher = connect()
     before = node.metric("sprawl_mqtt_slow_consumers_total")
     stalled.subscribe(name)
     for _ in range(12):

@@ -35,7 +35,8 @@ def test_mosquitto_reads_a_retained_message(node, version, name, qos):
 
 
 def test_mosquitto_resumes_a_session(node, version, name):
-    session, lines = ["-c", "-i", name, "-t", name, "-q", "1"], [str(n) for n in range(50)]
+    session = ["-c", "-i", name, "-t", name, "-q", "1"]
+    lines = [str(n) for n in range(50)]
     mosquitto("mosquitto_sub", node, version, *session, "-E")
     mosquitto("mosquitto_pub", node, version, "-t", name, "-q", "2", "-l", text="\n".join(lines))
     assert mosquitto("mosquitto_sub", node, version, *session, "-C", "50") == lines

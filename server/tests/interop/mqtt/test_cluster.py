@@ -42,7 +42,8 @@ def connect(dial):
     def connect(to, client_id="", **options):
         def attempt():
             with contextlib.suppress(ConnectionError):
-                client, expiry = dial(to), 600 if client_id else 0
+                client = dial(to)
+                expiry = 600 if client_id else 0
                 connack = client.connect(
                     client_id, not client_id, SessionExpiryInterval=expiry, **options
                 )
@@ -138,7 +139,8 @@ def test_paused_node_does_not_publish_for_a_client_that_has_moved(cluster, conne
 
 @pytest.mark.parametrize("victim", [0, 1, 2])
 def test_sessions_survive_the_death_of_their_node(cluster, connect, name, victim):
-    dying, survivor = cluster[victim], cluster[victim - 1]
+    dying = cluster[victim]
+    survivor = cluster[victim - 1]
     watcher = connect(survivor, f"{name}-watcher")
     watcher.subscribe(f"{name}/will")
     watcher.disconnect()

@@ -27,7 +27,8 @@ PROPERTIES = {
 @pytest.mark.parametrize("persistent", [False, True])
 @pytest.mark.parametrize("granted", [0, 1, 2])
 def test_message_arrives_at_the_lower_qos(connect, name, granted, persistent):
-    subscriber, publisher = connect(name, persistent), connect()
+    subscriber = connect(name, persistent)
+    publisher = connect()
     assert subscriber.subscribe(name, granted) == granted
     for qos in (0, 1, 2):
         payload = bytes([qos, 0, 0xFF])
@@ -40,7 +41,8 @@ def test_message_arrives_at_the_lower_qos(connect, name, granted, persistent):
 @pytest.mark.parametrize("persistent", [False, True])
 @pytest.mark.parametrize("qos", [0, 1, 2])
 def test_pipelined_messages_keep_their_order(connect, name, qos, persistent):
-    subscriber, publisher = connect(name, persistent), connect(f"{name}-publisher", persistent)
+    subscriber = connect(name, persistent)
+    publisher = connect(f"{name}-publisher", persistent)
     subscriber.subscribe(name, qos)
     ids = [publisher.send_publish(name, payload, qos) for payload in numbered(50)]
     if qos:
@@ -64,7 +66,8 @@ def test_repeated_qos_2_publish_is_delivered_once(connect, name):
 
 @pytest.mark.parametrize("qos", [0, 1, 2])
 def test_publish_just_before_disconnect_is_delivered(connect, name, qos):
-    subscriber, publisher = connect(), connect()
+    subscriber = connect()
+    publisher = connect()
     subscriber.subscribe(name)
     publisher.send_publish(name, b"last", qos)
     publisher.disconnect()
@@ -100,7 +103,8 @@ def test_filter_matches(connect, name, topic_filter, matching, others, persisten
 
 
 def test_leading_wildcard_skips_dollar_topics(connect, name):
-    wildcard, explicit = connect(), connect()
+    wildcard = connect()
+    explicit = connect()
     wildcard.subscribe(f"+/{name}")
     explicit.subscribe("$app/#")
     explicit.publish(f"$app/{name}", b"dollar")
@@ -144,7 +148,8 @@ def test_no_local_skips_the_messages_of_the_client_itself(connect, name, persist
 @pytest.mark.parametrize("persistent", [False, True])
 @pytest.mark.parametrize("qos", [1, 2])
 def test_properties_reach_mqtt_5_subscribers(connect, name, qos, persistent):
-    new, old = connect(name, persistent), connect(version=V3)
+    new = connect(name, persistent)
+    old = connect(version=V3)
     for subscriber in (new, old):
         subscriber.subscribe(name)
     new.publish(name, b"text", qos, **PROPERTIES)
@@ -170,13 +175,15 @@ def test_topic_alias_stands_for_its_latest_name(connect, name):
 
 @pytest.mark.parametrize("persistent", [False, True])
 def test_receive_maximum_limits_unacknowledged_messages(connect, name, persistent):
-    client, witness = connect(name, persistent, ReceiveMaximum=2), connect()
+    client = connect(name, persistent, ReceiveMaximum=2)
+    witness = connect()
     for subscriber in (client, witness):
         subscriber.subscribe(name)
     for payload in numbered(3):
         witness.publish(name, payload)
     assert witness.payloads(3) == numbered(3)
-    first, _ = client.expect(PUBLISH), client.expect(PUBLISH)
+    first = client.expect(PUBLISH)
+    _ = client.expect(PUBLISH)
     client.ping()
     assert client.unread == []
     client.acknowledge(first)
@@ -192,7 +199,8 @@ def test_message_above_the_maximum_packet_size_of_a_client_is_skipped(connect, n
 
 
 def test_large_message_arrives_whole(connect, name):
-    client, payload = connect(), bytes(range(256)) * 4000
+    client = connect()
+    payload = bytes(range(256)) * 4000
     client.subscribe(name)
     client.publish(name, payload)
     assert client.receive().payload == payload

@@ -77,7 +77,8 @@ def test_backlog_keeps_the_order_of_a_key_across_a_split(tmp_path, connect, name
         client = connect(name, persistent=True, to=node)
         client.subscribe("+")
         client.disconnect()
-        publisher, keys = connect(to=node), "abcdefgh"
+        publisher = connect(to=node)
+        keys = "abcdefgh"
         for payload in numbered(2):
             for key in keys:
                 publisher.publish(key, payload)
@@ -90,7 +91,8 @@ def test_backlog_keeps_the_order_of_a_key_across_a_split(tmp_path, connect, name
 
 @pytest.mark.parametrize("persistent", [False, True])
 def test_messages_of_one_topic_keep_their_order_across_qos_levels(connect, name, persistent):
-    watcher, publisher = connect(name, persistent), connect()
+    watcher = connect(name, persistent)
+    publisher = connect()
     watcher.subscribe(name, 1)
     for number, payload in enumerate(numbered(60)):
         publisher.publish(name, payload, number % 2)
@@ -141,7 +143,8 @@ def test_sys_has_figures_and_is_read_only(connect):
 
 def test_bridge_keeps_the_retain_flag_and_does_not_get_its_own_messages(connect, dial, name):
     bridge = dial(version=V3)
-    state, watcher = f"$SYS/broker/connection/{name}/state", connect()
+    state = f"$SYS/broker/connection/{name}/state"
+    watcher = connect()
     packet = bridge.connect_packet(name, will=Will(state, b"0", retain=True))
     bridge.send(packet.replace(b"MQTT\x04", b"MQTT\x84"))
     assert bridge.expect(CONNACK).code == 0

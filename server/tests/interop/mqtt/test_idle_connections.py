@@ -6,7 +6,8 @@ import pytest
 from mqtt_nodes import MqttNode
 from wire import CONNACK
 
-CONNECTIONS, AT_ONCE = 10_000, 100
+CONNECTIONS = 10_000
+AT_ONCE = 100
 MEMORY_BYTES_MAX = 200_000_000
 
 
@@ -21,7 +22,8 @@ def node(tmp_path):
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_10_000_idle_subscribers_take_under_200_mb(node, dial):
-    before, clients = node.peak_memory(), []
+    before = node.peak_memory()
+    clients = []
     for first in range(0, CONNECTIONS, AT_ONCE):
         for number in range(first, first + AT_ONCE):
             clients.append(client := dial())

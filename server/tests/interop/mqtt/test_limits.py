@@ -26,7 +26,8 @@ def test_subscriptions_of_a_session_are_limited(connect, name, persistent):
 
 
 def test_retained_message_that_does_not_fit_is_refused_and_the_old_one_stays(node, connect):
-    client, lasting = connect(), connect("lasting", persistent=True)
+    client = connect()
+    lasting = connect("lasting", persistent=True)
     assert client.try_publish("huge", bytes(1_600_000), retain=True) == 0x83
     for number in range(9):
         client.publish(f"doc/{number}", bytes(100_000), retain=True)
@@ -56,7 +57,8 @@ def test_backlog_and_retained_messages_cover_more_than_64_partitions(tmp_path, d
     with MqttNode(tmp_path, ["--mqtt-rules=big/#=big"]) as wide:
         wide.call("PUT", "/topics/big", {"partitions": 64})
         wide.call("PUT", "/topics/mqtt", {"partitions": 1})
-        absent, client = dial(wide), dial(wide)
+        absent = dial(wide)
+        client = dial(wide)
         absent.connect("absent", clean=False, SessionExpiryInterval=600)
         assert absent.subscribe("#") == 1
         absent.disconnect()
@@ -85,7 +87,8 @@ def test_backlog_and_retained_messages_cover_more_than_64_partitions(tmp_path, d
 def test_backlog_of_many_filters_is_found_in_many_partitions(tmp_path, connect, name):
     with MqttNode(tmp_path) as wide:
         wide.create_topic("mqtt", 70)
-        absent, client = connect(name, persistent=True, to=wide), connect(to=wide)
+        absent = connect(name, persistent=True, to=wide)
+        client = connect(to=wide)
         assert [absent.subscribe(f"{number}/+") for number in range(10)] == [1] * 10
         absent.disconnect()
         topics = [f"{number}/{leaf}" for number in range(12) for leaf in "abc"]

@@ -98,7 +98,8 @@ def from_mqtt(client):
 
 
 def from_kafka(node, key, count):
-    found, config = [], {"bootstrap.servers": node.address, "group.id": "unused"}
+    found = []
+    config = {"bootstrap.servers": node.address, "group.id": "unused"}
     with contextlib.closing(Consumer(config)) as consumer:
         consumer.assign([TopicPartition("mqtt", 0, 0)])
         while len(found) < count:
@@ -155,7 +156,8 @@ def test_expiry_is_a_ttl_on_every_path_into_the_topic(node, connect, name):
 
 
 def test_returning_session_gets_a_delayed_message_in_the_order_of_time(node, connect, name):
-    client, observer = connect(name, persistent=True), connect(f"{name}-2", persistent=True)
+    client = connect(name, persistent=True)
+    observer = connect(f"{name}-2", persistent=True)
     for one in (client, observer):
         one.subscribe(name)
     client.disconnect()

@@ -62,7 +62,8 @@ def test_retain_handling(connect, name, handling, counts, persistent):
 
 @pytest.mark.parametrize("persistent", [False, True])
 def test_wildcard_gets_many_retained_messages(connect, name, persistent):
-    publisher, topics = connect(), [f"{name}/{number}" for number in range(600)]
+    publisher = connect()
+    topics = [f"{name}/{number}" for number in range(600)]
     for topic in topics:
         publisher.publish(topic, b"value", 0, retain=True)
     publisher.publish(name, b"acknowledged after the others are stored")

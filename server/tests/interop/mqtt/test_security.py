@@ -20,10 +20,13 @@ from wire import (
 )
 
 PASSWORD = "correct horse battery"
-ANN, ROOT = {"user": "ann", "password": PASSWORD}, {"user": "root", "password": PASSWORD}
+ANN = {"user": "ann", "password": PASSWORD}
+ROOT = {"user": "root", "password": PASSWORD}
 RULES = ["--mqtt-rules", "shop/#=shop,slow/#=slow"]
 # The return codes of MQTT 3.1.1.
-V3_BAD_CREDENTIALS, V3_NOT_AUTHORIZED, V3_SUBSCRIBE_FAILURE = 4, 5, 0x80
+V3_BAD_CREDENTIALS = 4
+V3_NOT_AUTHORIZED = 5
+V3_SUBSCRIBE_FAILURE = 0x80
 
 
 @pytest.fixture(scope="module")
@@ -138,8 +141,10 @@ def test_revoking_a_token_closes_its_connection(node, connect):
 def test_removing_a_grant_stops_live_and_queued_messages(node, connect, dial, name):
     grant = {"actions": ["consume"], "topics": ["shop"]}
     node.call("POST", "/auth/roles", {"name": "reader", "grants": [grant]})
-    token, topic = create_token(node, "reader", ["reader"]), f"shop/{name}"
-    live, offline = connect(password=token), connect(name, persistent=True, password=token)
+    token = create_token(node, "reader", ["reader"])
+    topic = f"shop/{name}"
+    live = connect(password=token)
+    offline = connect(name, persistent=True, password=token)
     for client in (live, offline):
         assert client.subscribe(topic) == 1
     offline.disconnect()
@@ -156,8 +161,10 @@ def test_removing_a_grant_stops_live_and_queued_messages(node, connect, dial, na
 def test_removing_a_grant_discards_the_will(node, connect, name):
     grant = {"actions": ["publish"], "topics": ["shop"]}
     node.call("POST", "/auth/roles", {"name": "writer", "grants": [grant]})
-    token, topic = create_token(node, "writer", ["writer"]), f"shop/{name}"
-    watcher, client = connect(**ANN), connect(name, password=token, will=Will(topic))
+    token = create_token(node, "writer", ["writer"])
+    topic = f"shop/{name}"
+    watcher = connect(**ANN)
+    client = connect(name, password=token, will=Will(topic))
     watcher.subscribe(topic)
     node.call("PUT", "/auth/roles/writer", {"grants": []})
     client.assert_closed_with(NOT_AUTHORIZED)
@@ -202,7 +209,8 @@ def create_device(node, name, *filters):
 
 def test_one_rule_confines_each_device_to_its_own_topics(node, connect, dial):
     own = create_device(node, "dev-a", "devices/{username}/#", "by-id/{client_id}")
-    device, root = connect("a", persistent=True, **own), connect(**ROOT)
+    device = connect("a", persistent=True, **own)
+    root = connect(**ROOT)
     root.publish("devices/dev-b/state", b"secret", retain=True)
     for name in ("devices/dev-b/state", "devices/+/state", "#", "by-id/b", "$share/g/devices/#"):
         assert device.subscribe(name) == NOT_AUTHORIZED

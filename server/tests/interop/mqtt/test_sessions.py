@@ -81,7 +81,8 @@ def test_received_qos_2_message_resumes_with_pubrel(connect, name):
 
 @pytest.mark.both_versions
 def test_qos_2_publish_repeated_after_a_reconnect_is_delivered_once(connect, name):
-    subscriber, publisher = connect(), connect(name, persistent=True)
+    subscriber = connect()
+    publisher = connect(name, persistent=True)
     subscriber.subscribe(name)
     packet_id = publisher.send_publish(name, b"once", 2)
     publisher.expect(PUBREC)
@@ -118,7 +119,8 @@ def test_disconnect_can_end_a_persistent_session(connect, name):
 
 
 def test_queued_message_expires(connect, name):
-    client, publisher = connect(name, persistent=True), connect()
+    client = connect(name, persistent=True)
+    publisher = connect()
     client.subscribe(name)
     client.disconnect()
     publisher.publish(name, b"brief", MessageExpiryInterval=1)

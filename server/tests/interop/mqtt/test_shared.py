@@ -22,7 +22,9 @@ def receive_from_any(members, count):
 @pytest.mark.both_versions
 @pytest.mark.parametrize("qos", [0, 1])
 def test_members_share_the_messages_and_each_group_gets_all(connect, name, qos):
-    members, other, publisher = [connect(), connect()], connect(), connect()
+    members = [connect(), connect()]
+    other = connect()
+    publisher = connect()
     for member in members:
         assert member.subscribe(f"$share/{name}/{name}/+", qos) == qos
     other.subscribe(f"$share/other/{name}/+", qos)
@@ -34,7 +36,9 @@ def test_members_share_the_messages_and_each_group_gets_all(connect, name, qos):
 
 
 def test_member_without_free_capacity_does_not_block_the_group(connect, name):
-    stalled, active, publisher = connect(ReceiveMaximum=1), connect(), connect()
+    stalled = connect(ReceiveMaximum=1)
+    active = connect()
+    publisher = connect()
     stalled.subscribe(f"$share/g/{name}/+")
     publisher.publish(f"{name}/first", b"first")
     stalled.expect(PUBLISH)
@@ -45,7 +49,8 @@ def test_member_without_free_capacity_does_not_block_the_group(connect, name):
 
 
 def test_unacknowledged_message_passes_to_another_member(connect, name):
-    first, second = connect(), connect()
+    first = connect()
+    second = connect()
     first.subscribe(f"$share/g/{name}")
     connect().publish(name, b"work")
     first.expect(PUBLISH)
@@ -63,7 +68,9 @@ def test_persistent_member_gets_what_was_published_while_it_was_offline(connect,
 
 
 def test_unsubscribed_member_gets_no_more_messages(connect, name):
-    leaving, staying, publisher = connect(), connect(), connect()
+    leaving = connect()
+    staying = connect()
+    publisher = connect()
     for member in (leaving, staying):
         member.subscribe(f"$share/g/{name}")
     assert leaving.unsubscribe(f"$share/g/{name}") == [0]
@@ -80,7 +87,8 @@ def test_shared_subscription_gets_qos_1_at_most_and_no_retained_messages(connect
 
 
 def test_connected_member_gets_no_message_twice(node, connect, name):
-    member, publisher = connect(), connect()
+    member = connect()
+    publisher = connect()
     member.subscribe(f"$share/slow/{name}")
     ids = [one["id"] for one in node.get("/subscriptions")["subscriptions"]]
     (shared,) = (one for one in ids if one.startswith("mqtt-share.slow."))
@@ -93,7 +101,8 @@ def test_connected_member_gets_no_message_twice(node, connect, name):
 
 
 def test_slow_members_get_equal_parts_of_a_burst(connect, name):
-    members, publisher = [connect(), connect()], connect()
+    members = [connect(), connect()]
+    publisher = connect()
     for member in members:
         member.subscribe(f"$share/g/{name}")
     for payload in numbered(32):
@@ -103,7 +112,9 @@ def test_slow_members_get_equal_parts_of_a_burst(connect, name):
 
 
 def test_share_ends_with_its_last_session(connect, name):
-    first, publisher, second = connect(name), connect(), connect()
+    first = connect(name)
+    publisher = connect()
+    second = connect()
     first.subscribe(f"$share/g/{name}")
     first.disconnect()
     for payload in numbered(20):

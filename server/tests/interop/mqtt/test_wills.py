@@ -86,7 +86,8 @@ def test_resuming_the_session_cancels_a_delayed_will(node, connect, name, watche
 @pytest.mark.parametrize("persistent", [False, True])
 @pytest.mark.parametrize("qos", [1, 2])
 def test_will_does_not_overwrite_the_next_connection(connect, name, watcher, qos, persistent):
-    will, client = Will(name, b"offline", retain=True), None
+    will = Will(name, b"offline", retain=True)
+    client = None
     for _ in range(5):
         replaced, client = client, connect(name, persistent, will=will)
         client.publish(name, b"online", qos, retain=True)

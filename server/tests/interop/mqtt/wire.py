@@ -10,20 +10,36 @@ from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties, VariableByteIntegers
 
 # Protocol levels.
-V3, V5 = 4, 5
+V3 = 4
+V5 = 5
 
 CONNECT, CONNACK, PUBLISH, PUBACK, PUBREC, PUBREL, PUBCOMP = range(1, 8)
 SUBSCRIBE, SUBACK, UNSUBSCRIBE, UNSUBACK, PINGREQ, PINGRESP, DISCONNECT = range(8, 15)
 
 # Subscription options of MQTT 5, which are added to the QoS.
-NO_LOCAL, RETAIN_AS_PUBLISHED, RETAINED_IF_NEW, NO_RETAINED = 0x04, 0x08, 0x10, 0x20
+NO_LOCAL = 0x04
+RETAIN_AS_PUBLISHED = 0x08
+RETAINED_IF_NEW = 0x10
+NO_RETAINED = 0x20
 
 # Reason codes of MQTT 5.
-WITH_WILL, NO_SUBSCRIPTION = 0x04, 0x11
-MALFORMED, PROTOCOL_ERROR, INVALID_CLIENT_ID, BAD_CREDENTIALS = 0x81, 0x82, 0x85, 0x86
-NOT_AUTHORIZED, SHUTTING_DOWN, BAD_METHOD, KEEP_ALIVE_TIMEOUT = 0x87, 0x8B, 0x8C, 0x8D
-TAKEN_OVER, INVALID_FILTER, INVALID_NAME, RECEIVE_MAXIMUM_EXCEEDED = 0x8E, 0x8F, 0x90, 0x93
-INVALID_ALIAS, TOO_LARGE, QUOTA_EXCEEDED = 0x94, 0x95, 0x97
+WITH_WILL = 0x04
+NO_SUBSCRIPTION = 0x11
+MALFORMED = 0x81
+PROTOCOL_ERROR = 0x82
+INVALID_CLIENT_ID = 0x85
+BAD_CREDENTIALS = 0x86
+NOT_AUTHORIZED = 0x87
+SHUTTING_DOWN = 0x8B
+BAD_METHOD = 0x8C
+KEEP_ALIVE_TIMEOUT = 0x8D
+TAKEN_OVER = 0x8E
+INVALID_FILTER = 0x8F
+INVALID_NAME = 0x90
+RECEIVE_MAXIMUM_EXCEEDED = 0x93
+INVALID_ALIAS = 0x94
+TOO_LARGE = 0x95
+QUOTA_EXCEEDED = 0x97
 
 
 def u16(number):
@@ -85,7 +101,9 @@ def decode(version, first, body):
     if packet.kind == CONNACK:
         packet.session_present = bool(take_number(1))
     if packet.kind == PUBLISH:
-        packet.duplicate, packet.qos, packet.retain = first & 8 > 0, first >> 1 & 3, first & 1 > 0
+        packet.duplicate = first & 8 > 0
+        packet.qos = first >> 1 & 3
+        packet.retain = first & 1 > 0
         packet.topic = take(take_number(2)).decode()
     if packet.qos or PUBACK <= packet.kind <= UNSUBACK:
         packet.id = take_number(2)
@@ -107,7 +125,8 @@ class Client:
     """One connection. Capitalized keyword arguments are MQTT 5 properties, by paho's names."""
 
     def __init__(self, node, version=V5, tls=None):
-        self.version, self.connack = version, None
+        self.version = version
+        self.connack = None
         self.socket = socket.create_connection(("127.0.0.1", node.mqtt_port), TIMEOUT)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if node.certificate:
@@ -136,7 +155,8 @@ class Client:
         return data
 
     def _read_packet(self):
-        (first,), length = self._read_bytes(1), self._read_bytes(1)
+        (first,) = self._read_bytes(1)
+        length = self._read_bytes(1)
         while length[-1] & 0x80:
             length += self._read_bytes(1)
         return decode(self.version, first, self._read_bytes(VariableByteIntegers.decode(length)[0]))
@@ -168,14 +188,16 @@ class Client:
     def connect_packet(
         self, client_id="", clean=True, will=None, user=None, password=None, keep_alive=60, **values
     ):
-        flags, payload = clean << 1, string(client_id)
+        flags = clean << 1
+        payload = string(client_id)
         if will:
             flags |= 4 | will.qos << 3 | will.retain << 5
             payload += self._properties(PacketTypes.WILLMESSAGE, will.properties)
             payload += string(will.topic) + string(will.payload)
         for flag, credential in [(0x80, user), (0x40, password)]:
             if credential is not None:
-                flags, payload = flags | flag, payload + string(credential)
+                flags = flags | flag
+                payload = payload + string(credential)
         head = string("MQTT") + bytes([self.version, flags]) + u16(keep_alive)
         return frame(CONNECT, head + self._properties(CONNECT, values) + payload)
 

@@ -22,7 +22,9 @@ def bodies(schema, schemas, number, parents=()):
 
 
 def check_integers(node):
-    document, count, refused = node.get("/openapi.json"), 0, []
+    document = node.get("/openapi.json")
+    count = 0
+    refused = []
     for route, operations in document["paths"].items():
         path = re.sub(r"\{\w+\}", "a", route.replace("{partition}", "0"))
         for method, operation in operations.items():

@@ -10,7 +10,9 @@ from urllib.parse import urlencode
 
 from nodes import ADMIN_TOKEN, AUTHENTICATION, ROOT, Node, reserve_port, wait_for
 
-LOCAL, PROXY, CLIENT = "127.0.0.1", "127.0.0.2", "127.0.0.3"
+LOCAL = "127.0.0.1"
+PROXY = "127.0.0.2"
+CLIENT = "127.0.0.3"
 BEARER = {"Authorization": f"Bearer {ADMIN_TOKEN}"}
 PROTOCOLS = ("http", "grpc", "mqtt", "kafka")
 

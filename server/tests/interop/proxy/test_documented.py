@@ -93,7 +93,8 @@ def test_event_stream_is_closed(nodes):
 
 def test_websocket_is_closed(nodes):
     front, other, _ = nodes
-    host, stream = f"{LOCAL}:{front.public['http']}", connect(front.public["http"])
+    host = f"{LOCAL}:{front.public['http']}"
+    stream = connect(front.public["http"])
     options = {"sock": stream, "additional_headers": BEARER, "origin": f"http://{host}"}
     with websocket.connect(
         f"ws://{host}/subscriptions/workers/ws", **options
@@ -119,7 +120,8 @@ def test_grpc_and_kafka_clients_are_listed(nodes):
 
 
 def test_mqtt_over_websocket_has_the_forwarded_address(nodes):
-    node, headers = nodes[1], {"X-Forwarded-For": CLIENT}
+    node = nodes[1]
+    headers = {"X-Forwarded-For": CLIENT}
     options = {
         "sock": connect(node.ports["mqtt"], PROXY),
         "additional_headers": headers,
@@ -142,7 +144,8 @@ def test_client_cannot_choose_its_address(nodes):
 
 
 def test_login_limit_and_audit_log_separate_the_clients_of_a_proxy(nodes):
-    front, forgetful = nodes[0], "127.0.0.4"
+    front = nodes[0]
+    forgetful = "127.0.0.4"
     front.create_user("ada", "the right password", [])
 
     def log_in(source, password):
@@ -175,7 +178,9 @@ def test_only_pages_of_the_proxy_may_use_the_api(nodes):
 
 
 def test_pages_cover_the_connections_of_all_nodes(nodes):
-    source, found, after = "127.0.0.5", [], ""
+    source = "127.0.0.5"
+    found = []
+    after = ""
     with contextlib.ExitStack() as stack:
         for node in nodes:
             request(
@@ -183,7 +188,8 @@ def test_pages_cover_the_connections_of_all_nodes(nodes):
             ).read()
         while after is not None:
             page = nodes[0].get(f"/clients?address={source}&limit=2&after={after}")
-            found, after = found + page["clients"], page["next"]
+            found = found + page["clients"]
+            after = page["next"]
     assert sorted(client["node"] for client in found) == ["n1", "n2", "n3"]
 
 

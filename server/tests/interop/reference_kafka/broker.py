@@ -36,7 +36,8 @@ class Broker:
     """A broker and controller in one process. It keeps its ports and data when it restarts."""
 
     def __init__(self, folder: Path, node_id: int, jvm: tuple[str, ...]) -> None:
-        self.id, self._jvm = node_id, jvm
+        self.id = node_id
+        self._jvm = jvm
         self.address = f"127.0.0.1:{reserve_port()}"
         self.controller_address = f"127.0.0.1:{reserve_port()}"
         self.data = folder / f"kafka-{node_id}"

@@ -29,7 +29,8 @@ def create_topic(address, brokers):
 
 
 def produce(address, *values):
-    producer, errors = Producer({"bootstrap.servers": address, "enable.idempotence": True}), []
+    producer = Producer({"bootstrap.servers": address, "enable.idempotence": True})
+    errors = []
     for value in values:
         producer.produce(TOPIC, value, "key", on_delivery=lambda error, _: errors.append(error))
     producer.flush(WAIT_SECONDS_MAX)

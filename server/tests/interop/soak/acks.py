@@ -64,7 +64,8 @@ class Redelivery:
         return next((fault for fault in reversed(faults) if fault.began <= latest), None)
 
     def evidence(self, faults):
-        fault, ack = self.last_fault(faults), self.ack
+        fault = self.last_fault(faults)
+        ack = self.ack
         text = f"{self.number} came again {self.time - ack.confirmed:.2f} s after its ack"
         if fault is None or ack.partition is None:
             return text

@@ -30,7 +30,9 @@ class Backup:
 
 class Backups:
     def __init__(self, ledgers, subscription, faults):
-        self.ledgers, self.subscription, self.newest = ledgers, subscription, None
+        self.ledgers = ledgers
+        self.subscription = subscription
+        self.newest = None
         self.faults = faults
 
     def back_up(self, node, violations):
@@ -50,7 +52,8 @@ class Backups:
                     control(node, "backup", "delete", old["name"])
 
     def create(self, node):
-        name, began = f"soak-{time.time_ns()}", time.monotonic()
+        name = f"soak-{time.time_ns()}"
+        began = time.monotonic()
         due = {topic: set(ledger.acknowledged) for topic, ledger in self.ledgers.items()}
         control(node, "backup", "--name", name)
         oldest = time.monotonic() - checker.RETAINED_SECONDS

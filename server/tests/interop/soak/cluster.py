@@ -10,13 +10,15 @@ from mqtt_nodes import MqttNode
 from nodes import AUTHENTICATION
 from soak.link import Link
 
-USER, PASSWORD = "soak", secrets.token_hex()
+USER = "soak"
+PASSWORD = secrets.token_hex()
 
 
 class SoakNode(GrpcNode, MqttNode):
     def __init__(self, folder, flags, name, certificate):
         super().__init__(folder, flags, name=name)
-        self.certificate, self.url = certificate, f"https://127.0.0.1:{self.http_port}"
+        self.certificate = certificate
+        self.url = f"https://127.0.0.1:{self.http_port}"
         self.link = Link(self.peer_port)
         self.flags += ["--advertise-port", str(self.link.port)]
         # Creating one for each request would cost more than the request.
@@ -29,7 +31,8 @@ class SoakNode(GrpcNode, MqttNode):
         return sorted(path for path in (self.folder / self.name).rglob("*") if path.is_file())
 
     def usage(self):
-        process, disk = Path(f"/proc/{self.process.pid}"), 0
+        process = Path(f"/proc/{self.process.pid}")
+        disk = 0
         for path in self.files():
             with contextlib.suppress(FileNotFoundError):
                 disk += path.stat().st_blocks * 512

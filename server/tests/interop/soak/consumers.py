@@ -7,7 +7,9 @@ from soak.protocols import kafka_settings, write_in_sequence
 
 from clients import consumer
 
-TOPIC, PARTITIONS, KEYS = "keyed", 4, 16
+TOPIC = "keyed"
+PARTITIONS = 4
+KEYS = 16
 BATCH = 100
 LEASE_SECONDS = 10
 

@@ -23,7 +23,8 @@ def pause(node, random):
 
 
 def break_link(node, random):
-    before, node.link.broken = node.link.cuts, True
+    before = node.link.cuts
+    node.link.broken = True
     time.sleep(random.uniform(1, 5))
     node.link.broken = False
     return node.link.cuts > before

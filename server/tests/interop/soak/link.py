@@ -20,8 +20,10 @@ class Link:
     """While `broken`, it closes connections and drops datagrams. `cuts` counts the former."""
 
     def __init__(self, target_port):
-        self.target, self.port = ("127.0.0.1", target_port), reserve_port()
-        self.broken, self.cuts = False, 0
+        self.target = ("127.0.0.1", target_port)
+        self.port = reserve_port()
+        self.broken = False
+        self.cuts = 0
         self.datagrams = socket.socket(type=socket.SOCK_DGRAM)
         self.datagrams.bind(("127.0.0.1", self.port))
         spawn(self._accept, socket.create_server(("127.0.0.1", self.port)))

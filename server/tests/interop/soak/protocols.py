@@ -40,11 +40,15 @@ class Reader:
     """What the clients of one reader have received."""
 
     def __init__(self, topic, ledger, redelivers=False, is_ordered=True):
-        self.topic, self.ledger = topic, ledger
-        self.redelivers, self.is_ordered = redelivers, is_ordered
-        self.offset, self.received = 0, []
+        self.topic = topic
+        self.ledger = ledger
+        self.redelivers = redelivers
+        self.is_ordered = is_ordered
+        self.offset = 0
+        self.received = []
         # The confirmed acknowledgements of each number, and the deliveries that followed one.
-        self.settled, self.returned = {}, []
+        self.settled = {}
+        self.returned = []
 
     def record(self, payloads):
         self.received.extend(map(decode, payloads))
@@ -94,7 +98,8 @@ def read_stored(node, topic):
     """Returns the numbers that a topic holds, one partition after another."""
     numbers = []
     for partition in range(len(node.partitions(topic))):
-        path, offset = f"/topics/{topic}/messages?max=1000&partition={partition}", 0
+        path = f"/topics/{topic}/messages?max=1000&partition={partition}"
+        offset = 0
         while (page := node.get(f"{path}&offset={offset}"))["next_offset"] > offset:
             numbers += [decode(message.get("payload")) for message in page["messages"]]
             offset = page["next_offset"]
@@ -193,6 +198,7 @@ def read_mqtt(node, reader):
     with mqtt_client(node, "reader", False) as client:
         client.on_message = lambda _client, _data, message: reader.record([message.payload])
         while True:
-            before, end = len(reader.received), time.monotonic() + 1
+            before = len(reader.received)
+            end = time.monotonic() + 1
             drive(client, lambda end=end: time.monotonic() > end)
             yield len(reader.received) - before

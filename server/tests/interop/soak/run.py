@@ -46,9 +46,13 @@ CONSUMERS = {
 
 class Soak:
     def __init__(self, nodes, options):
-        self.nodes, self.options, self.began = nodes, options, time.monotonic()
-        self.writing_ended, self.reading_ended = threading.Event(), threading.Event()
-        self.threads, self.samples = defaultdict(list), defaultdict(list)
+        self.nodes = nodes
+        self.options = options
+        self.began = time.monotonic()
+        self.writing_ended = threading.Event()
+        self.reading_ended = threading.Event()
+        self.threads = defaultdict(list)
+        self.samples = defaultdict(list)
         self.progress = {fault.__name__: [] for fault in FAULTS}
         self.ledgers = {topic: checker.Ledger(scale=options.scale) for topic in PROTOCOLS}
         keyed = checker.Ledger(keys=consumers.KEYS, scale=options.scale)
@@ -57,7 +61,8 @@ class Soak:
             name: protocols.Reader(consumers.TOPIC, keyed, True, is_ordered)
             for name, (_, is_ordered) in CONSUMERS.items()
         }
-        self.faults, self.violations = [], []
+        self.faults = []
+        self.violations = []
         self.backups = Backups(self.ledgers, self.readers["subscription"], self.faults)
         threading.excepthook = lambda failure: self.violations.append(repr(failure.exc_value))
 
@@ -69,12 +74,14 @@ class Soak:
 
     def start(self, name, client, state, interval, ended):
         """Replaces the client after an error or a random time, through a random node."""
-        random, times = Random(f"{self.options.seed} {name}"), self.progress.setdefault(name, [])
+        random = Random(f"{self.options.seed} {name}")
+        times = self.progress.setdefault(name, [])
 
         def work():
             due = self.now()
             while not ended.wait(0.2):
-                node, end = random.choice(self.nodes), self.now() + random.uniform(5, 30)
+                node = random.choice(self.nodes)
+                end = self.now() + random.uniform(5, 30)
                 try:
                     with contextlib.closing(client(node, state)) as steps:
                         for count in steps:
@@ -95,7 +102,9 @@ class Soak:
             self.readers[name] = protocols.Reader(*arguments)
             self.start(name, client, self.readers[name], poll, self.reading_ended)
 
-        ledgers, interval, ended = self.ledgers, 1 / self.options.rate, self.writing_ended
+        ledgers = self.ledgers
+        interval = 1 / self.options.rate
+        ended = self.writing_ended
         for name, (writer, reader) in PROTOCOLS.items():
             step = protocols.KAFKA_STEP if name == "kafka" else 1
             self.start(f"{name} writer", writer, ledgers[name], step * interval, ended)
@@ -111,7 +120,8 @@ class Soak:
         self.start("backups", self.backups.back_up, self.violations, interval, ended)
 
     def inject_faults(self):
-        random, duration = Random(self.options.seed), self.options.seconds
+        random = Random(self.options.seed)
+        duration = self.options.seconds
         for fault in itertools.cycle(FAULTS):
             time.sleep(min(20 - FAILOVER_SECONDS, duration / 12))
             for node in self.nodes:
@@ -131,9 +141,12 @@ class Soak:
         """Runs one fault, and records the elections that follow it."""
         before = self.leaders(node)
         self.say(f"{fault.__name__} {node.name}")
-        successors, is_over = {}, threading.Event()
+        successors = {}
+        is_over = threading.Event()
         watcher = spawn(self.watch_successors, node, before, successors, is_over)
-        began, took_effect, ended = time.monotonic(), fault(node, random), time.monotonic()
+        began = time.monotonic()
+        took_effect = fault(node, random)
+        ended = time.monotonic()
         is_over.set()
         node.wait_until_ready()
         watcher.join()
@@ -150,7 +163,8 @@ class Soak:
 
     def watch_elections(self, before, successors):
         """Asks the nodes until they agree, and notes when each finds that it was replaced."""
-        elections, end = {}, time.monotonic() + FAILOVER_SECONDS
+        elections = {}
+        end = time.monotonic() + FAILOVER_SECONDS
 
         def agree():
             views = set()
@@ -194,7 +208,8 @@ class Soak:
 
     def read_again(self, topic):
         """Finds what was lost or changed after a reader had passed it."""
-        ledger, stored = self.ledgers[topic], protocols.read_stored(self.nodes[-1], topic)
+        ledger = self.ledgers[topic]
+        stored = protocols.read_stored(self.nodes[-1], topic)
         due = ledger.acknowledged
         recent = ledger.since(time.monotonic() - checker.RETAINED_SECONDS, due).acknowledged
         for key in range(ledger.keys):
@@ -210,7 +225,8 @@ class Soak:
         with contextlib.suppress(TimeoutError):
             wait_for("the readers", self.has_caught_up, RECOVERY_SECONDS)
         self.stop(self.reading_ended)
-        checks, duration = [], self.options.seconds
+        checks = []
+        duration = self.options.seconds
         for name, one in self.readers.items():
             self.report(name, one)
             checks.append((name, one.check(self.faults)))

@@ -57,7 +57,8 @@ def append(node: Node, topic: str, messages: list[tuple[str | None, object]]) ->
 
 def read(node: Node, topic: str, count: int) -> list[JsonObject]:
     """Returns all messages of partition 0, once there are at least `count`."""
-    messages, offset = [], 0
+    messages = []
+    offset = 0
 
     def has_all() -> bool:
         nonlocal offset

@@ -16,7 +16,9 @@ class Shop:
     """A schema with the tables a, b and c, which shares its name with its connector."""
 
     def __init__(self, node: Node, postgres: Postgres) -> None:
-        self.node, self.postgres, self.name = node, postgres, next(NAMES)
+        self.node = node
+        self.postgres = postgres
+        self.name = next(NAMES)
         self.path = f"/connectors/{self.name}"
         tables = (f"CREATE TABLE {t} (id int PRIMARY KEY); INSERT INTO {t} SELECT 1" for t in "abc")
         self.sql(f"CREATE SCHEMA {self.name};" + ";".join(tables))

@@ -31,7 +31,8 @@ def events(rng: random.Random, count: int) -> list[Row]:
     def maybe(value: object) -> object:
         return None if rng.random() < 0.1 else value
 
-    rows, time = [], rng.randrange(-50_000, 50_000)
+    rows = []
+    time = rng.randrange(-50_000, 50_000)
     for number in range(count):
         time += rng.choice([0, 10, 100, 250, 500, 500, 3000])
         values = [number, time - rng.randrange(0, DISORDER, 50), maybe(rng.randrange(6))]
@@ -43,7 +44,8 @@ def events(rng: random.Random, count: int) -> list[Row]:
 def number(rng: random.Random, prefix: str, depth: int = 2) -> str:
     if depth == 0:
         return rng.choice([f"{prefix}n", f"{prefix}k", f"{prefix}x", str(rng.randrange(9))])
-    left, right = number(rng, prefix, depth - 1), number(rng, prefix, depth - 1)
+    left = number(rng, prefix, depth - 1)
+    right = number(rng, prefix, depth - 1)
     return rng.choice(
         [
             f"({left} {rng.choice('+-*')} {right})",
@@ -66,9 +68,11 @@ def text(rng: random.Random, prefix: str) -> str:
 
 def condition(rng: random.Random, prefix: str, depth: int = 1) -> str:
     if depth > 0 and rng.random() < 0.7:
-        left, right = condition(rng, prefix, depth - 1), condition(rng, prefix, depth - 1)
+        left = condition(rng, prefix, depth - 1)
+        right = condition(rng, prefix, depth - 1)
         return rng.choice([f"({left} AND {right})", f"({left} OR {right})", f"(NOT {left})"])
-    value, negation = number(rng, prefix, depth), rng.choice(["", "NOT "])
+    value = number(rng, prefix, depth)
+    negation = rng.choice(["", "NOT "])
     return rng.choice(
         [
             f"({value} {rng.choice(['<', '<=', '<>', '>', '>='])} {number(rng, prefix, 0)})",
@@ -112,7 +116,8 @@ def interval(milliseconds: int) -> str:
 def windowed(rng: random.Random, form: str, where: str) -> Query:
     select = f"SELECT k, window_start, window_end, {aggregates(rng)}"
     having = rng.choice(["", " HAVING COUNT(*) > 1"])
-    rows, slide = f"SELECT * FROM {{a}} WHERE {where}", rng.choice([1000, 2500, 7000])
+    rows = f"SELECT * FROM {{a}} WHERE {where}"
+    slide = rng.choice([1000, 2500, 7000])
     size = slide if form == "tumble" else slide * rng.choice([2, 3]) + rng.choice([0, 500])
     window, relation = {
         "tumble": (f"TUMBLE(ts, {interval(size)})", windows(rows, size, slide)),
@@ -127,13 +132,15 @@ def windowed(rng: random.Random, form: str, where: str) -> Query:
 
 
 def joined(rng: random.Random, form: str) -> Query:
-    join, extra = rng.choice(["JOIN", "LEFT JOIN"]), rng.choice(["", " AND a.n < b.n"])
+    join = rng.choice(["JOIN", "LEFT JOIN"])
+    extra = rng.choice(["", " AND a.n < b.n"])
     where = f"WHERE a.id >= 0 AND {condition(rng, 'a.')}"
     select = f"SELECT a.id AS id, b.id AS other, {number(rng, 'b.')} AS v"
     if form == "lookup":
         sql = f"{select} FROM {{a}} a {join} {{c}} b ON a.k = b.k{extra} {where}"
         return Query("STREAM", sql, sql)
-    before, after = rng.choice([0, 1000]), rng.choice([500, 4000])
+    before = rng.choice([0, 1000])
+    after = rng.choice([500, 4000])
     right = rng.choice(["{b}", "{b}", "{a}"])
     on = f"FROM {{a}} a {join} {right} b ON a.k = b.k{extra} AND b.ts BETWEEN"
     streaming = f"{on} a.ts - {interval(before)} AND a.ts + {interval(after)} {where}"
@@ -158,7 +165,8 @@ def query(rng: random.Random, form: str) -> Query:
         sql = f"SELECT id, {number(rng, '')} AS v, {text(rng, '')} AS t FROM {{a}} WHERE {where}"
         return Query("STREAM", sql, sql)
     if form == "grouped":
-        keys, having = rng.choice(["k", "s", "k, s"]), rng.choice(["", " HAVING SUM(n) > 0"])
+        keys = rng.choice(["k", "s", "k, s"])
+        having = rng.choice(["", " HAVING SUM(n) > 0"])
         sql = f"SELECT {keys}, {aggregates(rng)} FROM {{a}} WHERE {where} GROUP BY {keys}{having}"
         return Query("TABLE", sql, sql)
     return windowed(rng, form, where) if form in ("tumble", "hop", "session") else joined(rng, form)

@@ -358,7 +358,8 @@ def test_function_that_exceeds_a_limit_fails_only_its_row(api, name, wat, reason
 
 
 def test_invalid_modules_are_refused(api):
-    zero, endless = "(i64.const 0)", "(func $start (loop (br 0))) (start $start)"
+    zero = "(i64.const 0)"
+    endless = "(func $start (loop (br 0))) (start $start)"
     for wat, reason in [
         (
             module(zero, '(import "wasi_snapshot_preview1" "fd_write" (func))'),

@@ -96,7 +96,8 @@ class Terminal:
 @pytest.fixture(scope="module")
 def webhook():
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Webhook) as server:
-        server.bodies, server.destination = [], f"127.0.0.1:{server.server_port}"
+        server.bodies = []
+        server.destination = f"127.0.0.1:{server.server_port}"
         threading.Thread(target=server.serve_forever, daemon=True).start()
         yield server
         server.shutdown()
@@ -213,7 +214,9 @@ def test_shell_edits_a_statement_from_the_history_of_an_earlier_shell(cli, order
     assert (tmp_path / ".sprawl_sql_history").stat().st_mode & 0o077 == 0
     with Terminal([*cli.command, "sql"], tmp_path) as later:
         later.expect("sql> ")
-        up, left, backspace = "\x1b[A", "\x1b[D", "\x7f"
+        up = "\x1b[A"
+        left = "\x1b[D"
+        backspace = "\x7f"
         later.type(f"{up}{left}{backspace}2\n")
         assert str(2**53 + 1) in later.expect("(2 rows)")
 
@@ -318,7 +321,8 @@ def avro(kind, name="Reading"):
 
 
 def test_schemas_are_registered_checked_and_deleted(cli, tmp_path):
-    subject, file = "a/b c?", tmp_path / "reading.avsc"
+    subject = "a/b c?"
+    file = tmp_path / "reading.avsc"
     file.write_text(avro("int"))
     cli.run("schemas", "register", subject, file)
     assert "--type" in cli.error("schemas", "check", subject, "-", stdin='{"type":"string"}')

@@ -19,7 +19,8 @@ class Webhook(ThreadingHTTPServer):
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
-        self.accepted, self.statuses = [], {}
+        self.accepted = []
+        self.statuses = {}
 
     def requests(self, name):
         return [(key, body) for path, key, body in list(self.accepted) if path == f"/{name}"]
@@ -278,7 +279,8 @@ def test_connector_cannot_publish_to_a_topic_that_requires_a_schema(node, webhoo
 
 @pytest.mark.long
 def test_sink_repeats_its_idempotency_keys_when_its_node_is_killed(tmp_path, webhook, flags):
-    name, count = next(NAMES), 1000
+    name = next(NAMES)
+    count = 1000
     with running_cluster([Node(tmp_path, flags, f"node-{n}") for n in range(3)]) as nodes:
         nodes[0].create_topic(name, 3)
         create(nodes[0], webhook, name)

@@ -55,7 +55,8 @@ def forbidden():
 @pytest.fixture(scope="module")
 def webhook(forbidden):
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        server.requests, server.forbidden = [], forbidden
+        server.requests = []
+        server.forbidden = forbidden
         server.together = threading.Barrier(4)
         threading.Thread(target=server.serve_forever, daemon=True).start()
         yield server

@@ -47,7 +47,8 @@ def start_pipeline(node, postgres):
 
 def change_orders(postgres, generator, count):
     def statement():
-        key, amount = generator.randrange(200), generator.randrange(300)
+        key = generator.randrange(200)
+        amount = generator.randrange(300)
         choices = [
             f"INSERT INTO orders VALUES ({key}, 'c{key % 7}', {amount}) ON CONFLICT DO NOTHING",
             f"UPDATE orders SET amount = {amount} WHERE id BETWEEN {key} AND {key + 5}",
@@ -107,7 +108,8 @@ def test_changes_reach_the_target_while_nodes_of_a_cluster_are_killed(tmp_path, 
     with running_cluster([Node(tmp_path, flags, f"node-{n}") for n in (1, 2, 3)]) as nodes:
         start_pipeline(nodes[0], postgres)
         for turn in range(6):
-            victim, survivor = nodes[turn % 3], nodes[(turn + 1) % 3]
+            victim = nodes[turn % 3]
+            survivor = nodes[(turn + 1) % 3]
             change_orders(postgres, generator, 1000)
             victim.kill()
             change_orders(postgres, generator, 1000)

@@ -97,7 +97,8 @@ def test_tls_modes_verify_what_libpq_verifies(tmp_path, node, postgres):
     request = ["openssl", "req", "-x509", "-key", "server.key", "-subj", "/CN=localhost"]
     request += ["-addext", "basicConstraints=critical,CA:TRUE", "-out", "server.crt"]
     subprocess.run(request, cwd=postgres.folder / "data", check=True)
-    own, other = (postgres.folder / "data/server.crt").read_text(), postgres.certificate
+    own = (postgres.folder / "data/server.crt").read_text()
+    other = postgres.certificate
     (tmp_path / "secrets/bundle").write_text(other * 400 + own)
     (tmp_path / "secrets/other").write_text(other)
     rules = "local all all trust\nhostssl all all 127.0.0.1/32 scram-sha-256\n"
@@ -114,7 +115,8 @@ def test_tls_modes_verify_what_libpq_verifies(tmp_path, node, postgres):
         ("127.0.0.1", "disable", "no encryption"),
     ]
     for number, (host, mode, error) in enumerate(cases):
-        name, url = (f"c{number}", f"postgres://app@{host}:{postgres.port}/shop?sslmode={mode}")
+        name = f"c{number}"
+        url = f"postgres://app@{host}:{postgres.port}/shop?sslmode={mode}"
         create(node, name, "postgres_source", name, table_config(postgres, "t", url=url))
         if error:
             await_error(node, error, name)

@@ -39,7 +39,9 @@ class Source:
     """A table with one row, and its connector. They share a name with the topic."""
 
     def __init__(self, node: Node, postgres: Postgres, definition: str) -> None:
-        self.node, self.postgres, self.name = node, postgres, next(NAMES)
+        self.node = node
+        self.postgres = postgres
+        self.name = next(NAMES)
         self.sql(definition + "; INSERT INTO @ VALUES (1, 1)")
         create(node, self.name, "postgres_source", self.name, table_config(postgres, self.name))
 

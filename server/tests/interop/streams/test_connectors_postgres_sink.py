@@ -159,7 +159,8 @@ def test_trigger_rejects_a_row_with_its_own_code(node, postgres, name):
 
 
 def test_hostile_names_and_values_stay_data(node, postgres, name):
-    table, column = f'{name}"; DROP TABLE kept; --', "v\") VALUES ('x'); --"
+    table = f'{name}"; DROP TABLE kept; --'
+    column = "v\") VALUES ('x'); --"
     quoted_table, quoted_column = (
         '"' + one.replace('"', '""') + '"' for one in (table, column)
     )

@@ -91,7 +91,8 @@ def test_job_without_an_owner_runs_and_is_listed_until_it_is_taken_over(node):
 
 
 def test_both_teams_see_a_suspended_job_and_its_owner_can_drop_it(node):
-    red, blue = Team(node, "red", "blue.data"), Team(node, "blue")
+    red = Team(node, "red", "blue.data")
+    blue = Team(node, "blue")
     fill(node, "blue.data", 1)
     call(red, "POST /sql", copy("red.copy", "blue.data"), 201)
     grant(node, "red", "blue.data")
@@ -129,7 +130,8 @@ def test_job_reports_what_was_removed_while_it_was_suspended(node):
 
 @pytest.mark.parametrize("action", ["publish", "consume"])
 def test_job_keeps_to_the_rate_of_its_owner(node, action):
-    team, job = Team(node, action), f"{action}.copy"
+    team = Team(node, action)
+    job = f"{action}.copy"
     fill(node, f"{action}.data", 500)
     limit = {f"{action}_messages_per_second": 2}
     node.call("POST", "/quotas", {"name": action, "principal": f"token:{action}"} | limit)
@@ -162,7 +164,8 @@ def sink(webhook: HTTPServer, name: str, topic: str, **options: object) -> JsonO
 
 
 def test_team_sees_its_sink_without_secrets_and_redrives_its_dead_letters(node, webhook):
-    shop, other = Team(node, "shop", "_dead.shop.>"), Team(node, "other")
+    shop = Team(node, "shop", "_dead.shop.>")
+    other = Team(node, "other")
     fill(node, "shop.data", 1)
     headers = {"headers": {"X-Team": "shop"}, "secret_headers": {"Authorization": "key"}}
     body = sink(webhook, "hook", "shop.data", **headers) | {"dead_letter_topic": "_dead.shop.data"}
@@ -213,7 +216,8 @@ def test_mirror_waits_for_room_for_a_topic_and_cannot_switch_over_without_it(nod
 
 
 def test_source_waits_for_the_grant_and_the_quota_of_its_owner(tmp_path):
-    role, admin = "/auth/roles/ops", {"cluster": "admin"}
+    role = "/auth/roles/ops"
+    admin = {"cluster": "admin"}
     quota = {"name": "q", "principal": "token:ops", "topics": ["rows"], "max_stored_bytes": 1}
     cases = [
         (("PUT", role, {}), "lacks the permission", ("PUT", role, admin)),
@@ -224,7 +228,8 @@ def test_source_waits_for_the_grant_and_the_quota_of_its_owner(tmp_path):
         Node(tmp_path, [*AUTHENTICATION, *connector_flags(tmp_path, [postgres.address])]) as node,
     ):
         postgres.run("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (0)")
-        owner, config = Team(node, "ops"), table_config(postgres, "t")
+        owner = Team(node, "ops")
+        config = table_config(postgres, "t")
         node.call("PUT", role, admin)
         source = {"name": "rows", "type": "postgres_source", "topic": "rows", "config": config}
         assert owner.send("POST", "/connectors", source)[0] < 300

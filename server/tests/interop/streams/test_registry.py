@@ -163,7 +163,8 @@ def test_avro_with_a_reference(node, topic):
     )
     at = datetime.fromtimestamp(1.5, UTC)
     order = {"id": 2**62 + 1, "city": {"zip": 7}, "at": at, "price": Decimal("-12.34")}
-    serializer, deserializer = AvroSerializer(registry, schema), AvroDeserializer(client(node))
+    serializer = AvroSerializer(registry, schema)
+    deserializer = AvroDeserializer(client(node))
     consumed, fetched = round_trip(node, topic, serializer, deserializer, order)
     assert consumed == order
     assert fetched == order | {"at": 1500, "price": -12.34}
@@ -242,7 +243,8 @@ WIDENINGS = {
 
 @pytest.mark.parametrize("kind", WIDENINGS)
 def test_compatibility_level_decides_the_direction(node, name, kind):
-    registry, (narrow, wide) = client(node), WIDENINGS[kind]
+    registry = client(node)
+    (narrow, wide) = WIDENINGS[kind]
     levels = {"BACKWARD": "widen", "FORWARD": "narrow", "FULL": "", "NONE": "widen narrow"}
     for level, allowed in levels.items():
         for change, first, second in [("widen", narrow, wide), ("narrow", wide, narrow)]:
@@ -272,7 +274,8 @@ def test_transitive_level_checks_every_version(node, name):
 
 
 def test_soft_delete_keeps_the_id_and_hard_delete_removes_it(node, topic):
-    subject, schema = f"{topic}-value", record(topic, ("a", "int"))
+    subject = f"{topic}-value"
+    schema = record(topic, ("a", "int"))
     payload = AvroSerializer(client(node), schema)({"a": 1}, context(topic))
     schema_id = int.from_bytes(payload[1:5])
     assert node.request("DELETE", f"/registry/subjects/{subject}?permanent=true")[0] == 404

@@ -81,7 +81,8 @@ def test_metadata_makes_a_version_and_is_inherited_and_searched(node, name):
 
 def test_normalization_ignores_the_order_of_protobuf_fields(node, name):
     first = client(node).register_schema(name, proto("int32 a = 1; int32 b = 2;"))
-    reordered, renumbered = proto("int32 b = 2; int32 a = 1;"), proto("int32 b = 1; int32 a = 2;")
+    reordered = proto("int32 b = 2; int32 a = 1;")
+    renumbered = proto("int32 b = 1; int32 a = 2;")
     assert client(node).register_schema(name, reordered, normalize_schemas=True) == first
     assert client(node).lookup_schema(name, reordered, normalize_schemas=True).version == 1
     assert client(node).register_schema(name, renumbered, normalize_schemas=True) != first

@@ -15,7 +15,8 @@ from nodes import AUTHENTICATION, Node, reserve_port, running_cluster
 from websockets.sync.client import connect
 
 SCHEMA = {"schemaType": "JSON", "schema": '{"properties":{"amount":{"type":"integer"}}}'}
-VALID, INVALID = '{"amount":1}', '{"amount":"one"}'
+VALID = '{"amount":1}'
+INVALID = '{"amount":"one"}'
 
 
 @pytest.fixture(scope="module")
@@ -87,7 +88,8 @@ def test_websocket_keeps_the_order_of_publishes(node, topic):
 
 
 def test_kafka_rejects_invalid_records_and_accepts_tombstones(node, topic):
-    producer, errors = Producer({"bootstrap.servers": node.address}), []
+    producer = Producer({"bootstrap.servers": node.address})
+    errors = []
     for value in [INVALID, VALID, None]:
         producer.produce(topic, value, "k", on_delivery=lambda error, _: errors.append(error))
         assert producer.flush(30) == 0

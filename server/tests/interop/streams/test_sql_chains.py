@@ -60,7 +60,8 @@ def test_window_closes_with_the_windows_that_it_reads(node, name):
 
 
 def test_join_waits_for_a_paused_table_whose_readers_are_told(node, name):
-    users, orders = node.create_topic(f"{name}_u"), node.create_topic(f"{name}_o")
+    users = node.create_topic(f"{name}_u")
+    orders = node.create_topic(f"{name}_o")
     table = f"{name}_t"
     run(node, f"CREATE TABLE {table} WITH (key = 'id') AS SELECT * FROM {users}")
     run(node, f"PAUSE JOB {table}")
@@ -77,7 +78,8 @@ def test_join_waits_for_a_paused_table_whose_readers_are_told(node, name):
 
 
 def test_failed_job_makes_all_behind_it_stale(node, name):
-    source, first = node.create_topic(f"{name}_in"), f"{name}_a"
+    source = node.create_topic(f"{name}_in")
+    first = f"{name}_a"
     select = f"SELECT k, COUNT(*) AS n FROM {source} GROUP BY k"
     run(node, f"CREATE TABLE {first} WITH (state_limit = '1KiB') AS {select}")
     run(node, f"CREATE STREAM {name}_b AS SELECT * FROM {first}")
@@ -95,7 +97,8 @@ def test_failed_job_makes_all_behind_it_stale(node, name):
 
 @pytest.mark.parametrize("topic_exists", [False, True], ids="ab")
 def test_dropped_job_makes_all_behind_it_stale(node, name, topic_exists):
-    source, first = node.create_topic(f"{name}_in"), f"{name}_a"
+    source = node.create_topic(f"{name}_in")
+    first = f"{name}_a"
     if topic_exists:
         node.create_topic(first)
     create = f"CREATE STREAM {first} AS SELECT * FROM {source}"
@@ -123,7 +126,8 @@ def test_live_window_waits_for_the_slow_partition_of_a_job(node, name):
 
 
 def test_live_join_waits_for_a_paused_table(node, name):
-    users, orders = node.create_topic(f"{name}_u"), node.create_topic(f"{name}_o")
+    users = node.create_topic(f"{name}_u")
+    orders = node.create_topic(f"{name}_o")
     run(node, f"CREATE TABLE {name} WITH (key = 'id') AS SELECT * FROM {users}")
     run(node, f"PAUSE JOB {name}")
     publish(node, users, [{"id": 7}])
@@ -145,7 +149,8 @@ def test_absurd_time_closes_no_window(node, name, condition, failed):
 
 
 def test_keys_stay_in_order_while_input_and_output_are_resized(node, name):
-    source, middle = node.create_topic(f"{name}_in"), f"{name}_m"
+    source = node.create_topic(f"{name}_in")
+    middle = f"{name}_m"
     run(node, f"CREATE STREAM {middle} WITH (parallelism = 2) AS SELECT * FROM {source}")
     rows = [{"k": n % 20, "n": n} for n in range(900)]
     for first, action in [(0, "0/split"), (300, "1/merge"), (600, "0/split")]:
@@ -179,7 +184,8 @@ def test_state_on_disk_survives_a_restart(tmp_path):
 def test_replaced_stream_continues_and_keeps_its_open_windows(node, name):
     source = node.create_topic(f"{name}_in")
     append(node, source, 0, [0, 1000, 1100])
-    counts, plain = COUNTS.format(source, "ts"), f"SELECT ts AS n FROM {source}"
+    counts = COUNTS.format(source, "ts")
+    plain = f"SELECT ts AS n FROM {source}"
     for job, select in [(name, counts), (f"{name}_p", plain)]:
         run(node, f"CREATE OR REPLACE STREAM {job} AS {select}")
         settle(node, job)

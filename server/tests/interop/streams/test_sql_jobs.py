@@ -107,7 +107,8 @@ def test_job_stops_when_its_input_was_removed(node, name):
 
 
 def test_row_with_more_matches_than_fit_a_step_is_joined(node, name):
-    left, right = node.create_topic(f"{name}_l"), node.create_topic(f"{name}_r")
+    left = node.create_topic(f"{name}_l")
+    right = node.create_topic(f"{name}_r")
     publish(node, right, [{"k": 1, "ts": 0}] * 2500 + [{"k": 2, "ts": 0}])
     on = "a.k = b.k AND b.ts BETWEEN a.ts AND a.ts"
     run(node, f"CREATE STREAM {name} AS SELECT a.k AS k FROM {left} a JOIN {right} b ON {on}")

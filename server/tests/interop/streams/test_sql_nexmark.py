@@ -14,7 +14,8 @@ from postgres_server import Postgres
 from sql_jobs import messages, run, settle
 
 # The events cross midnight. Each partition ends with one at END, which closes the earlier windows.
-START, END = datetime(2024, 5, 1, 23, 59, tzinfo=UTC), datetime(2024, 5, 3, tzinfo=UTC)
+START = datetime(2024, 5, 1, 23, 59, tzinfo=UTC)
+END = datetime(2024, 5, 3, tzinfo=UTC)
 COLUMNS = {
     "person": "id bigint, name text, city text, state text, ts timestamptz",
     "auction": "id bigint, item text, seller bigint, category bigint, expires timestamptz,"
@@ -160,7 +161,8 @@ REFUSED = {
 
 
 def generate_events():
-    rng, events = random.Random(1), {name: [] for name in COLUMNS}
+    rng = random.Random(1)
+    events = {name: [] for name in COLUMNS}
 
     def recent(table, count):
         return rng.choice(events[table][-count:])["id"]

@@ -50,7 +50,8 @@ def query(node, sql):
 
 
 def test_tables_and_queries_follow_random_changes(node, name):
-    rng, database = random.Random(1), sqlite3.connect(":memory:")
+    rng = random.Random(1)
+    database = sqlite3.connect(":memory:")
     inputs = {side: compacted(node, f"{name}_{side}", 2) for side in "ab"}
     for topic in inputs.values():
         database.execute(f"CREATE TABLE {topic} (id, k, v)")
@@ -85,7 +86,8 @@ def test_tables_and_queries_follow_random_changes(node, name):
 
 
 def test_change_of_a_joined_row_reaches_more_rows_than_one_step_holds(node, name):
-    left, right = compacted(node, f"{name}_l"), compacted(node, f"{name}_r")
+    left = compacted(node, f"{name}_l")
+    right = compacted(node, f"{name}_r")
     publish(node, left, [{"id": n, "k": 1} for n in range(6000)], key="id")
     select = f"SELECT r.v, COUNT(*) AS n FROM {left} l LEFT JOIN {right} r ON l.k = r.k GROUP BY 1"
     run(node, f"CREATE TABLE {name} AS {select}")
@@ -161,7 +163,8 @@ def test_expired_key_is_deleted_downstream(node, name):
 
 
 def test_statements_that_would_be_wrong_are_refused(node, name):
-    table, stream = compacted(node, f"{name}_t"), node.create_topic(f"{name}_s")
+    table = compacted(node, f"{name}_t")
+    stream = node.create_topic(f"{name}_s")
     interval = f"{table} t JOIN {stream} s ON t.k = s.k AND s.ts BETWEEN t.ts AND t.ts + 5"
     union = f"SELECT k FROM {stream} UNION ALL SELECT k FROM {table}"
     for statement, expected in [

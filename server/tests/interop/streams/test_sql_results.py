@@ -93,7 +93,8 @@ def test_each_result_appears_once_while_nodes_are_killed(tmp_path, kills):
         for job, query in queries.items():
             inputs.create(nodes[0], job, query, rng)
         for round_number in range(kills):
-            victim, other = nodes[round_number % 3], nodes[(round_number + 1) % 3]
+            victim = nodes[round_number % 3]
+            other = nodes[(round_number + 1) % 3]
             killer = threading.Timer(rng.uniform(0.05, 0.2), victim.kill)
             killer.start()
             for first in range(300 * round_number, 300 * (round_number + 1), 20):

@@ -72,7 +72,8 @@ def generate(rng: random.Random, name: str) -> Case:
         case "other":
             kind, form = rng.choice(OTHER_SHAPES)
         case _:
-            kind, form = "decimal", f"SELECT {rng.choice(MISTAKES)} AS c0 FROM $orders"
+            kind = "decimal"
+            form = f"SELECT {rng.choice(MISTAKES)} AS c0 FROM $orders"
     return query(Expressions(rng, scope_of(ORDERS)).fill(form), [kind])
 
 
@@ -94,7 +95,8 @@ def choose_input(rng: random.Random, is_job: bool) -> Input:
 def chain(rng: random.Random, name: str) -> Case:
     source = choose_input(rng, is_job=True)
     builder = Builder(rng, source)
-    first, scope = builder.job(f"{name}_first"), {}
+    first = builder.job(f"{name}_first")
+    scope = {}
     # The last bits of a floating-point sum depend on the order of its terms.
     for number, kind in enumerate(first.kinds):
         if kind != "float" or builder.keeps_rows:
@@ -102,7 +104,9 @@ def chain(rng: random.Random, name: str) -> Case:
     key = "f.c0" if builder.keeps_rows else None
     time = "f.c1" if builder.keeps_rows and source.time and not first.is_keyed else None
     second = Builder(rng, Input(f"{name}_first f", scope, first.is_keyed, key, time)).job(name)
-    second.statements[:0], second.jobs[:0], second.parts = first.statements, first.jobs, first.parts
+    second.statements[:0] = first.statements
+    second.jobs[:0] = first.jobs
+    second.parts = first.parts
     second.reference = f"WITH {name}_first AS MATERIALIZED ({first.reference}) {second.reference}"
     return second
 
@@ -111,7 +115,8 @@ class Builder:
     """Builds one statement over an input."""
 
     def __init__(self, rng: random.Random, source: Input) -> None:
-        self.rng, self.source = rng, source
+        self.rng = rng
+        self.source = source
         self.expressions = Expressions(rng, source.scope)
         # Whether the result has the input's key as c0, and its time as c1.
         self.keeps_rows = False
@@ -126,22 +131,26 @@ class Builder:
         return self.rng.choice(shapes)()
 
     def job(self, name: str) -> Case:
-        source, options = self.source, []
+        source = self.source
+        options = []
         shapes = ["groups"] * 4 + ["rows"] * 4 * bool(source.key) + ["distinct"]
         shapes += ["latest"] * bool(source.key) + ["windows"] * 3 * bool(source.time)
         shapes += ["union", "unnest"] * (source.clause == "$events")
-        shape, is_join = self.rng.choice(shapes), "JOIN" in source.clause
+        shape = self.rng.choice(shapes)
+        is_join = "JOIN" in source.clause
         case = self.windows(only_closed=True) if shape == "windows" else getattr(self, shape)()
         is_table = shape in ("groups", "distinct", "latest")
         if shape == "rows" and (is_join or self.rng.random() < 0.4):
-            is_table, options = True, ["key = 'c0'"]
+            is_table = True
+            options = ["key = 'c0'"]
         if self.rng.random() < 0.2:
             options.append("partitions = 2")
         if not is_join and self.rng.random() < 0.15:
             options.append("parallelism = 2")
         heading = f"CREATE {'TABLE' if is_table else 'STREAM'} {name}"
         heading += f" WITH ({', '.join(options)})" if options else ""
-        case.statements, case.jobs = [f"{heading} AS {case.statements[0]}"], [name]
+        case.statements = [f"{heading} AS {case.statements[0]}"]
+        case.jobs = [name]
         case.is_keyed = is_table or source.is_changing
         return case
 
@@ -195,7 +204,8 @@ class Builder:
         return self.select(self.keys(self.rng.randint(1, 2)), start="DISTINCT ")
 
     def latest(self) -> Case:
-        [key], [(_, rank)] = self.keys(1), self.keys(1)
+        [key] = self.keys(1)
+        [(_, rank)] = self.keys(1)
         end = f" ORDER BY {key[1]}, {self.order(rank)}"
         return self.select([key, *self.values()], end, f"DISTINCT ON ({key[1]}) ")
 
@@ -212,8 +222,11 @@ class Builder:
         return self.select([("text", "tag"), *self.values()], join=join)
 
     def windows(self, only_closed: bool = False) -> Case:
-        time, hours, hops = self.source.time, self.rng.choice([6, 24, 168]), self.rng.randint(1, 3)
-        slide, size = f"INTERVAL '{hours}' HOUR", f"INTERVAL '{hours * hops}' HOUR"
+        time = self.source.time
+        hours = self.rng.choice([6, 24, 168])
+        hops = self.rng.randint(1, 3)
+        slide = f"INTERVAL '{hours}' HOUR"
+        size = f"INTERVAL '{hours * hops}' HOUR"
         window = f"HOP({time}, {slide}, {size})" if hops > 1 else f"TUMBLE({time}, {size})"
         keys = self.keys(self.rng.randint(0, 1))
         starts = f", LATERAL (SELECT date_bin({slide}, {time}, 'epoch') - hop * {slide}"

@@ -219,7 +219,8 @@ class Expressions:
     """Builds expressions over a scope. `parts` collects them, to explain a difference."""
 
     def __init__(self, rng: random.Random, scope: Scope) -> None:
-        self.rng, self.scope = rng, scope
+        self.rng = rng
+        self.scope = scope
         self.parts: list[tuple[str, str]] = []
 
     def column(self, kind: str) -> str:

@@ -49,7 +49,9 @@ def judge(case: Case, expected: list[Row] | str, actual: list[Row] | Verdict) ->
 
 class Round:
     def __init__(self, node: Node, postgres: Postgres, seed: int) -> None:
-        self.node, self.postgres, rng = node, postgres, random.Random(seed)
+        self.node = node
+        self.postgres = postgres
+        rng = random.Random(seed)
         self.cases = [generate(rng, f"job_{seed}_{number}") for number in range(CASES)]
         self.tables = Tables(node, postgres, seed)
 
@@ -109,7 +111,8 @@ class Round:
         return next((one for one in parts if one.outcome == Outcome.DIFFERENT), verdict)
 
     def check_jobs(self, cases: list[Case]) -> list[Verdict]:
-        verdicts, expected = [], self.expect(cases)
+        verdicts = []
+        expected = self.expect(cases)
         statuses = wait_for("the jobs to read their input", self.idle_jobs, 120)
         deadline = time.monotonic() + DELIVERY_SECONDS
         for case, rows in zip(cases, expected, strict=True):

@@ -120,7 +120,9 @@ class Tables:
     """The inputs of one round. Their types come from a source, the registry, or a declaration."""
 
     def __init__(self, node: Node, postgres: Postgres, seed: int) -> None:
-        self.node, self.postgres, self.rng = node, postgres, random.Random(f"rows {seed}")
+        self.node = node
+        self.postgres = postgres
+        self.rng = random.Random(f"rows {seed}")
         self.names = {name: f"{name}_{seed}" for name in [*CAPTURED, "events", "declared"]}
         self._create_events()
         for table, (columns, _) in CAPTURED.items():
@@ -174,9 +176,12 @@ class Tables:
         return insert(self.names[table], [self._row(columns, number) for number in numbers])
 
     def _random_change(self, table: str) -> str:
-        (columns, highest), name, rng = CAPTURED[table], self.names[table], self.rng
+        (columns, highest) = CAPTURED[table]
+        name = self.names[table]
+        rng = self.rng
         one, other = rng.sample(range(highest), 2)
-        row, update = self._row(columns, one), f"UPDATE {name} SET revision = DEFAULT"
+        row = self._row(columns, one)
+        update = f"UPDATE {name} SET revision = DEFAULT"
         values = ", ".join(f"{c} = {literal(row[c])}" for c in rng.sample(list(columns)[1:], 3))
         changes = [
             insert(name, [row, self._row(columns, other)]),
