@@ -153,7 +153,7 @@ impl RangeTable {
                     overlaps.push(RangeMove { from, to: share, first, last: next - 1 });
                 }
                 first = next;
-                share = share + 1;
+                share += 1;
             }
             overlaps.push(RangeMove { from, to: share, first, last: *range.end() });
         }

@@ -99,8 +99,8 @@ impl Load {
         let mut count = 0;
         let mut product = self.uniform();
         while product > (-mean).exp() {
-            count = count + 1;
-            product = product * self.uniform();
+            count += 1;
+            product *= self.uniform();
         }
         count
     }

@@ -54,7 +54,7 @@ impl OperationRunner {
             }
             sleep(backoff).await;
             backoff = BACKOFF.after(backoff);
-            attempt = attempt + 1;
+            attempt += 1;
         };
         // A leader that this misses finds out from the catalog.
         cut::clear(service, CutId::new(number + 1, 0)).await.unwrap_or_default();

@@ -238,7 +238,7 @@ impl<'a> Copier<'a> {
         {
             for entry in self.read(partition, next, last).await? {
                 next = entry.header().index.next();
-                bytes = bytes + entry.len();
+                bytes += entry.len();
                 let is_end =
                     bytes >= Limit::BackupChunkBytes.get(CHUNK_BYTES) && !entry.is_continued();
                 entries.push(entry);

@@ -162,7 +162,7 @@ fn magnitude(bytes: &[u8], negative: bool) -> String {
         for digit in &mut digits {
             carry += *digit * factor;
             *digit = carry % 10;
-            carry = carry / 10;
+            carry /= 10;
         }
         while carry > 0 {
             digits.push(carry % 10);

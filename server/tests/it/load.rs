@@ -325,7 +325,7 @@ fn publish(
                 }
                 Err(_) => {
                     connection = None;
-                    turn = turn + 1;
+                    turn += 1;
                     std::thread::park_timeout(BACKOFF);
                 }
             }

@@ -126,7 +126,7 @@ impl Watcher {
         all.extend(hot.into_iter().chain(stalled).chain(behind));
         let reporters: Vec<DiskId> = reports.iter().map(|(disk, _)| *disk).collect();
         all.extend(reports.into_iter().flat_map(|(_, one)| one.warnings));
-        watcher.hold(now, &*view, &stats, &reporters[..], earlier, &mut all);
+        watcher.hold(now, &view, &stats, &reporters[..], earlier, &mut all);
         let report = Report::new(all, earlier);
         let report = Report { is_partial: is_partial || report.is_partial, watched, ..report };
         service.offer_warnings(Scope::Cluster, wire::encode(&report));

@@ -83,7 +83,7 @@ impl MirrorCommand {
                     && (bytes == 0 || bytes + one.len() <= APPEND_BATCH_BYTES_MAX)
             }) {
                 // A pack is never divided.
-                bytes = bytes + record.len();
+                bytes += record.len();
                 limit = limit.max(record.end());
                 entries.push(record.bytes().clone());
             }

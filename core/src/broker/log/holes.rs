@@ -77,7 +77,7 @@ impl Holes {
 
     /// Asks for a read of the whole log. It is done when `verified` reaches the returned number.
     pub(crate) fn request_verification(&mut self) -> u64 {
-        self.requested = self.requested + 1;
+        self.requested += 1;
         self.has_news = true;
         self.requested
     }

@@ -206,7 +206,7 @@ impl Partition {
             && self.deliveries.delayed_from(next).next() == Some(next)
         {
             next = cursor.first_unacked(next.next());
-            *budget = *budget - 1;
+            *budget -= 1;
         }
         if *budget < before {
             self.barriers.skipped.insert(id.clone(), next);

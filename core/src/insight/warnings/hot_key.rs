@@ -34,7 +34,7 @@ impl KeySamples {
         let mut keys: BTreeMap<u64, (usize, u64)> = BTreeMap::new();
         for (offset, key) in self.0.iter().flatten().filter_map(|one| Some((one.0, one.1?))) {
             let (count, latest) = keys.entry(key).or_default();
-            *count = *count + 1;
+            *count += 1;
             *latest = offset.max(*latest);
         }
         let total: usize = self.0.iter().map(Vec::len).sum();

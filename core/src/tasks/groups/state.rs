@@ -140,7 +140,7 @@ impl Groups {
             if let Some(checked) = self.consumer.check_commit(group, committer) {
                 return checked;
             }
-            return self.classic.check_commit(group, &*self.view, committer, is_transactional, now);
+            return self.classic.check_commit(group, &self.view, committer, is_transactional, now);
         }
         let has_members =
             self.has_classic_or_http_members(group) || self.consumer.has_members(group);

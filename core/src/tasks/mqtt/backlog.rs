@@ -194,7 +194,7 @@ impl Session {
             };
             for _ in 0..pages_max {
                 let (offsets, next) = self.marked(partition, &readers, from..end, ctx);
-                count = count + offsets.len() as u32;
+                count += offsets.len() as u32;
                 from = next;
                 if from >= end {
                     break;

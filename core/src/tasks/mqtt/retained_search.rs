@@ -47,7 +47,7 @@ pub(super) fn read_page(read: &ReadRetained, ctx: &TaskContext<'_>) -> RetainedP
             bytes += value.len();
             messages.push(found);
         }
-        scanned = scanned + 1;
+        scanned += 1;
         last = name;
     }
     RetainedPage { messages, next: None }

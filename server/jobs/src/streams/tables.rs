@@ -141,10 +141,10 @@ impl Jobs {
         TableReader {
             jobs: self,
             caller,
+            tasks: (0..table.parallelism).map(task).collect(),
             table,
             before,
             deadline,
-            tasks: (0..table.parallelism).map(task).collect(),
             positions: BTreeMap::new(),
         }
     }

@@ -51,10 +51,10 @@ impl Binder<'_> {
             }
             Ast::Array(array) => self.array(&array.elem)?,
             Ast::AnyOp { left, compare_op, right, .. } => {
-                self.quantified(Operation::Any, &**left, compare_op, &**right)?
+                self.quantified(Operation::Any, left, compare_op, right)?
             }
             Ast::AllOp { left, compare_op, right } => {
-                self.quantified(Operation::All, &**left, compare_op, &**right)?
+                self.quantified(Operation::All, left, compare_op, right)?
             }
             Ast::BinaryOp { left: whole, op: BinaryOperator::AtArrow, right: part }
             | Ast::BinaryOp { left: part, op: BinaryOperator::ArrowAt, right: whole } => {

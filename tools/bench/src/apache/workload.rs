@@ -87,8 +87,8 @@ impl Workload {
         let tasks = self.targets.iter().map(|it| it.clone().produce(started + time));
         for result in tasks.collect::<JoinSet<_>>().join_all().await {
             let (batches, sent) = result?;
-            records = records + batches * self.batch;
-            bytes = bytes + sent;
+            records += batches * self.batch;
+            bytes += sent;
         }
         Ok(Produced { records, bytes, seconds: started.elapsed().as_secs_f64() })
     }
@@ -117,8 +117,8 @@ impl Target {
             while sent - answered < IN_FLIGHT && Instant::now() < until {
                 let request = &self.requests[sent % self.requests.len()];
                 connection.write(request).await?;
-                sent = sent + 1;
-                bytes = bytes + request.len();
+                sent += 1;
+                bytes += request.len();
             }
             if sent == answered {
                 return Ok((stored, bytes));
