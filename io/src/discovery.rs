@@ -4,6 +4,11 @@
 //! through a Raft leader. If a majority of the voters moves at once, no leader can be elected that
 //! way. So nodes query their seeds for their identities, and use a member's new address until it
 //! has registered (rule I6 in `docs/internals/design/`).
+//!
+//! A new address is used on two conditions: its boot is later than the registered one, and the
+//! member's disk id does not respond at the old address. Without them, a copy of a data directory
+//! would take the original's Raft traffic. Two loops run side by side: `search` collects the new
+//! addresses, and `relocate` checks the old ones and redirects the traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -130,6 +135,8 @@ impl Discovery {
             let view = self.view();
             let mut targets = &resolved.all | &hints;
             targets.extend(self.moved().values().map(|location| location.address));
+            // A request also announces its sender's address. So a node that has moved queries every
+            // member, and not only the seeds.
             if self.me.is_new(&view) {
                 let others = view.nodes.iter().filter(|(disk, _)| **disk != self.me.disk);
                 targets.extend(others.map(|(_, node)| node.address));
@@ -162,6 +169,7 @@ impl Discovery {
         }
         let mut hints = BTreeSet::new();
         let mut contacts = BTreeSet::new();
+        // A round may not reach every seed, so the others keep their earlier result.
         let mut foreign = &self.foreign_seeds.subscribe().get() & seeds;
         while let Some((to, result)) = calls.next().await {
             let is_foreign = matches!(

@@ -1,9 +1,15 @@
-//! The metadata Raft group, built on openraft. No code outside this module depends on openraft (ADR
-//! 0006).
+//! The metadata Raft group, built on openraft. No code outside this module depends on openraft.
 //!
 //! The Raft member runs on its own thread. The control loop submits proposals and receives the
 //! committed changes, in the same order on every node. A node without a cluster first bootstraps or
 //! joins one.
+//!
+//! Openraft is pinned to an alpha of 0.10. The stable 0.9 lacks pre-vote and leader transfer, can
+//! split a vote for ever, and replayed 3 of 60 simulation seeds differently across threads. Read
+//! and simulate each new version before you change the pin.
+//!
+//! The commit index has no sync of its own: `log` stores it with the next append. A restarted
+//! leader may therefore not know what it had committed, and has to win a new election.
 
 mod bootstrap;
 mod channels;

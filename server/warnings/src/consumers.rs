@@ -1,4 +1,9 @@
 //! Follows the cursors of all subscriptions and consumer groups, to find those that have stalled.
+//!
+//! `Consumers::check` works from the partitions' statistics and the metadata. It gives one warning
+//! per subscription and topic, with the most likely cause. A better cause takes requests to a
+//! group's coordinator or a partition's leader, so `explain` makes those only for the stalls that
+//! were found.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -55,6 +60,7 @@ impl Consumers {
         view: &View,
         stats: &StatsByPartition,
     ) -> Vec<(Warning, Position)> {
+        // Rebuilding the map forgets the cursors of deleted subscriptions and partitions.
         let mut earlier = std::mem::take(&mut self.0);
         let mut warnings = Vec::new();
         for subscription in view.subscriptions.values() {

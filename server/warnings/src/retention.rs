@@ -1,4 +1,10 @@
 //! Finds unread messages that retention will delete, in the partitions that this node leads.
+//!
+//! Each round estimates how close every backlog is to the topic's limits on age and size. The
+//! estimate needs only the shards' status, because it assumes that messages are evenly spread over
+//! the log. Where the age may matter, the round then reads the exact age of the oldest unread
+//! message. `RetentionRisk` turns these samples into the time that is left, and `Expiry` notices
+//! unread messages that have already been deleted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,6 +65,7 @@ impl Retention {
         let keys: Vec<CursorKey> =
             all.iter().filter(|one| one.age_max.is_some()).map(|one| one.key.clone()).collect();
         let reports = service.read_cursors(keys, CursorAction::Report, READ_WAIT).await;
+        // Only this round's candidates are put back, which keeps the map within `CURSORS_MAX`.
         let mut earlier = std::mem::take(&mut self.0);
         let mut warnings = Vec::new();
         for mut one in all {

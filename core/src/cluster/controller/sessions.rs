@@ -4,6 +4,10 @@
 //! heartbeat has just arrived, and *steady* once heartbeats have arrived for a while without a gap.
 //! A new or extended session is live but neither fresh nor steady. So the controller does not fail
 //! a node that it had no chance to hear, and does not rely on it either.
+//!
+//! A controller that wakes late cannot tell a silent node from one whose heartbeats are still
+//! queued. It therefore *extends* every session: it subtracts the delay from the age of the last
+//! heartbeat, and waits for new heartbeats before it relies on the node (rule C3).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

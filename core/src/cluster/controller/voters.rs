@@ -1,5 +1,9 @@
 //! Voter selection for the metadata Raft group: the number of voters, their spread over zones, and
 //! the next membership change.
+//!
+//! One change is planned at a time (rule C6). Reaching the wanted number of voters comes first. If
+//! the number stays as it is, the planner replaces a voter that is leaving or has long been
+//! unreachable. Failing that, it moves one vote out of the most crowded zone.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,9 @@
 //! Zone-aware gossip (rule G9): prefers peers in this node's zone, and allows for the round trips
 //! to other zones. It changes nothing while all members share one zone.
+//!
+//! Two thirds of the probes and updates stay in the node's zone. The timeouts for other zones
+//! follow their measured round trips; otherwise the first probe across a 150 ms link would raise a
+//! suspicion, and indirect probes would never succeed there.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -2,6 +2,12 @@
 //!
 //! Every node applies the same changes in the same order and so has the same [`View`]. Views share
 //! unchanged data with their predecessors, so publishing one costs only as much as the change.
+//!
+//! A view is immutable. A change copies one path of a tree, which also makes comparing two views as
+//! cheap as the change between them. There were two alternatives: a map behind a lock would change
+//! in the middle of a reader's step, and a stream of changes would make every reader maintain its
+//! own map. The price is that shards may briefly use different versions, so whatever depends on a
+//! particular version has to name it.
 
 mod access;
 mod candidates;

@@ -1,4 +1,9 @@
 //! The state of load balancing that outlives a controller: two text entries of the settings map.
+//!
+//! `balance.pinned` keeps balancing by count from undoing the moves for load. `balance.moves` tells
+//! any later controller which replica to drop once the new one is in sync. Without it, the
+//! controller would drop the replica on the node with the most partitions, which may be the new
+//! one.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,7 @@
 //! Plans replica moves after nodes join or leave: as few as are needed to restore the balance.
+//!
+//! Hashing all partitions again would not be enough. Because placement limits the load of each
+//! node, a new node would then also move replicas between the old ones.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

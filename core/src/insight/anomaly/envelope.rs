@@ -1,4 +1,8 @@
 //! The range that a signal has kept, with forgetting.
+//!
+//! The range covers the latest 2,048 samples or so, and any extreme that has recurred within 4,096.
+//! To keep the state small, only the lowest and the highest value of each block of 256 samples are
+//! stored. An extreme has recurred if two blocks have reached it.
 
 use std::collections::VecDeque;
 
@@ -72,6 +76,8 @@ impl Envelope {
             self.blocks.pop_front();
         }
         self.blocks.push_back(std::mem::take(&mut self.current));
+        // `first` collects the most extreme values, and `second` the runners-up, which are the
+        // furthest that two different blocks have reached.
         let mut first = Extremes::default();
         let mut second = Extremes::default();
         for block in &self.blocks {

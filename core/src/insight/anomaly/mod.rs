@@ -1,9 +1,26 @@
 //! Incremental anomaly detection for one series.
 //!
-//! The detector derives four signals from the series: the value, its recent mean, its recent
-//! volatility, and its residual against the daily profile. A sample is anomalous if a signal leaves
-//! the range that it has kept so far by more than a margin, or if the series stays near zero for
-//! unusually long. The method and its accuracy are in `docs/internals/design/anomalies.md`.
+//! The detector derives four signals from the series. A sample is anomalous if a signal leaves the
+//! range that it has kept so far (`envelope`) by more than a margin (`signal`), or if the series
+//! stays near zero for unusually long (`outage`). If several signals leave their ranges, the first
+//! in this table names the anomaly and supplies the numbers of its explanation.
+//!
+//! | Signal | Kind |
+//! |---|---|
+//! | The value | `spike`, `drop` |
+//! | The mean of 16 values | `level_shift` |
+//! | The mean of 8 residuals against the daily profile (`profile`) | `seasonal` |
+//! | The mean of 32 absolute changes between samples | `volatility` |
+//!
+//! The margin is 5 % of the range when samples are five minutes or more apart. A shorter step gives
+//! noise more chances per day to leave the range, so the margin grows with the cube root of the
+//! sampling rate, to 33 % at one sample per second.
+//!
+//! Anomalous samples that are close together form an incident, which ends after 32 ordinary
+//! samples. Only its first sample raises an alarm, unless a later value is far more extreme or an
+//! outage is found.
+//!
+//! The detector's accuracy and limits are in `docs/internals/design/anomalies.md`.
 
 mod envelope;
 mod outage;

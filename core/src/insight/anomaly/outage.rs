@@ -1,4 +1,9 @@
 //! Finds outages by their length. A range cannot: after one zero, it includes every later zero.
+//!
+//! A *pause* is a run of samples below a tenth of the usual level. It is reported as a `drop` once
+//! it exceeds both 30 samples and twice the second longest earlier pause. Because the longest pause
+//! is left out, one outage does not hide the next, while gaps that recur, such as those of a batch
+//! load, become normal.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,9 @@
 //! The usual value of a series by time of day.
+//!
+//! The profile holds the mean of each UTC hour over about a week, and interpolates between the
+//! hours. An hour enters the profile when it ends, so there are usual values from the second day
+//! on. Periods shorter than a day need no model, because their peaks and troughs lie within the
+//! range of a signal.
 
 use crate::time::WallTime;
 

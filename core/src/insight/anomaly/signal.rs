@@ -1,4 +1,8 @@
 //! A moving mean that is judged against its own past.
+//!
+//! The *excess* of a mean is its distance from the range of the earlier means, as a share of that
+//! range. The mean is a novelty if its excess is greater than the margin, which is wider while the
+//! history is short. Its score is `excess / (excess + margin)`, and thus 0.5 at the threshold.
 
 use std::collections::VecDeque;
 

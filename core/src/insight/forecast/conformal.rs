@@ -1,4 +1,9 @@
 //! Adaptive conformal intervals: quantiles of past errors, at a level that follows the misses.
+//!
+//! The 90 % interval comes from the quantiles of the blend's recent errors. As in adaptive
+//! conformal inference, each miss widens the interval and each hit narrows it. A miss moves the
+//! level nine times as far as a hit does, so the level settles where one sample in ten falls
+//! outside.
 
 use super::window::SortedWindow;
 

@@ -1,4 +1,8 @@
 //! The forecaster: the grid of slots, the tracked horizons, and the answers built from them.
+//!
+//! A *slot* is one step of time. The first sample of a slot scores the earlier forecasts for that
+//! slot. The models then learn from it, and each horizon that is due records a new forecast. Errors
+//! are thus always measured on samples that the models had not seen.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -175,6 +179,9 @@ impl Forecaster {
     }
 
     /// The maximum within `horizon` after the latest sample, or `None` while learning.
+    ///
+    /// The peak's `expected` is the highest forecast within the horizon. Its `upper` also covers
+    /// the intervals of those forecasts, the recent errors, and bursts that have recurred.
     #[must_use]
     pub fn peak(&self, horizon: Duration) -> Option<Peak> {
         let last = self.forecast(horizon)?;

@@ -1,4 +1,9 @@
 //! The errors of every model at one horizon, and the blend that follows from them.
+//!
+//! A tracked forecast waits in a queue until the sample of its slot arrives, and every model is
+//! then scored against that sample. Each model is weighted by its recent absolute error at this
+//! horizon. The prediction with the least absolute error is the median, so the blend ignores bursts
+//! that come at irregular times.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -1,4 +1,12 @@
 //! The family of models: levels, medians, trends and seasonal profiles.
+//!
+//! The plain models are the latest value, smoothed levels, medians and two trends. The seasonal
+//! models take the median of past cycles at the same phase. They exist for a day, for a week, and
+//! for up to two periods that autocorrelation finds (`period`). A false period costs little,
+//! because its models predict badly and so earn no weight in the blend.
+//!
+//! Past cycles are read from a window of the last 10,240 slots. At one-second steps that is less
+//! than a day, so there is no daily model.
 
 use std::ops::Range;
 

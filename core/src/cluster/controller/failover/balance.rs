@@ -6,6 +6,10 @@
 //! controller continues it. One that knows the partitions' sizes starts many more moves at a time,
 //! and remembers their sources (rule B10).
 //!
+//! Moves by count are deliberately not recorded in the metadata. Any view shows which replica is
+//! surplus, whereas a recorded move would have to be cancelled whenever a node fails or the topic
+//! changes. The price is an occasional wasted copy.
+//!
 //! Balancing by load runs when there is nothing to do here. The partitions that it has pinned are
 //! neither counted nor moved, except off full disks and out of crowded zones.
 

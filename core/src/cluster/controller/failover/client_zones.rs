@@ -1,4 +1,8 @@
 //! Moves leaders to the zone of their clients, as far as the balance allows (rule B9).
+//!
+//! A busy partition's leadership moves to another zone if that keeps a third of its traffic from
+//! crossing zones. If the transfer alone would unbalance the two nodes, another partition of
+//! similar demand may move the opposite way to make room. Replicas do not move for clients.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,6 +100,7 @@ impl ClientZones {
         let mut moves = Vec::new();
         let mut moved = BTreeSet::new();
         for one in wanted {
+            // Leave room for two moves, because the transfer may need another in exchange.
             if moves.len() + 2 > limit || moved.contains(&one.partition) {
                 continue;
             }

@@ -1,5 +1,10 @@
 //! The demand of each partition: its measured and forecast traffic, smoothed over several reports
 //! (rule B1).
+//!
+//! Each report contributes a partition's measured rate or, if the forecast peak is clearly higher,
+//! that peak less a margin for noise. Load thus moves before a predicted peak. The demand is a
+//! moving average of these values, so that a burst of a few seconds does not move partitions that
+//! are quiet again when they arrive. A nearly idle cluster has no demand, and moves nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

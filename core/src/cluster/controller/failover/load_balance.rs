@@ -1,7 +1,16 @@
 //! Balancing by load: moves leaders and replicas of busy partitions off the nodes that carry more
 //! than their share of bytes per second. `docs/internals/design/balancing.md` has the rules.
 //!
-//! A step first stores its pins in the metadata, and starts its moves once they have committed.
+//! Each step sums the partitions' `demand` into two loads per node, and `node_loads` searches for
+//! moves that even them out. The *replicated* load is corrected by moving replicas, and the *led*
+//! load by transferring leadership. A transfer leaves the replicated load unchanged, so the two
+//! loads cannot drive each other. Only a step without either kind of move lets leaders follow their
+//! clients (`client_zones`).
+//!
+//! Balancing by count would undo these moves, so the busy partitions are *pinned*, which exempts
+//! them from it (rule B5). A step first stores its pins in the metadata, and starts its moves once
+//! they have committed. Pins expire, so that a node that joins after the traffic has ended can
+//! still get those partitions (rule B7).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,15 @@
 //! The bytes per second that each node leads or replicates, and the search for moves that even
 //! them out (rules B2 and B3).
+//!
+//! A node's *share* of the load is proportional to its capacity, and its *level* is its load
+//! relative to that share. A node that stays above 110 % for `MOVE_AFTER` sheds load until it is
+//! down to 105 %. One that stays below 85 % takes load until it reaches 90 %. The wait, and the gap
+//! between starting and stopping, keep noise from moving partitions. The lower limit is needed for
+//! new nodes: when one joins twelve even nodes, they are only at 108 %, and none would shed.
+//!
+//! The target of a move must end clearly below the source's former level, so under steady demand no
+//! placement recurs. Otherwise a partition that is larger than a share would overload every node
+//! that gets it, and move forever.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
