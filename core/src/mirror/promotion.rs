@@ -1,4 +1,16 @@
 //! The promotion of a mirror: a planned switchover, its rollback, and the release of the topics.
+//!
+//! | Stage | Steps |
+//! |---|---|
+//! | `SwitchingOver` | `Prepare`, `Seal`, `CatchUp`, `CopyState`, `Commit` |
+//! | `Promoting` | `Release` |
+//! | `RollingBack` | `Unseal`, `EndRollback` |
+//!
+//! A step that fails is repeated. If the source has changed meanwhile, the switchover starts again
+//! at `Prepare` (rule F19). It ends with `Abort` at its deadline, after a refusal, or on a
+//! difference that is not allowed. `Commit` and `Abort` can race, and the one that reaches the
+//! catalog first decides the next stage (rule F17). The other two stages never give up, because
+//! that would leave both clusters read-only.
 
 use std::hash::Hash as _;
 use std::time::Duration;

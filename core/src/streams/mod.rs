@@ -3,6 +3,10 @@
 //!
 //! A [`Pipeline`] turns messages into results. A job runs one in each of its tasks, and commits its
 //! state. A [`QueryRun`] runs one in memory for a client that waits.
+//!
+//! To follow a message, read `plan`, `state`, `pipeline/rows`, `pipeline/evaluation` and
+//! `pipeline/emission`. Windows are in `groups` and `watermark`, and updates and deletes are in
+//! `pipeline/changes`.
 
 mod accumulator;
 mod decode;

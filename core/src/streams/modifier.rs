@@ -1,4 +1,8 @@
-//! The parts of a plan that have no field in [`Plan`], whose encoding cannot change.
+//! The parts of a plan that have no field in [`Plan`].
+//!
+//! A job's plan is stored, so its encoding cannot change. Further clauses are therefore *modifiers*
+//! at the end of its SELECT list. A plan without [`Modifier::Revised`] keeps the older arithmetic
+//! and the older layout of the state, and reads every message as a new row.
 //!
 //! These are stored forms: add no fields, and append new variants at the end.
 

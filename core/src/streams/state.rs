@@ -1,5 +1,12 @@
 //! The state of a pipeline: an ordered map of bytes. Its owner stores the rows, and the pipeline
 //! holds only the changes of the current step.
+//!
+//! Each call lends the stored rows to the pipeline, which reads them by key or by a forward seek. A
+//! new leader therefore does not have to scan the state before it continues.
+//!
+//! Timers and unfinished work are rows too, so they survive a failover. Each kind has its own
+//! [`Section`], which is read as a queue in the order of its keys. The pipeline remembers the first
+//! key of each queue, so that it can check for due work without a read.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,4 +1,11 @@
 //! The watermark: the event time below which a pipeline expects no more rows (rule F3).
+//!
+//! Each input partition has a clock, which is the newest event time read from it. The watermark is
+//! the slowest clock minus the grace period, and it never falls (rule F5). Idle inputs are left
+//! out, so that an empty partition does not keep all windows open.
+//!
+//! If another job writes the input, that job may still produce older rows. A *ceiling* then holds
+//! the watermark back until they have been read (rule F4a).
 
 use serde::{Deserialize, Serialize};
 
@@ -142,6 +149,7 @@ impl Watermarks {
     /// Follows the slowest input that is not idle, or the fastest one if all are.
     pub(super) fn update(&mut self, grace: i64) {
         let active = self.inputs.iter().filter(|input| !input.is_idle);
+        // `None` sorts first, so an active input that has had no row yet holds the watermark back.
         let slowest = active.map(|input| input.newest).min();
         let fastest = || self.inputs.iter().filter_map(|input| input.newest).max();
         let leading = match slowest {

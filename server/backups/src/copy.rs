@@ -1,5 +1,13 @@
 //! Copies the partitions of a cut into the repository, and reuses what earlier backups hold
 //! (rule BK3).
+//!
+//! A partition's copy has three parts: its checkpoint at the cut, the archived segments that the
+//! checkpoint refers to, and the later entries. Those entries are read from the leader, and stored
+//! in *chunks* of about 8 MiB.
+//!
+//! A segment of the previous backup is reused by its name in the archive, which no other content
+//! ever has. Entries can be replaced, for example by an unclean election, so chunks are reused only
+//! if the log still has the same checksum at their last entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -208,6 +216,8 @@ impl<'a> Copier<'a> {
         last: EntryIndex,
     ) -> Result<Vec<Chunk>, AttemptError> {
         let mut chunks = self.known().run(partition.id, first, last);
+        // A small last chunk is written again together with the new entries. Otherwise every backup
+        // of a quiet partition would add another small object.
         chunks.pop_if(|it| {
             it.segment.log_bytes < Limit::BackupKeptChunkBytes.get(SMALL_CHUNK_BYTES)
                 && it.segment.last < last

@@ -1,4 +1,11 @@
 //! Performs the steps of a consistent cut, and reads the state of each partition at it.
+//!
+//! A leader that is *held* takes the end of its log as the cut, and commits nothing after it (rule
+//! BK1). Once all known partitions are held, the metadata is read again, and any new partition is
+//! held too (rule BK2). Then all are released. The states are read only after the release, so their
+//! size does not lengthen the pause.
+//!
+//! A hold lapses by itself, so the partitions continue even if this node fails.
 
 use std::sync::Arc;
 use std::time::Duration;

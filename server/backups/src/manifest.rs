@@ -1,4 +1,8 @@
 //! The stored forms of a backup: add no fields, but another [`MAGIC`].
+//!
+//! A [`Summary`] describes a backup, and names its [`Manifest`]. The manifest has the snapshot of
+//! the metadata, and the size and SHA-256 of every object. Each of the two is stored as the bytes
+//! `sprawlb1`, then its bincode, and then the SHA-256 of both. Chunks have the format of segments.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;

@@ -1,4 +1,16 @@
 //! The backups in one location: their objects, and the deletion of those that none uses (rule BK4).
+//!
+//! | Object below `backups/` | Content |
+//! |---|---|
+//! | `index/CLUSTER/NAME` | The summary, with the name and hash of the manifest |
+//! | `CLUSTER/data/OPERATION-ID` | A manifest, segment, chunk, or checkpoint above 16 KiB |
+//! | `CLUSTER/keys/…` | The wrapped keys, if the cluster is encrypted |
+//!
+//! `OPERATION` and `ID` have 16 hexadecimal digits each, so the names sort by operation.
+//!
+//! A backup exists once its summary does, so the summary is written last and deleted first. Backups
+//! share objects. A deletion therefore reads all remaining manifests of the cluster, and removes
+//! only the objects that none of them names.
 
 use std::collections::BTreeSet;
 

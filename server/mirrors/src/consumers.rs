@@ -1,4 +1,13 @@
 //! Copies subscriptions and consumer groups with their committed offsets (rule F14).
+//!
+//! The source exports its consumers, and the target creates them and moves their cursors. A cursor
+//! follows the source in both directions, but only within the messages that the copy has. It is
+//! left alone while it has an owner or leases here.
+//!
+//! The mirror advances a cursor by acknowledging the messages below the offset, which is harmless
+//! however late it arrives. A delayed commit would rewind a cursor that a switchover has moved
+//! further, and drop its acknowledged ranges (rule F19). A commit is used only to move backwards,
+//! or below `SWITCHOVER_LEVEL`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

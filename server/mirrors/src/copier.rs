@@ -1,4 +1,9 @@
 //! Copies messages into the partitions that this node leads.
+//!
+//! The copier stores no position: it continues at the end of the local log (rule F11). Each copy
+//! names its first offset. If the log ends elsewhere, the partition refuses the copy and tells its
+//! real end, so a repeat is harmless. A source partition that was replaced, or that ends before the
+//! copy does, stops the topic.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,10 +78,13 @@ pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<MirroredPartition>
         let is_smooth = fetched.is_ok() && corrections.iter().all(Option::is_none);
         unstored = fetched.unwrap_or_default();
         charge.set(entry_bytes(&unstored));
+        // The fetch assumed that the previous pages would be stored in full. Where one was not, the
+        // new page starts at the wrong offset, and is dropped.
         for (index, position) in corrections.into_iter().flatten() {
             positions[index] = position;
             unstored.retain(|(other, ..)| *other != index);
         }
+        // A page that starts at a barrier may be stored only after that barrier (rule F13a).
         for (index, (at, needs)) in std::mem::take(&mut blocked) {
             if !worker.copy_barriers(&partitions[index].topic, &needs).await {
                 positions[index] = None;
@@ -251,6 +259,8 @@ fn plan(
             )));
         }
     }
+    // The log has no gaps (rule F13). Removed offsets are filled with expired messages, unless the
+    // copy is empty or they are too many. Then the log is emptied, and jumps ahead.
     let start = if from == Offset(0) || gap > FILLED_GAP_MAX { page.start } else { from };
     Ok(MirrorCommand::for_page(
         (worker.mirror.token, page.partition),

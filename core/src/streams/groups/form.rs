@@ -1,5 +1,9 @@
 //! The way in which an aggregation stores its groups. It follows from the plan, and is part of the
 //! stored state.
+//!
+//! A table with `GROUP BY`, but without a window or `HAVING`, has one row of the state per key.
+//! That row holds both the result and the accumulators. Other aggregations, and plans without the
+//! modifier `Revised`, store their groups apart from their results.
 
 use super::hopping::Hop;
 use crate::streams::accumulator::Accumulator;

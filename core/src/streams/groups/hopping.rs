@@ -1,6 +1,16 @@
-//! Hopping windows. The starts and ends of the windows cut time into slices, so that a row changes
-//! one slice, however many windows hold it. A window is the merge of its slices, and of
-//! the rows that came too late for an earlier window.
+//! Hopping windows, which overlap.
+//!
+//! Each changed row of the state is a message in the task's log, so an input row should change few
+//! of them. The windows are therefore stored as *slices*: periods in which no window starts or
+//! ends. With windows of an hour that start every minute, a row changes one slice instead of 60
+//! windows. When a window closes, its slices are merged.
+//!
+//! A row can be late for some of its windows while others are still open. It then goes into a
+//! separate group for each open window, which is merged with the slices. In its own slice, the row
+//! would also count in a window that is due but not yet written.
+//!
+//! Sets of distinct values are not sliced, because merging them could stall the shard. Nor are
+//! lists, or groups from which rows can be retracted. These have one group per window (see `form`).
 
 use super::{Contribution, Group, Groups, set_timer, slice_key, window_key};
 use crate::streams::accumulator::Sign;

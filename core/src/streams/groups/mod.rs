@@ -141,6 +141,7 @@ impl Groups {
             return Closing::NoResult;
         };
         let stored = state.take(&row);
+        // The group's key follows the section's byte and the due time.
         let key = &row[1 + size_of::<i64>()..];
         let closed = match self.form.layout {
             Layout::Unbounded | Layout::Windows(_) => {

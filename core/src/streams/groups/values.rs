@@ -1,5 +1,10 @@
 //! The distinct values of an aggregate's argument, one row of the state for each. They give
 //! `COUNT(DISTINCT)`, and the next `MIN` or `MAX` when the current one is retracted.
+//!
+//! `COUNT(DISTINCT)` has such rows except in sessions, one-off queries and plans without the
+//! modifier `Revised`, where the group holds a set. `MIN` and `MAX` need them only over an input
+//! with updates and deletes. The keys for `MAX` are inverted, so that a forward seek finds the next
+//! value.
 
 use crate::streams::accumulator::{Accumulator, Sign};
 use crate::streams::state::{Section, State, invert, time_key};

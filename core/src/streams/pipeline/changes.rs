@@ -1,5 +1,16 @@
-//! Follows updates and deletes (rule F8). A message has no before-image, so the state remembers
-//! the effects of each input key, and a new version replaces them.
+//! Follows updates and deletes (rule F8).
+//!
+//! A message does not say what its row was before. The state therefore keeps the *effects* of each
+//! input key: its contributions to groups, or its results. An update or a tombstone replaces them
+//! in the same step. So does a version that fails, which has no effects. Sums are exact, so a
+//! retraction leaves no rounding error.
+//!
+//! If a table has its own key, several input rows can compete for one of its rows. The state has a
+//! row for each such *candidate*, with the best or newest first, and the table shows the first one.
+//!
+//! A join of two tables also stores its left rows by join key. A change on the right stores a
+//! cursor over them, and later steps join each row again and replace its effects. That is
+//! idempotent, so it needs no order against other changes, and continues after a failover.
 
 use std::collections::BTreeMap;
 
@@ -235,6 +246,8 @@ impl Step<'_> {
         for evaluated in new {
             let Evaluated::Contribution(row) = evaluated else { continue };
             let encoded = row.encode();
+            // A contribution that both versions make stays in its group. Those that remain in `old`
+            // afterwards are retracted.
             match old.get_mut(&encoded) {
                 Some(count) if *count > 0 => *count -= 1,
                 Some(_) | None => update(&row, Sign::Add),
@@ -262,6 +275,7 @@ impl Step<'_> {
             };
             let values = row.key.unwrap_or_default();
             let json = row.json.unwrap_or_default();
+            // The bits are inverted so that the newest row sorts first among those of equal rank.
             let age = (!version.arrival).to_be_bytes();
             // Two pairs can have equal results, and leave one at a time.
             let hash = IdHash::of(&[&json[..], pair].concat()).0.to_be_bytes();

@@ -1,4 +1,8 @@
 //! `DISTINCT` over rows that are never retracted: only the best result of each key is remembered.
+//!
+//! The state has one row per key, with the best *rank* so far. A rank encodes the values of ORDER
+//! BY so that the better result has the lower bytes. A job publishes each result that beats the
+//! stored rank. A one-off query stores the result too, and emits only the final one.
 
 use bytes::Bytes;
 

@@ -1,4 +1,11 @@
-//! The option `state_ttl`. Input moves a key's deadline, and its timer follows only when it is due.
+//! The option `state_ttl`, which forgets a key that has had no input for some time.
+//!
+//! Each key has two rows in the state: a deadline, which is found by the key, and a timer, which is
+//! sorted by time. Input rewrites only the deadline, because moving the timer would change two more
+//! rows. When the timer is due, it either moves to the current deadline, or the key expires.
+//!
+//! An expired group can have more distinct values than one step may delete. A cursor in
+//! `Section::Purge` removes them one at a time.
 
 use serde::{Deserialize, Serialize};
 
@@ -44,6 +51,7 @@ impl Step<'_> {
             return true;
         }
         let Some((_, timer)) = self.state.due(Section::Expiry, self.now) else { return false };
+        // The timer's key is the section's byte, the due time, and then the key that expires.
         let key = &timer[1 + size_of::<i64>()..];
         let subject = self.state.take(&timer);
         let deadline_key = Section::Deadline.key(&[key]);

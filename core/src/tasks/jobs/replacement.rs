@@ -2,6 +2,14 @@
 //!
 //! The task keeps its outbox, and builds its state anew. Each stage commits with the step that
 //! reaches it, so the next leader continues there.
+//!
+//! The task first writes the results that the old definition still owes, and deletes its state. A
+//! stream with state then reads its input again up to its old positions. It discards those results,
+//! because its readers already have the old definition's.
+//!
+//! A table is rebuilt, and needs a tombstone for each key that it no longer has. The keys of its
+//! topic are listed as *leftovers*, and a key that is written again leaves that list. The remaining
+//! ones get tombstones. With several tasks, all keys get tombstones before the rebuild.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,13 @@
 //! A step of a job. It commits results, state and input positions together (rule F2).
+//!
+//! A step first closes the windows that are due, and then reads its inputs in bulk. It handles up
+//! to 4,096 *units*, such as messages and closed windows, and ends earlier when it reaches
+//! `STEP_LIMITS` or the owner's quota. Results go to the outbox (rule J7).
+//!
+//! A step can still turn out too large for one commit. It is then discarded, the pipeline is loaded
+//! again from the stored rows, and the next step takes half as many units. That limit grows back by
+//! a sixteenth with each full step that commits. If a single unit is too large, the task stores a
+//! failure and stops.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -240,6 +249,8 @@ impl Job {
         let mut rows = self.samples(&progress, ctx);
         rows.extend(self.unfiltered_samples(&progress.taken, env, ctx));
         let failure_key = Section::Failure.key(&[]);
+        // After a resume, the stored failure is what permits the task to pass a gap (see
+        // `has_accepted`). It therefore stays until no input has a gap left.
         let is_skipping = stored_failure(ctx).is_some_and(|one| one.cause != Cause::Limit);
         if let Some((message, cause)) = progress.failure {
             let failure = Failure { message, resumes: self.control.resumes, cause };

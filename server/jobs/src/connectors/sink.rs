@@ -1,5 +1,16 @@
 //! The step of a sink: commits the range of a batch, writes it, and commits its completion
 //! (rule F7).
+//!
+//! The batch whose range is committed is *pending*. After a crash, the next worker reads the same
+//! range, so it repeats the same idempotency keys and object names.
+//!
+//! Messages that the destination rejects become dead letters, unless the sink is set to stop on an
+//! error. They may need several commits, so `dead_below` records how far they are stored.
+//!
+//! If a foreign key or a unique value holds back some rows, the sink writes the others and *parks*
+//! the batch (rule F7e). The checkpoint keeps its end, and other partitions get their turn. The
+//! missing rows may also be later in the same partition, so further attempts read more, up to
+//! `GROWTH_MAX` times the usual size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,4 +1,12 @@
 //! The step of a source: reads changes, and commits them together with their position (rule F6a).
+//!
+//! The order within a step makes a crash harmless. First come the *sweeps*, which write tombstones
+//! for rows that were deleted without being named, as by `TRUNCATE` (rule F6b). They store no
+//! progress, so the checkpoint must not pass them until they are complete. One commit then puts the
+//! messages into the outbox and moves the checkpoint. Only after that is the position confirmed to
+//! the database, which may then discard its log up to there.
+//!
+//! A message that is too large becomes a dead letter, so that it does not block all later ones.
 
 use std::time::Duration;
 
