@@ -29,6 +29,8 @@ pub(crate) async fn pull(call: &Call, request: pb::PullRequest) -> CallResult<pb
     let fitting = message::count_fitting(&messages);
     if fitting < messages.len() {
         messages.truncate(fitting);
+        // The omitted messages are leased already. Without a release, no consumer would get them
+        // until their leases expire.
         let rest = deliveries.messages[fitting..].iter().map(|one| one.token).collect();
         call.service.release(&id, rest).await;
     }
@@ -87,6 +89,7 @@ pub(crate) async fn fetch(call: &Call, request: pb::FetchRequest) -> CallResult<
     let messages = page.records.iter().map(|one| message::fetched(&topic, page.partition, one));
     let mut messages: Vec<_> = messages.collect::<Result<_, _>>()?;
     let fitting = message::count_fitting(&messages);
+    // If the response cannot hold the page, the client must continue at the first omitted message.
     let next_offset = messages.get(fitting).map_or(page.next.0, |omitted| omitted.offset);
     messages.truncate(fitting);
     Ok(pb::FetchResponse {

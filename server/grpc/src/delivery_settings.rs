@@ -53,6 +53,7 @@ pub(crate) fn parse(
         max_deliver: cleared.patch("max_deliver", given.max_deliver.map(u64::from))?,
         backoff: cleared.patch("backoff", Some(backoff).filter(|all| !all.is_empty()))?,
         filter: cleared.patch("filter", given.filter.map(parse_filter).transpose()?)?,
+        // On the wire, a duration of zero means that the subscription never expires.
         expires: expires.map(|idle| Some(idle).filter(|idle| !idle.is_zero())),
     })
 }

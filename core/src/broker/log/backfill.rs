@@ -4,6 +4,9 @@
 //! for the dedup window, are backfilled oldest first. Until then the replica may be in the ISR, but
 //! cannot lead. If all missing entries are removed meanwhile, the backfill ends once a checkpoint
 //! that says so is durable.
+//!
+//! A log does not show what it lacks at its start. A marker in the checkpoint therefore records
+//! that the backfill is unfinished (rule P4d).
 
 use super::dedup::DedupWindow;
 use super::delta::StateDelta;

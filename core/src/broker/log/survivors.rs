@@ -3,6 +3,19 @@
 //! A log is only deleted from its start. Local compaction therefore copies the messages that it
 //! keeps, the survivors, to the end of the same log, in blocks. A block is a control record whose
 //! payload holds the original entries. The state lists the blocks.
+//!
+//! In this example, letters are keys and numbers are offsets. A round compacts the entries before
+//! its `Begin` record, and they are then deleted as after a trim.
+//!
+//! ```text
+//! before   a0 b1 a2 c3 a4
+//! round    a0 b1 a2 c3 a4 Begin d5 Block[b1 c3 a4]
+//! after                   Begin d5 Block[b1 c3 a4]
+//! ```
+//!
+//! Survivors keep their offsets, and reads of the compacted prefix go to the blocks. A block is
+//! replicated, backfilled and verified like any entry, so replicas agree on what was removed (rule
+//! K1).
 
 use std::collections::VecDeque;
 

@@ -2,6 +2,14 @@
 //!
 //! The table is derived from the partition's entries alone. A replica keeps a second table, the
 //! overlay, for the writers that have uncommitted batches.
+//!
+//! The leader stores a batch only if it starts at the writer's next sequence number, or at 0 in a
+//! higher epoch. A batch whose numbers are all used is a retry. It gets the original's offset if
+//! that is among the writer's last five batches, and `SequencePassed` if it is older.
+//!
+//! A full table evicts the least recently active writer, which loses its deduplication and fencing.
+//! The partition cannot tell an evicted writer from a new one, so it rejects the batches of both
+//! unless they start at 0. The writers of tasks are never evicted.
 
 use std::collections::{BTreeMap, VecDeque};
 

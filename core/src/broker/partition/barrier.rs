@@ -3,6 +3,14 @@
 //!
 //! Passing a barrier is not stored. A new leader asks the donors again, unless the cursor is
 //! already beyond the barrier.
+//!
+//! The receiver polls the donor, which confirms a subscription on two conditions. The subscription
+//! must have acknowledged every due message before `Ceded`. It must also have passed the donor's
+//! own earlier barriers, because a range may move twice with no message in between.
+//!
+//! Each `Ceded` has a Lamport stamp above that of every barrier in its log. When a donor answers
+//! for a stamp, it ignores everything from its first barrier with an equal or higher one. Two
+//! partitions therefore never wait for each other, even if one was restored to an earlier state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

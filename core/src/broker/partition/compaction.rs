@@ -1,8 +1,17 @@
 //! Local compaction: the leader schedules rounds, reads their pages and appends their blocks
 //! (`docs/internals/design/compaction.md`).
 //!
-//! Each committed block stands on its own, so a round may be abandoned at any point. A new leader
-//! starts another.
+//! A round starts with a `Begin` record, and compacts the entries before it once it is committed. A
+//! message is thus never removed for a successor that a failover could still truncate (rule K2).
+//!
+//! Each block replaces one range of offsets when it commits. The ranges ascend, so a tombstone is
+//! never removed before the value that it deletes. The state is therefore valid after every block,
+//! and a round may be abandoned at any point. A new leader starts another.
+//!
+//! Every round rewrites all survivors, so the schedule keeps that work proportional to the new data
+//! (rule K5). A round starts at once when the new data is as large as the survivors, and at least
+//! `UNCOMPACTED_BYTES_MIN`. Otherwise it waits in proportion, for up to a day. Rounds are rarer
+//! while they find mostly new keys, because they then free little.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

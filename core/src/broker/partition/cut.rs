@@ -1,5 +1,10 @@
 //! The leader's part of a named backup: it holds its commits at the cut, keeps the checkpoint and
 //! the entries of that moment, and serves them (rules BK1 to BK3).
+//!
+//! The *cut* is the end of the log when `Hold` arrives. The leader commits nothing beyond it until
+//! `Release`, which the backup sends once all partitions are held. No partition's copy can then
+//! contain an effect whose cause is missing from another's. A hold lapses by itself, so that a
+//! backup that fails does not stop the partition for good.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -112,6 +117,7 @@ impl Partition {
                 return ctx.refuse(reply, Refused::NotReady);
             }
             other => {
+                // An entry that was removed on purpose is not damage, and needs no repair.
                 let Some(missing) = self.replica.missing(from) else {
                     return ctx.respond(reply, to_response(CutResponse::Entries(Vec::new())));
                 };
@@ -132,9 +138,11 @@ impl Partition {
         lapses: Duration,
         ctx: &mut Context<'_>,
     ) -> Result<CutPoint, Refused> {
+        // A repeated command gets the same cut, and a late one must not replace a newer cut.
         if let Some(held) = self.cut.as_ref().filter(|held| held.id >= id) {
             return if held.id == id { Ok(held.point) } else { Err(broken()) };
         }
+        // Acknowledgements that are still in memory must be appended to be part of the cut.
         if ctx.may_record() {
             let progress = self.deliveries.flush_now();
             self.write_control_records(progress, ctx);

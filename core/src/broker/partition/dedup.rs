@@ -38,6 +38,8 @@ impl Partition {
         Some(eviction)
     }
 
+    /// Only one such record may be uncommitted at a time. Records are planned from the committed
+    /// window, so a second one would repeat the first.
     fn may_write_dedup_record(&self, ctx: &Context<'_>) -> bool {
         self.replica.serving()
             && self.dedup_record <= self.replica.commit()

@@ -84,6 +84,8 @@ impl Partition {
         Ok(())
     }
 
+    /// Reports the log's bounds, once all its messages are committed. The response is fenced,
+    /// because a deposed leader would report an old end (rule R9).
     fn report_end(&mut self, reply: ReplyTo, ctx: &mut Context<'_>) -> Result<(), Refused> {
         let state = &self.replica.state;
         if !self.replica.serving() || state.end < self.replica.log_end() {

@@ -25,6 +25,7 @@ impl Partition {
     ) -> Option<ShardEffect> {
         let index = self.survivor_block(wanted)?.index;
         ctx.resources.reads.get_mut(&read)?.block = Some(BlockRead { index, wanted });
+        // A block is one entry, so the smallest size limit reads just that block.
         Some(ShardEffect::Scan { read, partition: self.view.id, from: index, bytes_max: 1 })
     }
 

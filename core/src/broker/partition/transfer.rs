@@ -1,8 +1,20 @@
 //! The move of a key range, as the leaders of its donor and its receiver perform it.
 //!
-//! The donor asks whether the receiver is ready, commits `Ceded`, sends its deduplication state and
-//! then `Acquire`, and reports to control until the metadata shows the switch. Only `Ceded` is
-//! durable progress: a new leader of the donor repeats every later step.
+//! Once the metadata records a move, the donor drives it:
+//!
+//! 1. It sends `Prepare` until the receiver is ready, and keeps accepting the range meanwhile. The
+//!    receiver must serve, be able to commit, have disk space, and see the move in its own view
+//!    (rule V2).
+//! 2. It appends `Ceded`, and from then on refuses publishes to the range (rule V3).
+//! 3. When that is committed, it sends the range's newest ids and the producers' sequences with
+//!    `Inherit`, so that the receiver recognizes retries (rule V4).
+//! 4. It sends `Acquire`, and the receiver commits `Acquired`.
+//! 5. It reports to control until the metadata routes the range to the receiver (rule V5).
+//!
+//! Only `Ceded` is durable progress. Every later step is idempotent, and a new leader of the donor
+//! repeats them all. That leader's view is no older than its predecessor's, so it knows of the move
+//! too. A new leader accepts no publish before `Start` commits, because the end of its log may hold
+//! a step of the move.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;

@@ -1,4 +1,8 @@
 //! The time after which a replica counts as stalled, adapted to observed latency (rule P4c).
+//!
+//! With a fixed limit, leadership would circle among equally slow nodes when all are overloaded.
+//! The limit therefore grows with the shard's own delays, and with those of the second slowest
+//! node. General overload raises it, but one slow disk does not.
 
 use std::time::Duration;
 

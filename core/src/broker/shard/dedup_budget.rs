@@ -1,4 +1,13 @@
 //! Keeps the dedup windows of a shard within a memory budget (rule D8).
+//!
+//! When the windows together exceed the budget, the shard divides three quarters of it equally
+//! among them. Only a window that is above its share loses ids, oldest first, so one busy topic
+//! does not shorten the windows of the others. The newest ids always stay, because a node may still
+//! retry their publishes.
+//!
+//! The leader evicts ids by appending a record, so that the answer to a retry does not depend on
+//! which replica leads. A shard therefore cannot shorten the window of a partition that it follows,
+//! and all nodes should have the same budget.
 
 use std::time::Duration;
 

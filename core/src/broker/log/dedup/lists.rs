@@ -1,4 +1,12 @@
 //! Id lists, from which recovery rebuilds the dedup window without reading messages (rule D7).
+//!
+//! The leader regularly appends a control record that lists the ids which have entered the window
+//! since the previous list. A checkpoint stores only where the lists are and which entries they
+//! cover, because a whole window would make it large. Recovery skips the entries that a readable
+//! list covers, and replays the others.
+//!
+//! A replica ignores a list that has fewer ids than its own window has for the same entries. The
+//! leader may have passed a hole during its recovery, and lost the ids in it (rule P8a).
 
 use std::collections::VecDeque;
 
@@ -71,6 +79,7 @@ impl DedupWindow {
         let start = self.ids.count_before(|entry| entry.at < first);
         let before = *self.ids.get(start.saturating_sub(1))?;
         let mut previous = DedupEntry { at: EntryIndex(0), offset: Offset(0), ..before };
+        // Indexes, offsets and times are stored as differences from the previous id.
         let encode = |(id, entry): (IdHash, &DedupEntry)| {
             let previous = std::mem::replace(&mut previous, *entry);
             ListedId {

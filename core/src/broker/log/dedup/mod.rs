@@ -1,4 +1,10 @@
 //! The dedup window: the message ids that a partition remembers, derived from its entries alone.
+//!
+//! Recovery rebuilds the window from the log, and ids age by the times of entries instead of the
+//! local clock. A retry therefore gets the same answer after a restart (rule D3).
+//!
+//! Because recovery needs them, removed entries stay on disk while their ids are in the window. To
+//! free that space sooner, a replica can move those ids into its checkpoint.
 
 mod lists;
 

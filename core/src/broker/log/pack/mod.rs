@@ -1,7 +1,9 @@
 //! Packs: entries that hold a whole batch, with one index and an offset per message (rule A8).
 //!
-//! The frame has all that the state needs, so applying a pack never decompresses it. Kafka
-//! consumers get the payload as it is. Other readers get ordinary records from [`Record::expand`].
+//! The frame has all that the state needs, including the writer and the hashes of the ids, so
+//! followers and recovery never decompress a pack. Kafka consumers and mirrors can get the payload
+//! as it is. For other readers, the shard makes ordinary records with [`Record::expand`]. The
+//! driver does not do that, because every cache hit would then be asynchronous.
 
 mod append;
 mod expand;

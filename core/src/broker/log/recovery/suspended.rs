@@ -3,6 +3,14 @@
 //! Another replica's entry at the same index may belong to a divergent log, so a copy needs
 //! evidence: `proven` and `fits` judge it, and `supply` then replays it. Without a copy, the
 //! `pass_` methods go on past those gaps that cannot change the meaning of any later entry.
+//!
+//! Above the checkpoint, the epoch of a hole is unknown, so a later entry that both logs share must
+//! prove the copy (rule P2). A deposed leader has no such entry. From feature level 10, a `Start`
+//! therefore records the epoch of the entry before it. Without that, a hole between epochs 1 and 3
+//! could be the `Start` of epoch 2 or a control record of epoch 1.
+//!
+//! If no leader appears, repair also accepts an ISR member's entry that fits its neighbours. Had
+//! the lost entry been committed, the two would be equal.
 
 use super::{Recovery, ReplayEntry};
 use crate::broker::log::range_set::RangeSet;
