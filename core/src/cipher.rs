@@ -2,6 +2,8 @@
 //!
 //! The caller supplies each nonce, because core has no entropy. A nonce has 192 bits, so random
 //! ones do not repeat.
+//!
+//! A ciphertext is the 24-byte nonce, the encrypted bytes, and a 16-byte tag.
 
 use std::fmt;
 

@@ -1,4 +1,10 @@
 //! Reads of archived segments: fetches and caches their indexes and blocks.
+//!
+//! A read first fetches the end of the object, which holds the index. It then fetches the blocks
+//! that it needs in one request, to which it stops adding blocks at 4 MiB.
+//!
+//! The cache is in memory. There is no disk cache, because a node that needs tiering has no disk to
+//! spare.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,6 +106,7 @@ impl ArchiveClient {
         let corrupt =
             |error| ArchiveReadError::Damaged(format!("failed to read the object {name}: {error}"));
         let start = SegmentIndex::position(partition, &tail).map_err(corrupt)?;
+        // The size of the first read was a guess. A larger index takes a second request.
         if start < at {
             at = start;
             tail = self.read_range(name, location, at..end).await?;
@@ -135,6 +142,8 @@ impl ArchiveClient {
             let reason = format!("failed to read the object {name}: {NO_ROOT_KEY}");
             return Err(ArchiveReadError::Away(reason));
         }
+        // A short read proves damage only if the object itself ends before the range does.
+        // Otherwise the response was cut off, and another attempt may succeed.
         match bytes.len() as u64 == wanted {
             true => Ok(bytes),
             false if end < until => {

@@ -1,7 +1,22 @@
 //! The format of an archived segment: compressed blocks of entries, followed by an index. A reader
 //! fetches the index, then only the blocks that it needs.
 //!
-//! `docs/internals/design/` describes the layout.
+//! A segment holds consecutive entries as they were stored, including control records. Sizes are in
+//! bytes, and integers are little-endian:
+//!
+//! ```text
+//! header   sprawls1 | partition id (8)
+//! blocks   each compressed by itself with Zstandard
+//! index    one row of 44 bytes for each block:
+//!          position (8) | compressed size (4) | original size (4) |
+//!          CRC32C of the compressed bytes (4) | index of the first entry (8) |
+//!          offset of the first entry (8) | time of the last entry (8)
+//! footer   position of the index (8) | block count (4) | CRC32C of the index (4) |
+//!          partition id (8) | sprawls1
+//! ```
+//!
+//! Within a block, each entry is preceded by its length (4 bytes). A block ends once it reaches 256
+//! KiB before compression. A reader verifies the checksum of each entry as well as the block's.
 
 use bytes::Bytes;
 use sprawl_core::broker::log::{Record, Segment};

@@ -3,6 +3,9 @@
 //! An older version would mistake a newer encoding for corruption, so the number is raised durably
 //! just before the first such value is stored. Format 5 changes how entries are kept on disk and
 //! has no feature level of its own, so it is raised when the database is opened.
+//!
+//! That happens after the read-only checks and before the migration (rule X7), so a directory that
+//! fails those checks keeps its format.
 
 use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};

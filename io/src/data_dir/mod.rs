@@ -2,6 +2,10 @@
 //!
 //! The file is human-readable text with a checksum, and is replaced atomically. The boot number is
 //! incremented durably before the directory is used for anything else.
+//!
+//! The file holds the directory format, the disk id, the boot number, the node's name, and whether
+//! the node shut down cleanly (rule P4e). Then follow 32 bits of the random id of each of the last
+//! 1,000 boots, a line if the directory is encrypted, and a CRC32C of all the preceding text.
 
 use sprawl_core::checksum::crc32c;
 use sprawl_core::ids::{Boot, DiskId, NUMBER_MAX};

@@ -2,6 +2,9 @@
 //!
 //! [`EncryptedDisk`] wraps any [`Disk`], and encrypts each entry, checkpoint and metadata value on
 //! its way to the storage. A node that starts from such a disk also encrypts its archive.
+//!
+//! Encryption wraps the storage traits because RocksDB's C API offers none, and so that the
+//! simulator runs the same code.
 
 mod storage;
 mod values;

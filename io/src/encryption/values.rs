@@ -8,6 +8,12 @@
 //! An encrypted entry is a valid entry with an impossible frame length, so any storage can verify
 //! and search it. Both forms have a checksum, which tells corruption from a missing key (rule E2).
 //! The associated data is the value's place, so a misplaced value does not decrypt.
+//!
+//! A key id has 8 bytes. The place of an entry is its partition id and its header. Checkpoints,
+//! metadata and the metrics history have the form of a value.
+//!
+//! Entry headers stay in clear, so that storage needs no key to search a log. Nonces are random,
+//! and not derived from the entry's index, because indexes are reused after a truncation.
 
 use bytes::Bytes;
 use sprawl_core::broker::log::{HEADER_BYTES, Record};

@@ -2,6 +2,10 @@
 //!
 //! Root keys come from the operator and are never stored. They wrap data keys, which encrypt the
 //! data. A data key is used only once its wrapped form is durable (rule E1).
+//!
+//! Each node has its own data keys. Encrypting once at the leader would make every replica and
+//! every restore depend on cluster-wide keys. Old data keys are kept, because nothing tracks which
+//! data still needs them.
 
 mod data_keys;
 mod error;

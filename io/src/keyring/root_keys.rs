@@ -1,4 +1,8 @@
 //! Root keys, which the operator provides, and the data keys that they wrap.
+//!
+//! The `keys` file and the archive's key objects both hold a list of wrapped keys. The list is
+//! stored as `sprawlk1`, a frame, and the CRC32C of both. For each key, the frame holds its id, its
+//! creation time, the id of the root key, and the ciphertext.
 
 use serde::{Deserialize, Serialize};
 use sprawl_core::checksum::crc32c;

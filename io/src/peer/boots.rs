@@ -1,5 +1,21 @@
 //! The node boots that are registered in the metadata. Peer admission relies on these records,
 //! never on what a peer claims.
+//!
+//! This fences off a data directory that was cloned or rolled back:
+//!
+//! - A boot that is older than the registered one is rejected, and so is another process with the
+//!   same boot number. A new registration closes the connections of the boots that it supersedes.
+//! - A newer boot is admitted, because it must be able to register. Another process of the same
+//!   directory may be connected, though. If that one has registered, or if neither has and that one
+//!   connected first, the newer boot may use only the lanes `Join` and `Control`.
+//! - A retired directory is restricted to the same lanes, and learns of its retirement on
+//!   `Control`.
+//! - A node that is rejected as a clone or a rollback writes the `refused` file, which blocks all
+//!   later starts. Otherwise restarts would eventually raise its boot above the registered one,
+//!   although its data is stale.
+//! - Starts that end before they reach a peer raise the boot too. A node therefore also halts
+//!   during the handshake if its registered boot has another random id than its identity file
+//!   records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -8,6 +8,11 @@
 //!
 //! Each side signs with its first key and accepts any of its keys. Over TLS, the transcript starts
 //! with the session's channel binding.
+//!
+//! The two sides also agree on a protocol version. Version 2 adds relays, and version 3 tells each
+//! side which of its boots is registered. Nodes with no version in common must still be able to say
+//! so. The envelope of the messages, the first twelve bytes of the hello and the format of a
+//! refusal must therefore stay the same in all versions.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -2,8 +2,14 @@
 //!
 //! [`Network`] is the interface that the rest of the node uses. [`Peers`] implements it over
 //! [`Sockets`], which come from the operating system in production ([`tcp`]) and are simulated in
-//! the simulator. Framing, handshakes, queues and backoff are thus the same code in both. The
-//! protocol rules are in `docs/internals/design/`.
+//! the simulator. Framing, handshakes, queues and backoff are thus the same code in both.
+//!
+//! One port carries TCP and UDP. Each kind of traffic has a lane (`lane.rs`), and a node keeps one
+//! connection for each peer and class of lanes, so bulk traffic never delays urgent traffic. The
+//! transport never resends a message.
+//!
+//! A connection starts with a handshake (`handshake.rs`, `hello.rs`), which rejects stale and
+//! copied nodes (`boots.rs`). After that it carries frames (`frame.rs`).
 
 use std::future::Future;
 use std::net::SocketAddr;

@@ -2,6 +2,15 @@
 //!
 //! A relay only copies bytes. The two ends run their usual TLS and handshake through it, so
 //! authentication, fencing, order and limits are those of a direct connection.
+//!
+//! The dialer names the target's address in its handshake with the relay. The relay checks that
+//! both are members of its cluster, connects to the target, sends the byte 1 to the dialer, and
+//! starts to copy. A probe, and the handshake with a relay, give port 0 as the dialed address, so
+//! that they replace no existing connection.
+//!
+//! A relay that has no metadata yet accepts as targets the members that it has dialed itself. If it
+//! replaces one of three voters, the other two may need it to form the quorum that gives it
+//! metadata.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;

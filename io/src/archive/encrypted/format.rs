@@ -7,6 +7,8 @@
 //!
 //! The object's own key is derived from the archive key and the salt. The associated data of a
 //! chunk is the header, the chunk's number and the object's name.
+//!
+//! Each chunk but the last holds 64 KiB of the content.
 
 use std::ops::Range;
 

@@ -3,6 +3,9 @@
 //! `CLUSTER/keys/ID` holds one key, wrapped once under each root key. The object is only ever
 //! overwritten, never deleted, so nodes that disagree about the root keys cannot lose it (rule E4).
 //! Nodes add wrappings by themselves. Only a rotation that an operator requests removes any.
+//!
+//! The keys are in the bucket because a restore has nothing else. They are separate objects so that
+//! a rotation does not have to rewrite every segment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -37,6 +37,7 @@ impl SegmentDirectory {
     /// Creates the directory durably, unless it exists.
     pub(super) fn ensure_exists(&self) -> io::Result<()> {
         fs::create_dir_all(&self.path)?;
+        // A directory's name is stored in its parent, so it is the parent that needs the sync.
         self.path.parent().map_or(Ok(()), |parent| fs::File::open(parent)?.sync_all())
     }
 

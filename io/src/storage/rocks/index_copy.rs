@@ -1,11 +1,20 @@
 //! A second copy of the index, from which a damaged RocksDB is rebuilt (rule X8).
 //!
-//! The file holds a dump of the table, followed by every later commit. It is written again when it
-//! has doubled. Each record ends with RocksDB's sequence number after it, or 0 within a dump:
+//! The file holds a dump of the table, followed by every later commit. Each record ends with
+//! RocksDB's sequence number after it, or 0 within a dump:
 //!
 //! ```text
 //! length (8)   CRC32C (4)   changes …   sequence number and its CRC32C (12)
 //! ```
+//!
+//! The changes are a map from [`Key`] to a value or a deletion, in bincode's variable-length
+//! encoding. The file, `db.copy`, is read up to its first damaged record.
+//!
+//! Once the commits exceed the size of the dump by 1 MiB, or the copy is out of date, a new dump is
+//! written as `db.copy.next`, synced and renamed.
+//!
+//! The segment files alone could not rebuild the index, because the files that have been deleted
+//! held trims, checkpoints and votes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,4 +1,25 @@
-//! The index's table in RocksDB. `docs/internals/design/formats.md` lists the keys.
+//! The index's table in RocksDB.
+//!
+//! Numbers in keys have 8 bytes and are big-endian, so that keys sort in numeric order. Below, ‖
+//! joins the parts of a key. The values of the `index` family use bincode's variable-length
+//! encoding, without a format byte.
+//!
+//! | Column family | Key | Value |
+//! |---|---|---|
+//! | `index` | `r` ‖ partition ‖ index after the row | the row |
+//! | `index` | `i` ‖ file id ‖ partition ‖ index after the row | empty; lists the rows of a file |
+//! | `index` | `f` ‖ file id | size, live bytes, and whether the file holds deleted entries |
+//! | `index` | `p` | where replay starts: file id, position, the previous frame's sequence number |
+//! | `index` | `m` | the partition and index where a migration continues; both 2⁶⁴ − 1 after it |
+//! | `state` | partition | the checkpoint; empty before the first |
+//! | `state` | partition ‖ a zero byte | the accepted leader epoch (8 bytes, big-endian) |
+//! | `metadata` | index | a Raft entry |
+//! | `metadata` | the byte `0xff` ‖ cell (1 byte) | the cell's value |
+//! | `log` | partition ‖ index | an entry |
+//!
+//! The cells are the membership (0), the vote (1), the committed position (2), the purged position
+//! (3) and the snapshot (4). The `log` family exists only in directory formats 1 to 4, and only the
+//! migration reads it (rule X7).
 
 use std::fs::File;
 use std::ops::RangeInclusive;

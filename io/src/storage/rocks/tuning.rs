@@ -1,6 +1,11 @@
 //! RocksDB options, the size of segment files, and the disk space reserved for both.
 //!
 //! Sizes scale with the disk, so that a node also works on a small one.
+//!
+//! RocksDB uses point-in-time recovery, because only this mode recycles WAL files, which makes
+//! synced writes faster. Without recycling, one flipped bit can also make RocksDB 11.8.1 loop for
+//! ever. The mode silently ends the WAL at a bad record, which is why the database has a sync
+//! marker (rule X3).
 
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,

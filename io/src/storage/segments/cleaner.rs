@@ -7,6 +7,9 @@
 //! file, syncs it, points the index at the copies, and flushes the index, which deletes the old
 //! files. A crash at any step loses nothing: the table names either an original or a durable copy
 //! (rule X6).
+//!
+//! The cleaner verifies each entry, and leaves a row with a corrupt entry in its file. If a write
+//! has changed a row during the round, the cleaner discards its copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

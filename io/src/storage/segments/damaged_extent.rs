@@ -48,6 +48,7 @@ pub(super) fn intact_entries(of: PartitionId, first: u64, content: &Bytes) -> BT
             index => index > next_index,
         };
         let Some(record) = open(position).filter(is_placed) else {
+            // The damaged length cannot say where the next entry starts, so try every byte.
             position += 1;
             continue;
         };

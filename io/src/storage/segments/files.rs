@@ -1,4 +1,13 @@
 //! The file operations that the store needs, and the names of its files.
+//!
+//! There are two kinds of segment file. The number N in their names has 12 decimal digits.
+//!
+//! - A log file, `N.log`, is a sequence of frames without a file header. N counts from 1, and is
+//!   also the file's id.
+//! - A packed file, `N.packed`, holds only entries, sorted by partition and index. N counts from 0,
+//!   and the file's id is 2⁶³ + N.
+//!
+//! In both kinds, each entry is preceded by its length (4 bytes).
 
 use std::fmt;
 use std::io;

@@ -7,6 +7,12 @@
 //!
 //! The CRC32C covers the header and the operations. Entries have their own checksums, which the
 //! digest combines, so recovery can replay a frame without reading them.
+//!
+//! The digest starts at 0, and becomes `digest × 31 + CRC32C` for each entry, modulo 2³². Sequence
+//! numbers count from 1, and continue from one file to the next.
+//!
+//! The header's integers are little-endian. The operations use bincode's variable-length encoding,
+//! without a format byte. Each entry is preceded by its length (4 bytes).
 
 use std::io;
 

@@ -1,4 +1,7 @@
 //! The encoding of a sync marker: a sequence number that is known to be durable (rule X3).
+//!
+//! A marker is the number (8 bytes), followed by its CRC32C (4 bytes), both little-endian. In
+//! `db/segments/synced` the number is that of a frame, and in `db.synced` it is RocksDB's own.
 
 use sprawl_core::checksum::crc32c;
 

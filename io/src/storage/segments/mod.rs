@@ -23,6 +23,12 @@
 //!   includes every batch that was synced.
 //! - The table names only durable data, and a file is deleted only once the table does not name it.
 //! - After a write or sync has failed, except for lack of space, no later one succeeds.
+//!
+//! # Why the files are shared
+//!
+//! A file for each partition would need a sync for each, and a separate journal would write each
+//! payload twice. The price of sharing is the cleaner: without it, all topics would have the same
+//! retention.
 
 mod cleaner;
 mod damaged_extent;

@@ -1,4 +1,12 @@
 //! The sparse index of a partition's log: extents, grouped into rows.
+//!
+//! A row is stored as its first index, the index after its last entry, a file id and a list of
+//! extents. An extent is stored as the fields of [`Extent`], in their order. Both use bincode's
+//! variable-length encoding, without a format byte.
+//!
+//! That encoding is shorter for small numbers, so a row stores wrapping differences. An extent's
+//! index and position are relative to the end of the previous extent. Its offset and time are
+//! relative to that extent's offset and time.
 
 use std::io;
 use std::ops::Range;

@@ -1,5 +1,9 @@
 //! Loads and saves the history file. The history is expendable, so a failure is only logged. All
 //! functions block.
+//!
+//! The file is written as `metrics-history.next`, synced and renamed. It is not part of the
+//! directory format, because older releases never open it. If the file is corrupt or has an unknown
+//! version, the node starts with an empty history, and replaces the file at the next save.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
