@@ -1,4 +1,10 @@
 //! The state that a connection keeps about its idempotent producers.
+//!
+//! A partition that does not know a producer cannot tell which sequence number comes next. If it
+//! started with a batch that had overtaken a refused one, the retry of the refused batch could no
+//! longer be stored in order. The connection sees the order in which the client sent them, so it
+//! tracks the *unsettled* batches, which are in flight or will be retried. Only the oldest of them
+//! may start a sequence (rule Q9).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,7 @@
 //! Topic ids and leader epochs, by which a broker notices that a client's metadata is out of date.
+//!
+//! The upper half of a topic's id consists of bits of the cluster id, and the lower half is the id
+//! of its first partition. The id thus needs no storage, and changes when the topic is re-created.
 
 use std::cmp::Ordering;
 

@@ -52,6 +52,7 @@ fn take_surplus<P>(owned: &mut Vec<P>, quota: usize) -> Vec<P> {
     let mut position = 0;
     let is_surplus = |_: &mut P| {
         position += 1;
+        // This quotient rises from 0 to `quota` in even steps. A partition stays where it rises.
         position * quota / count == (position - 1) * quota / count
     };
     owned.extract_if(.., is_surplus).collect()

@@ -1,4 +1,17 @@
 //! The group coordinator: membership, sessions and partition assignment of consumer groups.
+//!
+//! The coordinator is a task on each partition of `_sys.groups`. Start with `coordinator`, which
+//! loads the groups and dispatches events. It serves three kinds of members:
+//!
+//! | Members | Who assigns partitions | Modules |
+//! |---|---|---|
+//! | HTTP | The coordinator | `group`, `assignor`, `sessions`, `transfers` |
+//! | Kafka's classic protocol | One of the members | `classic` |
+//! | Kafka's consumer protocol (KIP-848) | The coordinator | `consumer` |
+//!
+//! A data partition records its owner only if that is an HTTP member. Kafka members are fenced here
+//! instead, when they commit `offsets`. `mixed` converts a group between the two Kafka protocols.
+//! The rules are in `docs/internals/design/groups.md`.
 
 mod assignor;
 mod changes;

@@ -1,4 +1,10 @@
 //! The members' sessions. They are kept in memory, and start afresh after a failover (rule N2).
+//!
+//! A heartbeat therefore writes nothing. A new coordinator gives every member a full timeout,
+//! because the time without a coordinator would otherwise expire all members at once.
+//!
+//! Ended sessions are remembered for a while. This keeps the id of a member that has left from
+//! joining again, and tells `transfers` what should happen to that member's leases.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,4 +1,16 @@
 //! Tells each data partition its owner, and retries until the partition confirms it (rule N4).
+//!
+//! A *transfer* is the pending work for one partition of one group. It has at most one attempt in
+//! flight, and each attempt names the owner that the group has at that time. Transfers are not
+//! stored, so a new coordinator sends all assignments again.
+//!
+//! An attempt also carries a [`Handoff`], which says whether the partition must wait for the leases
+//! of its present owner. The coordinator does not always know that owner, because an attempt
+//! without a response may have taken effect. It therefore tracks all *candidates*, and lets the
+//! leases drain if any candidate besides the next owner is still a member.
+//!
+//! A partition ignores an assignment whose generation is lower than its own. If it reports such a
+//! generation, the group's generation overtakes it, and the assignment is sent again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -172,6 +184,8 @@ impl Transfers {
         transfer.is_audit = false;
         transfer.candidates = Some(position.owner.into_iter().chain(attempt.owner).collect());
         let is_abandoned = position.owner.is_some_and(|one| !group.members.contains_key(&one));
+        // Retry at once if the next attempt would differ: the group has chosen another owner, or
+        // the partition is waiting for a member that has gone.
         if !is_current || is_abandoned && attempt.handoff == Handoff::Drain {
             self.enqueue(attempt.key, URGENT);
         } else {

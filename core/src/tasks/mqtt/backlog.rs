@@ -1,4 +1,8 @@
 //! A session with cursors, as the task sees it: its start, and the messages that wait (rule H11).
+//!
+//! A session's *backlog* consists of the matching messages from its cursors on. It is not stored
+//! for each session, but computed from the `marks` of the session's filters. The task returns only
+//! offsets, and the connection reads those messages from the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

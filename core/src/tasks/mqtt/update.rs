@@ -1,4 +1,11 @@
 //! Applies a connection's update to its session, wholly and at most once (rules H2 and H5).
+//!
+//! A connection numbers its updates, and the session stores the latest number with its outcome. A
+//! repeat of that update gets the stored outcome, and an older update is refused. All limits are
+//! checked before the first operation is applied, so an update never fails halfway.
+//!
+//! A QoS 2 message enters the outbox in the step that stores its packet id. The id is then
+//! *unreleased*: until the client's PUBREL, another PUBLISH with that id is ignored as a repeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 

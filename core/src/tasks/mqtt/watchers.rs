@@ -1,6 +1,12 @@
 //! The notices that wait for each node, and the calls that wait for notices (rule H3).
 //!
-//! All of this is in memory. A node whose cursor the task does not know gets a complete list.
+//! Each node holds one call open per partition of the task. The reply names the connections that
+//! have news, and carries a cursor, which the node repeats in its next call.
+//!
+//! All of this is in memory. After a lost reply, a failover or too many notices, the node's cursor
+//! does not match the task's. The reply then lists all of the node's connections, and the node
+//! compares them with its own. A lost notice therefore cannot leave a connection open after its
+//! session was taken over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,6 +1,15 @@
 //! A task's table: the newest value of each key in its log.
 //!
-//! The first byte of a key names its [`Section`]. Keys and values are stored forms.
+//! Each row is a message of the log, and a deletion is a tombstone. Keys and values are stored
+//! forms. The first byte of a key says what the row holds (see [`Section`]):
+//!
+//! | Byte | Row |
+//! |---|---|
+//! | `t` | A row of the task |
+//! | `i` | The position of an input |
+//! | `o` | A message in the outbox, or a list of them |
+//! | `d` | The writer state for a destination of the outbox |
+//! | `s` | The *seal*, written by every batch: the task's leader epoch and the table's checksum |
 
 use std::hash::Hasher;
 

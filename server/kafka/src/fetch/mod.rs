@@ -1,4 +1,8 @@
 //! The Fetch API.
+//!
+//! If a read ends with aborted, expired or compacted offsets, the response has a synthetic commit
+//! marker, which makes clients advance past them. Records carry no leader epoch, because readers
+//! see only committed entries and never have to truncate.
 
 mod session;
 
@@ -104,6 +108,7 @@ async fn fetch_all(
         isolation: isolation(request.isolation_level),
         accepts_follower: ctx.kafka.is_own_rack(&request.rack_id),
         keeps_packs: ctx.version >= ZSTD_VERSION_MIN,
+        // An error is reported at once, without waiting for the records of other partitions.
         bytes_min: if has_errors { 0 } else { size(request.min_bytes) },
         bytes_max: size(request.max_bytes),
         wait: duration(request.max_wait_ms),

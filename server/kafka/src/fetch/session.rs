@@ -1,4 +1,9 @@
 //! Fetch sessions (KIP-227), with which requests and responses name only what has changed.
+//!
+//! A session belongs to its connection and ends with it, so no client can use or evict another's.
+//!
+//! A partition that returns records moves to the end of the order of reads. Otherwise the first
+//! partitions could fill every response, and the later ones would starve.
 
 use std::collections::BTreeMap;
 

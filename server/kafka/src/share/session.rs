@@ -1,4 +1,11 @@
 //! The share session of a connection: its partitions, and the leases of its records (rule Q13).
+//!
+//! A record of a share group is a lease of a plain subscription. Kafka clients acknowledge offsets,
+//! whereas a subscription takes ack tokens, so the session maps each offset to its token.
+//!
+//! Only an acceptance acknowledges a record. A release and the end of the session are nacks, a
+//! rejection makes a dead letter, and a renewal restarts the lock. An offset that the session does
+//! not hold gets `INVALID_RECORD_STATE`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -105,6 +112,7 @@ impl ShareSession {
     ) -> Result<[(Settlement, Vec<AckToken>); 4], ResponseError> {
         let release =
             if is_planted("share-release-acknowledges") { Settlement::Ack } else { RELEASE };
+        // These are in the order of Kafka's acknowledgement types 1 to 4.
         let mut verdicts = [Settlement::Ack, release, REJECT, RENEW].map(|it| (it, Vec::new()));
         let mut before = -1;
         for (first, last, types) in batches {

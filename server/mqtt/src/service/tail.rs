@@ -1,4 +1,12 @@
 //! One reader per partition of the mapped topics, for all of a node's subscribers.
+//!
+//! A fetch carries a summary of the node's subscriptions, the hub's *interest*, and the partition's
+//! leader leaves out other messages. If the summary has changed when the page arrives, the page may
+//! lack the first message of a new subscription, so the reader fetches it again (rule H14). The
+//! second fetch has no filter, so that frequent changes cannot stall the reader.
+//!
+//! A delayed message does not hold back later ones. The reader remembers its offset, and reads it
+//! again when it is due (rule H12).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

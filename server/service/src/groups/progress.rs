@@ -34,6 +34,7 @@ impl Service {
         let mut sums: BTreeMap<usize, Option<u64>> = BTreeMap::new();
         for report in self.read_cursors(keys, CursorAction::Report, DETAILS_WAIT).await {
             let sum = sums.entry(places[&report.key.subscription.id]).or_insert(Some(0));
+            // One missing report voids the sum, because a partial sum would understate the lag.
             *sum = sum.zip(report.position.ok()).map(|(sum, position)| sum + position.lag);
         }
         for (at, sum) in sums {

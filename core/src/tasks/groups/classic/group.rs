@@ -1,4 +1,16 @@
 //! The state machine of one group: joins, syncs, sessions and rebalances (rules Q3 to Q5).
+//!
+//! A rebalance has two phases. In `PreparingRebalance`, the replies to heartbeats tell the members
+//! to join again. The next generation starts when all have joined, or when the longest of their
+//! rebalance timeouts has passed. Members that missed the join are removed, but a *static* member,
+//! which is one with an instance id, may stay until its session expires.
+//!
+//! In `CompletingRebalance`, one member, the *leader*, gets all subscriptions and computes the
+//! assignments. Its sync delivers them and makes the group `Stable`. The other members' syncs wait
+//! for that.
+//!
+//! Since a reply often depends on other members, applying a request (`join`, `sync`) is separate
+//! from computing its reply (`joined`, `synced`), which may be `Waiting`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -415,6 +427,7 @@ impl ClassicGroup {
         }
         self.remove_absent_without_subscription();
         let arrived = self.sessions.iter().filter(|(_, session)| session.has_arrived);
+        // The previous leader stays if it has joined, because `false` sorts first.
         let leader = arrived.map(|(id, _)| id).min_by_key(|id| **id != self.row.leader).cloned();
         if leader.is_none() && !self.sessions.is_empty() {
             // Only absent static members remain, and none of them can lead.
@@ -456,6 +469,7 @@ impl ClassicGroup {
             let choice = names.find_map(|name| votes.iter().position(|(one, _)| *one == name))?;
             votes[choice].1 += 1;
         }
+        // `max_by_key` returns the last of equal elements, and the leader's favourite is first.
         votes.into_iter().rev().max_by_key(|(_, count)| *count).map(|(name, _)| name.clone())
     }
 }

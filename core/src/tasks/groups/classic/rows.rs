@@ -1,4 +1,12 @@
 //! The row that stores a group of Kafka clients.
+//!
+//! The key is the byte 1, followed by the group's name. The whole group is in this one row, so a
+//! generation and its members commit together (rule Q2).
+//!
+//! A group with more than 1 MiB of subscriptions is stored without them, and as rebalancing. After
+//! a failover, its members therefore join again, and send their subscriptions to the new
+//! coordinator. Even a static member is removed if it misses that join, because the leader could
+//! not compute its assignment.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,13 @@
 //! The state machine of one group: it moves each member towards its target (rules Q10, Q11).
+//!
+//! A member's *target* is the set of partitions that it should have. When the members, their
+//! subscriptions or their topics change, the group computes new targets and raises its epoch. Each
+//! member then catches up in its own heartbeats, while the others go on consuming.
+//!
+//! First, the member's partitions that are outside its target move to `revoking`. It keeps its old
+//! epoch until a heartbeat no longer lists them, and is removed if that takes longer than its
+//! rebalance timeout. Then it gets the group's epoch, and the partitions of its target that no
+//! other member holds. The rest follow in later heartbeats, once their owners have released them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -277,6 +286,8 @@ impl ConsumerGroup {
             return Err(ConsumerError::FencedInstance);
         }
         let own = own.ok_or(ConsumerError::UnknownMember)?;
+        // The response that raised the epoch may have been lost. The previous epoch is accepted as
+        // long as the member claims no partition outside its assignment.
         let has_missed_response = beat.epoch == own.previous_epoch
             && own.epoch > 0
             && beat.owned.as_ref().is_some_and(|owned| owned.is_subset(&own.assigned));
@@ -308,6 +319,9 @@ impl ConsumerGroup {
             self.sessions.get_mut(id).expect("every member has a session").revoked = now;
             return;
         }
+        // After the loss of a partition, a delayed commit of an earlier epoch could overwrite the
+        // next owner's offset. A member that only gains partitions keeps its earlier epochs valid
+        // (rule Q11).
         if had_revoked || !member.revoking.is_empty() || member.epoch <= 0 {
             member.commit_epoch = self.row.epoch;
         }

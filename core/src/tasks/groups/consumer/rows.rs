@@ -1,4 +1,7 @@
 //! The rows of a group: one with its target assignment, followed by one per member.
+//!
+//! A key consists of the byte 3, the group's name, a zero byte and the member's id. The group's own
+//! row has an empty id, so a scan finds it before its members.
 
 use std::collections::BTreeMap;
 

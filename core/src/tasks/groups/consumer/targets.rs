@@ -47,6 +47,8 @@ pub(super) fn compute(
         }
     }
     for ((_, mut places), partitions) in pools {
+        // `assign` breaks ties in favour of earlier members, so an extra partition goes to one that
+        // got fewer from the previous pools.
         places.sort_by_key(|place| targets[*place].len());
         let held = places.iter().map(|place| {
             let held = current.get(ordered[*place].0).map(|all| all.intersection(&partitions));

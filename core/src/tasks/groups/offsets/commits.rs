@@ -1,4 +1,12 @@
 //! Copies committed offsets to their cursors, and retries until each confirms (rule Q7).
+//!
+//! Only the latest commit of a group and partition is kept, and at most one attempt for it is in
+//! flight. Its row stays in the table until the cursor has confirmed it, so the next coordinator
+//! can finish the work. It then passes to `settled`.
+//!
+//! Each attempt carries a [`CommitStamp`], which consists of the coordinator's partition, its
+//! leader epoch and a counter. The cursor keeps the latest stamp, so a delayed attempt of a
+//! replaced coordinator cannot move the group back (rule Q6).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -143,6 +151,8 @@ impl Commits {
         if unapplied.number == number && Settled::put(&key, &unapplied.row, vacancy, ctx) {
             self.remove(&key, ctx);
         } else {
+            // A newer commit arrived during the attempt, or this step has no room for the settled
+            // row. Another attempt covers both cases.
             unapplied.unconfirmed_from = number + 1;
             unapplied.backoff = Duration::ZERO;
             self.queue.insert((now, key.clone()));
@@ -208,6 +218,7 @@ pub(super) fn is_obsolete(key: &Key, row: &CommitRow, view: &View) -> bool {
     let (group, partition) = key;
     let found = view.subscriptions.get(&group.0).zip(view.partitions.get(partition));
     let is_consumed = found.is_some_and(|(it, partition)| it.matched.contains(&partition.topic));
+    // A view that is older than the commit may not have the group or the partition yet.
     view.version >= row.view && (rows::is_deleted(group, view) || !is_consumed)
 }
 

@@ -2,6 +2,9 @@
 //!
 //! A commit may supersede offsets in more rows than its step can rewrite. That step then stores a
 //! floor for each of their partitions: pending offsets that rank below it are void.
+//!
+//! Later steps rewrite the remaining rows, and then delete the floors. Without floors, a failover
+//! before those steps would restore a dropped offset, which would then rewind the commit.
 
 use std::collections::BTreeMap;
 

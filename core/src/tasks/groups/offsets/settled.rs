@@ -2,6 +2,11 @@
 //!
 //! A row repeats what a cursor holds. A missing row means that the offset is unknown here, never
 //! that there is none.
+//!
+//! A commit is *settled* once its cursor has confirmed it. Keeping it here lets a consumer fetch
+//! its offsets while a data partition has no leader. An offset without a row is *imported*, which
+//! means that it is read from its cursor. A *sweep* deletes the rows of groups and partitions that
+//! no longer exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 

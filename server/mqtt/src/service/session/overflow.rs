@@ -1,4 +1,12 @@
 //! Serves a session without expiry from the topics, after its mailbox has overflowed (rule H16).
+//!
+//! Such a session has no stored cursors, and normally gets its messages from its mailbox in the
+//! hub. After an overflow, the connection first empties the mailbox. It then reopens it at the
+//! positions of the node's readers, and fetches the range that it missed before it takes anything
+//! new from the mailbox. This keeps the messages in order.
+//!
+//! If retention has removed part of that range, the connection closes, unless it missed only QoS 0
+//! messages. Those are counted as dropped.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;

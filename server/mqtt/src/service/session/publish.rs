@@ -106,6 +106,8 @@ impl SessionContext {
 
     async fn store(&self, messages: &[&MqttMessage]) -> Result<Vec<Outcome>, SessionFailure> {
         let ids: Vec<MessageId> = messages.iter().map(|_| self.mqtt.new_message_id()).collect();
+        // An outcome is open while it is a transient error. All start that way, so the first round
+        // sends every message, and later rounds only those that may still succeed.
         let mut outcomes: Vec<Outcome> = vec![Err(ServiceError::timed_out()); messages.len()];
         let is_open = |outcome: &Outcome| outcome.as_ref().is_err_and(is_transient);
         let mut retries = Retries::new();
