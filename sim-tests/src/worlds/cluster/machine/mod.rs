@@ -186,8 +186,15 @@ impl Machine {
 
     /// Returns a new machine with a clone of this machine's disk, taken while it runs.
     pub(super) fn with_cloned_disk(&self, number: usize) -> Self {
-        let env = (&self.net, &self.object_store, &self.observer);
-        let mut copy = Self::new(number, &self.plan, env, self.deployment.clone(), self.began);
+        let mut copy = Self::new(
+            number,
+            &self.plan,
+            &self.net,
+            &self.object_store,
+            &self.observer,
+            self.deployment.clone(),
+            self.began,
+        );
         copy.name = self.name;
         let image = self.lock().disk.image();
         copy.lock().disk.restore(image);
