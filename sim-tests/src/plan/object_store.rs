@@ -82,8 +82,8 @@ impl ObjectStorePlan {
         self.segment_age_ms = (self.segment_age_ms / factor).max(500);
         self.linger_ms = (self.linger_ms / factor).max(1_000);
         for (at_ms, for_ms) in &mut self.away_ms {
-            *at_ms = *at_ms / factor;
-            *for_ms = *for_ms / factor;
+            *at_ms /= factor;
+            *for_ms /= factor;
         }
     }
 }

@@ -83,7 +83,7 @@ pub(super) struct SnapshotChunk {
     pub(super) piece: Bytes,
 }
 
-/// How a leader's request relates to this replica's session with that leader.
+/// The result of looking up the session of a leader's request.
 enum Session<'a> {
     /// The request belongs to the follower's round, or to a later one.
     Current(&'a mut Follower),

@@ -64,7 +64,7 @@ impl PendingJoins {
     }
 }
 
-/// What this node knows when it handles a registration request.
+/// The state against which a registration request is checked.
 #[derive(Clone, Copy)]
 pub(in crate::cluster) struct JoinContext<'a> {
     pub(in crate::cluster) view: &'a View,

@@ -11,7 +11,7 @@
 //! 4. Once the batch is committed, `calls` releases the step's replies, `context` its requests, and
 //!    `outbox` its messages.
 //!
-//! A task thus never waits for a commit, and nobody else sees a write that a failover could undo.
+//! A task thus never waits for a commit, and no caller sees a write that a failover could undo.
 //! The rules are in `docs/internals/design/tasks.md`.
 
 mod bulk;

@@ -47,7 +47,7 @@ models! {
         process: ProcessSample,
     }
 
-    /// What a node's process uses, and what it may use.
+    /// The resource use and limits of a node's process.
     struct ProcessSample {
         cpu_used_cores: Option<f64>,
         cpu_allowed_cores: Option<f64>,

@@ -256,8 +256,8 @@ fn aggregate<'a>(members: impl Iterator<Item = (&'a Event, Option<Window>)>) -> 
     let mut groups = BTreeMap::<_, (u64, u64, u64)>::new();
     for (event, window) in members {
         let (n, total, newest) = groups.entry((&event.customer, window)).or_default();
-        *n = *n + 1;
-        *total = *total + event.amount;
+        *n += 1;
+        *total += event.amount;
         *newest = event.id.max(*newest);
     }
     let mut rows = Vec::new();

@@ -54,7 +54,8 @@ fn takes_tuple(signature: &str) -> bool {
     parameters.into_iter().filter_map(parenthesized).any(|(_, rest)| rest.starts_with(": ("))
 }
 
-/// Public functions are exempt, because released signatures cannot change. So are tests.
+/// Public functions are exempt, because released signatures cannot change. So are tests, and
+/// `From::from`, whose purpose is to take its one value apart.
 fn tuple_parameters(source: &Source) -> Vec<String> {
     if source.is_test() || source.path.ends_with("tests.rs") {
         return vec![];
@@ -65,7 +66,8 @@ fn tuple_parameters(source: &Source) -> Vec<String> {
         ["pub ", "pub async ", "pub const "].iter().any(|prefix| code[..at].ends_with(prefix))
     };
     words(code, "fn")
-        .filter(|&at| !is_public(at) && takes_tuple(&code[at..]))
+        .filter(|&at| !is_public(at) && !code[at..].starts_with("fn from("))
+        .filter(|&at| takes_tuple(&code[at..]))
         .map(|at| source.violation(at, "replace the tuple by plain parameters or a struct"))
         .collect()
 }
@@ -95,6 +97,7 @@ fn detects_tuple_parameter() {
     for (text, expected) in [
         ("fn f(&self, (a, b): (A, B)) {}", 1),
         ("pub(crate) async fn f<A>((a, b): (A, B)) {}", 1),
+        ("fn from((a, b): (A, B)) -> Self {}", 0),
         ("pub fn f((a, b): (A, B)) {}", 0),
         ("fn f(map: Map<A, (B, C)>, Path((a, b)): Path<(A, B)>) -> (A, B) {}", 0),
     ] {

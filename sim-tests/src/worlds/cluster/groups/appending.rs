@@ -68,7 +68,7 @@ impl Client {
             let (sent_epoch, number) = match self.rng.range(0, 19) {
                 _ if !is_writer => (epoch, next),
                 0 if next > 2 => {
-                    epoch = epoch + 1;
+                    epoch += 1;
                     next = 0;
                     (epoch, next)
                 }

@@ -64,7 +64,7 @@ impl Client {
     /// Creates a topic, under the name of the previous one if no request for that one is in doubt.
     pub(super) async fn create_topic(&mut self, partitions: u32) -> Topic {
         if std::mem::take(&mut self.is_in_doubt) {
-            self.names = self.names + 1;
+            self.names += 1;
             self.lives = 0;
         }
         let name: TopicName = self.name().parse().expect("the topic name is valid");

@@ -31,7 +31,7 @@ impl Client {
                 if !self.commit(&commit).await {
                     break;
                 }
-                state.version = state.version + 1;
+                state.version += 1;
                 state.checkpoint = commit.checkpoint;
             }
         }
