@@ -24,7 +24,9 @@ Names with a colon are [recording rules](../../deploy/monitoring/prometheus/reco
 """
 STRING = r'"((?:[^"\\]|\\.|\\\n)*)"'
 # A name, its help text or the variable `help`, and the label of a call to `family`.
-METRIC = re.compile(rf'"(sprawl_\w+)"(?:,\s*(?:{STRING}|help)|;)(?:,?\s*\),\s*"(\w+)")?')
+METRIC = re.compile(
+    rf'"(sprawl_\w+)"(?:(?:,|;\s*let help =)\s*(?:{STRING}|help)|;)(?:,?\s*\),\s*"(\w+)")?'
+)
 
 
 def metrics() -> list[str]:
