@@ -2,6 +2,7 @@
 //! the group coordinator.
 
 mod key_order;
+mod mirrors;
 mod model;
 mod offsets;
 mod ownership;

@@ -4,10 +4,11 @@
 //! follows the source in both directions, but only within the messages that the copy has. It is
 //! left alone while it has an owner or leases here.
 //!
-//! The mirror advances a cursor by acknowledging the messages below the offset, which is harmless
-//! however late it arrives. A delayed commit would rewind a cursor that a switchover has moved
+//! The mirror advances a cursor by acknowledging the messages below the offset, which never
+//! moves it backwards. A delayed commit would rewind a cursor that a switchover has moved
 //! further, and drop its acknowledged ranges (rule F19). A commit is used only to move backwards,
-//! or below `SWITCHOVER_LEVEL`.
+//! or below `SWITCHOVER_LEVEL`. Each change carries the mirror's token, so that a promoted topic
+//! refuses it (rule F14a).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use sprawl_core::broker::command::{
     Acknowledgements, Command, CommandResponse, CursorAction, CursorCommand, CursorPosition,
-    CursorTarget,
+    CursorTarget, MirrorCommand,
 };
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::View;
@@ -24,7 +25,7 @@ use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Subscription};
 use sprawl_core::cluster::topic::Topic;
 use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
-use sprawl_core::level::SWITCHOVER_LEVEL;
+use sprawl_core::level::{MIRROR_CURSORS_LEVEL, SWITCHOVER_LEVEL};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::{Caller, ServiceError};
@@ -170,7 +171,8 @@ impl Mirrors {
         if position.committed < acks.floor
             || !acks.ranges.is_empty() && !is_planted("switchover-drops-ack-ranges")
         {
-            position = self.change_cursor(&local, topic, partition, acknowledge.clone()).await?;
+            position =
+                self.change_cursor(mirror, &local, topic, partition, acknowledge.clone()).await?;
         } else if position.lag < acks.lag {
             // Unlike the source's count, a report leaves out the messages that are not due.
             position = self.on_cursor(&local, topic, partition, CursorAction::Read).await?;
@@ -179,8 +181,8 @@ impl Mirrors {
         let has_more = position.lag < acks.lag && position.start <= acks.floor;
         if has_more && !is_in_use(&position) && self.is_in_phase(mirror) {
             let reset = CursorAction::Reset(CursorTarget::Offset(acks.floor));
-            self.change_cursor(&local, topic, partition, reset).await?;
-            self.change_cursor(&local, topic, partition, acknowledge).await?;
+            self.change_cursor(mirror, &local, topic, partition, reset).await?;
+            self.change_cursor(mirror, &local, topic, partition, acknowledge).await?;
         }
         Ok(())
     }
@@ -206,19 +208,26 @@ impl Mirrors {
             return Ok(local);
         }
         let action = move_action(&local, offset, self.service.view().level);
-        self.change_cursor(subscription, topic, partition, action).await
+        self.change_cursor(mirror, subscription, topic, partition, action).await
     }
 
     async fn change_cursor(
         &self,
+        mirror: &Mirror,
         subscription: &Subscription,
         topic: &TopicName,
         partition: u32,
         action: CursorAction,
     ) -> Result<CursorPosition, ServiceError> {
         let deadline = tokio::time::Instant::now() + COMMAND_TIMEOUT;
-        let command = self.on_cursor(subscription, topic, partition, action);
-        self.service.move_cursor(&subscription.id, (topic, partition), deadline, command).await
+        let command = cursor_command(subscription, action);
+        let command = if self.service.view().level >= MIRROR_CURSORS_LEVEL {
+            Command::Mirror(MirrorCommand::Cursor { token: mirror.token, command })
+        } else {
+            Command::Cursor(command)
+        };
+        let change = self.position_after(topic, partition, command);
+        self.service.move_cursor(&subscription.id, (topic, partition), deadline, change).await
     }
 
     /// Whether the offsets of a local topic mean the same as those of its source.
@@ -235,9 +244,16 @@ impl Mirrors {
         partition: u32,
         action: CursorAction,
     ) -> Result<CursorPosition, ServiceError> {
-        let id = subscription.id.clone();
-        let created = subscription.created;
-        let command = Command::Cursor(CursorCommand { subscription: id, created, action });
+        let command = Command::Cursor(cursor_command(subscription, action));
+        self.position_after(topic, partition, command).await
+    }
+
+    async fn position_after(
+        &self,
+        topic: &TopicName,
+        partition: u32,
+        command: Command,
+    ) -> Result<CursorPosition, ServiceError> {
         let response =
             timeout(COMMAND_TIMEOUT, self.command_partition(topic, partition, command)).await;
         let response = response.map_err(|_| ServiceError::timed_out())?;
@@ -246,6 +262,10 @@ impl Mirrors {
         };
         Ok(position)
     }
+}
+
+pub(crate) fn cursor_command(subscription: &Subscription, action: CursorAction) -> CursorCommand {
+    CursorCommand { subscription: subscription.id.clone(), created: subscription.created, action }
 }
 
 /// Returns the action that moves a cursor from its reported position to `offset`.

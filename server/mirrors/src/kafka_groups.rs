@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
-use sprawl_core::broker::command::{Command, CommandResponse, CursorAction, CursorCommand};
-use sprawl_core::broker::log::CommittedOffset;
+use sprawl_core::broker::command::{Command, CommandResponse, CursorAction, MirrorCommand};
+use sprawl_core::broker::log::{CommitStamp, CommittedOffset, OFFSET_METADATA_BYTES_MAX};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, View};
 use sprawl_core::cluster::subscription::{DeliveryPatch, EXPIRES_NEVER};
-use sprawl_core::ids::{SubscriptionId, TopicName};
+use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
+use sprawl_core::level::MIRROR_CURSORS_LEVEL;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::groups::{
     Committer, GroupAction, GroupReply, OffsetsAction, OffsetsReply, OffsetsRequest,
@@ -20,7 +21,7 @@ use sprawl_server_service::groups::shares::share_of;
 use tokio::time::Instant;
 
 use crate::Mirrors;
-use crate::consumers::reads_only_copies;
+use crate::consumers::{cursor_command, reads_only_copies};
 use crate::definition::Mirror;
 use crate::protocol::{ConsumerKind, SourceConsumer};
 use crate::source::CONCURRENT_REQUESTS;
@@ -122,11 +123,7 @@ impl Mirrors {
         let Some((group, partition)) = found else { return Ok(None) };
         let reply = self.call_offsets(id, OffsetsAction::Read(vec![partition.id])).await?;
         let OffsetsReply::Pending(mut pending) = reply else { return Err(bad_reply()) };
-        let read = Command::Cursor(CursorCommand {
-            subscription: id.clone(),
-            created: group.created,
-            action: CursorAction::ReadOffset,
-        });
+        let read = Command::Cursor(cursor_command(group, CursorAction::ReadOffset));
         let commit = match pending.pop().and_then(|it| it.unapplied) {
             Some(unapplied) => unapplied,
             None => {
@@ -138,14 +135,14 @@ impl Mirrors {
         Ok(commit.map(|commit| (id.clone(), topic.clone(), number, commit)))
     }
 
-    /// Commits as a client that is no member. A group that has members here refuses that.
+    /// Stores a commit with its metadata, unless the group has members here.
     async fn write_commit(&self, mirror: &Mirror, entry: &Commit) -> Result<(), ServiceError> {
         let (id, topic, number, commit) = entry;
         let view = self.service.view();
-        let is_copy = view.is_group(id)
-            && mirror.owns(&view, topic)
-            && view.subscriptions.get(id).is_some_and(|it| it.matched.contains(topic));
-        if !is_copy {
+        let Some(group) = view.subscriptions.get(id) else { return Ok(()) };
+        let is_copy =
+            view.is_group(id) && mirror.owns(&view, topic) && group.matched.contains(topic);
+        if !is_copy || commit.metadata.len() > OFFSET_METADATA_BYTES_MAX {
             return Ok(());
         }
         let Some(partition) = view.partition_number(topic, *number) else {
@@ -153,11 +150,22 @@ impl Mirrors {
         };
         // Leader epochs differ between the clusters. A negative one stands for a negative offset.
         let leader_epoch = commit.leader_epoch.filter(|epoch| epoch.cast_signed() < 0);
-        let offsets = vec![(partition.id, CommittedOffset { leader_epoch, ..commit.clone() })];
-        let committer = Committer { generation: -1, member: String::new(), instance: None };
-        self.call_offsets(id, OffsetsAction::Commit { committer, producer: None, offsets })
-            .await
-            .map(drop)
+        let commit = CommittedOffset { leader_epoch, ..commit.clone() };
+        if view.level < MIRROR_CURSORS_LEVEL {
+            let action = commit_without_member(vec![(partition.id, commit)]);
+            return self.call_offsets(id, action).await.map(drop);
+        }
+        let reply = self.call_offsets(id, commit_without_member(Vec::new())).await?;
+        if matches!(reply, OffsetsReply::Rejected(_)) {
+            return Ok(());
+        }
+        // The coordinator would pass the commit on even after a promotion (rule F14a).
+        let action = CursorAction::RecordOffset(CommitStamp::default(), Some(commit));
+        let command = cursor_command(group, action);
+        let command = Command::Mirror(MirrorCommand::Cursor { token: mirror.token, command });
+        let change = self.command_partition(topic, *number, command);
+        let deadline = Instant::now() + CHANGE_WAIT;
+        self.service.move_cursor(id, (topic, *number), deadline, change).await.map(drop)
     }
 
     async fn call_offsets(
@@ -170,6 +178,12 @@ impl Mirrors {
         let reply = self.service.call_group(id, request, Instant::now() + CHANGE_WAIT).await?;
         if let GroupReply::Offsets(reply) = reply { Ok(reply) } else { Err(bad_reply()) }
     }
+}
+
+/// Returns the commit of a client that is no member. A group that has members rejects it.
+fn commit_without_member(offsets: Vec<(PartitionId, CommittedOffset)>) -> OffsetsAction {
+    let committer = Committer { generation: -1, member: String::new(), instance: None };
+    OffsetsAction::Commit { committer, producer: None, offsets }
 }
 
 fn settings_of(view: &View, id: &SubscriptionId) -> Vec<SettingUpdate> {

@@ -48,7 +48,7 @@ pub enum CursorAction {
     /// leader may report an old position.
     Report,
     /// Stores or deletes a Kafka client's offset, unless the cursor has a commit with this stamp or
-    /// a higher one. Only the group coordinator sends this.
+    /// a higher one. Only the group coordinator and mirrors send this.
     RecordOffset(CommitStamp, Option<CommittedOffset>),
     /// Reads the offset that a Kafka client sees. The leader confirms that it still leads.
     ReadOffset,

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::append::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX};
+use super::cursor::CursorCommand;
 use crate::broker::log::{BadEntry, PACK_MESSAGES_MAX, Record};
 use crate::ids::{Offset, PartitionId};
 use crate::small_limits::Limit;
@@ -26,6 +27,15 @@ pub enum MirrorCommand {
     },
     /// Returns `MirrorEnd`. It is refused as not ready while the leader has uncommitted messages.
     End,
+    /// Runs a cursor command, unless the topic no longer follows the mirror (rule F14a). The stamp
+    /// of a `RecordOffset` is ignored. Needs feature level 10.
+    #[doc(hidden)]
+    Cursor {
+        /// The mirror's token.
+        token: u64,
+        /// The command, which determines the response.
+        command: CursorCommand,
+    },
 }
 
 /// The messages that a source partition has in a range of offsets.
@@ -94,13 +104,13 @@ impl MirrorCommand {
         commands
     }
 
-    /// The end of the log after the command has succeeded; `None` if it changes nothing.
+    /// The end of the log after the command has succeeded; `None` if it leaves the end alone.
     #[must_use]
     pub fn end(&self) -> Option<Offset> {
         match self {
             Self::Copy(copy) => Some(copy.until),
             Self::Skip { to, .. } => Some(*to),
-            Self::End => None,
+            Self::End | Self::Cursor { .. } => None,
         }
     }
 
@@ -108,6 +118,7 @@ impl MirrorCommand {
         match self {
             Self::Copy(copy) => copy.entries.iter().map(Bytes::len).sum(),
             Self::Skip { .. } | Self::End => 0,
+            Self::Cursor { command, .. } => command.bytes(),
         }
     }
 }

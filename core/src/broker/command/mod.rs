@@ -21,8 +21,8 @@ use super::log::{ActiveProducer, CommittedOffset, LogBounds, TransactionMarker};
 use crate::cluster::remote::Origin;
 use crate::ids::TopicName;
 use crate::level::{
-    BACKUPS_LEVEL, CHAINS_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL,
-    OWNERS_LEVEL, QUEUES_LEVEL, SWITCHOVER_LEVEL, Versioned,
+    BACKUPS_LEVEL, CHAINS_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRROR_CURSORS_LEVEL,
+    MIRRORS_LEVEL, OWNERS_LEVEL, QUEUES_LEVEL, SWITCHOVER_LEVEL, Versioned,
 };
 pub(crate) use append::is_one_large_payload;
 pub use append::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX, AppendBatch, Appended};
@@ -132,7 +132,9 @@ impl Command {
     pub(crate) fn is_idempotent(&self) -> bool {
         match self {
             Self::Append(batch) => batch.is_idempotent(),
-            Self::Cursor(command) => command.is_idempotent(),
+            Self::Cursor(command) | Self::Mirror(MirrorCommand::Cursor { command, .. }) => {
+                command.is_idempotent()
+            }
             Self::Range(_)
             | Self::Compact(_)
             | Self::Marker(_)
@@ -150,13 +152,12 @@ impl Command {
                 matches!(self, Self::Append(_) | Self::Mirror(MirrorCommand::Copy(_)))
             }
             CommandResponse::MirrorEnd(_) => matches!(self, Self::Mirror(_)),
-            CommandResponse::Cursor(_) => matches!(self, Self::Cursor(_)),
             CommandResponse::Range(_) => matches!(self, Self::Range(_)),
             CommandResponse::Task(_) => matches!(self, Self::Task(_)),
             CommandResponse::Compacting(_) => matches!(self, Self::Compact(_)),
             CommandResponse::Marked => matches!(self, Self::Marker(_) | Self::Failure(_)),
-            CommandResponse::Offset(_) | CommandResponse::Acks(_) => {
-                matches!(self, Self::Cursor(_))
+            CommandResponse::Cursor(_) | CommandResponse::Offset(_) | CommandResponse::Acks(_) => {
+                matches!(self, Self::Cursor(_) | Self::Mirror(MirrorCommand::Cursor { .. }))
             }
             CommandResponse::Backup(_) => matches!(self, Self::Backup(_)),
             CommandResponse::Cut(_) => matches!(self, Self::Cut(_)),
@@ -188,6 +189,7 @@ impl Versioned for Command {
             Self::Range(RangeCommand::Follow(_)) => CHAINS_LEVEL,
             Self::Marker(_) => KAFKA_LEVEL,
             Self::Failure(_) => QUEUES_LEVEL,
+            Self::Mirror(MirrorCommand::Cursor { .. }) => MIRROR_CURSORS_LEVEL,
             Self::Cut(_) | Self::Load(..) => BACKUPS_LEVEL,
             Self::Mirror(_) | Self::Backup(_) => MIRRORS_LEVEL,
             Self::Append(_)

@@ -12,17 +12,21 @@ use crate::zoo::is_planted;
 
 impl Partition {
     /// Appends a commit, unless the cursor has it or a later one. Returns whether it did.
+    ///
+    /// A mirror's commit has no stamp. It keeps the cursor's, so that the coordinator's earlier
+    /// commits are still ignored, and its later ones still apply.
     pub(super) fn record_offset(
         &mut self,
         command: &CursorCommand,
-        stamp: CommitStamp,
+        stamp: Option<CommitStamp>,
         commit: Option<CommittedOffset>,
         ctx: &mut Context<'_>,
     ) -> Result<bool, Refused> {
         let id = &command.subscription;
         let latest = self.replica.state.cursors.get(id).and_then(Cursor::latest_commit);
-        if latest.is_some_and(|latest| latest.stamp >= stamp) && !is_planted("commit-stamp-ignored")
-        {
+        let latest = latest.map(|latest| latest.stamp);
+        let is_overtaken = latest.zip(stamp).is_some_and(|(latest, stamp)| latest >= stamp);
+        if is_overtaken && !is_planted("commit-stamp-ignored") {
             return Ok(false);
         }
         if !ctx.may_record() {
@@ -32,6 +36,7 @@ impl Partition {
             self.count_commit(id, commit.offset, ctx);
         }
         self.write_acks(ctx);
+        let stamp = stamp.or(latest).unwrap_or_default();
         let record =
             OffsetRecord { subscription: id.clone(), created: command.created, stamp, commit };
         self.write_control_records(vec![ControlRecord::OffsetCommitted(Box::new(record))], ctx);

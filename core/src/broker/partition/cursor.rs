@@ -13,7 +13,8 @@ use crate::broker::command::{CursorAction, CursorCommand, CursorTarget, Handoff}
 use crate::broker::context::Context;
 use crate::broker::log::{Assignment, ControlRecord, CursorChange, CursorChangeKind, RangeSet};
 use crate::broker::request::{ReplyTo, Response};
-use crate::error::{GroupError, Refused};
+use crate::cluster::metadata::WriteMode;
+use crate::error::{AppendError, GroupError, Refused};
 use crate::ids::{EntryIndex, Generation, MemberId, Offset, RequestId, SubscriptionId};
 use crate::small_limits::Limit;
 use crate::time::Time;
@@ -26,8 +27,9 @@ const CURSOR_COMMANDS_MAX: usize = 4_096;
 /// The leader's cursor commands in progress, and the nacks of members that await their commit.
 #[derive(Debug, Default)]
 pub(super) struct CursorRequests {
-    /// Commands that wait for their cursor to be created or changed, each with its deadline.
-    queued: VecDeque<(Time, ReplyTo, CursorCommand)>,
+    /// Commands that wait for their cursor to be created or changed, each with its deadline, and
+    /// with the token of the mirror that sent it.
+    queued: VecDeque<(Time, ReplyTo, CursorCommand, Option<u64>)>,
     decided: VecDeque<DecidedCommand>,
     /// The last entry that a decided command waits for. It may not be appended yet.
     awaited: EntryIndex,
@@ -62,7 +64,7 @@ impl DecidedCommand {
 impl CursorRequests {
     /// Ends the requests whose deadline is at or before `now`.
     fn expire(&mut self, now: Time, ctx: &mut Context<'_>) {
-        while let Some((_, reply, _)) = self.queued.pop_front_if(|(until, ..)| *until <= now) {
+        while let Some((_, reply, ..)) = self.queued.pop_front_if(|(until, ..)| *until <= now) {
             ctx.refuse(reply, Refused::NotReady);
         }
         while let Some(decided) = self.decided.pop_front_if(|one| one.deadline <= now) {
@@ -85,17 +87,20 @@ impl CursorRequests {
 
 impl Partition {
     /// Executes a cursor command, and responds once its effect is committed.
+    ///
+    /// `mirror` is the sender's token, if the sender is a mirror.
     pub(in crate::broker) fn on_cursor_command(
         &mut self,
         reply: ReplyTo,
         command: CursorCommand,
+        mirror: Option<u64>,
         ctx: &mut Context<'_>,
     ) {
         if Limit::CursorCommands.is_reached(self.cursor_requests.len(), CURSOR_COMMANDS_MAX) {
             let why = "4096 offset requests are in progress in this partition; retry later";
             return ctx.refuse(reply, Refused::Overloaded(why));
         }
-        self.start_cursor_command(ctx.now.since_start + CURSOR_WAIT, reply, command, ctx);
+        self.start_cursor_command(ctx.now.since_start + CURSOR_WAIT, reply, command, mirror, ctx);
         self.complete_cursor_requests(ctx);
     }
 
@@ -104,8 +109,10 @@ impl Partition {
         // Responses go first, because they report the cursor before any later change.
         self.complete_cursor_requests(ctx);
         if !self.cursor_requests.queued.is_empty() {
-            for (deadline, reply, command) in std::mem::take(&mut self.cursor_requests.queued) {
-                self.start_cursor_command(deadline, reply, command, ctx);
+            for (deadline, reply, command, mirror) in
+                std::mem::take(&mut self.cursor_requests.queued)
+            {
+                self.start_cursor_command(deadline, reply, command, mirror, ctx);
             }
             self.complete_cursor_requests(ctx);
         }
@@ -205,13 +212,14 @@ impl Partition {
         deadline: Time,
         reply: ReplyTo,
         command: CursorCommand,
+        mirror: Option<u64>,
         ctx: &mut Context<'_>,
     ) {
-        if let Err(refused) = self.check_cursor_command(&command, ctx) {
+        if let Err(refused) = self.check_cursor_command(&command, mirror, ctx) {
             return ctx.refuse(reply, refused);
         }
         if self.deliveries.settled_cursor(&command.subscription).is_none() {
-            return self.cursor_requests.queued.push_back((deadline, reply, command));
+            return self.cursor_requests.queued.push_back((deadline, reply, command, mirror));
         }
         // Without other replicas, no other node can have taken over. A repeated assignment is
         // already committed, so the coordinator's polls write nothing. Nor do those of a monitor.
@@ -219,7 +227,7 @@ impl Partition {
         let last = self.replica.last();
         let needs_fence = self.view.replicas.len() > 1 && !is_poll;
         let fence = if needs_fence { last.next() } else { last };
-        let outcome = self.decide(&command, ctx);
+        let outcome = self.decide(&command, mirror, ctx);
         if ctx.may_record() && self.deliveries.has_unwritten_acks(&command.subscription) {
             self.write_acks(ctx);
         }
@@ -234,6 +242,7 @@ impl Partition {
     fn check_cursor_command(
         &self,
         command: &CursorCommand,
+        mirror: Option<u64>,
         ctx: &Context<'_>,
     ) -> Result<(), Refused> {
         let view = &ctx.resources.view;
@@ -243,6 +252,10 @@ impl Partition {
         }
         if view.version < command.created {
             return Err(Refused::NotReady);
+        }
+        // A queued command passes here again, so it cannot outlast a promotion (rule F14a).
+        if mirror.is_some_and(|token| self.write_mode(ctx) != WriteMode::Mirror(token)) {
+            return Err(Refused::Append(AppendError::NotMirrored));
         }
         let subscription = view.subscriptions.get(id).filter(|it| it.created == command.created);
         match subscription.map(|it| it.matched.contains(&self.view.topic)) {
@@ -255,7 +268,12 @@ impl Partition {
     }
 
     /// Applies a command to its cursor, and returns whether it changed anything.
-    fn decide(&mut self, command: &CursorCommand, ctx: &mut Context<'_>) -> Result<bool, Refused> {
+    fn decide(
+        &mut self,
+        command: &CursorCommand,
+        mirror: Option<u64>,
+        ctx: &mut Context<'_>,
+    ) -> Result<bool, Refused> {
         let id = &command.subscription;
         match command.action {
             CursorAction::Read
@@ -264,6 +282,7 @@ impl Partition {
             | CursorAction::ReadAcks => Ok(false),
             CursorAction::Acknowledge(ref ranges) => self.acknowledge_ranges(id, ranges, ctx),
             CursorAction::RecordOffset(stamp, ref commit) => {
+                let stamp = if mirror.is_some() { None } else { Some(stamp) };
                 self.record_offset(command, stamp, commit.clone(), ctx)
             }
             CursorAction::Commit { offset, generation, member } => {

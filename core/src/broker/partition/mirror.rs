@@ -22,6 +22,10 @@ impl Partition {
             MirrorCommand::Copy(copy) => self.copy(reply, &copy, ctx),
             MirrorCommand::Skip { token, from, to } => self.skip(reply, token, from, to, ctx),
             MirrorCommand::End => self.report_end(reply, ctx),
+            MirrorCommand::Cursor { token, command } => {
+                self.on_cursor_command(reply, command, Some(token), ctx);
+                Ok(())
+            }
         });
         if let Err(refused) = outcome {
             ctx.refuse(reply, refused);

@@ -27,7 +27,7 @@ impl Shard {
 
             Command::Cursor(command) => {
                 self.with_partition(id, ctx, |partition, ctx| {
-                    partition.on_cursor_command(reply, command, ctx);
+                    partition.on_cursor_command(reply, command, None, ctx);
                 });
             }
 
