@@ -12,6 +12,8 @@ use super::objects::ObjectError;
 pub(crate) enum ArchiveError {
     #[error("the node has not joined a cluster yet")]
     NoCluster,
+    #[error("the partition is not in this node's metadata")]
+    UnknownPartition,
     #[error("the cluster has not chosen its object store yet")]
     StoreNotChosen,
     /// The controller did not accept this node's object store as the cluster's.

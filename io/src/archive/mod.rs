@@ -31,6 +31,7 @@ mod s3_transport;
 mod segment;
 mod store_marker;
 mod survivors;
+mod transaction_scan;
 mod verify;
 
 use std::collections::BTreeSet;
@@ -356,7 +357,11 @@ impl ArchiveClient {
                     .await
                     .map(|()| ArchiveDone::Done)
             }
-            ArchiveWork::Restore { origin } => self.download_state(origin).await,
+            ArchiveWork::Restore { origin } => {
+                let state = self.download_state(origin).await?;
+                let state = self.abort_cut_transactions(partition, origin.home, state).await?;
+                Ok(ArchiveDone::State(state))
+            }
             // Uploads that are still in flight are left to garbage collection.
             ArchiveWork::Abandon => {
                 let removed = self.delete_partition(home).await;
@@ -366,7 +371,7 @@ impl ArchiveClient {
     }
 
     /// Downloads the state that a partition is restored from.
-    async fn download_state(&self, origin: Origin) -> Result<ArchiveDone, ArchiveError> {
+    async fn download_state(&self, origin: Origin) -> Result<Bytes, ArchiveError> {
         let mut name = origin.name();
         let mut state = self.download(&name, STATE_BYTES_MAX).await;
         if state == Err(ObjectError::Absent) {
@@ -377,7 +382,7 @@ impl ArchiveClient {
             name = newer.unwrap_or(name);
             state = self.download(&name, STATE_BYTES_MAX).await;
         }
-        state.map(ArchiveDone::State).map_err(|error| ArchiveError::Download { name, error })
+        state.map_err(|error| ArchiveError::Download { name, error })
     }
 
     async fn remove(&self, names: Vec<String>) -> Result<(), ArchiveError> {

@@ -69,7 +69,8 @@ pub enum ArchiveWork {
         /// checkpoint to delete.
         before: Option<Origin>,
     },
-    /// Download the checkpoint that the partition is restored from.
+    /// Download the checkpoint that the partition is restored from, and pass it through a
+    /// `TransactionScan` (rule O14).
     Restore {
         /// The checkpoint's location.
         origin: Origin,

@@ -71,6 +71,7 @@ mod state;
 mod survivor_block;
 mod survivors;
 mod time_index;
+mod transaction_scan;
 mod transactions;
 mod write_batch;
 mod writers;
@@ -135,6 +136,8 @@ pub use survivors::{BlockSummary, CompactionRecord};
 pub(crate) use survivors::{SurvivorBlock, Survivors};
 pub use time_index::BLOCKS_MAX;
 pub(crate) use time_index::TimeIndex;
+#[doc(hidden)]
+pub use transaction_scan::TransactionScan;
 pub use transactions::{
     LatestTransaction, MarkerKind, OPEN_TRANSACTIONS_MAX, TRANSACTION_RANGES_MAX, TransactionMarker,
 };

@@ -247,6 +247,13 @@ impl Transactions {
         self.stored.producers.iter().map(|(id, one)| (id, one.latest, one.marked))
     }
 
+    /// Aborts those of `offsets` that are retained in a log that begins at `start`.
+    pub(super) fn abort(&mut self, offsets: &RangeSet, start: Offset) {
+        for (first, end) in offsets.iter() {
+            self.stored.aborted.insert(first.max(start), end);
+        }
+    }
+
     /// Like [`Self::restore`], but commits the open transactions that `is_committed` selects.
     pub(super) fn settle(&mut self, end: Offset, is_committed: impl Fn(&ProducerId, u64) -> bool) {
         self.stored.producers.retain(|id, one| !is_committed(id, one.latest.number));
