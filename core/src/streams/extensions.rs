@@ -121,6 +121,7 @@ pub struct Environment<'a> {
     view: &'a View,
     extensions: &'a dyn Extensions,
     fuel: Cell<u64>,
+    has_damaged_state: Cell<bool>,
     /// The partition of the task, if the expressions belong to a job.
     task: Option<PartitionId>,
     pub(super) regexes: RegexCache,
@@ -130,7 +131,23 @@ impl<'a> Environment<'a> {
     /// Creates an environment that has used no fuel.
     #[must_use]
     pub fn new(view: &'a View, extensions: &'a dyn Extensions) -> Self {
-        Self { view, extensions, fuel: Cell::new(0), task: None, regexes: RegexCache::default() }
+        Self {
+            view,
+            extensions,
+            fuel: Cell::new(0),
+            has_damaged_state: Cell::new(false),
+            task: None,
+            regexes: RegexCache::default(),
+        }
+    }
+
+    /// Whether a row of the state could not be decoded. The step must then be discarded.
+    pub(crate) fn has_damaged_state(&self) -> bool {
+        self.has_damaged_state.get()
+    }
+
+    pub(super) fn report_damaged_state(&self) {
+        self.has_damaged_state.set(true);
     }
 
     /// The feature level of the cluster.

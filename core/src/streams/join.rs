@@ -69,7 +69,7 @@ pub(super) fn next_candidate(
     if times.is_some_and(|(_, last)| read_time(&key[prefix.len()..]) > Some(last)) {
         return None;
     }
-    Some((key, wire::decode(&value).map_err(RowError::DamagedState)))
+    Some((key, state.try_decode(&value).map_err(RowError::DamagedState)))
 }
 
 /// Keeps a row of an interval join for as long as a row that is not late can meet it. `arrival` is
@@ -104,7 +104,7 @@ pub(super) fn expire_one(
     state.delete(&entry);
     let key = &entry[1 + size_of::<i64>()..];
     let side = if key.first() == Some(&(Section::Left as u8)) { Side::Left } else { Side::Right };
-    Some((side, state.take(key).and_then(|row| wire::decode(&row).ok())))
+    Some((side, state.take(key).and_then(|row| state.decode(&row))))
 }
 
 /// Replaces the row that a joined table has for a message key, or removes it. Returns the join

@@ -101,7 +101,8 @@ impl ResultRow {
     }
 
     /// Writes the result to the table. If that changes it, returns whether the key is new.
-    pub(super) fn store(&mut self, state: &mut State<'_>) -> Option<bool> {
+    /// With `has_groups`, the trailers of the table's rows are groups instead of keys.
+    pub(super) fn store(&mut self, has_groups: bool, state: &mut State<'_>) -> Option<bool> {
         let key = Section::Table.key(&[&self.table_key()]);
         let stored = state.get(&key);
         let old = stored.as_ref().and_then(table_row);
@@ -115,7 +116,8 @@ impl ResultRow {
         let first_key = stored
             .as_deref()
             .and_then(trailer)
-            .and_then(|key| wire::decode::<Vec<Value>>(key).ok());
+            .filter(|_| !has_groups)
+            .and_then(|key| state.decode::<Vec<Value>>(key));
         self.key = first_key.or(self.key.take());
         let values = self.key.as_deref().unwrap_or_default();
         let is_time = |value: &Value| {

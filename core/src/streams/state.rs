@@ -20,7 +20,7 @@ use super::limit_error::LimitError;
 use super::row_error::RowError;
 use super::value::{Value, sort_key};
 use crate::ids::IdHash;
-use crate::wire;
+use crate::wire::{self, BadFrame};
 
 /// The maximum encoded size of the key of a group, a join or a table row, in bytes.
 pub const KEY_BYTES_MAX: usize = 480;
@@ -226,7 +226,17 @@ impl<'a> State<'a> {
     }
 
     pub(super) fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
-        wire::decode(&self.get(key)?).ok()
+        self.decode(&self.get(key)?)
+    }
+
+    /// Decodes a stored value. A failure is reported, so that the step does not commit.
+    pub(super) fn decode<T: DeserializeOwned>(&self, stored: &[u8]) -> Option<T> {
+        self.try_decode(stored).ok()
+    }
+
+    /// Like [`Self::decode`], but also returns the error.
+    pub(super) fn try_decode<T: DeserializeOwned>(&self, stored: &[u8]) -> Result<T, BadFrame> {
+        wire::decode(stored).inspect_err(|_| self.env.report_damaged_state())
     }
 
     /// The first row with a prefix that is not below `from`.

@@ -16,7 +16,6 @@ use super::{Contribution, Group, Groups, set_timer, slice_key, window_key};
 use crate::streams::accumulator::Sign;
 use crate::streams::plan::Aggregation;
 use crate::streams::state::{Section, State, read_time};
-use crate::wire;
 
 /// Windows of length `size` that start at each multiple of `slide`.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +51,7 @@ impl Hop {
         let start = end - self.size;
         let slices: Vec<Group> = (state.scan(&prefix, slice_key(key, start)))
             .take_while(|(row, _)| read_time(&row[prefix.len()..]).is_some_and(|at| at < end))
-            .filter_map(|(_, stored)| wire::decode(&stored).ok())
+            .filter_map(|(_, stored)| state.decode(&stored))
             .collect();
         for slice in &slices {
             if slice.window.0 < start + self.slide {
@@ -62,8 +61,7 @@ impl Hop {
         if slices.last().is_some_and(|last| last.window.0 >= start + self.slide) {
             set_timer(key, end + self.slide, state);
         }
-        let late =
-            state.take(&window_key(key, end)).and_then(|row| wire::decode::<Group>(&row).ok());
+        let late = state.take(&window_key(key, end)).and_then(|row| state.decode::<Group>(&row));
         let mut window = slices.into_iter().chain(late).reduce(|mut window, slice| {
             window.merge(slice);
             window

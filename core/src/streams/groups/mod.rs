@@ -23,7 +23,6 @@ use super::accumulator::Sign;
 use super::plan::{Aggregation, Window};
 use super::results::trailer;
 use super::state::{Section, State, time_key};
-use crate::wire;
 
 /// The most that a stored group counts toward the size of a step. If a large set of distinct values
 /// filled a step by itself, it would be written again for every row.
@@ -144,9 +143,7 @@ impl Groups {
         // The group's key follows the section's byte and the due time.
         let key = &row[1 + size_of::<i64>()..];
         let closed = match self.form.layout {
-            Layout::Unbounded | Layout::Windows(_) => {
-                stored.and_then(|one| wire::decode(&one).ok())
-            }
+            Layout::Unbounded | Layout::Windows(_) => stored.and_then(|one| state.decode(&one)),
             Layout::Slices(hop) => hop.close(key, due, state),
             Layout::Sessions { .. } => sessions::close(key, due, state),
         };
@@ -193,7 +190,8 @@ impl Groups {
             let stored = state.get(key);
             self.bytes += stored.as_ref().map_or(0, Bytes::len).min(COUNTED_BYTES_MAX);
             let group = stored.as_deref().and_then(|row| {
-                wire::decode(if self.form.is_in_table { trailer(row)? } else { row }).ok()
+                let encoded = if self.form.is_in_table { trailer(row) } else { Some(row) };
+                state.decode(encoded.unwrap_or_default())
             });
             ChangedGroup { group: group.unwrap_or_else(create), stored }
         });

@@ -5,7 +5,6 @@ use super::{Contribution, Group, Groups, set_timer, slice_key};
 use crate::streams::accumulator::Sign;
 use crate::streams::plan::Aggregation;
 use crate::streams::state::{Section, State, read_time};
-use crate::wire;
 use crate::zoo::is_planted;
 
 impl Groups {
@@ -48,7 +47,7 @@ impl Groups {
     fn remove(&mut self, key: &[u8], state: &mut State<'_>) -> Option<Group> {
         let stored = state.take(key)?;
         self.bytes += stored.len();
-        self.changed.remove(key).map(|changed| changed.group).or_else(|| wire::decode(&stored).ok())
+        self.changed.remove(key).map(|changed| changed.group).or_else(|| state.decode(&stored))
     }
 }
 
@@ -76,7 +75,7 @@ fn starts_around(key: &[u8], time: i64, state: &State<'_>) -> (Option<i64>, Opti
 /// Removes a key's first session if it has ended by `due`. Otherwise sets a timer for its end.
 pub(super) fn close(key: &[u8], due: i64, state: &mut State<'_>) -> Option<Group> {
     let prefix = Section::Slice.key(&[key]);
-    let session: Group = wire::decode(&state.seek(&prefix, &[])?.1).ok()?;
+    let session: Group = state.decode(&state.seek(&prefix, &[])?.1)?;
     if session.window.1 > due {
         set_timer(key, session.window.1, state);
         return None;

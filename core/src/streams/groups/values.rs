@@ -9,7 +9,6 @@
 use crate::streams::accumulator::{Accumulator, Sign};
 use crate::streams::state::{Section, State, invert, time_key};
 use crate::streams::value::Value;
-use crate::wire;
 
 /// The prefix of the values of a group. Those of a closed window come first in their section.
 pub(super) fn group_prefix(key: &[u8], window_end: i64) -> Vec<u8> {
@@ -57,7 +56,7 @@ pub(super) fn update(
         && best.total_cmp(value).is_eq()
     {
         // The last row with the best value is gone. The next key holds the second best.
-        let next = state.seek(prefix, &key).and_then(|(_, row)| wire::decode(&row).ok());
+        let next = state.seek(prefix, &key).and_then(|(_, row)| state.decode(&row));
         *best = next.map_or(Value::Null, |(_, next): (i64, Value)| next);
     }
 }

@@ -33,7 +33,6 @@ use crate::streams::results::ResultRow;
 use crate::streams::row_error::RowError;
 use crate::streams::state::{Section, short_key, successor};
 use crate::streams::value::{Value, sort_key};
-use crate::wire;
 use crate::zoo::is_planted;
 
 /// The current version of an input key. A plan uses one of the three kinds of effects. This is a
@@ -116,7 +115,7 @@ impl Step<'_> {
             return true;
         };
         self.state.put(entry.clone(), successor(&key).into());
-        let Ok(row) = wire::decode::<SourceRow>(&row) else { return true };
+        let Some(row) = self.state.decode::<SourceRow>(&row) else { return true };
         self.begin_row(row.partition);
         let identity = &key[prefix.len()..];
         if self.is_wide(&entry[1..], identity) {
@@ -237,6 +236,7 @@ impl Step<'_> {
             old.clear();
         }
         let mut outcome = Ok(());
+        let env = self.env;
         let mut update = |row: &Contribution, sign| {
             self.groups.update(aggregation, row, sign, self.watermark, &mut self.state);
             if outcome.is_ok() {
@@ -257,6 +257,8 @@ impl Step<'_> {
         for (encoded, count) in old.into_iter().filter(|(_, count)| *count > 0) {
             if let Some(row) = Contribution::decode(&encoded) {
                 (0..count).for_each(|_| update(&row, Sign::Retract));
+            } else {
+                env.report_damaged_state();
             }
         }
         outcome

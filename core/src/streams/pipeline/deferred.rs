@@ -12,7 +12,6 @@ use crate::marks::rare_branch;
 use crate::streams::join::{self, Side, SourceRow};
 use crate::streams::plan::Join;
 use crate::streams::state::{Section, successor};
-use crate::wire;
 
 /// A row whose join has begun. This is a stored form: add no fields.
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,7 +51,7 @@ impl Step<'_> {
         let Some(join) = &self.plan.join else { return false };
         let Some(entry) = self.state.first(Section::Deferred) else { return false };
         let stored = self.state.take(&entry).unwrap_or_default();
-        let Ok(mut deferred) = wire::decode::<Deferred>(&stored) else { return true };
+        let Some(mut deferred) = self.state.decode::<Deferred>(&stored) else { return true };
         self.watermark = deferred.watermark;
         self.timestamp = deferred.timestamp;
         let from = deferred.from.as_slice();

@@ -32,7 +32,7 @@ impl Step<'_> {
     pub(super) fn publish(&mut self, mut row: ResultRow) {
         if !self.mode.is_table() {
             self.output.push(row, &mut self.progress.counters);
-        } else if let Some(is_new) = row.store(&mut self.state) {
+        } else if let Some(is_new) = row.store(self.groups.form.is_in_table, &mut self.state) {
             self.emit_change(row, is_new);
         }
     }

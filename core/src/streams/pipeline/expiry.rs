@@ -13,7 +13,6 @@ use super::Step;
 use crate::streams::results::ResultRow;
 use crate::streams::state::{Section, time_key};
 use crate::streams::value::Value;
-use crate::wire;
 
 /// The state that expires with a key. A plan has only one kind. This is a stored form: append new
 /// variants at the end.
@@ -61,7 +60,7 @@ impl Step<'_> {
             return true;
         }
         self.state.delete(&deadline_key);
-        if let Ok(subject) = wire::decode(&subject) {
+        if let Some(subject) = self.state.decode(&subject) {
             self.expire(key, subject);
         }
         true

@@ -153,6 +153,12 @@ impl Pipeline {
         }
     }
 
+    /// Whether [`Self::new`] cannot decode the stored watermarks and counters.
+    pub(crate) fn has_damaged_progress(rows: &dyn StoredRows) -> bool {
+        let stored = rows.get(&Section::Progress.key(&[]));
+        stored.is_some_and(|row| wire::decode::<Progress>(&row).is_err())
+    }
+
     pub(crate) fn counters(&self) -> Counters {
         self.progress.counters
     }

@@ -73,7 +73,7 @@ impl Step<'_> {
         let Some(join) = &self.plan.join else { return false };
         let Some(entry) = self.state.first(Section::PairRefresh) else { return false };
         let stored = self.state.take(&entry).unwrap_or_default();
-        let Ok((length, from)) = wire::decode::<(u32, Bytes)>(&stored) else { return true };
+        let Some((length, from)) = self.state.decode::<(u32, Bytes)>(&stored) else { return true };
         let (join_key, right_key) = entry[1..].split_at(length as usize);
         let prefix = Section::Wide.key(&[join_key]);
         let Some((key, _)) = self.state.seek(&prefix, &from) else { return true };

@@ -48,6 +48,7 @@ impl Task {
             }
         }
         self.pipeline.flush(&self.state, env);
+        assert!(!env.has_damaged_state());
         let output = self.pipeline.take_output();
         assert!(output.rejected.is_empty(), "{:?}", output.rejected);
         self.topic.extend(output.results.into_iter().map(|row| (row.message_key(), row.json)));
@@ -238,4 +239,37 @@ fn row_with_more_matches_than_fit_a_step_is_joined() {
     task.commit(4, &env);
     assert!(!task.pipeline.has_backlog(&task.state));
     assert_eq!(count(task.rows()), Some(2_099));
+}
+
+#[test]
+fn undecodable_state_is_reported() {
+    let view = View::default();
+    for section in [
+        Section::Table,
+        Section::Group,
+        Section::Value,
+        Section::Input,
+        Section::Right,
+        Section::Progress,
+    ] {
+        let env = Environment::new(&view, &NoExtensions);
+        // With HAVING, groups are stored apart from the table.
+        let mut plan = plan(Some(false), [false, true, section == Section::Group]);
+        plan.add(Modifier::Changes);
+        let mut task = Task::new(plan);
+        task.push(&message(false, 1, Some((Some(7), Some(3)))), &env);
+        task.push(&message(true, 1, Some((Some(1), Some(7)))), &env);
+        task.commit(usize::MAX, &env);
+        assert!(!Pipeline::has_damaged_progress(&task.state));
+
+        let prefix = section.key(&[]);
+        let (key, _) = task.state.seek(&prefix, &prefix).expect("a stored row");
+        task.state.apply(vec![(key, Some(Bytes::from_static(b"damaged")))]);
+        if section == Section::Progress {
+            assert!(Pipeline::has_damaged_progress(&task.state));
+        } else {
+            task.push(&message(true, 1, Some((Some(2), Some(7)))), &env);
+            assert!(env.has_damaged_state(), "{section:?}");
+        }
+    }
 }

@@ -42,6 +42,8 @@ pub(super) struct Job {
     pub(super) inputs: JobInputs,
     /// The reason why the inputs cannot be read. It goes away with its cause.
     pub(super) input_error: Option<String>,
+    /// Whether a stored row cannot be decoded (rule F2e). A resume or a new leader tries again.
+    pub(super) is_damaged: bool,
     pub(super) upstreams: Vec<Upstream>,
     writers: Writers,
     pub(super) routes: Routes,
@@ -77,6 +79,7 @@ impl Job {
             shares,
             inputs: JobInputs::default(),
             input_error: None,
+            is_damaged: has_damaged_rows(ctx),
             upstreams: Vec::new(),
             writers: Writers::default(),
             routes: Routes::default(),
@@ -91,7 +94,11 @@ impl Job {
     pub(super) fn on_view(&mut self, ctx: &mut TaskContext<'_>) {
         let view = ctx.view;
         let topic = &self.own.topic;
+        let resumes = self.control.resumes;
         self.control = JobControl::of(view, topic).unwrap_or(self.control);
+        if self.control.resumes != resumes {
+            self.is_damaged = has_damaged_rows(ctx);
+        }
         let revision = JobRevision::of(view, topic);
         if revision.number > self.revision.number {
             self.successor = JobDefinition::of(view, topic).map(|new| (new, revision));
@@ -201,6 +208,14 @@ impl Job {
             upstream.poll(need, &mut self.pipeline, env, ctx);
         }
     }
+}
+
+/// Checks the rows that describe the whole task. The operators check theirs as they read them.
+fn has_damaged_rows(ctx: &TaskContext<'_>) -> bool {
+    Pipeline::has_damaged_progress(ctx)
+        || rows::is_damaged::<(JobDefinition, JobRevision)>(rows::INSTALLED, ctx)
+        || rows::is_damaged::<Stage>(rows::STAGE, ctx)
+        || rows::is_damaged::<u64>(rows::INCOMPLETE, ctx)
 }
 
 fn load_pipeline(definition: &JobDefinition, keys: Share, ctx: &TaskContext<'_>) -> Pipeline {

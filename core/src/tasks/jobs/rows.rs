@@ -51,6 +51,11 @@ pub(super) fn read<T: DeserializeOwned>(key: &[u8], ctx: &TaskContext<'_>) -> Op
     wire::decode(ctx.get(key)?).ok()
 }
 
+/// Whether a row exists, but cannot be decoded.
+pub(super) fn is_damaged<T: DeserializeOwned>(key: &[u8], ctx: &TaskContext<'_>) -> bool {
+    ctx.get(key).is_some() && read::<T>(key, ctx).is_none()
+}
+
 pub(super) fn write(key: &[u8], value: &impl Serialize) -> Write {
     (Bytes::copy_from_slice(key), Some(wire::encode(value).into()))
 }

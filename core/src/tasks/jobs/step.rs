@@ -37,6 +37,9 @@ const RUN_MESSAGES_MAX: usize = 64;
 const OUTBOX_BYTES_MAX: usize = 6 << 20;
 /// The time for which a new message waits for its schema to reach this node's view.
 const SCHEMA_WAIT: Duration = Duration::from_secs(5);
+/// The failure of a task whose state is damaged.
+const DAMAGE_MESSAGE: &str =
+    "a row of the job's stored state cannot be decoded; drop the job and create it again";
 
 /// The reason why a task has stopped until the job is resumed. This is a stored form.
 #[derive(Debug, Serialize, Deserialize)]
@@ -72,6 +75,9 @@ struct StepProgress {
 impl Job {
     /// The reason why the task reads nothing. A stored failure lasts until the job is resumed.
     pub(super) fn failure(&self, ctx: &TaskContext<'_>) -> Option<String> {
+        if self.is_damaged {
+            return Some(DAMAGE_MESSAGE.to_owned());
+        }
         let stored = stored_failure(ctx).filter(|one| one.resumes >= self.control.resumes);
         stored.map(|failure| failure.message).or_else(|| self.input_error.clone())
     }
@@ -80,6 +86,7 @@ impl Job {
     pub(super) fn step(&mut self, env: &Environment<'_>, ctx: &mut TaskContext<'_>) -> bool {
         let waiting = ctx.outbox_bytes();
         if self.control.is_paused
+            || self.is_damaged
             || self.successor.is_none() && self.failure(ctx).is_some()
             || waiting > Limit::JobOutboxBytes.applied_to(waiting, OUTBOX_BYTES_MAX)
             || ctx.is_cache_full()
@@ -97,9 +104,12 @@ impl Job {
                 && ctx.get(rows::INSTALLED).is_some()
                 && self.pipeline.has_backlog(ctx);
             return owes_results && self.evaluate(env, ctx)
-                || self.install_successor(ctx).is_some();
+                || !self.is_damaged && self.install_successor(ctx).is_some();
         }
         let has_worked = self.replacement.reads_input() && self.evaluate(env, ctx);
+        if self.is_damaged {
+            return false;
+        }
         let is_busy = self.replacement.reads_input() && self.pipeline.has_backlog(ctx);
         !is_busy && self.continue_replacement(ctx).is_some() || has_worked
     }
@@ -122,6 +132,12 @@ impl Job {
     fn evaluate(&mut self, env: &Environment<'_>, ctx: &mut TaskContext<'_>) -> bool {
         let progress = self.run_pipeline(env, ctx);
         self.pipeline.flush(ctx, env);
+        if env.has_damaged_state() {
+            // The step has run as if the row did not exist, so none of its work may commit.
+            self.is_damaged = true;
+            self.reload_pipeline(ctx);
+            return false;
+        }
         let units = progress.units;
         if self.commit(progress, env, ctx) {
             self.units_max = self.units_max.max(units + units.div_ceil(16));
