@@ -92,6 +92,8 @@ enum Closed {
     FrameSize(i32, usize),
     #[error("a record batch decompresses beyond its limit")]
     Bomb,
+    #[error("too many partitions wait for the retry of a failed batch")]
+    TooManyRetries,
     #[error("the client has not authenticated")]
     Unauthenticated,
     #[error(transparent)]
@@ -276,7 +278,10 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         let has_bomb = pending.has_bomb;
         let sent = self.outgoing.send(Outgoing::Produce(head, pending, at)).await;
         sent.map_err(|_| Closed::Ended)?;
-        if has_bomb { Err(Closed::Bomb) } else { Ok(()) }
+        if has_bomb {
+            return Err(Closed::Bomb);
+        }
+        if self.producers.make_room() { Ok(()) } else { Err(Closed::TooManyRetries) }
     }
 
     /// Builds the context of a request, if the client's credential is still valid.

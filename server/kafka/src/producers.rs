@@ -16,7 +16,7 @@ use sprawl_core::zoo::is_planted;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-/// The number of partitions from which a connection drops what it no longer needs about them.
+/// The number of sequences that wait for a retry, above which a connection is closed.
 const SEQUENCES_MAX: usize = 4_096;
 /// The time after which a failed batch that was not sent again counts as abandoned.
 const RETRY_WAIT: Duration = Duration::from_secs(30);
@@ -48,10 +48,6 @@ impl Producers {
     /// does not know the producer may start with this one (rule Q9).
     pub(crate) fn begin(&self, key: &SequenceKey, sequence: u32) -> bool {
         let sequences = &mut self.lock().sequences;
-        if sequences.len() >= SEQUENCES_MAX && !sequences.contains_key(key) {
-            let mut idle = sequences.extract_if(.., |_, one| one.in_flight == 0);
-            idle.next();
-        }
         let own = sequences.entry(key.clone()).or_default();
         own.failed.take_if(|(first, at)| sequence <= *first || at.elapsed() >= RETRY_WAIT);
         own.in_flight += 1;
@@ -69,6 +65,21 @@ impl Producers {
         if own.in_flight == 0 && own.failed.is_none() {
             sequences.remove(key);
         }
+    }
+
+    /// Drops abandoned sequences if there are too many. Returns whether the rest fit the limit.
+    ///
+    /// If not, the connection must end, because forgetting a failed batch would let a later one
+    /// overtake it. On its next connection, the client starts with its oldest batches.
+    pub(crate) fn make_room(&self) -> bool {
+        let sequences = &mut self.lock().sequences;
+        if sequences.len() <= SEQUENCES_MAX {
+            return true;
+        }
+        sequences.retain(|_, one| {
+            one.in_flight > 0 || one.failed.is_some_and(|(_, at)| at.elapsed() < RETRY_WAIT)
+        });
+        sequences.values().filter(|one| one.in_flight == 0).count() <= SEQUENCES_MAX
     }
 
     /// Returns whether a partition is known to be in the transaction of this epoch.
@@ -109,5 +120,22 @@ mod tests {
         assert!(producers.begin(key, 10));
         producers.end(key, 10, false);
         assert!(producers.begin(key, 11));
+    }
+
+    #[test]
+    fn failed_batches_are_remembered_beyond_the_limit() {
+        let producers = Producers::default();
+        let producer = KafkaProducer { id: 1, epoch: 0 };
+        let keys: Vec<SequenceKey> =
+            (0..=SEQUENCES_MAX).map(|index| (producer, Default::default(), index as i32)).collect();
+        for key in &keys {
+            assert!(producers.begin(key, 10));
+            assert!(producers.make_room(), "a batch in flight does not count");
+            producers.end(key, 10, true);
+        }
+        assert!(!producers.make_room());
+        for key in &keys {
+            assert!(!producers.begin(key, 11), "10 will be retried");
+        }
     }
 }
