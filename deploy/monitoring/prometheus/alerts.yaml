@@ -21,6 +21,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
           runbook_url: docs/operating/runbooks.md#sprawlnodedown
+      - alert: SprawlShardsUnresponsive
+        expr: sprawl_shards_unresponsive > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A shard of {{ $labels.instance }} does not respond"
+          runbook_url: docs/operating/runbooks.md#sprawlshardsunresponsive
       - alert: SprawlMembersMissing
         expr: |
           max by (namespace, job) (

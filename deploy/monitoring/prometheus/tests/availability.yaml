@@ -74,6 +74,22 @@ tests:
               summary: "n1 cannot be scraped"
               runbook_url: docs/operating/runbooks.md#sprawlnodedown
 
+  - name: SprawlShardsUnresponsive
+    interval: 1m
+    input_series:
+      - series: sprawl_shards_unresponsive{job="sprawl", instance="n1"}
+        values: 0x4 1x5 0x5
+    alert_rule_test:
+      - {eval_time: 5m, alertname: SprawlShardsUnresponsive, exp_alerts: []}
+      - eval_time: 8m
+        alertname: SprawlShardsUnresponsive
+        exp_alerts:
+          - exp_labels: {severity: critical, job: sprawl, instance: n1}
+            exp_annotations:
+              summary: "A shard of n1 does not respond"
+              runbook_url: docs/operating/runbooks.md#sprawlshardsunresponsive
+      - {eval_time: 14m, alertname: SprawlShardsUnresponsive, exp_alerts: []}
+
   - name: SprawlMembersMissing
     interval: 1m
     input_series:

@@ -81,10 +81,17 @@ impl Service {
     pub async fn node_stats(&self, caller: &Caller) -> Result<NodeStats, ServiceError> {
         self.authorize(caller, Need::MONITOR)?;
         let shards = self.shard_statuses().await?;
+        Ok(NodeStats { shards, ..self.node_stats_without_shards(caller)? })
+    }
+
+    /// Like [`Self::node_stats`], but asks no shard and leaves `shards` empty.
+    #[doc(hidden)]
+    pub fn node_stats_without_shards(&self, caller: &Caller) -> Result<NodeStats, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
         let archive = self.0.node.archive();
         let local = if self.0.in_memory { "memory" } else { "disk" };
         Ok(NodeStats {
-            shards,
+            shards: Vec::new(),
             view: self.view(),
             storage_type: archive.map_or(local, ArchiveClient::kind),
             host: self.0.host.as_ref().map(|host| host.read()),

@@ -57,6 +57,7 @@ const RETRIES_METRIC: &str = "sprawl_call_retries_total";
 pub(super) const ALERTS: &[(&str, &str, Fires, Verdict)] = &[
     ("ClusterDown", "sprawl_node", Fires::AtZero, never),
     ("NodeDown", "sprawl_node", Fires::AtZero, never),
+    ("ShardsUnresponsive", "sprawl_shards_unresponsive", ANY, never),
     ("MembersMissing", "sprawl_members{state=\"healthy\"}", Fires::BelowNodes, with_lost_nodes),
     ("NoController", "sprawl_raft_has_leader", Fires::AtZero, never),
     ("PartitionsLeaderless", "sprawl_partitions_leaderless", ANY, only_in_outage),

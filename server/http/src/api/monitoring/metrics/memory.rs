@@ -36,6 +36,15 @@ impl From<MemoryReport> for NodeMemory {
     }
 }
 
+impl NodeMemory {
+    /// Removes the parts that are known only if the shards respond.
+    pub(super) fn omit_shard_parts(&mut self) {
+        for part in ["log_cache", "dedup", "partitions", "other"] {
+            self.parts.remove(part);
+        }
+    }
+}
+
 impl MetricWriter {
     pub(super) fn memory(&mut self, memory: &NodeMemory) {
         self.gauge("sprawl_memory_limit_bytes", "Memory limit of the node", memory.limit_bytes);

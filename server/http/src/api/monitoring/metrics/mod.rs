@@ -51,7 +51,8 @@ use serde::Serialize;
 use sprawl_server_service::cluster::status::NodeStats;
 use sprawl_server_service::host::Reading;
 use sprawl_server_service::statistics::snapshot::Family;
-use sprawl_server_service::{Caller, ServiceError, VERSION};
+use sprawl_server_service::{Caller, SHARDS_WAIT_MAX, ServiceError, VERSION};
+use tokio::time::timeout;
 use utoipa::ToSchema;
 
 use crate::api::codec::query::Query;
@@ -156,31 +157,48 @@ async fn gather(state: &ApiState, stats: NodeStats) -> Metrics {
     }
 }
 
-/// Returns all metrics of the node, for the text formats and for OTLP.
+/// Returns the available metrics of the node, for the text formats and for OTLP.
 pub(super) async fn snapshot(
     state: &ApiState,
     caller: &Caller,
 ) -> Result<Vec<Family>, ServiceError> {
     let service = &state.service;
-    let stats = service.node_stats(caller).await?;
+    // The sources are asked together, so that their waits for one busy shard do not add up.
+    let stats = service.node_stats(caller);
     let groups = service.group_metrics(caller);
+    let damage = service.damage_report(caller);
+    let dedup = timeout(SHARDS_WAIT_MAX, service.node().dedup_usage());
+    let queues = timeout(SHARDS_WAIT_MAX, service.node().queue_counters());
+    let shards = future::join5(stats, groups, damage, dedup, queues);
     let sessions = mqtt::session_totals(state, caller);
     let jobs = state.jobs.led_jobs(caller);
-    let (groups, sessions, jobs) = future::try_join3(groups, sessions, jobs).await?;
-    let Metrics { cluster, router, storage, object_store, system, memory, node_id, pending } =
-        &gather(state, stats).await;
-    let (raft, moves) = service.raft_status_and_moves().await;
-    let mirrors = state.mirrors.mirror_metrics().await;
+    let control = service.raft_status_and_moves();
+    let mirrors = state.mirrors.mirror_metrics();
+    let all = Box::pin(future::join5(shards, sessions, jobs, control, mirrors));
+    let (shards, sessions, jobs, (raft, moves), mut mirrors) = all.await;
+    let (stats, groups, damage, dedup, queues) = shards;
+
+    // A sum over only some shards would look like the reset of a counter, so it is left out.
+    let stats = if_available(stats)?;
+    let has_shards = stats.is_some();
+    let stats = match stats {
+        Some(stats) => stats,
+        None => service.node_stats_without_shards(caller)?,
+    };
+    let mut gathered = gather(state, stats).await;
+    if !has_shards {
+        if let Some(memory) = &mut gathered.memory {
+            memory.omit_shard_parts();
+        }
+        // The lag of a mirrored topic is measured from the ends that the shards report.
+        for info in mirrors.iter_mut().filter_map(|mirror| mirror.info.as_mut()) {
+            info.topics.clear();
+        }
+    }
+    let Metrics { cluster, router, storage, .. } = &gathered;
 
     let mut out = MetricWriter::default();
-    let labels = [("node_id", node_id.as_str()), ("version", VERSION), ("commit", state.commit)];
-    let help = "Always 1; the labels give the node name, version and commit";
-    out.declared(("sprawl_node", help), std::iter::once((labels, Gauge(1_u64))));
-    let help = "Unacknowledged messages per subscription, in the partitions this node serves";
-    let pending = pending.iter().map(|(id, count)| ([("subscription", id)], Gauge(*count)));
-    out.declared(("sprawl_subscription_pending", help), pending);
-    let uptime = service.uptime().as_secs_f64();
-    out.float_gauge("sprawl_uptime_seconds", "Seconds since the node started", uptime);
+    out.node(state, &gathered, has_shards);
     out.cluster(cluster, service, caller, &raft)?;
     if let Some(moves) = &moves {
         let help = "Leadership transfers that this node started to balance load";
@@ -191,7 +209,7 @@ pub(super) async fn snapshot(
     out.clients(service.clients().counts());
     out.kafka(service);
     out.mqtt(state);
-    out.mqtt_sessions(&sessions);
+    out.mqtt_sessions(&sessions?);
     #[cfg(not(madsim))]
     out.grpc(state);
     out.connectors(&state.connectors.connector_metrics());
@@ -199,25 +217,36 @@ pub(super) async fn snapshot(
     out.identity_providers(service);
     out.insight(service);
     out.warnings(&state.warnings.list(caller)?);
-    out.repair(&service.damage_report(caller).await?);
-    out.dedup(service.node().dedup_usage().await.unwrap_or_default());
-    out.queues(service.node().queue_counters().await.unwrap_or_default());
+    if let Some(report) = if_available(damage)? {
+        out.repair(&report);
+    }
+    if let Ok(Some(usage)) = dedup {
+        out.dedup(usage);
+    }
+    if let Ok(Some(counters)) = queues {
+        out.queues(counters);
+    }
     out.resizes(service);
     out.schemas(service);
     out.queries(&state.jobs);
-    out.jobs(&jobs);
+    out.jobs(&jobs?, has_shards);
     out.mirrors(&mirrors, state.mirrors.stuck_switchovers().len());
     #[cfg(not(madsim))]
     out.telemetry();
     out.tls(service);
     out.authorization(service);
     out.peer_security(service.peer_security());
-    out.router(router);
+    if has_shards {
+        out.router(router);
+        out.shard_storage(storage);
+    }
     out.topics(&service.topic_totals());
     out.usage(&service.own_usage());
     out.audit(service);
     out.backups(service.last_backup(), state.backups.failing_schedules().len());
-    out.groups(&groups);
+    if let Some(groups) = if_available(groups)? {
+        out.groups(&groups);
+    }
     out.owners(service);
     out.quotas(&service.quota_metrics());
     out.pools(&service.pool_rejections());
@@ -225,15 +254,40 @@ pub(super) async fn snapshot(
     let help = "Time for which the oldest unfinished write or sync has waited for the disk";
     out.float_gauge("sprawl_disk_wait_seconds", help, service.node().disk_wait().as_secs_f64());
     out.encryption(service, caller);
-    if let Some(usage) = object_store {
-        out.object_store(usage);
-    }
-    if let Some(memory) = memory {
-        out.memory(memory);
-    }
-    if let Some(reading) = system {
-        out.system(reading);
-    }
     out.0.extend(state.http_metrics.families());
     Ok(out.0)
+}
+
+impl MetricWriter {
+    fn node(&mut self, state: &ApiState, metrics: &Metrics, has_shards: bool) {
+        let Metrics { node_id, pending, object_store, memory, system, .. } = metrics;
+        let labels =
+            [("node_id", node_id.as_str()), ("version", VERSION), ("commit", state.commit)];
+        let help = "Always 1; the labels give the node name, version and commit";
+        self.declared(("sprawl_node", help), std::iter::once((labels, Gauge(1_u64))));
+        let help = "Unacknowledged messages per subscription, in the partitions this node serves";
+        let pending = pending.iter().map(|(id, count)| ([("subscription", id)], Gauge(*count)));
+        self.declared(("sprawl_subscription_pending", help), pending);
+        let uptime = state.service.uptime().as_secs_f64();
+        self.float_gauge("sprawl_uptime_seconds", "Seconds since the node started", uptime);
+        let help = "1 if a shard did not respond in time, and the scrape is incomplete";
+        self.gauge("sprawl_shards_unresponsive", help, u64::from(!has_shards));
+        if let Some(usage) = object_store {
+            self.object_store(usage);
+        }
+        if let Some(memory) = memory {
+            self.memory(memory);
+        }
+        if let Some(reading) = system {
+            self.system(reading);
+        }
+    }
+}
+
+/// Returns `None` for a source that does not respond. Other errors fail the scrape.
+fn if_available<T>(result: Result<T, ServiceError>) -> Result<Option<T>, ServiceError> {
+    if matches!(result, Err(ServiceError::Unavailable(_))) {
+        return Ok(None);
+    }
+    result.map(Some)
 }

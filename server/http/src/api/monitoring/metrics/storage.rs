@@ -165,6 +165,7 @@ impl Storage {
 }
 
 impl MetricWriter {
+    /// Adds the metrics that need no shard.
     pub(super) fn storage(&mut self, storage: &Storage) {
         let kind = std::iter::once((storage.storage_type, Gauge(1_u64)));
         self.family(
@@ -172,10 +173,13 @@ impl MetricWriter {
             "type",
             kind,
         );
+        self.segment_files(storage);
+    }
+
+    pub(super) fn shard_storage(&mut self, storage: &Storage) {
         let full = u64::from(storage.disk_full);
         let help = "1 if publishes are rejected because the disk is full";
         self.gauge("sprawl_disk_full", help, full);
-        self.segment_files(storage);
         self.gauge("sprawl_archived_messages", "Messages in the object store", storage.archived);
         let waiting = storage.archive_waiting_bytes;
         let help = "Bytes waiting to be uploaded to the object store";

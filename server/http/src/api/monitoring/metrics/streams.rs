@@ -16,10 +16,12 @@ impl MetricWriter {
         self.gauge("sprawl_sql_live_queries", "Live queries in progress", queries.live);
     }
 
-    pub(super) fn jobs(&mut self, jobs: &[JobInfo]) {
+    pub(super) fn jobs(&mut self, jobs: &[JobInfo], has_shards: bool) {
         let failed = jobs.iter().filter(|info| info.state == JobState::Failed).count();
         let help = "Jobs with a failed task that this node leads";
-        self.gauge("sprawl_sql_failed_jobs", help, failed as u64);
+        if has_shards {
+            self.gauge("sprawl_sql_failed_jobs", help, failed as u64);
+        }
         self.by_task(("sprawl_sql_job_failed", "1 if the task has failed"), jobs, |task| {
             Gauge(u64::from(task.progress.failure.is_some()))
         });
