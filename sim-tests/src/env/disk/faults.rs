@@ -253,6 +253,10 @@ impl DiskState {
         if !self.is_settled(key.0, key.1) {
             return None;
         }
+        // The volume finds entries by content, so it would damage the other partition's original.
+        if self.segments.is_some() && holds_foreign_entry(&self.durable.log, key) {
+            return None;
+        }
         let DurableState { log, bad_sectors, lost_writes, .. } = &mut self.durable;
         let intact = log[&key].clone();
         let damage = match kind {
@@ -316,6 +320,14 @@ impl DiskState {
         }
         Some(())
     }
+}
+
+/// Whether a misdirected write has stored a copy of another partition's entry at `key`.
+fn holds_foreign_entry(log: &BTreeMap<EntryKey, Bytes>, key: EntryKey) -> bool {
+    let stored = &log[&key];
+    log.iter().any(|(other, entry)| {
+        other.0 != key.0 && entry == stored && Record::open(other.0, entry.clone()).is_ok()
+    })
 }
 
 /// Picks the wrong entry that a simulated misdirected write stores at `key`.
