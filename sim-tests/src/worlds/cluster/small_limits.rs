@@ -358,6 +358,11 @@ impl ClusterPlan {
             // than any time limit of the checks allows for.
             self.limits.0.retain(|limit, _| ![RaftAppendBytes, RaftReadBytes].contains(limit));
         }
+        if self.limits.has(PartitionChanges) {
+            // A failover proposes all of its batches at once. One that finds the queue full is
+            // retried after a second or more, which ServesOnWithin does not allow for.
+            self.limits.0.entry(QueuedProposals).and_modify(|value| *value *= 4);
+        }
         if self.shares_topics() {
             // SupersededRecordsGo allows for one round, after the wait of a small table.
             self.limits.restore(&[RoundKeys, GrowthKeys, SmallTableBytes]);
