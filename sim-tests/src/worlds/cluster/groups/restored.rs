@@ -13,9 +13,7 @@ use sprawl_core::ids::Offset;
 use sprawl_io::handle::NodeHandle;
 
 use super::{GroupWorkload, ORDERED, PLAIN, SEEKING, name};
-use crate::invariants::groups::{
-    BATCH_TOPIC, KEYED_TOPIC, TABLE_TOPIC, check_page, undeleted_offsets,
-};
+use crate::invariants::groups::{BATCH_TOPIC, KEYED_TOPIC, TABLE_TOPIC, check_page};
 use crate::worlds::cluster::messaging::fetch;
 
 /// Size of a fetch or a pull.
@@ -41,7 +39,7 @@ impl GroupWorkload {
         let all =
             || archived.partitions.values().filter(|one| topics.contains(&one.topic.as_str()));
         // Like a real client, this one reads partitions in parallel. The object store may be slow.
-        let logs = join_all(all().map(|old| self.read_restored(node, old))).await;
+        let logs = join_all(all().map(|old| read_all(node, old))).await;
         for (old, (records, end)) in all().zip(logs) {
             let Partition { topic, number, .. } = &**old;
             let is_at_rest = archived.range_moves(topic).is_empty();
@@ -60,22 +58,6 @@ impl GroupWorkload {
             consume(node, partition).await;
         }
         None
-    }
-
-    /// Like `read_all`, but allows for a compaction between two fetches, which may remove both a
-    /// value that was read and its tombstone (rule O7). Such a value is left out if a second read
-    /// shows that it is gone.
-    async fn read_restored(&self, node: &NodeHandle, old: &Partition) -> (Vec<Record>, Offset) {
-        let (mut records, end) = read_all(node, old).await;
-        let mut gone = undeleted_offsets(self.checks.lock().logs.messages(old.id), &records, end);
-        if old.config.compaction && !gone.is_empty() {
-            let (remaining, _) = read_all(node, old).await;
-            for record in &remaining {
-                gone.remove(&record.header().offset);
-            }
-            records.retain(|record| !gone.contains(&record.header().offset));
-        }
-        (records, end)
     }
 }
 
