@@ -147,6 +147,9 @@ pub(crate) async fn restore(
     // The archive knows of later revocations, so `--access` is the safer source.
     options.has_access = plan.has_archive == Some(false);
     let is_complete = backup::restore::follow_plan(&client, &plan, options).await?;
+    if !is_complete && plan.backup.is_some() && plan.has_archive == Some(true) {
+        output::warn("to continue a restore that began with --archive, repeat it with --archive");
+    }
     let left: Vec<_> = topics.iter().filter(|topic| !plan.topics.contains_key(*topic)).collect();
     if plan.backup.is_some() || !topics.is_empty() && left.is_empty() {
         return Ok(is_complete);

@@ -117,7 +117,7 @@ fn is_for_other_program(name: &str, value: &str) -> bool {
     let is_service =
         |pair: &[&str]| matches!(pair, ["SERVICE", "HOST" | "PORT"] | [_, "TCP" | "UDP"]);
     matches!(name, "NODES" | "TOKEN" | "CA_CERT" | "CERT" | "KEY" | "KEYRING")
-        || matches!(name, "PROFILE" | "PROFILES_FILE" | "SQL_HISTORY")
+        || matches!(name, "PROFILE" | "PROFILES_FILE" | "SQL_HISTORY" | "URL")
         || is_service_link(name, value)
         || words.windows(2).any(is_service)
 }
