@@ -71,6 +71,8 @@ impl JobPlan {
         // The tasks of such a join divide its keys, so only equal join keys keep their order.
         let is_divided = self.tasks > 1 && query.has_join() && !query.left_changes;
         let mut newest_ids = BTreeMap::new();
+        // The text of a row rounds its numbers, so only the payloads show a small change.
+        let mut newest_payloads: BTreeMap<_, Option<&Bytes>> = BTreeMap::new();
         let mut results: Vec<Outcome> = Vec::new();
         for message in output {
             let key = message.key.as_ref().map(|key| String::from_utf8_lossy(key).into_owned());
@@ -94,10 +96,10 @@ impl JobPlan {
             }
             let mut old = None;
             if query.emits_changes() || is_rebuilt {
-                let index = results.iter().position(|(known, _)| *known == key);
-                old = index.map(|index| results.swap_remove(index).1);
+                results.retain(|(known, _)| *known != key);
+                old = newest_payloads.insert(key.clone(), payload).flatten();
             }
-            if old == row && (query.is_table || row.is_none()) && !is_rebuilt {
+            if old == payload && (query.is_table || row.is_none()) && !is_rebuilt {
                 return Err((
                     "JobResultsOnce",
                     format!("a result for the key {name} changes nothing"),
