@@ -382,7 +382,8 @@ impl ClusterPlan {
             // A job asks all partitions of a topic at once, and this workload adds partitions.
             self.limits.0.remove(&TaskRequests);
         }
-        if self.streams.is_some() && self.groups.is_some() && self.mqtt.is_some() {
+        let has_more_polls = self.mqtt.is_some() || self.lifecycle.is_some();
+        if self.streams.is_some() && self.groups.is_some() && has_more_polls {
             // Together these keep about 30 long polls open from one shard, which would leave no
             // room for other requests.
             for limit in [ForwardedRequests, InboundRequests, SiblingRequests, PeerCalls] {
