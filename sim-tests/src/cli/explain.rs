@@ -58,7 +58,10 @@ impl ExplainArgs {
             eprintln!("failed to write '{}': {error}", file.display());
             exit::USAGE
         })?;
-        println!("{}: {} KiB", file.display(), text.len() >> 10);
+        println!("wrote {} ({} KiB)", file.display(), text.len() >> 10);
+        if result.violations().is_empty() {
+            println!("no invariant was violated");
+        }
         for (invariant, detail) in result.violations() {
             println!("{invariant}: {detail}");
         }

@@ -113,6 +113,9 @@ impl ReplayArgs {
             eprintln!("--since must not be later than --until");
             return Err(exit::USAGE);
         }
+        if self.tamper && !matches!(case, TestCase::Node(_)) {
+            eprintln!("warning: --tamper is meant for single-node runs, and may change nothing");
+        }
         if let Some(seed) = self.after {
             let before =
                 SeedSpec { short: self.which.is_short(), ..SeedSpec::new(seed, WorldKind::Node) };

@@ -55,11 +55,13 @@ impl ShrinkArgs {
         let result = case.run(RunOptions::quiet(), plant);
         let Some(invariant) = self.target_invariant(&result) else {
             let violated: Vec<_> = result.violations().keys().copied().collect();
-            let violated =
-                if violated.is_empty() { "none".to_owned() } else { violated.join(", ") };
-            eprintln!(
-                "nothing to shrink: the run has no matching violation (violated: {violated})"
-            );
+            match &self.invariant {
+                Some(wanted) if !violated.is_empty() => {
+                    let violated = violated.join(", ");
+                    eprintln!("nothing to shrink: the run violates {violated}, but not {wanted}");
+                }
+                _ => eprintln!("nothing to shrink: the run violates no invariant"),
+            }
             return Err(exit::USAGE);
         };
         println!("{invariant}: {}", result.violations()[invariant]);

@@ -116,7 +116,7 @@ impl SeedSpec {
             (WorldKind::Third(_) | WorldKind::Partitions | WorldKind::Tasks(_), _)
                 if self.short =>
             {
-                Err(anyhow!("--short requires --world node or cluster"))
+                Err(anyhow!("--short requires --world node, cluster or ageing"))
             }
             _ if self.short && self.chaos.is_some() => {
                 Err(anyhow!("--chaos cannot be combined with --short"))

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::percentile;
 use crate::worlds::cluster::{MassFailureStats, ProbedFeature, Recovery};
 
 /// The recoveries of all clients so far, by feature.
@@ -80,7 +79,7 @@ impl RecoveryTimes {
             times.exceptions().iter().for_each(|line| println!("{}: {line}", feature.name()));
         }
         if !self.restored_after.is_empty() {
-            let [p50, max] = [50, 100].map(|percent| percentile(&self.restored_after, percent));
+            let [p50, max] = [50, 100].map(|percent| nearest_rank(&self.restored_after, percent));
             println!("fully replicated again after: p50 {p50:.1?}, max {max:.1?}");
         }
     }
@@ -134,11 +133,30 @@ impl FeatureTimes {
 pub(super) fn seconds(sorted: &[Duration], percent: usize) -> String {
     match sorted.is_empty() {
         true => "–".to_owned(),
-        false => format!("{:.2} s", percentile(sorted, percent).as_secs_f64()),
+        false => format!("{:.2} s", nearest_rank(sorted, percent).as_secs_f64()),
     }
 }
 
 fn distribution(sorted: &[Duration]) -> Value {
-    let at = |percent| (!sorted.is_empty()).then(|| percentile(sorted, percent).as_millis() as u64);
+    let at =
+        |percent| (!sorted.is_empty()).then(|| nearest_rank(sorted, percent).as_millis() as u64);
     json!({"count": sorted.len(), "p50_ms": at(50), "p99_ms": at(99), "max_ms": at(100)})
+}
+
+/// Returns the smallest time of an ascending list that covers `percent` % of its entries.
+fn nearest_rank(sorted: &[Duration], percent: usize) -> Duration {
+    let rank = (sorted.len() * percent).div_ceil(100);
+    sorted.get(rank.saturating_sub(1)).copied().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn p99_of_few_clients_includes_the_slowest() {
+        let outages = [1, 2, 3, 4].map(Duration::from_secs);
+        assert_eq!(seconds(&outages, 50), "2.00 s");
+        assert_eq!(seconds(&outages, 99), "4.00 s");
+    }
 }

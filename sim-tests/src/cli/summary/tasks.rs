@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::marks::MarkSummary;
 use super::{list_counts, speed_line, summary_line};
 use crate::cli::exit;
-use crate::invariants::wording::list;
 use crate::worlds::cluster::Outcome;
 use crate::worlds::cluster::partitions::TaskWorld;
 
@@ -70,7 +69,8 @@ impl TaskSummary {
         println!("events: {}, requests before healing: {}", self.steps, self.requests);
         println!("faults: {}", list_counts(&self.faults));
         println!("reached: {}", list_counts(&self.events));
-        println!("never reached: {}", list(missed.iter()));
+        let never = if missed.is_empty() { "none".to_owned() } else { missed.join(", ") };
+        println!("never reached: {never}");
         let marks_code = self.marks.report(must_reach_all);
         println!("violated: {}", list_counts(&self.violations));
         if !self.violations.is_empty() {

@@ -98,7 +98,7 @@ impl Report {
         }
         if self.exit_code() == 0 && !self.third_risk.is_zero() {
             let third = Requirement::Third.describe(self.results.layout);
-            println!("  It does not survive {third}: see the risks above.");
+            println!("  It does not survive every {third}: see the risks above.");
         }
     }
 
@@ -158,10 +158,10 @@ impl Report {
         };
         match self.exit_code() {
             0 => format!(
-                "PASS. This layout survives {failure}. {clients} resumed within \
+                "PASS. This layout survives every {failure}. {clients} resumed within \
                  {slowest:.2} s; the limit is {OUTAGE_LIMIT:?}."
             ),
-            exit::LAYOUT => format!("FAIL. This layout does not survive {failure}."),
+            exit::LAYOUT => format!("FAIL. This layout does not survive every {failure}."),
             exit::COVERAGE => "FAIL. Some runs did too little to prove anything.".to_owned(),
             _ => "FAIL. The nodes broke a guarantee. Report this with the saved plan.".to_owned(),
         }

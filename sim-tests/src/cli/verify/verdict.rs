@@ -26,11 +26,11 @@ pub(super) struct Weakness {
 }
 
 impl Requirement {
-    /// Describes the failure, as the object of "survives".
+    /// Describes the failure, to follow "survives every".
     pub(super) fn describe(self, layout: Layout) -> String {
         match self {
-            Self::Zone => "the loss of any one zone".to_owned(),
-            Self::Third => format!("the loss of any {} of its nodes", layout.nodes / 3),
+            Self::Zone => "loss of one zone".to_owned(),
+            Self::Third => format!("loss of {} of its nodes", layout.nodes / 3),
         }
     }
 

@@ -190,7 +190,10 @@ pub(super) fn compare_rows(what: &str, rows: &[Bytes], mut expected: Vec<Choices
 fn listed(results: &[Outcome]) -> String {
     let Some((key, row)) = results.first() else { return "nothing".to_owned() };
     let key = key.as_ref().map_or(String::new(), |key| format!(" for the key {key}"));
-    format!("({row}){key} and {} more", results.len() - 1)
+    match results.len() - 1 {
+        0 => format!("({row}){key}"),
+        more => format!("({row}){key} and {more} more"),
+    }
 }
 
 fn row_text(payload: &Bytes) -> String {
