@@ -212,7 +212,8 @@ impl Job {
 
 /// Checks the rows that describe the whole task. The operators check theirs as they read them.
 fn has_damaged_rows(ctx: &TaskContext<'_>) -> bool {
-    Pipeline::has_damaged_progress(ctx)
+    ctx.has_failed()
+        || Pipeline::has_damaged_progress(ctx)
         || rows::is_damaged::<(JobDefinition, JobRevision)>(rows::INSTALLED, ctx)
         || rows::is_damaged::<Stage>(rows::STAGE, ctx)
         || rows::is_damaged::<u64>(rows::INCOMPLETE, ctx)

@@ -3,6 +3,7 @@
 use super::job::Job;
 use super::protocol::{JobReply, JobRequest};
 use super::rows;
+use crate::error::Refused;
 use crate::health::Occupancy;
 use crate::ids::TopicName;
 use crate::state_machine::InvariantViolation;
@@ -39,6 +40,10 @@ impl JobTask {
             (Some(job), Ok(JobRequest::Status)) => job.status(ctx),
             (Some(job), Ok(JobRequest::Scan { from, before, count_max })) => {
                 job.scan(&from, &before, count_max as usize, ctx)
+            }
+            // A report would tell downstream jobs of positions that are not known.
+            (Some(_), Ok(JobRequest::Report)) if ctx.has_failed() => {
+                return ctx.refuse(call, Refused::NotReady);
             }
             (Some(job), Ok(JobRequest::Report)) => {
                 self.wakeup = Some(Time(0));
@@ -80,6 +85,10 @@ impl Task for JobTask {
     }
 
     fn reads_in_bulk(&self) -> bool {
+        true
+    }
+
+    fn reports_failure(&self) -> bool {
         true
     }
 

@@ -42,6 +42,8 @@ pub(super) struct TaskState {
     pub(super) requests: TaskRequests,
     /// The state of the disk at the latest call.
     pub(super) disk: DiskSpace,
+    /// Whether an input position or a row of the outbox cannot be decoded (rule J2a).
+    pub(super) has_failed: bool,
 }
 
 /// The task's own requests.
@@ -321,6 +323,11 @@ impl TaskContext<'_> {
     /// Whether so many pages wait for disk space that the table must stop growing.
     pub(in crate::tasks) fn is_cache_full(&self) -> bool {
         self.state.journal.committed.pages.borrow_mut().is_overfull()
+    }
+
+    /// Whether the runtime has stopped the task at a row that it cannot decode (rule J2a).
+    pub(in crate::tasks) fn has_failed(&self) -> bool {
+        self.state.has_failed
     }
 
     /// Describes a destination that has been rejecting the outbox's messages for some seconds.

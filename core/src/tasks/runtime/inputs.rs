@@ -100,6 +100,13 @@ pub struct InputStatus<'a> {
 }
 
 impl Inputs {
+    /// Whether every stored position can be decoded.
+    pub(super) fn is_decodable(journal: &Journal) -> bool {
+        journal.staged.scan(Section::Input.key(&[])).all(|(key, row)| {
+            TopicPartition::decode(&key[1..]).is_some() && decode_position(row).is_some()
+        })
+    }
+
     /// Adds an input at its stored position, unless the task already consumes it.
     pub(super) fn add(
         &mut self,
@@ -117,7 +124,7 @@ impl Inputs {
         let row = journal.staged.get(&Section::Input.key(&name.encode()));
         let start = start.map(|(partition, offset)| (Some(partition), offset));
         let (partition, next) =
-            row.and_then(|row| wire::decode(row).ok()).or(start).unwrap_or_default();
+            row.and_then(|row| decode_position(row)).or(start).unwrap_or_default();
         self.all.insert(name, Input { partition, next, ..Input::default() });
         Ok(())
     }
@@ -368,4 +375,8 @@ impl Input {
         journal.write(Section::Input.key(&name.encode()), Some(position.into()));
         self.is_recreated = false;
     }
+}
+
+fn decode_position(row: &[u8]) -> Option<(Option<PartitionId>, Offset)> {
+    wire::decode(row).ok()
 }

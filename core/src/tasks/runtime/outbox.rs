@@ -74,6 +74,19 @@ impl Outbox {
         Self { writer, destinations: names.map(|name| (name, Destination::default())).collect() }
     }
 
+    /// Whether every stored destination, with its writer and its messages, can be decoded.
+    pub(super) fn is_decodable(journal: &Journal) -> bool {
+        journal.staged.scan(Section::Destination.key(&[])).all(|(key, _)| {
+            let Some(to) = TopicPartition::decode(&key[1..]) else { return false };
+            let prefix = message_key(&to, &[]);
+            let chunk_end = prefix.len() + size_of::<u64>();
+            WriterRow::read(&to, journal).is_some()
+                && journal.staged.scan(prefix).all(|(key, row)| {
+                    key.get(chunk_end..).and_then(|suffix| decode_row(suffix, row)).is_some()
+                })
+        })
+    }
+
     /// Stages a message for a destination.
     pub(super) fn push(
         &mut self,
@@ -148,15 +161,14 @@ impl Outbox {
             let first = journal.staged.scan(prefix.clone()).next();
             destination.awaited = first.map_or(0, |(key, _)| journal.batch_of(key));
             if destination.awaited <= journal.committed_batch && destination.retry.try_begin(now) {
-                let mut messages = Vec::new();
-                for (key, row) in journal.staged.scan(prefix.clone()) {
-                    // The key of a pack has a count after its sequence number.
-                    if key.len() > prefix.len() + size_of::<u64>() {
-                        messages.extend(wire::decode::<Vec<_>>(row).unwrap_or_default());
-                    } else {
-                        messages.extend(wire::decode::<ExtendedMessage>(row));
-                    }
-                }
+                let rows = journal.staged.scan(prefix.clone());
+                let rows = rows.map(|(key, row)| decode_row(&key[prefix.len()..], row));
+                let Some(rows) = rows.collect::<Option<Vec<_>>>() else {
+                    // The append of a part would delete the whole chunk.
+                    destination.retry.on_failure(now);
+                    return true;
+                };
+                let messages = rows.into_iter().flatten().collect();
                 let sequence = chunk.saturating_sub(writer.base);
                 let writer = WriterSequence { id: writer.id, epoch: writer.epoch, sequence };
                 outgoing.push((Purpose::Forward(to.clone()), to.append(messages, writer, None)));
@@ -300,6 +312,16 @@ impl WriterRow {
     fn write(&self, to: &TopicPartition, journal: &mut Journal) {
         journal.write(Section::Destination.key(&to.encode()), Some(wire::encode(self).into()));
     }
+}
+
+/// Decodes the messages of a row. `suffix` is the part of its key after the chunk.
+fn decode_row(suffix: &[u8], row: &[u8]) -> Option<Vec<ExtendedMessage>> {
+    // The key of a pack has a count after its sequence number.
+    if suffix.len() > size_of::<u64>() {
+        return wire::decode(row).ok();
+    }
+    let message: ExtendedMessage = wire::decode(row).ok()?;
+    Some(vec![message])
 }
 
 /// Whether an append fails in the same way until an operator changes the destination.

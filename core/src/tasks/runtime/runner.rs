@@ -115,6 +115,9 @@ impl Runner {
         let Some(state) = &mut self.state else {
             return ctx.answers.push((call, TaskOutcome::Refused(Refused::NotReady)));
         };
+        if state.has_failed && !self.task.reports_failure() {
+            return ctx.answers.push((call, TaskOutcome::Refused(Refused::NotReady)));
+        }
         state.disk = disk;
         state.calls.begin(call);
 
@@ -176,7 +179,7 @@ impl Runner {
         let is_bulk = self.task.reads_in_bulk();
         self.release_inputs(ctx);
         for _ in 0..Limit::TaskRounds.get(ROUNDS_MAX) {
-            if is_bulk || !self.run_round(ctx) {
+            if is_bulk || self.has_failed() || !self.run_round(ctx) {
                 break;
             }
         }
@@ -190,9 +193,11 @@ impl Runner {
         };
 
         state.journal.poll(now, &mut ctx.requests);
-        state.requests.poll(state.journal.committed_batch, &mut ctx.requests);
-        state.outbox.poll(&state.journal, now, &mut ctx.requests);
-        state.inputs.poll(ctx.view, now, is_bulk, &mut ctx.requests);
+        if !state.has_failed {
+            state.requests.poll(state.journal.committed_batch, &mut ctx.requests);
+            state.outbox.poll(&state.journal, now, &mut ctx.requests);
+            state.inputs.poll(ctx.view, now, is_bulk, &mut ctx.requests);
+        }
         state.calls.poll(state.journal.committed_batch, now);
         ctx.answers.append(&mut state.calls.answers);
     }
@@ -208,6 +213,9 @@ impl Runner {
     pub(super) fn wakeup(&self) -> Option<Time> {
         let Some(state) = &self.state else { return self.loader.as_ref()?.retry.wakeup() };
         let journal = &state.journal;
+        if state.has_failed {
+            return [journal.wakeup(), state.calls.wakeup()].into_iter().flatten().min();
+        }
         let is_open = !journal.is_table_full() && self.task.accepts_input();
         let has_input = match self.task.reads_in_bulk() {
             true => self.has_unseen_response,
@@ -234,6 +242,9 @@ impl Runner {
             let is_stuck = self.loader.as_ref().is_some_and(|loader| loader.retry.is_stuck(at));
             return Vec::from_iter(is_stuck.then(|| down("cannot read its state")));
         };
+        if state.has_failed {
+            return vec![down("cannot decode its stored outbox or input positions")];
+        }
         let mut all = Vec::from_iter(
             state.journal.retry.is_stuck(at).then(|| down("cannot store its state")),
         );
@@ -274,6 +285,7 @@ impl Runner {
         journal.on_view(ctx.view);
         let cluster = ctx.view.cluster.map_or(0, |cluster| cluster.0);
         let writer = format!("_task.{cluster:x}.{}", self.partition).parse();
+        let has_failed = !Outbox::is_decodable(&journal) || !Inputs::is_decodable(&journal);
         self.state = Some(TaskState {
             partition: self.partition,
             epoch: self.epoch,
@@ -283,6 +295,7 @@ impl Runner {
             inputs: Inputs::default(),
             requests: TaskRequests::default(),
             disk: DiskSpace::Free,
+            has_failed,
         });
         self.step(TaskEvent::Loaded, ctx);
         // The drops of earlier leaders are not recent.
@@ -290,9 +303,14 @@ impl Runner {
         self.dropped_at = None;
     }
 
+    fn has_failed(&self) -> bool {
+        self.state.as_ref().is_some_and(|state| state.has_failed)
+    }
+
     /// Whether a task that reads in bulk waits for its turn.
     pub(super) fn has_bulk_step(&self, now: Time) -> bool {
         self.task.reads_in_bulk()
+            && !self.has_failed()
             && (self.has_unseen_response || self.task.wakeup().is_some_and(|at| at <= now))
             && self.state.as_ref().is_some_and(|state| !state.journal.is_backlogged())
     }
@@ -335,6 +353,9 @@ impl Runner {
     /// Runs one step of a loaded task. Returns whether it wrote anything.
     fn step(&mut self, event: TaskEvent<'_>, ctx: &RunContext<'_>) -> bool {
         let Some(state) = &mut self.state else { return false };
+        if state.has_failed && !self.task.reports_failure() {
+            return false;
+        }
         let RunContext { now, view, extensions, .. } = *ctx;
         self.task.handle(event, &mut TaskContext { now, view, extensions, state });
         state.journal.end_step()

@@ -46,6 +46,13 @@ pub trait Task: fmt::Debug + Send {
         false
     }
 
+    /// Whether the task still gets `Loaded`, views and calls after the runtime has failed it (rule
+    /// J2a), so that it can tell its callers. It must not emit messages in those steps.
+    #[doc(hidden)]
+    fn reports_failure(&self) -> bool {
+        false
+    }
+
     /// The time after which the outbox abandons messages that their destination keeps rejecting
     /// (rule J8). With `None` it retries them forever.
     fn outbox_patience(&self) -> Option<Duration> {

@@ -8,6 +8,7 @@ use sprawl_core::broker::command::{AppendBatch, Command, PartitionCommand, TaskC
 use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::broker::request::{FetchFrom, Request, Response};
 use sprawl_core::error::Refused;
+use sprawl_core::health::ConcernKind;
 use sprawl_core::ids::{Offset, Source};
 use sprawl_core::state_machine::{DiskSpace, InvariantViolation};
 use sprawl_core::tasks::{
@@ -276,6 +277,50 @@ fn load_is_repeated_if_the_checksum_differs() {
     cluster.request(1, append(None));
     cluster.release(|_| false);
     assert_eq!((ask(&mut cluster, "get k"), ask(&mut cluster, "get x")), ("v".into(), "".into()));
+}
+
+fn is_forward(request: &Request) -> bool {
+    matches!(request, Request::Command(request) if request.topic == name("out"))
+}
+
+#[test]
+fn undecodable_position_writer_or_outbox_row_fails_the_task() {
+    for section in [b"i", b"d", b"o"] {
+        let mut cluster = start(3);
+        cluster.env.tasks.hold_if = is_forward;
+        cluster.publish(1, "in", "a");
+        cluster.advance(SECOND);
+        let table = cluster.table(LOG, 0);
+        let (key, _) = table.iter().find(|(key, _)| key.starts_with(section)).expect("a row");
+        let payload = Some("damaged".into());
+        let row = ExtendedMessage { key: Some(key.clone()), payload, ..Default::default() };
+        let batch = AppendBatch {
+            source: Source(u64::MAX),
+            messages: vec![row],
+            writer: None,
+            expected_offset: None,
+            leader_epoch: None,
+        };
+        let follower = leader(&cluster) % 3 + 1;
+        let stored = cluster.request(follower, command(Command::Append(batch)));
+        assert!(matches!(stored, Response::Command(_)), "{stored:?}");
+        let length = cluster.messages(&cluster.partition(LOG, 0)).len();
+
+        cluster.env.tasks.held.clear();
+        cluster.release(|_| false);
+        cluster.fail_over(LOG, 0);
+        cluster.publish(1, "in", "b");
+        cluster.advance(SECOND * 3);
+
+        let disk = leader(&cluster);
+        let response = cluster.request(disk, call("put k v"));
+        assert!(matches!(response, Response::Refused(Refused::NotReady)), "{response:?}");
+        assert_eq!(output(&cluster), [""; 0]);
+        assert_eq!(cluster.messages(&cluster.partition(LOG, 0)).len(), length);
+        let concern = cluster.task_concerns(disk).pop().expect("a concern");
+        assert_eq!(concern.kind, ConcernKind::TaskDown);
+        assert!(concern.detail.contains("cannot decode"), "{}", concern.detail);
+    }
 }
 
 #[test]

@@ -11,6 +11,7 @@ use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::ClusterClock;
 use sprawl_core::cluster::metadata::{Change, FEATURE_LEVEL, Partition, PartitionChange};
 use sprawl_core::cluster::topic::TopicConfig;
+use sprawl_core::health::Concern;
 use sprawl_core::ids::{Boot, DiskId, RequestId};
 use sprawl_core::state_machine::Machine;
 use sprawl_core::tasks::{
@@ -97,6 +98,11 @@ impl BrokerCluster {
 
     pub(crate) fn has_damaged_host(&self) -> bool {
         self.hosts().any(TaskHost::is_damaged)
+    }
+
+    pub(crate) fn task_concerns(&mut self, disk: u128) -> Vec<Concern> {
+        let now = self.now;
+        self.host_mut(DiskId(disk)).concerns(now)
     }
 
     pub(crate) fn create_topic(&mut self, topic: &str, partitions: u32) {
