@@ -103,6 +103,7 @@ impl Service {
         }
         let points: Vec<&RestorePoint> = topic.left.iter().flatten().collect();
         check_segments_exist(archive, name, &points).await?;
+        let newest_message = archive.newest_message(&points).await;
         // Reading a large archive takes long enough for a revocation.
         self.authorize(caller, Need::ADMIN)?;
         let restore = self.change_metadata(topic.request());
@@ -117,7 +118,7 @@ impl Service {
         let current = view.subscribers.get(name).cloned().unwrap_or_default();
         let (subscriptions, names_taken) =
             topic.subscribers.iter().map(|one| one.id.clone()).partition(|id| current.contains(id));
-        let outcome = RestoreOutcome::new(&points, subscriptions);
+        let outcome = RestoreOutcome::new(&points, newest_message, subscriptions);
         Ok(RestoreOutcome { names_taken, left_out: archived - outcome.message_count, ..outcome })
     }
 
@@ -167,7 +168,7 @@ impl Service {
         } else if !has_salvaged {
             return Err(nothing_to_restore(&view, name, all));
         }
-        Ok(RestoreOutcome::new(&[], Vec::new()))
+        Ok(RestoreOutcome::new(&[], None, Vec::new()))
     }
 
     /// Re-creates the partitions that have no complete replica from their archived segments.
@@ -202,6 +203,7 @@ impl Service {
             return Err(nothing_to_restore(&view, name, partitions));
         }
         let points: Vec<_> = restored.iter().filter_map(|(_, point)| point.as_ref()).collect();
+        let newest_message = archive.newest_message(&points).await;
         if any_lost {
             check_segments_exist(archive, name, &points).await?;
             self.authorize(caller, Need::ADMIN)?;
@@ -211,16 +213,20 @@ impl Service {
                 .await?;
         }
         let subscriptions = view.subscribers.get(name).into_iter().flat_map(|ids| ids.iter());
-        Ok(RestoreOutcome::new(&points, subscriptions.cloned().collect()))
+        Ok(RestoreOutcome::new(&points, newest_message, subscriptions.cloned().collect()))
     }
 }
 
 impl RestoreOutcome {
-    fn new(points: &[&RestorePoint], subscriptions: Vec<SubscriptionId>) -> Self {
+    fn new(
+        points: &[&RestorePoint],
+        newest_message: Option<WallTime>,
+        subscriptions: Vec<SubscriptionId>,
+    ) -> Self {
         Self {
             message_count: points.iter().map(|point| point.messages).sum(),
             lost: points.iter().map(|point| point.lost).sum(),
-            newest_message: points.iter().filter_map(|point| point.newest).max(),
+            newest_message,
             subscriptions,
             names_taken: Vec::new(),
             left_out: 0,

@@ -139,6 +139,19 @@ def test_backup_has_users_and_is_audited(tmp_path, store):
         )
 
 
+def test_restore_reports_the_time_of_its_newest_message(tmp_path, store):
+    with Node(tmp_path, store, name="old") as old:
+        last_before_cut = publish_apart(old, "cut", range(3))
+        newest = publish_apart(old, "orders", range(3))
+        publish(old, "cut", range(3, 6))
+        subscribe(old)
+        consume(old, 3)
+        backup = old.call("POST", "/backup")
+    with Node(tmp_path, store, name="new") as new:
+        assert restore(new, backup, "orders")[1]["newest_message"] == newest
+        assert restore(new, backup, "cut", until=newest)[1]["newest_message"] == last_before_cut
+
+
 def test_restore_until_cuts_within_and_between_segments(tmp_path, store):
     with Node(tmp_path, store, name="old") as old:
         old.create_topic("orders")
