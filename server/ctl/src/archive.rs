@@ -238,8 +238,9 @@ async fn restore_topics(
                     result.newest_message,
                     result.subscriptions
                 ]);
-                if until.is_some() {
+                if let Some(until) = until {
                     notes.extend(describe_cut(&result));
+                    warn_if_cut_to_nothing(&result, until);
                 }
                 for id in &result.names_taken {
                     failures.push(format!(
@@ -262,6 +263,18 @@ async fn restore_topics(
     }
     failures.iter().for_each(|failure| output::warn(&failure.to_string()));
     Ok(failures.is_empty())
+}
+
+/// Warns of a topic whose messages are all later than `until`. The time may be a mistake, but the
+/// topic may also be newer than the others, so the restore still succeeds.
+fn warn_if_cut_to_nothing(result: &models::RestoredTopic, until: &str) {
+    if result.message_count == Some(0) && result.left_out.is_some_and(|count| count > 0) {
+        let topic = plain(&result.topic);
+        output::warn(&format!(
+            "topic '{topic}' was restored empty, because all of its archived messages are later \
+             than {until}; to choose another time, first delete it and its subscriptions"
+        ));
+    }
 }
 
 /// Describes the messages that a point-in-time restore of a topic lacks, if there are any.

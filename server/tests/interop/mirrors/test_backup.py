@@ -152,6 +152,18 @@ def test_restore_reports_the_time_of_its_newest_message(tmp_path, store):
         assert restore(new, backup, "cut", until=newest)[1]["newest_message"] == last_before_cut
 
 
+def test_restore_until_warns_of_a_topic_whose_messages_are_all_later(tmp_path, store):
+    with Node(tmp_path, store, name="old") as old:
+        old.create_topic("unused")
+        until = publish_apart(old, "orders", range(3))
+        publish(old, "orders", range(3, 6))
+        publish(old, "later", range(3))
+        old.call("POST", "/backup")
+    with Node(tmp_path, store, name="new") as new:
+        output = ctl(new, "restore", "--until", until, "unused", "orders", "later")
+        assert re.findall(r"topic '(\w+)' was restored empty", output) == ["later"], output
+
+
 def test_restore_until_cuts_within_and_between_segments(tmp_path, store):
     with Node(tmp_path, store, name="old") as old:
         old.create_topic("orders")
