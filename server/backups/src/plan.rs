@@ -1,21 +1,28 @@
 //! Chooses between a cluster's archive and its backups, for a restore that names no backup.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use sprawl_core::broker::replication::RestorePoint;
 use sprawl_core::cluster::backups::BackupName;
 use sprawl_core::cluster::metadata::{View, is_own_topic};
 use sprawl_core::ids::{ClusterId, Offset, TopicName};
 use sprawl_core::time::WallTime;
 use sprawl_io::archive::ArchiveClient;
+use sprawl_io::archive::backups::unpack_entries;
 use sprawl_server_formats::duration::rfc3339;
 use sprawl_server_mirrors::Mirrors;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
+use tokio::time::{Instant, timeout};
 
 use crate::Backups;
-use crate::manifest::{Summary, TopicSummary};
-use crate::repository::{Repository, is_permanent};
+use crate::manifest::{PartitionCopy, Summary, TopicSummary};
+use crate::repository::{REQUESTS_MAX, Repository, is_permanent};
+
+/// The time for which a plan reads a later backup's messages. It warns of the topics that remain.
+const CHUNK_READ_TIME: Duration = Duration::from_secs(60);
 
 /// The backups that a restore uses. It takes all other topics from the archive.
 #[derive(Default)]
@@ -48,8 +55,8 @@ struct Difference {
     is_trimmed: bool,
     /// Whether it has another topic of that name, which had no message at the wanted time.
     is_replaced: bool,
-    /// The number of partitions whose archive ends before the backup does.
-    partitions_behind: usize,
+    /// The partitions whose archive ends before the backup does, as their number and that end.
+    behind: Vec<(u32, Offset)>,
 }
 
 impl Backups {
@@ -170,8 +177,9 @@ impl Backups {
         }
         for (summary, difference) in wanted {
             let topic = &summary.name;
-            let Difference { is_diminished, is_trimmed, is_replaced, partitions_behind, .. } =
+            let Difference { is_diminished, is_trimmed, is_replaced, behind, .. } =
                 difference.unwrap_or(Difference::GONE);
+            let partitions_behind = behind.len();
             if named.is_empty() && is_own_topic(topic) && view.topics.contains_key(topic) {
                 continue;
             }
@@ -235,7 +243,7 @@ impl Difference {
         is_diminished: true,
         is_trimmed: true,
         is_replaced: true,
-        partitions_behind: 0,
+        behind: Vec::new(),
     };
 }
 
@@ -249,19 +257,36 @@ impl Archive<'_> {
         named: &[TopicName],
         until: Option<WallTime>,
     ) -> Result<(), ServiceError> {
-        let metadata = match repository.contents(later).await {
+        let (manifest, metadata) = match repository.contents(later).await {
             // A damaged backup must not block a restore that does not use it.
             Err(error) if is_permanent(&error) => return Ok(()),
-            other => other?.1,
+            other => other?,
         };
         let name = &later.name;
+        let mut time_left = CHUNK_READ_TIME;
         for summary in &later.topics {
             let topic = &summary.name;
             if !sources.relies_on_archive(topic, named) {
                 continue;
             }
             let difference = self.compare(summary, &metadata, until).await?;
-            if difference.is_some_and(|it| it.partitions_behind > 0) {
+            let mut lookups = Vec::new();
+            for (number, end) in difference.unwrap_or_default().behind {
+                let partition = metadata.partition_number(topic, number);
+                let copy = partition.and_then(|it| manifest.partition(it.id));
+                lookups.push(message_time(repository, copy, end));
+            }
+            if lookups.is_empty() {
+                continue;
+            }
+            let started = Instant::now();
+            let reads = stream::iter(lookups).buffered(REQUESTS_MAX).collect::<Vec<_>>();
+            let times = timeout(time_left, reads).await;
+            time_left = time_left.saturating_sub(started.elapsed());
+            // Times never fall within a partition, so its first unarchived message decides. An
+            // unknown time does not count as later.
+            let are_all_later = times.is_ok_and(|times| times.iter().all(|time| *time > until));
+            if !are_all_later {
                 sources.problems.push(format!(
                     "topic '{topic}' may lack messages that are only in a later backup; for them, \
                      run `sprawlctl restore --backup {name} {topic} --as NAME`"
@@ -290,18 +315,33 @@ impl Archive<'_> {
             return Ok(Some(Difference { is_newer: true, is_replaced, ..Difference::GONE }));
         }
         let mut difference = Difference::default();
-        for (point, (start, end)) in points.iter().zip(&backup.offsets) {
+        for (number, (point, (start, end))) in (0..).zip(points.iter().zip(&backup.offsets)) {
             difference.is_newer |=
                 point.as_ref().is_some_and(|it| it.messages > 0 && it.end > *end);
             difference.is_diminished |=
                 start < end && point.as_ref().is_none_or(|it| it.start > *start);
             difference.is_trimmed |= start < end && is_trimmed_past(point.as_ref(), *start);
             if start < end && ends_before(point.as_ref(), *end, until) {
-                difference.partitions_behind += 1;
+                difference.behind.push((number, archived_end(point.as_ref())));
             }
         }
         Ok(Some(difference))
     }
+}
+
+/// Returns the time of the message at `offset`; `None` unless a readable chunk has it.
+async fn message_time(
+    repository: &Repository,
+    copy: Option<&PartitionCopy>,
+    offset: Offset,
+) -> Option<WallTime> {
+    let copy = copy?;
+    let chunk =
+        copy.chunks.iter().find(|it| (it.segment.start..it.segment.end).contains(&offset))?;
+    let object = repository.read(&chunk.object).await.ok()?;
+    let entries = unpack_entries(copy.id, &chunk.segment, &object).await.ok()?;
+    let entry = entries.iter().find(|entry| entry.count_from(offset) > 0)?;
+    Some(entry.header().time)
 }
 
 /// Returns `from`, or else the only other cluster in the store, provided that it has backups.
@@ -340,11 +380,17 @@ fn is_trimmed_past(point: Option<&RestorePoint>, offset: Offset) -> bool {
 
 /// Whether a partition's archive reaches neither the offset `end` nor a time after `until`.
 fn ends_before(point: Option<&RestorePoint>, end: Offset, until: Option<WallTime>) -> bool {
-    let Some(point) = point else { return true };
+    let newest = point.and_then(|point| point.newest);
+    archived_end(point) < end && until.is_none_or(|until| newest <= Some(until))
+}
+
+/// The offset of a partition's first message that was not archived.
+fn archived_end(point: Option<&RestorePoint>) -> Offset {
+    let Some(point) = point else { return Offset(0) };
     match point.newest {
-        Some(newest) => point.end < end && until.is_none_or(|until| newest <= until),
+        Some(_) => point.end,
         // Without segments, the offsets continue after the messages that were not archived.
-        None => point.end.0.saturating_sub(point.lost) < end.0,
+        None => Offset(point.end.0.saturating_sub(point.lost)),
     }
 }
 

@@ -164,6 +164,23 @@ def test_restore_until_warns_of_a_topic_whose_messages_are_all_later(tmp_path, s
         assert re.findall(r"topic '(\w+)' was restored empty", output) == ["later"], output
 
 
+def test_restore_until_warns_only_of_unarchived_messages_before_that_time(tmp_path, store):
+    with Node(tmp_path, store, name="old") as old:
+        publish(old, "orders", range(3))
+        publish(old, "lacking", range(3))
+        old.call("POST", "/backup")
+        # The unarchived entries of `orders` start before the time, but its messages do not.
+        subscribe(old)
+        until = publish_apart(old, "lacking", range(3, 6))
+        publish(old, "orders", range(3, 6))
+        publish(old, "lacking", range(6, 9))
+        ctl(old, "backup", "--no-archive")
+    with Node(tmp_path, store, name="new") as new:
+        assert "may lack messages" in ctl(new, "restore", "--until", until, "lacking", status=1)
+        assert "may lack messages" not in ctl(new, "restore", "--until", until, "orders")
+        assert len(messages(new, "orders")) == 3
+
+
 def test_restore_until_cuts_within_and_between_segments(tmp_path, store):
     with Node(tmp_path, store, name="old") as old:
         old.create_topic("orders")
