@@ -168,6 +168,13 @@ pub(super) struct BugArg {
 }
 
 impl BugArg {
+    /// Selects the bug with this name, or no bug.
+    #[cfg(zoo)]
+    pub(super) fn named(name: Option<&str>) -> Self {
+        let bug = name.map(crate::search::zoo::find_bug).transpose();
+        Self { bug: bug.expect("the name is that of a planted bug") }
+    }
+
     /// Returns a function that plants the bug, if any, on the calling thread.
     pub(super) fn plant(&self) -> impl Fn() + Sync + Copy + use<> {
         #[cfg(zoo)]

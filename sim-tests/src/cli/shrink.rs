@@ -9,7 +9,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
 use super::failures::save_plan;
-use super::select::RunSelector;
+use super::select::{BugArg, RunSelector};
+use super::watchdog::run_watched;
 use super::{exit, parse_duration};
 use crate::search::case::{RunResult, TestCase};
 use crate::search::shrink::{Oracle, Shrunk, shrink};
@@ -51,8 +52,8 @@ impl ShrinkArgs {
 
     fn try_run(&self) -> Result<u8, u8> {
         let case = self.which.case()?;
-        let plant = self.which.bug.plant();
-        let result = case.run(RunOptions::quiet(), plant);
+        let bug = &self.which.bug;
+        let result = run_watched(&case, RunOptions::quiet(), bug);
         let Some(invariant) = self.target_invariant(&result) else {
             let violated: Vec<_> = result.violations().keys().copied().collect();
             match &self.invariant {
@@ -74,7 +75,7 @@ impl ShrinkArgs {
         let mut oracle = ParallelOracle {
             invariant,
             panic_place: panic_place(&result.violations()[invariant]).map(str::to_owned),
-            plant,
+            bug,
             seeds: self.seeds.unwrap_or(seeds),
             jobs: self.jobs.or(std::thread::available_parallelism().ok()).map_or(1, Into::into),
             deadline: Instant::now() + self.budget,
@@ -86,7 +87,7 @@ impl ShrinkArgs {
         oracle.bar.finish_and_clear();
         let small: TestCase =
             serde_json::from_value(small).expect("the shrunk plan was run, so it is valid");
-        let after = small.run(RunOptions::quiet(), plant);
+        let after = run_watched(&small, RunOptions::quiet(), bug);
         print_comparison(sizes(&case, &result), sizes(&small, &after));
         if !dropped.is_empty() {
             println!("dropped: {}", Vec::from_iter(dropped).join(", "));
@@ -104,7 +105,6 @@ impl ShrinkArgs {
             println!("{}", serde_json::to_string(&small).expect("a plan serializes to JSON"));
             exit::USAGE
         })?;
-        let bug = &self.which.bug;
         println!("{} replay {}{}", bug.tool(), path.display(), bug.argument());
         println!("  {invariant}: {}", after.violations()[invariant]);
         Ok(0)
@@ -163,11 +163,11 @@ fn panic_place(detail: &str) -> Option<&str> {
 }
 
 /// An `Oracle` that runs candidate plans in parallel.
-struct ParallelOracle<P> {
+struct ParallelOracle<'a> {
     invariant: &'static str,
     /// The location of the expected panic. A reduced plan may cause an unrelated panic.
     panic_place: Option<String>,
-    plant: P,
+    bug: &'a BugArg,
     seeds: u64,
     jobs: usize,
     deadline: Instant,
@@ -175,11 +175,11 @@ struct ParallelOracle<P> {
     bar: ProgressBar,
 }
 
-impl<P: Fn() + Sync + Copy> ParallelOracle<P> {
+impl ParallelOracle<'_> {
     /// Whether a run of the plan violates the invariant.
     fn violates(&self, case: &TestCase) -> bool {
         let until = StopCondition { time: None, violated: Some(self.invariant) };
-        let result = case.run(RunOptions { until, ..RunOptions::quiet() }, self.plant);
+        let result = run_watched(case, RunOptions { until, ..RunOptions::quiet() }, self.bug);
         let detail = result.violations().get(self.invariant);
         detail.is_some_and(|detail| panic_place(detail) == self.panic_place.as_deref())
     }
@@ -194,7 +194,7 @@ impl<P: Fn() + Sync + Copy> ParallelOracle<P> {
     }
 }
 
-impl<P: Fn() + Sync + Copy> Oracle for ParallelOracle<P> {
+impl Oracle for ParallelOracle<'_> {
     fn first_failing(&mut self, plans: Vec<Value>) -> Option<Value> {
         let numbers = 0..self.seeds;
         let all = numbers.flat_map(|seed| plans.iter().map(move |plan| (plan, seed)));

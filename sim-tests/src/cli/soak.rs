@@ -63,6 +63,7 @@ impl SoakArgs {
             pools.iter().map(run).collect::<Vec<_>>()
         };
         let mut summary = Summary::new();
+        summary.require_marks();
         let mut seeded = PlanCounts::default();
         let mut mutated = PlanCounts::default();
         Sweep::endless(from, self.lasts).run(run_seed, |_, results| {

@@ -15,8 +15,6 @@ use crate::coverage::CoverageCounts;
 use crate::invariants::costs::Peaks;
 use crate::plan::{NodePlan, SegmentsPlan, ShrinkableParts};
 use crate::trace::RunOptions;
-#[cfg(zoo)]
-use crate::until::StopCondition;
 use crate::worlds::cluster::mirror::{self, MirrorCounts, MirrorEvent, MirrorPlan};
 use crate::worlds::cluster::partitions::ageing::{self, AgeingPlan};
 use crate::worlds::cluster::partitions::{self, PartitionsPlan, TaskWorld};
@@ -284,15 +282,6 @@ impl TestCase {
                 Self::Gossip(plan) => RunResult::Gossip(gossip::run(plan, options)),
             }
         })
-    }
-
-    /// Whether a run violates `invariant`. The run stops at the first such violation.
-    #[cfg(zoo)]
-    pub(crate) fn violates(&self, invariant: &'static str, plant: impl Fn() + Sync) -> bool {
-        let until = StopCondition { time: None, violated: Some(invariant) };
-        self.run(RunOptions { until, ..RunOptions::quiet() }, plant)
-            .violations()
-            .contains_key(invariant)
     }
 
     /// Checks that this build supports the plan.

@@ -1,11 +1,12 @@
 //! The search for a seed that catches one planted bug.
 
-use sprawl_core::zoo::plant_named;
-
 use crate::cli::determinism::hash_twice;
+use crate::cli::select::BugArg;
+use crate::cli::watchdog::run_watched;
 use crate::search::case::{SeedSpec, TestCase, WorldKind};
 use crate::search::zoo::{PlantedBug, SearchWorld};
 use crate::trace::RunOptions;
+use crate::until::StopCondition;
 use crate::worlds::cluster::FeatureSet;
 use crate::worlds::cluster::partitions::TaskWorld;
 use crate::worlds::gossip::{Profile, Settings};
@@ -53,9 +54,9 @@ impl BugSearch<'_> {
         for (runs, seed) in (1..).zip(from..=u64::MAX).take(runs_max) {
             let case = SeedSpec::new(seed, WorldKind::Tasks(world)).case();
             let name = self.bug.name;
-            let result = case.run(RunOptions::quiet(), || plant_named(Some(name)));
+            let result = run_watched(&case, RunOptions::quiet(), &BugArg::named(Some(name)));
             if let Some(&invariant) = result.violations().keys().next()
-                && !case.violates(invariant, || plant_named(None))
+                && !run_violates(&case, invariant, None)
             {
                 return Some((Caught { seed, seeds: runs, runs }, invariant));
             }
@@ -68,20 +69,18 @@ impl BugSearch<'_> {
     pub(super) fn catches(self, seed: u64) -> Option<bool> {
         let PlantedBug { name, invariant, world, .. } = *self.bug;
         let violates =
-            |kind| SeedSpec::new(seed, kind).case().violates(invariant, || plant_named(Some(name)));
+            |kind| run_violates(&SeedSpec::new(seed, kind).case(), invariant, Some(name));
         Some(match world {
             SearchWorld::Node
             | SearchWorld::Cluster
             | SearchWorld::Third
             | SearchWorld::Coordinator
-            | SearchWorld::Partitions => {
-                self.case(seed)?.violates(invariant, || plant_named(Some(name)))
-            }
+            | SearchWorld::Partitions => run_violates(&self.case(seed)?, invariant, Some(name)),
             SearchWorld::Churn if Settings::of_seed(seed).profile != Profile::Churn => return None,
             SearchWorld::Gossip | SearchWorld::Churn => violates(WorldKind::Gossip),
             SearchWorld::Ageing => {
                 let spec = SeedSpec { short: true, ..SeedSpec::new(seed, WorldKind::Ageing) };
-                spec.case().violates(invariant, || plant_named(Some(name)))
+                run_violates(&spec.case(), invariant, Some(name))
             }
             SearchWorld::Job => violates(WorldKind::Tasks(TaskWorld::Job)),
             SearchWorld::Storage => violates(WorldKind::Storage),
@@ -123,4 +122,11 @@ impl BugSearch<'_> {
         };
         has_all.then_some(case)
     }
+}
+
+/// Whether a run with the named bug violates `invariant`. It stops at the first such violation.
+fn run_violates(case: &TestCase, invariant: &'static str, bug: Option<&str>) -> bool {
+    let until = StopCondition { time: None, violated: Some(invariant) };
+    let options = RunOptions { until, ..RunOptions::quiet() };
+    run_watched(case, options, &BugArg::named(bug)).violations().contains_key(invariant)
 }
