@@ -137,6 +137,8 @@ const MESSAGES: &[Invariant] = &[
     // A read of a compacted topic returns messages at their original offsets. It lacks only
     // superseded ones, and tombstones of keys of which nothing else remains. Checked: groups, each
     // read.
+    // Exempt: A value without its tombstone, if the read of a restored topic took longer than the
+    // tombstone retention and a second read lacks the value. Rule O7 protects only faster readers.
     safety("CompactionKeepsNewest"),
 ];
 
@@ -733,7 +735,9 @@ const KAFKA: &[Invariant] = &[
     // each attempt.
     safety("CompactedTopicIsNotResized"),
     // A tombstone that is the newest committed record of its key is read back, unless an object
-    // store with a short local retention may have removed it. Checked: shared-topics, at the end.
+    // store with a short local retention may have removed it. In the ageing world, it stays for a
+    // day after compaction could first remove its value. Checked: shared-topics and ageing world,
+    // at the end.
     safety("TombstoneIsRetained"),
     // Without an object store or a request, a small compacted topic has one record per key within
     // 18 s of the last write or change of a leader. Checked: final check under `--shared-topics`.
