@@ -22,8 +22,9 @@ use crate::cluster::remote::RemotePartition;
 use crate::ids::{EntryIndex, Offset, ProducerId};
 use crate::time::WallTime;
 
-/// How far the scan looks back for a producer that it has not met: the default limit on a
-/// transaction's timeout. A producer that started after the end would make it read the whole log.
+/// How far back the scan searches for a producer while it has found none of its entries. This is
+/// the default maximum transaction timeout. Without a limit, a producer that started after the end
+/// would make the scan read the whole log.
 const LOOKBACK: Duration = Duration::from_secs(15 * 60);
 
 /// An entry of a producer.
