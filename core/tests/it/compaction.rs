@@ -480,6 +480,28 @@ fn topic_keeps_tombstones_for_as_long_as_it_asks() {
 }
 
 #[test]
+fn archived_tombstone_stays_for_its_retention_despite_restarts_and_frequent_compactions() {
+    let mut node = start().crash_with(tiering::options());
+    configure(&mut node, ConfigPatch { compaction: Some(false), ..ConfigPatch::default() });
+    set_config(&mut node, "delete.retention.ms", Duration::from_secs(1_000));
+    put(&mut node, "gone", Some(1));
+    put(&mut node, "gone", None);
+    advance(&mut node, 1);
+    put(&mut node, "a", Some(1));
+    advance(&mut node, 1_200);
+    configure(&mut node, ConfigPatch { compaction: Some(true), ..ConfigPatch::default() });
+    advance(&mut node, 10);
+    assert_eq!(offsets(&mut node), [1, 2], "a reader may have just seen the value");
+
+    for expected in [vec![1, 6], vec![1, 10], vec![1, 14], vec![18]] {
+        node = node.crash_with(tiering::options());
+        put_all(&mut node, "aaaa", 1);
+        advance(&mut node, 400);
+        assert_eq!(offsets(&mut node), expected);
+    }
+}
+
+#[test]
 fn short_tombstone_retention_of_an_earlier_release_deletes_nothing() {
     for is_on in [false, true] {
         let mut node = start();

@@ -378,10 +378,10 @@ fn compaction_keeps_latest_value_per_key_for_readers_and_subscribers() {
     );
     advance(&mut node, 300);
     let remaining = read_from(&mut node, Offset(0));
-    assert_eq!(remaining, [end.0 - 5, end.0 - 4, end.0 - 3, end.0 - 1].map(Offset));
+    assert_eq!(remaining, offsets_from(end.0 - 5, end.0));
     assert_eq!(read_from(&mut node, Offset(end.0 - 3)), remaining[2..]);
     let PartitionStatus { archive, disk, .. } = status(&node);
-    assert_eq!((status(&node).messages(), archive.held.messages, disk.messages), (4, 4, 0));
+    assert_eq!((status(&node).messages(), archive.held.messages, disk.messages), (5, 5, 0));
     assert!(node.disk.objects.len() <= 3, "{:?}", node.disk.objects.keys());
     // Superseded messages are not delivered.
     let pulled: Vec<u64> = node.pull().iter().map(|(offset, ..)| *offset).collect();
@@ -538,10 +538,29 @@ fn restored_values_are_compacted_and_the_source_keeps_its_objects() {
 
     enable_compaction(&mut node);
     advance(&mut node, 300);
-    assert_eq!(read_from(&mut node, Offset(0)), [Offset(1), Offset(4)]);
+    assert_eq!(read_from(&mut node, Offset(0)), [1, 3, 4].map(Offset));
     assert!(objects.iter().all(|name| node.disk.objects.contains_key(name)));
     let mut node = node.crash_with(options());
-    assert_eq!(read_from(&mut node, Offset(0)), [Offset(1), Offset(4)]);
+    assert_eq!(read_from(&mut node, Offset(0)), [1, 3, 4].map(Offset));
+}
+
+#[test]
+fn restored_table_keeps_its_tombstone_horizon() {
+    let mut node = Node::start_with(Disk::default(), options());
+    node.hold_level(AGEING_LEVEL);
+    publish_values(&mut node, &[("gone", "1"), ("gone", ""), ("a", "1")]);
+    enable_compaction(&mut node);
+    advance(&mut node, 300);
+    let source = node.disk.cluster;
+    let mut node = Node::start_with(only_objects(node.disk), options());
+    restore(&mut node, source);
+    publish_values(&mut node, &[("a", ""), ("b", "1"), ("b", "2"), ("b", "3")]);
+    advance(&mut node, 300);
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_from(1, 7));
+
+    enable_compaction(&mut node);
+    advance(&mut node, 300);
+    assert_eq!(read_from(&mut node, Offset(0)), [3, 6].map(Offset), "the new tombstone stays");
 }
 
 #[test]

@@ -68,6 +68,9 @@ const CONSUMER_BYTES_PART: u32 = 27;
 /// The tag of the part that locates the id lists of the dedup window.
 const ID_LISTS_PART: u32 = 28;
 
+/// The tag of the part that holds the tombstone horizon of the archive.
+const ARCHIVE_HORIZON_PART: u32 = 29;
+
 /// The tag of the part that holds the transactions.
 const TRANSACTIONS_PART: u32 = 21;
 
@@ -288,6 +291,11 @@ impl State {
         {
             parts.insert(CONSUMER_BYTES_PART, wire::encode_state(&sizes).into());
         }
+        if let Some(horizon) = &self.archive_horizon
+            && self.may_write_optional_parts
+        {
+            parts.insert(ARCHIVE_HORIZON_PART, wire::encode_state(horizon).into());
+        }
         parts
     }
 
@@ -361,6 +369,7 @@ impl State {
             } else {
                 stored.archive
             },
+            archive_horizon: take(&mut parts, ARCHIVE_HORIZON_PART)?,
             needs_backfill,
             parts,
         };

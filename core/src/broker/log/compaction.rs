@@ -23,9 +23,9 @@ pub struct CompactionOptions {
     pub end: Offset,
     /// Cluster time. A message that is not due yet is kept, and supersedes nothing.
     pub now: WallTime,
-    /// The cutoff for removing tombstones and expired messages: those written or expired by this
-    /// time are removed. `None` if older segments remain, because a key's older value would then
-    /// reappear.
+    /// The cutoff for removing tombstones and expired messages: those due or expired by this time
+    /// are removed. `None` if none has been in effect for long enough, or if older segments remain,
+    /// because a key's older value would then reappear.
     pub forgets: Option<WallTime>,
 }
 
@@ -176,7 +176,7 @@ impl Compaction {
         }
         // Keep a tombstone while its key has a delayed message, which may be older.
         let is_old_tombstone = is_tombstone
-            && forgets.is_some_and(|until| header.time <= until)
+            && forgets.is_some_and(|until| header.time.max(header.timing.due) <= until)
             && !self.delayed_keys.contains(&key);
         Ok(is_newest(key) && !is_expired && !is_old_tombstone)
     }
@@ -274,6 +274,17 @@ pub(super) mod tests {
         ];
         assert_eq!(surviving_offsets(&records, None), [0, 1, 3, 4]);
         assert_eq!(surviving_offsets(&records, Some(40)), [0, 1, 4]);
+    }
+
+    #[test]
+    fn tombstone_that_became_due_after_the_cutoff_is_kept() {
+        let records = [
+            message(0, "a", "p", Timing::default()),
+            message(1, "a", "", Timing { due: WallTime(600), ..Timing::default() }),
+            message(2, "b", "p", Timing::default()),
+        ];
+        assert_eq!(surviving_offsets(&records, Some(500)), [1, 2]);
+        assert_eq!(surviving_offsets(&records, Some(600)), [2]);
     }
 
     #[test]

@@ -28,6 +28,7 @@
 
 mod active_producers;
 mod append;
+mod archive_horizon;
 mod backfill;
 mod bounds;
 mod cache;
@@ -80,6 +81,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 pub use active_producers::ActiveProducer;
 pub(crate) use append::DedupStatus;
+pub(crate) use archive_horizon::MOVES_HORIZON;
 use backfill::BackfillState;
 pub use bounds::{Isolation, LogBounds};
 pub(crate) use cache::{CacheRead, EntryCache, EvictOutcome};

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
+use super::archive_horizon::ArchiveHorizon;
 use super::carried::{Carried, CarriedMessage};
 use super::checkpoint::Parts;
 use super::committed_offset::{LatestCommit, OffsetRecord};
@@ -85,6 +86,9 @@ pub(crate) struct State {
     pub(crate) priorities: BTreeMap<Offset, Priority>,
     pub(crate) time_index: TimeIndex,
     pub(crate) archive: RemoteLog,
+    /// Replicas may differ in this, because checkpoints may omit it. A missing or older horizon
+    /// only keeps tombstones for longer.
+    pub(crate) archive_horizon: Option<ArchiveHorizon>,
     /// The part of the log that was compacted without an object store.
     pub(crate) survivors: Survivors,
     /// Whether the state came from a snapshot and the entries below it are still missing.
@@ -285,10 +289,7 @@ impl State {
             ControlRecord::Released { below } => self.archive.evict_below(*below),
             ControlRecord::Compaction(record) => self.apply_compaction(record),
             ControlRecord::Forgotten { until } => self.archive.drop_retired(*until),
-            ControlRecord::Compacted { segments } => {
-                self.archive.replace(segments, self.epoch, self.time);
-                self.archive.trim(self.start, self.time, self.time_index.bytes());
-            }
+            ControlRecord::Compacted { segments } => self.apply_compacted(segments),
         }
     }
 

@@ -20,7 +20,9 @@ use crate::backoff::Backoff;
 use crate::broker::command::BackupTarget;
 use crate::broker::context::Context;
 use crate::broker::event::{ArchiveDone, ArchiveWork, ShardEffect};
-use crate::broker::log::{CompactionRecord, ControlRecord, DeltaKind, Segment, StateDelta};
+use crate::broker::log::{
+    CompactionRecord, ControlRecord, DeltaKind, MOVES_HORIZON, Segment, StateDelta,
+};
 use crate::broker::options::ArchiveOptions;
 use crate::broker::replication::{RestoreError, needs_restore};
 use crate::broker::status::{ArchiveStatus, TierUsage};
@@ -374,7 +376,10 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) {
         let partition = self.view.id;
-        let number = ctx.next_archive_id();
+        let mut number = ctx.next_archive_id();
+        if self.moves_horizon(&work) {
+            number |= MOVES_HORIZON;
+        }
         self.archiving.in_flight = Some((number, in_flight));
         self.archiving.check_at = None;
         ctx.effects.push(ShardEffect::Archive { partition, number, cluster, work });

@@ -26,17 +26,22 @@ impl ArchiveWork {
     #[doc(hidden)]
     #[must_use]
     pub fn is_large_compaction(&self) -> bool {
-        let (Self::Compact { segments, terms, .. }
-        | Self::CompactWithout { segments, terms, .. }
-        | Self::CompactRestored { segments, terms, .. }) = self
-        else {
-            return false;
-        };
+        let Some((segments, terms)) = self.as_compaction() else { return false };
         let bytes: u64 = segments.iter().map(|segment| segment.log_bytes).sum();
         let messages: u64 = segments.iter().map(|segment| segment.messages).sum();
         terms.by_key
             && (bytes > SMALL_TABLE_BYTES
                 || messages > Limit::LargeTableMessages.get(SMALL_TABLE_MESSAGES))
+    }
+
+    fn as_compaction(&self) -> Option<(&[Segment], &CompactionOptions)> {
+        let (Self::Compact { segments, terms, .. }
+        | Self::CompactWithout { segments, terms, .. }
+        | Self::CompactRestored { segments, terms, .. }) = self
+        else {
+            return None;
+        };
+        Some((segments.as_slice(), terms))
     }
 }
 
@@ -125,8 +130,7 @@ impl Partition {
         self.first_in_lag(ctx).map(|(_, until)| ctx.resources.clock.when(until))
     }
 
-    /// The next compaction, if any. By default, tombstones are kept for `options.keep`, so that
-    /// readers that are behind still see them.
+    /// The next compaction, if any.
     pub(super) fn next_compaction(
         &self,
         options: &ArchiveOptions,
@@ -145,17 +149,39 @@ impl Partition {
             archive.mergeable(self.replica.state.start, below, options.segment_bytes)
         };
         let segments = segments.or_else(|| archive.smallest_pair(below, options.segment_bytes))?;
-        let view = &ctx.resources.view;
-        let topic = &self.view.topic;
-        let kept = view.tombstone_retention(topic, options.keep)
-            + view.compaction_lag(topic).unwrap_or_default();
-        let forgets = archive.begins_with(segments.first()?).then(|| minus(now, kept));
+        let includes_oldest = archive.begins_with(segments.first()?);
+        let forgets = if includes_oldest { self.tombstone_cutoff(options, ctx) } else { None };
         let terms = CompactionOptions { by_key, end: segments.last()?.end, now, forgets };
         // Do not produce more segments than the input has, even if they were written with a larger
         // segment size.
         let bytes: u64 = segments.iter().map(|one| one.log_bytes).sum();
         let bytes_max = options.segment_bytes.max(bytes / segments.len() as u64);
         Some(self.archive_compaction(segments, terms, bytes_max))
+    }
+
+    /// The horizon's cutoff, once readers have had the tombstone retention to see the tombstones
+    /// before it. The default retention is `options.keep`.
+    fn tombstone_cutoff(&self, options: &ArchiveOptions, ctx: &Context<'_>) -> Option<WallTime> {
+        let retention = ctx.resources.view.tombstone_retention(&self.view.topic, options.keep);
+        // The horizon has the log's time, which in a mirror is that of the last copied message.
+        let until = minus(self.replica.state.time.min(ctx.cluster_time), retention);
+        if is_planted("tombstone-removed-with-value") {
+            return Some(until);
+        }
+        let horizon = self.replica.state.archive_horizon?;
+        (horizon.since <= until).then_some(horizon.cutoff)
+    }
+
+    /// Whether this work is a compaction whose end becomes the tombstone horizon.
+    pub(super) fn moves_horizon(&self, work: &ArchiveWork) -> bool {
+        let Some((segments, terms)) = work.as_compaction() else { return false };
+        let Some(last) = segments.last() else { return false };
+        let state = &self.replica.state;
+        // A horizon stays until its tombstones are removed. Otherwise that of a table that is
+        // compacted often would never get old enough.
+        let may_move =
+            state.archive_horizon.is_none() || terms.forgets.is_some_and(|cutoff| cutoff < last.to);
+        terms.by_key && state.archive.begins_with(&segments[0]) && may_move
     }
 
     /// The longest wait for an upload, and for the eviction after it, under the topic's maximum

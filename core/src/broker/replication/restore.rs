@@ -66,6 +66,8 @@ impl State {
         let end = self.end;
         let time = self.time;
         self.archive.inherit(home, LocalLogStart { first, offset: end, time });
+        // After a cut, the horizon must not cover messages that have yet to be written.
+        self.archive_horizon = self.archive_horizon.filter(|horizon| horizon.cutoff < time);
         let cursors = std::mem::take(&mut self.cursors).into_iter();
         let cursors = cursors.filter_map(|(id, cursor)| {
             let created = local_creation(&id, cursor.created())?;

@@ -28,7 +28,7 @@ pub(crate) use consumption::{Consumption, Exchange, KeyOrder, Pull};
 pub(crate) use cursor_moves::CursorMoves;
 pub(crate) use fences::Fences;
 pub(crate) use key_ranges::KeyedLog;
-pub(crate) use pages::{check_page, newest_offsets};
+pub(crate) use pages::{check_page, newest_offsets, undeleted_offsets};
 pub(crate) use tasks::TaskChecker;
 
 use super::Findings;

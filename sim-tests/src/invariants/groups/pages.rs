@@ -22,6 +22,22 @@ pub(crate) fn newest_offsets(committed: &[Record]) -> BTreeMap<Bytes, (Offset, b
     committed.iter().filter_map(entry).collect()
 }
 
+/// Returns the offsets of the messages that a read up to `end` returned without the final tombstone
+/// of their key.
+pub(crate) fn undeleted_offsets(
+    committed: &[Record],
+    read: &[Record],
+    end: Offset,
+) -> BTreeSet<Offset> {
+    let offsets: BTreeSet<Offset> = read.iter().map(|record| record.header().offset).collect();
+    let mut missed = newest_offsets(committed);
+    missed.retain(|_, &mut (at, deletes)| deletes && at < end && !offsets.contains(&at));
+    read.iter()
+        .filter(|record| key_of(record).is_some_and(|one| missed.contains_key(&one.key)))
+        .map(|record| record.header().offset)
+        .collect()
+}
+
 /// Checks the messages that a read of `range` returned against the committed ones. Returns the
 /// number of messages that were left out.
 pub(crate) fn check_page(
@@ -81,15 +97,19 @@ mod tests {
     use super::*;
     use crate::invariants::fixtures::{HOLDS, draft, sealed, violations_of};
 
-    /// Reads the given offsets of a log in which `a` is overwritten and `b` is deleted.
-    fn read(offsets: &[usize], is_compacted: bool) -> Vec<&'static str> {
+    /// A log in which `a` is overwritten and `b` is deleted.
+    fn table() -> Vec<Record> {
         let keyed = |(offset, (key, payload)): (u64, (&str, &str))| {
             let mut message = draft("id", None, payload);
             message.envelope.key = Some(key.to_owned());
             sealed(1, offset + 1, offset, message)
         };
-        let log: Vec<_> =
-            (0..).zip([("a", "1"), ("b", "1"), ("a", "2"), ("b", "")]).map(keyed).collect();
+        (0..).zip([("a", "1"), ("b", "1"), ("a", "2"), ("b", "")]).map(keyed).collect()
+    }
+
+    /// Reads the given offsets of the table.
+    fn read(offsets: &[usize], is_compacted: bool) -> Vec<&'static str> {
+        let log = table();
         let page: Vec<_> = offsets.iter().map(|&offset| log[offset].clone()).collect();
         let range = Offset(0)..Offset(4);
         violations_of(|findings| check_page("t", &log, is_compacted, range, &page, findings))
@@ -101,5 +121,13 @@ mod tests {
         assert_eq!([read(&[0, 3], true), read(&[1, 2], true)], [["CompactionKeepsNewest"]; 2]);
         assert_eq!(read(&[2, 3], false), ["NothingAckedIsLost"]);
         assert_eq!(read(&[2, 3, 3], true), ["NoPhantom"]);
+    }
+
+    #[test]
+    fn value_is_undeleted_only_if_the_read_skipped_its_tombstone() {
+        let log = table();
+        assert_eq!(undeleted_offsets(&log, &log[..2], Offset(4)), BTreeSet::from([Offset(1)]));
+        assert!(undeleted_offsets(&log, &log[..3], Offset(3)).is_empty());
+        assert!(undeleted_offsets(&log, &log, Offset(4)).is_empty());
     }
 }

@@ -767,6 +767,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     ageing("empty-log-never-trimmed", "P6", "StorageFollowsLiveData"),
     // The controller never deletes an expired subscription.
     ageing("idle-subscriptions-stay", "S8", "MetadataFollowsLiveData"),
+    // Archive compaction counts the retention of a tombstone from when it was written.
+    ageing("tombstone-removed-with-value", "O7", "TombstoneIsRetained"),
     // The small segments of a slow topic are never merged.
     ageing("segments-never-merged", "O8", "ObjectsFollowLiveData"),
     // The record of an upload causes another upload.

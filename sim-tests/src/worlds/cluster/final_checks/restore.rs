@@ -189,7 +189,8 @@ async fn restore_and_compare(
             }
         }
     }
-    let compared = world.groups.as_ref()?.compare_restored(&view, node);
+    let tombstone_retention = Duration::from_millis(world.plan.bucket.as_ref()?.keep_ms);
+    let compared = world.groups.as_ref()?.compare_restored(&view, tombstone_retention, node);
     let late = "failed to read and consume the restored topics of the groups workload";
     tokio::time::timeout(RESTORE_LIMIT * 4, compared).await.unwrap_or(Some(late.to_owned()))
 }

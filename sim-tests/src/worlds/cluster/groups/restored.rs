@@ -13,7 +13,9 @@ use sprawl_core::ids::Offset;
 use sprawl_io::handle::NodeHandle;
 
 use super::{GroupWorkload, ORDERED, PLAIN, SEEKING, name};
-use crate::invariants::groups::{BATCH_TOPIC, KEYED_TOPIC, TABLE_TOPIC, check_page};
+use crate::invariants::groups::{
+    BATCH_TOPIC, KEYED_TOPIC, TABLE_TOPIC, check_page, undeleted_offsets,
+};
 use crate::worlds::cluster::messaging::fetch;
 
 /// Size of a fetch or a pull.
@@ -26,6 +28,7 @@ impl GroupWorkload {
     pub(crate) async fn compare_restored(
         &self,
         archived: &View,
+        tombstone_retention: Duration,
         node: &NodeHandle,
     ) -> Option<String> {
         let view = node.view();
@@ -39,7 +42,8 @@ impl GroupWorkload {
         let all =
             || archived.partitions.values().filter(|one| topics.contains(&one.topic.as_str()));
         // Like a real client, this one reads partitions in parallel. The object store may be slow.
-        let logs = join_all(all().map(|old| read_all(node, old))).await;
+        let reads = all().map(|old| self.read_restored(node, old, tombstone_retention));
+        let logs = join_all(reads).await;
         for (old, (records, end)) in all().zip(logs) {
             let Partition { topic, number, .. } = &**old;
             let is_at_rest = archived.range_moves(topic).is_empty();
@@ -58,6 +62,28 @@ impl GroupWorkload {
             consume(node, partition).await;
         }
         None
+    }
+
+    /// Like `read_all`, but a read that takes longer than the tombstone retention may return a
+    /// value and miss its tombstone (rule O7). Such a value is left out if a second read shows that
+    /// it is gone.
+    async fn read_restored(
+        &self,
+        node: &NodeHandle,
+        old: &Partition,
+        tombstone_retention: Duration,
+    ) -> (Vec<Record>, Offset) {
+        let started = tokio::time::Instant::now();
+        let (mut records, end) = read_all(node, old).await;
+        let mut gone = undeleted_offsets(self.checks.lock().logs.messages(old.id), &records, end);
+        if old.config.compaction && started.elapsed() > tombstone_retention && !gone.is_empty() {
+            let (remaining, _) = read_all(node, old).await;
+            for record in &remaining {
+                gone.remove(&record.header().offset);
+            }
+            records.retain(|record| !gone.contains(&record.header().offset));
+        }
+        (records, end)
     }
 }
 

@@ -97,6 +97,7 @@ impl AgeingWorld {
         }
         self.costs.check_growth(&self.world.findings);
         self.read_back()?;
+        self.check_tombstones()?;
         self.run_probes()
     }
 

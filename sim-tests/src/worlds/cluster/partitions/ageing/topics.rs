@@ -131,6 +131,23 @@ impl AgeingWorld {
         Some(())
     }
 
+    /// Checks that the table's tombstones outlast their values by a day. With an object store, a
+    /// value is not removed until its tombstone is evicted, which takes another day.
+    pub(super) fn check_tombstones(&mut self) -> Option<()> {
+        let kept = if self.plan.has_object_store { DAY * 2 } else { DAY };
+        let records = self.read_from(TABLE, Offset(0))?;
+        let found: BTreeSet<u64> = records.iter().map(|one| one.header().offset.0).collect();
+        let sent = &self.topics[&name::<TopicName>(TABLE)].sent;
+        let first = sent.partition_point(|at| *at + kept <= self.world.now);
+        let mut recent = first as u64..sent.len() as u64;
+        // Tombstones have the odd offsets.
+        if let Some(offset) = recent.find(|offset| offset % 2 == 1 && !found.contains(offset)) {
+            let detail = format!("topic {TABLE} has lost the tombstone at offset {offset}");
+            self.world.findings.violated("TombstoneIsRetained", detail);
+        }
+        Some(())
+    }
+
     /// Reads up to the end of a topic, which must have no open transaction.
     pub(super) fn read_from(&mut self, topic: &str, mut from: Offset) -> Option<Vec<Record>> {
         let mut found = Vec::new();
