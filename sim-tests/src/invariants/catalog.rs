@@ -67,6 +67,7 @@ const MESSAGES: &[Invariant] = &[
     // trust. Rule P4e allows that loss.
     // Exempt: In a cluster, the messages before the first retained one, in topics that age or that
     // `--overlap` purges. The clients do not know where each trim ended.
+    // Exempt: In a cluster, a message whose TTL ends during the run.
     safety("NothingAckedIsLost"),
     // When a node acknowledges a publish, the message is synced to its disk. Checked: each
     // response.
@@ -79,6 +80,8 @@ const MESSAGES: &[Invariant] = &[
     safety("EpochIndexNamesOneEntry"),
     // The messages of a partition have the offsets 0, 1, 2, … without gaps. Checked: each sync; at
     // the end.
+    // Exempt: In a cluster's read-back, one missing offset for each message of the topic that may
+    // have expired.
     safety("OffsetsDense"),
     // A recovery from id lists knows every id that a replay of the whole window finds (D7).
     // Checked: the disk; each start.
@@ -91,6 +94,8 @@ const MESSAGES: &[Invariant] = &[
     // responses for it give the same position. Checked: each sync; at the end.
     safety("NumberStandsOnce"),
     // A message that was read during the run is at the same offset at the end. Checked: at the end.
+    // Exempt: In a cluster, the expiring and trimmed messages that NothingAckedIsLost excuses, and
+    // topics that have lost all their disks.
     safety("NothingObservedIsLost"),
     // Every read of an offset returns the same message. Checked: each read.
     safety("CommittedIsImmutable"),
@@ -157,6 +162,7 @@ const CONSUMERS: &[Invariant] = &[
     // Exempt: In a cluster, the messages before the first retained one, in topics that age or that
     // `--overlap` purges. The clients do not know where each trim ended. Retention goes on after
     // the read-back, so the check reads the start of these logs again before it fails.
+    // Exempt: In a cluster, a delivered message whose acknowledgement had an unknown outcome.
     safety("AtLeastOnce"),
     // A leader never redelivers a message in the epoch in which it has confirmed its
     // acknowledgement. Checked: each delivery.
@@ -198,6 +204,8 @@ const CONSUMERS: &[Invariant] = &[
     safety("OneOwner"),
     // Once a message was delivered in a later cursor epoch, the leader reports every token of an
     // earlier one as expired. Checked: groups, each acknowledgement.
+    // Exempt: Under `--lifecycle`, an expired member that returns during the faults. A deposed
+    // coordinator or leader may still serve it.
     safety("StaleAckIsRefused"),
     // Neither the coordinator nor a partition accepts a commit under a generation below one that it
     // has reported, or from a member that never joined. Checked: groups, each commit.
@@ -272,6 +280,8 @@ const REPLICATION: &[Invariant] = &[
     // that applied it first. Checked: twice a second and after each fault.
     // Exempt: A partition that is loaded from a backup, until it first serves. Its leader has the
     // checkpoint before the entries (BK6).
+    // Exempt: The content of a corrupted replica, and also the end of its log if it holds only the
+    // tail. The extent of a corrupted snapshot is unknown.
     safety("InSyncHoldsCommitted"),
     // Within 60 s of healing, each partition has exactly its target number of in-sync replicas.
     // Checked: final check.
@@ -292,6 +302,8 @@ const REPLICATION: &[Invariant] = &[
     // member dies, and the ISR is complete again after that member's return. The checks of
     // committed prefixes and manifests skip such a partition from then on. Checked: final check
     // under `--kafka-4`.
+    // Exempt: Runs with `--groups`, whose checkers allow no loss of committed entries, and runs
+    // with fewer than three running nodes.
     liveness("UncleanElectionResumes"),
     // No message gets the offset of one that an unclean election has lost. Checked: the same check.
     safety("OffsetsNeverReused"),
@@ -302,6 +314,8 @@ const REPLICATION: &[Invariant] = &[
 
 const METADATA: &[Invariant] = &[
     // Each term of the metadata Raft group has at most one leader. Checked: Raft model.
+    // Exempt: In all checks of the Raft model, a node on a cloned or rolled-back disk, and the
+    // nodes of a cluster after an unsafe recovery.
     safety("ElectionSafety"),
     // Synced Raft log entries survive a restart. Checked: Raft model.
     safety("LogDurable"),
@@ -322,6 +336,7 @@ const METADATA: &[Invariant] = &[
     // A snapshot on the same disk covers all purged Raft entries. Checked: Raft model.
     safety("SnapshotCoversPurged"),
     // A metadata version has the same content on every node. Checked: each view.
+    // Exempt: Views after an unsafe recovery are not compared with earlier ones.
     safety("ViewsArePrefixes"),
     // Nodes with the same seeds never bootstrap more than one cluster. Checked: each view.
     safety("OneClusterPerSeeds"),
@@ -458,6 +473,8 @@ const NODES: &[Invariant] = &[
     // each commit.
     safety("DeposedTaskCommitsNothing"),
     // A node exits only on request, or because of the state of its disk. Checked: `nodes_go_on.rs`.
+    // Exempt: Every exit except a failed start, a failure of the running Raft group, and a
+    // retirement that nobody requested.
     safety("NodesGoOn"),
     // A node with corrupt metadata reports the error and exits. It treats the metadata neither as
     // valid nor as empty. Checked: `damage_stops_the_start.rs`.
@@ -514,6 +531,7 @@ const ARCHIVE: &[Invariant] = &[
     // gap or overlap. Checked: each step.
     // Exempt: A partition after an unclean election, in all checks of committed prefixes and
     // manifests. It has given up committed entries (P4h).
+    // Exempt: Internal topics and deleted partitions, in all checks of manifests.
     safety("ManifestLinear"),
     // The local log starts at exactly the index and offset at which a segment ends. Checked: each
     // manifest change.
@@ -527,6 +545,8 @@ const ARCHIVE: &[Invariant] = &[
     // After the loss of all disks, a new cluster restores the archived prefix of each topic: the
     // same messages at the same offsets, and the subscriptions. Checked: final check with an object
     // store.
+    // Exempt: Missing messages at the start of a trimmed topic. Under `--lifecycle`, a backup
+    // during the faults, because the store may lose what it has confirmed.
     safety("RestoreIsAPrefix"),
     // A partition that replaces a lost one, or is restored to a point in time, has the archived
     // messages up to that point. It hides those of open and aborted transactions. Its subscription
@@ -544,6 +564,7 @@ const ARCHIVE: &[Invariant] = &[
     safety("BackupRestores"),
     // A restored backup has every message, committed record, MQTT session and queued MQTT message
     // that was acknowledged before its request. Checked: the same check.
+    // Exempt: Kafka records in the compacted topic, and in the one with a short retention.
     safety("BackupHoldsAcknowledged"),
     // Of a chain of writes to several partitions, each sent after the response to the last, a
     // backup has a prefix. Writes that the live cluster has lost, as `durability: leader` allows,
@@ -587,6 +608,7 @@ const MIRRORS: &[Invariant] = &[
     liveness("FailbackFinishes"),
     // No replica, not even a follower that is out of sync, answers a read of a committed offset
     // with an earlier next offset. Checked: mirror, each read.
+    // Exempt: Reads from the start of a failback, which may replace a partition with a shorter one.
     safety("ReaderNeverSentBack"),
 ];
 
@@ -761,6 +783,8 @@ const MQTT: &[Invariant] = &[
     // left at the end. Checked: mqtt-fleet, each CONNACK, and the final list.
     // Exempt: An error of 250 ms in the sessions world. In a cluster, the plan's clock jumps and
     // drift, and the deadlines of clients that connect before it has recovered.
+    // Exempt: In the sessions world, a description of a session that is due to expire. A busy task
+    // may answer before it runs the timer.
     liveness("SessionExpires"),
     // A node disconnects no client for a silence of less than 1.5 keep-alives. After recovery, it
     // disconnects a silent one within 2 s more. Checked: mqtt-fleet, each visitor.
@@ -864,6 +888,7 @@ const STREAMS: &[Invariant] = &[
     // A source's topic has every logged row, and tombstones for exactly the rows that each
     // truncation or reload removed. The source stops if a failover loses a published row. Checked:
     // final check under `--connectors`.
+    // Exempt: A further tombstone for a row that is already gone, as after a split.
     safety("SourceMatchesTable"),
     // After the workload, with no 120 s without progress and within 10 minutes, the bucket and the
     // inserting sink have every change, and the table the newest of each row. Checked: final check
