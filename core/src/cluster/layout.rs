@@ -78,7 +78,7 @@ impl RangeTable {
     }
 
     /// Returns every range with its owner, in slot order.
-    fn ranges(&self) -> impl Iterator<Item = (RangeInclusive<u64>, u32)> {
+    pub(super) fn ranges(&self) -> impl Iterator<Item = (RangeInclusive<u64>, u32)> {
         let lasts = self.starts.iter().skip(1).map(|(next, _)| next.saturating_sub(1));
         let ranges = self.starts.iter().zip(lasts.chain([u64::MAX]));
         ranges.map(|(&(first, owner), last)| (first..=last, owner))

@@ -228,7 +228,7 @@ const CONSUMERS: &[Invariant] = &[
     // after the receiver's first. Checked: groups, each commit.
     safety("OnePartitionPerSlot"),
     // A topic's key ranges cover all slots without overlap, and no partition number disappears.
-    // Checked: groups, each view.
+    // Only a partition with a pending move has several ranges. Checked: groups, each view.
     safety("RangesCoverSlots"),
     // After the workload, with no 60 s without progress and within 10 minutes, a group has exactly
     // its live members, with even shares. Each partition serves its member and has no lag. Checked:

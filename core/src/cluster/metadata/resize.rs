@@ -82,6 +82,14 @@ impl View {
         }
     }
 
+    /// Returns all ranges of a partition, of which [`Self::key_range`] returns the largest.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_ranges(&self, topic: &TopicName, number: u32) -> Vec<RangeInclusive<u64>> {
+        let Some(table) = self.slot_owners(topic) else { return Vec::new() };
+        table.ranges().filter(|(_, owner)| *owner == number).map(|(range, _)| range).collect()
+    }
+
     /// Returns the unfinished moves of a topic.
     #[must_use]
     pub fn range_moves(&self, topic: &TopicName) -> Vec<RangeMove> {

@@ -17,7 +17,7 @@ use crate::invariants::{Findings, wording};
 #[derive(Debug, Default)]
 pub(crate) struct KeyedLog {
     /// The slots of each partition in the newest view.
-    ranges: Vec<Option<RangeInclusive<u64>>>,
+    ranges: Vec<Vec<RangeInclusive<u64>>>,
     /// The pending moves, each with whether its receiver has stored a message of the range.
     moves: Vec<(RangeMove, bool)>,
     pub(crate) finished_moves: u64,
@@ -31,7 +31,7 @@ impl KeyedLog {
     /// Checks the ranges of the newest view.
     pub(super) fn on_ranges(
         &mut self,
-        ranges: Vec<Option<RangeInclusive<u64>>>,
+        ranges: Vec<Vec<RangeInclusive<u64>>>,
         moves: Vec<RangeMove>,
         findings: &Findings,
     ) {
@@ -40,7 +40,12 @@ impl KeyedLog {
         let end = sorted.iter().try_fold(0, |next, range| {
             (u128::from(*range.start()) == next).then(|| u128::from(*range.end()) + 1)
         });
-        if end != Some(1 << 64) || ranges.len() < self.ranges.len() {
+        // Donors finish in any order, so a receiver's ranges may not be adjacent until all have.
+        let is_moving =
+            |number: u32| moves.iter().any(|one| one.from == number || one.to == number);
+        let is_scattered =
+            ranges.iter().zip(0..).any(|(owned, number)| owned.len() > 1 && !is_moving(number));
+        if end != Some(1 << 64) || is_scattered || ranges.len() < self.ranges.len() {
             let detail = format!(
                 "the key ranges changed from {} to {}",
                 describe_ranges(&self.ranges),
@@ -94,8 +99,8 @@ impl KeyedLog {
             Some((one, is_taken)) if one.to == number => *is_taken = true,
             Some((_, true)) => return false,
             Some((_, false)) | None => {
-                let range = self.ranges.get(number as usize).and_then(Option::as_ref);
-                return range.is_some_and(|range| range.contains(&slot));
+                let Some(owned) = self.ranges.get(number as usize) else { return false };
+                return owned.iter().any(|range| range.contains(&slot));
             }
         }
         true
@@ -135,10 +140,13 @@ impl KeyedLog {
     }
 }
 
-fn describe_ranges(ranges: &[Option<RangeInclusive<u64>>]) -> String {
-    wording::list(ranges.iter().enumerate().map(|(number, range)| match range {
-        Some(range) => format!("{:#x}..={:#x} in partition {number}", range.start(), range.end()),
-        None => format!("no slots in partition {number}"),
+fn describe_ranges(ranges: &[Vec<RangeInclusive<u64>>]) -> String {
+    wording::list(ranges.iter().enumerate().map(|(number, owned)| {
+        if owned.is_empty() {
+            return format!("no slots in partition {number}");
+        }
+        let slots = owned.iter().map(|range| format!("{:#x}..={:#x}", range.start(), range.end()));
+        format!("{} in partition {number}", wording::list(slots))
     }))
 }
 
@@ -148,13 +156,16 @@ pub(super) mod tests {
     use crate::invariants::fixtures::{HOLDS, draft, sealed, violations_of};
 
     const ALL: RangeInclusive<u64> = 0..=u64::MAX;
+    const LOW: RangeInclusive<u64> = 0..=7;
+    const SHORT: RangeInclusive<u64> = 0..=6;
+    const HIGH: RangeInclusive<u64> = 8..=u64::MAX;
     const MOVE: RangeMove = RangeMove { from: 0, to: 1, first: 0, last: u64::MAX };
 
     /// Commits messages of one key, each given as its partition and id, while all slots move from
     /// partition 0 to partition 1.
     pub(crate) fn committed(messages: &[(u32, &str)], findings: &Findings) -> KeyedLog {
         let mut log = KeyedLog::default();
-        log.on_ranges(vec![Some(ALL), None, None], vec![MOVE], findings);
+        log.on_ranges(vec![vec![ALL], vec![], vec![]], vec![MOVE], findings);
         for (offset, &(number, id)) in (0..).zip(messages) {
             let mut message = draft(id, None, id);
             message.envelope.key = Some("key".to_owned());
@@ -175,12 +186,22 @@ pub(super) mod tests {
 
     #[test]
     fn ranges_have_no_gap_or_overlap_and_partitions_stay() {
-        let found = |ranges: &[Option<RangeInclusive<u64>>]| {
+        let found = |ranges: &[Vec<RangeInclusive<u64>>]| {
             violations_of(|found| committed(&[], found).on_ranges(ranges.to_vec(), vec![], found))
         };
-        assert_eq!(found(&[Some(8..=u64::MAX), None, Some(0..=7)]), HOLDS);
-        assert_eq!(found(&[Some(9..=u64::MAX), None, Some(0..=7)]), ["RangesCoverSlots"]);
-        assert_eq!(found(&[Some(ALL), None, Some(0..=7)]), ["RangesCoverSlots"]);
-        assert_eq!(found(&[Some(ALL), None]), ["RangesCoverSlots"]);
+        assert_eq!(found(&[vec![HIGH], vec![], vec![LOW]]), HOLDS);
+        assert_eq!(found(&[vec![HIGH], vec![], vec![SHORT]]), ["RangesCoverSlots"]);
+        assert_eq!(found(&[vec![ALL], vec![], vec![LOW]]), ["RangesCoverSlots"]);
+        assert_eq!(found(&[vec![ALL], vec![]]), ["RangesCoverSlots"]);
+    }
+
+    #[test]
+    fn partition_has_several_ranges_only_during_its_moves() {
+        let found = |moves: Vec<RangeMove>| {
+            let ranges = vec![vec![RangeInclusive::new(7, 7)], vec![SHORT, HIGH]];
+            violations_of(|found| KeyedLog::default().on_ranges(ranges, moves, found))
+        };
+        assert_eq!(found(vec![RangeMove { first: 7, last: 7, ..MOVE }]), HOLDS);
+        assert_eq!(found(vec![]), ["RangesCoverSlots"]);
     }
 }

@@ -79,7 +79,7 @@ impl GroupHistory {
     pub(crate) fn on_view(&mut self, view: &Arc<View>, findings: &Findings) {
         if let Some(topic) = view.topics.keys().find(|topic| topic.as_str() == KEYED_TOPIC) {
             let numbers = 0..view.topics[topic].partitions.len() as u32;
-            let ranges = numbers.map(|number| view.key_range(topic, number)).collect();
+            let ranges = numbers.map(|number| view.key_ranges(topic, number)).collect();
             self.keyed.on_ranges(ranges, view.range_moves(topic), findings);
         }
         self.view = view.clone();
