@@ -383,8 +383,13 @@ impl ClusterPlan {
             self.limits.0.remove(&TaskRequests);
         }
         let has_more_polls = self.mqtt.is_some() || self.lifecycle.is_some();
-        if self.streams.is_some() && self.groups.is_some() && has_more_polls {
-            // Together these keep about 30 long polls open from one shard, which would leave no
+        let has_job_polls = self.streams.is_some() && self.groups.is_some() && has_more_polls;
+        // One node may lead all partitions of the sessions and coordinators. Their followers poll
+        // each of them, and every node watches the sessions.
+        let has_sessions = self.mqtt.is_some() || self.shares_topics();
+        let has_task_polls = has_sessions && (self.kafka.is_some() || self.groups.is_some());
+        if has_job_polls || has_task_polls {
+            // Either mix keeps about 30 long polls open in one shard, which would leave no
             // room for other requests.
             for limit in [ForwardedRequests, InboundRequests, SiblingRequests, PeerCalls] {
                 self.limits.0.entry(limit).and_modify(|value| *value *= 2);
