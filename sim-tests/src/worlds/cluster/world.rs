@@ -348,6 +348,9 @@ impl World {
     /// as soon as that is safe.
     fn upgrade(&self) {
         let passed = self.began.elapsed();
+        // Old nodes compare only boot numbers, so a restart could hide a rollback from them. Like
+        // a fault, it waits until the cluster has rejected that disk.
+        let awaits_rejection = self.machines.iter().any(Machine::is_rolled_back);
         for (machine, at_ms) in self.machines.iter().zip(&self.plan.upgrades_ms) {
             if passed < Duration::from_millis(self.plan.age_ms + at_ms) {
                 continue;
@@ -355,6 +358,7 @@ impl World {
             machine.upgrade();
             if machine.is_old()
                 && machine.state() == MachineState::Up
+                && !awaits_rejection
                 && self.may_shut_down(machine)
             {
                 machine.stop(UPGRADE_DOWNTIME);
