@@ -257,7 +257,7 @@ impl DiskState {
         if self.segments.is_some() && holds_foreign_entry(&self.durable.log, key) {
             return None;
         }
-        let DurableState { log, bad_sectors, lost_writes, .. } = &mut self.durable;
+        let DurableState { log, bad_sectors, lost_writes, unsynced, .. } = &mut self.durable;
         let intact = log[&key].clone();
         let damage = match kind {
             Corruption::Bit => {
@@ -284,7 +284,12 @@ impl DiskState {
             }
         };
         let later = log.range((key.0, key.1.next())..).take_while(|(other, _)| other.0 == key.0);
-        let later: Vec<&Bytes> = later.map(|(_, entry)| entry).collect();
+        let mut later: Vec<&Bytes> = later.map(|(_, entry)| entry).collect();
+        // The volume also holds the unsynced entries, which the model's log does not have yet.
+        let stores = unsynced.iter().flat_map(|batch| &batch.stores);
+        for store in stores.filter(|store| store.partition == key.0) {
+            later.extend(store.records.iter().map(Record::bytes));
+        }
         self.segments.iter().for_each(|it| it.volume.damage_entry(&intact, &later, damage));
         self.damage_log.mark_corrupt(key.0);
         if let Some(record) =
