@@ -473,8 +473,10 @@ const NODES: &[Invariant] = &[
     // each commit.
     safety("DeposedTaskCommitsNothing"),
     // A node exits only on request, or because of the state of its disk. Checked: `nodes_go_on.rs`.
-    // Exempt: Every exit except a failed start, a failure of the running Raft group, and a
-    // retirement that nobody requested.
+    // Exempt: A join that is refused for the node's name if its disk was replaced, for its disk id
+    // if its address has changed, or for the feature level if it runs an old version. The cluster
+    // may still count on the earlier disk or process.
+    // Exempt: A reported disk failure, whether or not a fault caused it.
     safety("NodesGoOn"),
     // A node with corrupt metadata reports the error and exits. It treats the metadata neither as
     // valid nor as empty. Checked: `damage_stops_the_start.rs`.
@@ -701,9 +703,24 @@ const KAFKA: &[Invariant] = &[
     // A member cannot commit with an epoch in which it lost partitions. Checked: kafka-4, after a
     // revocation.
     safety("StaleEpochIsRefused"),
-    // A share group's position does not pass a record that was released, or held when its session
-    // ended. Checked: kafka-4, after each session.
+    // A share group's position passes a committed record only after an acceptance, a rejection or
+    // five deliveries. Checked: kafka-4, each described position.
+    // Exempt: Deliveries that no member may have seen: one for each fetch with an unknown result,
+    // and one for each of two lock durations, since a node can fail to release surplus records.
     safety("UnacceptedRecordStays"),
+    // No fetch returns a record whose acceptance or rejection was confirmed before the fetch was
+    // sent. Checked: kafka-4, each share fetch.
+    // Exempt: A change of the leader epoch. Acknowledgements are confirmed before they are stored.
+    safety("SettledRecordStaysAway"),
+    // A record's delivery count is between one and five. Checked: kafka-4, each share fetch.
+    safety("ShareDeliveriesAreLimited"),
+    // A share session refuses exactly the wrong epochs. A fetch returns no more records than it
+    // asks for, and none of a forgotten partition or a closed session. Checked: kafka-4, each
+    // response.
+    safety("ShareSessionFollowsProtocol"),
+    // After the workload, a member that accepts every record takes its share group past all
+    // committed records. Checked: final check under `--kafka-4`.
+    liveness("ShareGroupDrains"),
     // A share consumer can accept a record for a whole lock duration after it has renewed the lock.
     // Checked: kafka-4, each acceptance after a renewal.
     // Exempt: A session during which the leader epoch changes, and a single refusal.
@@ -852,6 +869,10 @@ const STREAMS: &[Invariant] = &[
     // Any other row in it is late, and appears once. A table that is replaced reads its input
     // again, and reports a row once for each statement. Checked: streams, final check.
     safety("JobErrorsOnce"),
+    // A job whose unread input was trimmed fails with the partition and the exact number of missed
+    // messages, and reads nothing until it is resumed. The other checks then leave those messages
+    // out. Checked: job world, after a trim.
+    safety("JobReportsLoss"),
     // A row that is within the grace period of every earlier row of its partition is not late, also
     // behind another job. Checked: streams, final check.
     safety("TimelyRowIsNotLate"),

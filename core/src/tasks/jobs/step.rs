@@ -203,7 +203,8 @@ impl Job {
         ctx: &TaskContext<'_>,
     ) -> bool {
         let Some(input) = ctx.input(&name) else { return false };
-        if input.lost > 0 && !has_accepted(Cause::Loss, ctx) {
+        if input.lost > 0 && !has_accepted(Cause::Loss, ctx) && !is_planted("job-skips-lost-input")
+        {
             let topic = &name.topic;
             let number = name.number;
             let lost = input.lost;

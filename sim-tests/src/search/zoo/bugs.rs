@@ -818,6 +818,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     job("session-window-end-moves-back", "–", "JobMatchesBatch"),
     // A right row of an interval join expires by the formula for left rows.
     job("right-join-row-expires-by-upper", "–", "JobMatchesBatch"),
+    // A job passes trimmed messages without failing.
+    job("job-skips-lost-input", "F2f", "JobReportsLoss"),
     // A switchover copies acknowledged ranges only if the floor is behind.
     mirror("switchover-drops-ack-ranges", "F19", "SwitchoverKeepsAcks"),
     // Compaction does not wait for open transactions in evicted segments.

@@ -18,12 +18,15 @@ use super::coordinator::Recorder;
 use crate::invariants::Findings;
 use crate::plan::SimRng;
 use crate::worlds::cluster::observer::ClusterObserver;
+use crate::worlds::cluster::partitions::plan::FaultKind;
 use crate::worlds::cluster::partitions::{Event, World};
 
 /// The RNG streams of the clients follow this one.
 const CLIENT_STREAMS: u64 = 10_000;
 /// The time that a client takes to find that a node is down.
 const CONNECT_DELAY: Duration = Duration::from_millis(10);
+/// The longest time for which a node stays down after [`Cluster::crash_leader`].
+const CRASH_DOWN_MS: u64 = 500;
 
 /// Something that the world does for a client, once all clients wait.
 type Action = Box<dyn FnOnce(&mut World)>;
@@ -164,6 +167,22 @@ impl Cluster {
             if !world.is_healed && !world.plan.faults.is_empty() {
                 let machine = world.pick_running();
                 world.move_task(0, machine);
+            }
+        })
+        .await;
+    }
+
+    /// Kills the leader of a partition, unless the run is without faults at this time.
+    pub(super) async fn crash_leader(&self, topic: &TopicName, number: u32) {
+        let leader = self.view().partition_number(topic, number).map(|partition| partition.leader);
+        self.with_world(move |world| {
+            let machine = world.nodes.iter().position(|node| Some(node.id) == leader);
+            if let Some(machine) = machine
+                && !world.is_healed
+                && !world.plan.faults.is_empty()
+            {
+                let nodes = 1 << machine;
+                world.inject(&FaultKind::Crash { nodes, power: false, down_ms: CRASH_DOWN_MS });
             }
         })
         .await;

@@ -11,6 +11,7 @@ mod requests;
 mod run;
 mod sampling;
 mod statements;
+mod trim;
 
 use std::sync::Arc;
 
@@ -24,6 +25,7 @@ use sprawl_core::tasks::jobs::JOB_PREFIX;
 use self::input::{Message, Side};
 use self::query::Query;
 use self::run::Run;
+use self::trim::Trim;
 use super::{Cluster, Workload};
 use crate::plan::{ShrinkableParts, SimRng};
 
@@ -51,6 +53,8 @@ pub(super) struct JobPlan {
     /// The time for which that job is paused after its creation.
     #[serde(default)]
     copy_paused_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    trim: Option<Trim>,
     ttl: Option<Ttl>,
     /// Whether all rows are deleted at the end.
     deletes_all: bool,
@@ -67,10 +71,21 @@ enum Ttl {
     Long,
 }
 
+impl JobPlan {
+    /// Whether one task reads the input, once. Any further reading would miss other messages.
+    fn reads_input_once(&self) -> bool {
+        self.tasks == 1 && self.copied.is_none() && self.replaced_at_ms.is_none()
+    }
+}
+
 impl Workload for JobPlan {
     const MARKS: &'static [&'static str] = &["job-join-deferred", "job-replacement-advanced"];
-    const EVENTS: &'static [&'static str] =
-        &["deletion of all rows", "lookup during faults", "run with late rows"];
+    const EVENTS: &'static [&'static str] = &[
+        "deletion of all rows",
+        "lookup during faults",
+        "loss of unread input",
+        "run with late rows",
+    ];
     const PARTS: ShrinkableParts = ShrinkableParts {
         lists: &[
             ("/tasks/workload/job/messages", 0),
@@ -79,6 +94,7 @@ impl Workload for JobPlan {
         options: &[
             "/tasks/workload/job/replaced_at_ms",
             "/tasks/workload/job/copied",
+            "/tasks/workload/job/trim",
             "/tasks/workload/job/query/filter",
             "/tasks/workload/job/query/trap",
         ],
@@ -100,6 +116,12 @@ impl Workload for JobPlan {
         }
         if self.messages.iter().any(|message| !self.query.sides().contains(&message.side)) {
             bail!("a message is for a side that the query does not read");
+        }
+        if self.trim.is_some() && !self.reads_input_once() {
+            bail!("a plan with a trim takes one task, no copy and no replacement");
+        }
+        if self.trim.is_some_and(|trim| trim.partition >= self.partitions) {
+            bail!("the trim is for a partition that does not exist");
         }
         Ok(())
     }

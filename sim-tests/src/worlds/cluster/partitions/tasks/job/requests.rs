@@ -6,13 +6,16 @@ use bytes::Bytes;
 use sprawl_core::broker::command::{AppendBatch, Command, CommandResponse, PartitionCommand};
 use sprawl_core::broker::log::{ExtendedMessage, WriterSequence};
 use sprawl_core::broker::request::{FetchFrom, Request, Response};
+use sprawl_core::cluster::metadata::{CatalogChange, Change};
 use sprawl_core::ids::{Offset, Source, TopicName};
-use sprawl_core::tasks::jobs::{InputProgress, JobReply, JobRequest};
+use sprawl_core::tasks::jobs::{InputProgress, JobControl, JobProgress, JobReply, JobRequest};
 
 use super::input::{Lane, Message};
 use super::{Cluster, job_topic, topic};
 
 pub(super) const BACKOFF: Duration = Duration::from_millis(150);
+/// The time without progress after which a job counts as stuck.
+pub(super) const STALL_LIMIT: Duration = Duration::from_secs(60);
 
 /// A page of a task's table.
 pub(super) struct Page {
@@ -47,6 +50,13 @@ pub(super) async fn append(
         }
     };
     repeat(cluster, Request::Command(Box::new(command)), first).await
+}
+
+/// Removes the messages of a partition below an offset.
+pub(super) async fn trim(cluster: &Cluster, lane: Lane, below: Offset) {
+    let request = Request::Trim { topic: topic(lane.0.topic()), partition: lane.1, below };
+    let done = |response: Response| matches!(response, Response::Trimmed { .. }).then_some(());
+    repeat(cluster, request, done).await;
 }
 
 pub(super) async fn end_of(cluster: &Cluster, topic: &TopicName, partition: u32) -> Offset {
@@ -91,6 +101,23 @@ pub(super) async fn call(cluster: &Cluster, job: &str, task: u32, request: JobRe
         JobReply::decode(&reply).ok().filter(|reply| *reply != JobReply::Invalid)
     };
     repeat(cluster, request.to_request(&job_topic(job), task), reply).await
+}
+
+pub(super) async fn status(cluster: &Cluster, job: &str, task: u32) -> JobProgress {
+    let (JobReply::Status(progress) | JobReply::Waiting(progress, _)) =
+        call(cluster, job, task, JobRequest::Status).await
+    else {
+        panic!("a task does not answer with its status");
+    };
+    progress
+}
+
+/// Pauses or resumes a job.
+pub(super) async fn set_control(cluster: &Cluster, job: &str, control: JobControl) {
+    let updates = vec![control.to_update(&job_topic(job))];
+    let basis = cluster.view().catalog_revision();
+    let change = CatalogChange { updates, topics: Vec::new() };
+    cluster.commit(Change::Catalog { basis, change, asked: None }).await;
 }
 
 pub(super) async fn scan(cluster: &Cluster, task: u32, from: Vec<u8>, count_max: u32) -> Page {

@@ -2,9 +2,10 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::Offset;
@@ -14,11 +15,9 @@ use super::batch::{Batch, Outcome};
 use super::checks::{compare, compare_rows};
 use super::input::{Body, END_TIME, Lane, Message, Row, Side};
 use super::query::{Query, Trap};
-use super::requests::{BACKOFF, Page, append, call, end_of, read, scan};
+use super::requests::{BACKOFF, Page, STALL_LIMIT, append, call, end_of, read, scan, status};
 use super::{Cluster, JobPlan, Ttl, Verdict, topic};
 
-/// The time without progress after which a job counts as stuck.
-const STALL_LIMIT: Duration = Duration::from_secs(60);
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(1_500);
 /// The most that a task's counters take, which is less than they do with one more row.
 const EMPTY_STATE_BYTES: u64 = 130;
@@ -30,11 +29,13 @@ pub(super) struct Run {
     cluster: Cluster,
     /// The offset of each stored message, by its id.
     offsets: RefCell<BTreeMap<i64, Offset>>,
+    /// The messages that were trimmed before the job read them. They are no longer in the plan.
+    missed: Vec<Message>,
 }
 
 impl Run {
     pub(super) fn new(plan: JobPlan, cluster: Cluster) -> Self {
-        Self { plan, cluster, offsets: RefCell::default() }
+        Self { plan, cluster, offsets: RefCell::default(), missed: Vec::new() }
     }
 
     pub(super) async fn check(mut self) -> Verdict {
@@ -55,8 +56,10 @@ impl Run {
             table.for_each(|message| message.at_ms = 0);
             self.publish(&[Side::Right]).await;
         }
-        let ((), lookups) = join(self.publish(query.sides()), self.administer()).await;
+        let ((), lookups, missed) =
+            join3(self.publish(query.sides()), self.administer(), self.trim_input()).await;
         let lookups = lookups?;
+        self.set_aside(missed?);
         self.cluster.healed().await;
         if self.plan.ttl == Some(Ttl::Short) {
             return self.check_expiry().await;
@@ -86,7 +89,8 @@ impl Run {
         let own = self.plan.messages.iter().filter(|one| one.lane(self.plan.partitions) == lane);
         let (stored, new): (Vec<&Message>, Vec<_>) =
             own.partition(|message| self.offsets.borrow().contains_key(&message.id));
-        let mut sequence = stored.len() as u64;
+        let missed = self.missed.iter().filter(|one| one.lane(self.plan.partitions) == lane);
+        let mut sequence = (stored.len() + missed.count()) as u64;
         for burst in new.chunk_by(|one, next| one.at_ms == next.at_ms) {
             self.sleep_until(burst[0].at_ms).await;
             let first = append(&self.cluster, lane, sequence, burst).await;
@@ -126,6 +130,24 @@ impl Run {
             cluster.sleep(LOOKUP_INTERVAL).await;
         }
         Ok(lookups)
+    }
+
+    /// Makes the plan's trim, if it has one. Returns the offsets that the job missed.
+    async fn trim_input(&self) -> Verdict<Range<u64>> {
+        let Some(trim) = self.plan.trim else { return Ok(Range::default()) };
+        self.sleep_until(trim.paused_at_ms).await;
+        trim.run(&self.plan, &self.cluster).await
+    }
+
+    /// Takes the missed messages out of the plan, so that the checks see only what the job read.
+    fn set_aside(&mut self, missed: Range<u64>) {
+        let Some(trim) = self.plan.trim else { return };
+        let partitions = self.plan.partitions;
+        let offsets = self.offsets.borrow();
+        let is_missed = |message: &mut Message| {
+            message.lane(partitions) == trim.lane() && missed.contains(&offsets[&message.id].0)
+        };
+        self.missed = self.plan.messages.extract_if(.., is_missed).collect();
     }
 
     fn check_lookup(&self, page: &Page) -> Verdict {
@@ -245,11 +267,7 @@ impl Run {
         loop {
             // The first report shows that the status belongs to the final statement.
             let mut is_done = self.has_delivered(job, task, revision).await;
-            let (JobReply::Status(progress) | JobReply::Waiting(progress, _)) =
-                call(cluster, job, task, JobRequest::Status).await
-            else {
-                panic!("a task does not answer with its status");
-            };
+            let progress = status(cluster, job, task).await;
             is_done &= progress.watermark == watermark;
             for input in &progress.inputs {
                 is_done =

@@ -4,6 +4,7 @@ use super::aggregate::Aggregate;
 use super::expression::{Expr, Field, Function, Scope, Type};
 use super::input::{Body, DISORDER_MAX, Side, TIME_STEP, sample_messages};
 use super::query::{Query, Shape, Source, Trap, Window};
+use super::trim::Trim;
 use super::{JobPlan, Ttl};
 use crate::plan::SimRng;
 
@@ -45,6 +46,7 @@ pub(super) fn sample_plan(rng: &mut SimRng) -> JobPlan {
         replaced_at_ms,
         copied,
         copy_paused_ms: 0,
+        trim: None,
         ttl,
         deletes_all: query.left_changes && !has_window && ttl.is_none() && rng.percent(30),
         query,
@@ -58,6 +60,9 @@ pub(super) fn sample_plan(rng: &mut SimRng) -> JobPlan {
     // Otherwise the table is nearly always complete before the join reads its first row.
     if plan.query.joins_table() && copied == Some(Side::Right) && rng.percent(70) {
         plan.copy_paused_ms = rng.range(1_000, 6_000);
+    }
+    if plan.reads_input_once() && rng.percent(30) {
+        plan.trim = Some(Trim::sample(&plan, rng));
     }
     plan
 }

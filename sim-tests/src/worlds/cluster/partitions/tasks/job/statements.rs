@@ -10,6 +10,7 @@ use sprawl_sql::{Catalog, JobEntry, JobKind, Statement, TopicEntry, compile};
 
 use super::input::Side;
 use super::query::{Query, Shape};
+use super::requests::set_control;
 use super::{Cluster, JobPlan, Ttl, Verdict, job_topic};
 
 impl JobPlan {
@@ -93,10 +94,7 @@ impl JobPlan {
         cluster.sleep(Duration::from_millis(self.copy_paused_ms)).await;
         cluster.log(|| "resumes the job copy".to_owned());
         let control = JobControl { resumes: 1, ..JobControl::default() };
-        let updates = vec![control.to_update(&job_topic("copy"))];
-        let basis = cluster.view().catalog_revision();
-        let change = CatalogChange { updates, topics: Vec::new() };
-        cluster.commit(Change::Catalog { basis, change, asked: None }).await;
+        set_control(cluster, "copy", control).await;
     }
 }
 
