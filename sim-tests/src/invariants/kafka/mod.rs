@@ -3,6 +3,7 @@
 mod generations;
 mod readers;
 mod records;
+mod shares;
 mod topic_state;
 
 pub(crate) use generations::GenerationHistory;
@@ -11,4 +12,5 @@ pub(crate) use records::{
     EVENTS, FetchedRecord, OUTPUTS, RECENT, RecordHistory, SPLIT, TABLE, TopicPartition,
     TransactionIndex,
 };
+pub(crate) use shares::{SHARE_LOCK, ShareDelivery, ShareHistory};
 pub(crate) use topic_state::TopicState;

@@ -198,6 +198,11 @@ impl RecordHistory {
         (0..).zip(&self.records).filter(move |(_, one)| is_wanted(one)).map(|(id, _)| id)
     }
 
+    /// Returns the offsets of the records of a partition that are known to be committed.
+    pub(crate) fn committed_offsets(&self, partition: TopicPartition) -> impl Iterator<Item = i64> {
+        self.committed(partition).filter_map(move |id| self.records[id as usize].offset)
+    }
+
     /// Returns the offset of a record in a compacted log that has a later one with the same key.
     pub(crate) fn first_superseded(&self, log: &[FetchedRecord]) -> Option<i64> {
         let mut offsets = BTreeMap::new();

@@ -18,7 +18,7 @@ const PROCESSORS_STREAM: u64 = 14_002;
 pub(crate) struct KafkaPlan {
     /// Number of transactional ids. Each has one producer at a time, and its own group.
     pub(crate) transactional_ids: u64,
-    /// Number of members of the consumer group.
+    /// Number of members of each consumer group, and of the share group.
     pub(crate) members: u64,
     /// Mean pause between two operations of a client.
     pub(crate) pause_ms: u64,

@@ -225,18 +225,28 @@ impl Client {
     }
 
     async fn call_at<R: Api>(&mut self, address: SocketAddr, request: &R) -> Option<R::Response> {
-        let mut connection = match self.connections.remove(&address) {
+        let connection = match self.connections.remove(&address) {
             Some(connection) => connection,
             None => self.connect(address).await?,
         };
+        let (connection, response) = self.call_on(connection, request).await?;
+        self.connections.insert(address, connection);
+        Some(response)
+    }
+
+    /// Sends a request once. Returns the connection with the response, unless it has broken.
+    pub(super) async fn call_on<R: Api>(
+        &mut self,
+        mut connection: Connection,
+        request: &R,
+    ) -> Option<(Connection, R::Response)> {
         if self.breaks_connection() {
             self.break_request(connection, request).await;
             return None;
         }
         connection.send(request).await?;
         let response = connection.receive::<R>().await?;
-        self.connections.insert(address, connection);
-        Some(response)
+        Some((connection, response))
     }
 
     /// Sends some or all of a request, and gives the connection up. In half of the cases the rest

@@ -22,6 +22,7 @@ mod reading;
 mod restored;
 mod share;
 mod share_renewals;
+mod share_session;
 mod shared_topics;
 mod transactions;
 
@@ -42,8 +43,8 @@ use super::plan::ClusterPlan;
 use super::secure_process::ADMIN_TOKEN;
 use crate::invariants::Findings;
 use crate::invariants::kafka::{
-    EVENTS, GenerationHistory, OUTPUTS, RECENT, RESULTS, Reader, RecordHistory, SPLIT, TABLE,
-    TopicPartition, TopicState,
+    EVENTS, GenerationHistory, OUTPUTS, RECENT, RESULTS, Reader, RecordHistory, SPLIT,
+    ShareHistory, TABLE, TopicPartition, TopicState,
 };
 
 /// RNG stream of the reader at the end of the run. The other clients follow.
@@ -109,6 +110,9 @@ struct WorkloadState {
     generations: GenerationHistory,
     processors: ProcessorsState,
     claims: consumers::Claims,
+    shares: ShareHistory,
+    /// Whether a member has joined the share group.
+    has_share_group: bool,
     /// The acknowledged changes of the administrator's topics.
     scratch: BTreeMap<&'static str, TopicState>,
     /// The ids of the records that readers of other protocols have received.
@@ -126,21 +130,16 @@ impl KafkaWorkload {
         findings: Findings,
         observer: ClusterObserver,
     ) -> Self {
-        let events: [(bool, &[&str]); 7] = [
+        let events: [(bool, &[&str]); 8] = [
             (true, &COUNTED),
             (plan.broken_percent > 0, &["broken requests"]),
             (plan.processors > 0, &processors::COUNTED),
             (plan.has_administrator, &administrator::COUNTED),
             (
                 plan.is_kafka_4,
-                &[
-                    "late ends",
-                    "overtaken offsets",
-                    "revocations",
-                    "share redeliveries",
-                    "overtaking batches",
-                ],
+                &["late ends", "overtaken offsets", "revocations", "overtaking batches"],
             ),
+            (plan.is_kafka_4, &share::COUNTED),
             (plan.shares_topics, &shared_topics::COUNTED),
             (plan.renews_locks, &["renewed locks"]),
         ];
@@ -192,9 +191,9 @@ impl KafkaWorkload {
         }
         if self.plan.is_kafka_4 {
             self.spawn(client().overtake_transactions());
-            self.spawn(client().run_share_consumer());
             for slot in 0..self.plan.members {
                 self.spawn(client().run_consumer(slot));
+                self.spawn(client().run_share_member(slot));
             }
             self.spawn(client().overtake_first_batches());
             if self.has_few_ids {

@@ -88,6 +88,7 @@ impl Client {
             self.check_other_readers().await;
         }
         self.check_scratch_topics().await;
+        self.drain_share_group().await;
     }
 
     /// Checks AbandonedTransactionTimesOut. Every transaction with records has begun by now.

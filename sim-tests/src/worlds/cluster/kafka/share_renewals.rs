@@ -4,24 +4,25 @@
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig,
+use kafka_protocol::messages::share_acknowledge_request::{
+    AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch,
 };
-use kafka_protocol::messages::share_acknowledge_request::AcknowledgementBatch;
+use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::share_fetch_response::AcquiredRecords;
-use kafka_protocol::messages::{IncrementalAlterConfigsRequest, ShareFetchRequest};
-use sprawl_core::ids::{Epoch, TopicName};
+use kafka_protocol::messages::{
+    GroupId, ShareAcknowledgeRequest, ShareFetchRequest, ShareGroupHeartbeatRequest,
+};
+use sprawl_core::ids::Epoch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::INPUT;
 use super::client::{BACKOFF_MS, Client, Target};
-use super::connection::text;
-use super::share::{ACCEPT, FINAL_EPOCH, acknowledge_request};
+use super::connection::{text, topic_name};
+use super::share::lock_request;
+use super::share_session::{ACCEPT, FINAL_EPOCH, RENEW, leader_epoch};
 
 const GROUP: &str = "kafka-renewers";
-const GROUP_RESOURCE: i8 = 32;
-/// The nodes also take this type in version 1, the newest that `kafka-protocol` encodes.
-const RENEW: i8 = 4;
+const MEMBER: &str = "sharer";
 /// The shortest lock duration that a group can have.
 const LOCK: Duration = Duration::from_secs(1);
 /// The times from a fetch to the renewal, and to the acceptance.
@@ -37,7 +38,8 @@ impl Client {
         while self.pause(BACKOFF_MS).await {
             if !is_configured {
                 self.forget(&Target::Any);
-                is_configured = self.attempt(&Target::Any, &short_lock_request()).await.is_some();
+                is_configured =
+                    self.attempt(&Target::Any, &lock_request(GROUP, LOCK)).await.is_some();
                 continue;
             }
             let code = self.accept_after_renewal().await;
@@ -58,7 +60,7 @@ impl Client {
     /// Runs one session. Returns the error code of the acceptance, if a renewed lock covered it.
     async fn accept_after_renewal(&mut self) -> Option<i16> {
         let leader_epoch = self.input_epoch()?;
-        let fetch = self.join_share_group(GROUP).await?;
+        let fetch = self.join_share_group().await?;
         let mut response = self.attempt(&Target::Leader(INPUT), &fetch).await?;
         let fetched_at = Instant::now();
         let runs = response.responses.pop()?.partitions.pop()?.acquired_records;
@@ -82,6 +84,27 @@ impl Client {
         (is_locked && self.input_epoch() == Some(leader_epoch)).then_some(code)
     }
 
+    /// Joins the group, and returns the fetch that opens a session.
+    async fn join_share_group(&mut self) -> Option<ShareFetchRequest> {
+        let join = ShareGroupHeartbeatRequest::default()
+            .with_group_id(GroupId(text(GROUP)))
+            .with_member_id(text(MEMBER))
+            .with_subscribed_topic_names(Some(vec![topic_name(INPUT.0)]));
+        let joined = self.attempt(&Target::GroupCoordinator(GROUP.to_owned()), &join).await?;
+        let id = joined.assignment?.topic_partitions.first()?.topic_id;
+        let fetch = ShareFetchRequest::default()
+            .with_group_id(Some(join.group_id))
+            .with_member_id(Some(join.member_id))
+            .with_max_wait_ms(300)
+            .with_max_records(50)
+            .with_topics(vec![
+                FetchTopic::default()
+                    .with_topic_id(id)
+                    .with_partitions(vec![FetchPartition::default()]),
+            ]);
+        Some(fetch)
+    }
+
     /// Returns the partition's error code, unless the whole request fails.
     async fn acknowledge_runs(
         &mut self,
@@ -103,19 +126,21 @@ impl Client {
     }
 
     fn input_epoch(&self) -> Option<Epoch> {
-        let topic: TopicName = INPUT.0.parse().expect("the topic name is valid");
-        let view = self.shared.observer.newest_view();
-        Some(view.partition_number(&topic, 0)?.epoch)
+        leader_epoch(&self.shared.observer.newest_view(), INPUT)
     }
 }
 
-fn short_lock_request() -> IncrementalAlterConfigsRequest {
-    let config = AlterableConfig::default()
-        .with_name(text("share.record.lock.duration.ms"))
-        .with_value(Some(text(&LOCK.as_millis().to_string())));
-    let resource = AlterConfigsResource::default()
-        .with_resource_type(GROUP_RESOURCE)
-        .with_resource_name(text(GROUP))
-        .with_configs(vec![config]);
-    IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
+/// Builds a request of the session that `fetch` has opened.
+fn acknowledge_request(
+    fetch: &ShareFetchRequest,
+    session_epoch: i32,
+    batches: Vec<AcknowledgementBatch>,
+) -> ShareAcknowledgeRequest {
+    let partition = AcknowledgePartition::default().with_acknowledgement_batches(batches);
+    let topic = AcknowledgeTopic::default().with_topic_id(fetch.topics[0].topic_id);
+    ShareAcknowledgeRequest::default()
+        .with_group_id(fetch.group_id.clone())
+        .with_member_id(fetch.member_id.clone())
+        .with_share_session_epoch(session_epoch)
+        .with_topics(vec![topic.with_partitions(vec![partition])])
 }
