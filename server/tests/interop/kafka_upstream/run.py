@@ -14,7 +14,7 @@ from collections import Counter
 from pathlib import Path
 
 from kafka_upstream.cases import kgo_cases, librdkafka_cases
-from kafka_upstream.expected import FAILURES
+from kafka_upstream.expected import FAILURES, LATE_FAILURES
 from nodes import ROOT, Node
 from reference_kafka.broker import KafkaCluster, java_command
 
@@ -59,8 +59,12 @@ def running_broker(kind):
             }
 
 
+def log_path(name, options):
+    return options.logs / f"{options.broker}.{name}.log"
+
+
 async def run_case(case, environment, options):
-    log = options.logs / f"{options.broker}.{case.name}.log"
+    log = log_path(case.name, options)
     with log.open("w") as output:
         process = await asyncio.create_subprocess_exec(
             *case.command,
@@ -99,10 +103,13 @@ async def run_cases(cases, environment, options):
     return results
 
 
-def is_unexpected(name, outcome):
-    return outcome not in ("pass", "skip") and not any(
-        re.search(p, name) for p in FAILURES
-    )
+def is_unexpected(name, outcome, options):
+    if outcome in ("pass", "skip"):
+        return False
+    for pattern, text in LATE_FAILURES.items():
+        if re.search(pattern, name):
+            return text not in log_path(name, options).read_text(errors="replace")
+    return not any(re.search(pattern, name) for pattern in FAILURES)
 
 
 def main():
@@ -140,7 +147,11 @@ def main():
             with running_broker(options.broker) as environment:
                 own = [case for case in cases if case.suite == suite]
                 results |= asyncio.run(run_cases(own, environment, options))
-        cases = [case for case in cases if is_unexpected(case.name, results[case.name])]
+        cases = [
+            case
+            for case in cases
+            if is_unexpected(case.name, results[case.name], options)
+        ]
         if not cases:
             break
         options.jobs = 1
