@@ -476,7 +476,8 @@ const NODES: &[Invariant] = &[
     // Exempt: A join that is refused for the node's name if its disk was replaced, for its disk id
     // if its address has changed, or for the feature level if it runs an old version. The cluster
     // may still count on the earlier disk or process.
-    // Exempt: A reported disk failure, whether or not a fault caused it.
+    // Exempt: A reported disk failure, whether or not a fault caused it, and a lost page of task
+    // state. A node that a peer fences is judged at its next start.
     safety("NodesGoOn"),
     // A node with corrupt metadata reports the error and exits. It treats the metadata neither as
     // valid nor as empty. Checked: `damage_stops_the_start.rs`.

@@ -85,6 +85,8 @@ mod tests {
                 cause,
                 decommissioning: leaves,
                 is_old: false,
+                was_wiped: false,
+                has_moved: false,
             };
             violations_of(|findings| DiskDefect::ROLLED_BACK.check_exit(&exit, findings))
         };

@@ -1,5 +1,5 @@
 //! NodesGoOn: a node exits permanently only if it was decommissioned, its version is too old, or
-//! its disk is defective.
+//! its disk is defective. A node with a new disk or address may be refused for a while.
 
 use sprawl_core::cluster::event::Halt;
 use sprawl_core::cluster::message::JoinError;
@@ -21,6 +21,10 @@ pub(crate) struct ProcessExit {
     pub(crate) decommissioning: bool,
     /// Whether the process ran an older version.
     pub(crate) is_old: bool,
+    /// Whether the machine has had another disk.
+    pub(crate) was_wiped: bool,
+    /// Whether the machine has had another address.
+    pub(crate) has_moved: bool,
 }
 
 /// The kinds of exit that the checker tells apart.
@@ -30,9 +34,14 @@ pub(crate) enum ExitCause {
     Retired,
     /// The node does not support the cluster's feature level.
     UnsupportedLevel,
-    ConsensusFailed,
+    /// The node's name still belongs to another disk.
+    NameInUse,
+    /// The node's disk id still has a session at another address.
+    DiskInUse,
+    /// Raft failed, or the cluster rejected the node for any other reason.
+    Fatal,
     StartFailed,
-    /// A shutdown, a disk failure or any other halt.
+    /// A shutdown, a disk failure, or a halt without a typed cause.
     Other,
 }
 
@@ -41,8 +50,12 @@ impl ExitCause {
         match cause {
             Some(HaltCause::Rejected(halt)) if RETIRED.contains(halt) => Self::Retired,
             Some(HaltCause::Rejected(Halt::Refused(JoinError::Level(_)))) => Self::UnsupportedLevel,
-            Some(HaltCause::ConsensusFailed(_)) => Self::ConsensusFailed,
-            Some(_) | None => Self::Other,
+            Some(HaltCause::Rejected(Halt::Refused(JoinError::Copied(_)))) => Self::DiskInUse,
+            Some(HaltCause::Rejected(Halt::Refused(
+                JoinError::NameTaken(..) | JoinError::HoldsAlone(..),
+            ))) => Self::NameInUse,
+            Some(_) => Self::Fatal,
+            None => Self::Other,
         }
     }
 
@@ -74,9 +87,14 @@ impl ProcessExit {
     pub(crate) fn check(&self, findings: &Findings) {
         let is_allowed = match self.cause {
             ExitCause::Retired => self.has_left(),
-            ExitCause::ConsensusFailed | ExitCause::StartFailed => false,
-            // The world may have upgraded the machine since its old process exited.
-            ExitCause::UnsupportedLevel | ExitCause::Other => true,
+            ExitCause::UnsupportedLevel => self.is_outdated(),
+            ExitCause::NameInUse => self.was_wiped,
+            ExitCause::DiskInUse => self.has_moved,
+            // Only a rollback, which is a known defect, outdates a boot. An unsafe recovery starts
+            // from the longest log, and so forgets no survivor. A disk failure that stops Raft is
+            // reported as a disk failure.
+            ExitCause::Fatal | ExitCause::StartFailed => false,
+            ExitCause::Other => true,
         };
         if !is_allowed {
             findings.violated("NodesGoOn", format!("machine {}: {}", self.machine, self.reason));
@@ -86,33 +104,61 @@ impl ProcessExit {
 
 #[cfg(test)]
 mod tests {
+    use sprawl_core::ids::Boot;
+
     use super::*;
     use crate::invariants::fixtures::violations_of;
 
-    #[test]
-    fn only_decommissioned_or_outdated_nodes_may_exit_permanently() {
-        let halted = |cause: HaltCause| ExitCause::of_halt(Some(&cause));
-        for (cause, [ordinary, leaves, is_old]) in [
-            (ExitCause::of_halt(None), [true, true, true]),
-            (halted(HaltCause::Rejected(Halt::Retired)), [false, true, false]),
-            (halted(JoinError::Retired.into()), [false, true, false]),
-            (ExitCause::of_failed_start(&JoinError::Retired.to_string()), [false, true, false]),
-            (halted(JoinError::Level(9).into()), [true, true, true]),
-            (ExitCause::of_failed_start("a retired file is damaged"), [false, false, false]),
-            (halted(HaltCause::ConsensusFailed(String::new())), [false, false, false]),
-        ] {
-            let holds = |leaves, is_old| {
-                let exit = ProcessExit {
-                    machine: 0,
-                    reason: String::new(),
-                    cause,
-                    decommissioning: leaves,
-                    is_old,
-                };
-                violations_of(|findings| exit.check(findings)).is_empty()
+    /// Returns the situations in which a node may exit with this cause.
+    fn excuses(cause: ExitCause) -> Vec<&'static str> {
+        let mut situations = vec!["ordinary", "leaving", "old", "wiped", "moved"];
+        situations.retain(|&situation| {
+            let exit = ProcessExit {
+                machine: 0,
+                reason: String::new(),
+                cause,
+                decommissioning: situation == "leaving",
+                is_old: situation == "old",
+                was_wiped: situation == "wiped",
+                has_moved: situation == "moved",
             };
-            let found = [holds(false, false), holds(true, false), holds(false, true)];
-            assert_eq!(found, [ordinary, leaves, is_old], "{cause:?}");
+            violations_of(|findings| exit.check(findings)).is_empty()
+        });
+        situations
+    }
+
+    #[test]
+    fn each_refusal_is_excused_only_by_its_own_situation() {
+        let address = std::net::SocketAddr::from(([10, 1, 0, 1], 1));
+        for (cause, situation) in [
+            (HaltCause::Rejected(Halt::Retired), "leaving"),
+            (JoinError::Retired.into(), "leaving"),
+            (JoinError::Level(9).into(), "old"),
+            (JoinError::NameTaken("n0".to_owned(), address).into(), "wiped"),
+            (JoinError::HoldsAlone("n0".to_owned(), 1).into(), "wiped"),
+            (JoinError::Copied(address).into(), "moved"),
+        ] {
+            assert_eq!(excuses(ExitCause::of_halt(Some(&cause))), [situation], "{cause}");
         }
+        let fenced = ExitCause::of_failed_start(&JoinError::Retired.to_string());
+        assert_eq!(excuses(fenced), ["leaving"]);
+        assert!(excuses(ExitCause::Other).contains(&"ordinary"));
+    }
+
+    #[test]
+    fn other_halts_and_failed_starts_have_no_excuse() {
+        for cause in [
+            HaltCause::ConsensusFailed(String::new()),
+            HaltCause::RaftLifecycle(String::new()),
+            HaltCause::Rejected(Halt::Outdated { mine: Boot(1), known: Boot(2) }),
+            HaltCause::Rejected(Halt::Forgotten),
+            JoinError::OldBoot { asked: Boot(1), known: Boot(2) }.into(),
+            JoinError::NameNeeded("n0".to_owned()).into(),
+            JoinError::Full.into(),
+            JoinError::Range.into(),
+        ] {
+            assert!(excuses(ExitCause::of_halt(Some(&cause))).is_empty(), "{cause:?}");
+        }
+        assert!(excuses(ExitCause::of_failed_start("a retired file is damaged")).is_empty());
     }
 }

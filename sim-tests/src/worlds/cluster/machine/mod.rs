@@ -117,6 +117,10 @@ struct Inner {
     /// Whether an older software version is used by (the running process, the next process to
     /// start).
     old: (bool, bool),
+    /// Whether the disk has been replaced.
+    was_wiped: bool,
+    /// Whether a process has started at another address than the initial one.
+    has_moved: bool,
     /// Number of starts, kills, exits, pauses and resumes.
     disruptions: u64,
     overrides: Option<Overrides>,
@@ -149,6 +153,8 @@ impl Machine {
             decommissioning: false,
             shutting_down: false,
             old: (false, plan.upgrades_ms.len() > number),
+            was_wiped: false,
+            has_moved: false,
             disruptions: 0,
             overrides: None,
         };
@@ -272,20 +278,28 @@ impl Machine {
     pub(super) fn exit(&self) -> Option<ProcessExit> {
         let inner = self.lock();
         let (cause, reason) = inner.exit.clone()?;
-        let leaves = inner.decommissioning;
-        let is_old = inner.old.0;
-        Some(ProcessExit { machine: self.number, reason, cause, decommissioning: leaves, is_old })
+        Some(ProcessExit {
+            machine: self.number,
+            reason,
+            cause,
+            decommissioning: inner.decommissioning,
+            is_old: inner.old.0,
+            was_wiped: inner.was_wiped,
+            has_moved: inner.has_moved,
+        })
     }
 
     /// Starts or restarts the process.
     pub(super) fn start(&self) {
         self.observer.log_process(self.number, MachineStatus::Starting, "starts");
+        let has_moved = self.address() != ip(self.number);
         let id = {
             let mut inner = self.lock();
             inner.state = MachineState::Up;
             inner.exit = None;
             inner.shutting_down = false;
             inner.old.0 = inner.old.1;
+            inner.has_moved |= has_moved;
             inner.disruptions += 1;
             inner.disk_at_boot = inner.disk.image();
             inner.was_sole_voter = self.observer.is_sole_voter(self.number);
@@ -388,6 +402,7 @@ impl Machine {
         inner.disk = empty_disk(&self.plan, &mut rng, observer, self.sync_trigger.clone());
         inner.rng = rng;
         inner.disk_defect = None;
+        inner.was_wiped = true;
         drop(inner);
         self.observer.on_wipe(self.number);
     }

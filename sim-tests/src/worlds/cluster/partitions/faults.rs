@@ -17,7 +17,7 @@ use crate::env::disk::{Corruption, DiskImage};
 use crate::worlds::cluster::aimed::{AimedAction, Strike};
 
 /// The id of the disk that replaces a wiped one. A run has at most one.
-const NEW_DISK: DiskId = DiskId(0x100);
+pub(super) const NEW_DISK: DiskId = DiskId(0x100);
 const CORRUPTIONS: [Corruption; 4] =
     [Corruption::Bit, Corruption::Sector, Corruption::Lost, Corruption::Misdirected];
 

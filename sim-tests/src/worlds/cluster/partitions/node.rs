@@ -25,7 +25,7 @@ use sprawl_io::storage::{Batch, Disk as _, ReadError, ReadRange, Storage as _};
 use sprawl_io::trace::Trace;
 
 use super::archive::ArchiveRequest;
-use super::faults::Recovery;
+use super::faults::{NEW_DISK, Recovery};
 use super::tasks::TaskProcess;
 use super::{Address, Event, World};
 use crate::env::disk::{SimDisk, SimStorage};
@@ -385,8 +385,10 @@ impl World {
                     self.post(machine, Duration::ZERO, NodeInput::Exit(down));
                 }
             }
-            // The session of the process before this one can outlast the patience of a new boot.
-            ControlEffect::Halt(Halt::Refused(reason)) if reason.may_pass() => {
+            // The session of the disk before this one can outlast the patience of a new boot.
+            ControlEffect::Halt(Halt::Refused(reason))
+                if reason.may_pass() && self.nodes[machine].id == NEW_DISK =>
+            {
                 self.post(machine, Duration::ZERO, NodeInput::Exit(RESTART_DELAY));
             }
             ControlEffect::Halt(reason) => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::broker::event::{ShardEffect, ShardInput};
-use sprawl_core::cluster::event::{ControlEffect, ControlInput, Halt};
+use sprawl_core::cluster::event::{ControlEffect, ControlInput};
 use sprawl_core::cluster::gossip::{EXCHANGE_WAIT, GossipEffect, GossipInput, Member, MemberState};
 use sprawl_core::cluster::liveness::{Liveness, LivenessMap};
 use sprawl_core::ids::{DiskId, RequestId, ShardId};
@@ -14,9 +14,6 @@ use sprawl_io::storage::{Batch, ReadRange, Storage as _};
 use super::node::Input;
 use super::{Event, World};
 use crate::worlds::cluster::partitions::{read_now, scan, succeed};
-
-/// The time after which a process that has halted is started again.
-const RESTART_DELAY: Duration = Duration::from_millis(500);
 
 impl World {
     pub(super) fn perform_gossip_effects(&mut self, machine: usize, effects: Vec<GossipEffect>) {
@@ -84,9 +81,6 @@ impl World {
                         let heard = ControlInput::Heard { from, message };
                         self.transmit(machine, to, Input::Control(heard));
                     }
-                }
-                ControlEffect::Halt(Halt::Refused(reason)) if reason.may_pass() => {
-                    self.schedule(RESTART_DELAY, Event::Restart(machine));
                 }
                 ControlEffect::Halt(reason) => {
                     let detail = format!("machine {machine} halted: {reason}");
