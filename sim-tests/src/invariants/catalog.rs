@@ -803,10 +803,12 @@ const MQTT: &[Invariant] = &[
     // drift, and the deadlines of clients that connect before it has recovered.
     // Exempt: In the sessions world, a description of a session that is due to expire. A busy task
     // may answer before it runs the timer.
+    // Exempt: 2 s more if the links lose or delay at least 3 % of their packets, as they still do
+    // after healing.
     liveness("SessionExpires"),
     // A node disconnects no client for a silence of less than 1.5 keep-alives. After recovery, it
     // disconnects a silent one within 2 s more. Checked: mqtt-fleet, each visitor.
-    // Exempt: The same cases of a cluster as for SessionExpires.
+    // Exempt: The deadlines of clients that connect before the cluster has recovered.
     safety("KeepAliveHolds"),
     // A delivery has the QoS, retain flag and identifiers of the client's subscriptions at some
     // time since the publish. So nothing that is published after an UNSUBACK arrives, and nothing
@@ -837,8 +839,9 @@ const MQTT: &[Invariant] = &[
     // Exempt: In the sessions world, the wills of a seed that withholds their grant.
     liveness("WillIsPublished"),
     // A will waits for its delay or the end of its session, and a resumption before that cancels
-    // it. After recovery, it arrives within 10 s of being due. Checked: mqtt-fleet, each will.
+    // it. After recovery, it arrives within 5 s of being due. Checked: mqtt-fleet, each will.
     // Exempt: The same cases as for SessionExpires.
+    // Exempt: On links that lose or delay at least 3 % of their packets, 2 s more for the delivery.
     safety("WillIsTimely"),
     // A subscriber receives no retained value whose replacement had its PUBACK before the
     // SUBSCRIBE, or has already arrived. A resent QoS 1 value may be stored again later. Checked:

@@ -37,6 +37,8 @@ const FIRST_STREAM: u64 = 72_000;
 const FIRST_READER_STREAM: u64 = 73_000;
 /// The address of the clients' machine.
 const CLIENTS_IP: [u8; 4] = [10, 0, 1, 3];
+/// A link is poor if it loses or delays at least this share of its packets.
+const POOR_LINK_PERMILLE: u64 = 30;
 
 /// The topic prefixes of ordinary messages, retained messages and wills.
 const DATA: &str = "data/";
@@ -69,6 +71,7 @@ pub(super) struct MqttWorkload {
     /// The token that clients present, if the nodes require one.
     token: Option<&'static str>,
     clock_error: ClockError,
+    has_poor_links: bool,
     endpoints: Endpoints,
     findings: Findings,
     observer: ClusterObserver,
@@ -116,6 +119,8 @@ impl MqttWorkload {
             seed,
             token,
             clock_error: cluster.clock_error(),
+            has_poor_links: cluster.link.loss_permille >= POOR_LINK_PERMILLE
+                || cluster.link.tail_permille >= POOR_LINK_PERMILLE,
             endpoints,
             findings,
             observer,

@@ -20,10 +20,13 @@ const WILL_DELAYS: [u32; 3] = [0, 1, 2];
 const ABSENCE_MS_MAX: u64 = 5_000;
 /// The time in which a node closes the connection of a client that has been silent for too long.
 const CLOSE_LIMIT: Duration = Duration::from_secs(2);
-/// The times in which a steady cluster stores the end of a connection, and delivers a will that is
-/// due. Its links still lose packets, and its leaderships still move.
-const NOTICE_LIMIT: Duration = Duration::from_secs(5);
-const WILL_LIMIT: Duration = Duration::from_secs(5);
+/// The time in which a steady cluster notices and stores the end of a connection.
+const NOTICE_LIMIT: Duration = Duration::from_secs(2);
+/// The time in which a steady cluster delivers a will that is due.
+const WILL_LIMIT: Duration = Duration::from_secs(3);
+/// The addition to both limits on poor links, which stay poor after healing. Each of the writes
+/// and calls on the way may wait for a retransmission, or up to a second for a late packet.
+const POOR_LINK_DELAY: Duration = Duration::from_secs(2);
 /// The reason code of a DISCONNECT for a silent client.
 const KEEP_ALIVE_TIMEOUT: u8 = 0x8D;
 
@@ -32,6 +35,8 @@ struct Visit {
     link: Link,
     /// Whether the cluster was steady from the start.
     is_steady: bool,
+    /// The time that the links may add to a limit.
+    link_delay: Duration,
     /// The sending of the latest packet that the node has answered.
     heard: Duration,
     /// The sending of the latest packet that the session has served.
@@ -71,7 +76,8 @@ impl Client {
         let link = self.try_connect(options).await?;
         let index = link.index;
         let heard = link.opened;
-        let mut visit = Visit { link, is_steady, heard, served: heard };
+        let link_delay = if self.shared.has_poor_links { POOR_LINK_DELAY } else { Duration::ZERO };
+        let mut visit = Visit { link, is_steady, link_delay, heard, served: heard };
         let departure = match self.stay(&mut visit).await {
             Some(()) => self.depart(&mut visit).await,
             None => visit.broken(visit.served),
@@ -84,7 +90,7 @@ impl Client {
             will_delay: seconds(options.will_delay.unwrap_or_default()),
             clock_error: self.shared.clock_error.within(Duration::from_millis(ABSENCE_MS_MAX)),
         };
-        self.expect_will(index, absence.will_due().extended(WILL_LIMIT));
+        self.expect_will(index, absence.will_due().extended(WILL_LIMIT + link_delay));
         if departure.keeps_will == Some(false) {
             self.shared.state().connections.on_disconnected(index, &self.shared.findings);
         }
@@ -240,7 +246,7 @@ impl Visit {
     /// `kept`. During faults, the session may lose it at any time after its last request.
     fn broken(&self, kept: Duration) -> Departure {
         let ended = match self.is_steady {
-            true => Window { earliest: kept, latest: elapsed() + NOTICE_LIMIT },
+            true => Window { earliest: kept, latest: elapsed() + NOTICE_LIMIT + self.link_delay },
             false => Window::starting(self.served),
         };
         let expiry = seconds(self.link.options.expiry_secs);
