@@ -34,10 +34,12 @@ pub(crate) fn check_attributes(
     if stored != expected {
         let original = &published.draft.envelope;
         let detail = format!(
-            "{} was published with {}, and is stored with {}; the published and the stored \
-             envelope are: {original:?} and {envelope:?}",
-            envelope.id,
+            "{} was published with {}, {}, but {} is stored with {}, {}",
+            original.id,
+            describe_envelope(original),
             describe_terms(terms.delay, terms.ttl, terms.priority),
+            envelope.id,
+            describe_envelope(envelope),
             describe_terms(after_append(timing.due.0), ttl, timing.priority)
         );
         findings.violated("AttributesPreserved", detail);
@@ -50,12 +52,24 @@ pub(crate) fn check_letter_attributes(original: &Envelope, letter: &Envelope, fi
         || !letter.headers.starts_with(&original.headers)
     {
         let detail = format!(
-            "the dead letter of {} does not keep its key, content type and headers; the published \
-             and the dead-lettered envelope are: {original:?} and {letter:?}",
-            original.id
+            "{} was published with {}, but its dead letter has {}",
+            original.id,
+            describe_envelope(original),
+            describe_envelope(letter)
         );
         findings.violated("AttributesPreserved", detail);
     }
+}
+
+fn describe_envelope(envelope: &Envelope) -> String {
+    let headers = envelope.headers.iter().map(|(name, value)| format!("'{name}: {value}'"));
+    format!(
+        "key {}, sequence {}, content type {}, headers {}",
+        wording::in_words(&envelope.key),
+        wording::in_words(&envelope.sequence),
+        wording::in_words(&envelope.content_type),
+        wording::list(headers)
+    )
 }
 
 fn describe_terms(delay: Duration, ttl: Option<Duration>, priority: Priority) -> String {

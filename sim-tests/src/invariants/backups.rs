@@ -21,15 +21,14 @@ impl Chain {
 }
 
 /// Checks that a backup has all that was acknowledged before it began.
-pub(crate) fn check_holds<T: Ord + std::fmt::Debug>(
+pub(crate) fn check_holds<T: Ord + std::fmt::Display>(
     what: &str,
     due: &BTreeSet<T>,
     restored: &BTreeSet<T>,
     findings: &Findings,
 ) {
     if let Some(lost) = due.difference(restored).next() {
-        let detail =
-            format!("a backup lacks what was acknowledged before it began: {what} {lost:?}");
+        let detail = format!("a backup lacks what was acknowledged before it began: {what} {lost}");
         findings.violated("BackupHoldsAcknowledged", detail);
     }
 }

@@ -220,8 +220,9 @@ impl MirrorHistory {
         let id = id_of(&message);
         let Some(attempt) = self.attempts.get(&id).filter(|sent| sent.message == message) else {
             let detail = format!(
-                "no client sent the target's message at {}: {message:?}",
-                wording::topic_position(at)
+                "no client sent the target's message at {}: {}",
+                wording::topic_position(at),
+                wording::in_words(&message)
             );
             return findings.violated("MirrorIsPrefix", detail);
         };
@@ -262,9 +263,12 @@ impl MirrorHistory {
             && (original.time, original.timing) != (header.time, header.timing)
         {
             let detail = format!(
-                "{id} at {} does not keep its timestamp and timing; the headers in the target and \
-                 in the source are: {header:?} and {original:?}",
-                wording::topic_position(at)
+                "{id} at {} has timestamp {} and {} in the target, but {} and {} in the source",
+                wording::topic_position(at),
+                header.time.0,
+                wording::in_words(&header.timing),
+                original.time.0,
+                wording::in_words(&original.timing)
             );
             findings.violated("MirrorIsPrefix", detail);
         }

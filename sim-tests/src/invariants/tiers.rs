@@ -11,6 +11,8 @@ use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::ids::{EntryIndex, Offset, PartitionId};
 use sprawl_core::state_machine::InvariantViolation;
 
+use crate::invariants::wording;
+
 /// The state of an object in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ObjectState {
@@ -139,8 +141,9 @@ impl TierChecker {
         let before = newest.manifest;
         if !newest.agrees(&manifest, segments.clone().map(|(segment, _)| segment)) {
             let detail = format!(
-                "partition {partition}: a replica's manifest conflicts with the newest known one; \
-                 they are: {manifest:?} and {before:?}"
+                "partition {partition}: a replica's {} conflicts with the newest known {}",
+                wording::in_words(&manifest),
+                wording::in_words(&before)
             );
             self.violations.push(InvariantViolation { invariant: "ManifestLinear", detail });
         }
@@ -170,7 +173,7 @@ impl TierChecker {
                     partition,
                     &format!(
                         "a segment starts at entry {} and offset {}, but the one before it ends \
-                         before entry {} and offset {}; they are: {next:?} and {one:?}",
+                         before entry {} and offset {}",
                         next.first,
                         next.start,
                         one.last.next(),
@@ -207,8 +210,7 @@ impl TierChecker {
                 "SeamExact",
                 partition,
                 &format!(
-                    "no segment ends where the local log starts, at entry {} and offset {}: \
-                     {local_start:?}",
+                    "no segment ends where the local log starts, at entry {} and offset {}",
                     local_start.first, local_start.offset
                 ),
             );

@@ -1,8 +1,11 @@
 //! Phrases that the details of violations share.
 
-use std::fmt::Display;
+use std::fmt::{Debug, Display};
+use std::iter::Peekable;
+use std::str::Chars;
 
 use sprawl_core::broker::request::AckToken;
+use sprawl_core::cluster::metadata::Partition;
 
 /// Returns the value, or the words that stand for its absence.
 pub(crate) fn optional(value: Option<impl Display>, absent: &str) -> String {
@@ -43,11 +46,91 @@ pub(crate) fn delivery(token: AckToken) -> String {
     format!("delivery {} of {at} (token {token})", token.attempt_number())
 }
 
+/// Returns "replicas on a and b, with a (whole) in the ISR".
+pub(crate) fn replicas(partition: &Partition) -> String {
+    let members = partition.in_sync.iter();
+    let members = members.map(|one| format!("{} ({})", one.disk, in_words(&one.standing)));
+    format!("replicas on {}, with {} in the ISR", list(&partition.replicas), list(members))
+}
+
+/// Spells out a value that can take too many forms for a phrase each, such as an unexpected
+/// response. `Some(Refused(UnknownMember))` becomes "refused (unknown member)".
+pub(crate) fn in_words(value: &impl Debug) -> String {
+    let text = format!("{value:?}");
+    spell_group(&mut text.chars().peekable())
+}
+
+/// Spells out the input up to the bracket that closes the current group.
+fn spell_group(input: &mut Peekable<Chars<'_>>) -> String {
+    let mut text = String::new();
+    while let Some(next) = input.next() {
+        match next {
+            ')' | ']' | '}' => break,
+            '(' | '[' | '{' => text += &format!("({})", spell_group(input)),
+            '"' => text += &spell_string(input),
+            // The prefix of a byte string.
+            'b' if input.peek() == Some(&'"') => {}
+            _ if next.is_alphanumeric() => text += &spell_name(next, input),
+            _ => text.push(next),
+        }
+    }
+    if text.is_empty() { "empty".to_owned() } else { text.trim().to_owned() }
+}
+
+/// Copies the rest of a string unchanged, in single quotes.
+fn spell_string(input: &mut Peekable<Chars<'_>>) -> String {
+    let mut text = String::new();
+    while let Some(next) = input.next() {
+        if next == '"' {
+            break;
+        }
+        text.push(next);
+        if next == '\\' {
+            text.extend(input.next());
+        }
+    }
+    format!("'{text}'")
+}
+
+/// Spells out the name of a type, variant or field, and the values in parentheses after it.
+fn spell_name(first: char, input: &mut Peekable<Chars<'_>>) -> String {
+    let mut name = first.to_ascii_lowercase().to_string();
+    while let Some(next) = input.next_if(|next| next.is_alphanumeric() || *next == '_') {
+        if next == '_' || next.is_ascii_uppercase() {
+            name.push(' ');
+        }
+        if next != '_' {
+            name.push(next.to_ascii_lowercase());
+        }
+    }
+    if input.next_if_eq(&'(').is_none() {
+        return name;
+    }
+    let values = spell_group(input);
+    match name.as_str() {
+        "some" | "ok" => values,
+        "err" => format!("an error ({values})"),
+        _ if values.parse::<u64>().is_ok() => format!("{name} {values}"),
+        _ => format!("{name} ({values})"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use sprawl_core::broker::request::Settlement;
     use sprawl_core::ids::{Offset, PartitionId};
+    use sprawl_core::tasks::groups::ClassicError;
 
     use super::*;
+
+    #[test]
+    fn values_are_spelled_without_rust_syntax() {
+        assert_eq!(in_words(&Some(ClassicError::UnknownMember)), "unknown member");
+        assert_eq!(in_words(&Err::<(), _>(ClassicError::GroupFull)), "an error (group full)");
+        let nack = Settlement::Nack { delay: None, dead_letter: true };
+        assert_eq!(in_words(&nack), "nack (delay: none, dead letter: true)");
+        assert_eq!(in_words(&["Some(a_b", "\")"]), r#"('Some(a_b', '\")')"#);
+    }
 
     #[test]
     fn absent_value_is_replaced_by_words() {

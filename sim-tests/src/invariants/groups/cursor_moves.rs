@@ -76,8 +76,10 @@ impl CursorMoves {
         if read.leader(partition).is_some() && Some(offset) < floor {
             let detail = format!(
                 "the cursor of partition {partition} is at offset {offset}, but must be at {} or \
-                 later after this acknowledged move: {last:?}",
-                wording::optional(floor, "its target")
+                 later after the acknowledged {} that was sent at {:?}",
+                wording::optional(floor, "its target"),
+                if last.is_reset { "reset" } else { "move" },
+                last.sent
             );
             found.violated("CommitIsKept", detail);
         }

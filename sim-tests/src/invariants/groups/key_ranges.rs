@@ -71,11 +71,15 @@ impl KeyedLog {
         let offset = record.header().offset;
         if !self.accept(number, slot(&draft.envelope)) {
             let Self { ranges, moves, .. } = self;
+            let moves = moves.iter().map(|(RangeMove { from, to, first, last }, is_used)| {
+                let stored = if *is_used { "a message" } else { "nothing" };
+                format!("{first:#x}..={last:#x} from {from} to {to} (which has stored {stored})")
+            });
             let detail = format!(
                 "partition {number} stored {id}, whose slot it must not accept; the key ranges are \
-                 {}; the pending moves, each with whether its receiver has stored a message, are: \
-                 {moves:x?}",
-                describe_ranges(ranges)
+                 {}; the pending moves are {}",
+                describe_ranges(ranges),
+                wording::list(moves)
             );
             findings.violated("OnePartitionPerSlot", detail);
         }

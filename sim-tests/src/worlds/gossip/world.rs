@@ -580,9 +580,14 @@ impl World {
                 let members = truth.iter().map(|(disk, incarnation)| {
                     format!("{disk} at {}", describe_incarnation(*incarnation))
                 });
+                let seen = view.iter().map(|(disk, incarnation, state)| {
+                    let state = wording::in_words(state);
+                    format!("{disk} at {} as {state}", describe_incarnation(*incarnation))
+                });
                 return Some(format!(
-                    "node {at} should see {} as healthy, and no others, but its view is: {view:?}",
-                    wording::list(members)
+                    "node {at} should see {} as healthy, and no others, but sees {}",
+                    wording::list(members),
+                    wording::list(seen)
                 ));
             }
         }

@@ -102,7 +102,7 @@ impl World {
         if (files.len() as u64, file_bytes) != (stats.files, stats.file_bytes) {
             let sizes = files.iter().map(|(name, length)| format!("{name} ({length} bytes)"));
             return Err(format!(
-                "the files are {}, but the index counts {} files of {} bytes: {stats:?}",
+                "the files are {}, but the index counts {} files of {} bytes",
                 wording::list(sizes),
                 stats.files,
                 stats.file_bytes
@@ -113,7 +113,8 @@ impl World {
         if live_bytes != stats.live_bytes || file_bytes > 2 * live_bytes {
             return Err(format!(
                 "{live_bytes} bytes are live; the index must count as many, in files of at most \
-                 twice that size, but has: {stats:?}"
+                 twice that size, but counts {} in files of {file_bytes} bytes",
+                stats.live_bytes
             ));
         }
         Ok(())

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 use super::ConnectorsWorkload;
 use super::operator::Operator;
+use crate::invariants::wording;
 use crate::plan::SimRng;
 
 const LETTERS: u64 = 40;
@@ -63,7 +64,9 @@ pub(super) async fn redrive_all(shared: ConnectorsWorkload, stream: u64) {
     }
     stored.sort_unstable();
     if !stored.iter().copied().eq(0..LETTERS) {
-        shared.findings.violated("RedrivenOnce", format!("the topic holds {stored:?}"));
+        shared
+            .findings
+            .violated("RedrivenOnce", format!("the topic holds {}", wording::list(&stored)));
     }
 }
 

@@ -9,6 +9,7 @@ use sprawl_core::level::QUEUES_LEVEL;
 use super::operator::Operator;
 use super::redrive_chosen::answer;
 use crate::client::HttpResult;
+use crate::invariants::wording;
 
 const LETTERS: usize = 8;
 const TOPIC: &str = "/topics/repeated";
@@ -42,7 +43,8 @@ pub(super) async fn repeat_failed_redrive(client: &mut Operator) {
     stored.extend(read_keys(client, 1).await);
     stored.sort_unstable();
     if stored != keys {
-        let detail = format!("after a repeated redrive, the topic holds {stored:?}");
+        let detail =
+            format!("after a repeated redrive, the topic holds {}", wording::list(&stored));
         client.shared.findings.violated("RedrivenOnce", detail);
     }
 }

@@ -14,6 +14,7 @@ use super::copies_are_made::{await_replica_counts, first_under_replicated};
 use super::trouble::Trouble;
 use super::{CONVERGE_LIMIT, converges, poll_until, running_nodes};
 use crate::env::disk::Corruption;
+use crate::invariants::wording;
 use crate::plan::SimRng;
 use crate::worlds::cluster::machine::Machine;
 use crate::worlds::cluster::world::World;
@@ -204,14 +205,15 @@ async fn unhealed(world: &World, originals: &Originals) -> Option<String> {
         let (damage, _) = node.damage().await.unwrap_or_default();
         if let Some(damage) = damage.iter().find(|it| it.is_offline) {
             return Some(format!(
-                "machine {} still reports an offline replica: {damage:?}",
-                machine.number
+                "machine {} still reports its replica of partition {} as offline: {}",
+                machine.number, damage.partition, damage.reason
             ));
         }
     }
     if let Some(partition) = unserved.first() {
         return Some(format!("no node serves partition {partition}"));
     }
-    first_under_replicated(world)
-        .map(|partition| format!("partition {} is under-replicated: {partition:?}", partition.id))
+    first_under_replicated(world).map(|one| {
+        format!("partition {} is under-replicated: it has {}", one.id, wording::replicas(&one))
+    })
 }

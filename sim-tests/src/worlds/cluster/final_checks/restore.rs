@@ -46,7 +46,7 @@ pub(super) async fn destroy_and_restore(world: &mut World) {
     let violation = match bootstrapper.handle() {
         Some(node) => restore_and_compare(world, &archive, &node, &archived).await,
         None => Some(match bootstrapper.exit() {
-            Some(exit) => format!("the new cluster did not bootstrap, and exited: {exit:?}"),
+            Some(exit) => format!("the new cluster did not bootstrap, and exited: {}", exit.reason),
             None => format!("the new cluster did not bootstrap within {RESTORE_LIMIT:?}"),
         }),
     };
@@ -99,7 +99,9 @@ async fn read_archived(
             }
             if world.began.elapsed() >= limit {
                 let problem = match &left {
-                    Ok(Some(point)) => format!("ends earlier or lacks a segment: {point:?}"),
+                    Ok(Some(point)) => {
+                        format!("ends earlier or lacks a segment; its end is {}", point.end)
+                    }
                     Ok(None) => "does not exist".to_owned(),
                     Err(error) => format!("cannot be read: {error}"),
                 };
@@ -165,8 +167,9 @@ async fn restore_and_compare(
         let answer = node.control(archived_topic.request()).await;
         if answer != ControlResponse::Done {
             return Some(format!(
-                "the request to restore '{}' got an unexpected response: {answer:?}",
-                topic.name
+                "the request to restore '{}' got an unexpected response: {}",
+                topic.name,
+                wording::in_words(&answer)
             ));
         }
         let subscriptions = |view: &View| view.subscribers.get(&topic.name).cloned();

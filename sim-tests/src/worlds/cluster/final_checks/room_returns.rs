@@ -62,7 +62,9 @@ pub(super) async fn fill_a_disk(world: &mut World) {
         let holds = disk.log_bytes_by_partition();
         let lacks = first_under_replicated(world);
         let used = holds.iter().map(|(id, bytes)| format!("{bytes} bytes of partition {id}"));
-        let lacks = lacks.map(|one| format!("partition {} is under-replicated: {one:?}", one.id));
+        let lacks = lacks.map(|one| {
+            format!("partition {} is under-replicated: it has {}", one.id, wording::replicas(&one))
+        });
         let detail = format!(
             "a disk of {bound} bytes has not recovered after {FREE_SPACE_LIMIT:?}; it holds {}; {}",
             wording::list(used),

@@ -105,7 +105,10 @@ impl Client {
         let detail = || {
             let place = stored.map(|offset| format!("stored at offset {offset}"));
             let place = wording::optional(place, "not stored");
-            format!("{tag} is {place}, and its append got an unexpected response: {result:?}")
+            format!(
+                "{tag} is {place}, and its append got an unexpected response: {}",
+                wording::in_words(&result)
+            )
         };
         match &result {
             Ok(CommandResponse::Appended(appended)) => {

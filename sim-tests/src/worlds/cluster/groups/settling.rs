@@ -114,7 +114,10 @@ impl Client {
             return Some("the request to describe the group got no reply".to_owned());
         };
         let GroupReply::Group(state) = reply else {
-            return Some(format!("the coordinator did not describe the group: {reply:?}"));
+            return Some(format!(
+                "the coordinator did not describe the group: {}",
+                wording::in_words(&reply)
+            ));
         };
         let live: BTreeSet<_> = {
             let progress = self.shared.progress();
@@ -130,8 +133,9 @@ impl Client {
         {
             return Some(format!(
                 "the live members ({}) should have stable and even shares of all partitions, but \
-                 the group is: {state:?}",
-                wording::list(&live)
+                 the group is: {}",
+                wording::list(&live),
+                wording::in_words(&state)
             ));
         }
         for partition in partitions {
@@ -146,9 +150,10 @@ impl Client {
                 let member = owner.map(|id| format!("member {id}"));
                 return Some(format!(
                     "{} is assigned to {}; its cursor should have its member as the owner and no \
-                     lag, but a read returned: {cursor:?}",
+                     lag, but a read returned: {}",
                     wording::topic_partition(key),
-                    wording::optional(member, "no member")
+                    wording::optional(member, "no member"),
+                    wording::in_words(&cursor)
                 ));
             }
         }

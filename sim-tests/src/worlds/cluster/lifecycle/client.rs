@@ -15,6 +15,7 @@ use sprawl_core::ids::{ChangeIndex, Epoch, PartitionId, SubscriptionId, TopicNam
 use sprawl_io::handle::NodeHandle;
 
 use super::LifecycleWorkload;
+use crate::invariants::wording;
 use crate::plan::SimRng;
 use crate::time::elapsed;
 use crate::worlds::cluster::machine::Machine;
@@ -77,7 +78,7 @@ impl Client {
 
     /// Records what the client waits for, and backs off before its next attempt.
     pub(super) async fn wait_for(&mut self, step: &str, last: &(impl Debug + Sync)) {
-        let step = format!("{step} of '{}'; it last saw: {last:?}", self.name());
+        let step = format!("{step} of '{}'; it last saw: {}", self.name(), wording::in_words(last));
         self.shared.progress().steps.insert(self.number, step);
         self.pause(BACKOFF_MS).await;
     }

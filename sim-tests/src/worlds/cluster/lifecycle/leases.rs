@@ -127,9 +127,9 @@ impl Client {
         let is_accepted = self.settle(&subscription, lease.token, verdict).await;
         if is_accepted == Some(false) && self.is_calm && self.is_held(lease) {
             let detail = format!(
-                "the lease of {} still runs, but this settlement was refused as expired: \
-                 {verdict:?}",
-                wording::delivery(lease.token)
+                "the lease of {} still runs, but this settlement was refused as expired: {}",
+                wording::delivery(lease.token),
+                wording::in_words(&verdict)
             );
             self.violated("LeaseKeepsTime", &detail);
         }
@@ -188,9 +188,10 @@ impl Client {
             && self.kept_leader(&lease.leaders, rival.partition)
         {
             let detail = format!(
-                "a settlement of {} was accepted after {}: {verdict:?}",
+                "a settlement of {} was accepted after {}: {}",
                 wording::delivery(lease.token),
-                wording::delivery(rival)
+                wording::delivery(rival),
+                wording::in_words(&verdict)
             );
             self.violated("StaleAckIsRefused", &detail);
         }

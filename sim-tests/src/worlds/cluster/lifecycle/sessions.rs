@@ -153,7 +153,7 @@ impl Client {
                 Some(false) => "was refused",
                 None => "failed",
             };
-            let reply = heartbeat.map(|reply| format!("this reply: {reply:?}"));
+            let reply = heartbeat.map(|reply| format!("this reply: {}", wording::in_words(&reply)));
             let detail = format!(
                 "the expired member {} is still served: its lease extension {extension}, and its \
                  heartbeat got {}",

@@ -209,10 +209,11 @@ impl Client {
         let is_applied = config.is_some_and(|config| patch.apply(config) == *config)
             && view.settings.get(&key).is_some_and(|stored| **stored == value);
         if !is_applied && !self.is_in_doubt {
-            let config = config.map(|config| format!("{config:?}"));
+            let config = config.map(wording::in_words);
             let detail = format!(
                 "an acknowledged patch or setting is not applied; the patch and the topic's \
-                 configuration are: {patch:?} and {}",
+                 configuration are: {} and {}",
+                wording::in_words(&patch),
                 wording::optional(config, "none")
             );
             self.violated("MetadataLinearizable", &detail);
@@ -309,7 +310,8 @@ impl Client {
             if let Ok(point) = archive.find_restore_point(home, None).await
                 && point.as_ref().is_none_or(|point| point.end <= message.offset)
             {
-                let point = point.map(|point| format!("a restore point without it: {point:?}"));
+                let point =
+                    point.map(|point| format!("a restore point that ends at offset {}", point.end));
                 let detail = format!(
                     "a backup after {message} left {}",
                     wording::optional(point, "no restore point")

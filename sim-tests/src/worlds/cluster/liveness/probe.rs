@@ -244,7 +244,9 @@ impl Probe {
 /// Describes a step with the response to its last attempt.
 fn stalled(step: &str, response: Option<impl Debug>) -> Stalled {
     match response {
-        Some(response) => format!("{step}, whose last response was: {response:?}"),
+        Some(response) => {
+            format!("{step}, whose last response was: {}", wording::in_words(&response))
+        }
         None => format!("{step}, which got no response"),
     }
 }

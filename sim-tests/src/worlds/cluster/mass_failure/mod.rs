@@ -35,7 +35,7 @@ use super::messaging::topic;
 use super::observer::ClusterObserver;
 use super::world::World;
 use super::{Outcome, messaging};
-use crate::invariants::Findings;
+use crate::invariants::{Findings, wording};
 use crate::until::StopCondition;
 
 /// Time limit for the cluster to converge, and for all partitions to be fully replicated.
@@ -246,8 +246,9 @@ async fn read_back(world: &mut World, plan: &MassFailurePlan, damage: &Damage) {
         let answer = node.request(request).await;
         if !matches!(answer, Response::Refused(_)) {
             let detail = format!(
-                "'{topic}' is lost, but machine {} did not refuse a fetch: {answer:?}",
-                machine.number
+                "'{topic}' is lost, but machine {} did not refuse a fetch: {}",
+                machine.number,
+                wording::in_words(&answer)
             );
             world.findings.violated("NothingAckedIsLost", detail);
         }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::attributes::now_ms;
 use super::{MessageHistory, RESPONSE_TIMEOUT, TOPICS, topic};
-use crate::invariants::{MessagePosition, OffsetsById, check_pipeline};
+use crate::invariants::{MessagePosition, OffsetsById, check_pipeline, wording};
 use crate::plan::SimRng;
 use crate::worlds::cluster::machine::Machine;
 
@@ -196,10 +196,10 @@ pub(crate) async fn describe_partition(
     live: &[(Machine, NodeHandle)],
     partition: &Partition,
 ) -> String {
-    let Partition { id, epoch, version, leader, replicas, in_sync, frozen, .. } = partition;
+    let Partition { id, epoch, version, leader, frozen, .. } = partition;
     let mut text = format!(
-        "partition {id}, epoch {epoch}, version {version}, leader {leader}, replicas {replicas:?}, \
-         in sync {in_sync:?}, frozen {frozen}"
+        "partition {id}, epoch {epoch}, version {version}, leader {leader}, {}, frozen {frozen}",
+        wording::replicas(partition)
     );
     for (machine, node) in live {
         let status = node.describe().await.unwrap_or_default();
@@ -208,9 +208,14 @@ pub(crate) async fn describe_partition(
             let number = machine.number;
             let disk = node.identity().disk;
             let PartitionStatus { epoch, serving, persisted, commit, followers, .. } = held;
+            let followers = followers.iter().map(|one| {
+                let state = if one.is_streaming { "streaming" } else { "not streaming" };
+                format!("{} at entry {} ({state})", one.disk, one.held)
+            });
             text += &format!(
                 "; machine {number} is {disk}: epoch {epoch}, serving {serving}, commit {commit} \
-                 of {persisted}, {followers:?}"
+                 of {persisted}, followers {}",
+                wording::list(followers)
             );
         }
     }

@@ -36,7 +36,9 @@ impl MessageHistory {
             {
                 original.retain(|_, at| *at >= *first);
             }
-            let [due, restored] = [original, restored].map(BTreeSet::from_iter);
+            let [due, restored] = [original, restored].map(|offsets| {
+                BTreeSet::from_iter(offsets.iter().map(|(id, at)| format!("{id} at offset {at}")))
+            });
             check_holds(&format!("in '{topic}' the message"), &due, &restored, &self.findings);
         }
         Ok(())

@@ -149,9 +149,10 @@ impl Client {
             let kind = if force { "forced" } else { "planned" };
             let names = partitions.iter().copied().map(wording::topic_partition);
             let detail = format!(
-                "the report of a {kind} promotion of {} has other partitions or is of another \
-                 kind: {report:?}",
-                wording::list(names)
+                "a {kind} promotion of {} is reported as a {} one of {}",
+                wording::list(names),
+                if report.is_forced { "forced" } else { "planned" },
+                wording::list(report.partitions.keys().copied().map(wording::topic_partition))
             );
             self.world.findings.violated("PromotedTakesNoCopies", detail);
         }

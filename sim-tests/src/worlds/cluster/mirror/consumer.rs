@@ -77,8 +77,11 @@ impl Client {
                     continue;
                 };
                 let detail = format!(
-                    "{} is acknowledged only at the {cluster}; the target has: {acks:?}",
-                    wording::topic_position(*at)
+                    "{} is acknowledged only at the {cluster}; the target has acknowledged \
+                     the offsets below {}, and these ranges: {}",
+                    wording::topic_position(*at),
+                    acks.floor,
+                    wording::list(acks.ranges.iter().map(|(first, end)| format!("{first}..{end}")))
                 );
                 return world.findings.violated("SwitchoverKeepsAcks", detail);
             }

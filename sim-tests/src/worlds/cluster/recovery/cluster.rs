@@ -13,6 +13,7 @@ use sprawl_io::handle::NodeHandle;
 use sprawl_io::raft::recover::recover;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::invariants::wording;
 use crate::worlds::cluster::machine::Machine;
 use crate::worlds::cluster::messaging::fetch;
 use crate::worlds::cluster::observer::ClusterObserver;
@@ -34,8 +35,9 @@ impl Cluster {
     /// Returns the first running node.
     pub(super) fn node(&self) -> Result<NodeHandle, String> {
         self.machines.iter().find_map(Machine::handle).ok_or_else(|| {
-            let exits: Vec<_> = self.machines.iter().filter_map(Machine::exit).collect();
-            format!("no node runs; the exits are: {exits:?}")
+            let exits = self.machines.iter().filter_map(Machine::exit);
+            let exits = exits.map(|exit| format!("machine {} ({})", exit.machine, exit.reason));
+            format!("no node runs; these have exited: {}", wording::list(exits))
         })
     }
 
@@ -53,7 +55,11 @@ impl Cluster {
             if view.nodes.len() == count && do_all_vote && view.level >= MIRRORS_LEVEL {
                 return Ok(());
             }
-            Err(format!("it has level {} and the voters {voters:?}", view.level))
+            Err(format!(
+                "it has level {} and the voters {}",
+                view.level,
+                wording::in_words(&voters)
+            ))
         })
         .await
     }
@@ -92,7 +98,7 @@ impl Cluster {
             if matches!(response, ControlResponse::Done | ControlResponse::Subscribed { .. }) {
                 return Ok(());
             }
-            Err(format!("{request:?} got {response:?}"))
+            Err(format!("{} got {}", wording::in_words(request), wording::in_words(&response)))
         })
         .await
     }
@@ -125,7 +131,10 @@ impl Cluster {
                 let request = fetch(&topic_name(), 0, from, PAGE, Duration::ZERO);
                 let response = leader.request(request).await;
                 let Response::Fetched { records, next, .. } = response else {
-                    return Err(format!("a fetch at offset {from} got {response:?}"));
+                    return Err(format!(
+                        "a fetch at offset {from} got {}",
+                        wording::in_words(&response)
+                    ));
                 };
                 if next <= from {
                     return Err(format!("it stops at offset {from}, not at {end}"));
@@ -186,5 +195,9 @@ where
 }
 
 fn require_success(response: &Response) -> Result<(), String> {
-    if matches!(response, Response::Command(_)) { Ok(()) } else { Err(format!("{response:?}")) }
+    if matches!(response, Response::Command(_)) {
+        Ok(())
+    } else {
+        Err(format!("the response is {}", wording::in_words(response)))
+    }
 }

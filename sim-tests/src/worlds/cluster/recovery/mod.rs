@@ -23,6 +23,7 @@ use super::machine::{Machine, MachineState};
 use super::world::World;
 use crate::env::net::{LinkConfig, SimNetwork};
 use crate::env::object_store::SimObjectStore;
+use crate::invariants::wording;
 use crate::plan::{ObjectStorePlan, SimRng};
 
 /// RNG streams of the workload, the network and the object store.
@@ -73,7 +74,10 @@ pub(super) async fn run(world: &World) {
         world.observer.log_client(&format!("recovery: {:?}", cluster.observer.chain()));
     }
     if let Err(problem) = result {
-        world.findings.violated("RecoveryMatchesArchive", format!("{kind:?}: {problem}"));
+        world.findings.violated(
+            "RecoveryMatchesArchive",
+            format!("in the {} scenario, {problem}", wording::in_words(&kind)),
+        );
     }
 }
 

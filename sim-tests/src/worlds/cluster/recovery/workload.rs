@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::WORKLOAD_STREAM;
 use super::cluster::{BACKOFF, Cluster, PAGE, STEP_LIMIT, TOPIC, topic_name};
+use crate::invariants::wording;
 use crate::plan::SimRng;
 
 /// Percentage of histories that leave a transaction open, and of restores that have a cut.
@@ -101,7 +102,9 @@ impl Workload {
         for (offset, message) in (0_u64..).zip(&self.log) {
             if message.time.is_some_and(|time| (time <= until) != (offset < end)) {
                 return Err(format!(
-                    "a restore to {until:?} ends at {end}, but offset {offset} is {message:?}"
+                    "a restore to time {} ends at {end}, but offset {offset} has time {}",
+                    until.0,
+                    wording::optional(message.time.map(|time| time.0), "none")
                 ));
             }
         }
@@ -122,7 +125,9 @@ impl Workload {
             }
         }
         let consumed = timeout(STEP_LIMIT, self.consume(cluster, &mut missing)).await;
-        consumed.map_err(|_| format!("the subscription never gets the offsets {missing:?}"))?
+        consumed.map_err(|_| {
+            format!("the subscription never gets the offsets {}", wording::list(&missing))
+        })?
     }
 
     /// Appends a batch. Each has its own idempotent producer.
@@ -181,7 +186,11 @@ impl Workload {
             let record = records.iter().find(|record| record.header().offset.0 == offset);
             let found = record.and_then(|record| record.message().ok().flatten()?.payload);
             if found.as_ref() != message.is_visible().then_some(&message.payload) {
-                return Err(format!("a reader gets {found:?} at offset {offset} for {message:?}"));
+                return Err(format!(
+                    "a reader gets {} at offset {offset} for {}",
+                    wording::in_words(&found),
+                    wording::in_words(&message)
+                ));
             }
             message.time = record.map(|record| record.header().time);
         }
@@ -205,7 +214,10 @@ impl Workload {
                 let offset = delivered.record.header().offset.0 as usize;
                 let message = self.log.get(offset);
                 if message.is_none_or(|it| !it.is_visible() || it.is_acknowledged) {
-                    return Err(format!("the subscription gets offset {offset}: {message:?}"));
+                    return Err(format!(
+                        "the subscription gets offset {offset}, but the model has {}",
+                        wording::in_words(&message)
+                    ));
                 }
                 missing.remove(&offset);
                 tokens.push(delivered.token);

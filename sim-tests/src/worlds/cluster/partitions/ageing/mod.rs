@@ -29,6 +29,7 @@ use topics::TopicModel;
 use super::World;
 use super::node::Ending;
 use crate::invariants::costs::{CostChecker, Peaks};
+use crate::invariants::wording;
 use crate::time::set_elapsed;
 use crate::trace::RunOptions;
 use crate::worlds::cluster::Outcome;
@@ -138,7 +139,7 @@ impl AgeingWorld {
 
     /// Ends the run, because the costs of a node that does not serve its clients prove nothing.
     fn unexpected<T>(&self, outcome: impl Debug) -> Option<T> {
-        let detail = format!("a request failed without any fault: {outcome:?}");
+        let detail = format!("a request failed without any fault: {}", wording::in_words(&outcome));
         self.world.findings.violated("EveryRequestResolves", detail);
         None
     }

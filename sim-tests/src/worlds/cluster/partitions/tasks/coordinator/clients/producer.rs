@@ -16,6 +16,7 @@ use sprawl_core::tasks::transactions::{
 };
 
 use super::{ClientContext, coordinated_name, forgets_idle_ids, outsider, pick_recent};
+use crate::invariants::wording;
 use crate::plan::SimRng;
 
 pub(crate) struct ProducerClient<'a> {
@@ -161,8 +162,11 @@ impl<'a> ProducerClient<'a> {
         for participant in added {
             let is_rejected = self.write_to(producer, &participant).await == Some(Write::Rejected);
             if is_rejected && open.is_some() && open == self.newest_marker(producer) {
-                let detail =
-                    format!("id '{}' has added {participant:?}, which rejects it", self.id);
+                let detail = format!(
+                    "id '{}' has added {}, which rejects it",
+                    self.id,
+                    wording::in_words(&participant)
+                );
                 self.context.cluster.violated("TransactionFollowsProtocol", detail);
             }
         }

@@ -15,6 +15,7 @@ use sprawl_core::tasks::groups::{
 use super::{
     ClientContext, FIRST_TOPIC, RollingPlan, outsider, owned_in, subscription_owning, topic,
 };
+use crate::invariants::wording;
 use crate::plan::SimRng;
 
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
@@ -61,8 +62,15 @@ pub(crate) async fn roll_group(context: &ClientContext) {
     join_all((0..count).map(|number| RollingClient::new(context, number).run(number, &progress)))
         .await;
     if !progress.is_settled.get() {
-        let problem =
-            format!("after {SETTLE_LIMIT:?}, the members have {:?}", progress.resting.borrow());
+        let resting = progress.resting.borrow();
+        let members = resting.iter().enumerate().map(|(number, member)| match member {
+            Some((is_classic, owned)) => {
+                let kind = if *is_classic { "classic member" } else { "member" };
+                format!("{kind} {number} has the partitions ({})", wording::list(owned))
+            }
+            None => format!("member {number} is not at rest"),
+        });
+        let problem = format!("after {SETTLE_LIMIT:?}, {}", wording::list(members));
         context.cluster.violated("KafkaGroupSettles", problem);
     }
 }

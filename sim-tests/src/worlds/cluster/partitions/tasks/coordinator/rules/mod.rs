@@ -29,6 +29,7 @@ pub(super) use transactions::{check_transactions, forgets_idle_ids};
 use super::calls::{self, Call, GroupCall};
 use super::recorder::Confirmation;
 use super::{Cluster, CoordinatorPlan};
+use crate::invariants::wording;
 
 /// The result of a rule. An error says what the coordinator has done wrong.
 type Verdict = Result<(), String>;
@@ -87,7 +88,11 @@ fn ensure_equal<T: Debug + PartialEq>(what: &str, found: T, expected: T) -> Verd
     if found == expected {
         Ok(())
     } else {
-        Err(format!("{what} is {found:?}, but must be {expected:?}"))
+        Err(format!(
+            "{what} is {}, but must be {}",
+            wording::in_words(&found),
+            wording::in_words(&expected)
+        ))
     }
 }
 
