@@ -797,7 +797,7 @@ const MQTT: &[Invariant] = &[
     // Checked: mqtt, each CONNACK, and the final list.
     safety("SessionSurvives"),
     // A session is gone after a clean start. After recovery, it is gone at the expiry that its
-    // DISCONNECT set, or within 5 s of the expiry of a broken connection. No expired session is
+    // DISCONNECT set, or within 2 s of the expiry of a broken connection. No expired session is
     // left at the end. Checked: mqtt-fleet, each CONNACK, and the final list.
     // Exempt: An error of 250 ms in the sessions world. In a cluster, the plan's clock jumps and
     // drift, and the deadlines of clients that connect before it has recovered.
