@@ -91,7 +91,7 @@ pub const MIXED_GROUPS_LEVEL: u32 = AGEING_LEVEL;
 /// than 2,048 offsets of a group.
 #[doc(hidden)]
 pub const LARGE_GROUPS_LEVEL: u32 = AGEING_LEVEL;
-/// The level from which a mirror's changes of cursors carry its token.
+/// The level from which a mirror's changes of cursors and consumers carry its token.
 #[doc(hidden)]
 pub const MIRROR_CURSORS_LEVEL: u32 = AGEING_LEVEL;
 

@@ -309,6 +309,11 @@ pub enum ControlRequest {
     RestoreCluster(Box<ClusterRestore>),
     /// Report the zones of the partitions' clients. It is handled like `ReportLoad`.
     ReportClients(Arc<ClientReport>),
+    /// Run a `Subscribe`, `CreateGroup`, `ConfigureGroup`, `ExtendGroup`, `UpdateSubscription` or
+    /// `Set` that applies only while a topic follows the mirror with this token (rule F14a). The
+    /// token has no effect below feature level 10.
+    #[doc(hidden)]
+    Mirrored(u64, Box<ControlRequest>),
 }
 
 /// The response to a [`ControlRequest`].

@@ -26,6 +26,7 @@ mod kafka;
 mod leases;
 mod many_topics;
 mod metadata;
+mod mirrored_consumers;
 mod overload;
 mod partitions;
 mod placement;

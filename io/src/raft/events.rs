@@ -155,6 +155,7 @@ pub fn pending(step: &MetadataWrite) -> Option<(raft_model::LogId, PendingEffect
             | Change::ConfigureGroup { .. }
             | Change::SubscribeCreating { .. }
             | Change::ConfigureGroupCreating { .. }
+            | Change::Mirrored(_)
     );
     Some((of_log(entry.log_id), PendingEffects { excluded, creates }))
 }

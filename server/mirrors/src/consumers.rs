@@ -24,6 +24,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Subscription};
 use sprawl_core::cluster::topic::Topic;
+use sprawl_core::error::{AppendError, Refused};
 use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
 use sprawl_core::level::{MIRROR_CURSORS_LEVEL, SWITCHOVER_LEVEL};
 use sprawl_core::small_limits::Limit;
@@ -131,10 +132,10 @@ impl Mirrors {
             return Ok(());
         }
         if let Some(request) = update(mirror, &self.service.view(), source) {
-            self.service.change_metadata(request).await?;
+            self.change_consumer(mirror, request).await?;
         }
         if let Some(request) = creation(mirror, &self.service.view(), source) {
-            self.service.change_metadata(request).await?;
+            self.change_consumer(mirror, request).await?;
         }
         let Some(local) = self.service.view().subscriptions.get(&source.id).cloned() else {
             return Ok(());
@@ -145,6 +146,20 @@ impl Mirrors {
                 let moved = self.move_cursor(mirror, &local, topic, *number, *offset).await;
                 result = result.and(moved.map(drop));
             }
+        }
+        result
+    }
+
+    /// Creates or changes a consumer. Does nothing if no topic follows the mirror (rule F14a).
+    pub(crate) async fn change_consumer(
+        &self,
+        mirror: &Mirror,
+        request: ControlRequest,
+    ) -> Result<(), ServiceError> {
+        let request = ControlRequest::Mirrored(mirror.token, Box::new(request));
+        let result = self.service.change_metadata(request).await;
+        if let Err(ServiceError::Refused(Refused::Append(AppendError::NotMirrored))) = result {
+            return Ok(());
         }
         result
     }

@@ -83,12 +83,12 @@ impl Mirrors {
         for id in &groups.share_groups {
             let create = ControlRequest::ExtendGroup { id: id.clone(), topics: Vec::new() };
             if !self.service.view().subscriptions.contains_key(id) {
-                self.service.change_metadata(create).await?;
+                self.change_consumer(mirror, create).await?;
             }
             if self.service.view().is_kafka_group(id) {
                 let patch = DeliveryPatch { expires: Some(EXPIRES_NEVER), ..Default::default() };
                 let keep = ControlRequest::UpdateSubscription { id: id.clone(), patch };
-                self.service.change_metadata(keep).await?;
+                self.change_consumer(mirror, keep).await?;
             }
         }
         for (id, wanted) in &groups.settings {
@@ -101,7 +101,7 @@ impl Mirrors {
                 updates.iter_mut().for_each(|(_, value)| *value = None);
                 // The source may write only the settings of this consumer.
                 updates.extend(wanted.iter().filter(|(key, _)| is_setting_of(key, id)).cloned());
-                self.service.change_metadata(ControlRequest::Set(updates)).await?;
+                self.change_consumer(mirror, ControlRequest::Set(updates)).await?;
             }
         }
         let writes: Vec<_> =

@@ -16,7 +16,7 @@ use crate::cluster::metadata::{
 use crate::cluster::topic::{ConfigPatch, KeyRange};
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, RequestId, SubscriptionId, TopicName};
-use crate::level::{OWNERS_LEVEL, Versioned as _};
+use crate::level::{MIRROR_CURSORS_LEVEL, OWNERS_LEVEL, Versioned as _};
 use crate::small_limits::Limit;
 use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time};
@@ -52,6 +52,8 @@ pub(super) struct ReceivedRequest {
     pub(super) request: ControlRequest,
     /// The arrival time.
     pub(super) received_at: Time,
+    /// The token of the mirror that sent the request.
+    mirror: Option<u64>,
 }
 
 impl ReceivedRequest {
@@ -72,10 +74,11 @@ impl Control {
     ) {
         let since = now.since_start;
         let early = matches!(request, ControlRequest::Status | ControlRequest::Farewell);
+        let received = ReceivedRequest { id, request, received_at: since, mirror: None };
         if self.registered() || early {
-            self.serve(ReceivedRequest { id, request, received_at: since }, now, effects);
+            self.serve(received, now, effects);
         } else if !Limit::DeferredRequests.is_reached(self.deferred.len(), DEFERRED_REQUESTS_MAX) {
-            self.deferred.push_back(ReceivedRequest { id, request, received_at: since });
+            self.deferred.push_back(received);
         } else {
             reject(
                 id,
@@ -93,18 +96,30 @@ impl Control {
     }
 
     fn serve(&mut self, received: ReceivedRequest, now: Now, effects: &mut Vec<ControlEffect>) {
-        let ReceivedRequest { id, request, received_at: since } = received;
+        let ReceivedRequest { id, request, received_at: since, mirror } = received;
+        if let Some(refused) = mirror.and_then(|token| self.view.mirror_error(token)) {
+            return reject(id, refused, effects);
+        }
+        let fence = |change: Change| change.fenced_by(mirror);
         let refused = match request {
+            ControlRequest::Mirrored(token, request) => {
+                let mirror = (self.view.level >= MIRROR_CURSORS_LEVEL).then_some(token);
+                let inner = ReceivedRequest { id, request: *request, received_at: since, mirror };
+                return self.serve(inner, now, effects);
+            }
             ControlRequest::Subscribe { .. }
             | ControlRequest::CreateGroup { .. }
             | ControlRequest::ConfigureGroup { .. } => {
-                self.define_subscription(id, since, request, None, now, effects)
+                let received = ReceivedRequest { id, request, received_at: since, mirror };
+                self.define_subscription(received, None, now, effects)
             }
             ControlRequest::CreatingOnly(topics, request) => {
-                self.define_subscription(id, since, *request, Some(topics), now, effects)
+                let inner = ReceivedRequest { id, request: *request, received_at: since, mirror };
+                self.define_subscription(inner, Some(topics), now, effects)
             }
             ControlRequest::ExtendGroup { id: group, topics } => {
-                self.propose_valid(id, self.group_extension(group, topics, now), since, effects)
+                let change = self.group_extension(group, topics, now).map(fence);
+                self.propose_valid(id, change, since, effects)
             }
             ControlRequest::Unsubscribe { id: name } => {
                 self.propose_valid(id, self.unsubscription(name, id), since, effects)
@@ -126,7 +141,7 @@ impl Control {
                 self.propose_valid(id, change, since, effects)
             }
             ControlRequest::UpdateSubscription { id: name, patch } => {
-                let change = self.view.update_of(&name, patch, self.clock.at(now));
+                let change = self.view.update_of(&name, patch, self.clock.at(now)).map(fence);
                 self.propose_valid(id, change.ok_or(Refused::NoSubscription(name)), since, effects)
             }
             ControlRequest::RestoreCluster(restore) => {
@@ -140,7 +155,8 @@ impl Control {
             }
             ControlRequest::Set(updates) => {
                 let valid = self.view.validate_settings(&updates).map_err(Refused::Settings);
-                self.propose_valid(id, valid.map(|()| Change::Set { updates }), since, effects)
+                let change = valid.map(|()| fence(Change::Set { updates }));
+                self.propose_valid(id, change, since, effects)
             }
             ControlRequest::Access(change) => self.change_access(id, change, since, effects),
             ControlRequest::EditCatalog { basis, change } => {
@@ -168,30 +184,31 @@ impl Control {
     /// Serves a request that gives a subscription or group its topics.
     fn define_subscription(
         &mut self,
-        id: RequestId,
-        since: Time,
-        request: ControlRequest,
+        received: ReceivedRequest,
         creatable: Option<Vec<TopicName>>,
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) -> Option<Refused> {
+        let ReceivedRequest { id, request, received_at: since, mirror } = received;
         let creatable = if self.view.level >= OWNERS_LEVEL { creatable } else { None };
         if let ControlRequest::Subscribe { id: subscription, topics, from, delivery } = request {
-            let requested = PendingSubscribe::new(subscription, topics, delivery, None, since);
+            let requested =
+                PendingSubscribe::new(subscription, topics, delivery, None, mirror, since);
             self.subscribe(id, requested, from, creatable, now, effects)
         } else if let ControlRequest::CreateGroup { id: group, topics, from, delivery, config } =
             request
         {
-            let requested = PendingSubscribe::new(group, topics, delivery, Some(config), since);
+            let requested =
+                PendingSubscribe::new(group, topics, delivery, Some(config), mirror, since);
             self.subscribe(id, requested, from, creatable, now, effects)
         } else if let ControlRequest::ConfigureGroup { id: group, topics, delivery, config } =
             request
         {
             let change = self.group_change(group, topics, delivery, config, now);
-            let change = change.map(|change| change.creating_only(creatable));
+            let change = change.map(|change| change.creating_only(creatable).fenced_by(mirror));
             self.propose_valid(id, change, since, effects)
         } else {
-            self.serve(ReceivedRequest { id, request, received_at: since }, now, effects);
+            self.serve(ReceivedRequest { id, request, received_at: since, mirror }, now, effects);
             None
         }
     }
@@ -416,6 +433,12 @@ impl Control {
     /// Returns the client's response for a committed change. The change may have had no effect,
     /// because a conflicting one committed first.
     pub(super) fn outcome(&self, change: &Change) -> ControlResponse {
+        if let Change::Mirrored(mirrored) = change {
+            if let Some(refused) = self.view.mirror_error(mirrored.token) {
+                return ControlResponse::Refused(refused);
+            }
+            return mirrored.open().map_or(ControlResponse::Unknown, |it| self.outcome(&it));
+        }
         if let Change::DeleteTopic { name, .. } = change
             && self.view.topics.contains_key(name)
         {

@@ -238,6 +238,11 @@ impl Control {
         {
             self.committed_starts.retain_consumed(id, &self.view);
         }
+        if let Change::Mirrored(mirrored) = change
+            && let Some(Change::ConfigureGroup { id, .. }) = mirrored.open()
+        {
+            self.committed_starts.retain_consumed(&id, &self.view);
+        }
         let completed = self.pending_changes.extract_if(.., |_, waiting| waiting.change == *change);
         for (id, PendingChange { change, deadline }) in completed.collect::<Vec<_>>() {
             self.deadlines.remove(&(deadline, id));

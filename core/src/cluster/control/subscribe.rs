@@ -23,6 +23,8 @@ pub(super) struct PendingSubscribe {
     delivery: DeliveryPatch,
     /// The settings of a new consumer group; `None` for a plain subscription.
     group: Option<GroupConfig>,
+    /// The token of the mirror that sent the request.
+    mirror: Option<u64>,
     /// The time at which the outcome is reported as unknown.
     pub(super) deadline: Time,
     /// The time of the next query to the partition leaders.
@@ -35,6 +37,7 @@ impl PendingSubscribe {
         mut topics: Vec<TopicPattern>,
         delivery: DeliveryPatch,
         group: Option<GroupConfig>,
+        mirror: Option<u64>,
         received_at: Time,
     ) -> Self {
         topics.sort();
@@ -44,9 +47,15 @@ impl PendingSubscribe {
             topics,
             delivery,
             group,
+            mirror,
             deadline: received_at + SUBSCRIBE_WAIT,
             query_at: received_at,
         }
+    }
+
+    /// Returns the error if a mirror sent this request, and no topic follows it any more.
+    fn mirror_error(&self, view: &View) -> Option<Refused> {
+        view.mirror_error(self.mirror?)
     }
 
     /// Returns the error if an existing subscription of the same id conflicts with this request.
@@ -125,7 +134,8 @@ impl Control {
                 Some(config) => Change::CreateGroup { id, topics, from, delivery, config, at },
                 None => Change::Subscribe { id, topics, from, delivery, at },
             };
-            effects.push(ControlEffect::Propose(change.creating_only(creatable)));
+            let change = change.creating_only(creatable).fenced_by(requested.mirror);
+            effects.push(ControlEffect::Propose(change));
         }
         self.deadlines.insert((requested.deadline, id));
         self.pending_subscribes.insert(id, requested);
@@ -141,7 +151,7 @@ impl Control {
         let fixed = &self.committed_starts;
         let is_ready = |pending: &PendingSubscribe| {
             let Some(found) = view.subscriptions.get(&pending.subscription) else {
-                return false;
+                return pending.mirror_error(view).is_some();
             };
             let is_fixed = |partition: &Partition| {
                 fixed.has(found, partition.id)
@@ -158,7 +168,10 @@ impl Control {
             // Two clients may have raced to create the id with different settings. The loser is
             // rejected.
             let found = self.view.subscriptions.get(&pending.subscription);
-            let error = found.and_then(|found| pending.conflict(&self.view, found));
+            let error = match found {
+                Some(found) => pending.conflict(&self.view, found),
+                None => pending.mirror_error(&self.view),
+            };
             if error.is_none() && self.has_room_for_consumers() {
                 let started = found.and_then(|found| self.view.record_start(found));
                 effects.extend(started.map(ControlEffect::Propose));

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::CatalogChange;
 use super::cluster_restore::ClusterRestore;
+use super::mirrored::MirroredChange;
 use super::partitions::IsrState;
 use super::settings::{SettingKey, SettingUpdate, SettingValue};
 use crate::cluster::access::AccessChange;
@@ -475,6 +476,9 @@ pub enum Change {
     /// Replaces the topics, subscriptions and catalog with those of a backup. Does nothing if
     /// [`View::restore_obstacle`](super::View::restore_obstacle) finds one.
     RestoreCluster(Box<ClusterRestore>),
+    /// Applies a mirror's change of a consumer. Does nothing unless a topic follows the mirror.
+    #[doc(hidden)]
+    Mirrored(MirroredChange),
 }
 
 impl Change {

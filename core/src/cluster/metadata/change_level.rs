@@ -3,8 +3,8 @@
 use super::{Change, RestoredSubscription, settings};
 use crate::ids::TopicName;
 use crate::level::{
-    BACKUPS_LEVEL, BASE_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, OWNERS_LEVEL,
-    SETTINGS_LEVEL, STREAMS_LEVEL, TOPIC_NAMES_LEVEL, Versioned,
+    BACKUPS_LEVEL, BASE_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRROR_CURSORS_LEVEL,
+    OWNERS_LEVEL, SETTINGS_LEVEL, STREAMS_LEVEL, TOPIC_NAMES_LEVEL, Versioned,
 };
 
 impl Versioned for RestoredSubscription {
@@ -68,6 +68,9 @@ impl Versioned for Change {
             Self::ReserveOffsets { .. } => KAFKA_4_LEVEL,
             Self::SubscribeCreating { delivery, .. } => OWNERS_LEVEL.max(delivery.filter.level()),
             Self::ConfigureGroupCreating { delivery, .. } => OWNERS_LEVEL.max(delivery.level()),
+            Self::Mirrored(mirrored) => {
+                MIRROR_CURSORS_LEVEL.max(mirrored.open().map_or(BASE_LEVEL, |it| it.level()))
+            }
         }
     }
 }

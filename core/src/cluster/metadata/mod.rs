@@ -24,6 +24,7 @@ mod groups;
 mod inheritance;
 mod kafka_groups;
 mod legacy_digest;
+mod mirrored;
 mod nodes;
 mod owners;
 mod partitions;
@@ -56,6 +57,8 @@ pub use cluster_restore::{ClusterRestore, is_own_topic};
 #[doc(hidden)]
 pub use defaults::{ClusterDefault, ClusterDefaults};
 pub use fingerprint::Fingerprint;
+#[doc(hidden)]
+pub use mirrored::MirroredChange;
 pub use pins::{PINS_MAX, Pins};
 pub use restore_cut::RestoreCut;
 pub use settings::{SettingKey, SettingScope, SettingUpdate, SettingValue};
@@ -217,6 +220,7 @@ impl View {
             Change::ReserveOffsets { partition, epoch, until } => {
                 self.reserve_offsets(*partition, *epoch, *until);
             }
+            Change::Mirrored(mirrored) => self.execute_mirrored(mirrored),
             Change::Access(change) => self.change_access(change),
             Change::Catalog { basis, change, .. } => self.change_catalog(*basis, change),
             Change::ExtendGroup { id, topics, at } => self.extend_group(id, topics, *at),

@@ -1,0 +1,70 @@
+//! A mirror's changes of consumers, which must not apply after its promotion (rule F14a).
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Change, View, WriteMode};
+use crate::error::{AppendError, Refused};
+use crate::wire;
+
+/// A change together with the token of the mirror that requested it.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct MirroredChange {
+    pub(in crate::cluster) token: u64,
+    /// The encoded change. With a `Box<Change>`, deep nesting would overflow the decoder's stack.
+    frame: Bytes,
+}
+
+impl MirroredChange {
+    /// Returns the wrapped change; `None` if it is malformed, or is itself wrapped.
+    pub(in crate::cluster) fn open(&self) -> Option<Change> {
+        let change: Change = wire::decode(&self.frame).ok()?;
+        if matches!(change, Change::Mirrored(_)) { None } else { Some(change) }
+    }
+}
+
+impl Change {
+    /// Makes this change conditional on a mirror's token, if there is one.
+    pub(in crate::cluster) fn fenced_by(self, mirror: Option<u64>) -> Self {
+        let Some(token) = mirror else { return self };
+        Self::Mirrored(MirroredChange { token, frame: wire::encode(&self).into() })
+    }
+}
+
+impl View {
+    /// Returns an error if no topic follows the mirror. A promotion takes the token from all of the
+    /// mirror's topics in one change.
+    pub(in crate::cluster) fn mirror_error(&self, token: u64) -> Option<Refused> {
+        let is_followed = self.write_modes.values().any(|mode| *mode == WriteMode::Mirror(token));
+        if is_followed { None } else { Some(Refused::Append(AppendError::NotMirrored)) }
+    }
+
+    pub(super) fn execute_mirrored(&mut self, mirrored: &MirroredChange) {
+        if self.mirror_error(mirrored.token).is_none()
+            && let Some(change) = mirrored.open()
+        {
+            self.execute(&change);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mirrored_change_has_its_bytes() {
+        let change = Change::Set { updates: Vec::new() }.fenced_by(Some(7));
+        let frame: [u8; 7] = [1, 36, 7, 3, 1, 21, 0];
+        assert_eq!(wire::encode(&change), frame);
+        assert_eq!(wire::decode::<Change>(&frame), Ok(change));
+    }
+
+    #[test]
+    fn nested_change_is_not_opened() {
+        let inner = Change::Set { updates: Vec::new() }.fenced_by(Some(7));
+        let nested = MirroredChange { token: 7, frame: wire::encode(&inner).into() };
+        assert_eq!(nested.open(), None);
+    }
+}
