@@ -4,6 +4,7 @@ mod assignor;
 mod classic_groups;
 mod connectors;
 mod coordinator;
+mod jobs;
 mod mqtt;
 mod runtime;
 mod transactions;

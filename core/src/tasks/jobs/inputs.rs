@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::definition::JobDefinition;
 use super::exchange::{Exchange, report_in};
 use super::protocol::{InputProgress, JobRequest};
 use super::replacement::Replay;
-use crate::ids::{Offset, TopicName};
+use crate::ids::{Offset, PartitionId, TopicName};
 use crate::streams::{Division, Pipeline, Share};
 use crate::tasks::runtime::{INPUTS_MAX, TaskContext, TopicPartition};
 use crate::time::WallTime;
@@ -25,6 +27,15 @@ struct JobInput {
     name: TopicPartition,
     /// Whether this is a partition of the table in a stream-table join.
     is_table: bool,
+}
+
+/// Messages that were removed before the task read them. This is a stored form: add no fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Gap {
+    pub(super) partition: PartitionId,
+    /// The partition's first retained offset, which tells gaps of the same size apart.
+    retained_from: Option<Offset>,
+    pub(super) messages: u64,
 }
 
 /// The reason why a task cannot read all of its sources.
@@ -172,6 +183,17 @@ impl JobInputs {
     pub(super) fn recreated(&self, ctx: &TaskContext<'_>) -> Vec<TopicPartition> {
         let names = self.all.iter().map(|input| &input.name);
         names.filter(|name| ctx.input(name).is_some_and(|one| one.is_recreated)).cloned().collect()
+    }
+
+    /// The gaps that fetches have found, and that the task has not passed.
+    pub(super) fn gaps(&self, ctx: &TaskContext<'_>) -> Vec<(TopicPartition, Gap)> {
+        let gaps = self.all.iter().filter_map(|input| {
+            let messages = ctx.input(&input.name).filter(|status| status.lost > 0)?.lost;
+            let (partition, _) = ctx.input_position(&input.name)?;
+            let retained_from = ctx.input_start(partition);
+            Some((input.name.clone(), Gap { partition, retained_from, messages }))
+        });
+        gaps.collect()
     }
 
     /// Whether an input may still have lost messages to skip, besides those that a step has read,

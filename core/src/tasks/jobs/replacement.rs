@@ -112,6 +112,7 @@ impl Job {
             rows::write(rows::INSTALLED, successor),
             rows::write(rows::STAGE, &Stage::Clearing(replay)),
             rows::deletion(&Section::Failure.key(&[])),
+            rows::deletion(rows::GAPS),
             rows::deletion(rows::INCOMPLETE),
         ];
         let samples = ctx.scan(rows::SAMPLE).chain(ctx.scan(rows::UNFILTERED));

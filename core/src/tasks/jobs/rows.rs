@@ -23,6 +23,8 @@ pub(super) const SAMPLE: &[u8] = b"S";
 pub(super) const UNFILTERED: &[u8] = b"U";
 /// The job's number of resumes when the task last left out a row. It needs level 10.
 pub(super) const INCOMPLETE: &[u8] = b"I";
+/// The newest reported gap of each input, while the task has a stored failure.
+pub(super) const GAPS: &[u8] = b"G";
 
 /// The starts of the keys of paged rows.
 pub(super) const PAGED: [&[u8]; Section::PAGED.len() + 1] = {

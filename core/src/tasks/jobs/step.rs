@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::inputs::Gap;
 use super::job::Job;
 use super::messages::by_destination;
 use super::replacement::{Stage, leftover_key};
@@ -55,7 +56,7 @@ struct Failure {
 enum Cause {
     /// The state exceeds a limit.
     Limit,
-    /// Retention removed input. Resuming continues after the gap.
+    /// Retention removed input. Resuming continues after the reported gaps (rule F2f).
     Loss,
     /// A source was re-created. Resuming reads it from its start (rule F2a).
     Recreation,
@@ -70,6 +71,8 @@ struct StepProgress {
     /// The index of the newest result of each input.
     newest: BTreeMap<TopicPartition, usize>,
     failure: Option<(String, Cause)>,
+    /// The gaps that a resume after `failure` accepts.
+    reported_gaps: Vec<Gap>,
 }
 
 impl Job {
@@ -165,6 +168,10 @@ impl Job {
             }
             progress.taken.insert(name, 0);
         }
+        // A replaced plan reads no more input, and runs even if its failure was not accepted.
+        if self.successor.is_none() && !self.pass_gaps(&mut progress, ctx) {
+            return progress;
+        }
         let timeout = self.definition.idle_timeout;
         let now = ctx.now.wall.0 as i64;
         self.inputs.mark_idle(timeout, &mut self.pipeline, ctx);
@@ -194,6 +201,37 @@ impl Job {
         progress
     }
 
+    /// Passes the gaps that a resume has accepted, and fails at any others (rule F2f). Returns
+    /// whether the step may go on.
+    fn pass_gaps(&self, progress: &mut StepProgress, ctx: &TaskContext<'_>) -> bool {
+        let mut reported: Vec<Gap> = if has_accepted(Cause::Loss, ctx) {
+            rows::read(rows::GAPS, ctx).unwrap_or_default()
+        } else {
+            Vec::new()
+        };
+        let mut losses = Vec::new();
+        for (name, gap) in self.inputs.gaps(ctx) {
+            if reported.contains(&gap) || is_planted("job-skips-lost-input") {
+                progress.taken.insert(name, 0);
+                continue;
+            }
+            losses.push(format!("{} messages of {}/{}", gap.messages, name.topic, name.number));
+            // Other partitions' gaps stay accepted: a new leader may not have found them yet.
+            reported.retain(|old| old.partition != gap.partition);
+            reported.push(gap);
+        }
+        if losses.is_empty() {
+            return true;
+        }
+        let message = format!(
+            "{} were removed before the job read them; resume the job to continue without them",
+            losses.join(", ")
+        );
+        progress.failure = Some((message, Cause::Loss));
+        progress.reported_gaps = reported;
+        false
+    }
+
     /// Reads a run of messages from one input. Returns whether the step may go on.
     fn read(
         &mut self,
@@ -203,18 +241,6 @@ impl Job {
         ctx: &TaskContext<'_>,
     ) -> bool {
         let Some(input) = ctx.input(&name) else { return false };
-        if input.lost > 0 && !has_accepted(Cause::Loss, ctx) && !is_planted("job-skips-lost-input")
-        {
-            let topic = &name.topic;
-            let number = name.number;
-            let lost = input.lost;
-            let message = format!(
-                "{lost} messages of {topic}/{number} were removed before the job read them; \
-                 resume the job to continue without them"
-            );
-            progress.failure = Some((message, Cause::Loss));
-            return false;
-        }
         let before = progress.taken.get(&name).copied().unwrap_or(0);
         let mut taken = before;
         let mut is_waiting = false;
@@ -272,8 +298,12 @@ impl Job {
         if let Some((message, cause)) = progress.failure {
             let failure = Failure { message, resumes: self.control.resumes, cause };
             rows.push(rows::write(&failure_key, &failure));
+            if cause == Cause::Loss {
+                rows.push(rows::write(rows::GAPS, &progress.reported_gaps));
+            }
         } else if !is_skipping || !self.inputs.has_gap_after(&progress.taken, ctx) {
             rows.push(rows::deletion(&failure_key));
+            rows.push(rows::deletion(rows::GAPS));
         }
         if self.replacement.replay().is_some() {
             // The results were published before, but the rebuilt state lacks the rejected rows.

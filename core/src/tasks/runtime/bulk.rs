@@ -25,7 +25,7 @@ pub struct BulkStep {
     /// The messages to emit.
     pub messages: Vec<(TopicPartition, Vec<ExtendedMessage>)>,
     /// The number of messages that the step took from the page of each input. An entry of 0
-    /// moves the stored position to a re-created partition.
+    /// moves the stored position to a re-created partition, or past trimmed messages.
     pub taken: BTreeMap<TopicPartition, usize>,
 }
 

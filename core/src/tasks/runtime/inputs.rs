@@ -223,14 +223,15 @@ impl Inputs {
     }
 
     /// Drops the first messages of an input's page, and stages the position after them. With a
-    /// count of 0, it stages only the start of a re-created partition.
+    /// count of 0, it stages only the start of a re-created partition, or the end of a gap.
     pub(super) fn skip(&mut self, name: &TopicPartition, count: usize, journal: &mut Journal) {
         let position = self.position(name);
         let Some(input) = self.all.get_mut(name) else { return };
         if count == 0 {
             if let Some((_, start)) = position
-                && input.is_recreated
+                && (input.is_recreated || input.lost > 0)
             {
+                input.lost = 0;
                 input.store_position(name, start, journal);
             }
             return;
@@ -324,8 +325,14 @@ impl Inputs {
                 Some(_) => {}
             }
         }
+        // A trim during the fetch can move the partition's start past messages of the page.
+        let first = records.first().map_or(next, |record| record.header().offset).min(start);
         if input.partition.replace(of).is_some() {
-            input.lost += start.0.saturating_sub(input.next.0);
+            input.lost += first.0.saturating_sub(input.next.0);
+        } else if !input.is_recreated {
+            // Without a position, the next leader could not tell what was trimmed since. That of a
+            // replaced partition stays until the task has accepted the new one.
+            input.store_position(name, first, journal);
         }
         // An open transaction keeps the readable messages short of the end.
         input.is_drained = next >= end || records.is_empty() && next == input.next;

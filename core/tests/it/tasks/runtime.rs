@@ -370,6 +370,20 @@ fn task_learns_how_many_messages_were_trimmed_before_it_read_them() {
     assert_eq!(output(&cluster), ["0:a", "3:d"]);
 }
 
+#[test]
+fn task_that_has_taken_no_message_learns_of_a_trim_after_a_failover() {
+    let mut cluster = start(3);
+    // The first fetch of the empty input waits for 10 s.
+    cluster.advance(SECOND * 12);
+    cluster.env.tasks.hold_if = is_load;
+    cluster.fail_over(LOG, 0);
+    ["a", "b", "c"].into_iter().for_each(|id| _ = cluster.publish(1, "in", id));
+    cluster.request(1, Request::Trim { topic: name("in"), partition: 0, below: Offset(2) });
+    cluster.release(|_| false);
+    cluster.advance(SECOND);
+    assert_eq!(output(&cluster), ["2:c"]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 

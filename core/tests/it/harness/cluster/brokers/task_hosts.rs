@@ -14,6 +14,7 @@ use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::health::Concern;
 use sprawl_core::ids::{Boot, DiskId, RequestId};
 use sprawl_core::state_machine::Machine;
+use sprawl_core::streams::NoExtensions;
 use sprawl_core::tasks::{
     Table, TaskEffect, TaskFactory, TaskHost, TaskInput, TaskStatus, batch_epoch,
 };
@@ -83,6 +84,14 @@ impl BrokerCluster {
         for broker in &mut self.nodes {
             let host = broker.host.take().expect("the cluster has tasks");
             broker.host = Some(host.on_node(broker.disk, Some(pages.clone())));
+        }
+        self
+    }
+
+    /// Lets the hosts run jobs, without schemas or functions.
+    pub(crate) fn with_jobs(mut self) -> Self {
+        for disk in self.disks() {
+            self.host_mut(disk).set_extensions(Arc::new(NoExtensions));
         }
         self
     }

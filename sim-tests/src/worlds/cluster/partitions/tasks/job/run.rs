@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
@@ -16,6 +15,7 @@ use super::checks::{compare, compare_rows};
 use super::input::{Body, END_TIME, Lane, Message, Row, Side};
 use super::query::{Query, Trap};
 use super::requests::{BACKOFF, Page, STALL_LIMIT, append, call, end_of, read, scan, status};
+use super::trim::Missed;
 use super::{Cluster, JobPlan, Ttl, Verdict, topic};
 
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(1_500);
@@ -59,7 +59,7 @@ impl Run {
         let ((), lookups, missed) =
             join3(self.publish(query.sides()), self.administer(), self.trim_input()).await;
         let lookups = lookups?;
-        self.set_aside(missed?);
+        self.set_aside(&missed?);
         self.cluster.healed().await;
         if self.plan.ttl == Some(Ttl::Short) {
             return self.check_expiry().await;
@@ -74,7 +74,7 @@ impl Run {
 
     fn add(&mut self, side: Side, key: u32, body: Body) {
         let messages = &mut self.plan.messages;
-        let id = messages.last().map_or(0, |last| last.id + 1);
+        let id = messages.iter().chain(&self.missed).map(|one| one.id + 1).max().unwrap_or(0);
         let at_ms = messages.last().map_or(0, |last| last.at_ms);
         messages.push(Message { id, at_ms, side, key, body });
     }
@@ -133,19 +133,19 @@ impl Run {
     }
 
     /// Makes the plan's trim, if it has one. Returns the offsets that the job missed.
-    async fn trim_input(&self) -> Verdict<Range<u64>> {
-        let Some(trim) = self.plan.trim else { return Ok(Range::default()) };
+    async fn trim_input(&self) -> Verdict<Missed> {
+        let Some(trim) = self.plan.trim else { return Ok(Missed::new()) };
         self.sleep_until(trim.paused_at_ms).await;
         trim.run(&self.plan, &self.cluster).await
     }
 
     /// Takes the missed messages out of the plan, so that the checks see only what the job read.
-    fn set_aside(&mut self, missed: Range<u64>) {
-        let Some(trim) = self.plan.trim else { return };
+    fn set_aside(&mut self, missed: &Missed) {
         let partitions = self.plan.partitions;
         let offsets = self.offsets.borrow();
         let is_missed = |message: &mut Message| {
-            message.lane(partitions) == trim.lane() && missed.contains(&offsets[&message.id].0)
+            let gap = missed.get(&message.lane(partitions));
+            gap.is_some_and(|gap| gap.contains(&offsets[&message.id].0))
         };
         self.missed = self.plan.messages.extract_if(.., is_missed).collect();
     }

@@ -74,7 +74,8 @@ impl JobPlan {
         };
         let mut revision = JobRevision::default();
         revision.number = number;
-        let is_paused = topic == job_topic("copy") && self.copy_paused_ms > 0;
+        let is_paused = (topic == job_topic("copy") && self.copy_paused_ms > 0)
+            || self.trim.is_some_and(|trim| trim.starts_paused);
         let updates = vec![
             definition.to_update(&topic),
             JobControl { is_paused, ..JobControl::default() }.to_update(&topic),
