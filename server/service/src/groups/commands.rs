@@ -12,7 +12,7 @@ use sprawl_core::cluster::group::groups_topic;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::{GroupError, Refused};
-use sprawl_core::ids::{DiskId, SubscriptionId};
+use sprawl_core::ids::{ChangeIndex, DiskId, SubscriptionId};
 use sprawl_core::level::{BASE_LEVEL, GROUPS_LEVEL};
 use sprawl_core::tasks::groups::{GroupAction, GroupDescription, GroupReply, GroupRequest};
 use tokio::time::{Instant, sleep, timeout};
@@ -34,23 +34,27 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_m
 
 impl Service {
     /// Returns the view once it meets a condition, or has every change that any node confirmed
-    /// before the call. If some node does not report its version, waits up to [`VIEW_LAG_WAIT`].
+    /// before the call. If some node does not report its version, or this one has not registered,
+    /// waits up to [`VIEW_LAG_WAIT`].
     pub async fn await_view(&self, condition: impl Fn(&View) -> bool) -> Arc<View> {
         let deadline = Instant::now() + VIEW_LAG_WAIT;
         let mut query = pin!(self.newest_view_version().fuse());
         let mut newest = None;
+        let me = self.identity();
         loop {
             let view = self.view();
-            // A single node has every change, but raises its feature level just after it starts.
-            let may_lag = view.nodes.len() > 1 || view.level < GROUPS_LEVEL;
-            let is_current = !may_lag || newest.is_some_and(|newest| view.version >= newest);
-            if is_current || condition(&view) || Instant::now() >= deadline {
+            let is_registered = view.has_registered(me.disk, me.boot);
+            if is_current(&view, is_registered, newest)
+                || condition(&view)
+                || Instant::now() >= deadline
+            {
                 return view;
             }
             tokio::select! {
                 biased;
                 () = sleep(BACKOFF.min) => {}
-                version = &mut query => newest = version,
+                // The query asks the nodes in the view, and an earlier view may lack some.
+                version = &mut query, if is_registered => newest = version,
             }
         }
     }
@@ -84,6 +88,11 @@ impl Service {
     /// Finds a group, which another node may just have created.
     pub async fn find_group(&self, id: &SubscriptionId) -> Result<Arc<Subscription>, ServiceError> {
         let view = self.await_view(|view| view.is_group(id)).await;
+        let me = self.identity();
+        if !view.is_group(id) && !view.has_registered(me.disk, me.boot) {
+            // Members give up their partitions when they hear that their group is gone.
+            return Err(Refused::NotReady.into());
+        }
         group_in(&view, id).cloned()
     }
 
@@ -161,6 +170,18 @@ pub fn bad_reply() -> ServiceError {
     ServiceError::Unavailable("a partition's leader sent a malformed response".to_owned())
 }
 
+/// Returns whether a node's view has every confirmed change. `newest` is the highest version that
+/// the nodes have reported.
+fn is_current(view: &View, is_registered: bool, newest: Option<ChangeIndex>) -> bool {
+    // A joining node replays the log, whose start describes a cluster of one node.
+    if !is_registered {
+        return false;
+    }
+    // A single node has every change, but raises its feature level just after it starts.
+    let may_lag = view.nodes.len() > 1 || view.level < GROUPS_LEVEL;
+    !may_lag || newest.is_some_and(|newest| view.version >= newest)
+}
+
 fn group_in<'a>(
     view: &'a View,
     id: &SubscriptionId,
@@ -195,4 +216,18 @@ fn is_transient(refused: &Refused) -> bool {
             | Refused::FeatureLevel { .. }
             | Refused::Group(GroupError::NoGroup(_))
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn view_is_not_current_until_the_node_has_registered() {
+        let mut view = View::default();
+        view.level = GROUPS_LEVEL;
+        assert!(!is_current(&view, false, None));
+        assert!(!is_current(&view, false, Some(view.version)));
+        assert!(is_current(&view, true, None));
+    }
 }
