@@ -57,6 +57,8 @@ struct Network {
     departed: Vec<usize>,
     /// The datagrams that were sent.
     datagrams: Vec<Bytes>,
+    /// The sender and the receiver between which datagrams are lost.
+    broken_link: Option<(usize, usize)>,
 }
 
 enum Packet {
@@ -102,6 +104,9 @@ impl Network {
         match packet {
             Packet::Datagram(from, to, datagram) => {
                 let to = usize::from(to.port() - 7_946);
+                if self.broken_link == Some((from, to)) {
+                    return Vec::new();
+                }
                 let from = address(from as u16);
                 self.step(to, GossipInput::Received { from, datagram }, None)
             }
@@ -191,6 +196,25 @@ fn dead_node_is_suspected_then_failed_and_rejoins_after_restart() {
     let member = network.machine(0).member(DiskId(4)).expect("known member");
     assert_eq!(member.incarnation().boot, Boot(2));
     assert_eq!(member.history.len(), 3, "healthy, suspect, failed: {:?}", member.history);
+}
+
+#[test]
+fn live_node_overrides_its_tombstone_behind_a_broken_link() {
+    let mut network = Network::with_nodes(3);
+    let paused = network.nodes[2].take();
+    network.advance(5_000);
+    assert_eq!(network.state(0, 2), Some(MemberState::Failed));
+    // Node 1 learns of the failure from node 0, which then forgets it.
+    for node in [1, 0] {
+        let now = Now { since_start: Time(network.now), ..Now::default() };
+        network.nodes[usize::from(node)] = Some(Gossip::new(gossip_init(node, 2), now));
+        network.advance(5_000);
+    }
+    assert_eq!([0, 1].map(|o| network.state(o, 2)), [None; 2]);
+    network.broken_link = Some((2, 1));
+    network.nodes[2] = paused;
+    network.advance(15_000);
+    assert_eq!([0, 1].map(|o| network.state(o, 2)), [Some(MemberState::Healthy); 2]);
 }
 
 #[test]

@@ -19,7 +19,7 @@ use super::dissemination::Urgency;
 use super::envelope::EXCHANGE_BYTES_MAX;
 use super::event::GossipEffect;
 use super::members::CONTACTS_MAX;
-use super::update::MemberUpdate;
+use super::update::{MemberUpdate, ReportedState};
 use crate::ids::{DiskId, ExchangeId, RequestId};
 use crate::small_limits::Limit;
 use crate::state_machine::InvariantViolation;
@@ -179,6 +179,24 @@ impl Gossip {
         (updates, above.next().is_some())
     }
 
+    /// Returns a suspicion for each healthy member in a peer's page that a tombstone keeps out of
+    /// this node's view. If the member is alive, its refutation overrides the tombstone (rule G7).
+    fn suspect_tombstoned(&self, page: &[MemberUpdate]) -> Vec<MemberUpdate> {
+        page.iter()
+            .filter(|update| {
+                update.reported == ReportedState::Healthy
+                    && self.table.get(update.disk).is_none()
+                    && self.table.tombstone(update.disk) == Some(update.incarnation)
+            })
+            .map(|update| MemberUpdate {
+                disk: update.disk,
+                incarnation: update.incarnation,
+                reported: ReportedState::Suspect(vec![self.own()]),
+                about: None,
+            })
+            .collect()
+    }
+
     /// Handles an exchange request.
     pub(super) fn on_exchange_request(
         &mut self,
@@ -200,10 +218,17 @@ impl Gossip {
                 return self.counters.record_drop(DropReason::Malformed);
             }
             ExchangeRequest::Page { from, members, more: _ } => {
+                let suspicions = self.suspect_tombstoned(&members);
                 for update in members {
                     self.apply_update(update, Urgency::Eager, effects);
                 }
-                let (members, more) = self.page(from);
+                let (mut members, mut more) = self.page(from);
+                members.extend(suspicions);
+                // The peer continues after the last disk id of the page.
+                members.sort_by_key(|update| update.disk);
+                let limit = Limit::GossipPage.get(PAGE_MEMBERS_MAX);
+                more |= members.len() > limit;
+                members.truncate(limit);
                 ExchangeResponse::Page { members, more }
             }
         };
