@@ -320,6 +320,8 @@ const SLOW_LINK_US: u64 = 5_000;
 pub(super) const LOSSY_LINK_PERMILLE: u64 = 20;
 /// The same latency for an object store.
 const SLOW_STORE_US: u64 = 100_000;
+/// The snapshot interval up to which the metadata log is purged every second or two.
+const FREQUENT_SNAPSHOT_ENTRIES: u64 = 16;
 
 /// The value of each shrunk limit, by its name. All nodes of a run use the same values.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -357,6 +359,11 @@ impl ClusterPlan {
             // With a Raft round trip for each change, a failover or a rebalance would take longer
             // than any time limit of the checks allows for.
             self.limits.0.retain(|limit, _| ![RaftAppendBytes, RaftReadBytes].contains(limit));
+        }
+        if is_slow && self.snapshot_entries <= FREQUENT_SNAPSHOT_ENTRIES {
+            // With a round trip for each small chunk, the leader would purge the entries after a
+            // snapshot before it arrives, so a follower would need one snapshot after another.
+            self.limits.0.remove(&RaftChunkBytes);
         }
         if self.limits.has(PartitionChanges) {
             // A failover proposes all of its batches at once. One that finds the queue full is
