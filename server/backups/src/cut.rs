@@ -23,7 +23,7 @@ use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, bad_reply
 use sprawl_server_service::{Service, ServiceError};
 use tokio::time::{Instant, timeout};
 
-use crate::commands::{send, send_once};
+use crate::commands::{retry_overloaded, send, send_once};
 
 /// The commands in flight while partitions are held.
 const CONCURRENT_HOLDS_MAX: usize = 512;
@@ -154,7 +154,7 @@ async fn command(
     partition: &Partition,
     command: CutCommand,
 ) -> Result<CutResponse, SnapshotError> {
-    let response = send_once(service, partition, Command::Cut(command)).await;
+    let response = retry_overloaded(|| send_once(service, partition, Command::Cut(command))).await;
     let response =
         response.map_err(|error| SnapshotError::in_partition(partition, error.into()))?;
     let CommandResponse::Cut(response) = response else { return Err(bad_reply().into()) };

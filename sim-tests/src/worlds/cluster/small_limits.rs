@@ -378,7 +378,7 @@ impl ClusterPlan {
         // shrinks this limit.
         self.limits.0.remove(&ArchivedSegments);
         if self.backups {
-            // A cut sends a command to every partition at once, and fails if one is refused.
+            // A cut sends a command to every partition at once, and retries only briefly.
             self.limits.restore(&[QueuedRequests, QueuedPeerRequests, PeerCalls, PeerOutboxFrames]);
         }
         if is_slow {
