@@ -27,7 +27,7 @@ pub(crate) struct AgeingPlan {
     /// The retention time of the topics that have one.
     pub(super) retention_days: u64,
     #[serde(default)]
-    has_object_store: bool,
+    pub(super) has_object_store: bool,
     /// The days between two restarts. A restart hides a leak of memory, so some runs have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) restart_days: Option<u64>,
