@@ -6,15 +6,12 @@ use std::time::Duration;
 
 use super::check_limit;
 use super::pull_state::PullSource;
-use crate::broker::routing::PULLS_MAX;
 use crate::ids::{PartitionId, RequestId, ShardId, SubscriptionId};
 use crate::small_limits::Limit;
 use crate::time::Time;
 
-/// The maximum number of watchers of one subscription in one shard. Beyond it, the watcher that
-/// expires first is evicted with a spurious notification. The limit exceeds `PULLS_MAX`: otherwise
-/// an evicted live queue would watch again and evict another, endlessly.
-const WATCHERS_MAX: usize = 2 * PULLS_MAX;
+/// The bound on the watchers of one subscription in one shard, which has one per entry shard.
+const WATCHERS_MAX: usize = 32_768;
 /// The minimum interval between two reports that a subscription is in use.
 const USE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The fewest entries at which those of idle group members are removed.
@@ -52,8 +49,6 @@ struct SubscriptionWatch {
     pulls_since_clear: u8,
     /// The queues to notify, and the expiry of each watch.
     watchers: BTreeMap<WatcherId, Time>,
-    /// The number of watchers at which expired ones are next removed.
-    sweep_at: usize,
     /// The time of the last report that the subscription is in use.
     use_reported_at: Option<Time>,
 }
@@ -70,7 +65,6 @@ impl Watchers {
         let watch = self.by_subscription.entry(id).or_default();
         if is_available {
             watch.available.insert(partition);
-            watch.sweep_at = 0;
             let watchers = std::mem::take(&mut watch.watchers).into_iter();
             self.due
                 .extend(watchers.filter(|&(_, expiry)| expiry > now).map(|(watcher, _)| watcher));
@@ -188,19 +182,11 @@ impl Watchers {
             self.due.insert(watcher);
             return;
         }
-        let watchers = &mut watch.watchers;
-        if watchers.len() >= watch.sweep_at {
-            watchers.retain(|_, expiry| *expiry > now);
-            watch.sweep_at =
-                (2 * watchers.len()).min(Limit::SubscriptionWatchers.get(WATCHERS_MAX));
-        }
-        watchers.insert(watcher, now + duration);
-        if watchers.len() > Limit::SubscriptionWatchers.get(WATCHERS_MAX)
-            && let Some((&evicted, _)) = watchers.iter().min_by_key(|(_, expiry)| **expiry)
-        {
-            watchers.remove(&evicted);
-            self.due.insert(evicted);
-        }
+        // A shard has one queue per subscription, and its watches arrive in order, so any other
+        // queue of that shard is gone.
+        let (entry_shard, _) = watcher;
+        watch.watchers.retain(|&(shard, _), _| shard != entry_shard);
+        watch.watchers.insert(watcher, now + duration);
     }
 
     /// Takes the watchers that must be notified.
@@ -210,6 +196,29 @@ impl Watchers {
 
     pub(super) fn check(&self) -> Result<(), String> {
         let most = self.by_subscription.values().map(|watch| watch.watchers.len()).max();
-        check_limit("watchers", most.unwrap_or(0), WATCHERS_MAX)
+        check_limit("watchers", most.unwrap_or(0), Limit::SubscriptionWatchers.get(WATCHERS_MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn watch_replaces_the_earlier_ones_of_its_shard() {
+        let id: SubscriptionId = "billing".parse().unwrap();
+        let long = Duration::from_secs(30);
+        let mut watchers = Watchers::default();
+        let sibling = (ShardId(1), RequestId(0));
+        watchers.add(id.clone(), sibling, long, Time(0));
+        for queue in (1..).take(WATCHERS_MAX) {
+            watchers.add(id.clone(), (ShardId(0), RequestId(queue)), long, Time(0));
+        }
+        let latest = (ShardId(0), RequestId(0));
+        watchers.add(id.clone(), latest, Duration::from_secs(1), Time(0));
+        assert!(watchers.take_due().is_empty(), "a queue that is woken in vain watches again");
+
+        watchers.set_available(id, PartitionId(1), true, Time(0));
+        assert_eq!(watchers.take_due(), BTreeSet::from([latest, sibling]));
     }
 }

@@ -191,7 +191,7 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (WaitingDuplicates, &[2, 8]),
     (WaitingFetches, &[8, 16]),
     (WatchedPositions, &[32, 64]),
-    // With fewer than the queues of waiting pulls, those would evict each other without end.
+    // Only BoundsHold uses it: a subscription has at most one watcher from each shard.
     (SubscriptionWatchers, &[16, 32]),
     (RedriveSearch, &[1, 4]),
     (SmallBacklogBytes, &[1_000, 4_000]),
