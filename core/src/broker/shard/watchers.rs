@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn watch_replaces_the_earlier_ones_of_its_shard() {
-        let id: SubscriptionId = "billing".parse().unwrap();
+        let id: SubscriptionId = "billing".parse().expect("a valid name");
         let long = Duration::from_secs(30);
         let mut watchers = Watchers::default();
         let sibling = (ShardId(1), RequestId(0));
