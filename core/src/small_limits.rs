@@ -198,11 +198,11 @@ pub enum Limit {
     WaitingMarkers,
     /// Open transactions per partition.
     OpenTransactions,
-    /// Pending requests from a shard to other nodes.
+    /// Pending requests from a shard to other nodes, per request class.
     ForwardedRequests,
-    /// Requests from other nodes in progress in a shard.
+    /// Requests from other nodes in progress in a shard, per request class.
     InboundRequests,
-    /// Pending requests from a shard to the other shards.
+    /// Pending requests from a shard to the other shards, per request class.
     SiblingRequests,
     /// Pending pulls per shard.
     PendingPulls,

@@ -11,8 +11,9 @@ use super::Routed;
 use super::breaker::Breakers;
 use super::forwarder::{
     ForwardPurpose, ForwardTarget, ForwardedRequest, Forwarder, RESPONSE_WAIT, RetryState,
-    bytes_of, is_idempotent, is_valid_response, wait_of,
+    bytes_of, is_idempotent, is_valid_response,
 };
+use super::request_class::wait_of;
 use super::wire::{ENVELOPES_BYTES_MAX, MESSAGES_BYTES_MAX};
 use crate::broker::log::PublishRequest;
 use crate::broker::request::{AckToken, Request, Response, Settlement};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::breaker::Breakers;
+use super::request_class::{ClassCounts, RequestClass};
 use super::wire::MESSAGES_BYTES_MAX;
 use crate::backoff::Backoff;
 use crate::broker::log::PublishRequest;
@@ -28,7 +29,7 @@ pub(super) const RESPONSE_WAIT: Duration = Duration::from_secs(5);
 pub const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(25);
 /// The maximum backoff between attempts.
 pub const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(250);
-/// The maximum pending requests from one shard to other nodes.
+/// The maximum pending requests of each [`RequestClass`] from one shard to other nodes.
 pub(crate) const FORWARDED_MAX: usize = 16_384;
 /// The maximum message bytes in one shard's pending requests to other nodes. A single request may
 /// exceed the limit.
@@ -118,6 +119,7 @@ pub(crate) struct Forwarder {
     pub(crate) dht: Dht,
     pub(crate) breakers: Breakers,
     pub(crate) pending: BTreeMap<RequestId, ForwardedRequest>,
+    counts: ClassCounts,
     /// The time of the next attempt of each request that is backing off.
     retries: BTreeSet<(Time, RequestId)>,
     bytes: usize,
@@ -132,6 +134,7 @@ impl Forwarder {
             dht: Dht::default(),
             breakers: Breakers::default(),
             pending: BTreeMap::new(),
+            counts: ClassCounts::default(),
             retries: BTreeSet::new(),
             bytes: 0,
             rng: SeededRng::new(seed),
@@ -154,10 +157,10 @@ impl Forwarder {
         Some(id)
     }
 
-    /// Whether another request with `bytes` of messages fits.
-    fn has_capacity(&self, bytes: usize) -> bool {
+    /// Whether another request of `class` with `bytes` of messages fits.
+    fn has_capacity(&self, class: RequestClass, bytes: usize) -> bool {
         let fits_bytes = self.bytes == 0 || self.bytes + bytes <= FORWARDED_BYTES_MAX;
-        !Limit::ForwardedRequests.is_reached(self.pending.len(), FORWARDED_MAX) && fits_bytes
+        !Limit::ForwardedRequests.is_reached(self.counts.get(class), FORWARDED_MAX) && fits_bytes
     }
 
     /// Adds a request, or returns it if a limit is reached.
@@ -166,10 +169,12 @@ impl Forwarder {
         id: RequestId,
         forwarded: ForwardedRequest,
     ) -> Result<(), Box<ForwardedRequest>> {
-        if !self.has_capacity(forwarded.bytes) {
+        let class = RequestClass::of(&forwarded.request);
+        if !self.has_capacity(class, forwarded.bytes) {
             return Err(Box::new(forwarded));
         }
         self.bytes += forwarded.bytes;
+        self.counts.increment(class);
         self.pending.insert(id, forwarded);
         Ok(())
     }
@@ -177,6 +182,7 @@ impl Forwarder {
     pub(crate) fn remove(&mut self, id: RequestId) -> Option<ForwardedRequest> {
         let forwarded = self.pending.remove(&id)?;
         self.bytes -= forwarded.bytes;
+        self.counts.decrement(RequestClass::of(&forwarded.request));
         Some(forwarded)
     }
 
@@ -237,8 +243,8 @@ impl Forwarder {
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
+        self.counts.check("requests to other nodes", self.pending.len(), FORWARDED_MAX)?;
         let limits = [
-            ("requests to other nodes", self.pending.len(), FORWARDED_MAX),
             ("scheduled retries", self.retries.len(), self.pending.len()),
             ("remote subscription watches", self.watches.len(), self.pending.len()),
         ];
@@ -334,20 +340,31 @@ pub(super) fn is_valid_response(request: &Request, response: &Response) -> bool 
     }
 }
 
-/// The time for which a request may wait for messages at the node that serves it.
-pub(super) fn wait_of(request: &Request) -> Duration {
-    match request {
-        Request::Fetch { wait, .. } => *wait,
-        Request::Await { lasts, .. } | Request::AwaitTurn { lasts, .. } => *lasts,
-        Request::Publish(_)
-        | Request::PublishBatch(..)
-        | Request::Trim { .. }
-        | Request::Pull { .. }
-        | Request::PullAfter { .. }
-        | Request::Prefetch { .. }
-        | Request::Settle { .. }
-        | Request::Command(_)
-        | Request::Local(_)
-        | Request::Describe => Duration::ZERO,
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::routing::request_class::tests::one_of_each_class;
+
+    #[test]
+    fn long_polls_leave_room_for_other_forwarded_requests() {
+        let mut forwarder = Forwarder::new(0);
+        let mut last_id = 0;
+        for request in one_of_each_class() {
+            let mut start = |forwarder: &mut Forwarder| {
+                last_id += 1;
+                let id = RequestId(last_id);
+                let purpose = ForwardPurpose::Whole(ReplyTo::Discard);
+                let retry = RetryState::new(Time(1));
+                forwarder.start(purpose, request.clone(), retry, Time(0), || id).ok()
+            };
+            let first = start(&mut forwarder).expect("the class has room");
+            for _ in 1..FORWARDED_MAX {
+                assert!(start(&mut forwarder).is_some());
+            }
+            assert!(start(&mut forwarder).is_none());
+            assert!(forwarder.remove(first).is_some());
+            assert!(start(&mut forwarder).is_some());
+            assert_eq!(forwarder.check(), Ok(()));
+        }
     }
 }

@@ -6,6 +6,7 @@
 pub(super) mod attempts;
 pub(super) mod breaker;
 pub(super) mod forwarder;
+pub(super) mod request_class;
 pub(super) mod sequencer;
 pub(super) mod topic_wait;
 pub mod wire;
@@ -34,5 +35,6 @@ pub const BATCHES_MAX: usize = 4_096;
 pub const SETTLEMENTS_MAX: usize = 16_384;
 /// The maximum messages in a batch.
 pub const BATCH_ITEMS_MAX: usize = 10_000;
-/// The maximum pending requests that a shard has forwarded to other shards.
+/// The maximum pending requests that a shard has forwarded to other shards. Long polls, task calls
+/// and other requests each have this limit.
 pub const FORWARDS_MAX: usize = 16_384;

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::pull_state::Poll;
-use super::{InputContext, Shard, check_limit};
+use super::{InputContext, Shard};
 use crate::broker::event::ShardEffect;
 use crate::broker::request::{ReplyTo, Request, Response};
 use crate::broker::routing::forwarder::{ForwardTarget, RetryState};
+use crate::broker::routing::request_class::{ClassCounts, RequestClass};
 use crate::broker::rpc::{Hops, PeerRequest, PeerResponse, RouteHint};
 use crate::cluster::dht::Route;
 use crate::cluster::metadata::Partition;
@@ -18,7 +19,7 @@ use crate::ids::{DiskId, Epoch, PartitionId, RequestId, ShardId, shard_of};
 use crate::small_limits::Limit;
 use crate::time::Time;
 
-/// The maximum number of requests from other nodes in progress in one shard.
+/// The maximum number of requests from other nodes in progress in one shard, per [`RequestClass`].
 const INBOUND_REQUESTS_MAX: usize = 16_384;
 /// The longest time that a shard spends on a request from another node.
 const INBOUND_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -40,6 +41,7 @@ pub(super) enum Location {
 #[derive(Debug, Default)]
 pub(super) struct InboundRequests {
     pending: BTreeMap<RequestId, InboundRequest>,
+    counts: ClassCounts,
     /// The hop count of a request that violated `HopBound`: it was forwarded more often than it
     /// recorded.
     miscounted_hops: Option<Hops>,
@@ -47,6 +49,7 @@ pub(super) struct InboundRequests {
 
 #[derive(Debug)]
 struct InboundRequest {
+    class: RequestClass,
     from: DiskId,
     hops: Hops,
     /// The time at which the sender stops waiting.
@@ -195,6 +198,7 @@ impl InboundRequests {
     /// Removes a request, and returns its response with the route hints for the sender.
     pub(super) fn finish(&mut self, id: RequestId, response: Response) -> Option<PeerResponse> {
         let request = self.pending.remove(&id)?;
+        self.counts.decrement(request.class);
         Some(PeerResponse { routes: request.route_hints.into_values().collect(), response })
     }
 
@@ -203,7 +207,7 @@ impl InboundRequests {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        check_limit("requests from other nodes", self.pending.len(), INBOUND_REQUESTS_MAX)
+        self.counts.check("requests from other nodes", self.pending.len(), INBOUND_REQUESTS_MAX)
     }
 
     /// Registers a call and returns its request, or `None` if too many are in progress.
@@ -218,17 +222,22 @@ impl InboundRequests {
         if !hops.hold() {
             self.miscounted_hops = Some(hops);
         }
-        if Limit::InboundRequests.is_reached(self.pending.len(), INBOUND_REQUESTS_MAX) {
+        let class = RequestClass::of(&request);
+        if Limit::InboundRequests.is_reached(self.counts.get(class), INBOUND_REQUESTS_MAX) {
             return None;
         }
         let inbound = InboundRequest {
+            class,
             from,
             hops,
             deadline: now + timeout.min(INBOUND_WAIT_MAX),
             sender_epochs: epochs.into_iter().collect(),
             route_hints: BTreeMap::new(),
         };
-        self.pending.insert(id, inbound);
+        self.counts.increment(class);
+        if let Some(replaced) = self.pending.insert(id, inbound) {
+            self.counts.decrement(replaced.class);
+        }
         Some(Arc::unwrap_or_clone(request))
     }
 
@@ -250,5 +259,38 @@ impl InboundRequests {
             request.route_hints.insert(route.partition, hint);
         }
         recency
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::routing::request_class::tests::one_of_each_class;
+
+    #[test]
+    fn long_polls_leave_room_for_other_inbound_requests() {
+        let mut inbound = InboundRequests::default();
+        let mut last_id = 0;
+        for request in one_of_each_class() {
+            let mut accept = |inbound: &mut InboundRequests| {
+                last_id += 1;
+                let id = RequestId(last_id);
+                let call = PeerRequest {
+                    hops: Hops::NONE,
+                    lasts: INBOUND_WAIT_MAX,
+                    believed: Vec::new(),
+                    request: Arc::new(request.clone()),
+                };
+                inbound.accept(id, DiskId(1), call, Time(0)).map(|_| id)
+            };
+            let first = accept(&mut inbound).expect("the class has room");
+            for _ in 1..INBOUND_REQUESTS_MAX {
+                assert!(accept(&mut inbound).is_some());
+            }
+            assert!(accept(&mut inbound).is_none());
+            assert!(inbound.finish(first, Response::Unknown).is_some());
+            assert!(accept(&mut inbound).is_some());
+            assert_eq!(inbound.check(), Ok(()));
+        }
     }
 }

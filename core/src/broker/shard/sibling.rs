@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use super::pull_state::Poll;
-use super::{InputContext, Shard, check_limit};
+use super::{InputContext, Shard};
 use crate::broker::event::{Message, ShardEffect};
 use crate::broker::request::{ReplyTo, Request, Response};
 use crate::broker::routing::FORWARDS_MAX;
+use crate::broker::routing::request_class::{ClassCounts, RequestClass};
 use crate::error::Refused;
 use crate::ids::{RequestId, ShardId};
 use crate::small_limits::Limit;
 
-/// The error when a shard has [`FORWARDS_MAX`] requests in flight to sibling shards.
+/// The error when a shard has [`FORWARDS_MAX`] requests of one class in flight to sibling shards.
 pub(super) const SIBLINGS_OVERLOADED: &str = "16384 requests between shards are in progress";
 
 /// The reason that a request was forwarded to a sibling shard, which determines how its response is
@@ -30,12 +31,19 @@ pub(super) enum SiblingPurpose {
 /// pulls instead.
 #[derive(Debug, Default)]
 pub(super) struct SiblingRequests {
-    pending: BTreeMap<RequestId, SiblingPurpose>,
+    pending: BTreeMap<RequestId, (SiblingPurpose, RequestClass)>,
+    counts: ClassCounts,
 }
 
 impl SiblingRequests {
     pub(super) fn check(&self) -> Result<(), String> {
-        check_limit("requests to sibling shards", self.pending.len(), FORWARDS_MAX)
+        self.counts.check("requests to sibling shards", self.pending.len(), FORWARDS_MAX)
+    }
+
+    fn remove(&mut self, id: RequestId) -> Option<SiblingPurpose> {
+        let (purpose, class) = self.pending.remove(&id)?;
+        self.counts.decrement(class);
+        Some(purpose)
     }
 }
 
@@ -69,14 +77,17 @@ impl Shard {
         request: Request,
         ctx: &mut InputContext<'_>,
     ) -> Option<RequestId> {
-        if Limit::SiblingRequests.is_reached(self.sibling_requests.pending.len(), FORWARDS_MAX) {
+        let class = RequestClass::of(&request);
+        let count = self.sibling_requests.counts.get(class);
+        if Limit::SiblingRequests.is_reached(count, FORWARDS_MAX) {
             if let SiblingPurpose::Whole(reply) = purpose {
                 self.reject(reply, Refused::Overloaded(SIBLINGS_OVERLOADED), ctx);
             }
             return None;
         }
         let id = self.request_ids.allocate();
-        self.sibling_requests.pending.insert(id, purpose);
+        self.sibling_requests.pending.insert(id, (purpose, class));
+        self.sibling_requests.counts.increment(class);
         self.resources.counters.forwarded += 1;
         ctx.effects.push(ShardEffect::Send { to, message: Message::Forward { id, request } });
         Some(id)
@@ -115,7 +126,7 @@ impl Shard {
         response: Response,
         ctx: &mut InputContext<'_>,
     ) {
-        let completion = match self.sibling_requests.pending.remove(&id) {
+        let completion = match self.sibling_requests.remove(id) {
             Some(SiblingPurpose::Whole(reply)) => Some((reply, response)),
             Some(SiblingPurpose::SettlePart(request)) => {
                 self.settle_requests.on_part_response(request, response)
