@@ -274,8 +274,16 @@ impl World {
 
     /// Makes a machine's wall clock jump, unless more than a third of the machines would then be
     /// far off true time. A majority of the voters' clocks must be correct when all nodes start;
-    /// with fewer than three nodes, that means the only voter's clock.
+    /// with fewer than three voters, that means each voter's clock (rule T4).
     fn jump_clock(&self, machine: &Machine, by_ms: i64) -> Option<()> {
+        // A cluster of any size has one voter until its learners are promoted.
+        let sets = self.observer.voters();
+        let is_one_of_few = |id: NodeId| sets.iter().any(|set| set.len() < 3 && set.contains(&id));
+        let may_decide_time =
+            sets.is_empty() || self.observer.raft_id(machine.number).is_some_and(is_one_of_few);
+        if may_decide_time && machine.is_far_off(by_ms) {
+            return None;
+        }
         let others = self.machines.iter().filter(|other| other.state() != MachineState::Gone);
         let mut others: Vec<&Machine> = others.collect();
         let wrong_max = others.len() / 3;
