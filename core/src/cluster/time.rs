@@ -20,6 +20,8 @@ pub const CLOCK_OFF_MAX: Duration = Duration::from_secs(5);
 const READING_AGE_MAX: Duration = Duration::from_secs(10);
 /// The lag behind the voters' cluster time from which a node skips ahead instead of slewing.
 const CATCH_UP_MIN: Duration = Duration::from_millis(100);
+/// How long after it starts serving a boot skips ahead to the controller's time without a majority.
+const SETTLING_TIME: Duration = Duration::from_secs(10);
 /// The number of voters needed to tolerate one wrong clock.
 const VOTERS_TRUSTED_MIN: usize = 3;
 
@@ -44,6 +46,13 @@ pub fn is_far_ahead(stored: WallTime, now: WallTime) -> bool {
 #[must_use]
 pub fn start_time(wall: WallTime, newest: WallTime, nodes: usize) -> WallTime {
     if nodes < VOTERS_TRUSTED_MIN && is_far_ahead(newest, wall) { wall } else { wall.max(newest) }
+}
+
+/// Returns whether a clock at `local` should skip ahead to `passed`. Both are in microseconds.
+fn should_skip(local: u64, passed: u64) -> bool {
+    let lag = Duration::from_micros(passed.saturating_sub(local));
+    // A larger difference comes from a wrong clock, which may be the voters' (rule T6).
+    (CATCH_UP_MIN..=STORED_AHEAD_MAX).contains(&lag)
 }
 
 /// This node's estimate of cluster time: a reference point and a correction that is applied
@@ -107,6 +116,21 @@ impl ClusterClock {
     /// than its current time.
     pub fn set(&mut self, now: Time, micros: u64) {
         *self = Self { anchor: now, micros, correction: 0 };
+    }
+
+    /// Skips ahead to `micros`, the time that the controller reported, if this boot has just
+    /// started serving and is clearly behind it. Returns whether the clock changed.
+    ///
+    /// A boot takes its first time from the controller alone, and lags by that response's delay.
+    /// It cannot wait for [`VoterClocks::catch_up`], which finds no majority if this node is one of
+    /// three voters and another is down.
+    pub(crate) fn settle(&mut self, now: Time, serving_since: Time, micros: u64) -> bool {
+        let is_settling = now.since(serving_since) <= SETTLING_TIME;
+        let skips = is_settling && should_skip(self.micros_at(now), micros);
+        if skips {
+            self.set(now, micros);
+        }
+        skips
     }
 
     /// Starts adjusting the clock gradually towards `micros`.
@@ -231,9 +255,7 @@ impl VoterClocks {
         times.sort_unstable();
         let majority = voters.len() / 2 + 1;
         let passed = times[times.len().checked_sub(majority)?];
-        let lag = Duration::from_micros(passed.saturating_sub(local));
-        // A larger difference comes from a wrong clock, which may be the voters' (rule T6).
-        (CATCH_UP_MIN..=STORED_AHEAD_MAX).contains(&lag).then_some(passed)
+        should_skip(local, passed).then_some(passed)
     }
 
     /// Returns the initial cluster time of a boot, in microseconds.
@@ -411,6 +433,18 @@ mod tests {
         assert_eq!(clocks.catch_up(received, &voters, 102_950_000), None, "a small lag is slewed");
         assert_eq!(clocks.catch_up(received, &voters, 104_000_000), None, "time never goes back");
         assert_eq!(clocks.catch_up(received, &voters, 1_000_000), None, "a wrong clock");
+    }
+
+    #[test]
+    fn only_a_new_boot_skips_ahead_to_the_controller() {
+        let started = Time(4_000_000);
+        let mut clock = ClusterClock::new(now(started.0, 100_000));
+        assert!(!clock.settle(started, started, 99_000_000), "time never goes back");
+        assert!(!clock.settle(started, started, 100_050_000), "a small lag is slewed");
+        assert!(!clock.settle(started, started, 200_000_000), "a wrong clock");
+        assert!(clock.settle(started, started, 101_000_000));
+        assert_eq!(clock.micros_at(started), 101_000_000);
+        assert!(!clock.settle(Time(15_000_000), started, 113_000_000), "the boot has settled");
     }
 
     const TODAY: u64 = WALL_MIN.0 + 1_000_000_000;

@@ -129,6 +129,12 @@ impl Control {
         self.clocks.reaches(now.since_start, response.reached);
         if response.acts {
             self.controller_seen_at = self.controller_seen_at.max(Some(sent));
+            if let Some(serving_since) = self.joining.serving_since()
+                && let Some(time) = response.time
+                && self.clock.settle(now.since_start, serving_since, time)
+            {
+                effects.push(ControlEffect::Tell(self.clock));
+            }
         }
     }
 

@@ -38,8 +38,8 @@ pub(super) struct PendingRegistration {
     time_wait_since: Option<Time>,
     /// Whether cluster time is known.
     has_time: bool,
-    /// Whether this boot has started serving.
-    serving: bool,
+    /// The time at which this boot started serving.
+    serving_since: Option<Time>,
     /// Whether the driver was notified of the registration.
     joined: bool,
 }
@@ -48,30 +48,34 @@ impl PendingRegistration {
     pub(super) fn has_time(&self) -> bool {
         self.has_time
     }
+
+    pub(super) fn serving_since(&self) -> Option<Time> {
+        self.serving_since
+    }
 }
 
 impl Control {
     /// Returns whether this boot is registered and knows cluster time. Until then it serves no
     /// requests, and publishes no view that would activate the shards.
     pub(super) fn registered(&self) -> bool {
-        self.joining.serving && is_registered(&self.view, &self.registration)
+        self.joining.serving_since.is_some() && is_registered(&self.view, &self.registration)
     }
 
     /// Starts serving once the metadata shows this boot as registered and cluster time is known.
     /// Returns `true` if serving began in this call.
     pub(super) fn try_start(&mut self, now: Now, effects: &mut Vec<ControlEffect>) -> bool {
-        if self.joining.serving || !is_registered(&self.view, &self.registration) {
+        if self.joining.serving_since.is_some() || !is_registered(&self.view, &self.registration) {
             return false;
         }
         if !self.joining.has_time {
             self.correct_time(now, effects);
             self.joining.has_time = self.knows_time(now);
         }
-        self.joining.serving = self.joining.has_time;
-        if self.joining.serving {
+        if self.joining.has_time {
+            self.joining.serving_since = Some(now.since_start);
             self.start_serving(now, effects);
         }
-        self.joining.serving
+        self.joining.serving_since.is_some()
     }
 
     /// Attempts to register if an attempt is due.
@@ -306,7 +310,7 @@ impl Control {
         self.joining.rejected_since = None;
         self.joining.attempt_at = now.since_start + JOINED_WAIT;
         if let Some(time) = joined.time
-            && !self.joining.serving
+            && self.joining.serving_since.is_none()
         {
             self.clock.set(now.since_start, time);
             effects.push(ControlEffect::Tell(self.clock));
