@@ -492,6 +492,9 @@ impl ClusterPlan {
                 Err(anyhow!("shards must be from 1 to {SHARDS_MAX}"))
             }
             VERSION if self.zones == 0 => Err(anyhow!("zones must be at least 1")),
+            VERSION if self.backups && self.bucket.is_none() => {
+                Err(anyhow!("backups require a bucket"))
+            }
             VERSION => Ok(()),
             other => Err(anyhow!(
                 "the plan has version {other}, but this build supports only version {VERSION}"
