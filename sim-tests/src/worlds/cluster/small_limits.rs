@@ -388,6 +388,10 @@ impl ClusterPlan {
         if self.streams.is_some() {
             // A job asks all partitions of a topic at once, and this workload adds partitions.
             self.limits.0.remove(&TaskRequests);
+            if self.link.loss_permille >= LOSSY_LINK_PERMILLE {
+                // With a commit for each message, a job would be slower than its publishers.
+                self.limits.0.entry(JobStepUnits).and_modify(|value| *value = (*value).max(3));
+            }
         }
         let has_more_polls = self.mqtt.is_some() || self.lifecycle.is_some();
         let has_job_polls = self.streams.is_some() && self.groups.is_some() && has_more_polls;
