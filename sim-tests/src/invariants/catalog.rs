@@ -433,6 +433,8 @@ const AVAILABILITY: &[Invariant] = &[
     // replay as it was recorded.
     // Exempt: No node is lost if the healthy ones would lose a majority of the nodes or voters, or
     // if it is in the ISR of a corrupt partition.
+    // Exempt: A Kafka client does not ask a lost node for metadata once a request to that node has
+    // timed out. Each such lookup could outlast a transaction.
     liveness("MajorityMakesProgress"),
     // Under lasting faults, each partition answers a read that needs a commit within 30 s, or a
     // healthy node reports a problem with it. Checked: `--liveness`.

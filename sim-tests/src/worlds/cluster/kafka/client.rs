@@ -1,6 +1,6 @@
 //! The behaviour that all Kafka clients share: discovery of leaders and coordinators, and retries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -9,9 +9,10 @@ use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{
     FindCoordinatorRequest, MetadataRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
 };
+use tokio::time::Instant;
 
 use super::KafkaWorkload;
-use super::connection::{Api, Connection, text, topic_name};
+use super::connection::{Api, Connection, RESPONSE_TIMEOUT, text, topic_name};
 use crate::invariants::kafka::TopicPartition;
 use crate::plan::SimRng;
 use crate::worlds::cluster::machine::ip;
@@ -58,6 +59,8 @@ pub(super) struct Client {
     pub(super) is_kafka_4: bool,
     addresses: BTreeMap<Target, SocketAddr>,
     connections: BTreeMap<SocketAddr, Connection>,
+    /// The hosts at which a request has timed out.
+    timed_out: BTreeSet<IpAddr>,
 }
 
 impl Client {
@@ -70,6 +73,7 @@ impl Client {
             is_kafka_4: false,
             addresses: BTreeMap::new(),
             connections: BTreeMap::new(),
+            timed_out: BTreeSet::new(),
         }
     }
 
@@ -153,8 +157,11 @@ impl Client {
     }
 
     /// Returns the address of a random machine, which may be down.
+    ///
+    /// Skips a machine with a lasting fault once a request to it has timed out.
     pub(super) fn pick_host(&mut self) -> Option<IpAddr> {
-        let all = self.shared.endpoints.all();
+        let mut all = self.shared.endpoints.all();
+        all.retain(|one| !(one.is_hidden() && self.timed_out.contains(&ip(one.number))));
         let last = all.len().checked_sub(1)?;
         Some(ip(all[self.rng.range(0, last as u64) as usize].number))
     }
@@ -225,6 +232,17 @@ impl Client {
     }
 
     async fn call_at<R: Api>(&mut self, address: SocketAddr, request: &R) -> Option<R::Response> {
+        let began = Instant::now();
+        let response = self.exchange(address, request).await;
+        if response.is_none() && began.elapsed() >= RESPONSE_TIMEOUT {
+            // Otherwise each partition of a silent broker would cost a timeout of its own.
+            self.addresses.retain(|_, cached| *cached != address);
+            self.timed_out.insert(address.ip());
+        }
+        response
+    }
+
+    async fn exchange<R: Api>(&mut self, address: SocketAddr, request: &R) -> Option<R::Response> {
         let connection = match self.connections.remove(&address) {
             Some(connection) => connection,
             None => self.connect(address).await?,

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after which a client gives up on a response. Longer than a rebalance.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The versions with which a client of Kafka 4 behaves differently.
 const KAFKA_4_VERSIONS: [(ApiKey, i16); 4] = [

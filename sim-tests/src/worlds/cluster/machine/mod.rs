@@ -220,6 +220,10 @@ impl Machine {
         self.lock().state = state;
     }
 
+    pub(super) fn is_hidden(&self) -> bool {
+        self.lock().is_hidden
+    }
+
     /// Returns the running node, if there is one and it is not hidden.
     pub(super) fn handle(&self) -> Option<NodeHandle> {
         let inner = self.lock();
