@@ -338,6 +338,8 @@ impl ClusterPlan {
             // The fleet times a will by its arrival. Behind a tiny window, that would measure the
             // subscriber's backlog.
             self.limits.0.remove(&MqttInFlight);
+            // A tiny page of the backlog is such a window: each takes a call to the session.
+            self.limits.0.remove(&MqttBacklogPage);
             if is_slow {
                 // So would a round trip for each step of a session.
                 self.limits.0.remove(&TaskBatchRows);
