@@ -1,10 +1,10 @@
 //! Cluster time: the clock for retention, TTLs, delayed delivery and lookups by time.
 //!
-//! Ordering and leases never depend on it. With three or more voters, cluster time follows the
-//! median of their wall clocks, so one wrong clock has no effect. It advances with the local
-//! monotonic clock, is slewed by at most 500 ppm, and never goes backwards. A node that lags behind
-//! the voters skips ahead. A single node reads its wall clock once at startup and ignores later
-//! jumps.
+//! Ordering never depends on it, and leases do only at a handover (rule T1). With three or more
+//! voters, cluster time follows the median of their wall clocks, so one wrong clock has no effect.
+//! It advances with the local monotonic clock, is slewed by at most 500 ppm, and never goes
+//! backwards. A node that lags behind the voters skips ahead. A single node reads its wall clock
+//! once at startup and ignores later jumps.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -104,12 +104,13 @@ pub(crate) struct Deliveries {
 
 impl Deliveries {
     /// Starts serving a subscription from its committed cursor. An earlier leader may have
-    /// delivered the messages below `inherited_end`.
+    /// delivered the messages below `inherited_end`. `log_time` is the last applied entry's time.
     pub(crate) fn serve(
         &mut self,
         subscription: &Arc<Subscription>,
         cursor: &Cursor,
         inherited_end: Option<Offset>,
+        log_time: WallTime,
         now: InputTime,
     ) {
         let id = &subscription.id;
@@ -134,7 +135,7 @@ impl Deliveries {
                 self.draining.insert(id.clone());
             }
             subscriber.set_limit(self.limits.get(id).copied());
-            for (offset, next) in subscriber.resume(&self.priorities, now) {
+            for (offset, next) in subscriber.resume(&self.priorities, log_time, now) {
                 self.schedule(id, offset, next);
             }
             let deadlines = subscriber.deadlines().map(|(at, offset)| (at, id.clone(), offset));

@@ -390,7 +390,8 @@ impl Partition {
         if served.is_some_and(|served| served.created != subscription.created) {
             self.deliveries.remove_subscription(id);
         }
-        self.deliveries.serve(&subscription, cursor, inherited_end, ctx.input_time());
+        let log_time = self.replica.state.time;
+        self.deliveries.serve(&subscription, cursor, inherited_end, log_time, ctx.input_time());
         self.reset_barriers(id, ctx);
         self.report_cursor_created(&subscription, ctx);
     }

@@ -16,6 +16,7 @@ impl Subscriber {
     pub(in crate::broker::delivery) fn resume(
         &mut self,
         priorities: &PriorityIndex,
+        log_time: WallTime,
         now: InputTime,
     ) -> Vec<(Offset, RetryStep)> {
         self.retried_at = now.cluster;
@@ -26,7 +27,7 @@ impl Subscriber {
                     if !Limit::WindowMessages
                         .is_reached(self.leases.len(), WINDOW_MESSAGES_MAX) =>
                 {
-                    let left = Duration::from_millis(until.0.saturating_sub(now.cluster.0));
+                    let left = lease_left(until, now.cluster, log_time, self.ack_wait());
                     let deadline = now.time + left;
                     let priority = priorities.priority_of(offset);
                     let mut lease = Lease::sent(deadline, attempt, priority);
@@ -115,5 +116,35 @@ impl Subscriber {
             || self.dead_lettering.contains_key(&offset)
             || self.cursor.attempts(offset) > 1
             || self.lapses.contains(offset)
+    }
+}
+
+/// Returns the remaining time of an inherited lease that ends at `until` on its writer's clock.
+///
+/// That clock may be ahead of `now`, so the log's time, which it stamped too, limits the lease. The
+/// limit is at least `ack_wait`, because the log may be far ahead of both clocks (rule T6).
+fn lease_left(until: WallTime, now: WallTime, log_time: WallTime, ack_wait: Duration) -> Duration {
+    let left_at = |time: WallTime| Duration::from_millis(until.0.saturating_sub(time.0));
+    let limit = left_at(log_time).max(ack_wait);
+    left_at(now).min(limit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn inherited_lease_is_bounded_despite_clock_skew() {
+        let now = WallTime(1_000);
+        let ack_wait = Duration::from_millis(30);
+        let left = |until: u64, log_time: u64| {
+            lease_left(WallTime(until), now, WallTime(log_time), ack_wait).as_millis()
+        };
+        assert_eq!(left(1_020, 990), 20, "the clocks agree");
+        assert_eq!(left(1_500, 990), 500, "an extended lease");
+        assert_eq!(left(995, 990), 0, "an expired lease");
+        assert_eq!(left(9_020, 9_000), 30, "the writer is ahead");
+        assert_eq!(left(9_500, 9_000), 500, "the writer of an extended lease is ahead");
+        assert_eq!(left(1_020, 9_000), 20, "only the log is ahead");
     }
 }
