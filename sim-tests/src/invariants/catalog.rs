@@ -452,6 +452,8 @@ const AVAILABILITY: &[Invariant] = &[
     safety("MonitoringTellsTheTruth"),
     // Within 90 s, both ends of a congested link use a relay; within 90 s of its recovery, neither
     // does. Checked: final check under `--routing`.
+    // Exempt: During a TLS rollout, the link of a node that dials plaintext is congested only if
+    // the relays dial plaintext too. Under rule C11, the others do not relay for it.
     liveness("CongestionIsBypassed"),
     // Within 30 s of converging after healing, no node still relays around a broken link. Checked:
     // final check.

@@ -21,6 +21,11 @@ pub(super) async fn congest_a_link(world: &mut World) {
     nodes.retain(|(_, node)| {
         node.view().nodes.get(&node.identity().disk).is_some_and(|own| own.takes_partitions())
     });
+    // A node that dials plaintext cannot use a relay that dials TLS (rule C11). In this order, it
+    // is an end of the link only if all relays dial plaintext too.
+    if let Some(security) = &world.security {
+        nodes.sort_by_key(|(machine, _)| security.lacks_relays(machine.number));
+    }
     let [(one, near), (other, far), _, ..] = &nodes[..] else { return };
     for (latency_us, is_expected) in [(CONGESTED_US, true), (world.plan.link.latency_us, false)] {
         set_latency(&world.net, one.number, other.number, latency_us);
