@@ -153,11 +153,12 @@ impl Job {
 
     /// The highest watermark that the upstreams, or a replay, allow.
     pub(super) fn ceiling(&self) -> Option<i64> {
-        if let Some(replay) = self.replacement.replay() {
-            return Some(replay.watermark.unwrap_or(i64::MIN));
-        }
         let is_timed = |one: &&Upstream| self.pipeline.wanted_watermark(&one.topic).is_some();
         let ceiling = self.upstreams.iter().filter(is_timed).map(|one| one.ceiling).min();
+        if let Some(replay) = self.replacement.replay() {
+            let has_upstream = ceiling.is_some();
+            return Some(replay.ceiling(&self.definition.plan, has_upstream));
+        }
         if is_planted("job-outruns-upstream") { None } else { ceiling }
     }
 

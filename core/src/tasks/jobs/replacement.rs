@@ -24,7 +24,7 @@ use crate::ids::{IdHash, Offset};
 use crate::key_order::end_request;
 use crate::marks::rare_branch;
 use crate::small_limits::Limit;
-use crate::streams::{Division, Section};
+use crate::streams::{Division, JoinKind, Plan, Section, Window};
 use crate::tasks::runtime::{BulkStep, TaskContext};
 use crate::zoo::is_planted;
 
@@ -56,6 +56,32 @@ pub(super) enum Stage {
 pub(super) struct Replay {
     pub(super) inputs: Vec<InputProgress>,
     pub(super) watermark: Option<i64>,
+}
+
+impl Replay {
+    /// The highest watermark until all input has been read again (rule F5b).
+    pub(super) fn ceiling(&self, plan: &Plan, has_upstream: bool) -> i64 {
+        let Some(watermark) = self.watermark else { return i64::MIN };
+        if !has_upstream {
+            return watermark;
+        }
+        // The old plan waited for the upstream's slow lanes, but when it did is not stored. No row
+        // that can still affect a result may therefore be late.
+        let window_size = match plan.window() {
+            // A session can reach back without limit.
+            Some(Window::Session { .. }) => return i64::MIN,
+            Some(Window::Hopping { size, .. }) => size,
+            None => 0,
+        };
+        let Some(JoinKind::Interval { lower, upper }) = plan.join.as_ref().map(|join| join.kind)
+        else {
+            // Without such a join, a row is late only for the windows that have closed.
+            return watermark;
+        };
+        // Windows close up to one span late, and their rows have partners up to one span earlier.
+        let span = lower.saturating_abs().max(upper.saturating_abs());
+        watermark.saturating_sub(window_size).saturating_sub(span.saturating_mul(2))
+    }
 }
 
 /// The stage of a task, and the part of its progress that a new leader repeats.
@@ -151,6 +177,7 @@ impl Job {
                     return None;
                 }
                 // The old plan has written the windows below its watermark.
+                self.pipeline.set_ceiling(replay.watermark.or(Some(i64::MIN)));
                 if replay.watermark.is_some_and(|time| self.pipeline.raise_watermark(time)) {
                     return Some(());
                 }
