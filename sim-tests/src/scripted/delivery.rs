@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::harness::{Nodes, with_cluster};
+use crate::time::elapsed;
 
 /// Creates the subscription `s` to topic `t`, and publishes three messages.
 #[track_caller]
@@ -15,6 +16,25 @@ fn subscribe_and_publish(nodes: &Nodes, mut subscription: Value) {
     for (at, payload) in ["a", "b", "c"].into_iter().enumerate() {
         nodes.client(at).post("/publish", &json!({"topic": "t", "payload": payload})).ok();
     }
+}
+
+/// Creates topic `t`, and a topic for its dead letters on another node. Each has one replica, so a
+/// stalled disk holds up only one of them. Returns their nodes in this order.
+#[track_caller]
+fn place_topic_and_dead_letters_apart(nodes: &Nodes) -> (usize, usize) {
+    let settings = json!({"partitions": 1, "replication": 1, "durability": "fsync"});
+    for topic in ["t", "dead.0", "dead.1", "dead.2"] {
+        nodes.client(0).put(&format!("/topics/{topic}"), &settings).ok();
+    }
+    nodes.wait_until_balanced();
+    let leaders = nodes.leaders();
+    let source = leaders["t"];
+    let (topic, target) = leaders
+        .into_iter()
+        .find(|(topic, leader)| topic.starts_with("dead.") && *leader != source)
+        .expect("the topics are spread over the nodes");
+    nodes.client(source).request("PATCH", "/topics/t", &json!({"dead_letter_topic": topic})).ok();
+    (source, target)
 }
 
 fn column(messages: &[Value], field: &str) -> Vec<Value> {
@@ -84,5 +104,34 @@ fn message_that_crashes_a_static_member_is_dead_lettered() {
             let path = format!("/subscriptions/{id}/messages?max=1&wait=20");
             assert_eq!(column(&nodes.client(at + 1).get(&path).messages(), "payload"), [payload]);
         }
+    });
+}
+
+#[test]
+fn rewind_replays_a_message_whose_dead_letter_was_being_stored() {
+    with_cluster(3, |nodes| {
+        let (source, target) = place_topic_and_dead_letters_apart(nodes);
+        subscribe_and_publish(nodes, json!({"ack_wait": "1h"}));
+        let client = nodes.client(source);
+        let has_stored_dead_letter =
+            || client.samples("sprawl_dead_lettered_total").iter().any(|(_, count)| *count > 0.0);
+        let first = client.get("/subscriptions/s/messages?max=1&wait=5s").messages();
+        assert_eq!(column(&first, "payload"), ["a"]);
+
+        // The stall is too short for the publish of the dead letter to time out.
+        let stall = Duration::from_secs(1);
+        let stall_end = elapsed() + stall;
+        nodes.stall_disk(target, stall);
+        let rejection = json!({"tokens": column(&first, "ack_token"), "dead_letter": true});
+        assert_eq!(client.post("/subscriptions/s/nack", &rejection).ok()["acked"], 1);
+        nodes.advance(Duration::from_millis(100));
+        client.post("/subscriptions/s/seek", &json!({"to": "earliest"})).ok();
+        assert!(elapsed() < stall_end, "the rewind outlasted the stall");
+        assert!(!has_stored_dead_letter(), "the dead letter was stored before the rewind");
+
+        // A rewind drops the dead letters that are only queued, so this one was in flight.
+        nodes.eventually("the dead letter is stored", has_stored_dead_letter);
+        let replayed = client.get("/subscriptions/s/messages?wait=5s").messages();
+        assert_eq!(column(&replayed, "payload"), ["a", "b", "c"]);
     });
 }

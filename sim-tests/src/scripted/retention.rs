@@ -1,8 +1,14 @@
-//! Retention that overtakes a SQL job.
+//! Retention that overtakes a SQL job, and the retention of tombstones.
 
-use serde_json::json;
+use std::time::Duration;
 
-use super::harness::{Nodes, with_cluster};
+use serde_json::{Value, json};
+
+use super::harness::{Nodes, with_cluster, with_object_store};
+
+/// The time for which tombstones stay: the local retention of the harness's object store. Without a
+/// store, they stay for a day.
+const TOMBSTONE_RETENTION: Duration = Duration::from_secs(600);
 
 fn sql(nodes: &Nodes, statement: &str) {
     nodes.eventually(statement, || {
@@ -37,6 +43,19 @@ fn restart_each_node(nodes: &Nodes) {
     }
 }
 
+/// Has the topic `table` compacted, and returns its offsets once the one at `removed` is gone.
+#[track_caller]
+fn compact_table(nodes: &Nodes, removed: u64) -> Vec<u64> {
+    let client = nodes.client(0);
+    // A backup uploads the open segment. The topic's tier then has it evicted and compacted.
+    client.post("/backup", &Value::Null).ok();
+    nodes.eventually_some(&format!("compaction removes offset {removed}"), || {
+        let offset_of = |message: &Value| message["offset"].as_u64().expect("an offset");
+        let offsets: Vec<u64> = client.read_all("table").iter().map(offset_of).collect();
+        (!offsets.contains(&removed)).then_some(offsets)
+    })
+}
+
 #[test]
 fn overtaken_job_stays_failed_across_failovers_until_it_is_resumed() {
     with_cluster(3, |nodes| {
@@ -61,5 +80,32 @@ fn overtaken_job_stays_failed_across_failovers_until_it_is_resumed() {
 
         sql(nodes, "RESUME JOB copies");
         wait_for_messages(nodes, "copies", 2);
+    });
+}
+
+#[test]
+fn tombstone_outlasts_its_retention_while_an_older_value_is_delayed() {
+    with_object_store(1, |nodes| {
+        let client = nodes.client(0);
+        let settings = json!({"compaction": true, "tier": "cloud", "retention": null});
+        client.put("/topics/table", &settings).ok();
+        let write = |offset: u64, mut message: Value| {
+            message["topic"] = "table".into();
+            assert_eq!(client.post("/publish", &message).ok()["offset"], offset);
+        };
+        write(0, json!({"key": "delayed", "payload": "x", "delay": "1h"}));
+        write(1, json!({"key": "delayed"}));
+        write(2, json!({"key": "plain", "payload": "x"}));
+        write(3, json!({"key": "plain"}));
+        // A compaction starts the retention only of tombstones that are older than its last entry.
+        nodes.advance(Duration::from_secs(1));
+        write(4, json!({"key": "other", "payload": "x"}));
+        assert_eq!(compact_table(nodes, 2), [0, 1, 3, 4]);
+
+        nodes.advance(TOMBSTONE_RETENTION + Duration::from_secs(10));
+        // The next compaction waits until half of the topic's bytes are new.
+        write(5, json!({"key": "other", "payload": "x".repeat(16 << 10)}));
+        // The removal of the plain key's tombstone shows that both are old enough.
+        assert_eq!(compact_table(nodes, 3), [0, 1, 5], "the delayed value must stay deleted");
     });
 }
