@@ -5,6 +5,7 @@ mod alerts;
 mod appends;
 mod authorization;
 mod auto_split;
+mod backups;
 mod bootstrap;
 mod delivery;
 mod failover;

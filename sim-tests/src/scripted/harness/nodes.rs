@@ -352,6 +352,14 @@ impl Nodes {
         });
     }
 
+    /// Turns on unclean elections for a topic as a Kafka client would, through the first node.
+    #[track_caller]
+    pub(crate) fn allow_unclean_election(&self, topic: &str) {
+        self.eventually("the setting for unclean elections", || {
+            self.simulation.block_on(self.world.allow_unclean_election(0, topic))
+        });
+    }
+
     #[track_caller]
     fn wait_for_among(
         &self,

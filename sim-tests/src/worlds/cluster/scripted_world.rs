@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use sprawl_core::broker::{AdaptiveOptions, ShardOptions};
 use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::metadata::DeletionRule;
 use sprawl_core::insight::thresholds::Thresholds;
 use sprawl_io::data_dir::Name;
 use sprawl_io::start::{Cluster, Options};
@@ -151,6 +152,16 @@ impl ScriptedWorld {
         let topics = topics.iter().map(|name| name.parse().expect("a valid name")).collect();
         let node = self.machines[number].handle().expect("the node runs");
         node.control(ControlRequest::ExtendGroup { id, topics }).await;
+    }
+
+    /// Asks a node for the setting that the Kafka listener stores for
+    /// `unclean.leader.election.enable`. Returns whether it is in effect.
+    pub(crate) async fn allow_unclean_election(&self, number: usize, topic: &str) -> bool {
+        let topic = topic.parse().expect("a valid name");
+        let node = self.machines[number].handle().expect("the node runs");
+        let update = DeletionRule::UncleanElection.turn_on(&topic);
+        node.control(ControlRequest::Set(vec![update])).await;
+        self.observer.newest_view().allows_unclean_election(&topic)
     }
 
     pub(crate) fn set_paused(&self, number: usize, is_paused: bool) {
