@@ -277,7 +277,9 @@ const REPLICATION: &[Invariant] = &[
     safety("CommittedPrefixAgrees"),
     // Every member of the latest committed ISR that has not lost its data holds, synced, all
     // entries that any node has applied. The last of them equals the entry on the disk of the node
-    // that applied it first. Checked: twice a second and after each fault.
+    // that applied it first. An ISR change that is based on another version of the partition
+    // changes nothing. Checked: twice a second and after each fault; each ISR change in the
+    // partitions world.
     // Exempt: A partition that is loaded from a backup, until it first serves. Its leader has the
     // checkpoint before the entries (BK6).
     // Exempt: The content of a corrupted replica, and also the end of its log if it holds only the
@@ -581,15 +583,17 @@ const ARCHIVE: &[Invariant] = &[
 
 const MIRRORS: &[Invariant] = &[
     // Each page that a mirror serves has the source's messages of those offsets, with the same ids,
-    // content, timestamps, expiries and priorities. It has no aborted message. It lacks only
-    // messages that expiry, compaction or retention may have removed, and those purged before the
-    // mirror started. Checked: mirror, each read.
+    // content, timestamps, due times, expiries and priorities. It has no aborted message. It lacks
+    // only messages that expiry, compaction or retention may have removed, and those purged before
+    // the mirror started. Once promoted, the mirror delivers no message early. Checked: mirror,
+    // each read, and pulls after the promotion.
     // Exempt: Messages that a purge removed before they were copied, once the mirror was resumed.
     // The operator has accepted the gap.
     safety("MirrorIsPrefix"),
     // No message of the source is at or after the `end_offset` that a promotion reports. The
     // reported missing range exists at the source. After a planned promotion, both clusters' copies
-    // end at the same offset. Checked: mirror, each read, and at the end.
+    // end at the same offset. No leader reports its end as sealed before a promotion is requested.
+    // Checked: mirror, each read, and at the end.
     safety("PromotedTakesNoCopies"),
     // A mirrored topic acknowledges and stores no publish before its promotion, and none below the
     // reported `end_offset`. Checked: mirror, each publish and read.

@@ -98,6 +98,8 @@ pub(crate) struct MirrorHistory {
     target_pages: Vec<Page>,
     /// The target's acknowledgements, each with whether a promotion had been requested by then.
     target_acks: Vec<(Position, bool)>,
+    /// The first end that a leader reported as sealed before any promotion was requested.
+    early_seal: Option<(Side, Position)>,
 }
 
 impl MirrorHistory {
@@ -120,6 +122,14 @@ impl MirrorHistory {
             let at = (page.partition, record.header().offset.0);
             self.on_source_message(at, id_of(&message_of(record)));
             self.source_headers.insert(at, *record.header());
+        }
+    }
+
+    /// Records a leader's report of its end. Only a promotion makes a topic read-only, so until
+    /// one is requested, every leader still accepts publishes or copies.
+    pub(crate) fn on_end(&mut self, side: Side, end: Position, is_sealed: bool) {
+        if is_sealed && !self.is_promotion_requested {
+            self.early_seal.get_or_insert((side, end));
         }
     }
 
@@ -166,6 +176,14 @@ impl MirrorHistory {
                     format!("the mirror acknowledged a publish at {}", wording::topic_position(at));
                 findings.violated("MirrorRefusesPublishes", detail);
             }
+        }
+        if let Some((side, end)) = self.early_seal {
+            let cluster = if side == Side::Source { "source" } else { "target" };
+            let detail = format!(
+                "the {cluster} reported its end at {} as sealed while it still accepted messages",
+                wording::topic_position(end)
+            );
+            findings.violated("PromotedTakesNoCopies", detail);
         }
         if let (Some(report), Some(source_ends)) = (&self.report, source_ends) {
             self.check_report(report, source_ends, findings);
@@ -435,6 +453,18 @@ mod tests {
         assert_eq!(check(page("abc", 1), promotion(true, 2, None)), ["PromotedTakesNoCopies"]);
         assert_eq!(check(page("aX", 1), promotion(true, 2, None)), ["MirrorRefusesPublishes"]);
         assert_eq!(check(page("aX", 1), None), ["MirrorRefusesPublishes"]);
+    }
+
+    #[test]
+    fn end_is_sealed_only_after_a_promotion_is_requested() {
+        let check_end = |is_promotion_requested, is_sealed| {
+            let mut history = MirrorHistory { is_promotion_requested, ..MirrorHistory::default() };
+            history.on_end(Side::Source, (PARTITION, 3), is_sealed);
+            violations_of(|findings| history.check(None, findings))
+        };
+        assert_eq!(check_end(false, false), HOLDS);
+        assert_eq!(check_end(true, true), HOLDS);
+        assert_eq!(check_end(false, true), ["PromotedTakesNoCopies"]);
     }
 
     #[test]

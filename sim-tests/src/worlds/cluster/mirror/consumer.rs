@@ -1,19 +1,23 @@
-//! A subscription of the source that acknowledges out of order, and SwitchoverKeepsAcks.
+//! A subscription of the source that acknowledges out of order, and SwitchoverKeepsAcks. After
+//! the promotion, its copy must still wait for delayed messages.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use sprawl_core::broker::command::{
     Acknowledgements, Command, CommandResponse, CursorAction, CursorCommand,
 };
-use sprawl_core::broker::request::Response;
+use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::ids::{Offset, SubscriptionId};
 
-use super::client::{BACKOFF_MS, Client};
+use super::client::{BACKOFF_MS, Client, PAGE_MESSAGES_MAX};
 use super::events::MirrorEvent;
+use crate::env::clock::wall;
 use crate::invariants::mirrors::{PartitionKey, Position, Side};
 use crate::invariants::wording;
+use crate::time::elapsed;
 
 /// Mean pause between two acknowledgements.
 const PAUSE_MS: u64 = 400;
@@ -21,6 +25,11 @@ const PAUSE_MS: u64 = 400;
 const ACK_PERCENT: u64 = 50;
 /// Percentage of the acknowledgements that also cover all earlier offsets.
 const PREFIX_PERCENT: u64 = 5;
+/// The number of pulls from the promoted cluster, and the longest wait of each.
+const PULLS: usize = 6;
+const PULL_WAIT: Duration = Duration::from_millis(200);
+/// More than the time by which a drifting clock gets ahead during a run, in milliseconds.
+const CLOCK_LEAD_MS: u64 = 30_000;
 
 /// The acknowledgements that were sent to the source.
 #[derive(Default)]
@@ -84,6 +93,40 @@ impl Client {
                     wording::list(acks.ranges.iter().map(|(first, end)| format!("{first}..{end}")))
                 );
                 return world.findings.violated("SwitchoverKeepsAcks", detail);
+            }
+        }
+    }
+
+    /// Checks that the promoted cluster delivers no message before its due time. The history
+    /// compares that time with the source's.
+    pub(super) async fn check_due_times(&mut self) {
+        let view = self.world.target.observer.newest_view();
+        // A forced promotion may come before the subscription is copied.
+        if self.world.plan.attribute_percent == 0
+            || !view.subscriptions.contains_key(&consumer_id())
+        {
+            return;
+        }
+        for _ in 0..PULLS {
+            let pull = Request::Pull {
+                subscription: consumer_id(),
+                count_max: PAGE_MESSAGES_MAX,
+                wait: PULL_WAIT,
+            };
+            let Some(Response::Pulled(batch)) = self.request(Side::Target, pull).await else {
+                continue;
+            };
+            let now = wall(elapsed().as_millis() as u64);
+            for delivered in &batch {
+                let header = delivered.record.header();
+                let early_ms = header.timing.due.0.saturating_sub(now.0);
+                if early_ms > CLOCK_LEAD_MS {
+                    let detail = format!(
+                        "the target delivers offset {} of {}/{} {early_ms} ms before it is due",
+                        header.offset, delivered.topic, delivered.partition
+                    );
+                    self.world.findings.violated("MirrorIsPrefix", detail);
+                }
             }
         }
     }

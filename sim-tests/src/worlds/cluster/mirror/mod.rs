@@ -220,6 +220,7 @@ impl MirrorWorld {
             let detail = "the subscription cannot be read at the target".to_owned();
             return self.findings.violated("SwitchoverKeepsAcks", detail);
         }
+        admin.check_due_times().await;
         if timeout(3 * STEP_LIMIT, admin.fail_back_and_check()).await.is_err() {
             let detail = "the logs could not be read around the failback".to_owned();
             self.findings.violated("EveryRequestResolves", detail);

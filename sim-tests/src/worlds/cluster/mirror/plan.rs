@@ -15,6 +15,8 @@ const STREAM: u64 = 40_000;
 const FEATURES_STREAM: u64 = 40_002;
 /// RNG stream of the interruption.
 const INTERRUPTION_STREAM: u64 = 40_003;
+/// RNG stream of the share of messages with optional attributes.
+const ATTRIBUTES_STREAM: u64 = 40_004;
 /// Duration of the fault phase, which begins when the mirror is created.
 const CHAOS_MS: u64 = 14_000;
 /// The earliest time of a promotion within the fault phase.
@@ -69,6 +71,9 @@ pub(crate) struct MirrorPlan {
     /// Percentage of the source's messages that have a short TTL.
     #[serde(default)]
     pub(super) ttl_percent: u64,
+    /// Percentage of the source's messages that have a delay, and of all that have a content type.
+    #[serde(default)]
+    pub(super) attribute_percent: u64,
     /// Whether the source is purged before the mirror starts.
     #[serde(default)]
     pub(super) purges: bool,
@@ -155,6 +160,7 @@ impl MirrorPlan {
             link,
             fault_pause_ms,
             ttl_percent: rng.pick(&[0, 20, 50]),
+            attribute_percent: SimRng::new(seed, ATTRIBUTES_STREAM).pick(&[0, 10, 20, 50]),
             purges: rng.percent(50),
             growth_ms,
             promotion_ms,

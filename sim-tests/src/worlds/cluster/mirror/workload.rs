@@ -23,6 +23,8 @@ const PAUSE_MS: u64 = 250;
 const BATCH_MAX: u64 = 4;
 /// The range of TTLs: some messages expire before they are copied, and some afterwards.
 const TTL_MS: (u64, u64) = (20, 20_000);
+/// The range of delays: some messages are due before they are copied, and some outlast the run.
+const DELAY_MS: (u64, u64) = (20, 3_600_000);
 /// Most offsets by which a stale copy starts before the end of the target.
 const REPEATED_MAX: u64 = 10;
 /// Percentage of a reader's fetches that go to a follower.
@@ -84,8 +86,14 @@ impl Client {
         let may_expire = side == Side::Source && fate == Fate::Lasts;
         let has_ttl = may_expire && self.rng.percent(self.world.plan.ttl_percent);
         let fate = if has_ttl { Fate::Expires } else { fate };
+        // A delay postpones retention and compaction, which the other fates do not model.
+        let has_delay = may_expire && self.rng.chance(self.world.plan.attribute_percent);
+        let delay_ms = if has_delay { self.rng.log_range(DELAY_MS.0, DELAY_MS.1) } else { 0 };
+        // The broker refuses a message that would expire before it is due.
+        let ttl_ms = has_ttl.then(|| delay_ms + self.rng.log_range(TTL_MS.0, TTL_MS.1));
         let terms = PublishOptions {
-            ttl: has_ttl.then(|| Duration::from_millis(self.rng.log_range(TTL_MS.0, TTL_MS.1))),
+            ttl: ttl_ms.map(Duration::from_millis),
+            delay: Duration::from_millis(delay_ms),
             priority: Priority::new(self.rng.range(0, 2) as u8).unwrap_or_default(),
             ..PublishOptions::default()
         };
@@ -119,13 +127,14 @@ impl Client {
 
     /// Returns a new message, and adds it to the history.
     fn draft(&mut self, side: Side, key: Option<String>, fate: Fate) -> Draft {
+        let has_content_type = self.rng.chance(self.world.plan.attribute_percent);
         let mut state = self.world.state();
         state.last_id += 1;
         let envelope = Envelope {
             id: format!("m{}", state.last_id).parse().expect("the message id is valid"),
             key,
             sequence: None,
-            content_type: None,
+            content_type: has_content_type.then(|| "application/octet-stream".to_owned()),
             headers: vec![("client".to_owned(), self.number.to_string())],
         };
         let length = self.rng.log_range(1, 1_000) as usize;
@@ -206,6 +215,7 @@ impl Client {
         let response = self.command(side, partition, Command::Mirror(MirrorCommand::End)).await?;
         let Response::Command(response) = response else { return None };
         let CommandResponse::MirrorEnd(end) = *response else { return None };
+        self.world.state().history.on_end(side, (partition, end.end.0), end.is_sealed);
         Some(end.end.0)
     }
 }

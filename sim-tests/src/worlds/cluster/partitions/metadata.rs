@@ -95,6 +95,27 @@ impl MetadataLog {
         view.apply(view.version.next(), &change);
         self.entries.push((change, Arc::new(view)));
     }
+
+    /// Checks that the newest entry has applied no stale ISR change (InSyncHoldsCommitted). The
+    /// leader no longer waits for a replica that such a change adds, so it may lack entries.
+    fn check_stale_isr_changes(&self, findings: &Findings) {
+        let [.., (_, before), (change, after)] = self.entries.as_slice() else { return };
+        let Change::Adjust { adjustments, .. } = change else { return };
+        for isr_change in adjustments {
+            let id = isr_change.partition;
+            let Some(old) = before.partitions.get(&id) else { continue };
+            // An entry may have several changes of a partition. One that is current may alter it.
+            let has_current_change =
+                adjustments.iter().any(|one| one.partition == id && one.version == old.version);
+            if !has_current_change && after.partitions.get(&id) != Some(old) {
+                let detail = format!(
+                    "partition {id}: an ISR change based on version {} was applied to version {}",
+                    isr_change.version, old.version
+                );
+                findings.violated("InSyncHoldsCommitted", detail);
+            }
+        }
+    }
 }
 
 impl World {
@@ -111,6 +132,7 @@ impl World {
         let is_current = term.is_none_or(|term| term == self.metadata.term && machine == leader);
         if is_current && self.network.connects(machine, leader) {
             self.metadata.append(change);
+            self.metadata.check_stale_isr_changes(&self.findings);
             self.replicate_metadata(leader);
         }
     }
