@@ -1,5 +1,6 @@
 //! Conformance tests for ordering, queue limits and isolation between lanes.
 
+use crate::peer::Counter;
 use crate::testing::network::*;
 
 /// The number of messages in the ordering test.
@@ -98,26 +99,36 @@ pub(super) async fn slow_receiver_stalls_only_its_lane<B: Harness>(harness: &mut
     echo(other.inbound.lane(Lane::Control));
     let mut slow = other.inbound.lane(Lane::Gossip);
     let piece = Lane::Gossip.body_bytes_max();
+    let sender = one.peers.counters();
+    let receiver = other.peers.counters();
+    // Besides its inbox, the receiver holds the message that waits for space, and its read buffer.
+    let read_bytes_max = Lane::Gossip.inbox_bytes_max() + 2 * piece;
+    let queued_bytes_max = Class::Bulk.queue_bytes_max();
     let mut sent = 0;
     let stuck = async {
-        // Send more than the inbox and the send queue can hold together.
-        let fit = (Lane::Gossip.inbox_bytes_max() + 2 * Class::Bulk.queue_bytes_max()) / piece;
-        for _ in 0..fit {
+        // The sockets hold an unknown amount in between: Linux grows a receive buffer to as much
+        // as 32 MiB by default. So send until the queue is full, and check the bounds of both ends.
+        while sent * piece <= read_bytes_max + queued_bytes_max || sender.dropped_full.get() == 0 {
             one.peers.tell(other.address, Lane::Gossip, vec![1; piece].into());
+            sent += 1;
             let beat =
                 one.peers.call(other.address, Lane::Control, text("beat"), LONG_TIMEOUT).await;
             assert_eq!(beat, Ok(text("beat")), "the control lane works while another is stalled");
-            sent += 1;
+            let read = count(&receiver.bytes_received);
+            assert!(read <= read_bytes_max, "a stalled receiver has read {read} bytes");
+            let accepted = (sent - count(&sender.dropped_full)) * piece;
+            let queued = accepted.saturating_sub(count(&sender.bytes_sent));
+            assert!(queued <= queued_bytes_max, "{queued} bytes are queued for a stalled receiver");
         }
     };
     within_timeout("calls alongside a stalled lane", stuck).await;
-    let dropped = one.peers.counters().dropped_full.get();
-    assert!(
-        dropped > 0,
-        "all {sent} messages of {piece} bytes were accepted for a stalled receiver"
-    );
+    let dropped = count(&sender.dropped_full);
     for _ in 0..sent - dropped {
         assert_eq!(next("an accepted message", &mut slow).await.body.len(), piece);
     }
     close([&one, &other]);
+}
+
+fn count(counter: &Counter) -> usize {
+    usize::try_from(counter.get()).expect("the count fits in memory")
 }
