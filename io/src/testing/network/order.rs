@@ -106,9 +106,11 @@ pub(super) async fn slow_receiver_stalls_only_its_lane<B: Harness>(harness: &mut
     let queued_bytes_max = Class::Bulk.queue_bytes_max();
     let mut sent = 0;
     let stuck = async {
-        // The sockets hold an unknown amount in between: Linux grows a receive buffer to as much
-        // as 32 MiB by default. So send until the queue is full, and check the bounds of both ends.
-        while sent * piece <= read_bytes_max + queued_bytes_max || sender.dropped_full.get() == 0 {
+        // Send more than the inbox and the send queue can hold together.
+        let fit = (Lane::Gossip.inbox_bytes_max() + 2 * queued_bytes_max) / piece;
+        // The sockets hold an unknown amount too: Linux grows a receive buffer to as much as 32 MiB
+        // by default. So go on until the queue is full, and check the bounds of both ends.
+        while sent < fit || sender.dropped_full.get() == 0 {
             one.peers.tell(other.address, Lane::Gossip, vec![1; piece].into());
             sent += 1;
             let beat =
