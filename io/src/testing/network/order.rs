@@ -101,8 +101,9 @@ pub(super) async fn slow_receiver_stalls_only_its_lane<B: Harness>(harness: &mut
     let piece = Lane::Gossip.body_bytes_max();
     let sender = one.peers.counters();
     let receiver = other.peers.counters();
-    // Besides its inbox, the receiver holds the message that waits for space, and its read buffer.
-    let read_bytes_max = Lane::Gossip.inbox_bytes_max() + 2 * piece;
+    // Besides its inbox, the receiver holds the message that waits for space, and what it has read
+    // ahead. Its buffer grows by doubling, so that can be more than another message.
+    let read_bytes_max = Lane::Gossip.inbox_bytes_max() + 4 * piece;
     let queued_bytes_max = Class::Bulk.queue_bytes_max();
     let mut sent = 0;
     let stuck = async {
