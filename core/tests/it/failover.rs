@@ -376,6 +376,30 @@ fn election_on_trust_waits_for_damaged_replicas_to_repair_each_other() {
 }
 
 #[test]
+fn election_on_trust_waits_for_the_epoch_of_a_verifying_replica() {
+    let mut harness = Harness::new(3, 1);
+    let patch = ConfigPatch { durability: Some(Durability::Replicated), ..ConfigPatch::default() };
+    let name = "t".parse().expect("valid name");
+    harness.commit(&Change::ConfigureTopic { name, patch, reset: false });
+    let members = harness.isr();
+    for &disk in &members {
+        let info = registration(disk, Boot(2));
+        let restarted = Registration { level: REPLICATION_LEVEL, clean: false, ..info };
+        harness.commit(&Change::Register(restarted));
+        harness.set_log_end(disk, 1, 4, 4);
+    }
+
+    // The longest log is being verified, so its epoch is reported as 0.
+    harness.set_log_end(members[1], 0, 8, 4);
+    (0..9).for_each(|_| harness.tick(Duration::from_secs(1)));
+    assert_eq!(harness.partition().led_by(), None);
+
+    harness.set_log_end(members[1], 1, 8, 4);
+    (0..9).for_each(|_| harness.tick(Duration::from_secs(1)));
+    assert_eq!(harness.partition().led_by(), Some(members[1]));
+}
+
+#[test]
 fn leader_blocked_by_slow_member_is_replaced_at_a_limited_rate() {
     let mut harness = Harness::new(3, 1);
     let [leader, second, third] = harness.isr()[..] else { panic!("expected 3 ISR members") };

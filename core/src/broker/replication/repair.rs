@@ -604,7 +604,7 @@ impl Replication {
     ) -> bool {
         let wanted = view.replicas_wanted(&of.config);
         let is_complete = replica.damaged().is_none() && !replica.is_filling();
-        if of.replicas.len() <= wanted || !is_complete || view.is_forsaken(of) {
+        if of.replicas.len() <= wanted || !is_complete || view.is_election_open(of) {
             return false;
         }
 

@@ -58,6 +58,12 @@ impl View {
             && self.reserved_offsets(partition).is_some_and(|until| until > Offset(0))
     }
 
+    /// Returns whether any live replica may be elected, on trust or uncleanly. The log ends then
+    /// decide which entries survive.
+    pub(crate) fn is_election_open(&self, partition: &Partition) -> bool {
+        self.is_forsaken(partition) || self.may_elect_uncleanly(partition)
+    }
+
     /// Returns whether the election of `leader` gives up committed entries.
     pub(crate) fn is_unclean_choice(&self, partition: &Partition, leader: DiskId) -> bool {
         let has_committed = partition.member(leader).is_some_and(|member| {

@@ -826,6 +826,13 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     ageing("archive-compacts-open-transactions", "Y6", "CompactionKeepsNewest"),
     // A restored cursor is not cut to the restored end.
     cluster("restored-cursor-beyond-end", "O6", "RecoveryMatchesArchive", &["lean", "recovery"]),
+    // An election on trust ranks a replica that is verifying its log below all others.
+    partitions(
+        "verifying-log-ranked-last",
+        "P4e",
+        "InSyncHoldsCommitted",
+        &["shrinks-before-stale-views"],
+    ),
 ];
 
 const fn node(

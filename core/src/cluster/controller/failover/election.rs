@@ -94,7 +94,7 @@ impl Elector<'_> {
     /// replicas. If no complete member is live, they are the backfilling members, which may have
     /// finished by now.
     pub(super) fn candidates(&self, partition: &Partition) -> impl Iterator<Item = DiskId> {
-        let is_open = self.view.is_forsaken(partition) || self.view.may_elect_uncleanly(partition);
+        let is_open = self.view.is_election_open(partition);
         let has_complete = self.has_complete_replica(partition);
         partition.replicas.iter().copied().filter(move |disk| match (is_open, has_complete) {
             (true, _) => self.view.is_up(*disk),
@@ -140,6 +140,12 @@ impl Elector<'_> {
 
     /// Returns the replica with the most up-to-date intact log, if its node is up.
     fn most_up_to_date(&self, partition: &Partition, ends: &ReplicaEnds) -> Option<DiskId> {
+        // A replica that verifies its log reports no epoch, and would rank below any shorter log.
+        // It reports the epoch again once its own view shows this election.
+        let hides_epoch = |end: &LogEnd| !end.damaged && end.is_unverified();
+        if ends.values().any(hides_epoch) && !is_planted("verifying-log-ranked-last") {
+            return None;
+        }
         let intact = ends.iter().filter(|(_, end)| !end.damaged);
 
         // The epoch ranks above the length: a longer log from an older epoch may end in entries

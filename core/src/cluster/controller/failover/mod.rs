@@ -366,7 +366,7 @@ impl Failover {
             self.to_check.extend(self.seen.diff(&view.partitions).map(|change| match change {
                 DiffItem::Add(id, _) | DiffItem::Remove(id, _) => *id,
                 DiffItem::Update { old: (_, old), new: (id, new) } => {
-                    if new.config.replication < old.config.replication {
+                    if surplus::requires_notice(view, old, new) {
                         self.surplus.version = view.version;
                     }
                     *id

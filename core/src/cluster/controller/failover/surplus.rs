@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::cluster::metadata::{Partition, View};
 use crate::ids::{ChangeIndex, DiskId};
 
 #[derive(Debug, Default)]
 pub(super) struct SurplusNotice {
-    /// The last metadata version that may have lowered a replica count.
+    /// The last metadata version that may have made a replica begin to verify its log.
     pub(super) version: ChangeIndex,
     /// The version that each other node has applied.
     pub(super) applied: BTreeMap<DiskId, ChangeIndex>,
@@ -32,4 +33,15 @@ impl SurplusNotice {
     pub(super) fn had_reached(&self, node: DiskId, then: &Uninformed) -> bool {
         then.version == self.version && !then.nodes.contains(&node)
     }
+}
+
+/// Whether a replica that misses this change of a partition would not know that it has to verify.
+pub(super) fn requires_notice(view: &View, old: &Partition, new: &Partition) -> bool {
+    if new.config.replication < old.config.replication {
+        return true;
+    }
+
+    // During an open election, replicas report their log ends without verifying them.
+    let has_surplus = new.replicas.len() > view.replicas_wanted(&new.config);
+    has_surplus && view.is_election_open(old)
 }

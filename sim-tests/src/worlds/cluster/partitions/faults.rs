@@ -99,7 +99,10 @@ impl World {
         self.observer.log_world("all faults are healed");
         self.is_healed = true;
         self.outcome.stored_before_healing = self.clients.history.stored.len() as u64;
-        self.nodes.iter_mut().for_each(|node| node.stalled_until = Duration::ZERO);
+        for node in &mut self.nodes {
+            node.stalled_until = Duration::ZERO;
+            node.stale_until = Duration::ZERO;
+        }
         let pending = self.events.extract_if(.., |_, event| matches!(**event, Event::Recover(_)));
         for (_, recovery) in Vec::from_iter(pending) {
             self.handle(*recovery);
@@ -180,6 +183,12 @@ impl World {
             }
             FaultKind::Stall { node, for_ms } => {
                 self.nodes[node % count].stalled_until = self.now + ms(for_ms);
+            }
+            FaultKind::StaleViews { nodes, changes, for_ms } => {
+                for node in self.nodes.iter_mut().filter(|node| nodes >> node.machine & 1 == 1) {
+                    node.stale_changes = changes;
+                    node.stale_until = self.now + ms(for_ms);
+                }
             }
             FaultKind::Damage { topic, entries } => {
                 // This finds the newest committed entries.

@@ -235,11 +235,14 @@ impl World {
                 continue;
             }
             let MetadataLog { voters, learners, term, .. } = &self.metadata;
-            let count = self.metadata.len();
+            let is_leader = machine == leader;
+            let mut count = self.metadata.len();
+            if !is_leader && self.now < node.stale_until {
+                count = count.saturating_sub(node.stale_changes).max(node.applied);
+            }
             let is_member = |id: NodeId| voters.contains(&id) || learners.contains(&id);
             let is_behind =
                 node.applied < count || process.raft.term < *term || process.raft.voters != *voters;
-            let is_leader = machine == leader;
             if !(is_leader || is_behind) || !self.raft_id(node).is_some_and(is_member) {
                 continue;
             }
@@ -253,7 +256,7 @@ impl World {
                 is_leader_ready: is_leader,
                 quorum_acked: is_leader.then(|| process.clocks(self.now).since_start),
                 learners: learners.iter().map(matched).collect(),
-                applied: self.metadata.view().version,
+                applied: self.metadata.view_after(count).version,
                 ..self.metadata.leaderless_status()
             };
             self.transmit(leader, node.address(), NodeInput::Metadata { count, status });

@@ -54,6 +54,9 @@ pub(super) struct Node {
     /// The number of metadata changes that the disk has applied.
     pub(super) applied: usize,
     pub(super) stalled_until: Duration,
+    /// The number of metadata changes by which the node stays behind, until `stale_until`.
+    pub(super) stale_changes: usize,
+    pub(super) stale_until: Duration,
     pub(super) process: Option<Process>,
 }
 
@@ -133,6 +136,8 @@ impl Node {
             is_clean: true,
             applied: 0,
             stalled_until: Duration::ZERO,
+            stale_changes: 0,
+            stale_until: Duration::ZERO,
             process: None,
         }
     }

@@ -138,6 +138,13 @@ pub(crate) enum FaultKind {
         node: usize,
         for_ms: u64,
     },
+    /// Nodes do not learn that the newest metadata changes have committed, unless they lead the
+    /// metadata log. `nodes` has a bit for each.
+    StaleViews {
+        nodes: u64,
+        changes: usize,
+        for_ms: u64,
+    },
     /// Some committed entries are corrupted, each on all replicas but one.
     Damage {
         topic: usize,
@@ -179,6 +186,7 @@ pub(crate) const CONDITIONS: &[(&str, Condition)] = &[
     ("stale-tail", |plan| plan.faults.iter().any(|it| matches!(it.what, FaultKind::Strand { .. }))),
     ("group-member", |plan| plan.has_member),
     ("shrinks-while-damaged", PartitionsPlan::shrinks_while_damaged),
+    ("shrinks-before-stale-views", PartitionsPlan::shrinks_before_stale_views),
     ("small-limits", |plan| !plan.limits.is_empty()),
     ("stepwise-commits", |plan| plan.limits.has(Limit::TransactionOffsets)),
     ("offset-floors", |plan| plan.limits.has(Limit::RewrittenOffsetBytes)),
@@ -275,6 +283,14 @@ impl PartitionsPlan {
         false
     }
 
+    /// Whether a change of the replication factor is directly followed by stale views.
+    fn shrinks_before_stale_views(&self) -> bool {
+        self.faults.windows(2).any(|pair| {
+            matches!(pair[0].what, FaultKind::Replicate { factor: REPLICAS_MIN, .. })
+                && matches!(pair[1].what, FaultKind::StaleViews { .. })
+        })
+    }
+
     pub(super) fn topic(&self, number: usize) -> TopicName {
         format!("mail.{}", number % self.topics.len()).parse().expect("the topic name is valid")
     }
@@ -319,6 +335,7 @@ impl FaultKind {
             Self::Strand { .. } => "stranded leader",
             Self::Cut { .. } => "cut link",
             Self::Stall { .. } => "disk stall",
+            Self::StaleViews { .. } => "stale views",
             Self::Damage { .. } => "damage",
             Self::Scrub => "scrub",
             Self::Wipe { .. } => "wipe",

@@ -66,7 +66,9 @@ fn check_archive(archive: ArchivePlan) -> anyhow::Result<()> {
 
 fn check_fault(fault: &FaultKind, count: usize) -> anyhow::Result<()> {
     match *fault {
-        FaultKind::Crash { nodes, .. } if nodes & all_of(count) == 0 => {
+        FaultKind::Crash { nodes, .. } | FaultKind::StaleViews { nodes, .. }
+            if nodes & all_of(count) == 0 =>
+        {
             Err(anyhow!("nodes is {nodes}; it must have a bit for one of the {count} nodes"))
         }
         FaultKind::Cut { from, to, .. } if from % count == to % count => {
@@ -77,6 +79,7 @@ fn check_fault(fault: &FaultKind, count: usize) -> anyhow::Result<()> {
         | FaultKind::Wipe { down_ms, .. } => check_time("down_ms", down_ms),
         FaultKind::Pause { for_ms, .. }
         | FaultKind::Isolate { for_ms, .. }
+        | FaultKind::StaleViews { for_ms, .. }
         | FaultKind::Cut { for_ms, .. } => check_time("for_ms", for_ms),
         FaultKind::Strand { writes, for_ms, .. } => {
             check("writes", writes, 0..=STRANDED_WRITES_MAX)?;

@@ -1,6 +1,6 @@
 //! Further clients for some plans, and sequences of faults that independent draws rarely produce.
 
-use super::plan::{Fault, FaultKind, PartitionsPlan, all_of};
+use super::plan::{Fault, FaultKind, PartitionsPlan, REPLICAS_MIN, all_of};
 use crate::plan::SimRng;
 
 /// The RNG stream of the variations.
@@ -21,6 +21,8 @@ impl PartitionsPlan {
         let sequence = match rng.range(0, 11) {
             0 => self.stale_tail(&mut rng),
             1 => self.slow_joiner(&mut rng),
+            2 if self.nodes > REPLICAS_MIN as usize => self.crash_with_a_surplus(&mut rng),
+            3..=5 => return self.with_stale_views(&mut rng),
             _ => return self,
         };
         // Most other faults would interrupt the sequence.
@@ -33,6 +35,40 @@ impl PartitionsPlan {
     /// Whether the plan suits a group. Its internal topic needs more than the archive's model has.
     pub(super) fn can_have_member(&self) -> bool {
         self.archive.is_none() && self.tasks.is_none()
+    }
+
+    /// Lets some nodes meet the plan's faults with outdated metadata.
+    pub(super) fn with_stale_views(mut self, rng: &mut SimRng) -> Self {
+        for _ in 0..rng.range(1, 3) {
+            let nodes = rng.range(1, all_of(self.nodes));
+            let changes = rng.pick(&[1, 1, 2, 3, 100]);
+            let what = FaultKind::StaleViews { nodes, changes, for_ms: rng.range(500, 5_000) };
+            self.faults.push(Fault { at_ms: rng.range(1_000, self.chaos_ms), what });
+        }
+        self.faults.sort_by_key(|fault| fault.at_ms);
+        self
+    }
+
+    /// The ISR crashes before it has dropped a surplus replica that is far behind. Its members
+    /// still verify their logs when the controller holds the election on trust.
+    fn crash_with_a_surplus(&mut self, rng: &mut SimRng) -> Vec<Fault> {
+        self.topics[0].acknowledges_early = true;
+        self.topics[0].replication = REPLICAS_MIN + 1;
+        let node = rng.range(0, self.nodes as u64 - 1) as usize;
+        let nodes = all_of(self.nodes) & !(1 << node);
+        let isolated_ms = rng.range(1_000, 2_000);
+        let shrunk_ms = isolated_ms + 3_000;
+        let crashed_ms = shrunk_ms + rng.range(20, 120);
+        let isolation = FaultKind::Isolate { node, for_ms: crashed_ms - isolated_ms };
+        let shrink = FaultKind::Replicate { topic: 0, factor: REPLICAS_MIN };
+        let stale = FaultKind::StaleViews { nodes, changes: rng.pick(&[1, 2]), for_ms: 4_000 };
+        let crash = FaultKind::Crash { nodes, power: rng.percent(50), down_ms: rng.range(20, 800) };
+        vec![
+            Fault { at_ms: isolated_ms, what: isolation },
+            Fault { at_ms: shrunk_ms, what: shrink },
+            Fault { at_ms: crashed_ms, what: stale },
+            Fault { at_ms: crashed_ms, what: crash },
+        ]
     }
 
     /// A deposed leader has the longest log when nodes crash, and may later lead again.
