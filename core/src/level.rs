@@ -94,6 +94,8 @@ pub const LARGE_GROUPS_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which a mirror's changes of cursors and consumers carry its token.
 #[doc(hidden)]
 pub const MIRROR_CURSORS_LEVEL: u32 = AGEING_LEVEL;
+/// The level from which the controller checks the boot history of a node that registers.
+pub(crate) const REJOIN_LEVEL: u32 = AGEING_LEVEL;
 
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {

@@ -4,6 +4,7 @@ use core::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::boot_history::BootHistory;
 use super::metadata::Registration;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
@@ -11,7 +12,7 @@ pub use crate::compat::cluster::message::*;
 use crate::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NodeId, PartitionId, SubscriptionId,
 };
-use crate::level::{BASE_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, REJOIN_LEVEL, Versioned};
 use crate::time::WallTime;
 
 /// A message between control machines. Any message may be lost, duplicated or delayed, so a node
@@ -57,6 +58,31 @@ pub enum ControlMessage {
     Farewell,
     /// Asks the controller to rebalance replicas and leadership now.
     Rebalance,
+    /// A `Join` with the directory's boot history. A node sends it after starts that it has not
+    /// seen registered, because its boot number alone would then hide a rollback (rule C5).
+    #[doc(hidden)]
+    Rejoin(Box<JoinAttempt>),
+}
+
+/// The content of a `Join` or a `Rejoin`.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct JoinAttempt {
+    pub(super) registration: Registration,
+    pub(super) cluster: Option<ClusterId>,
+    pub(super) via: Option<DiskId>,
+    /// Empty in a `Join`.
+    pub(super) history: BootHistory,
+}
+
+impl JoinAttempt {
+    pub(super) fn into_message(self) -> ControlMessage {
+        if self.history.runs().is_empty() {
+            ControlMessage::Join { said: self.registration, cluster: self.cluster, via: self.via }
+        } else {
+            ControlMessage::Rejoin(Box::new(self))
+        }
+    }
 }
 
 impl Versioned for ControlMessage {
@@ -73,6 +99,7 @@ impl Versioned for ControlMessage {
             | Self::Begun(..)
             | Self::Farewell
             | Self::Rebalance => BASE_LEVEL,
+            Self::Rejoin(_) => REJOIN_LEVEL,
         }
     }
 }
@@ -269,9 +296,10 @@ pub enum JoinError {
         "this data directory's identity was retired from the cluster; start with an empty directory"
     )]
     Retired,
-    /// The same or a later boot of this disk id is already registered.
+    /// The same or a later boot of this disk id is already registered, or one that ran from another
+    /// copy of the directory.
     #[error(
-        "this data directory is a copy or was rolled back: its boot {asked} is not newer than \
+        "this data directory is a copy or was rolled back: its boot {asked} does not follow \
          the registered boot {known}; start with an empty directory"
     )]
     OldBoot {

@@ -2,6 +2,8 @@
 
 pub mod access;
 pub mod backups;
+#[doc(hidden)]
+pub mod boot_history;
 pub mod bootstrap;
 pub mod change_summary;
 pub mod consensus;

@@ -3,6 +3,7 @@
 //! directories, replacement, decommissioning and shutdown.
 
 mod resubscribe;
+mod rollback;
 mod unreachable;
 
 use std::collections::{BTreeMap, BTreeSet};

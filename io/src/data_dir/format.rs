@@ -62,7 +62,7 @@ pub async fn raise_format<F: Files>(files: &F, format: u32) -> Result<(), Identi
     let Some(content) = files.read(IDENTITY_FILE).await? else { return Ok(()) };
     let (identity, current) = parse(&content)?;
     if current < format {
-        let history = BootHistory::of(&content);
+        let history = super::history::parse(&content);
         let is_encrypted = declares_encryption(&content);
         let raised = render(&identity, &history, format, identity.clean, is_encrypted);
         files.replace(IDENTITY_FILE, raised.as_bytes()).await?;

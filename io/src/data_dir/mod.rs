@@ -25,7 +25,7 @@ mod pages;
 pub use folder::{DataDir, DirError};
 pub(crate) use format::Directory;
 pub use format::{format_of, format_of_level, raise_format};
-pub(crate) use history::BootHistory;
+pub(crate) use sprawl_core::cluster::boot_history::BootHistory;
 
 /// The name of the identity file.
 pub const IDENTITY_FILE: &str = "identity";
@@ -144,7 +144,7 @@ async fn next_boot<F: Files>(
         return Err(IdentityError::Refused(String::from_utf8_lossy(&why).into_owned()));
     }
     let content = files.read(IDENTITY_FILE).await?;
-    let mut history = content.as_deref().map(BootHistory::of).unwrap_or_default();
+    let mut history = content.as_deref().map(history::parse).unwrap_or_default();
     let (mut identity, format) = match content {
         Some(content) => match parse(&content)? {
             _ if !has_keys && declares_encryption(&content) => {
@@ -204,7 +204,7 @@ fn render(
     let mut body = format!(
         "format = {format}\ndisk = {disk}\nboot = {boot}\nname = {name}\nended = {ended}\n"
     );
-    body += &history.line();
+    body += &history::line(history);
     if is_encrypted {
         body = format!("{body}{ENCRYPTED_LINE}\n");
     }
@@ -276,7 +276,7 @@ mod tests {
     }
 
     fn render(identity: &Identity, format: u32, ended: bool, is_encrypted: bool) -> String {
-        super::render(identity, &BootHistory::of(b"runs = 1 2"), format, ended, is_encrypted)
+        super::render(identity, &history::parse(b"runs = 1 2"), format, ended, is_encrypted)
     }
 
     #[test]

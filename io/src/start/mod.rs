@@ -31,7 +31,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::archive::{Archive, ArchiveClient, MetadataUploader};
 use crate::call::{ExitReason, ShardSenders};
 use crate::clock::Clock;
-use crate::data_dir::{Directory, Identity, IdentityError, Name};
+use crate::data_dir::{BootHistory, Directory, Identity, IdentityError, Name};
 use crate::dead_letter_link::DeadLetterLink;
 use crate::discovery::Discovery;
 use crate::driver::control::Outputs;
@@ -190,8 +190,19 @@ where
     let links = ClusterLinks::open(&network, &mut inbound, group, gossip, discovery, &fence);
     let keys = directory.disk.keyring().cloned();
     let pages = directory.disk.page_store()?;
-    let resources =
-        LoopResources { origin, storage, keys, pages, clock, trace, to_writer, gauges, stop };
+    let history = directory.history.clone();
+    let resources = LoopResources {
+        origin,
+        history,
+        storage,
+        keys,
+        pages,
+        clock,
+        trace,
+        to_writer,
+        gauges,
+        stop,
+    };
     let (shutdown_sender, shutdown_requests) = mpsc::channel(1);
     let ended = WatchSender::new(None);
     let identity = directory.identity.clone();
@@ -318,6 +329,7 @@ async fn known_partitions(
 struct LoopResources<S, C, T> {
     /// One reading of both clocks at the start, shared by all loops.
     origin: Now,
+    history: BootHistory,
     storage: S,
     keys: Option<Keyring>,
     pages: Option<Arc<dyn PageStore>>,
@@ -442,7 +454,8 @@ where
         let io = LoopIo { clock: self.clock.clone(), trace: self.trace.clone(), network };
         let creation = options.budget.creation;
         let writer = self.to_writer.clone();
-        let machine = Control::recover(seed).with_policy(creation);
+        let machine =
+            Control::recover(seed).with_policy(creation).with_history(self.history.clone());
         let driver = ControlLoop::new(machine, inbox, io, raft, self.stop.clone(), writer, outputs);
         spawn("sprawl-control".to_owned(), &self.stop, driver.run())?;
 

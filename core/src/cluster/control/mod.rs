@@ -28,11 +28,12 @@ pub use heartbeat::HEARTBEAT_INTERVAL;
 pub use registration::{JOIN_INTERVAL, REFUSAL_PATIENCE};
 pub use shutdown::HANDOVER_TIMEOUT;
 
+use super::boot_history::BootHistory;
 use super::controller::{Controller, is_registered};
 use super::creation::CreationPolicy;
 use super::event::{ControlEffect, ControlInput, ControlResponse};
 use super::liveness::LivenessMap;
-use super::message::ControlMessage;
+use super::message::{ControlMessage, JoinAttempt};
 use super::metadata::{Change, Registration, View};
 use super::time::{ClusterClock, VoterClocks};
 use crate::digest::Digest;
@@ -74,6 +75,7 @@ pub struct ControlInit {
 #[derive(Debug)]
 pub struct Control {
     registration: Registration,
+    history: BootHistory,
     bootstrap_cluster: Option<ClusterId>,
     view: Arc<View>,
     controller: Controller,
@@ -131,6 +133,7 @@ impl Control {
         controller.on_view(&view, origin);
         Self {
             registration,
+            history: BootHistory::default(),
             bootstrap_cluster,
             view,
             controller,
@@ -268,7 +271,12 @@ impl Control {
                 self.on_heartbeat_response(from, &answer, now, effects);
             }
             ControlMessage::Join { said: registration, cluster, via } => {
-                self.on_join_request((from, boot), registration, cluster, via, now, effects);
+                let history = BootHistory::default();
+                let attempt = JoinAttempt { registration, cluster, via, history };
+                self.on_join_request(from, boot, attempt, now, effects);
+            }
+            ControlMessage::Rejoin(attempt) => {
+                self.on_join_request(from, boot, *attempt, now, effects);
             }
             ControlMessage::JoinAnswer { disk, boot, answer } => {
                 self.on_join_response(disk, boot, answer, now, effects);

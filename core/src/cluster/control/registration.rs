@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use super::Control;
 use super::creation::propose_default_topic;
+use crate::cluster::boot_history::BootHistory;
 use crate::cluster::controller::{
     JoinContext, JoinOutcome, JoinRequester, is_registered, outcome_if_registered,
 };
 use crate::cluster::event::{ControlEffect, Halt};
 use crate::cluster::liveness::Liveness;
-use crate::cluster::message::{ControlMessage, JoinError, JoinResponse, Joined};
+use crate::cluster::message::{ControlMessage, JoinAttempt, JoinError, JoinResponse, Joined};
 use crate::cluster::metadata::{Change, NODES_MAX, Registration};
-use crate::ids::{Boot, ClusterId, DiskId};
+use crate::ids::{Boot, DiskId};
+use crate::level::REJOIN_LEVEL;
 use crate::time::{Now, Time};
 
 /// The interval between registration attempts.
@@ -55,6 +57,13 @@ impl PendingRegistration {
 }
 
 impl Control {
+    /// Sets the history of the data directory, which begins with this boot.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_history(self, history: BootHistory) -> Self {
+        Self { history, ..self }
+    }
+
     /// Returns whether this boot is registered and knows cluster time. Until then it serves no
     /// requests, and publishes no view that would activate the shards.
     pub(super) fn registered(&self) -> bool {
@@ -144,87 +153,76 @@ impl Control {
         let first = me.0 as usize % others.len().max(1);
         let other = others.get((first + attempt) % others.len().max(1)).copied();
         if let Some(to) = leader.or(other) {
-            let registration = self.registration.clone();
-            let cluster = self.view.cluster;
-            effects.push(ControlEffect::Send {
-                to,
-                run: None,
-                message: ControlMessage::Join { said: registration, cluster, via: None },
-            });
+            let message = self.join_attempt().into_message();
+            effects.push(ControlEffect::Send { to, run: None, message });
             self.joining.attempt_at = now.since_start + JOIN_INTERVAL;
         }
+    }
+
+    fn join_attempt(&self) -> JoinAttempt {
+        let registration = self.registration.clone();
+
+        // If the previous boot is registered, any boot of another copy has at least this one's
+        // number, and the controller needs no history to notice it.
+        let known = self.view.nodes.get(&registration.disk);
+        let is_next = known.is_some_and(|node| node.boot.next() >= registration.boot);
+        let history = if is_next || self.view.level < REJOIN_LEVEL {
+            BootHistory::default()
+        } else {
+            self.history.clone()
+        };
+        JoinAttempt { registration, cluster: self.view.cluster, via: None, history }
     }
 
     /// Handles another node's join request: decides it here or forwards it to the leader.
     pub(super) fn on_join_request(
         &mut self,
-        from: (DiskId, Boot),
-        registration: Registration,
-        cluster: Option<ClusterId>,
-        via: Option<DiskId>,
+        sender: DiskId,
+        sender_boot: Boot,
+        attempt: JoinAttempt,
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) {
         let time = self.known_time(now);
         let view = self.view.clone();
-        let (sender, sender_boot) = from;
         let requester = JoinRequester::Other(sender, sender_boot);
-        if let Some(outcome) = outcome_if_registered(&view, &registration, time) {
-            return self.respond_to_join(
-                requester,
-                registration.disk,
-                registration.boot,
-                outcome,
-                now,
-                effects,
-            );
-        }
+        let registration = &attempt.registration;
+        let Registration { disk, boot, run, .. } = *registration;
         let mine = &self.registration;
-        if registration.disk == mine.disk
-            && (registration.boot, registration.run) != (mine.boot, mine.run)
-        {
+        let outcome = if let Some(joined) = outcome_if_registered(&view, registration, time) {
+            Some(joined)
+        } else if disk == mine.disk && (boot, run) != (mine.boot, mine.run) {
             // The request uses this node's disk id, and this process is evidently still running.
-            let copied = JoinOutcome::Refused(JoinError::Copied(mine.address));
-            return self.respond_to_join(
-                requester,
-                registration.disk,
-                registration.boot,
-                copied,
-                now,
-                effects,
-            );
-        }
-        if self.controller.is_active(&self.view, now) {
+            Some(JoinOutcome::Refused(JoinError::Copied(mine.address)))
+        } else if let Some(known) = attempt.history.foreign_boot(registration, &view) {
+            Some(JoinOutcome::Refused(JoinError::OldBoot { asked: boot, known }))
+        } else if self.controller.is_active(&view, now) {
             let ctx = JoinContext { view: &view, now, time };
-            if let Some(outcome) =
-                self.controller.join(&registration, cluster, requester, ctx, effects)
-            {
-                self.respond_to_join(
-                    requester,
-                    registration.disk,
-                    registration.boot,
-                    outcome,
-                    now,
-                    effects,
-                );
-            }
-            return;
+            self.controller.join(registration, attempt.cluster, requester, ctx, effects)
+        } else {
+            self.forward_join(attempt, effects)
+        };
+        if let Some(outcome) = outcome {
+            self.respond_to_join(requester, disk, boot, outcome, now, effects);
         }
+    }
+
+    /// Forwards a join request to the leader, at most once. Returns an outcome if it cannot.
+    fn forward_join(
+        &self,
+        attempt: JoinAttempt,
+        effects: &mut Vec<ControlEffect>,
+    ) -> Option<JoinOutcome> {
+        let me = self.registration.disk;
         let leader = self.controller.status().leader.and_then(|id| self.view.disk_of(id));
-        let message =
-            match leader.filter(|leader| *leader != self.registration.disk && via.is_none()) {
-                Some(to) => {
-                    let via = Some(self.registration.disk);
-                    let message = ControlMessage::Join { said: registration, cluster, via };
-                    return effects.push(ControlEffect::Send { to, run: None, message });
-                }
-                None => ControlMessage::JoinAnswer {
-                    disk: registration.disk,
-                    boot: registration.boot,
-                    answer: JoinResponse::Elsewhere,
-                },
-            };
-        effects.push(ControlEffect::Send { to: sender, run: Some(sender_boot), message });
+        match leader {
+            Some(to) if to != me && attempt.via.is_none() => {
+                let message = JoinAttempt { via: Some(me), ..attempt }.into_message();
+                effects.push(ControlEffect::Send { to, run: None, message });
+                None
+            }
+            Some(_) | None => Some(JoinOutcome::Retry),
+        }
     }
 
     /// Responds to the pending join requests that the latest metadata view shows as accepted or
@@ -342,11 +340,15 @@ impl Control {
         }
     }
 
-    /// Halts if the metadata shows that this node was retired or this boot was superseded.
+    /// Halts if the metadata shows that this node was retired, that this boot was superseded, or
+    /// that the directory was rolled back.
     pub(super) fn halt_if_superseded(&mut self, effects: &mut Vec<ControlEffect>) {
         let Registration { disk, boot, run, .. } = self.registration;
         if self.view.retired.contains_key(&disk) {
             return self.halt(Halt::Retired, effects);
+        }
+        if let Some(known) = self.history.foreign_boot(&self.registration, &self.view) {
+            return self.halt(Halt::Outdated { mine: boot, known }, effects);
         }
         let known = self.view.nodes.get(&disk).map(|node| (node.boot, node.run));
         if let Some((known, their_run)) = known

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use sprawl_core::cluster::boot_history::BootHistory;
 use sprawl_core::cluster::consensus::{RaftChange, RaftStatus};
 use sprawl_core::cluster::control::ControlInit;
 use sprawl_core::cluster::event::{
@@ -59,6 +60,8 @@ pub(crate) struct ControlEnvironment {
     pub(crate) voter_changes: Vec<BTreeSet<NodeId>>,
     /// The latest timestamp on the disks of processes started from now on.
     pub(crate) newest: WallTime,
+    /// The boot history of the next process that starts.
+    pub(crate) history: BootHistory,
 }
 
 impl Member for Process {
@@ -134,7 +137,8 @@ impl ControlCluster {
         let origin = Now { since_start: Time(0), wall };
         let newest = self.env.newest;
         let seed = ControlInit { said: info.clone(), founds, view: view.clone(), origin, newest };
-        let mut control = Control::recover(seed);
+        let history = std::mem::take(&mut self.env.history);
+        let mut control = Control::recover(seed).with_history(history);
         // Gossip reports all processes that have not halted as live.
         let running = self.nodes.iter().filter(|other| other.halted.is_none());
         let known = running.map(|other| (other.registration.disk, Liveness::Live)).collect();

@@ -113,6 +113,9 @@ impl TaskWorld {
             unknown_permille = rng.pick(&[0, 0, 10, 50]);
             plan.aimed = AimedFault::sample(seed, self.marks());
             favour_failovers(&mut plan, &mut rng);
+            if rng.percent(20) {
+                plan = plan.with_stale_views(&mut rng);
+            }
         }
         plan.tasks = Some(TaskPlan { unknown_permille, workload });
         plan
