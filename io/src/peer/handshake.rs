@@ -105,6 +105,13 @@ impl Exchange<'_> {
                 Err(HandshakeError::RefusedByPeer(refusal))
             }
             (Reply::Refused(_), _) => Err(HandshakeError::Protocol("refusal has an invalid MAC")),
+            (Reply::Welcome { version, .. }, None) if version >= HISTORY_VERSION => {
+                let error = self.refuse(Refusal::WrongKey).await;
+                // The acceptor sends `Registered` without waiting. Closing with that unread would
+                // reset the connection, and the acceptor might never read the refusal.
+                let _ = receive(&mut self.stream.reader).await;
+                Err(error)
+            }
             (_, None) => Err(self.refuse(Refusal::WrongKey).await),
             (reply, Some(key)) => {
                 self.transcript.extend(message);
