@@ -4,6 +4,10 @@
 //! encoding. Lengths are checked against the limit before allocating, and trailing bytes are an
 //! error. Message payloads bypass bincode: a log entry (`Record`) carries its payload after its
 //! frame.
+//!
+//! A frame is at most 64 MiB, or 1 GiB for partition state, which grows with the subscriptions.
+//! Decoding never panics. An id or counter of 2⁶³ or more is corrupt regardless of the checksum, so
+//! a decoded value can always be incremented.
 
 #[cfg(not(no_compat))]
 #[doc(hidden)]

@@ -2,6 +2,17 @@
 //!
 //! The core decides what to archive and when. `ArchiveClient` does the work against an
 //! `ObjectStore`.
+//!
+//! # Object names
+//!
+//! Numbers in object names are hexadecimal.
+//!
+//! - `CLUSTER/log/PARTITION/EPOCH-FIRST-LAST`: a segment; `-COMPACTION` is appended if it replaces
+//!   others
+//! - `CLUSTER/state/PARTITION/EPOCH-INDEX`: a checkpoint
+//! - `CLUSTER/metadata/VERSION`: a metadata snapshot
+//! - `CLUSTER/store/MARK`, `CLUSTER/nodes/DISK/BOOT`: store and node markers (O2)
+//! - `CLUSTER/keys/KEY`: an archive key, wrapped once under each root key
 
 pub mod backups;
 mod browse;

@@ -6,6 +6,31 @@
 //! The file holds the directory format, the disk id, the boot number, the node's name, and whether
 //! the node shut down cleanly (rule P4e). Then follow 32 bits of the random id of each of the last
 //! 1,000 boots, a line if the directory is encrypted, and a CRC32C of all the preceding text.
+//!
+//! # Files
+//!
+//! - `lock`: locked by the running process
+//! - `identity`: the directory format and the node's identity, as text
+//! - `db/`: RocksDB: the index, checkpoints and the metadata log
+//! - `db.synced`: RocksDB's sync marker (X3)
+//! - `db.copy`: the copy of the index (`io/src/storage/rocks/index_copy.rs`)
+//! - `db.rebuild`: empty; present until a corrupt index is rebuilt (X8)
+//! - `db/segments/N.log`: a log file
+//! - `db/segments/N.packed`: a packed file
+//! - `db/tasks.pages`: scratch space for the tables of tasks (J9); deleted at each start
+//! - `db/corrupt/`: RocksDB tables that a migration could not read completely; the node never opens
+//!   them
+//! - `db/segments/synced`: the log files' sync marker
+//! - `keys`: the wrapped data keys, oldest first; only if encrypted
+//! - `contacts`: the cluster's last known addresses; corruption is only a warning
+//! - `metrics-history`: the metrics history; optional
+//! - `refused`: present only after a permanent rejection by the cluster, with the reason
+//! - `rejoin`: text: the other nodes' peer addresses, one per line; empty or absent unless they can
+//!   replace this node (X8)
+//! - `scrub`: text: the partition id and the entry index at which the scrubber continues, with a
+//!   space between; optional
+//! - `damaged/`: the `db*` files, `keys`, `identity` and `rejoin` of a node that has replaced
+//!   itself (X8); named `damaged.next/` during the move
 
 use sprawl_core::checksum::crc32c;
 use sprawl_core::ids::{Boot, DiskId, NUMBER_MAX};

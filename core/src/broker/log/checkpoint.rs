@@ -12,6 +12,17 @@
 //! Decoding trusts nothing. The checksum covers the partition id, so another partition's checkpoint
 //! is rejected, and the decoded state is checked before it is used. Either failure is an error from
 //! which the caller can recover.
+//!
+//! The backfill marker (P4d) is all ones during a backfill and otherwise all zeros, so the majority
+//! of its bits can be read even from a corrupt checkpoint.
+//!
+//! Four parts belong to cursors: 16 holds the leases, or 24 if one is prefetched; 19 holds the
+//! epochs and owners; and 23 holds the latest Kafka commits. Part 27, the bytes of consumers'
+//! records that retention does not count, is omitted below 4 KiB in all.
+//!
+//! Part 29 holds the archive's tombstone horizon (O7). It is optional, and written from level 7 on:
+//! a release that does not know it keeps it unchanged. Bit 52 of a compaction's id moves the
+//! horizon.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -8,6 +8,17 @@
 //! Numbers are little-endian. The CRC covers the partition id and all other bytes, so it also
 //! detects a misplaced entry. A message's body is a four-byte length, the envelope's frame, and the
 //! raw payload, which readers slice out without copying.
+//!
+//! The fields have these values:
+//!
+//! - format: 1
+//! - kind: 1 message, 2 control record, 3 extended message that ends its batch, 4 extended message
+//!   whose batch continues, 5 pack
+//! - offset: for a control record, that of the next message
+//! - time, due, expires: cluster time in milliseconds since 1970; 0 for no delay or expiry. In a
+//!   pack, `due` is the number of messages: 1 to 100,000
+//! - priority: 0 to 9; 4 by default and for control records
+//! - frame: the envelope (id, key, content type, headers) or the control record
 
 use std::time::Duration;
 

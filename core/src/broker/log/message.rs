@@ -1,4 +1,8 @@
 //! The extended message: binary keys and headers, a null payload and a create time.
+//!
+//! The frame of an extended message holds its optional id, key and content type, its headers, its
+//! create time, and whether it has a payload. In the last entry of a writer's batch, it also holds
+//! the writer's id, epoch and first sequence number, and the message count.
 
 use std::borrow::Cow;
 

@@ -1,5 +1,8 @@
 //! The payload of a block of survivors: original entries, each preceded by its length, and
 //! possibly compressed together.
+//!
+//! A length takes 4 bytes. From feature level 8, a payload that starts with four bytes of 255
+//! continues as one zstd frame.
 
 use super::entry::{BadEntry, HEADER_BYTES, RECORD_BYTES_MAX, Record, peek_offset};
 use crate::ids::{Offset, PartitionId};

@@ -10,6 +10,8 @@
 //! A full table evicts the least recently active writer, which loses its deduplication and fencing.
 //! The partition cannot tell an evicted writer from a new one, so it rejects the batches of both
 //! unless they start at 0. The writers of tasks are never evicted.
+//!
+//! A Kafka producer is a writer whose id is `kafka.` followed by the decimal producer id.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,7 @@
 //! Ack tokens, which clients receive with each message and send back to settle it.
+//!
+//! The text holds the partition, offset, attempt and scope (rule S5) in hexadecimal, joined by `-`.
+//! The short form has no scope.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,14 @@
-//! The format of the history file; see `docs/internals/design/formats.md`.
+//! The format of the history file.
+//!
+//! - Bytes 0–7: `sprawlh`, and the version as one byte, currently 1
+//! - A frame: the latest second, the first second after the last eviction, the rings that count
+//!   sampled seconds, and a map from subject to entry
+//! - The last 4 bytes: CRC32C of all preceding bytes
+//!
+//! An entry holds the first second from which it is complete, its peak traffic with that peak's
+//! second, and the rings of each metric. Rings are three lists (seconds, minutes, hours) of a step
+//! number since 1970 and the sum of that step's samples as an `f32`; steps that sum to zero are
+//! omitted.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
 //! The rows of the coordinator's table: one per group, followed by one per member.
+//!
+//! A group's row has the key `GROUP`. A member's key is `GROUP`, a zero byte and the member.
 
 use std::time::Duration;
 

@@ -1,4 +1,13 @@
 //! Changes of the access policy, which the operations on roles, users, tokens and quotas share.
+//!
+//! # Stored form
+//!
+//! The policy has one cluster setting `access.KIND.HASH` per role, user, token and quota, and
+//! `access.revision`. A token is `sprawl_ID_SECRET` (16 and 64 hexadecimal digits), stored as the
+//! SHA-256 of the secret's text. From level 7, a rotated token also holds the count and time of its
+//! rotations, and the hash and end of each previous secret. A password is stored as SCRAM-SHA-256
+//! and -512 verifiers, each with a 32-byte salt and 16,384 iterations, of its UTF-8 without
+//! SASLprep.
 
 #[doc(hidden)]
 pub mod budget;

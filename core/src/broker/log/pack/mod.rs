@@ -4,6 +4,21 @@
 //! followers and recovery never decompress a pack. Kafka consumers and mirrors can get the payload
 //! as it is. For other readers, the shard makes ordinary records with [`Record::expand`]. The
 //! driver does not do that, because every cache hit would then be asynchronous.
+//!
+//! # Stored form
+//!
+//! The frame of a pack holds its encoding, its compression type, the size after decompression (at
+//! most 16 MiB), the writer's batch, the highest create time, and whether a message has none. For
+//! each message with an id, it adds the position, the id's hash, 16 bits of the slot, and the
+//! sequence number.
+//!
+//! The payload after decompression depends on the encoding:
+//!
+//! - Kafka, with the base timestamp and the timestamp type: the records of a batch of message
+//!   format 2
+//! - Native: for each message its kind (1 or 3), and its frame and payload, each after a varint
+//!   length
+//! - Lost: none; the messages are substitutes (P8c)
 
 mod append;
 mod expand;

@@ -7,6 +7,10 @@
 //! its offsets while a data partition has no leader. An offset without a row is *imported*, which
 //! means that it is read from its cursor. A *sweep* deletes the rows of groups and partitions that
 //! no longer exist.
+//!
+//! A row's key is the byte 2, `s`, the group with the change that created it, and the partition id.
+//! The value is a frame: the generation, the metadata version, and the offset with its metadata, if
+//! any.
 
 use std::collections::{BTreeMap, BTreeSet};
 
