@@ -1,5 +1,13 @@
 //! Read-ahead buffers: recognizes sequential readers of messages that are not cached, and holds the
 //! messages that they will ask for next (rule O11).
+//!
+//! # O11. Sequential readers are served from read-ahead
+//!
+//! With `--adaptive-placement`, a read that misses the cache and continues an earlier one also
+//! loads the next pages. They are dropped when the epoch or the segments change, so they never
+//! outlive a compaction.
+//!
+//! *Without it:* a consumer with a backlog waits for the disk or the object store on every request.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -11,6 +11,14 @@
 //! difference that is not allowed. `Commit` and `Abort` can race, and the one that reaches the
 //! catalog first decides the next stage (rule F17). The other two stages never give up, because
 //! that would leave both clusters read-only.
+//!
+//! # F19. A switchover carries over consumer state, or refuses
+//!
+//! The target commits the source's acknowledged ranges and barriers before it promotes. If the
+//! source's list of topics has changed meanwhile, the switchover seals again.
+//!
+//! *Without it:* one delayed message brings all later ones again, or a dead letter is acknowledged
+//! here and stored only at the source.
 
 use std::hash::Hash as _;
 use std::time::Duration;

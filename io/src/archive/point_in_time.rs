@@ -1,5 +1,14 @@
 //! Finds the offset at which an archived partition stood at a given time (rule O13), and the time
 //! of the last message that a restore keeps.
+//!
+//! # O13. A point-in-time restore cuts the manifest, not the objects
+//!
+//! Times never fall within a log, so a time is an offset in each partition. Each leader cuts its
+//! list of segments there, and continues with O6. The restore is refused if a compaction has
+//! reached across the cut.
+//!
+//! *Without it:* a key whose old value was compacted away in favour of a later one has no value at
+//! all.
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::broker::replication::RestorePoint;

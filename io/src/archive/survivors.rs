@@ -1,4 +1,12 @@
 //! Uploads the survivors of local compaction to an object store that was added later (rule K6).
+//!
+//! # K6. An object store that is added later takes over the survivors
+//!
+//! Before it archives anything else, the leader uploads the blocks as compacted segments, and reads
+//! them back. One record adds each segment and drops its blocks. O7 applies from then on.
+//!
+//! *Without it:* the first upload asks for entries that compaction has deleted. Or eviction deletes
+//! the blocks, which hold the only copy of the oldest keys.
 
 use sprawl_core::broker::event::ArchiveDone;
 use sprawl_core::broker::log::{Record, Segment, read_survivors};

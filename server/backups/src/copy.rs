@@ -8,6 +8,22 @@
 //! A segment of the previous backup is reused by its name in the archive, which no other content
 //! ever has. Entries can be replaced, for example by an unclean election, so chunks are reused only
 //! if the log still has the same checksum at their last entry.
+//!
+//! # Requests to the store
+//!
+//! A partition with a few new messages costs nine requests:
+//!
+//! - Archive the messages (O12): Upload, check the store marker, read back
+//! - Replace the archived checkpoint (O5): The same three, and a deletion
+//! - Copy the segment: Upload. The leader supplies the newest segment if it is below 256 KiB;
+//!   others are downloaded
+//! - Write the chunk: Upload
+//!
+//! With `--no-archive`, it costs only the chunk. The metadata and the cluster's own topics are
+//! still archived. Segments that were archived since the previous backup are still copied.
+//!
+//! A partition that never had a message costs one request, and an unchanged one costs none. Each
+//! encrypted object is also read, because only that checks its key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,6 +1,11 @@
 //! Restores a whole cluster, or some topics, from a backup (rules BK5 to BK7).
 //!
 //! Each step first looks at what the cluster has, so any node can resume a restore.
+//!
+//! A restore that names no backup uses the archive if any partition is newer there. Messages may
+//! then be only in the backup: those that `--no-archive` skipped, or that arrived just before the
+//! cut. The restore reports their topics. It takes a topic from the backup if the archived metadata
+//! is older than that topic.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

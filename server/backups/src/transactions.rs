@@ -2,6 +2,14 @@
 //!
 //! Until their timeout, they would hold committed readers back. And a producer that has outlived
 //! the old cluster could commit one, of which the backup has only a part.
+//!
+//! # BK7. A restore ends every transaction of its backup
+//!
+//! In a whole cluster, the coordinators finish the decided transactions and abort the open ones.
+//! For single topics, a transaction commits if any partition has its commit marker, because by BK1
+//! all its records are then in the cut.
+//!
+//! *Without it:* committed readers stop at an open transaction, or see a part of it.
 
 use std::time::Duration;
 

@@ -1,4 +1,12 @@
 //! Copies a partition's barriers before the messages behind them (rule F13a).
+//!
+//! # F13a. A barrier is copied after its donors, and before its messages
+//!
+//! The source ends a page at each barrier (V7), and names the ends of its donors. The copier waits
+//! until their copies have reached those.
+//!
+//! *Without it:* a reader of the copy takes a lagging donor for a restored one (V8), and skips its
+//! wait.
 
 use std::time::Duration;
 

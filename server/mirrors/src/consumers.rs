@@ -9,6 +9,28 @@
 //! further, and drop its acknowledged ranges (rule F19). A commit is used only to move backwards,
 //! or below `SWITCHOVER_LEVEL`. Each change carries the mirror's token, so that a promoted topic
 //! refuses it (rule F14a).
+//!
+//! # F14. A consumer's offset is copied up to the mirrored end
+//!
+//! *Without it:* the offset is ahead of the copy at a failover, and the consumer skips new
+//! messages.
+//!
+//! # F14a. A mirror changes consumers only while its topics follow it
+//!
+//! From feature level 10, each change carries the mirror's token, which the leader checks as in
+//! F10. A Kafka commit therefore goes straight to the cursor (Q8), and keeps the cursor's stamp
+//! (Q6).
+//!
+//! A metadata change that creates or configures a consumer carries the token too
+//! (`Change::Mirrored`). It applies only if some topic follows the mirror at that point of the Raft
+//! log. A promotion takes the token from all topics in one change.
+//!
+//! The token does not order one mirror's changes. A delayed rewind that arrives between a
+//! switchover's last copy and its promotion still applies, and repeats messages that were
+//! acknowledged at the source.
+//!
+//! *Without it:* a delayed rewind arrives after the promotion, and undoes what consumers have
+//! acknowledged since. A delayed update replaces their new settings.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,10 @@
 //! The source's side: answers to the requests of another cluster's mirror.
+//!
+//! # F18. The source refuses the seal of a switchover that was rolled back
+//!
+//! An unseal leaves its id on each topic, and ids rise.
+//!
+//! *Without it:* a delayed seal arrives after the rollback, and nothing undoes it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,6 +3,14 @@
 //! The first pass finds the newest offset of each key among the messages that no round has
 //! compacted. The second pass rewrites the earlier survivors and those messages. Memory therefore
 //! depends on the keys that changed, and not on the size of the table.
+//!
+//! # K3. A delayed message takes effect once it is due
+//!
+//! Until then it is kept, supersedes nothing, and keeps its key's tombstones. Later rounds examine
+//! its key again.
+//!
+//! *Without it:* a delayed value and a later tombstone both survive one round. Their key does not
+//! change again, so the tombstone ages out and the value stays for good.
 
 use std::time::Duration;
 

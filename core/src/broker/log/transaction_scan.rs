@@ -4,6 +4,13 @@
 //! transactions that committed in between. It does know which producers have a later marker. The
 //! scan reads the segments from the newest back, until it has the last restored marker of each of
 //! them. If that is a `Begin`, the producer's batches after it are aborted.
+//!
+//! # O14. A restore aborts the transactions that it cuts short
+//!
+//! At the archive's end, a commit that only the checkpoint knows holds if its producer has lost no
+//! message. The limits of the scan are in `docs/operating/restore-archive.md`.
+//!
+//! *Without it:* committed readers see the first half of a transaction.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

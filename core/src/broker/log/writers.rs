@@ -12,6 +12,12 @@
 //! unless they start at 0. The writers of tasks are never evicted.
 //!
 //! A Kafka producer is a writer whose id is `kafka.` followed by the decimal producer id.
+//!
+//! # A5. An unknown writer starts at sequence 0
+//!
+//! Idle Kafka producers also expire, and resume by rule Q9.
+//!
+//! *Without it:* a new writer's second batch overtakes its rejected first one.
 
 use std::collections::{BTreeMap, VecDeque};
 

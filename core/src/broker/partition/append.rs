@@ -3,6 +3,13 @@
 //! The response waits for the batch's last entry, in the same way as that of a publish.
 //!
 //! Every check comes before the first append, so a rejected batch leaves nothing in the log.
+//!
+//! # A6. Message ids never split a batch
+//!
+//! A batch without a writer is a duplicate if all its messages have ids that are stored
+//! consecutively, in the same order. Any other batch with a known id is rejected.
+//!
+//! *Without it:* skipping the known messages stores part of a batch, and storing them breaks D1.
 
 use bytes::Bytes;
 

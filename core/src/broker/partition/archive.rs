@@ -8,6 +8,16 @@
 //!
 //! The leader also uploads the partition's state whenever the set of segments changes, and before
 //! it deletes any. The partition is restored from that state if everything else is lost.
+//!
+//! # O8. Uploads of partial segments are rate-limited
+//!
+//! A shard uploads 60 partial segments per `segment_age`, and its partitions take turns. Small
+//! segments are merged later. The cost thus follows the number of cores, not of topics. In
+//! exchange, thousands of quiet topics can lose hours of messages instead of minutes if all disks
+//! are lost.
+//!
+//! *Without it:* 10 000 low-traffic topics create 60 000 objects an hour. A partition with
+//! unlimited retention reaches 16 384 segments in four months, after which its log stays on disk.
 
 use std::sync::Arc;
 use std::time::Duration;

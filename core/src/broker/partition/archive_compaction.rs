@@ -1,4 +1,22 @@
 //! Selects the archived segments that the leader compacts next (rules O7 and K7).
+//!
+//! # O7. Compaction keeps the newest message of each key
+//!
+//! The leader rewrites the evicted segments without their superseded messages, under names that are
+//! unique to this attempt. Offsets do not change. The last message always stays, so that a reader
+//! finds a next one, and a message that is not yet due supersedes nothing. Without an object store,
+//! local compaction (`docs/internals/design/compaction.md`) applies instead.
+//!
+//! As in K4, a tombstone outlasts the value that it deletes. The state holds a *horizon*: how far a
+//! compaction from the oldest segment reached, and when it ended. Once the horizon is as old as the
+//! tombstone retention, the next such compaction drops the tombstones and expired messages before
+//! it, and becomes the new horizon. A bit in its id tells the replicas so. Checkpoints carry the
+//! horizon across restarts and restores; a leader that lacks it drops no tombstone until it has a
+//! new one.
+//!
+//! *Without it:* a tombstone is dropped while an older segment holds the value, which reappears. Or
+//! one compaction drops both, and a reader that has just read the value never sees the deletion. Or
+//! a retried compaction's first upload arrives last and overwrites the object that the log names.
 
 use std::time::Duration;
 

@@ -1,5 +1,14 @@
 //! The leader's part of a backup: it uploads a partial segment and then its checkpoint, without
 //! waiting for their usual time (rule O12).
+//!
+//! # O12. Archiving on request ends with a checkpoint that covers its start
+//!
+//! Before a backup (`docs/internals/design/backups.md`), each leader writes its pending
+//! acknowledgements, uploads its messages up to that point, and then uploads its checkpoint. The
+//! requesting node repeats the target, so a new leader continues.
+//!
+//! *Without it:* the archive of a partition with no new messages keeps old consumer positions,
+//! because the checkpoint is otherwise uploaded only when the segments change.
 
 use super::Partition;
 use crate::broker::command::{BackupCommand, BackupProgress, BackupTarget, CommandResponse};

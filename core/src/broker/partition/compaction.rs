@@ -12,6 +12,26 @@
 //! (rule K5). A round starts at once when the new data is as large as the survivors, and at least
 //! `UNCOMPACTED_BYTES_MIN`. Otherwise it waits in proportion, for up to a day. Rounds are rarer
 //! while they find mostly new keys, because they then free little.
+//!
+//! # K5. Rewriting is proportional to new data
+//!
+//! *Without it:* one update a second rewrites a table of 500 MB on three disks every ten seconds.
+//!
+//! # K7. Compaction stops before the topic's lag
+//!
+//! A round leaves out the entries that are newer than `min.compaction.lag.ms`, even if it was
+//! requested.
+//!
+//! *Without it:* a versioned store of Kafka Streams restores only the latest value of each key, and
+//! joins with past values give null.
+//!
+//! If a Kafka client has stored a `cleanup.policy` with `compact`, an automatic round also waits
+//! until Kafka would close its active segment: at `segment.bytes` of uncompacted log, or when the
+//! first uncompacted message reaches `segment.ms` or `max.compaction.lag.ms`. It does not wait once
+//! the leader's disk is within both 8 GiB and 10% of being full, because no round can run on a full
+//! one.
+//!
+//! *Without it:* a consumer of a change topic that restarts for 30 s misses the changes in between.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,5 +1,20 @@
 //! Loads a partition from a backup. Its designated leader installs the checkpoint as a snapshot,
 //! backfills the entries from the restore instead of a peer, and then leads (rule BK6).
+//!
+//! # BK6. A partition leads only once it is loaded
+//!
+//! The leader says what it needs next, so any node can resume the restore. A partly loaded replica
+//! counts as empty in an election. The partitions of tasks are loaded last.
+//!
+//! *Without it:* an interrupted restore leaves partitions that are empty, or never available.
+//!
+//! # BK8. Every follower of a restored partition starts from a snapshot
+//!
+//! A restore changes the checkpoint without writing entries. No replica may therefore build its
+//! state from the log alone, even if that is complete.
+//!
+//! *Without it:* the followers replay the log, and reach the state of the backup's source. After a
+//! failover, an ended transaction is open again, and subscriptions lose their restored positions.
 
 use bytes::Bytes;
 

@@ -1,5 +1,22 @@
 //! The time for which archived entries stay on local disks: by free space, the topic's pinned tier,
 //! and reads (rule O10).
+//!
+//! # O9. A full disk evicts archived entries on all replicas
+//!
+//! When a node reports a full disk, the leaders of its partitions evict everything that is
+//! archived. A follower that cannot store even that record leaves the ISR, and gets a snapshot.
+//!
+//! *Without it:* one small disk among large ones stays full although all its data is archived, and
+//! its partitions lose a replica unnoticed.
+//!
+//! # O10. Reads decide how long archived entries stay local
+//!
+//! With `--adaptive-placement`, the leader doubles the local retention of a partition whose old
+//! messages are read, and quarters that of an unread one. Reads are not logged, so a new leader
+//! starts with the configured value.
+//!
+//! *Without it:* unread topics fill the disks, while a replay of yesterday's messages loses them to
+//! the object store halfway through.
 
 use std::time::Duration;
 

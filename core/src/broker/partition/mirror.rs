@@ -1,4 +1,13 @@
 //! The leader's side of a mirrored partition: it stores its source's messages at their offsets.
+//!
+//! # F12. Only messages advance the time of a topic that clients cannot write
+//!
+//! A copied message keeps its time, within T2 and T6, and control records repeat the previous time.
+//! An idle mirror may therefore delete an object without the delay of O3, and a read of it must
+//! retry.
+//!
+//! *Without it:* an acknowledgement on the target moves the time to now, and the whole backlog gets
+//! it.
 
 use super::Partition;
 use crate::broker::command::{CommandResponse, MirrorCommand, MirrorCopy, MirrorEnd};

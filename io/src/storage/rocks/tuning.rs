@@ -6,6 +6,9 @@
 //! synced writes faster. Without recycling, one flipped bit can also make RocksDB 11.8.1 loop for
 //! ever. The mode silently ends the WAL at a bad record, which is why the database has a sync
 //! marker (rule X3).
+//!
+//! Recycling sped up synced writes by a factor of 1.4–1.9. Despite the marker, a zeroed range can
+//! still pass for unused space, as one of 1 360 did in a test.
 
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,

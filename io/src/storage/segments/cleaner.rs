@@ -10,6 +10,12 @@
 //!
 //! The cleaner verifies each entry, and leaves a row with a corrupt entry in its file. If a write
 //! has changed a row during the round, the cleaner discards its copy.
+//!
+//! # X6. The cleaner copies only unchanged, intact rows
+//!
+//! *Without it:* one slow topic pins every file. Or a power failure leaves an index that names an
+//! empty copy. Or a follower truncates its log during the copy, and the old entries replace the new
+//! ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

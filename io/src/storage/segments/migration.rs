@@ -2,6 +2,14 @@
 //!
 //! Entries are copied in order into packed files. Each file's rows are committed together with the
 //! place where the migration continues, and only then are the originals released.
+//!
+//! # X7. Migration releases entries only after their copies are durable
+//!
+//! The first start migrates the directory, which cannot be undone. Unreadable entries stay in the
+//! index, so reading them still fails.
+//!
+//! *Without it:* a kill between the deletion and the flush loses entries. Or corrupt entries are
+//! left out, and a shorter log passes for complete.
 
 use std::ops::Range;
 

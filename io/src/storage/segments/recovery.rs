@@ -8,6 +8,16 @@
 //!
 //! The replay only reads, so a store that it rejects is unchanged. After it, recovery makes all
 //! that it found durable, because the node will treat every recovered entry as stored.
+//!
+//! # X4. Recovery keeps exactly the complete frames
+//!
+//! Recovery verifies the frames after the marker with all their entries, and writes and syncs the
+//! complete ones again. A log file is synced before the next is created, and its name is durable
+//! before its first write.
+//!
+//! *Without it:* a power failure keeps a frame's header but not its entries, and the partition is
+//! corrupt. Or a frame whose sync failed is recovered from the page cache, acknowledged, and lost
+//! at the next power failure. Or synced frames follow a hole, or vanish with their file's name.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
