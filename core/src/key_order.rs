@@ -2,6 +2,13 @@
 //!
 //! Fetches ignore barriers, so the reader asks each partition for its barriers after a fetch, and
 //! holds back the messages behind one until it is done with the donor's earlier messages.
+//!
+//! # V10. The broker's own readers obey barriers
+//!
+//! Tasks, queries, sinks and MQTT readers ask each partition for its barriers, and apply V7 and V8
+//! to their own positions.
+//!
+//! *Without it:* a table that is built after a split keeps a key's old value.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -5,6 +5,19 @@
 //! longer be stored in order. The connection sees the order in which the client sent them, so it
 //! tracks the *unsettled* batches, which are in flight or will be retried. Only the oldest of them
 //! may start a sequence (rule Q9).
+//!
+//! # Q9. An unknown producer resumes only with its oldest unsettled batch
+//!
+//! A partition that does not know a producer takes any sequence number, if the batch's connection
+//! has no earlier batch in flight or waiting for a retry. Otherwise the batch gets a retriable
+//! error. A sequence number below the five remembered batches is reported as out of order, and
+//! never as a duplicate.
+//!
+//! If more than 4,096 partitions wait for a retry, the connection answers the requests that it has
+//! read, and closes. The client reconnects, and sends its oldest batches first.
+//!
+//! *Without it:* the second batch overtakes a first one that was refused, whose retry then passes
+//! for a duplicate and is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};

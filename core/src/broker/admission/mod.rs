@@ -8,6 +8,28 @@
 //! While the queue has space, a client is not rejected for the load of other clients. A client may
 //! queue as many bytes as are still free (the dynamic threshold of Choudhury and Hahne, 1998), so
 //! one greedy client fills half of the queue and leaves the other half to the rest.
+//!
+//! # L1. Publishes are queued fairly before the append
+//!
+//! *Without it:* clients with 64 and 4 connections are served 16 to 1, and all wait behind the
+//! busiest.
+//!
+//! # L2. A client may queue as many bytes as are free
+//!
+//! *Without it:* the first client to fill the queue locks out all others.
+//!
+//! # L3. Queued publishes are shed after 5 s
+//!
+//! A publish that cannot be served in that time is rejected at once.
+//!
+//! *Without it:* a node at ten times its capacity answers every request after the client's
+//! deadline.
+//!
+//! # L4. Internal publishes bypass the queue
+//!
+//! These are dead letters and the node's events.
+//!
+//! *Without it:* a dead letter waits behind messages that may never be delivered either.
 
 mod events;
 mod fair_queue;

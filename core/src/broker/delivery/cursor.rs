@@ -2,6 +2,13 @@
 //!
 //! A change that starts a new epoch stops the subscriber when its record is appended. A new one
 //! starts from the committed cursor. No record of the old epoch can therefore follow the change.
+//!
+//! # N9. A commit acknowledges or rewinds
+//!
+//! A higher offset acknowledges everything below it. A lower one forgets acks, attempts and leases.
+//! The partition rejects an old generation, and a member that is not its owner.
+//!
+//! *Without it:* a zombie's commit moves the cursor under the new owner.
 
 use super::{Deliveries, InputTime, Lapse, PROGRESS_DELAY, Subscriber, attempt_records};
 use crate::broker::command::Handoff;

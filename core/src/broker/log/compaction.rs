@@ -3,6 +3,12 @@
 //! This is Kafka's log compaction (`cleanup.policy=compact`), applied to the archived part of a
 //! log, or to the log itself where there is no object store. Offsets do not change; a removed
 //! message leaves a gap.
+//!
+//! # Y6. Compaction sees only decided messages
+//!
+//! It stops at the last stable offset. An aborted message supersedes nothing, and is removed.
+//!
+//! *Without it:* an aborted write removes the last committed value of its key.
 
 use std::collections::BTreeSet;
 

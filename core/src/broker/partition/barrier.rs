@@ -11,6 +11,11 @@
 //! Each `Ceded` has a Lamport stamp above that of every barrier in its log. When a donor answers
 //! for a stamp, it ignores everything from its first barrier with an equal or higher one. Two
 //! partitions therefore never wait for each other, even if one was restored to an earlier state.
+//!
+//! # V8. A barrier waits only for lower stamps
+//!
+//! *Without it:* a donor is restored to before its `Ceded`, and then takes the range back. Its new
+//! barrier lies below the offset that the receiver waits for, and each waits for the other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -3,6 +3,14 @@
 //! A cursor has at most one uncommitted change, and further commands wait for it. Except for a
 //! report, a response to a client waits for the commit of an entry that was appended after the
 //! command arrived, which also confirms that this node still leads (rule R9).
+//!
+//! # N10. Offsets are answered after a commit
+//!
+//! A commit or reset first writes the pending acks, and is answered once the leader is confirmed
+//! (R9). A plain read is not confirmed, so an isolated leader may report an old offset.
+//!
+//! *Without it:* an isolated leader confirms an unchanged offset, which its successor has already
+//! passed.
 
 use std::collections::VecDeque;
 use std::time::Duration;

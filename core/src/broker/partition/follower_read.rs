@@ -1,5 +1,15 @@
 //! Reads at an in-sync follower (rule R10). They take the leader's read path, over the entries
 //! that the follower has applied, which are all committed.
+//!
+//! # R10. A follower serves only entries that it has applied
+//!
+//! A reader may use a follower in its own zone. That must be a complete ISR member with a
+//! reconciled, intact log. Any read that it cannot serve, such as one beyond its end, goes to the
+//! leader. A Kafka client is sent there as its preferred replica, and the leader redirects it again
+//! at most once in 30 s.
+//!
+//! *Without it:* a consumer reads an entry that the next leader truncates, waits at a replica that
+//! no longer receives entries, or is sent back to the end of a follower that lags.
 
 use std::time::Duration;
 

@@ -6,6 +6,14 @@
 //! At other times, it confirms acknowledgements before it writes them, and keeps leases in memory.
 //! Without a handover, the next leader would therefore deliver those messages again. A handover
 //! ends when this replica stops leading, or after a timeout if the leadership does not move.
+//!
+//! # S9. A planned handover transfers delivery state
+//!
+//! The next leader resumes each lease. If the handover's entries arrive too late or find no space,
+//! messages are redelivered as after a crash.
+//!
+//! *Without it:* every rolling restart redelivers acknowledged messages, and leases messages to a
+//! second worker while the first still holds them.
 
 use std::collections::VecDeque;
 use std::time::Duration;

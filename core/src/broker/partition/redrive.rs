@@ -3,6 +3,13 @@
 //! A copy in a compacted topic requires that its key has no newer message (rule F7c). The redrive
 //! has searched the log below its expected offset. A busy log never ends there, so the leader
 //! searches the rest in its cache.
+//!
+//! # S7b. The partition decides who gets a redriven message
+//!
+//! Fetches and pulls omit marked letters. A subscription acknowledges, without delivery, a copy
+//! whose header `Sprawl-Redriven-To` names another one, unless the topic is compacted.
+//!
+//! *Without it:* the redrive of a failed email also charges the customer again.
 
 use super::Partition;
 use crate::broker::context::Context;

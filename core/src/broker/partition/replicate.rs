@@ -13,6 +13,14 @@
 //! An entry counts against the shard's budget as in flight until it is durable here, and as
 //! uncommitted until it is applied. So a slow disk or follower holds back new publishes, and does
 //! not exhaust the memory.
+//!
+//! # L5. A partition with a small backlog may use a reserve
+//!
+//! A shard limits the entries that wait for followers. Partitions with few such entries may exceed
+//! that limit.
+//!
+//! *Without it:* one slow partition fills the limit, or busy ones take all room as it frees up. The
+//! coordinators on that shard, which back off between attempts, then commit almost nothing.
 
 use super::Partition;
 use crate::broker::context::{Context, ScanKey};

@@ -15,6 +15,17 @@
 //! repeats them all. That leader's view is no older than its predecessor's, so it knows of the move
 //! too. A new leader accepts no publish before `Start` commits, because the end of its log may hold
 //! a step of the move.
+//!
+//! # V2. The donor cedes only to a ready receiver
+//!
+//! *Without it:* a split onto a node that is down stops half of the partition's keys.
+//!
+//! # V5. The route switches after `Acquired` commits
+//!
+//! Each step names both partitions by id, so the move starts again if either is restored.
+//!
+//! *Without it:* a late report switches the route while a restored donor, whose log lacks `Ceded`,
+//! still accepts the range.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;

@@ -3,6 +3,15 @@
 //! Storing a copy and removing its dead letter are writes to two logs. A redrive therefore first
 //! commits a claim, which names its letters and the period in which leaders accept their copies.
 //! If it does not finish, the next redrive searches that period, and stores only the missing ones.
+//!
+//! # S7a. A redrive claims its letters before it copies them
+//!
+//! Simultaneous redrives rely on the dedup window. They can store a copy twice if that window is
+//! shorter than a minute, or if a `modulo` topic grows between them. The search for copies cannot
+//! find a deleted one, and may miss one in a log whose times were over a minute ahead.
+//!
+//! *Without it:* a node fails after storing 1,000 copies, and a redrive three minutes later stores
+//! them again.
 
 mod claims;
 mod marks;

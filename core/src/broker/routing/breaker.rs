@@ -2,6 +2,11 @@
 //! immediately. While the breaker is open, it lets one probe through per interval.
 //!
 //! A probe may be a long poll, so the next probe does not wait for its response.
+//!
+//! # R6. A circuit breaker protects unreachable nodes
+//!
+//! *Without it:* a thousand waiting clients each dial a dead node every 250 ms. With only one
+//! probe, a five-second long poll blocks all other calls.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

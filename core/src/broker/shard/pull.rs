@@ -5,6 +5,13 @@
 //! all at once would lease messages that no client receives. If no source has messages, the pull
 //! waits in its subscription's queue until `pull_turns` wakes it. A pull from another node covers
 //! only the partitions that this node leads.
+//!
+//! # R7. A forwarded pull is served from local partitions only
+//!
+//! The entry shard skips nodes that are down, and abandons a poll when its node goes down.
+//!
+//! *Without it:* two nodes poll each other, each on the other's behalf. Or a pull waits 3 s for one
+//! failed node and 2 s for the next, while its other partitions have messages.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

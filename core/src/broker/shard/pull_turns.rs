@@ -3,6 +3,11 @@
 //! A notification wakes one pull. The queue then watches the source again, which notifies at once
 //! if it has more messages. If the oldest pull is on another node, that node gets a turn: the other
 //! pulls wait for its poll, because those of this node would always be faster.
+//!
+//! # S12. New messages go to the pull that has waited longest
+//!
+//! *Without it:* the consumers on the leader's node win every race, and 1,000 waiting consumers
+//! make 668 calls for one message.
 
 use std::time::Duration;
 

@@ -1,5 +1,14 @@
 //! The shard's part in key range moves: it routes the commands between partitions, and retries the
 //! publishes that a move rejects on this node (rule V6).
+//!
+//! # V6. A publish that meets a move is retried in order
+//!
+//! The entry shard retries it, and holds the later publishes of its key or producer (R8). A key
+//! always enters at the shard of the partition that first had it, so one shard sees all its
+//! publishes. In a topic that began with one partition, that shard routes every key. Publishes that
+//! are already in the donor's admission queue have no retries, so the move waits for them.
+//!
+//! *Without it:* a pipelined publish waits for the donor while the next one reaches the receiver.
 
 use std::collections::BTreeSet;
 

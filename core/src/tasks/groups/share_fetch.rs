@@ -1,4 +1,11 @@
 //! Limits the redeliveries in a fetch of a share group (rule Q17).
+//!
+//! # Q17. A record's last delivery is made alone
+//!
+//! Fetches shrink once a record has used half of its deliveries. The node releases the surplus
+//! leases, which costs no delivery.
+//!
+//! *Without it:* a record that crashes its consumer makes dead letters of its whole fetch.
 
 use crate::zoo::is_planted;
 

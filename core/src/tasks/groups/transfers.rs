@@ -11,6 +11,11 @@
 //!
 //! A partition ignores an assignment whose generation is lower than its own. If it reports such a
 //! generation, the group's generation overtakes it, and the assignment is sent again.
+//!
+//! # N4. The coordinator repeats an assignment until the partition confirms it
+//!
+//! *Without it:* the coordinator fails right after a commit, and a partition waits forever for a
+//! member that has left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -2,6 +2,11 @@
 //!
 //! An append ignores ranges, so results may reach a donor after it has ceded their keys. The task
 //! therefore keeps its routes until its outbox is empty, and gives each receiver another barrier.
+//!
+//! # V11. A task that appends by key adds its own barrier
+//!
+//! *Without it:* a result reaches the donor after `Ceded`, and a reader gets the key's next result
+//! from the receiver first.
 
 use super::exchange::{Exchange, end_in};
 use super::rows;

@@ -2,6 +2,12 @@
 //!
 //! A row's key is a stored form: the due time, the partition's id and the offset. That of a
 //! [`Deferred`] also has its first session.
+//!
+//! # H12. A delayed message leaves the order of the log
+//!
+//! Cursors pass it. The task keeps a row until the message is due, and then queues or retains it.
+//!
+//! *Without it:* a command for tomorrow arrives at once, or holds back all later ones.
 
 use std::time::Duration;
 

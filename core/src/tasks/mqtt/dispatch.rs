@@ -1,5 +1,12 @@
 //! Passes a consumed message to the sessions that want it: as marks, or into their queues (rules
 //! H4, H11 and H12).
+//!
+//! # H4. Marks and queued deliveries commit with the input position
+//!
+//! The task writes them in the step that consumes the message (J6). If too many sessions match for
+//! one step, it stores its progress, and takes no input until it has finished.
+//!
+//! *Without it:* a new leader resumes after a message that no queue holds.
 
 use super::delayed::Deferred;
 use super::fanout::Fanout;

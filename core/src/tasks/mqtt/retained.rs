@@ -2,6 +2,17 @@
 //!
 //! A row's key is the MQTT topic, a zero byte and a hash of the Sprawl topic. A client that may
 //! publish to one Sprawl topic therefore cannot replace the retained messages of another.
+//!
+//! # H8. Retained messages are read at the end offsets
+//!
+//! The task folds the messages with the retain flag into a table of copies, which retention does
+//! not affect. A node starts the subscription, reads the end offsets, and then reads the table once
+//! that has reached them. Nodes acknowledge retained messages only within an allowance from the
+//! task, so these always fit. A full table keeps the old value if a message from another protocol
+//! does not fit.
+//!
+//! *Without it:* a subscriber gets an old value, and misses the new one that was stored just before
+//! it subscribed.
 
 use std::collections::VecDeque;
 use std::time::Duration;

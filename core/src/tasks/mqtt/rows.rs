@@ -1,6 +1,13 @@
 //! The keys of the task's rows, and the budget of its table. Keys are stored forms.
 //!
 //! The task checks its limits before it writes, so the writes here cannot fail (rule H9).
+//!
+//! # H9. Queues leave space in the table
+//!
+//! The task keeps consuming when a delivery does not fit. A delayed message waits for room (H12).
+//! For a session from before cursors existed, any other message is dropped and counted.
+//!
+//! *Without it:* absent clients fill the table, and the inputs stop for all sessions.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

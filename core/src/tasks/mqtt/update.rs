@@ -6,6 +6,12 @@
 //!
 //! A QoS 2 message enters the outbox in the step that stores its packet id. The id is then
 //! *unreleased*: until the client's PUBREL, another PUBLISH with that id is ignored as a repeat.
+//!
+//! # H2. A call takes effect at most once
+//!
+//! A connect is never repeated: after an unknown outcome, the node rejects the client.
+//!
+//! *Without it:* a delayed copy of a QoS 2 publish arrives after its PUBREL, and is stored again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,6 +2,12 @@
 //!
 //! An id without a transaction in progress is only in the table, whose rows are paged. Only such
 //! ids are deleted: without its row, a transaction's participants would never learn its outcome.
+//!
+//! # Y9. Only idle ids make room
+//!
+//! A full coordinator forgets the longest idle id of the namespace that has the most ids.
+//!
+//! *Without it:* a sink that takes a new id for each checkpoint stops for a week.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -7,6 +7,14 @@
 //!
 //! While a transaction is ending, no request changes the row: it is the only record of the
 //! participants that need the outcome. Requests for the next transaction wait, and run afterwards.
+//!
+//! # Y8. From `EndTxn` 5, each transaction has its own epoch
+//!
+//! The write that decides the outcome raises the epoch. A repeat of the request gets the same reply
+//! until the next transaction begins. Such producers add no participants: their node does so before
+//! it passes on a batch or an offset.
+//!
+//! *Without it:* a delayed commit request commits half of the next transaction.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

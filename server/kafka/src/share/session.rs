@@ -6,6 +6,10 @@
 //! Only an acceptance acknowledges a record. A release and the end of the session are nacks, a
 //! rejection makes a dead letter, and a renewal restarts the lock. An offset that the session does
 //! not hold gets `INVALID_RECORD_STATE`.
+//!
+//! # Q13. Only an acceptance acknowledges a record
+//!
+//! *Without it:* a consumer that stops takes its unprocessed records with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

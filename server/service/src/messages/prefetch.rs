@@ -2,6 +2,19 @@
 //!
 //! The expiry of a suspect counts as an attempt, so a suspect must not wait behind other messages.
 //! The client may settle through any node, so only the leaders know whether it still holds some.
+//!
+//! # S11. A stream gets a suspect only when it holds nothing else
+//!
+//! Leaders label each lease with its stream. If a stream that may hold messages pulls a suspect,
+//! its node releases the suspect, and waits until the stream has no leases. A gRPC client that has
+//! not asked for prefetching may settle only full batches. Its wait therefore has a timeout, after
+//! which the stream uses ordinary pulls.
+//!
+//! When a stream breaks, the leases with its label end. Their messages become suspects only if that
+//! happens to them twice, so that one restart does not slow down the next consumer.
+//!
+//! *Without it:* a suspect expires in a buffer and pays for it. A release by token could take a
+//! message from the consumer that has leased it since.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,12 @@
 //! Delivery to the group member that owns the partition, in key order (rules N6, N11 and N12).
+//!
+//! # N12. A retry revokes the later leases of its key
+//!
+//! The revoked leases count no attempt, and their acks are expired. A new leader does not know the
+//! earlier leases, so it accepts their acks only in offset order, and none beyond a recorded retry.
+//!
+//! *Without it:* a member nacks the first message of a key and acks the second, and the first is
+//! applied last.
 
 use std::ops::Range;
 

@@ -3,6 +3,12 @@
 //! The leader cannot tell which message of a consumer's buffer was in a handler when the consumer
 //! failed. It therefore charges none of them, and makes each a *suspect*. A suspect is delivered
 //! alone, so that the next failure can be charged to it.
+//!
+//! # S10. An attempt counts only if a handler may have caused the failure
+//!
+//! A nack always counts, and a release, a rewind or a leader's crash never does.
+//!
+//! *Without it:* a message that crashes its worker takes the 99 behind it to the dead-letter topic.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -7,6 +7,11 @@
 //!
 //! A replica ignores a list that has fewer ids than its own window has for the same entries. The
 //! leader may have passed a hole during its recovery, and lost the ids in it (rule P8a).
+//!
+//! # D7. Recovery reads id lists instead of messages
+//!
+//! *Without it:* a restart reads all that the node stored in two minutes. *With the window in the
+//! checkpoint:* each checkpoint of a busy partition takes 35 MB.
 
 use std::collections::VecDeque;
 

@@ -11,6 +11,27 @@
 //!
 //! Since a reply often depends on other members, applying a request (`join`, `sync`) is separate
 //! from computing its reply (`joined`, `synced`), which may be `Waiting`.
+//!
+//! # Q3. A generation starts only when every member has joined or run out of time
+//!
+//! `rows.rs` describes an exception for static members, in a group whose subscriptions are too
+//! large to store.
+//!
+//! *Without it:* a partition passes to a new consumer while the old one still processes it.
+//!
+//! # Q4. An instance id names one member
+//!
+//! A static member that joins again takes over its predecessor's assignment. The predecessor is
+//! fenced, and a delayed copy of its join has no effect.
+//!
+//! *Without it:* two processes with one instance id consume the same partitions in one generation.
+//!
+//! # Q5. Only a member of the current generation commits offsets
+//!
+//! A commit that names no generation needs an empty group, unless it is transactional, because
+//! older producers send none.
+//!
+//! *Without it:* a consumer that was removed overwrites the offset of its successor.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

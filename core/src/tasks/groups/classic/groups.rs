@@ -1,4 +1,10 @@
 //! The Kafka groups of one coordinator: their rows, timers and waiting calls (rules Q2, Q3).
+//!
+//! # Q2. A generation and its assignments are committed before any member hears them
+//!
+//! Each reply waits for the group's row. After a failover, the stored phase starts again.
+//!
+//! *Without it:* after a failover, one generation names two assignments, and both pass rule Q5.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

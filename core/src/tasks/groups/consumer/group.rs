@@ -8,6 +8,16 @@
 //! epoch until a heartbeat no longer lists them, and is removed if that takes longer than its
 //! rebalance timeout. Then it gets the group's epoch, and the partitions of its target that no
 //! other member holds. The rest follow in later heartbeats, once their owners have released them.
+//!
+//! # Q10. A partition is assigned only after its release
+//!
+//! A repeated join releases nothing.
+//!
+//! *Without it:* two members process one partition in every rebalance.
+//!
+//! # Q11. A commit names an epoch since which its member has lost no partition
+//!
+//! *Without it:* a delayed commit overwrites the offset of the partition's next owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,11 @@
 //! The groups of one coordinator that use the consumer protocol: their rows and timers (rule Q12).
+//!
+//! # Q12. A member's row is committed before the member hears of it
+//!
+//! A group has one row with its targets, and one per member. Changes are written in order, so a
+//! release precedes the next assignment. Sessions are in memory, as in N2.
+//!
+//! *Without it:* the next coordinator does not know a member, and gives its partitions to another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

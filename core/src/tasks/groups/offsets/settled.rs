@@ -11,6 +11,16 @@
 //! A row's key is the byte 2, `s`, the group with the change that created it, and the partition id.
 //! The value is a frame: the generation, the metadata version, and the offset with its metadata, if
 //! any.
+//!
+//! # Q8. The coordinator serves settled offsets without their partitions
+//!
+//! A repeat of a *settled* commit is not passed on to the cursor. Whatever else moves the cursor,
+//! such as a reset, sends `Forget` before and after. Groups with HTTP members have no settled
+//! offsets.
+//!
+//! *Without it:* one leaderless partition keeps a consumer from fetching its offsets, and the
+//! periodic commits of an idle group grow the data partition without bound. *Without `Forget`:* a
+//! consumer resumes at its old offset after a reset.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,9 @@
 //! GET /subscriptions/{id}/stream: a subscription as Server-Sent Events, acknowledged by
 //! reconnecting.
 //!
-//! An SSE client cannot send acks. The server therefore ends the stream periodically. The client
-//! reconnects automatically, and its `Last-Event-ID` acknowledges the events that it received.
+//! An SSE client cannot send acks. The server therefore ends the stream after a third of
+//! `ack_wait`. The client reconnects automatically, and its `Last-Event-ID` acknowledges the events
+//! that it received.
 
 mod revocation;
 pub(crate) mod session;

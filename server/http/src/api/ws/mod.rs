@@ -1,5 +1,8 @@
 //! GET /subscriptions/{id}/ws: a subscription over WebSocket. The server sends messages as the
 //! client grants credit; the client sends acks and publishes.
+//!
+//! A WebSocket pulls only when it has credit and has written all earlier output, so a slow reader
+//! holds at most one unread pull.
 
 mod frame;
 mod transport;

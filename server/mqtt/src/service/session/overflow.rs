@@ -7,6 +7,10 @@
 //!
 //! If retention has removed part of that range, the connection closes, unless it missed only QoS 0
 //! messages. Those are counted as dropped.
+//!
+//! # H16. A session without expiry continues in the log after an overflow
+//!
+//! *Without it:* a burst disconnects a subscriber, which loses the rest.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;

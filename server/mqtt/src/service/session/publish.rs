@@ -1,4 +1,12 @@
 //! Stores a client's messages: directly, or through the session task for QoS 2 (rule H5).
+//!
+//! # H15. A direct publish waits for the connection's messages in the outbox
+//!
+//! The node first asks the task whether they have left. Acknowledgements wait briefly for that too,
+//! so a completed publish precedes those of the client's next connection, unless its topic is
+//! stalled.
+//!
+//! *Without it:* a reading overtakes "online" on the will's topic, or QoS 1 overtakes QoS 2.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,4 +1,11 @@
 //! A connection's pulls from its shared subscriptions, and the leases that it holds (rule H13).
+//!
+//! # H13. A share starts with its first session
+//!
+//! A new member takes the start of an existing one, or else the end offsets, and skips older
+//! messages. Its connection extends leases until the messages are acknowledged.
+//!
+//! *Without it:* a newcomer runs the commands of last week, and a slow worker's jobs run twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
