@@ -6,6 +6,14 @@
 //!
 //! If another job writes the input, that job may still produce older rows. A *ceiling* then holds
 //! the watermark back until they have been read (rule F4a).
+//!
+//! # F3a. An absurd time does not move the watermark
+//!
+//! A time that is more than 7 days ahead of both its message and the newest accepted time fails its
+//! row. A row that is only beyond `clock_tolerance` counts, but does not advance its input's time.
+//!
+//! *Without it:* one time in microseconds makes every later row late, for good (F5), and one fast
+//! clock does so for hours.
 
 use serde::{Deserialize, Serialize};
 

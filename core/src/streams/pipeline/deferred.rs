@@ -2,6 +2,12 @@
 //!
 //! Until the row is done, the pipeline takes no input, closes no window and expires nothing. The
 //! row therefore has the results that it would have had in one step.
+//!
+//! # F2c. A row with many matches is joined over several steps
+//!
+//! The row is stored with a cursor.
+//!
+//! *Without it:* the customer with the most orders leaves the result.
 
 use serde::{Deserialize, Serialize};
 

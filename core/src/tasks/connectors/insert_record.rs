@@ -2,6 +2,14 @@
 //!
 //! The destination stores the record in the transaction of the rows. A sink repeats only the latest
 //! batch of a partition, and never shortens it, so one record per partition is enough.
+//!
+//! # F7d. Inserts commit together with their record
+//!
+//! The PostgreSQL sink records which messages it has inserted in the same transaction. Each attempt
+//! reads that record first, under a lock that excludes its predecessor.
+//!
+//! *Without it:* the node fails between PostgreSQL's commit and its own, and the rows are added
+//! twice.
 
 use std::collections::BTreeSet;
 

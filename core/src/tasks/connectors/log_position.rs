@@ -1,4 +1,12 @@
 //! The position of a source in its database's log, and the decision after a failover (rule F6c).
+//!
+//! # F6c. A source follows a failover only if the new primary has all that it published
+//!
+//! If the timelines fork before the newest commit that its messages may reflect, the source fails.
+//! Otherwise it continues no later than the fork.
+//!
+//! *Without it:* the topic keeps rows that the database lost, or lacks the new primary's first
+//! changes.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,14 @@
 //! The stages of a new snapshot of a table whose published rows are outdated (rule F6d).
+//!
+//! # F6d. A reload skips no logged change
+//!
+//! A reload waits for the table's writers, publishes the changes so far, waits again, and takes the
+//! snapshot. All remaining changes follow, even those that the snapshot reflects.
+//!
+//! *Without it:* a row that is inserted and deleted at once, as in an outbox, is never published,
+//! and a deleted row that has expired from the topic gets no tombstone. Without the waits, an old
+//! enum label follows the snapshot, or the snapshot restores a row whose deletion is not yet
+//! visible.
 
 use serde::{Deserialize, Serialize};
 

@@ -2,6 +2,13 @@
 //!
 //! A sweep stores no progress. The checkpoint stays before it until it is complete, and a repeat
 //! finds the rows that still have no tombstone.
+//!
+//! # F6b. A source deletes unnamed rows by reading its own topic
+//!
+//! The worker waits for an empty outbox, and then sweeps the topic for the rows that a `TRUNCATE`
+//! or a new snapshot has removed.
+//!
+//! *Without the wait:* a row that is still in the outbox survives the truncation.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;

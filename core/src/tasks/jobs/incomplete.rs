@@ -1,4 +1,11 @@
 //! The mark of a task that has left out a row because of a limit (rule F2d).
+//!
+//! # F2d. A task that loses a row to a limit says so
+//!
+//! The step that rejects the row also stores a mark. Lookups, the status and health report it until
+//! an operator replaces the job or accepts the loss.
+//!
+//! *Without it:* a table lacks a valid row, and looks complete.
 
 use super::definition::JobControl;
 use super::job::Job;

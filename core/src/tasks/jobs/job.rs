@@ -1,4 +1,19 @@
 //! A loaded task of a job: its definition, its parts, and the order in which they run.
+//!
+//! # F2b. A step runs only while the job's owner may
+//!
+//! Between fetching and processing its input, a task checks the owner's grants and quotas. Results
+//! that are already in the outbox are still delivered. Connectors and mirrors make the same check.
+//!
+//! *Without it:* a team borrows a grant, creates a job, and keeps receiving copies after the grant
+//! ends.
+//!
+//! # F2e. A task stops at a state row that it cannot decode
+//!
+//! It discards the step, keeps the row, and reports a failure. A resume or a new leader tries
+//! again.
+//!
+//! *Without it:* a group starts again from zero, and its results look correct.
 
 use std::sync::Arc;
 use std::time::Duration;

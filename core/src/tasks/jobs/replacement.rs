@@ -10,6 +10,19 @@
 //! A table is rebuilt, and needs a tombstone for each key that it no longer has. The keys of its
 //! topic are listed as *leftovers*, and a key that is written again leaves that list. The remaining
 //! ones get tombstones. With several tasks, all keys get tombstones before the rebuild.
+//!
+//! # F5a. A replaced task keeps its outbox, and rebuilds its state in stored stages
+//!
+//! *Without it:* a stream repeats its results, and joins find keys that the table no longer has.
+//!
+//! # F5b. A replay behind another job treats no row as late that can still affect a result
+//!
+//! A replaced stream reads its input again, but cannot know when F4a held its watermark back. Until
+//! the replay ends, an interval join therefore keeps the watermark below the old one, by the
+//! window's size and twice the join's larger bound. With session windows, the watermark does not
+//! move at all.
+//!
+//! *Without it:* the rows of a slow lane vanish from the open windows, and no error reports them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

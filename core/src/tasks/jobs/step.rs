@@ -8,6 +8,22 @@
 //! again from the stored rows, and the next step takes half as many units. That limit grows back by
 //! a sixteenth with each full step that commits. If a single unit is too large, the task stores a
 //! failure and stops.
+//!
+//! # F2a. A task stops when a source was re-created
+//!
+//! If an input's position belongs to a partition that has been replaced, the task stores a failure.
+//! Only a resume after that failure moves the position to the start of the new partition.
+//!
+//! *Without it:* a failback deletes a topic and copies it anew, and the job counts every message
+//! again.
+//!
+//! # F2f. A task stops at a gap in its input
+//!
+//! When a fetch shows that messages after its position were removed, the task stores a failure that
+//! lists each known gap with its size. A resume lets it pass exactly those gaps. It fails again at
+//! any other gap, or at one that has grown.
+//!
+//! *Without it:* retention overtakes a paused job, and its totals are too low but look complete.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,6 +2,22 @@
 //!
 //! A *survey* asks each upstream task for a report, reads the ends of the topic, and waits until
 //! this task has read up to them. The reports then describe everything that is still to come.
+//!
+//! # F4a. The watermark waits for the upstream job
+//!
+//! A job's topic mixes *lanes*, such as the results of each input partition, which advance at
+//! different speeds. A reader asks each upstream task for a report, and reads up to the topic's
+//! ends. Its watermark may then rise as far as the slowest active lane and the upstream's open
+//! windows allow.
+//!
+//! *Without it:* behind a filter, the rows of all partitions but the fastest are late.
+//!
+//! # F4b. A join waits for the writer of its table
+//!
+//! A row waits until the upstream jobs report that they have processed all input up to its time of
+//! storing, and up to the join's creation. For a source, it waits for the snapshot.
+//!
+//! *Without it:* a script creates a table and a join, and most rows meet an empty table.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

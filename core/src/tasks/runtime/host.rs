@@ -1,4 +1,12 @@
 //! The state machine that runs all tasks of a node.
+//!
+//! # J11. Long steps take turns
+//!
+//! After a job's step that wrote anything, the host handles all waiting inputs and timers before
+//! the next job gets its turn.
+//!
+//! *Without it:* a group's heartbeat waits for a step of every busy job, and for one more per
+//! fetched page.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;

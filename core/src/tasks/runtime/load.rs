@@ -1,5 +1,13 @@
 //! Folds a task's log into its table: on the leader until it serves, and on followers all the time
 //! (rules J2 and J10).
+//!
+//! # J10. Followers keep the tables of coordinators and jobs warm
+//!
+//! Each replica folds the log as it grows, so a new leader reads only from its newest seal on. A
+//! follower that is far behind is *cold*: planned moves wait for it, and elections prefer another
+//! replica.
+//!
+//! *Without it:* a failover takes as long as reading the whole table.
 
 use std::time::Duration;
 

@@ -8,6 +8,13 @@
 //! Each destination has one chunk in flight, which is deleted once its append succeeds. If a
 //! failover loses that deletion, the next leader sends the chunk again, and the destination
 //! recognizes it by its sequence number.
+//!
+//! # J8. A task may abandon messages that are rejected for good
+//!
+//! If a destination has rejected a message for the task's `outbox_patience`, the host deletes it,
+//! starts a new writer epoch, and tells the task.
+//!
+//! *Without it:* one oversized message blocks its destination, and the outbox fills the table.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

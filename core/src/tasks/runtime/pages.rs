@@ -3,6 +3,14 @@
 //! The other pages are in a [`PageStore`]. The first key of each stays in memory, so the store sees
 //! no keys and needs no order. So do a filter of its keys and its newest writes: a random write
 //! then costs a fraction of a page write, and the read of an absent key costs no page read.
+//!
+//! # J9. Paged rows are the fold of the log too
+//!
+//! Large tables keep their committed rows in a scratch file, which each start rebuilds from the
+//! log. The seal's checksum covers them. A page that cannot be written stays in memory, and one
+//! that cannot be read stops the node.
+//!
+//! *Without it:* a task answers from a page that lacks its latest rows.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

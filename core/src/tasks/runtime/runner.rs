@@ -3,6 +3,14 @@
 //! The runner first loads the table, and refuses calls until then. After that it turns calls,
 //! responses, timers and input messages into steps. A step only stages its effects:
 //! [`Runner::advance`] starts their commit, and sends those whose batch is committed.
+//!
+//! # J2a. A task fails if its outbox or an input position cannot be decoded
+//!
+//! Each leader checks these rows after the load. A failed task keeps them, reads and forwards
+//! nothing, and appears in health as `tasks_down`. A SQL job reports the status `failed`, as in
+//! F2e. Other tasks refuse all calls.
+//!
+//! *Without it:* committed messages are never sent, or an input is read again from its start.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,13 @@
 //! Ends a stream that may be wrong about a partition, where no reload replaces it (rule F6i).
+//!
+//! # F6i. Before PostgreSQL 15, an attached partition needs a snapshot and a new stream
+//!
+//! These versions decide once per stream whether a table is published. An attach also causes a dead
+//! letter, because the reload lacks the rows that came and went. For the same reason, `insert_only`
+//! refuses partitioned tables.
+//!
+//! *Without it:* a table is written and then attached, and the stream omits all of its later
+//! changes.
 
 use std::collections::BTreeSet;
 

@@ -2,6 +2,13 @@
 //!
 //! A new label outdates no row. But in the catalog it looks the same as one that was added, used
 //! and then renamed, and only the log has that earlier name.
+//!
+//! # F6e. A new enum label is checked where the log first uses it
+//!
+//! The source reloads unless the label still exists, and is no newer than the change.
+//!
+//! *Without it:* a label is added, used and renamed between two checks, and the topic keeps its
+//! first name.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,14 @@
 //! The failures after which a source lacks changes, and continues once an operator agrees (F6h).
 //!
 //! The node stores a failure as its text, so the remedy at its end also tells its kind.
+//!
+//! # F6h. A source passes a gap only after an operator has seen it
+//!
+//! A resume accepts the kind of gap that the stored failure reports, once, and only at that version
+//! of the checkpoint. The tables then start as in a new source.
+//!
+//! *Without it:* a slot is lost, a new snapshot makes the topic look right, and an outbox lacks
+//! events.
 
 use crate::error::{ConnectorError, REASON_BYTES_MAX};
 

@@ -1,4 +1,12 @@
 //! The keys of rows that have no primary key (rule F6g).
+//!
+//! # F6g. A row without a key is deleted with its last copy
+//!
+//! With `full_row`, the key is a hash of the row. Once a deletion is visible, the source searches
+//! the table for an equal row. If there is one, it publishes no tombstone: the log will have that
+//! row's deletion.
+//!
+//! *Without it:* one of two equal rows is deleted, and the topic has neither.
 
 use sha2::{Digest as _, Sha256};
 use tokio_postgres::types::Type;

@@ -2,6 +2,14 @@
 //!
 //! They become a column list and a row filter of the publication, so PostgreSQL sends nothing else.
 //! Snapshots follow the publication too, and not the options, so the two always agree.
+//!
+//! # F6f. The publication decides the columns and rows
+//!
+//! The options only write the table's entry in the publication. Snapshots and lookups follow that
+//! entry, which names columns by number. An edit replaces it in one transaction, and starts a
+//! reload.
+//!
+//! *Without it:* an excluded column is renamed, and the next snapshot publishes it.
 
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};

@@ -1,4 +1,20 @@
 //! The checkpoint of a sink: its position in each partition, and the batch that it is writing.
+//!
+//! # F7a. A sink stops when its input is gone
+//!
+//! It fails if retention has passed its position or the partition was replaced, until an operator
+//! accepts that loss. If offsets start again, it takes a new identity at its destination.
+//!
+//! *Without it:* the destination misses rows and nothing says so; or it drops the messages of a
+//! re-created topic as repeats.
+//!
+//! # F7b. A moved key range waits for its donor
+//!
+//! A batch ends at a barrier (V7) until the sink has written the donor's earlier messages. Modulo
+//! routing has no barriers, so there the added partitions wait for all older ones.
+//!
+//! *Without it:* a lagging sink writes a key's new value from the new partition, then its old value
+//! from the old one.
 
 use std::collections::BTreeMap;
 

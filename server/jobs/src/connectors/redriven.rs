@@ -2,6 +2,17 @@
 //!
 //! A redrive appends an old message to the topic. The topic itself shows whether its row has
 //! changed since, so the sink stores nothing about its dead letters.
+//!
+//! # F7c. A redriven message is as old as its original
+//!
+//! A sink that replaces rows leaves out a redriven message if the topic has a newer message for the
+//! same row than the original.
+//!
+//! In a compacted topic, the redriven copy would remove that newer message. There the redrive
+//! itself searches for the key first. The search proves nothing if the original is gone, or if a
+//! modulo topic may have grown since. The message then stays a dead letter.
+//!
+//! *Without it:* an operator corrects the table and redrives, and rows go back to their old values.
 
 use std::collections::BTreeMap;
 

@@ -11,6 +11,10 @@
 //! the batch (rule F7e). The checkpoint keeps its end, and other partitions get their turn. The
 //! missing rows may also be later in the same partition, so further attempts read more, up to
 //! `GROWTH_MAX` times the usual size.
+//!
+//! # F7e. A parked batch only grows
+//!
+//! *Without it:* a shorter repeat restores older rows, or drops inserts from the record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
