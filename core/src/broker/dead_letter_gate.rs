@@ -2,6 +2,13 @@
 //!
 //! Grants are in the view. Budgets are counted by the node's service layer, which regularly takes
 //! the usage from each shard, and gives it an allowance for each topic that waits.
+//!
+//! # Z10. A custom dead-letter target acts as its owner
+//!
+//! The leader checks the owner's grants before and after it reads a message, and charges the
+//! owner's quota. If either fails, the message stays unacknowledged.
+//!
+//! *Without it:* a team keeps receiving another's failed messages after it has lost `consume`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,6 +6,11 @@
 //! Each node has its own data keys. Encrypting once at the leader would make every replica and
 //! every restore depend on cluster-wide keys. Old data keys are kept, because nothing tracks which
 //! data still needs them.
+//!
+//! # E3. A running node accepts new root keys only if they include the active one
+//!
+//! *Without it:* a key file that is overwritten by mistake and then put back leaves the data keys
+//! wrapped under a key that was not kept.
 
 mod data_keys;
 mod error;

@@ -1,5 +1,5 @@
 //! Replaces a connection after a change of the cluster keys or the route, without failing a
-//! request.
+//! request (rule W4).
 //!
 //! The dialer ends its requests with a `Drain` frame. The acceptor returns the frame once it has
 //! delivered everything before it, so messages stay in order when the dialer then connects again.

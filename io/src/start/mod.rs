@@ -1,4 +1,10 @@
 //! Node start-up: loads the identity, opens the database, recovers the core and spawns the loops.
+//!
+//! A start locks the data directory, checks its format and identity, and durably increments the
+//! boot number. It opens the index, replays the segment files after it, and refuses a store that
+//! ends before the last recorded sync. An older directory is migrated. The node recovers the
+//! metadata from its snapshot and log, and each partition from its checkpoint and log, then starts
+//! the drivers.
 
 mod channels;
 mod cluster;

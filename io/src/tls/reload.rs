@@ -2,6 +2,14 @@
 //!
 //! The files are polled by path and compared by content. That sees every way of replacing them,
 //! including the symbolic link swap with which Kubernetes updates a mounted secret.
+//!
+//! # W1. Changed TLS files take effect only when they are complete
+//!
+//! Two polls must see the same bytes, the key must match, and a valid certificate is not replaced
+//! by an invalid one. Each reload starts an empty session cache.
+//!
+//! *Without it:* a half-written file fails every new connection, or a resumed session outlives its
+//! CA.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

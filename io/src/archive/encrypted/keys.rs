@@ -6,6 +6,16 @@
 //!
 //! The keys are in the bucket because a restore has nothing else. They are separate objects so that
 //! a rotation does not have to rewrite every segment.
+//!
+//! # E4. A key object is never deleted, and loses a wrapping only on an operator's rotation
+//!
+//! *Without it:* during a rollout, two nodes with different active root keys each remove the
+//! other's wrapping.
+//!
+//! # E5. A node uploads to an encrypted archive only if it unwraps all of its keys
+//!
+//! *Without it:* one misconfigured node uploads plaintext, or objects that the cluster's root key
+//! cannot restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

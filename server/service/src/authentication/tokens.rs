@@ -1,4 +1,11 @@
 //! Creates, lists, changes and revokes tokens.
+//!
+//! # Z8. Each replaced secret of a token keeps its own overlap
+//!
+//! A rotation changes only the secret and the expiry. At the limit of previous secrets it fails,
+//! and evicts none. A connection's identity names its secret; an owner's names only the token.
+//!
+//! *Without it:* the response to a rotation is lost, and the retry locks out every client.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

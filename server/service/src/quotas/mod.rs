@@ -2,6 +2,14 @@
 //!
 //! The definitions are in the cluster metadata, and each node enforces them on its own clients.
 //! A request that no quota selects takes no lock here, and starts no task.
+//!
+//! # Z7. A request is admitted while its quotas have budget, and then charged in full
+//!
+//! The messages of a batch to one topic are admitted together. A full table of budgets evicts no
+//! debt.
+//!
+//! *Without it:* a request larger than the burst is refused forever, a resent batch spends its
+//! budget on duplicates, and a client with many identities erases its debts.
 
 mod actors;
 mod bucket;

@@ -1,6 +1,20 @@
 //! Verification of the JSON Web Tokens that OpenID Connect providers issue.
 //!
 //! A token's `iss` claim selects one provider, and only that provider's keys and settings apply.
+//!
+//! # Z6. An identity provider's key decides the algorithm
+//!
+//! `none`, HMAC and keys in a token's header are never used. The cache of verified tokens belongs
+//! to one key set, and is dropped with it. An empty LDAP password is rejected before any bind.
+//!
+//! *Without it:* anyone signs a token with the public key; a token outlives its compromised key; an
+//! anonymous bind logs in as anybody.
+//!
+//! # Z9. A token's issuer selects one provider's keys and prefix
+//!
+//! The provider without a prefix cannot use the prefix of another.
+//!
+//! *Without it:* whoever controls one provider logs in as a user or group of another.
 
 use std::sync::Arc;
 

@@ -1,4 +1,11 @@
 //! The start and the end of a session on a connection.
+//!
+//! # Z11. A will is charged at CONNECT, and authorized when it is due
+//!
+//! Its owner is in a row beside it. A denied will stays in its session.
+//!
+//! *Without it:* a client writes past its quota by breaking connections, and past a revocation by a
+//! delay.
 
 use std::future::poll_fn;
 use std::sync::Arc;
