@@ -17,9 +17,7 @@
 //!   during the handshake if its registered boot has another random id than its identity file
 //!   records.
 //!
-//! # What fencing prevents
-//!
-//! *Without it:* a clone's votes and acknowledgements count for the original. If claims decided, a
+//! Without this, a clone's votes and acknowledgements count for the original. If claims decided, a
 //! clone that had started once more would displace the original.
 
 use std::collections::{BTreeMap, BTreeSet};

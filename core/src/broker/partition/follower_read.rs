@@ -5,8 +5,8 @@
 //!
 //! A reader may use a follower in its own zone. That must be a complete ISR member with a
 //! reconciled, intact log. Any read that it cannot serve, such as one beyond its end, goes to the
-//! leader. A Kafka client is sent there as its preferred replica, and the leader redirects it again
-//! at most once in 30 s.
+//! leader. A Kafka client is sent to the follower as its preferred replica, and the leader
+//! redirects it again at most once in 30 s.
 //!
 //! *Without it:* a consumer reads an entry that the next leader truncates, waits at a replica that
 //! no longer receives entries, or is sent back to the end of a follower that lags.

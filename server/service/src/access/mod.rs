@@ -7,7 +7,7 @@
 //! SHA-256 of the secret's text. From level 7, a rotated token also holds the count and time of its
 //! rotations, and the hash and end of each previous secret. A password is stored as SCRAM-SHA-256
 //! and -512 verifiers, each with a 32-byte salt and 16,384 iterations, of its UTF-8 without
-//! SASLprep.
+//! `SASLprep`.
 
 #[doc(hidden)]
 pub mod budget;
