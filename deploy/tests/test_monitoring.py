@@ -103,16 +103,21 @@ def test_every_alert_links_to_a_runbook_with_a_remedy():
         assert remedy.strip(), f"the runbook of {name} has no remedy after **Fix.**"
 
 
-def test_reference_has_the_condition_and_severity_of_every_alert():
-    sections = alert_sections(REFERENCE.read_text())
+def test_runbooks_have_the_condition_and_severity_of_every_alert():
+    sections = alert_sections(RUNBOOKS.read_text())
     for name, alert in ALERTS.items():
         for part in (
             f"```text\n{alert['expr'].strip()}\n```",
             f"has held for {alert['for']}." if "for" in alert else "once this holds.",
             f"The alert is `{alert['labels']['severity']}`",
-            f"(../operating/runbooks.md#{name.lower()})",
         ):
             assert part in sections[name], name
+
+
+def test_reference_links_to_the_runbook_of_every_alert() -> None:
+    page = REFERENCE.read_text()
+    for name in ALERTS:
+        assert f"[{name}](../operating/runbooks.md#{name.lower()})" in page
 
 
 def test_sprawlctl_accepts_the_runbook_commands():

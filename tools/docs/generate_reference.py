@@ -10,7 +10,7 @@ from pathlib import Path
 from codes_page import codes
 from help_pages import configuration, sprawlctl
 from limits_page import limits
-from monitoring_pages import alerts, metrics
+from monitoring_pages import alerts, metrics, runbooks
 from pages import DOCS, DocsError
 from schema_pages import http_api, operator_fields
 
@@ -37,19 +37,20 @@ def main() -> None:
 def generate(binaries: Path) -> dict[Path, str]:
     with ThreadPoolExecutor() as pool:
         jobs = {
-            "http-api": pool.submit(http_api, binaries),
-            "sprawlctl": pool.submit(sprawlctl, binaries),
-            "configuration": pool.submit(configuration, binaries),
-            "metrics": pool.submit(metrics),
-            "limits": pool.submit(limits),
-            "alerts": pool.submit(alerts),
-            "codes": pool.submit(codes),
-            "operator-fields": pool.submit(operator_fields),
+            "reference/http-api": pool.submit(http_api, binaries),
+            "reference/sprawlctl": pool.submit(sprawlctl, binaries),
+            "reference/configuration": pool.submit(configuration, binaries),
+            "reference/metrics": pool.submit(metrics),
+            "reference/limits": pool.submit(limits),
+            "reference/alerts": pool.submit(alerts),
+            "reference/codes": pool.submit(codes),
+            "reference/operator-fields": pool.submit(operator_fields),
+            "operating/runbooks": pool.submit(runbooks),
         }
     pages = {}
     for name, job in jobs.items():
         blocks = [block.strip() for block in [NOTICE, *job.result()] if block]
-        pages[DOCS / f"reference/{name}.md"] = "\n\n".join(blocks) + "\n"
+        pages[DOCS / f"{name}.md"] = "\n\n".join(blocks) + "\n"
     return pages
 
 

@@ -6,6 +6,7 @@ import yaml  # type: ignore[import-untyped]
 from pages import (
     ROOT,
     DocsError,
+    Object,
     code,
     prose,
     read_notes,
@@ -20,8 +21,17 @@ ALERTS_INTRODUCTION = f"""
 These are the [Prometheus rules](../../{ALERTS}) that come with Sprawl.
 [Monitoring](../operating/monitoring.md) shows how to install them. A `critical` alert means that
 clients are failing or soon will, a `warning` needs attention within hours, and `info` is advice.
-Names with a colon are [recording rules](../../deploy/monitoring/prometheus/recording.yaml).
+Each name links to the alert's condition and remedy.
 """
+RUNBOOKS_INTRODUCTION = """
+This page gives the condition and the remedy of each [alert](../reference/alerts.md). In a condition,
+names with a colon are [recording rules](../../deploy/monitoring/prometheus/recording.yaml).
+
+Start with `sprawlctl diagnose`, because one failure often raises several alerts. `URL` stands for the
+API address of the node in the alert's `instance` label.
+"""
+# The other groups of rules are headed by their names.
+GROUP_HEADINGS = {"streams": "SQL jobs and connectors"}
 STRING = r'"((?:[^"\\]|\\.|\\\n)*)"'
 # A name, its help text or the variable `help`, and the label of a call to `family`.
 METRIC = re.compile(
@@ -82,17 +92,51 @@ def peer_events() -> str:
 
 def alerts() -> list[str]:
     blocks = ["# Alerts", ALERTS_INTRODUCTION]
-    for group in yaml.load((ROOT / ALERTS).read_text(), yaml.CSafeLoader)["groups"]:
-        blocks.append(f"## {group['name']}")
-        for rule in group["rules"]:
-            annotations = rule["annotations"]
-            summary = re.sub(r"{{.*?\$(?:labels\.)?(\w+).*?}}", r"`<\1>`", annotations["summary"])
-            delay = f"has held for {rule['for']}" if "for" in rule else "holds"
-            runbook = annotations["runbook_url"].removeprefix("docs/")
-            description = sentences(
-                prose(summary),
-                f"The alert is `{rule['labels']['severity']}`, and fires once this {delay}",
-                f"See its [runbook](../{runbook})",
-            )
-            blocks += [f"### {rule['alert']}", description, f"```text\n{rule['expr'].strip()}\n```"]
+    for heading, rules in alert_groups((ROOT / ALERTS).read_text()).items():
+        rows = []
+        for rule in rules:
+            page = rule["annotations"]["runbook_url"].removeprefix("docs/")
+            link = f"[{rule['alert']}](../{page})"
+            rows.append([link, code(rule["labels"]["severity"]), summary(rule)])
+        blocks += [f"## {heading}", table(["Alert", "Severity", "Summary"], rows)]
     return blocks
+
+
+def runbooks() -> list[str]:
+    source = (ROOT / ALERTS).read_text()
+    blocks = ["# Runbooks", RUNBOOKS_INTRODUCTION]
+    for heading, rules in alert_groups(source).items():
+        blocks.append(f"## {heading}")
+        for rule in rules:
+            delay = f"has held for {rule['for']}" if "for" in rule else "holds"
+            firing = f"The alert is `{rule['labels']['severity']}`, and fires once this {delay}"
+            blocks += [
+                f"### {rule['alert']}",
+                sentences(summary(rule), firing),
+                f"```text\n{rule['expr'].strip()}\n```",
+                runbook(source, rule),
+            ]
+    return blocks
+
+
+def alert_groups(source: str) -> dict[str, list[Object]]:
+    """Returns the rules of each group, by its heading."""
+    groups = {}
+    for group in yaml.load(source, yaml.CSafeLoader)["groups"]:
+        name = group["name"].removeprefix("sprawl-")
+        groups[GROUP_HEADINGS.get(name, name.capitalize())] = group["rules"]
+    return groups
+
+
+def summary(rule: Object) -> str:
+    template = rule["annotations"]["summary"]
+    return prose(re.sub(r"{{.*?\$(?:labels\.)?(\w+).*?}}", r"`<\1>`", template))
+
+
+def runbook(source: str, rule: Object) -> str:
+    # It is a comment, because promtool's tests would have to repeat the text of an annotation.
+    url = re.escape(rule["annotations"]["runbook_url"])
+    found = re.search(rf"^( +)runbook_url: {url}\n((?:\1#.*\n)+)", source, re.MULTILINE)
+    if not found or "**Fix.**" not in found[2]:
+        raise DocsError(f"{rule['alert']} needs a comment with **Fix.** below its runbook_url")
+    return re.sub(r"^ +# ?", "", found[2], flags=re.MULTILINE)
