@@ -1,15 +1,25 @@
-"""The page of the names that scripts match on: health codes, problem types and audit actions."""
+"""The page of the names that scripts match on, such as health codes and problem types."""
 
 import re
 from http import HTTPStatus
 
-from pages import ROOT, DocsError, code, prose, table
+from pages import (
+    ROOT,
+    DocsError,
+    code,
+    prose,
+    read_notes,
+    reject_unused,
+    sentences,
+    table,
+)
 
 INTRODUCTION = "Scripts should match on these names, because the text beside them can change."
 HEALTH = """
-Each finding of `/health` has one of these codes.
-[Monitoring](../operating/monitoring.md#health) says which of them are critical.
+Each finding of [`/health`](../operating/monitoring.md#health) has one of these codes. A critical one
+makes the status 503, and a warning leaves it at 200.
 """
+MEMORY = "A node reports its [use of memory](../operating/memory.md) in these parts."
 PROBLEMS = "The `type` of an HTTP error is `urn:sprawl:problem:` followed by one of these names."
 AUDIT = """
 The [audit log](../operating/security/audit.md#actions) records changes over HTTP as these actions.
@@ -21,6 +31,7 @@ STATUS_NAMES = {"PAYLOAD_TOO_LARGE": "REQUEST_ENTITY_TOO_LARGE"}
 def codes() -> list[str]:
     blocks = ["# Codes and actions", INTRODUCTION]
     blocks += ["## Health codes", HEALTH, health_codes()]
+    blocks += ["## Parts of memory", MEMORY, memory_parts()]
     blocks += ["## Problem types", PROBLEMS, problem_types()]
     return [*blocks, "## Audit actions", AUDIT, audit_actions()]
 
@@ -43,8 +54,28 @@ def health_codes() -> str:
     source = (ROOT / "server/service/src/cluster/health_code.rs").read_text()
     meanings = variants(source, "HealthCode")
     arms = re.findall(r'Self::(\w+) => "(\w+)"', source)
-    rows = [[code(name), meanings[variant]] for variant, name in arms]
-    return complete_table(["Code", "Meaning"], rows, len(meanings), "HealthCode")
+    health = read_notes("codes")["health"]
+    reject_unused("codes", {*health["critical"], *health["notes"]} - {name for _, name in arms})
+    rows = []
+    for variant, name in arms:
+        severity = "critical" if name in health["critical"] else "warning"
+        meaning = sentences(meanings[variant], health["notes"].get(name, ""))
+        rows.append([code(name), severity, meaning])
+    return complete_table(["Code", "Severity", "Meaning"], rows, len(meanings), "HealthCode")
+
+
+def memory_parts() -> str:
+    source = (ROOT / "server/service/src/memory.rs").read_text()
+    report = source.split("fn memory_report(")[1].split("\n    }")[0]
+    notes = read_notes("codes")["memory"]
+    rows = []
+    for name in re.findall(r'\(\s*"(\w+)",', report):
+        if name not in notes:
+            raise DocsError(f"add [memory.{name}] to tools/docs/notes/codes.toml")
+        part = notes.pop(name)
+        rows.append([code(name), part["holds"], part["remedy"]])
+    reject_unused("codes", notes)
+    return table(["Part", "Holds", "If it is large"], rows)
 
 
 def problem_types() -> str:
