@@ -16,8 +16,8 @@ from pages import (
 
 INTRODUCTION = "Scripts should match on these names, because the text beside them can change."
 HEALTH = """
-Each finding of [`/health`](../operating/monitoring.md#health) has one of these codes. A critical one
-makes the status 503, and a warning leaves it at 200.
+Each finding of [`/health`](../operating/monitoring.md#health) has one of these codes. A critical
+one makes the status 503, and a warning leaves it at 200.
 """
 MEMORY = "A node reports its [use of memory](../operating/memory.md) in these parts."
 PROBLEMS = "The `type` of an HTTP error is `urn:sprawl:problem:` followed by one of these names."

@@ -24,11 +24,12 @@ clients are failing or soon will, a `warning` needs attention within hours, and 
 Each name links to the alert's condition and remedy.
 """
 RUNBOOKS_INTRODUCTION = """
-This page gives the condition and the remedy of each [alert](../reference/alerts.md). In a condition,
-names with a colon are [recording rules](../../deploy/monitoring/prometheus/recording.yaml).
+This page gives the condition and the remedy of each [alert](../reference/alerts.md). In a
+condition, names with a colon are
+[recording rules](../../deploy/monitoring/prometheus/recording.yaml).
 
-Start with `sprawlctl diagnose`, because one failure often raises several alerts. `URL` stands for the
-API address of the node in the alert's `instance` label.
+Start with `sprawlctl diagnose`, because one failure often raises several alerts. `URL` stands for
+the API address of the node in the alert's `instance` label.
 """
 # The other groups of rules are headed by their names.
 GROUP_HEADINGS = {"streams": "SQL jobs and connectors"}
