@@ -30,6 +30,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/insight/series.rs", None),
     ("core/src/insight/history/entry.rs", None),
     ("core/src/insight/history/ring.rs", None),
+    ("core/src/cluster/boot_history.rs", None),
     ("core/src/cluster/message.rs", None),
     ("core/src/cluster/metadata/change.rs", None),
     ("core/src/cluster/metadata/mirrored.rs", None),
