@@ -446,9 +446,9 @@ const AVAILABILITY: &[Invariant] = &[
     // Checked: `--liveness`.
     // Exempt: If the runs do not inject the cause of an alert, such as `SprawlVersionsMixed`, the
     // check finds only false alerts.
-    // Exempt: For `SprawlForwardingRetries`, one retry for each call that a small `peer-calls` or
-    // `inbound-requests` limit rejected, on any node, since the previous scrape. Long polls can
-    // keep such a table full, and the alert is then right.
+    // Exempt: For `SprawlForwardingRetries`, one retry for each request that a small `peer-calls`,
+    // `inbound-requests` or `pending-pulls` limit rejected, on any node, since the previous scrape.
+    // Long polls can keep such a table full, and the alert is then right.
     // Exempt: `SprawlForwardingRetries` may fire if a topic was resized in every round of scrapes.
     // Nodes retry requests while a key range moves, and until the leader has the new metadata.
     safety("MonitoringTellsTheTruth"),

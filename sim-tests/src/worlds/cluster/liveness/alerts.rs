@@ -24,7 +24,7 @@ pub(super) struct Truth {
     pub(super) provokes_failures: bool,
     /// Whether the nodes keep an audit log.
     pub(super) has_audit_log: bool,
-    /// The calls between nodes that small limits have rejected since the previous round.
+    /// The pulls and calls between nodes that small limits have rejected since the previous round.
     pub(super) rejected_calls: u64,
 }
 

@@ -32,9 +32,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 const MISTAKE_LIMIT: Duration = Duration::from_secs(120);
 /// The findings that tell an operator that requests fail.
 const OUTAGE_CODES: [&str; 2] = ["partitions_leaderless", "partitions_frozen"];
-/// The tables of calls between nodes. If one is small, long polls can keep it full, and the callers
-/// retry for as long as that lasts.
-const CALL_LIMITS: [Limit; 2] = [Limit::PeerCalls, Limit::InboundRequests];
+/// The tables that a watch on another node occupies. If one is small, long polls can keep it full,
+/// and the callers retry for as long as that lasts.
+const CALL_LIMITS: [Limit; 3] = [Limit::PeerCalls, Limit::InboundRequests, Limit::PendingPulls];
 
 /// The responses of one node.
 struct Report {
