@@ -39,11 +39,11 @@ impl ClusterPlan {
             endings.extend([Ending::ControllerCrash, Ending::LossOfAThird]);
         }
         // Fewer plans allow these, so they have more weight.
-        if let Some(bucket) = &self.bucket {
+        if self.bucket.is_some() {
             endings.extend([Ending::Restore; 3]);
-            if u128::from(bucket.keep_ms) >= LOCAL_RETENTION_MIN.as_millis() {
-                endings.extend([Ending::FullDisk; 3]);
-            }
+        }
+        if self.allows_full_disk() {
+            endings.extend([Ending::FullDisk; 3]);
         }
         self.ending = Some(SimRng::new(self.seed, STREAM).pick(&endings));
         self.recovery = RecoveryKind::of_seed(self.seed);
@@ -60,5 +60,11 @@ impl ClusterPlan {
 
     pub(super) fn ends_with(&self, ending: Ending) -> bool {
         self.ending.is_none_or(|own| own == ending)
+    }
+
+    /// Whether archived data stays on the disks for long enough for [`Ending::FullDisk`].
+    pub(super) fn allows_full_disk(&self) -> bool {
+        let Some(bucket) = &self.bucket else { return false };
+        u128::from(bucket.keep_ms) >= LOCAL_RETENTION_MIN.as_millis()
     }
 }

@@ -376,6 +376,11 @@ impl ClusterPlan {
             // SupersededRecordsGo allows for one round, after the wait of a small table.
             self.limits.restore(&[RoundKeys, GrowthKeys, SmallTableBytes]);
         }
+        if self.allows_full_disk() {
+            // Each round copies the survivors to the end of the log, where they stay until the
+            // backlog is compacted. With a few keys per round, the copies would outgrow the disk.
+            self.limits.0.remove(&RoundKeys);
+        }
         // The final checks wait for uploads, which a full manifest stops. The partitions world
         // shrinks this limit.
         self.limits.0.remove(&ArchivedSegments);
