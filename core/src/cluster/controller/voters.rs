@@ -55,6 +55,12 @@ pub(super) fn next_voters(nodes: usize, peers: &[Peer]) -> Option<BTreeSet<NodeI
     } else {
         planner.grow(current.clone(), wanted)
     };
+
+    // A sole voter that is leaving waits until the set can grow. A sole successor may have just
+    // failed, and the change could then neither commit nor be undone.
+    if resized.len() == 1 && wanted > 1 {
+        return None;
+    }
     let next = if resized == current {
         planner.replace(&current).or_else(|| planner.balance(&current))?
     } else {
@@ -255,6 +261,18 @@ mod tests {
         peers[0].is_gone = true;
         peers[2].is_live = false;
         assert_eq!(next(&peers), Some(vec![0, 1, 3]));
+    }
+
+    #[test]
+    fn sole_voter_leaves_only_after_the_set_has_grown() {
+        let mut peers: Vec<Peer> = (0..4).map(|id| peer(id, "", id == 0)).collect();
+        peers[0].is_gone = true;
+        peers[2].is_caught_up = false;
+        peers[3].is_caught_up = false;
+        assert_eq!(next(&peers), None, "the only candidate may have just failed");
+        assert_eq!(next(&peers[..3]), Some(vec![1]), "two remaining nodes have one voter");
+        peers[2].is_caught_up = true;
+        assert_eq!(next(&peers), Some(vec![0, 1, 2]));
     }
 
     #[test]
