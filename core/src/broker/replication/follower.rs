@@ -16,7 +16,7 @@
 use bytes::Bytes;
 
 use super::message::{EntryId, MatchOutcome, ReplicaMessage, SnapshotMeta};
-use super::snapshot::SnapshotReceiver;
+use super::snapshot::{SnapshotReceiver, SnapshotRefusal};
 use super::{Action, Replication, ReplicationContext, ReplicationRole};
 use crate::broker::log::{
     BadEntry, Checkpoint, Divergence, EPOCHS_MAX, Record, Replica, State, WriteBatch,
@@ -327,8 +327,14 @@ impl Replication {
                 self.ignored += 1;
                 return;
             }
-            // If no transfer slot is free, the leader retries.
-            let Some(receiver) = SnapshotReceiver::begin(meta, ctx.images) else { return };
+            let receiver = match SnapshotReceiver::begin(meta, piece.len(), ctx.images) {
+                Ok(receiver) => receiver,
+                // Without a response, the leader would back off as if the chunk were lost.
+                Err(SnapshotRefusal::NoSlot) => {
+                    return send(ReplicaMessage::InstallAnswer { epoch, round, have: 0 });
+                }
+                Err(SnapshotRefusal::TooLarge) => return,
+            };
             follower.round = round;
             follower.stage = FollowerStage::Installing(receiver);
         }

@@ -128,7 +128,7 @@ pub enum ReplicaMessage {
         epoch: Epoch,
         /// The round of the snapshot transfer.
         round: u64,
-        /// The number of bytes received.
+        /// The number of bytes received; 0 while the follower has no free transfer slot.
         have: u64,
     },
     /// Tells the leader to reconcile again: the follower does not know the round, or has not been

@@ -27,7 +27,7 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration
 /// Delay before a new commit index is sent without entries. Under load, the next `Append` carries
 /// it sooner.
 pub(super) const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(20);
-/// Interval between attempts to get a slot for sending a snapshot.
+/// Interval between attempts to get a slot for a snapshot, on the leader or on the follower.
 const SLOT_RETRY: Duration = Duration::from_millis(50);
 /// Time without progress after which a catching-up follower no longer pins the log.
 const PIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -268,9 +268,10 @@ impl Progress {
         self.retry_backoff = RETRY_BACKOFF.after(self.retry_backoff);
     }
 
-    /// Schedules another attempt to get a transfer slot.
+    /// Schedules another attempt to get a transfer slot. Nothing was lost, so the backoff is reset.
     pub(super) fn wait_for_slot(&mut self, now: Time) {
         self.retry_at = now + SLOT_RETRY;
+        self.retry_backoff = RETRY_BACKOFF.min;
     }
 
     /// Starts streaming: the follower's log matches up to `at`, except for any backfill from

@@ -4,6 +4,9 @@
 //! A snapshot is a checkpoint of the leader's state. The leader sends one chunk at a time, and the
 //! follower answers with the number of bytes that it has, which is where the next chunk starts.
 //! The follower collects the chunks in memory, so an unfinished transfer leaves its log untouched.
+//!
+//! A follower without a free slot answers that it has no bytes. The leader then probes it at short
+//! intervals with a chunk of one byte, so that a slot is used again soon after it is released.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -30,7 +33,7 @@ const SENDS_MAX: usize = 256;
 const SEND_SLOT_BYTES: usize = 64 << 10;
 /// Maximum backfill requests that a shard has in flight.
 const BACKFILLS_MAX: usize = 4;
-/// Maximum snapshots that a shard receives at a time.
+/// Maximum snapshots of several chunks that a shard receives at a time.
 const RECEIVES_MAX: usize = 4;
 /// Time without progress after which a leader abandons a snapshot transfer.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -92,6 +95,17 @@ impl TransferSlots {
     }
 }
 
+/// The meaning of a follower's response to a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ChunkAck {
+    /// The next chunk has changed.
+    Moved,
+    /// The follower has no free slot.
+    Busy,
+    /// The response is repeated or invalid.
+    Ignored,
+}
+
 /// Sends a snapshot to one follower, one chunk at a time, each after the previous is acknowledged.
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotSender {
@@ -101,6 +115,8 @@ pub(super) struct SnapshotSender {
     pub(super) from: EntryIndex,
     /// Bytes that the follower has acknowledged.
     acked_bytes: usize,
+    /// Whether the follower has reported that it has no free slot, and has taken nothing since.
+    is_probing: bool,
     /// The time of the last progress.
     progressed_at: Time,
     _slots: Vec<TransferSlot>,
@@ -112,7 +128,7 @@ impl SnapshotSender {
         let Checkpoint { applied, from, bytes } = state;
         let meta = SnapshotMeta { applied, bytes: bytes.len() as u64 };
         let _slots = vec![slot; bytes.len().div_ceil(SEND_SLOT_BYTES).clamp(1, SENDS_MAX)];
-        Self { bytes, meta, from, acked_bytes: 0, progressed_at: now, _slots }
+        Self { bytes, meta, from, acked_bytes: 0, is_probing: false, progressed_at: now, _slots }
     }
 
     pub(super) fn meta(&self) -> SnapshotMeta {
@@ -121,22 +137,33 @@ impl SnapshotSender {
 
     /// The next chunk and its byte position.
     pub(super) fn next_chunk(&self) -> (u64, Bytes) {
+        if self.is_probing {
+            // The response to an empty chunk would not show whether the follower has taken it.
+            return (0, self.bytes.slice(..1));
+        }
         let bytes_max = Limit::SnapshotChunkBytes.applied_to(self.bytes.len(), APPEND_BYTES_MAX);
         let end = self.bytes.len().min(self.acked_bytes + bytes_max);
         (self.acked_bytes as u64, self.bytes.slice(self.acked_bytes..end))
     }
 
-    /// Records that the follower has `have` bytes. Returns whether the next chunk has changed.
-    pub(super) fn on_ack(&mut self, have: u64, now: Time) -> bool {
+    /// Records that the follower has `have` bytes.
+    pub(super) fn on_ack(&mut self, have: u64, now: Time) -> ChunkAck {
         let have = usize::try_from(have).unwrap_or(usize::MAX);
-        if have == self.acked_bytes || have >= self.bytes.len() {
-            return false;
+        if have >= self.bytes.len() {
+            return ChunkAck::Ignored;
+        }
+        self.is_probing = have == 0 && self.acked_bytes == 0;
+        if self.is_probing {
+            return ChunkAck::Busy;
+        }
+        if have == self.acked_bytes {
+            return ChunkAck::Ignored;
         }
         if have > self.acked_bytes {
             self.progressed_at = now;
         }
         self.acked_bytes = have;
-        true
+        ChunkAck::Moved
     }
 
     /// Whether the transfer has made no progress for `STALL_TIMEOUT`.
@@ -150,15 +177,33 @@ impl SnapshotSender {
 pub(super) struct SnapshotReceiver {
     meta: SnapshotMeta,
     bytes: BytesMut,
-    _slot: TransferSlot,
+    _slot: Option<TransferSlot>,
+}
+
+/// The reason why a follower does not start receiving a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SnapshotRefusal {
+    TooLarge,
+    NoSlot,
 }
 
 impl SnapshotReceiver {
-    /// Starts receiving, if a slot is free and the snapshot is not too large.
-    pub(super) fn begin(meta: SnapshotMeta, slots: &TransferSlots) -> Option<Self> {
-        let _slot = slots.acquire_receive()?;
-        let bytes = BytesMut::new();
-        (meta.bytes <= SNAPSHOT_BYTES_MAX as u64).then_some(Self { meta, bytes, _slot })
+    /// Starts receiving a snapshot whose first chunk has `chunk_bytes`.
+    pub(super) fn begin(
+        meta: SnapshotMeta,
+        chunk_bytes: usize,
+        slots: &TransferSlots,
+    ) -> Result<Self, SnapshotRefusal> {
+        if meta.bytes > SNAPSHOT_BYTES_MAX as u64 {
+            return Err(SnapshotRefusal::TooLarge);
+        }
+        // The slots limit the memory of unfinished snapshots. A single chunk is installed at once.
+        let slot = if chunk_bytes as u64 == meta.bytes {
+            None
+        } else {
+            Some(slots.acquire_receive().ok_or(SnapshotRefusal::NoSlot)?)
+        };
+        Ok(Self { meta, bytes: BytesMut::new(), _slot: slot })
     }
 
     pub(super) fn received_bytes(&self) -> u64 {
@@ -189,21 +234,41 @@ mod tests {
             Checkpoint { applied: EntryIndex(9), from: EntryIndex(4), bytes: bytes.clone() };
         let slot = slots.acquire_send().expect("a slot is free");
         let mut sender = SnapshotSender::begin(whole, slot, Time(0));
-        let mut receiver = SnapshotReceiver::begin(sender.meta(), &slots).expect("a slot is free");
+        let mut receiver = SnapshotReceiver::begin(sender.meta(), APPEND_BYTES_MAX, &slots)
+            .expect("a slot is free");
         let (at, first) = sender.next_chunk();
         assert_eq!(receiver.add(at, &first), None);
         assert_eq!(receiver.add(at, &first), None, "a duplicate chunk is ignored");
-        assert!(
-            sender.on_ack(receiver.received_bytes(), Time(5))
-                && !sender.on_ack(receiver.received_bytes(), Time(6))
-        );
+        assert_eq!(sender.on_ack(receiver.received_bytes(), Time(5)), ChunkAck::Moved);
+        assert_eq!(sender.on_ack(receiver.received_bytes(), Time(6)), ChunkAck::Ignored);
         let (at, second) = sender.next_chunk();
         assert_eq!(receiver.add(at + 1, &second), None, "an out-of-order chunk is ignored");
         assert_eq!(receiver.add(at, &second), None);
-        assert!(sender.on_ack(receiver.received_bytes(), Time(7)));
+        assert_eq!(sender.on_ack(receiver.received_bytes(), Time(7)), ChunkAck::Moved);
         assert!(!sender.is_stalled(Time(7)) && sender.is_stalled(Time(7) + STALL_TIMEOUT));
         let (at, third) = sender.next_chunk();
         assert_eq!(receiver.add(at, &third), Some(bytes));
+    }
+
+    #[test]
+    fn busy_follower_is_probed_with_one_byte() {
+        let slots = TransferSlots::default();
+        let bytes: Bytes = (0..=APPEND_BYTES_MAX).map(|at| at as u8).collect();
+        let whole =
+            Checkpoint { applied: EntryIndex(9), from: EntryIndex(4), bytes: bytes.clone() };
+        let slot = slots.acquire_send().expect("a slot is free");
+        let mut sender = SnapshotSender::begin(whole, slot, Time(0));
+        assert_eq!(sender.on_ack(0, Time(5)), ChunkAck::Busy);
+        assert!(sender.is_stalled(Time(0) + STALL_TIMEOUT), "waiting is not progress");
+        let (at, probe) = sender.next_chunk();
+        assert_eq!(probe.len(), 1);
+
+        let mut receiver =
+            SnapshotReceiver::begin(sender.meta(), probe.len(), &slots).expect("a slot is free");
+        assert_eq!(receiver.add(at, &probe), None);
+        assert_eq!(sender.on_ack(receiver.received_bytes(), Time(6)), ChunkAck::Moved);
+        let (at, rest) = sender.next_chunk();
+        assert_eq!(receiver.add(at, &rest), Some(bytes));
     }
 
     #[test]
@@ -225,14 +290,19 @@ mod tests {
     fn snapshot_count_and_size_are_limited() {
         let slots = TransferSlots::default();
         let small = SnapshotMeta { applied: EntryIndex(1), bytes: 10 };
-        let held: Vec<SnapshotReceiver> =
-            (0..RECEIVES_MAX).filter_map(|_| SnapshotReceiver::begin(small, &slots)).collect();
+        let held: Vec<SnapshotReceiver> = (0..RECEIVES_MAX)
+            .filter_map(|_| SnapshotReceiver::begin(small, 5, &slots).ok())
+            .collect();
         assert_eq!(held.len(), RECEIVES_MAX);
-        assert!(SnapshotReceiver::begin(small, &slots).is_none());
+        assert_eq!(SnapshotReceiver::begin(small, 5, &slots).err(), Some(SnapshotRefusal::NoSlot));
+        assert!(SnapshotReceiver::begin(small, 10, &slots).is_ok(), "one chunk needs no slot");
         drop(held);
-        assert!(SnapshotReceiver::begin(small, &slots).is_some());
+        assert!(SnapshotReceiver::begin(small, 5, &slots).is_ok());
         let large = SnapshotMeta { bytes: SNAPSHOT_BYTES_MAX as u64 + 1, ..small };
-        assert!(SnapshotReceiver::begin(large, &slots).is_none());
+        assert_eq!(
+            SnapshotReceiver::begin(large, 5, &slots).err(),
+            Some(SnapshotRefusal::TooLarge)
+        );
     }
 
     #[test]

@@ -23,7 +23,7 @@ use bytes::Bytes;
 
 use super::message::{APPEND_BYTES_MAX, EntryId, MatchOutcome, ReplicaMessage};
 use super::progress::{COMMIT_NOTIFY_DELAY, Progress, ProgressStage};
-use super::snapshot::{BASE_SNAPSHOT_BYTES_MAX, SnapshotSender};
+use super::snapshot::{BASE_SNAPSHOT_BYTES_MAX, ChunkAck, SnapshotSender};
 use super::{Action, ReplicationContext};
 use crate::broker::log::{Header, Record, drop_partial_batch};
 use crate::broker::status::FollowerStatus;
@@ -661,9 +661,14 @@ impl Leader {
     ) {
         let now = ctx.now;
         let Some(progress) = self.responder(from, boot, round, now) else { return };
-        if progress.snapshot.as_mut().is_some_and(|sender| sender.on_ack(have, now)) {
-            progress.on_chunk_acked(now);
-            self.send_due(ctx);
+        let Some(sender) = progress.snapshot.as_mut() else { return };
+        match sender.on_ack(have, now) {
+            ChunkAck::Moved => {
+                progress.on_chunk_acked(now);
+                self.send_due(ctx);
+            }
+            ChunkAck::Busy => progress.wait_for_slot(now),
+            ChunkAck::Ignored => {}
         }
     }
 
