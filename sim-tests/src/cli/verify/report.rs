@@ -48,10 +48,11 @@ impl Report {
         let zone_risk =
             (layout.zones > 1).then(|| Risk::of(layout, placements, &risk::zones(layout)));
         let third_risk = Risk::of(layout, placements, &risk::thirds(layout.nodes));
-        let (risk, scenario) = match requirement {
-            Requirement::Zone => (zone_risk.unwrap_or_default(), Scenario::ByZone),
-            Requirement::Third => (third_risk, Scenario::AtRandom),
+        let risk = match requirement {
+            Requirement::Zone => zone_risk.unwrap_or_default(),
+            Requirement::Third => third_risk,
         };
+        let scenario = requirement.scenario();
         let mut weaknesses = requirement.weaknesses(layout, risk);
         let has_losses = |(run, times): &(_, RecoveryTimes)| *run == scenario && times.has_losses();
         if weaknesses.is_empty() && results.scenarios.iter().any(has_losses) {
@@ -156,7 +157,13 @@ impl Report {
             Depth::Nodes => "Every feature",
             Depth::Core => "Publishes",
         };
+        let required = self.requirement.scenario();
+        let is_simulated = self.results.scenarios.iter().any(|(run, _)| *run == required);
         match self.exit_code() {
+            0 if !is_simulated => format!(
+                "PASS. By its placement, this layout survives every {failure}. That failure was \
+                 not simulated; omit --scenario to include it."
+            ),
             0 => format!(
                 "PASS. This layout survives every {failure}. {clients} resumed within \
                  {slowest:.2} s; the limit is {OUTAGE_LIMIT:?}."
@@ -165,5 +172,28 @@ impl Report {
             exit::COVERAGE => "FAIL. Some runs did too little to prove anything.".to_owned(),
             _ => "FAIL. The nodes broke a guarantee. Report this with the saved plan.".to_owned(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn verdict_after(scenario: Scenario) -> String {
+        let results = Results {
+            layout: Layout { nodes: 3, zones: 3, replication: 3, min_in_sync: 2, partitions: 1 },
+            depth: Depth::Core,
+            seeds: 1,
+            scenarios: vec![(scenario, RecoveryTimes::default())],
+            placements: Vec::new(),
+            failed_runs: Vec::new(),
+        };
+        Report::new(results, Requirement::Zone).verdict()
+    }
+
+    #[test]
+    fn verdict_gives_a_time_only_if_its_failure_was_simulated() {
+        assert!(verdict_after(Scenario::ByZone).contains("resumed within"));
+        assert!(verdict_after(Scenario::Restarts).contains("not simulated"));
     }
 }

@@ -3,10 +3,12 @@
 use clap::ValueEnum;
 use serde::Serialize;
 use sprawl_core::cluster::controller::VOTERS_MAX;
-use sprawl_core::cluster::placement::OWNERS_MAX;
 
 use super::risk::Risk;
-use crate::worlds::cluster::Layout;
+use crate::worlds::cluster::{Layout, Scenario};
+
+const USE_THREE_REPLICAS: &str = "use a replication factor of 3";
+const USE_THREE_ZONES: &str = "use at least three zones of similar size";
 
 /// A failure that a layout must survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
@@ -34,6 +36,14 @@ impl Requirement {
         }
     }
 
+    /// Returns the scenario that simulates the failure.
+    pub(super) fn scenario(self) -> Scenario {
+        match self {
+            Self::Zone => Scenario::ByZone,
+            Self::Third => Scenario::AtRandom,
+        }
+    }
+
     /// Returns the most nodes that fail.
     fn failed_nodes(self, layout: Layout) -> usize {
         match self {
@@ -42,26 +52,43 @@ impl Requirement {
         }
     }
 
-    /// Returns the reasons why a layout with this risk does not survive the failure.
+    /// Returns the remedy for a failure that leaves fewer nodes than the minimum ISR.
+    fn remedy_for_too_few_nodes(self, layout: Layout) -> String {
+        // The quorum needs a third zone anyway, and then fewer nodes fail together.
+        let zones = layout.zones.max(3);
+        let left = |nodes: usize| nodes - self.failed_nodes(Layout { nodes, zones, ..layout });
+        let mut needed = layout.nodes;
+        while left(needed) < layout.min_in_sync as usize {
+            needed += 1;
+        }
+        if needed == layout.nodes {
+            return USE_THREE_ZONES.to_owned();
+        }
+        format!("lower the minimum ISR to {}, or use {needed} nodes", left(layout.nodes))
+    }
+
+    /// Returns the reasons why a layout with this risk does not survive the failure. It passes once
+    /// all of their remedies are applied.
     pub(super) fn weaknesses(self, layout: Layout, risk: Risk) -> Vec<Weakness> {
-        let failed = self.failed_nodes(layout);
-        let zones = "spread the nodes over three zones that fail independently, and plan for the \
-                     loss of one";
-        let replicas = match self {
-            Self::Zone => "use a replication factor of 3".to_owned(),
-            // The cluster's own topics have three replicas, whatever the others have.
-            Self::Third if failed < 3 => "use a replication factor of 3".to_owned(),
-            Self::Third if failed < OWNERS_MAX => {
-                format!("use a replication factor of {}, or {zones}", failed + 1)
-            }
-            Self::Third => zones.to_owned(),
+        let zones = if layout.zones < 3 {
+            "spread the nodes over three zones that fail independently, and plan for the loss of \
+             one (--zones 3 --survive zone)"
+        } else {
+            "plan for the loss of one zone instead (--survive zone)"
+        };
+        // More than three replicas never make a layout pass: the cluster's own topics have three.
+        let replicas = if self == Self::Zone || self.failed_nodes(layout) < 3 {
+            USE_THREE_REPLICAS.to_owned()
+        } else if layout.replication == 1 {
+            format!("{USE_THREE_REPLICAS}; also {zones}")
+        } else {
+            zones.to_owned()
         };
         let voters = match self {
-            Self::Zone => "use at least three zones of similar size".to_owned(),
+            Self::Zone => USE_THREE_ZONES.to_owned(),
             Self::Third => format!("there are at most {VOTERS_MAX} voters; {zones}"),
         };
-        let left = layout.nodes - failed;
-        let nodes = format!("lower the minimum ISR to {left}, or add nodes");
+        let nodes = self.remedy_for_too_few_nodes(layout);
         let coordinators = format!("their topics always have three replicas; {zones}");
         let all = [
             (risk.any_partition_lost, "a partition loses all of its replicas", replicas),
@@ -105,13 +132,29 @@ mod tests {
         let found = Requirement::Third.weaknesses(LAYOUT, risk);
         assert_eq!(found.len(), 1);
         assert!(found[0].problem.starts_with("in 50.0 % of such failures, a partition"));
-        assert!(found[0].remedy.starts_with("use a replication factor of 4, or spread"));
+        assert!(found[0].remedy.starts_with("spread"));
         let large = Layout { nodes: 15, ..LAYOUT };
         assert!(Requirement::Third.weaknesses(large, risk)[0].remedy.starts_with("spread"));
         let small = Layout { nodes: 3, zones: 3, min_in_sync: 3, ..LAYOUT };
         let risk = Risk { too_few_nodes: 1.0, ..Risk::default() };
         let found = Requirement::Zone.weaknesses(small, risk);
-        assert_eq!(found[0].remedy, "lower the minimum ISR to 2, or add nodes");
+        assert_eq!(found[0].remedy, "lower the minimum ISR to 2, or use 5 nodes");
+    }
+
+    #[test]
+    fn remedy_for_a_lost_partition_names_only_what_the_layout_lacks() {
+        let risk = Risk { any_partition_lost: 1.0, ..Risk::default() };
+        let found = Requirement::Third.weaknesses(Layout { zones: 3, ..LAYOUT }, risk);
+        assert_eq!(found[0].remedy, "plan for the loss of one zone instead (--survive zone)");
+        let unreplicated = Layout { replication: 1, min_in_sync: 1, ..LAYOUT };
+        let found = Requirement::Third.weaknesses(unreplicated, risk);
+        assert!(found[0].remedy.starts_with("use a replication factor of 3; also spread"));
+    }
+
+    #[test]
+    fn minimum_isr_is_kept_if_a_third_zone_is_enough() {
+        let layout = Layout { nodes: 3, zones: 2, ..LAYOUT };
+        assert_eq!(Requirement::Zone.remedy_for_too_few_nodes(layout), USE_THREE_ZONES);
     }
 
     #[test]
