@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, bail};
 
 use super::select::BugArg;
 use crate::search::case::{RunResult, TestCase};
@@ -70,7 +70,25 @@ pub(super) fn load_plan(path: &str) -> anyhow::Result<TestCase> {
 fn parse_plan(bytes: &[u8]) -> Result<TestCase, Box<dyn std::error::Error>> {
     let mut case: TestCase = serde_json::from_str(sprawl_server::text::utf8(bytes)?)?;
     case.sort_faults();
+    check_latencies(&case)?;
     Ok(case)
+}
+
+/// Rejects a reversed range of latencies. A run would panic on it, and blame the nodes.
+fn check_latencies(case: &TestCase) -> anyhow::Result<()> {
+    let (disk, link) = match case {
+        TestCase::Node(plan) => (&plan.disk, None),
+        TestCase::Cluster(plan) => (&plan.disk, Some(plan.link.latency_us)),
+        TestCase::Third(plan) => (&plan.cluster.disk, Some(plan.cluster.link.latency_us)),
+        _ => return Ok(()),
+    };
+    if disk.sync_us_min > disk.sync_us_max {
+        bail!("disk.sync_us_min must not exceed disk.sync_us_max");
+    }
+    if link.is_some_and(|(shortest, longest)| shortest > longest) {
+        bail!("link.latency_us must list the shorter latency first");
+    }
+    Ok(())
 }
 
 /// Returns the short hash of the checked-out git commit, or `unknown`. An installed simulator
@@ -96,6 +114,17 @@ mod tests {
         let mut plan = serde_json::to_value(&case).expect("a plan serializes");
         plan["faults"].as_array_mut().expect("a list").rotate_left(1);
         assert_eq!(parse_plan(format!("\u{feff}{plan}").as_bytes()).ok(), Some(case));
+    }
+
+    #[test]
+    fn plan_with_reversed_latencies_is_invalid() {
+        for field in ["/disk/sync_us_max", "/link/latency_us/1"] {
+            let case = SeedSpec::new(1, WorldKind::Cluster).case();
+            let mut plan = serde_json::to_value(case).expect("a plan serializes");
+            *plan.pointer_mut(field).expect("the field exists") = 0.into();
+            let parsed = parse_plan(plan.to_string().as_bytes());
+            assert!(parsed.is_err_and(|error| error.to_string().contains("must")), "{field}");
+        }
     }
 
     #[test]
