@@ -831,7 +831,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "verifying-log-ranked-last",
         "P4e",
         "InSyncHoldsCommitted",
-        &["shrinks-before-stale-views"],
+        &["shrinks-before-a-wipe"],
     ),
 ];
 

@@ -186,7 +186,7 @@ pub(crate) const CONDITIONS: &[(&str, Condition)] = &[
     ("stale-tail", |plan| plan.faults.iter().any(|it| matches!(it.what, FaultKind::Strand { .. }))),
     ("group-member", |plan| plan.has_member),
     ("shrinks-while-damaged", PartitionsPlan::shrinks_while_damaged),
-    ("shrinks-before-stale-views", PartitionsPlan::shrinks_before_stale_views),
+    ("shrinks-before-a-wipe", PartitionsPlan::shrinks_before_a_wipe),
     ("small-limits", |plan| !plan.limits.is_empty()),
     ("stepwise-commits", |plan| plan.limits.has(Limit::TransactionOffsets)),
     ("offset-floors", |plan| plan.limits.has(Limit::RewrittenOffsetBytes)),
@@ -283,11 +283,11 @@ impl PartitionsPlan {
         false
     }
 
-    /// Whether a change of the replication factor is directly followed by stale views.
-    fn shrinks_before_stale_views(&self) -> bool {
+    /// Whether a change of the replication factor is directly followed by the loss of a disk.
+    fn shrinks_before_a_wipe(&self) -> bool {
         self.faults.windows(2).any(|pair| {
             matches!(pair[0].what, FaultKind::Replicate { factor: REPLICAS_MIN, .. })
-                && matches!(pair[1].what, FaultKind::StaleViews { .. })
+                && matches!(pair[1].what, FaultKind::Wipe { .. })
         })
     }
 

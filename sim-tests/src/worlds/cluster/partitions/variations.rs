@@ -21,7 +21,7 @@ impl PartitionsPlan {
         let sequence = match rng.range(0, 11) {
             0 => self.stale_tail(&mut rng),
             1 => self.slow_joiner(&mut rng),
-            2 if self.nodes > REPLICAS_MIN as usize => self.crash_with_a_surplus(&mut rng),
+            2 if self.nodes == REPLICAS_MIN as usize + 1 => self.crash_with_a_surplus(&mut rng),
             3..=5 => return self.with_stale_views(&mut rng),
             _ => return self,
         };
@@ -49,25 +49,30 @@ impl PartitionsPlan {
         self
     }
 
-    /// The ISR crashes before it has dropped a surplus replica that is far behind. Its members
-    /// still verify their logs when the controller holds the election on trust.
+    /// The ISR loses power before it has dropped a surplus replica that is far behind. One member
+    /// returns with an empty disk, which starts an election on trust. The others have not heard of
+    /// that, and still verify their logs.
     fn crash_with_a_surplus(&mut self, rng: &mut SimRng) -> Vec<Fault> {
+        self.topics.truncate(1);
         self.topics[0].acknowledges_early = true;
+        self.topics[0].commits_alone = false;
         self.topics[0].replication = REPLICAS_MIN + 1;
-        let node = rng.range(0, self.nodes as u64 - 1) as usize;
-        let nodes = all_of(self.nodes) & !(1 << node);
+        let wiped = self.nodes - 1;
+        let lagging = rng.range(0, wiped as u64 - 1) as usize;
+        let nodes = all_of(wiped) & !(1 << lagging);
         let isolated_ms = rng.range(1_000, 2_000);
         let shrunk_ms = isolated_ms + 3_000;
         let crashed_ms = shrunk_ms + rng.range(20, 120);
-        let isolation = FaultKind::Isolate { node, for_ms: crashed_ms - isolated_ms };
+        let isolation = FaultKind::Isolate { node: lagging, for_ms: crashed_ms - isolated_ms };
         let shrink = FaultKind::Replicate { topic: 0, factor: REPLICAS_MIN };
-        let stale = FaultKind::StaleViews { nodes, changes: rng.pick(&[1, 2]), for_ms: 4_000 };
-        let crash = FaultKind::Crash { nodes, power: rng.percent(50), down_ms: rng.range(20, 800) };
+        let crash = FaultKind::Crash { nodes, power: true, down_ms: rng.range(20, 400) };
+        let stale = FaultKind::StaleViews { nodes, changes: 100, for_ms: 2_500 };
         vec![
             Fault { at_ms: isolated_ms, what: isolation },
             Fault { at_ms: shrunk_ms, what: shrink },
-            Fault { at_ms: crashed_ms, what: stale },
+            Fault { at_ms: crashed_ms, what: FaultKind::Wipe { node: wiped, down_ms: 2_500 } },
             Fault { at_ms: crashed_ms, what: crash },
+            Fault { at_ms: crashed_ms + 2_400, what: stale },
         ]
     }
 
