@@ -12,6 +12,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::parse_duration;
 use crate::worlds::on_new_thread;
 
+/// The interval between lines of progress where no terminal shows the bar, as in a CI log.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(120);
+
 /// The seeds to run, and the parallelism.
 #[derive(Args, Clone, Debug)]
 pub(super) struct Sweep {
@@ -79,12 +82,17 @@ impl Sweep {
         );
         let first = self.from..self.from.saturating_add(self.seeds);
         let seeds = SeedSequence { first, then_from: self.then_from };
+        let mut reported = Instant::now();
         run_parallel(seeds, self.jobs, self.budget, run, |seed, outcome| {
             // The number of additional seeds is not known in advance.
             if bar.position() == self.seeds {
                 bar.inc_length(1);
             }
             bar.inc(1);
+            if bar.is_hidden() && reported.elapsed() >= PROGRESS_INTERVAL {
+                reported = Instant::now();
+                eprintln!("progress: {} seeds have run", bar.position());
+            }
             bar.suspend(|| done(seed, outcome));
             true
         });
