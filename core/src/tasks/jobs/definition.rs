@@ -49,7 +49,7 @@ pub struct JobDefinition {
     pub retention: Duration,
     /// The offsets at which to start. Any other partition is read from its first message.
     pub starts: Vec<(PartitionId, Offset)>,
-    /// The time of creation.
+    /// Cluster time at creation. Tasks compare it with the times of messages (rules F4b and F5a).
     pub created: WallTime,
 }
 

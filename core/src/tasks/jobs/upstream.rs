@@ -17,6 +17,9 @@
 //! A row waits until the upstream jobs report that they have processed all input up to its time of
 //! storing, and up to the join's creation. For a source, it waits for the snapshot.
 //!
+//! Both times are cluster time, so one wrong wall clock has no effect. They are only as exact as
+//! the nodes' estimates of cluster time agree.
+//!
 //! *Without it:* a script creates a table and a join, and most rows meet an empty table.
 
 use std::collections::BTreeMap;

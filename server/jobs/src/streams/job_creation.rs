@@ -103,7 +103,7 @@ impl Jobs {
             idle_timeout: options.idle_timeout,
             retention: options.retention,
             starts: Vec::new(),
-            created: self.service.now(),
+            created: self.service.cluster_time().await?,
         };
         self.authorize_job_change(caller, &definition)?;
         check_name(&name)?;

@@ -20,6 +20,7 @@ pub(super) struct LiveUpstreams {
     jobs: Jobs,
     topics: Vec<TopicName>,
     table: Option<TopicName>,
+    /// Cluster time at the start of the query.
     started: WallTime,
     all: Vec<Upstream>,
     ceilings: QueryCeilings,
@@ -51,8 +52,12 @@ struct Survey {
 }
 
 impl LiveUpstreams {
-    pub(super) fn new(jobs: &Jobs, topics: Vec<TopicName>, table: Option<TopicName>) -> Self {
-        let started = jobs.service.now();
+    pub(super) fn new(
+        jobs: &Jobs,
+        topics: Vec<TopicName>,
+        table: Option<TopicName>,
+        started: WallTime,
+    ) -> Self {
         Self {
             jobs: jobs.clone(),
             topics,
@@ -98,7 +103,8 @@ impl LiveUpstreams {
                 let (is_needed, ceilings) = begin.await?;
                 self.ceilings = ceilings;
                 if is_needed || is_table && inputs.awaits_table() {
-                    let until = inputs.newest_fetched().max(self.jobs.service.now());
+                    let asked_at = inputs.cluster_time().await?;
+                    let until = inputs.newest_fetched().max(asked_at);
                     upstream.survey = upstream.ask(&self.jobs, until.max(self.started)).await;
                 }
                 // A writer that is slow to answer takes at most half of the query's time.

@@ -38,7 +38,7 @@ impl Mqtt {
             return Ok(());
         }
         let asked = Instant::now();
-        let time = self.service.control_status().await?.time;
+        let time = self.service.cluster_time().await?;
         let mut reading = self.state.clock.lock();
         if reading.is_none() || asked.elapsed() <= READ_TIME_MAX {
             *reading = Some((time, Instant::now()));

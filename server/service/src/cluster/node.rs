@@ -11,6 +11,7 @@ use sprawl_core::broker::status::ShardStatus;
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse, ControlStatus};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
+use sprawl_core::time::WallTime;
 use sprawl_io::partition_stats::PartitionStats;
 use tokio::time::timeout;
 
@@ -94,6 +95,12 @@ impl Service {
                 panic!("wrong response type for a status request")
             }
         }
+    }
+
+    /// Returns cluster time. Messages are stamped with it, so use it instead of [`Self::now`] for
+    /// a time that is compared with theirs.
+    pub async fn cluster_time(&self) -> Result<WallTime, ServiceError> {
+        Ok(self.control_status().await?.time)
     }
 
     /// Returns the status of the control plane if it responds within [`SHARDS_WAIT_MAX`].
