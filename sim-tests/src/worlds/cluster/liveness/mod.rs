@@ -32,6 +32,9 @@ use crate::invariants::wording;
 
 /// Time limit for the cluster to become ready for the lasting faults.
 const READY_LIMIT: Duration = Duration::from_secs(60);
+/// The time after healing for which an earlier request may still commit. It can wait 10 s for its
+/// node to register, be retried for 5 s, and wait 5 s for the leader.
+const LATE_COMMIT_WINDOW: Duration = Duration::from_secs(20);
 /// Time limit for the first probes, which also wait for the recovery from the healed faults.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(30);
 /// Time limit for the optional workloads, whose clients also stall on purpose.
@@ -44,7 +47,12 @@ pub(super) async fn run(world: &mut World) {
     if world.plan.lasting.is_empty() {
         return;
     }
-    let limit = world.began.elapsed() + READY_LIMIT;
+    let healed = world.began.elapsed();
+    // A node that is about to leave must not count as healthy. Its request may also have been lost,
+    // in which case it stays.
+    wait_until(world, healed + LATE_COMMIT_WINDOW, |world| !has_uncommitted_decommission(world))
+        .await;
+    let limit = healed + READY_LIMIT;
     wait_until(world, limit, |world| obstacle(world).is_none()).await;
     if let Some(why) = obstacle(world) {
         return world
@@ -62,6 +70,17 @@ pub(super) async fn run(world: &mut World) {
         monitoring::check(world, &damage).await;
     }
     damage.repair(world);
+}
+
+/// Whether a member was asked to decommission, and the metadata does not show it.
+fn has_uncommitted_decommission(world: &World) -> bool {
+    let view = world.observer.newest_view();
+    world
+        .machines
+        .iter()
+        .filter(|machine| machine.is_decommissioning())
+        .filter_map(|machine| disk_of(world, machine))
+        .any(|disk| view.nodes.get(&disk).is_some_and(|node| node.leaving.is_none()))
 }
 
 /// Returns the reason why the lasting faults cannot begin yet, if any.
