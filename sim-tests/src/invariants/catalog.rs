@@ -901,8 +901,8 @@ const STREAMS: &[Invariant] = &[
     // The topic of a source connector has exactly the positions below its checkpoint, once each,
     // and in order within a partition. Checked: streams, final check.
     safety("SourceOnceInOrder"),
-    // Within 60 s of the end of the workload, every job exists, runs and has no lag. It can then be
-    // dropped. Checked: final check under `--streams`.
+    // After the workload, with no 60 s without progress and within 10 minutes, every job exists,
+    // runs and has no lag. It can then be dropped. Checked: final check under `--streams`.
     liveness("JobsDrain"),
     // No transaction of a sink leaves a row with an older change than it had. Checked: each write
     // under `--connectors`.

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::drain::Drain;
 use super::{CONVERGE_LIMIT, DRAIN_LIMIT, wait_until};
 use crate::worlds::cluster::streams::StreamsWorkload;
 use crate::worlds::cluster::world::World;
@@ -31,8 +32,13 @@ async fn drain(world: &mut World, streams: &StreamsWorkload) -> Result<(), Strin
         return Err("a publisher cannot store its last event".to_owned());
     }
     let reader = streams.read_back(DRAIN_LIMIT);
-    let limit = world.began.elapsed() + DRAIN_LIMIT * 2;
-    if !wait_until(world, limit, |_| reader.is_finished()).await {
+    // The reader gives up first, because it can tell what is missing.
+    let mut drain = Drain::new(world, DRAIN_LIMIT * 2);
+    wait_until(world, drain.limit(), |world| {
+        reader.is_finished() || drain.is_stuck(streams.advanced_at(), world)
+    })
+    .await;
+    if !reader.is_finished() {
         return Err("the jobs cannot be read back and dropped".to_owned());
     }
     Ok(())

@@ -86,6 +86,10 @@ struct WorkloadState {
     watermarks: WatermarkHistory,
     /// The highest number of input rows that each job has reported.
     rows_read: BTreeMap<&'static str, u64>,
+    /// The highest sum of input offsets that each job has reported during the read-back.
+    positions: BTreeMap<&'static str, u64>,
+    /// When one of `positions` last rose, or else when the read-back began.
+    advanced_at: Duration,
     /// The answers to lookups of a whole table with one task, while its input grew.
     lookups: Vec<Value>,
     counts: BTreeMap<&'static str, u64>,
@@ -195,9 +199,15 @@ impl StreamsWorkload {
         self.state().running == 0
     }
 
-    /// Starts a client that waits up to `limit` for the correct results, and then drops the jobs.
-    pub(super) fn read_back(&self, limit: Duration) -> JoinHandle<()> {
-        self.clients.spawn(Client::new(self, READER_STREAM).read_back(limit))
+    /// Starts a client that waits for the correct results, and then drops the jobs. It stops
+    /// waiting once no job has advanced for `patience`.
+    pub(super) fn read_back(&self, patience: Duration) -> JoinHandle<()> {
+        self.clients.spawn(Client::new(self, READER_STREAM).read_back(patience))
+    }
+
+    /// Returns when the read-back last saw a job advance in its input.
+    pub(super) fn advanced_at(&self) -> Duration {
+        self.state().advanced_at
     }
 
     /// Kills the clients, and returns how often each event occurred.

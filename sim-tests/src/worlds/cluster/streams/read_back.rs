@@ -35,12 +35,12 @@ struct Reading {
 
 impl Client {
     /// Checks everything until it passes twice in a row, or reports the violations that remain
-    /// after `limit`. Then drops the jobs.
-    pub(super) async fn read_back(mut self, limit: Duration) {
-        let limit = elapsed() + limit;
+    /// once no job has advanced in its input for `patience`. Then drops the jobs.
+    pub(super) async fn read_back(mut self, patience: Duration) {
+        self.shared.state().advanced_at = elapsed();
         let mut reading = Reading::default();
         let mut passes = 0;
-        self.resume_jobs(limit).await;
+        self.resume_jobs(elapsed() + patience).await;
         while passes < 2 {
             sleep(CHECK_INTERVAL).await;
             let pending = Findings::default();
@@ -48,7 +48,7 @@ impl Client {
             let violations = pending.violations();
             self.log(&format!("pending violations: {violations:?}"));
             passes = if violations.is_empty() { passes + 1 } else { 0 };
-            if passes == 0 && elapsed() >= limit {
+            if passes == 0 && elapsed() >= self.shared.advanced_at() + patience {
                 let findings = &self.shared.findings;
                 violations.into_iter().for_each(|(name, detail)| findings.violated(name, detail));
                 break;
@@ -103,6 +103,7 @@ impl Client {
     ) -> Result<(), String> {
         let name = query.name();
         let job = self.job_status(query).await.ok_or(format!("{name} reports no status"))?;
+        self.note_progress(name, &job);
         if job["status"] == "paused" {
             self.sql(&format!("RESUME JOB {name}")).await;
         }
@@ -133,6 +134,18 @@ impl Client {
             self.check_table(name, &batch, findings).await?;
         }
         Ok(())
+    }
+
+    /// Notes whether a job has read further than in any earlier check. Its lag would not show that
+    /// while another job still writes its input.
+    fn note_progress(&self, name: &'static str, job: &Value) {
+        let inputs = job["inputs"].as_array().into_iter().flatten();
+        let position: u64 = inputs.filter_map(|input| input["offset"].as_u64()).sum();
+        let mut state = self.shared.state();
+        if position > state.positions.get(name).copied().unwrap_or(0) {
+            state.positions.insert(name, position);
+            state.advanced_at = elapsed();
+        }
     }
 
     /// Reads a table by key, by key range, and with a one-off query.

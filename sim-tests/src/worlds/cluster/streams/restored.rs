@@ -19,7 +19,7 @@ impl StreamsWorkload {
     pub(in crate::worlds::cluster) fn check_restored(
         &self,
         cluster: RestoredCluster<'_>,
-        limit: Duration,
+        patience: Duration,
     ) -> JoinHandle<()> {
         let RestoredCluster { endpoints, observer, clients } = cluster;
         let counts = self.counts().into_iter().collect();
@@ -50,7 +50,7 @@ impl StreamsWorkload {
                     client().run_publisher(topic, number).await;
                 }
             }
-            client().read_back(limit).await;
+            client().read_back(patience).await;
         })
     }
 }
