@@ -18,12 +18,14 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{ChangeIndex, PartitionId, ShardId, shard_of};
 use sprawl_core::streams::Extensions;
+use sprawl_core::time::WallTime;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::archive::ArchiveClient;
 use crate::archive::backups::{BackupStore, LocationError};
 use crate::call::ExitReason;
 use crate::call::{Call, ShardSenders, describe, enqueue};
+use crate::cluster_time::ClusterTime;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::handle::*;
@@ -54,6 +56,7 @@ pub struct NodeHandle {
     pub(crate) identity: Arc<Identity>,
     pub(crate) view: Arc<RwLock<Arc<View>>>,
     pub(crate) view_version: WatchReceiver<ChangeIndex>,
+    pub(crate) time: ClusterTime,
     pub(crate) extensions: ExtensionSlot,
     pub(crate) control: mpsc::Sender<Call<ControlRequest, ControlResponse>>,
     pub(crate) shards: ShardSenders,
@@ -98,6 +101,13 @@ impl NodeHandle {
     #[must_use]
     pub fn disk_wait(&self) -> Duration {
         self.disk_wait.longest()
+    }
+
+    /// The node's estimate of cluster time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cluster_time(&self) -> WallTime {
+        self.time.now()
     }
 
     /// The node's identity.

@@ -13,6 +13,7 @@ pub mod certificates;
 pub mod cgroup;
 mod change_log;
 pub mod clock;
+mod cluster_time;
 #[cfg(not(no_compat))]
 mod compat;
 pub mod contacts;

@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{LoopIo, MachineRunner, Responders};
 use crate::call::{Call, ExitReason};
 use crate::clock::Clock;
+use crate::cluster_time::ClusterTime;
 use crate::halt::HaltCause;
 use crate::peer::{Incoming, KnownBoots, Lane, Network, Peer, Responder};
 use crate::raft::{Decision, PendingJoin, RaftHandle};
@@ -58,6 +59,7 @@ pub(crate) struct Outputs {
     pub(crate) view: Arc<RwLock<Arc<View>>>,
     /// The version of `view`.
     pub(crate) version: WatchSender<ChangeIndex>,
+    pub(crate) time: ClusterTime,
     /// The disk ids of decommissioned nodes.
     pub(crate) retired: WatchSender<Arc<BTreeSet<DiskId>>>,
     /// Whether this node has been decommissioned.
@@ -188,7 +190,10 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
                     );
                     self.outputs.registered.set(true);
                 }
-                ControlEffect::Tell(clock) => self.broadcast_to_shards(&ControlUpdate::Time(clock)),
+                ControlEffect::Tell(clock) => {
+                    self.outputs.time.set(clock);
+                    self.broadcast_to_shards(&ControlUpdate::Time(clock));
+                }
                 ControlEffect::Halt(why) => {
                     tracing::error!(%why, "halting the node");
                     self.outputs.is_leaving.set(why == Halt::Retired);

@@ -37,6 +37,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::archive::{Archive, ArchiveClient, MetadataUploader};
 use crate::call::{ExitReason, ShardSenders};
 use crate::clock::Clock;
+use crate::cluster_time::ClusterTime;
 use crate::data_dir::{BootHistory, Directory, Identity, IdentityError, Name};
 use crate::dead_letter_link::DeadLetterLink;
 use crate::discovery::Discovery;
@@ -449,11 +450,19 @@ where
             gossip;
         let stopped = self.stop.subscribe();
         let inbox = control::Inbox { reports, requests, peers, verdicts, stopped };
-        let shared = view.clone();
+        let time = ClusterTime::new(self.clock.clone(), self.origin);
         let version = WatchSender::new(seed.view.version);
         let view_version = version.subscribe();
-        let outputs =
-            Outputs { shards, view: shared, version, retired, is_leaving, registered, fence };
+        let outputs = Outputs {
+            shards,
+            view: view.clone(),
+            version,
+            time: time.clone(),
+            retired,
+            is_leaving,
+            registered,
+            fence,
+        };
         let raft_status = raft.status.clone();
         let wait_reason = raft.wait_reason.clone();
         let halts = raft.halts.clone();
@@ -485,6 +494,7 @@ where
             identity: Arc::new(identity),
             view,
             view_version,
+            time,
             extensions: running.extensions,
             dead_letters: running.dead_letters,
             inspectors: running.inspectors,

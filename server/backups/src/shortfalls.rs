@@ -44,7 +44,8 @@ impl OperationRunner {
             } else if is_repeat && self.has_lost_messages(topic, &view, target).await? {
                 Some("has lost messages since an earlier restore; delete it first")
             } else {
-                let is_expired = !is_whole && expiry.is_some_and(|at| at < self.service.now().0);
+                let is_expired =
+                    !is_whole && expiry.is_some_and(|at| at < self.service.cluster_time().0);
                 is_expired
                     .then_some("has only expired messages; restore it with a longer retention")
             };

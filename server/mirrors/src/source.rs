@@ -344,7 +344,7 @@ impl Mirrors {
     async fn lag_at(&self, position: ReadPosition) -> Option<SourceLag> {
         let page = self.read_at(&position, FetchFrom::Offset, 1, Duration::ZERO).await?;
         let stored = page.records.first().map(|record| record.header().time);
-        let age = stored.map_or(0, |stored| self.service.now().0.saturating_sub(stored.0));
+        let age = stored.map_or(0, |stored| self.service.cluster_time().0.saturating_sub(stored.0));
         let mut lag =
             SourceLag { partition: page.partition_id, end: page.end, age, is_sealed: false };
         if self.service.view().write_mode(&position.0) == WriteMode::ReadOnly

@@ -61,7 +61,7 @@ impl Retention {
         shards: &[ShardStatus],
     ) -> Vec<Warning> {
         let view = service.view();
-        let all = self.candidates(&view, shards, service.now());
+        let all = self.candidates(&view, shards, service.cluster_time());
         let keys: Vec<CursorKey> =
             all.iter().filter(|one| one.age_max.is_some()).map(|one| one.key.clone()).collect();
         let reports = service.read_cursors(keys, CursorAction::Report, READ_WAIT).await;

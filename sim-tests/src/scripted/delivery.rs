@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use sprawl_server::duration::rfc3339;
 
 use super::harness::{Nodes, with_cluster};
+use crate::env::clock::wall;
 use crate::time::elapsed;
 
 /// Creates the subscription `s` to topic `t`, and publishes three messages.
@@ -39,6 +41,23 @@ fn place_topic_and_dead_letters_apart(nodes: &Nodes) -> (usize, usize) {
 
 fn column(messages: &[Value], field: &str) -> Vec<Value> {
     messages.iter().map(|message| message[field].clone()).collect()
+}
+
+/// The service layer's wall clock is years behind cluster time in a simulation.
+#[test]
+fn deliver_at_is_in_cluster_time() {
+    with_cluster(3, |nodes| {
+        let client = nodes.client(0);
+        client.post("/subscribe", &json!({"id": "s", "topics": ["t"]})).ok();
+        let due = elapsed() + Duration::from_secs(5);
+        let deliver_at = rfc3339(wall(due.as_millis() as u64));
+        client
+            .post("/publish", &json!({"topic": "t", "payload": "a", "deliver_at": deliver_at}))
+            .ok();
+        assert!(client.get("/subscriptions/s/messages?wait=3").messages().is_empty());
+        let messages = client.get("/subscriptions/s/messages?wait=5").messages();
+        assert_eq!(column(&messages, "payload"), ["a"]);
+    });
 }
 
 #[test]

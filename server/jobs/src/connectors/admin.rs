@@ -83,7 +83,7 @@ impl Connectors {
             id: self.service.random_number(),
             settings,
             start,
-            created: self.service.cluster_time().await?,
+            created: self.service.cluster_time(),
             is_paused: false,
             resumes: 0,
             accepted_version: None,

@@ -111,8 +111,9 @@ impl Connectors {
             };
             let count = page.end.0.saturating_sub(position.next.0) as usize;
             let bytes = first.message()?.map_or(0, |message| message.bytes()).saturating_mul(count);
-            let age =
-                Duration::from_millis(self.service.now().0.saturating_sub(first.header().time.0));
+            let age = Duration::from_millis(
+                self.service.cluster_time().0.saturating_sub(first.header().time.0),
+            );
             let now = Instant::now();
             let deadline = *deadline.get_or_insert(now + batching.linger.saturating_sub(age));
             if count >= batching.messages_max || bytes >= batching.bytes_max || now >= deadline {

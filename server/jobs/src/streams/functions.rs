@@ -91,7 +91,7 @@ impl Jobs {
         let (field, module) = module_bytes(module)?;
         let bytes = module.len();
         let digest = Sha256::digest(&module).into();
-        let created = self.service.cluster_time().await?;
+        let created = self.service.cluster_time();
         let function = FunctionDefinition { parameters, returns, export, bytes, digest, created };
         let checked = (function.clone(), module.clone());
         let checked = self.state.slots.compile(move || check_module(checked.0, &checked.1));

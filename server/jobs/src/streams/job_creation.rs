@@ -103,7 +103,7 @@ impl Jobs {
             idle_timeout: options.idle_timeout,
             retention: options.retention,
             starts: Vec::new(),
-            created: self.service.cluster_time().await?,
+            created: self.service.cluster_time(),
         };
         self.authorize_job_change(caller, &definition)?;
         check_name(&name)?;

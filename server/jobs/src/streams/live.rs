@@ -172,8 +172,7 @@ impl LiveRun {
         topics: &[TopicName],
         table: Option<TopicName>,
     ) -> Result<(), ServiceError> {
-        let started = jobs.service.cluster_time().await?;
-        let mut upstreams = LiveUpstreams::new(jobs, topics.to_vec(), table.clone(), started);
+        let mut upstreams = LiveUpstreams::new(jobs, topics.to_vec(), table.clone());
         if let Some(table) = table {
             let mut history = jobs.open_history(&table).await?;
             while let Some(rows) =

@@ -32,8 +32,6 @@ const PAGE_BYTES: usize = 256 << 10;
 const FIRST_PAGE_MESSAGES: usize = 16;
 /// The pause before the writer of a topic is asked for its progress again.
 pub(super) const SURVEY_INTERVAL: Duration = Duration::from_millis(100);
-/// The age from which a reading of cluster time is replaced.
-const CLOCK_READING_AGE_MAX: Duration = Duration::from_secs(2);
 
 pub(super) struct LiveInputs {
     /// A joined table that has a writer, and the time up to which it is complete, if any. The later
@@ -45,8 +43,6 @@ pub(super) struct LiveInputs {
     inputs: Vec<Input>,
     /// At most one fetch for each input, with the input's index.
     fetches: FuturesUnordered<BoxFuture<'static, (usize, Result<Page, ServiceError>)>>,
-    /// The latest reading of cluster time, and the time of its arrival.
-    clock_reading: Option<(WallTime, Instant)>,
 }
 
 struct Input {
@@ -79,15 +75,7 @@ impl LiveInputs {
         let inputs = cursors.into_iter().map(Input::new).collect();
         let jobs = jobs.clone();
         let caller = caller.clone();
-        Self {
-            table: None,
-            jobs,
-            caller,
-            topics,
-            inputs,
-            fetches: FuturesUnordered::new(),
-            clock_reading: None,
-        }
+        Self { table: None, jobs, caller, topics, inputs, fetches: FuturesUnordered::new() }
     }
 
     /// Adds the partitions by which the topics have grown. Returns the partition count of each.
@@ -115,8 +103,7 @@ impl LiveInputs {
 
     /// Returns the next messages. Returns none if a fetch has ended without making any available.
     pub(super) async fn next_batch(&mut self) -> Result<VecDeque<QueryInput>, ServiceError> {
-        let now = self.cluster_time().await?;
-        self.start_fetches(now);
+        self.start_fetches();
         self.update_limits().await?;
         let wait = if self.awaits_table() { SURVEY_INTERVAL } else { 2 * FETCH_WAIT };
         if self.oldest().is_none()
@@ -166,19 +153,6 @@ impl LiveInputs {
         self.inputs.iter().any(|input| input.cursor.id == of.id && input.position() >= of.end)
     }
 
-    /// Returns cluster time. Extrapolates a recent reading, so that a busy query does not ask the
-    /// control plane for every batch.
-    pub(super) async fn cluster_time(&mut self) -> Result<WallTime, ServiceError> {
-        if let Some((time, at)) = self.clock_reading
-            && at.elapsed() < CLOCK_READING_AGE_MAX
-        {
-            return Ok(WallTime(time.0 + at.elapsed().as_millis() as u64));
-        }
-        let time = self.jobs.service.cluster_time().await?;
-        self.clock_reading = Some((time, Instant::now()));
-        Ok(time)
-    }
-
     async fn update_limits(&mut self) -> Result<(), ServiceError> {
         let view = self.jobs.service.view();
         for (topic, order) in &mut self.topics {
@@ -211,12 +185,12 @@ impl LiveInputs {
         buffered.min_by_key(|input| input.records[0].header().time)
     }
 
-    fn start_fetches(&mut self, now: WallTime) {
+    fn start_fetches(&mut self) {
         for (index, input) in self.inputs.iter_mut().enumerate() {
             if !input.records.is_empty() || input.fetched_at.is_some() {
                 continue;
             }
-            input.fetched_at = Some(now);
+            input.fetched_at = Some(self.jobs.service.cluster_time());
             let jobs = self.jobs.clone();
             let caller = self.caller.clone();
             let cursor = input.cursor.clone();

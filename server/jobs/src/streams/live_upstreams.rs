@@ -20,7 +20,6 @@ pub(super) struct LiveUpstreams {
     jobs: Jobs,
     topics: Vec<TopicName>,
     table: Option<TopicName>,
-    /// Cluster time at the start of the query.
     started: WallTime,
     all: Vec<Upstream>,
     ceilings: QueryCeilings,
@@ -52,12 +51,8 @@ struct Survey {
 }
 
 impl LiveUpstreams {
-    pub(super) fn new(
-        jobs: &Jobs,
-        topics: Vec<TopicName>,
-        table: Option<TopicName>,
-        started: WallTime,
-    ) -> Self {
+    pub(super) fn new(jobs: &Jobs, topics: Vec<TopicName>, table: Option<TopicName>) -> Self {
+        let started = jobs.service.cluster_time();
         Self {
             jobs: jobs.clone(),
             topics,
@@ -103,8 +98,7 @@ impl LiveUpstreams {
                 let (is_needed, ceilings) = begin.await?;
                 self.ceilings = ceilings;
                 if is_needed || is_table && inputs.awaits_table() {
-                    let asked_at = inputs.cluster_time().await?;
-                    let until = inputs.newest_fetched().max(asked_at);
+                    let until = inputs.newest_fetched().max(self.jobs.service.cluster_time());
                     upstream.survey = upstream.ask(&self.jobs, until.max(self.started)).await;
                 }
                 // A writer that is slow to answer takes at most half of the query's time.

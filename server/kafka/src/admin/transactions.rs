@@ -55,7 +55,7 @@ pub(crate) async fn list_transactions(
     };
     let states: BTreeSet<&str> = request.state_filters.iter().map(|it| it.as_str()).collect();
     let producers: BTreeSet<i64> = request.producer_id_filters.iter().map(|it| it.0).collect();
-    let now = ctx.service.now();
+    let now = ctx.service.cluster_time();
     let selected = all.iter().filter_map(|one| {
         let id = unescape_name(&one.id);
         let producer = signed(one.producer.id);

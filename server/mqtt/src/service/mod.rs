@@ -5,7 +5,6 @@
 
 mod access;
 mod calls;
-mod clock;
 mod hub;
 pub(crate) mod message;
 mod pauses;
@@ -23,7 +22,6 @@ use std::sync::atomic::AtomicU64;
 use sprawl_core::cluster::access::Role;
 use sprawl_server_service::Service;
 
-use clock::Clock;
 use hub::Hub;
 use pauses::Pauses;
 use pending::PendingSubscriptions;
@@ -41,7 +39,6 @@ pub struct Mqtt {
 struct MqttState {
     settings: MqttSettings,
     limits: MqttLimits,
-    clock: Clock,
     hub: Hub,
     pauses: Pauses,
     pending: PendingSubscriptions,
@@ -61,7 +58,6 @@ impl Mqtt {
         let state = MqttState {
             settings,
             limits,
-            clock: Default::default(),
             hub: Default::default(),
             pauses: Default::default(),
             pending: Default::default(),

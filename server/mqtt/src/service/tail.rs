@@ -73,8 +73,9 @@ impl Mqtt {
                 return;
             }
             self.dispatch_due(&next, &mut delayed).await;
-            let left =
-                |due: WallTime| Duration::from_millis(due.0.saturating_sub(self.cluster_time().0));
+            let left = |due: WallTime| {
+                Duration::from_millis(due.0.saturating_sub(self.service.cluster_time().0))
+            };
             let wait = delayed.first().map_or(READ_WAIT, |(due, _)| left(*due).min(READ_WAIT));
             // A fetch without filters counts however often they change.
             let may_filter = !std::mem::take(&mut is_refetching) && self.has_large_tables();
@@ -158,7 +159,8 @@ impl Mqtt {
     /// Reads and passes on some delayed messages that are due (rule H12).
     async fn dispatch_due(&self, of: &LogPosition, delayed: &mut Delayed) {
         for _ in 0..MESSAGES_MAX {
-            let Some(&(_, offset)) = delayed.first().filter(|it| it.0 <= self.cluster_time())
+            let Some(&(_, offset)) =
+                delayed.first().filter(|it| it.0 <= self.service.cluster_time())
             else {
                 return;
             };

@@ -56,8 +56,6 @@ impl Mqtt {
         let node = self.node_run();
         let mut cursor = None;
         loop {
-            // The previous reading still serves if this fails.
-            let _ = self.read_clock().await;
             let topics = self.settings().topics();
             let gone = hub.lock().gone(partition);
             let watch = Watch { partition, node, cursor, topics, gone: gone.clone() };

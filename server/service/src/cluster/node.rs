@@ -99,8 +99,9 @@ impl Service {
 
     /// Returns cluster time. Messages are stamped with it, so use it instead of [`Self::now`] for
     /// a time that is compared with theirs.
-    pub async fn cluster_time(&self) -> Result<WallTime, ServiceError> {
-        Ok(self.control_status().await?.time)
+    #[doc(hidden)]
+    pub fn cluster_time(&self) -> WallTime {
+        self.node().cluster_time()
     }
 
     /// Returns the status of the control plane if it responds within [`SHARDS_WAIT_MAX`].

@@ -203,7 +203,8 @@ async fn settled_offsets(
         return Ok(offsets);
     }
     let oldest = peek(service, topic, last, FetchFrom::Offset(Offset(0))).await?;
-    let grown = oldest.records.first().map_or(service.now(), |record| record.header().time);
+    let grown =
+        oldest.records.first().map_or(service.cluster_time(), |record| record.header().time);
     for number in 0..=last {
         let from = FetchFrom::Time(WallTime(grown.0 + GROWTH_SETTLES_MS));
         let page = peek(service, topic, number, from).await?;

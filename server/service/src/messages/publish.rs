@@ -89,7 +89,7 @@ impl NewMessage {
             return Err(ServiceError::invalid("deliver_at", "cannot be used with delay"));
         }
         let due = parse_time(text).map_err(|error| ServiceError::invalid("deliver_at", error))?;
-        let delay = Duration::from_millis(due.0.saturating_sub(service.now().0));
+        let delay = Duration::from_millis(due.0.saturating_sub(service.cluster_time().0));
         if delay > SPAN_MAX {
             return Err(ServiceError::invalid("deliver_at", "must be within 100 years"));
         }

@@ -47,7 +47,7 @@ impl Service {
         field: &str,
         at: WallTime,
     ) -> Result<(), ServiceError> {
-        let now = self.cluster_time().await?;
+        let now = self.cluster_time();
         let ahead = Duration::from_millis(at.0.saturating_sub(now.0));
         if ahead > CLOCK_SKEW_MAX {
             let at = duration::rfc3339(at);

@@ -42,7 +42,7 @@ impl Kafka {
     pub(crate) fn share_settings(&self, group: &SubscriptionId) -> (StartFrom, Option<Duration>) {
         let [.., reset, lock, _] = stored(&self.service.view(), group);
         let reset = reset.as_deref().and_then(OffsetReset::parse).unwrap_or_default();
-        let from = reset.start(self.service.now());
+        let from = reset.start(self.service.cluster_time());
         (from, lock.and_then(|text| text.parse().ok()).map(Duration::from_millis))
     }
 

@@ -49,7 +49,6 @@ impl Mqtt {
             return Err(SessionError::InvalidClientId.into());
         }
         retry(|| self.ensure_mqtt_topics()).await?;
-        retry(|| self.read_clock()).await?;
         self.ensure_watching();
         let will = match will {
             Some((message, delay_secs)) => {

@@ -384,7 +384,7 @@ impl Outbound {
         origin: Origin,
     ) -> Option<Delivery> {
         let is_duplicate = matches!(origin, Origin::Queue { is_duplicate: true, .. });
-        let millis_left = stored.millis_left(|| self.context.mqtt.cluster_time());
+        let millis_left = stored.millis_left(|| self.context.mqtt.service.cluster_time());
         if millis_left == Some(0) && !is_duplicate {
             self.finish(origin, Some(DiscardReason::Expired));
             return None;

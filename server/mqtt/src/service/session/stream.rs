@@ -189,7 +189,7 @@ impl Stream {
         stored: Arc<StoredMessage>,
         options: DeliveryOptions,
     ) {
-        let is_expired = stored.millis_left(|| self.context.mqtt.cluster_time()) == Some(0);
+        let is_expired = stored.millis_left(|| self.context.mqtt.service.cluster_time()) == Some(0);
         let origin = if options.qos == Qos::AtMostOnce {
             Origin::Local
         } else if is_expired {
