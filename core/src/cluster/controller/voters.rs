@@ -1,9 +1,10 @@
 //! Voter selection for the metadata Raft group: the number of voters, their spread over zones, and
 //! the next membership change.
 //!
-//! One change is planned at a time (rule C6). Reaching the wanted number of voters comes first. If
-//! the number stays as it is, the planner replaces a voter that is leaving or has long been
-//! unreachable. Failing that, it moves one vote out of the most crowded zone.
+//! One change is planned at a time (rule C6). Reaching the wanted number of voters comes first, but
+//! a set with a dead voter does not grow. If the number stays as it is, the planner replaces a
+//! voter that is leaving or has long been unreachable. Failing that, it moves one vote out of the
+//! most crowded zone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,6 +53,10 @@ pub(super) fn next_voters(nodes: usize, peers: &[Peer]) -> Option<BTreeSet<NodeI
     let wanted = voters_wanted(nodes);
     let resized = if current.len() > wanted {
         planner.shrink(current.clone(), wanted)
+    } else if planner.has_dead_voter() {
+        // Replace it first. With new voters that have just failed, it could be a majority of the
+        // larger set. A retired voter also counts in `nodes`, so `wanted` may be too high.
+        current.clone()
     } else {
         planner.grow(current.clone(), wanted)
     };
@@ -81,6 +86,12 @@ impl VoterPlanner<'_> {
     fn has_majority(&self, voters: &BTreeSet<NodeId>) -> bool {
         let live = self.peers.iter().filter(|peer| peer.is_live && voters.contains(&peer.id));
         live.count() * 2 > voters.len()
+    }
+
+    /// Returns whether a voter is unresponsive and due to be replaced.
+    fn has_dead_voter(&self) -> bool {
+        let mut unresponsive = self.peers.iter().filter(|peer| peer.is_voter && !peer.is_live);
+        unresponsive.any(|peer| peer.is_gone || peer.is_lost)
     }
 
     /// Returns whether every live voter has a fresh heartbeat.
@@ -233,6 +244,20 @@ mod tests {
         peers[3].is_caught_up = true;
         peers[2].is_live = false;
         assert_eq!(next(&peers), None, "the old voters have no live majority");
+    }
+
+    #[test]
+    fn dead_voter_is_replaced_before_the_set_grows() {
+        let mut peers: Vec<Peer> = (0..7).map(|id| peer(id, "", id < 3)).collect();
+        peers[2].is_live = false;
+        peers[2].is_lost = true;
+        assert_eq!(next(&peers), Some(vec![0, 1, 3]), "the voter is lost");
+        peers[2].is_lost = false;
+        peers[2].is_gone = true;
+        assert_eq!(next(&peers), Some(vec![0, 1, 3]), "the voter is down and leaving");
+        peers[2].is_voter = false;
+        peers[3].is_voter = true;
+        assert_eq!(next(&peers), Some(vec![0, 1, 3, 4, 5]));
     }
 
     #[test]
