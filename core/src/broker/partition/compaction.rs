@@ -87,6 +87,8 @@ const FAILURE_BACKOFF: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(super) struct LocalCompaction {
     phase: Phase,
+    /// The round's blocks that are not known to be committed, with their sizes.
+    uncommitted: VecDeque<(EntryIndex, usize)>,
     check_at: Option<Time>,
     /// The earliest time for a round that no client requested.
     not_before: Time,
@@ -118,8 +120,6 @@ struct RunningRound {
     round: CompactionRound,
     /// The first offset of the read in flight.
     reading: Option<Offset>,
-    /// The entries of the blocks that are not known to be committed.
-    uncommitted: VecDeque<EntryIndex>,
     /// Counts towards `ROUNDS_MAX`.
     _permit: Arc<()>,
 }
@@ -127,6 +127,11 @@ struct RunningRound {
 impl LocalCompaction {
     pub(super) fn wakeup(&self) -> Option<Time> {
         self.check_at
+    }
+
+    /// The size of the round's blocks that are not known to be committed.
+    pub(super) fn uncommitted_bytes(&self) -> usize {
+        self.uncommitted.iter().map(|(_, bytes)| bytes).sum()
     }
 }
 
@@ -171,12 +176,14 @@ impl Partition {
             self.compaction = LocalCompaction { check_at, ..LocalCompaction::default() };
             return;
         }
+        let commit = self.replica.commit();
+        while self.compaction.uncommitted.pop_front_if(|(at, _)| *at <= commit).is_some() {}
         self.compaction.check_at = None;
         match self.compaction.phase {
             Phase::Idle => self.begin_round_if_due(ctx),
             Phase::Begun(end, at) => self.start_round(end, at, ctx),
             Phase::Running(_) => self.read_page(ctx),
-            Phase::Committing(last) if last <= self.replica.commit() => self.end_round(ctx),
+            Phase::Committing(last) if last <= commit => self.end_round(ctx),
             Phase::Committing(_) => {}
         }
     }
@@ -312,12 +319,7 @@ impl Partition {
         };
         // A wrong clock may have left a later time in the log (rule T6).
         let round = CompactionRound::new(state, end, end.time.min(ctx.cluster_time), retention);
-        let running = RunningRound {
-            round,
-            reading: None,
-            uncommitted: VecDeque::new(),
-            _permit: permits.clone(),
-        };
+        let running = RunningRound { round, reading: None, _permit: permits.clone() };
         self.compaction.phase = Phase::Running(Box::new(running));
         self.read_page(ctx);
     }
@@ -325,18 +327,16 @@ impl Partition {
     /// Starts the round's next read. Every page takes a disk read, and so an input of its own.
     fn read_page(&mut self, ctx: &mut Context<'_>) {
         let Phase::Running(running) = &mut self.compaction.phase else { return };
-        let commit = self.replica.commit();
-        while running.uncommitted.pop_front_if(|block| *block <= commit).is_some() {}
+        let uncommitted = &self.compaction.uncommitted;
         if running.reading.is_some()
-            || Limit::UncommittedBlocks
-                .is_reached(running.uncommitted.len(), UNCOMMITTED_BLOCKS_MAX)
+            || Limit::UncommittedBlocks.is_reached(uncommitted.len(), UNCOMMITTED_BLOCKS_MAX)
         {
             return;
         }
         let Some((from, limits)) = running.round.next_page(self.replica.state.start) else {
             ctx.counters().compaction.removed += running.round.removed;
             self.compaction.is_growing = running.round.has_found_growth();
-            let last = running.uncommitted.back().copied().unwrap_or(commit);
+            let last = uncommitted.back().map_or(self.replica.commit(), |(at, _)| *at);
             self.compaction.phase = Phase::Committing(last);
             return self.continue_compaction(ctx);
         };
@@ -375,7 +375,8 @@ impl Partition {
                     || view.level >= PACKS_LEVEL && self.replica.state.create_times.is_some();
                 let append = |block| self.replica.append_block(block, compresses, time);
                 let records: Vec<Record> = blocks.into_iter().map(append).collect();
-                running.uncommitted.extend(records.iter().map(|record| record.header().index));
+                let sizes = records.iter().map(|record| (record.header().index, record.len()));
+                self.compaction.uncommitted.extend(sizes);
                 if !records.is_empty() {
                     self.write(records, ctx);
                 }

@@ -158,10 +158,13 @@ impl Partition {
 
     /// Whether the partition or the shard has reached its limit of uncommitted bytes.
     pub(super) fn is_replication_backlog_full(&self, ctx: &Context<'_>) -> bool {
+        // A compaction round has its own limit, and appends a block whenever one commits. If its
+        // blocks counted here, large ones would keep publishes out for the whole round.
+        let bytes = self.uncommitted_bytes.saturating_sub(self.compaction.uncommitted_bytes());
         let small_bytes = Limit::SmallBacklogBytes.get(SMALL_BACKLOG_BYTES);
-        let is_small = self.uncommitted_bytes < small_bytes;
+        let is_small = bytes < small_bytes;
         let reserve = if is_small { BACKLOG_RESERVE_FACTOR * small_bytes } else { 0 };
-        Limit::UncommittedBytes.is_reached(self.uncommitted_bytes, UNCOMMITTED_BYTES_MAX)
+        Limit::UncommittedBytes.is_reached(bytes, UNCOMMITTED_BYTES_MAX)
             || ctx.is_replication_backlog_full(reserve)
     }
 

@@ -1,4 +1,4 @@
-//! Compaction without an object store on three replicas: failover and snapshot install.
+//! Compaction without an object store on three replicas: failover, load and snapshot install.
 
 use std::time::Duration;
 
@@ -106,6 +106,30 @@ fn new_leader_serves_the_table_wherever_a_round_was_interrupted() {
             assert!(bytes < 17 * LARGE, "{disk} holds {bytes} bytes after {exchanges}");
         }
     }
+}
+
+#[test]
+fn appends_are_accepted_while_large_blocks_wait_for_followers() {
+    let (mut nodes, replicas) = cluster();
+    let leader = replicas[0];
+    // Three of these exceed the partition's limit of uncommitted bytes.
+    for key in ["a", "a", "b", "c", "d"] {
+        nodes.send(leader.0, command(name(TOPIC), value(key, Some(3 << 20))));
+    }
+    nodes.env.partitioned = true;
+    start_compaction(&mut nodes, leader);
+    let mut appends = Vec::new();
+    for _ in 0..20 {
+        nodes.replicate_step();
+        appends.push(nodes.send(leader.0, command(name(TOPIC), value("", Some(1)))));
+    }
+    nodes.env.partitioned = false;
+    nodes.run();
+    for id in appends {
+        let response = nodes.env.responses.get(&id);
+        assert!(matches!(response, Some(Response::Command(_))), "{response:?}");
+    }
+    assert_eq!(offsets(&mut nodes, leader), (1..25).collect::<Vec<u64>>());
 }
 
 #[test]
