@@ -409,11 +409,15 @@ impl World {
 
     /// Cuts a machine's power and corrupts its metadata, if the fault budget allows.
     fn corrupt_metadata(&mut self, machine: &Machine, draw: u64, down: Duration) -> Option<()> {
+        let destroyed_before = self.destroyed.clone();
         self.destroy(machine)?;
         let what = machine.corrupt_metadata(draw);
         self.observer.log_world(&format!("machine {}: corrupted {what:?}", machine.number));
         machine.start_after(down);
-        // With nothing to corrupt, this was only a power failure.
+        if what.is_none() {
+            // With nothing to corrupt, this was only a power failure, and the node stays a member.
+            self.destroyed = destroyed_before;
+        }
         what.map(drop)
     }
 
