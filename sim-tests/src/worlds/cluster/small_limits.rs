@@ -340,10 +340,9 @@ impl ClusterPlan {
             self.limits.0.remove(&MqttInFlight);
             // A tiny page of the backlog is such a window: each takes a call to the session.
             self.limits.0.remove(&MqttBacklogPage);
-            if is_slow {
-                // So would a round trip for each step of a session.
-                self.limits.0.remove(&TaskBatchRows);
-            }
+            // With a commit for each step of a session, a slow disk or link would make the
+            // fleet's calls queue up, and a will waits for several calls in turn.
+            self.limits.0.remove(&TaskBatchRows);
         }
         let is_queued = self.limits.has(OpenTransactions);
         if let Some(kafka) = self.kafka.as_mut().filter(|kafka| kafka.is_kafka_4 && is_queued) {
