@@ -134,7 +134,7 @@ pub enum Halt {
     /// The node's registration was rejected.
     #[error("{0}")]
     Refused(JoinError),
-    /// A later boot with the same disk id has registered, or one from another copy of the directory.
+    /// A later boot with the same disk id has registered, or one from a copy of the directory.
     #[error(
         "this data directory was copied or rolled back: the cluster has registered boot {known}, \
          but this is boot {mine}; start with an empty directory"

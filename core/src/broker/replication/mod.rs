@@ -210,7 +210,10 @@ impl Replication {
     pub fn log_end(&self, replica: &Replica) -> LogEnd {
         let last = replica.persisted();
         let commit = replica.commit();
-        let epoch = replica.epoch_at(last).unwrap_or_default();
+        // A restore may forget the epoch of the last entry. Reporting none would hold up an
+        // election on trust, which takes that for a log that is being verified.
+        let fallback = if last == commit { replica.state.epoch } else { Epoch(0) };
+        let epoch = replica.epoch_at(last).unwrap_or(fallback);
         if replica.is_filling() && !is_planted("tail-may-lead") {
             // The log has a gap, so its last entry would overstate what it holds.
             return LogEnd { commit, damaged: true, ..LogEnd::default() };
