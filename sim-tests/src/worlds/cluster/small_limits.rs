@@ -340,6 +340,8 @@ impl ClusterPlan {
             self.limits.0.remove(&MqttInFlight);
             // A tiny page of the backlog is such a window: each takes a call to the session.
             self.limits.0.remove(&MqttBacklogPage);
+            // So is a tiny read-ahead, which limits the deliveries that one commit can record.
+            self.limits.0.remove(&MqttReadSpan);
             // With a commit for each step of a session, a slow disk or link would make the
             // fleet's calls queue up, and a will waits for several calls in turn.
             self.limits.0.remove(&TaskBatchRows);
