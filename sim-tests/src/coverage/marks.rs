@@ -26,12 +26,18 @@ pub(crate) const PARTITION_MARKS: &[&str] = &[
 const WORKLOAD_MARKS: &[&str] = &[
     "classic-rebalance-begun",
     "compaction-ended",
+    "connector-commit-repeated",
+    "cut-held",
+    "dead-letter-stored",
     "ending-transaction-loaded",
     "job-join-deferred",
     "job-replacement-advanced",
     "member-expired",
     "producer-fenced",
     "range-ceded",
+    "revocation-awaited",
+    "revocation-completed",
+    "session-taken-over",
     "will-published",
 ];
 

@@ -20,6 +20,7 @@ use crate::broker::request::{ReplyTo, Response};
 use crate::cluster::backups::{CutId, CutPoint, Operation};
 use crate::error::{ReadFailure, Refused};
 use crate::ids::EntryIndex;
+use crate::marks::rare_branch;
 use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::is_planted;
@@ -154,6 +155,7 @@ impl Partition {
         self.cut = Some(Box::new(HeldCut { id, point, wakeup, state: None }));
         self.replica.commit_limit = if is_planted("hold-commits-on") { None } else { Some(index) };
         self.replica.pin_for_backup(Some(self.replica.first().min(self.replica.begins())));
+        rare_branch("cut-held", Some(self.view.id));
         Ok(point)
     }
 

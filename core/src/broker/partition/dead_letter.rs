@@ -19,6 +19,7 @@ use crate::broker::request::{AckToken, ReplyTo, Response};
 use crate::cluster::dead_letter_route::DeadLetterRoute;
 use crate::cluster::topic::dead_letters;
 use crate::ids::{IdHash, MessageId, Sequence, Source, TopicName};
+use crate::marks::rare_branch;
 use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
@@ -261,6 +262,9 @@ impl Partition {
         stored: bool,
         ctx: &mut Context<'_>,
     ) {
+        if stored {
+            rare_branch("dead-letter-stored", Some(self.view.id));
+        }
         ctx.counters().dead_lettered += u64::from(stored);
         ctx.counters().dead_letter_failures += u64::from(!stored);
         let now = ctx.now.since_start;

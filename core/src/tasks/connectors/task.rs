@@ -14,6 +14,7 @@ use crate::broker::log::ExtendedMessage;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{IdHash, PartitionId, TopicName};
+use crate::marks::rare_branch;
 use crate::small_limits::Limit;
 use crate::state_machine::InvariantViolation;
 use crate::tasks::jobs::Routes;
@@ -146,6 +147,7 @@ impl ConnectorTask {
         let ConnectorCommit { partition, expected_version, id, .. } = commit;
         let next_version = expected_version.saturating_add(1);
         if self.is_at(partition, next_version, ctx) && self.progress.commit == id {
+            rare_branch("connector-commit-repeated", Some(partition));
             return Ok(ConnectorReply::Done);
         }
         if !self.is_at(partition, expected_version, ctx)

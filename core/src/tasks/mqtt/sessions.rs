@@ -20,6 +20,7 @@ use super::watchers::Watchers;
 use crate::cluster::access::Owner;
 use crate::fair_share::FairShare;
 use crate::ids::ChangeIndex;
+use crate::marks::rare_branch;
 use crate::small_limits::Limit;
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::time::Time;
@@ -128,6 +129,7 @@ impl Sessions {
         if let Some(mut old) = self.take_client(&connect.client) {
             if let Some(connection) = old.row.connection {
                 self.watchers.wake(connection);
+                rare_branch("session-taken-over", None);
                 rows::count(|all| &mut all.takeovers, 1, ctx);
                 old.detach(ctx);
             }

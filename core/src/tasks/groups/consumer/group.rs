@@ -26,6 +26,7 @@ use super::targets;
 use crate::cluster::group_names::escape_name;
 use crate::cluster::metadata::View;
 use crate::ids::{Generation, IdHash, MemberId, NUMBER_MAX};
+use crate::marks::rare_branch;
 use crate::tasks::groups::classic_protocol::{
     ClassicError, Committer, KAFKA_MEMBERS_MAX, PROFILES_BYTES_MAX,
 };
@@ -326,8 +327,12 @@ impl ConsumerGroup {
         let had_revoked = !member.revoking.is_empty();
         member.revoking = member.assigned.extract_if(.., |one| !target.contains(one)).collect();
         if !is_released(&member.revoking) {
+            rare_branch("revocation-awaited", None);
             self.sessions.get_mut(id).expect("every member has a session").revoked = now;
             return;
+        }
+        if had_revoked {
+            rare_branch("revocation-completed", None);
         }
         // After the loss of a partition, a delayed commit of an earlier epoch could overwrite the
         // next owner's offset. A member that only gains partitions keeps its earlier epochs valid
