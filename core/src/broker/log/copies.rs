@@ -12,6 +12,7 @@ use super::{PACK_MESSAGES_MAX, Pack, Packing, Replica};
 use crate::cluster::time::is_far_ahead;
 use crate::ids::{IdHash, MessageId, Offset, PartitionId};
 use crate::time::WallTime;
+use crate::zoo::is_planted;
 
 /// The content of a source's entry.
 pub(crate) enum Copied {
@@ -66,11 +67,16 @@ impl Replica {
             };
             // A wrong clock at the source must not hold back this log's time (rule T6).
             let time = if is_far_ahead(first.time, now) { now } else { first.time };
+            let timing = if is_planted("mirror-drops-due-time") {
+                Timing { due: WallTime(0), ..first.timing }
+            } else {
+                first.timing
+            };
             let body = match body {
                 Copied::Message(body) => body,
                 Copied::Pack(pack) => {
                     next = Offset(next.0 + u64::from(pack.count()));
-                    records.push(self.append_copied_pack(pack, first.timing, time));
+                    records.push(self.append_copied_pack(pack, timing, time));
                     continue;
                 }
             };
@@ -83,11 +89,11 @@ impl Replica {
                 run.push(detached(body));
                 next = next.next();
             }
-            match self.append_packed_copies(&run, packing, first.timing, time) {
+            match self.append_packed_copies(&run, packing, timing, time) {
                 Some(pack) => records.push(pack),
                 None => {
                     for (body, id) in run {
-                        records.push(self.append_copy(body, id, first.timing, time, &mut buffer));
+                        records.push(self.append_copy(body, id, timing, time, &mut buffer));
                     }
                 }
             }

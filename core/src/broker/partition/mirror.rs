@@ -104,8 +104,9 @@ impl Partition {
         if !self.replica.serving() || state.end < self.replica.log_end() {
             return Err(Refused::NotReady);
         }
-        let is_sealed =
-            self.write_mode(ctx) == WriteMode::ReadOnly && state.stable_end() == state.end;
+        let is_read_only =
+            self.write_mode(ctx) == WriteMode::ReadOnly || is_planted("end-sealed-early");
+        let is_sealed = is_read_only && state.stable_end() == state.end;
         let end = MirrorEnd {
             partition: self.view.id,
             start: state.first_deliverable(),

@@ -319,8 +319,10 @@ impl View {
     ) {
         for isr_change in isr_changes.iter().take(ISR_CHANGES_MAX) {
             let Some(before) = self.partitions.get(&isr_change.partition) else { continue };
-            let based_on = (isr_change.epoch, isr_change.version);
-            if (before.epoch, before.version) != based_on
+            let is_stale =
+                before.version != isr_change.version && !is_planted("stale-isr-change-applied");
+            if is_stale
+                || before.epoch != isr_change.epoch
                 || before.led_by() != Some(leader)
                 || !self.has_registered(leader, boot)
             {

@@ -833,6 +833,12 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "InSyncHoldsCommitted",
         &["shrinks-before-a-wipe"],
     ),
+    // An ISR change is applied although it is based on an earlier version of the partition.
+    partitions("stale-isr-change-applied", "P4", "InSyncHoldsCommitted", &[]),
+    // A leader reports its end as sealed while its topic still accepts publishes or copies.
+    mirror("end-sealed-early", "F15", "PromotedTakesNoCopies"),
+    // A mirror stores a delayed message without its due time.
+    mirror("mirror-drops-due-time", "T3", "MirrorIsPrefix"),
 ];
 
 const fn node(
