@@ -261,8 +261,10 @@ impl Replication {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::log::{CarriedMessage, Draft, Envelope, Header, Timing};
-    use crate::ids::{ClusterId, EntryIndex, Epoch, Offset, PartitionId};
+    use crate::broker::log::{CarriedMessage, Draft, EPOCHS_MAX, Envelope, Header, Timing};
+    use crate::broker::replication::Thresholds;
+    use crate::cluster::message::LogEnd;
+    use crate::ids::{Boot, ClusterId, DiskId, EntryIndex, Epoch, Offset, PartitionId};
     use crate::time::WallTime;
 
     #[test]
@@ -292,5 +294,48 @@ mod tests {
         assert_eq!(state.start, Offset(6));
         assert!(state.carried.contains(carried));
         assert_eq!(state.delayed, [(due, carried)].into());
+    }
+
+    #[test]
+    fn restored_log_reports_an_epoch_after_forgetting_its_history() {
+        let last = EntryIndex(10);
+        let segment = Segment {
+            epoch: Epoch(1),
+            first: EntryIndex(1),
+            last,
+            start: Offset(0),
+            end: Offset(9),
+            from: WallTime(1),
+            to: WallTime(2),
+            log_bytes: 1_000,
+            object_bytes: 300,
+            messages: 9,
+            compaction: 0,
+        };
+        let mut state = State { end: segment.end, ..State::default() };
+        state.epochs.push(segment.epoch, segment.first);
+        state.archive.add(&segment, segment.epoch, segment.first);
+        // So many leaders follow the upload that the checkpoint drops the segment's epoch.
+        for number in 1..=EPOCHS_MAX as u64 {
+            state.epoch = Epoch(1 + number);
+            state.applied = EntryIndex(last.0 + number);
+            state.epochs.push(state.epoch, state.applied);
+        }
+        let epoch = state.epoch;
+
+        let home = RemotePartition { cluster: ClusterId(1), partition: PartitionId(1) };
+        state.inherit(home, |_, _| None);
+        let replica = Replica::from_snapshot(PartitionId(2), state, last.next());
+        assert_eq!(replica.epoch_at(last), None);
+
+        let thresholds = Thresholds {
+            checkpoint_entries: 100,
+            newest_first_bytes: 0,
+            older_bytes: 1_000,
+            older_rate: None,
+        };
+        let replication = Replication::new((DiskId(1), Boot(1)), &replica, Epoch(0), thresholds, 0);
+        let expected = LogEnd { epoch, last, commit: last, damaged: false };
+        assert_eq!(replication.log_end(&replica), expected);
     }
 }
