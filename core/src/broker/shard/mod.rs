@@ -62,6 +62,7 @@ use super::routing::AWAITING_TOPIC_MAX;
 use super::routing::forwarder::Forwarder;
 use super::routing::sequencer::Sequencer;
 use super::routing::topic_wait::TopicWaiters;
+use super::rpc::{HOPS_MAX, Hops};
 use super::status::ShardStatus;
 use crate::cluster::metadata::View;
 use crate::digest::Digest;
@@ -440,8 +441,12 @@ impl Machine for Shard {
         let violation = |detail| InvariantViolation { invariant: "BoundsHold", detail };
         self.partitions.touched().try_for_each(Partition::check).map_err(violation)?;
         self.check_requests().map_err(violation)?;
-        if let Some(hops) = self.inbound_requests.miscounted_hops() {
-            return Err(InvariantViolation { invariant: "HopBound", detail: format!("{hops:?}") });
+        if let Some(Hops { left, taken }) = self.inbound_requests.miscounted_hops() {
+            let detail = format!(
+                "a forwarded request has taken {taken} hops and may take {left} more, but the two \
+                 must add up to {HOPS_MAX}"
+            );
+            return Err(InvariantViolation { invariant: "HopBound", detail });
         }
         self.admission.check().map_err(violation)?;
         self.watchers.check().map_err(violation)
