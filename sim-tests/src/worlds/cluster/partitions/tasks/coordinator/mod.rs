@@ -26,8 +26,13 @@ use super::{Cluster, Workload};
 use crate::plan::{ShrinkableParts, SimRng};
 
 impl Workload for CoordinatorPlan {
-    const MARKS: &'static [&'static str] =
-        &["classic-rebalance-begun", "ending-transaction-loaded", "producer-fenced"];
+    const MARKS: &'static [&'static str] = &[
+        "classic-rebalance-begun",
+        "ending-transaction-loaded",
+        "producer-fenced",
+        "revocation-awaited",
+        "revocation-completed",
+    ];
     const EVENTS: &'static [&'static str] = &[
         "aborted record",
         "classic assignment",

@@ -85,7 +85,7 @@ struct DevicePlan {
 }
 
 impl Workload for SessionsPlan {
-    const MARKS: &'static [&'static str] = &["will-published"];
+    const MARKS: &'static [&'static str] = &["session-taken-over", "will-published"];
     const EVENTS: &'static [&'static str] = &[
         "backlog delivery",
         "backlog delivery with QoS 0",
