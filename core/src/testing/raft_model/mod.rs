@@ -10,6 +10,7 @@
 mod server;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use crate::ids::NodeId;
 use crate::state_machine::InvariantViolation;
@@ -22,6 +23,12 @@ pub struct LogId {
     pub term: u64,
     /// The log index, from 1.
     pub index: u64,
+}
+
+impl fmt::Display for LogId {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} of term {}", self.index, self.term)
+    }
 }
 
 /// The voter sets that must each reach a majority: one, or two during joint consensus.
@@ -166,6 +173,13 @@ pub struct RaftModel {
     counts: RaftCounts,
 }
 
+fn describe_vote(vote: Option<(u64, NodeId)>) -> String {
+    match vote {
+        Some((term, candidate)) => format!("a vote for {candidate} in term {term}"),
+        None => "no vote".to_owned(),
+    }
+}
+
 fn violated(invariant: &'static str, detail: String) -> Result<(), InvariantViolation> {
     Err(InvariantViolation { invariant, detail })
 }
@@ -211,8 +225,9 @@ impl RaftModel {
                 let before = server.snapshot;
                 server.take_snapshot(*last, voters.clone(), *is_installed);
                 if last.index < before.index {
-                    let detail =
-                        format!("{node} stored snapshot {last:?} over the newer {before:?}");
+                    let detail = format!(
+                        "{node} replaced its snapshot at entry {before} with one at {last}"
+                    );
                     return violated("SnapshotCoversPurged", detail);
                 }
                 self.check_committed(node, *last, "a snapshot")
@@ -238,17 +253,21 @@ impl RaftModel {
         let before = server.vote;
         let vote = found.vote;
         if before.is_some_and(|(term, _)| vote.is_none_or(|(found, _)| found < term)) {
-            let detail = format!("{node} had stored the vote {before:?}, but recovered {vote:?}");
+            let detail = format!(
+                "{node} had stored {}, but recovered {}",
+                describe_vote(before),
+                describe_vote(vote)
+            );
             return violated("VoteDurable", detail);
         }
         if let Some(lost) = server.recover(found) {
-            return violated("LogDurable", format!("{node} lost the synced entry {lost:?}"));
+            return violated("LogDurable", format!("{node} lost the synced entry {lost}"));
         }
         let is_other = |entry: &&Entry| {
             self.entries.get(&entry.id).is_none_or(|(content, _)| *content != entry.content)
         };
         if let Some(entry) = found.log.iter().find(is_other) {
-            let detail = format!("{node} recovered entry {:?}, which no node wrote", entry.id);
+            let detail = format!("{node} recovered entry {}, which no node wrote", entry.id);
             return violated("LogMatching", detail);
         }
         self.check_snapshot_covers_purged(node)
@@ -295,7 +314,8 @@ impl RaftModel {
         }
         // After a restart the node could vote again in this term.
         let detail = format!(
-            "{node} voted for {candidate} in term {term}, but its stored vote is {stored:?}"
+            "{node} voted for {candidate} in term {term}, but it has stored {}",
+            describe_vote(stored)
         );
         violated("OneVotePerTerm", detail)
     }
@@ -311,8 +331,10 @@ impl RaftModel {
         self.counts.elections += 1;
         let server = self.servers.entry(node).or_default();
         if server.vote != Some((term, node)) {
-            let detail =
-                format!("{node} leads in term {term}, but its stored vote is {:?}", server.vote);
+            let detail = format!(
+                "{node} leads in term {term}, but it has stored {}",
+                describe_vote(server.vote)
+            );
             return violated("OneVotePerTerm", detail);
         }
         // Only earlier terms count: a node that learns late of its election in an old term is
@@ -322,7 +344,7 @@ impl RaftModel {
         if self.servers.entry(node).or_default().has(*last) {
             return Ok(());
         }
-        let detail = format!("{node} leads in term {term} without the committed entry {last:?}");
+        let detail = format!("{node} leads in term {term} without the committed entry {last}");
         violated("LeaderCompleteness", detail)
     }
 
@@ -332,8 +354,8 @@ impl RaftModel {
         server.append(entry);
         if before.index + 1 != entry.id.index {
             let detail = format!(
-                "node {node} appended entry {:?}, whose index does not directly follow its last \
-                 entry {before:?}",
+                "node {node} appended entry {}, whose index does not directly follow its last \
+                 entry {before}",
                 entry.id
             );
             return violated("LogMatching", detail);
@@ -343,10 +365,11 @@ impl RaftModel {
         if known == found {
             return Ok(());
         }
-        let id = entry.id;
+        let (content, predecessor) = known;
         let detail = format!(
-            "entry {id:?} was first written with (content, predecessor) {known:?}, but node \
-             {node} wrote it with {found:?}"
+            "entry {} was first written with the hash {content:x} after entry {predecessor}, but \
+             node {node} wrote it with {:x} after entry {before}",
+            entry.id, entry.content
         );
         violated("LogMatching", detail)
     }
@@ -366,7 +389,7 @@ impl RaftModel {
         }
         violated(
             "LogMatching",
-            format!("{node} acknowledged {last:?}, which is not durable on its disk"),
+            format!("{node} acknowledged entry {last}, which is not durable on its disk"),
         )
     }
 
@@ -377,10 +400,9 @@ impl RaftModel {
         let lost = committed.map(|(_, id)| *id);
         server.truncate(from);
         match lost {
-            Some(id) => violated(
-                "LeaderCompleteness",
-                format!("{node} truncated the committed entry {id:?}"),
-            ),
+            Some(id) => {
+                violated("LeaderCompleteness", format!("{node} truncated the committed entry {id}"))
+            }
             None => Ok(()),
         }
     }
@@ -393,7 +415,7 @@ impl RaftModel {
         let purged = server.purged;
         let snapshot = server.snapshot;
         let detail =
-            format!("{node} purged its log up to {purged}, but its snapshot ends at {snapshot:?}");
+            format!("{node} purged its log up to {purged}, but its snapshot ends at {snapshot}");
         violated("SnapshotCoversPurged", detail)
     }
 
@@ -410,8 +432,9 @@ impl RaftModel {
             // There is nothing to compare with below the first observed commit.
             None if self.committed.keys().next().is_none_or(|first| id.index < *first) => Ok(()),
             known => {
+                let known = known.map_or_else(|| "unknown".to_owned(), LogId::to_string);
                 let detail =
-                    format!("{node} has {what} at {id:?}, but the committed entry is {known:?}");
+                    format!("{node} has {what} at entry {id}, but the committed entry is {known}");
                 violated("StateMachineSafety", detail)
             }
         }
@@ -426,9 +449,7 @@ impl RaftModel {
         if !first.has(last) {
             return violated(
                 "CommittedOnQuorum",
-                format!(
-                    "node {node} committed entry {last:?}, which is not in its log or snapshot"
-                ),
+                format!("node {node} committed entry {last}, which is not in its log or snapshot"),
             );
         }
         // The voters come from the log of the leader that created or inherited the entry.
@@ -440,8 +461,9 @@ impl RaftModel {
             let holders = set.iter().filter(holds).count();
             if holders * 2 <= set.len() {
                 let detail = format!(
-                    "node {node} committed entry {last:?} without a majority: only {holders} of \
-                     the voters {set:?} have synced it"
+                    "node {node} committed entry {last} without a majority: only {holders} of \
+                     {} voters have synced it",
+                    set.len()
                 );
                 return violated("CommittedOnQuorum", detail);
             }

@@ -149,8 +149,14 @@ impl OpenStore {
             && self.expected(range) == before
             && !self.is_closed.load(Ordering::Relaxed)
         {
-            let found = found.as_ref().map(Vec::len);
-            let detail = format!("{range:?} on a node returned {found:?}, unlike the model");
+            let outcome = match &found {
+                Ok(records) => format!("returned {} messages", records.len()),
+                Err(error) => format!("failed ({error})"),
+            };
+            let detail = format!(
+                "a node's read of partition {} from offset {} {outcome}, unlike the model",
+                range.partition, range.from
+            );
             self.disk.lock().findings.violated("StoreMatchesModel", detail);
         }
         found

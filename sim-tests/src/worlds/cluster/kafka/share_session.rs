@@ -4,6 +4,7 @@
 //! it always knows the epoch and the partitions that the node has.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ use super::batches::decode_batches;
 use super::client::{Client, Target};
 use super::connection::{Connection, text};
 use crate::invariants::kafka::{ShareDelivery, TopicPartition};
-use crate::invariants::wording::topic_partition;
+use crate::invariants::wording::{list, topic_partition};
 use crate::time::elapsed;
 use crate::worlds::cluster::machine::ip;
 
@@ -57,7 +58,6 @@ pub(super) struct ShareSession {
 }
 
 /// The content of a `ShareFetch` or a `ShareAcknowledge`.
-#[derive(Debug)]
 pub(super) struct ShareRequest {
     pub(super) is_fetch: bool,
     pub(super) epoch: i32,
@@ -66,6 +66,23 @@ pub(super) struct ShareRequest {
     pub(super) forgotten: BTreeSet<TopicPartition>,
     pub(super) max_records: i32,
     pub(super) max_wait_ms: i32,
+}
+
+impl fmt::Display for ShareRequest {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let epoch = self.epoch;
+        let named = list(self.partitions.keys().copied().map(topic_partition));
+        if !self.is_fetch {
+            return write!(formatter, "a share acknowledgement in epoch {epoch} for {named}");
+        }
+        let forgotten = list(self.forgotten.iter().copied().map(topic_partition));
+        write!(
+            formatter,
+            "a share fetch of up to {} records in epoch {epoch}, which named {named} and forgot \
+             {forgotten},",
+            self.max_records
+        )
+    }
 }
 
 /// The content of a response to either request.
@@ -100,7 +117,7 @@ impl Client {
         mut session: ShareSession,
         request: &ShareRequest,
     ) -> Option<ShareSession> {
-        self.log(&format!("{} sends to {}: {request:?}", session.member, session.address));
+        self.log(&format!("{} sends to {}: {request}", session.member, session.address));
         if let Some(error) = session.refusal(request) {
             // Its acknowledgements are not recorded, so the group must not pass their records.
             let (session, response) = self.exchange_share(session, request).await?;
@@ -135,7 +152,7 @@ impl Client {
                 session.held.retain(|at, _| at.0 != partition);
             }
             if !data.acquired_records.is_empty() && !fetched.contains_key(&partition) {
-                let detail = format!("{request:?} got records of {}", topic_partition(partition));
+                let detail = format!("{request} got records of {}", topic_partition(partition));
                 self.shared.findings.violated("ShareSessionFollowsProtocol", detail);
             }
             for run in &data.acquired_records {
@@ -143,7 +160,7 @@ impl Client {
             }
         }
         if acquired > i64::from(request.max_records) {
-            let detail = format!("{request:?} got {acquired} records");
+            let detail = format!("{request} got {acquired} records");
             self.shared.findings.violated("ShareSessionFollowsProtocol", detail);
         }
         for (partition, epoch) in fetched {
@@ -160,7 +177,7 @@ impl Client {
         }
         let errors = [ResponseError::ShareSessionNotFound, ResponseError::InvalidShareSessionEpoch];
         if code == 0 || errors.iter().any(|error| error.code() == code) {
-            let detail = format!("{request:?} got error {code} instead of {expected}");
+            let detail = format!("{request} got error {code} instead of {expected}");
             self.shared.findings.violated("ShareSessionFollowsProtocol", detail);
         }
         None

@@ -14,6 +14,7 @@ use sprawl_core::tasks::jobs::{InputProgress, JobControl, JobProgress};
 use super::input::{Lane, Side};
 use super::requests::{BACKOFF, STALL_LIMIT, end_of, set_control, status, trim};
 use super::{Cluster, JobPlan, Verdict, job_topic, topic};
+use crate::invariants::wording::optional;
 use crate::plan::SimRng;
 
 /// The time for which a failed job is left alone. Its task wakes at least once in it.
@@ -145,7 +146,14 @@ impl Trim {
         cluster.sleep(FAILURE_WAIT).await;
         let later = status(cluster, "results", 0).await;
         if later.failure != first.failure || later.counters.rows_in != first.counters.rows_in {
-            let detail = format!("without a resume, the job went from {first:?} to {later:?}");
+            let detail = format!(
+                "without a resume, the job went from {} to {} input rows, and its failure from \
+                 \"{}\" to \"{}\"",
+                first.counters.rows_in,
+                later.counters.rows_in,
+                optional(first.failure.as_ref(), "none"),
+                optional(later.failure.as_ref(), "none"),
+            );
             cluster.violated("JobReportsLoss", detail);
         }
         cluster.log(|| format!("resumes the job results after {:?}", first.failure));
