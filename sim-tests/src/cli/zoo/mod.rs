@@ -116,6 +116,8 @@ impl ZooArgs {
                 if let Some(before) = record.0.insert(id.to_owned(), now) {
                     print!(", was {}", before.seeds);
                     is_worse = !self.bless && now.is_worse_than(&before);
+                } else if !self.bless {
+                    print!(", no recorded median to compare with (--bless records it)");
                 }
             }
             println!();
