@@ -603,6 +603,105 @@ pub enum Limit {
     /// Bytes of other transactions' rows that the step of an offset commit rewrites.
     #[doc(hidden)]
     RewrittenOffsetBytes,
+    /// Size from which stored records are sent to a Kafka client without a copy.
+    #[doc(hidden)]
+    KafkaSharedBytes,
+    /// Size up to which a Kafka frame is read before there is room for all of it.
+    #[doc(hidden)]
+    KafkaEagerFrameBytes,
+    /// Size up to which a Kafka frame does not count towards its client's quota.
+    #[doc(hidden)]
+    KafkaSmallFrameBytes,
+    /// Bytes of an oversized Kafka request that are discarded at a time.
+    #[doc(hidden)]
+    KafkaDiscardBytes,
+    /// Cursors that one Kafka request reads at a time.
+    #[doc(hidden)]
+    KafkaOffsetReads,
+    /// Size of a page of a Kafka client's search by time.
+    #[doc(hidden)]
+    KafkaSearchPageBytes,
+    /// Records that a share session holds.
+    #[doc(hidden)]
+    KafkaHeldRecords,
+    /// Sequences that wait for a retry, above which a Kafka connection is closed.
+    #[doc(hidden)]
+    KafkaSequences,
+    /// Redirects of Kafka consumers to followers per period.
+    #[doc(hidden)]
+    KafkaRedirects,
+    /// Bytes in one read from an MQTT connection.
+    #[doc(hidden)]
+    MqttReadBytes,
+    /// Lost MQTT connections that one call reports to the session task.
+    #[doc(hidden)]
+    MqttGoneConnections,
+    /// Messages of a batch beyond the free slots of an MQTT client.
+    #[doc(hidden)]
+    MqttAheadMessages,
+    /// Size from which a batch for an MQTT client takes no further messages.
+    #[doc(hidden)]
+    MqttBatchBytes,
+    /// Subscriptions that an MQTT connection summarizes itself.
+    #[doc(hidden)]
+    MqttOwnFilters,
+    /// Events of MQTT connections that are stored at a time.
+    #[doc(hidden)]
+    MqttEventBatch,
+    /// Subscriptions after which a page of MQTT sessions ends.
+    #[doc(hidden)]
+    MqttListedSubscriptions,
+    /// Bytes of retained messages that a node admits without asking again.
+    #[doc(hidden)]
+    RetainedAllowanceBytes,
+    /// Audit events in one write.
+    #[doc(hidden)]
+    AuditBatch,
+    /// Commands that one request has in flight, unless they share a deadline.
+    #[doc(hidden)]
+    ConcurrentCommands,
+    /// Messages in one pull of a streaming consumer.
+    #[doc(hidden)]
+    ConsumerPull,
+    /// Partitions in which a member's stream pipelines its pulls.
+    #[doc(hidden)]
+    PipelinedPartitions,
+    /// Parsed schemas that a node caches.
+    #[doc(hidden)]
+    CachedSchemas,
+    /// Totals of stored bytes that are cached between measurements.
+    #[doc(hidden)]
+    QuotaTotals,
+    /// Dead letters in one allowance of a quota.
+    #[doc(hidden)]
+    DeadLetterAllowance,
+    /// Topics that are reserved against quotas at a time.
+    #[doc(hidden)]
+    TopicReservations,
+    /// Series in one request for the history of a node.
+    #[doc(hidden)]
+    MonitorKeys,
+    /// Nodes that one query of the monitor asks at a time.
+    #[doc(hidden)]
+    MonitorCalls,
+    /// Size of a read that is allowed however full the budget is.
+    #[doc(hidden)]
+    ReadGrantBytes,
+    /// Messages in an HTTP read for which the budget has no room.
+    #[doc(hidden)]
+    ReducedReadMessages,
+    /// Verifications of passwords in progress.
+    #[doc(hidden)]
+    PasswordVerifications,
+    /// Size up to which a frame of a metered stream does not count towards its quota.
+    #[doc(hidden)]
+    UnmeteredFrameBytes,
+    /// Fuel after which a slice of a query takes no further row.
+    #[doc(hidden)]
+    QuerySliceFuel,
+    /// Bytes that one fetch of a live query aims at.
+    #[doc(hidden)]
+    LiveQueryPageBytes,
 }
 
 impl Limit {

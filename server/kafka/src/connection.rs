@@ -335,7 +335,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
             let read = timeout(limits.body_wait_max, Box::pin(self.read_oversized(length)));
             return read.await.map_err(|_| Closed::Ended)?;
         }
-        if length > EAGER_FRAME_BYTES_MAX
+        if length > Limit::KafkaEagerFrameBytes.applied_to(length, EAGER_FRAME_BYTES_MAX)
             && let Some(client) = self.session.caller().map(|caller| caller.share_key())
         {
             return Box::pin(self.read_large_body(client, length)).await;
@@ -395,13 +395,14 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
     async fn read_body(&mut self, length: usize) -> Result<(Bytes, FrameCharge), Closed> {
         let mut body = BytesMut::with_capacity(length);
         let mut reservation: Option<Reservation> = None;
+        let is_charged = length > Limit::KafkaSmallFrameBytes.applied_to(length, SMALL_FRAME_BYTES);
         while body.len() < length {
             let missing = length - body.len();
             let read = self.input.read_buf(&mut (&mut body).limit(missing)).await?;
             if read == 0 {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
             }
-            while length > SMALL_FRAME_BYTES && !self.reserve(&mut reservation, read) {
+            while is_charged && !self.reserve(&mut reservation, read) {
                 if reservation.is_some() {
                     // Partly read frames that waited for each other would never finish.
                     return Err(ServiceError::OverQuota.into());

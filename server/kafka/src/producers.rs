@@ -24,6 +24,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use sprawl_core::ids::KafkaProducer;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::transactions::Participant;
 use sprawl_core::zoo::is_planted;
 use tokio::time::Instant;
@@ -86,13 +87,14 @@ impl Producers {
     /// overtake it. On its next connection, the client starts with its oldest batches.
     pub(crate) fn make_room(&self) -> bool {
         let sequences = &mut self.lock().sequences;
-        if sequences.len() <= SEQUENCES_MAX {
+        let sequences_max = Limit::KafkaSequences.applied_to(sequences.len(), SEQUENCES_MAX);
+        if sequences.len() <= sequences_max {
             return true;
         }
         sequences.retain(|_, one| {
             one.in_flight > 0 || one.failed.is_some_and(|(_, at)| at.elapsed() < RETRY_WAIT)
         });
-        sequences.values().filter(|one| one.in_flight == 0).count() <= SEQUENCES_MAX
+        sequences.values().filter(|one| one.in_flight == 0).count() <= sequences_max
     }
 
     /// Returns whether a partition is known to be in the transaction of this epoch.

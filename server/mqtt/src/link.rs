@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, BytesMut};
 use futures_util::{SinkExt as _, StreamExt as _};
+use sprawl_core::small_limits::Limit;
 use sprawl_server_service::access::quota::ConnectionPermit;
 use sprawl_server_service::clients::{Refusal, is_same_origin};
 use sprawl_server_service::net::metered::MeteredStream;
@@ -92,7 +93,8 @@ impl<S: Socket> Link<S> {
             Self::Direct(stream) => {
                 // The buffer is on the stack, so that an idle connection holds none.
                 let mut space = [MaybeUninit::uninit(); READ_BYTES_MAX];
-                let mut buffer = ReadBuf::uninit(&mut space);
+                let bytes_max = Limit::MqttReadBytes.get(READ_BYTES_MAX);
+                let mut buffer = ReadBuf::uninit(&mut space[..bytes_max]);
                 ready!(Pin::new(stream).poll_read(context, &mut buffer))?;
                 if buffer.filled().is_empty() {
                     return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));

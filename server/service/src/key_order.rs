@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use sprawl_core::ids::TopicName;
 use sprawl_core::key_order::{KeyOrder, Question};
+use sprawl_core::small_limits::Limit;
 
 use crate::groups::commands::CONCURRENT_COMMANDS_MAX;
 use crate::{Service, ServiceError};
@@ -25,7 +26,8 @@ impl Service {
             let ask = |question: Question| async move {
                 (question, self.request(question.to_request(topic), Duration::ZERO).await)
             };
-            let mut answers = stream::iter(questions).map(ask).buffered(CONCURRENT_COMMANDS_MAX);
+            let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+            let mut answers = stream::iter(questions).map(ask).buffered(commands_max);
             let mut silent = None;
             while let Some((question, response)) = answers.next().await {
                 if !order.on_response(question, &response) {

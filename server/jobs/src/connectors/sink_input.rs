@@ -11,6 +11,7 @@ use sprawl_core::broker::log::{ExtendedMessage, Record};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
 use sprawl_core::key_order::KeyOrder;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::streams::Value;
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::groups::commands::CONCURRENT_COMMANDS_MAX;
@@ -82,7 +83,8 @@ impl Connectors {
         count: u32,
     ) -> Result<Vec<Page>, ServiceError> {
         let read = |number| self.sink_page(topic, number, Offset(NUMBER_MAX), 1, Duration::ZERO);
-        stream::iter(0..count).map(read).buffered(CONCURRENT_COMMANDS_MAX).try_collect().await
+        let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+        stream::iter(0..count).map(read).buffered(commands_max).try_collect().await
     }
 
     /// Waits until a read from `position` would return a batch that is full or has lingered, or

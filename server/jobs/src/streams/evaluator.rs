@@ -7,6 +7,7 @@ use bytes::Bytes;
 use sprawl_core::broker::log::Record;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::streams::{
     Environment, Extensions, FormatError, InputMessage, QueryRun, StateTooLarge, Value,
 };
@@ -103,7 +104,7 @@ fn push_some(
     mut rows: VecDeque<QueryInput>,
     env: &Environment<'_>,
 ) -> Result<VecDeque<QueryInput>, StateTooLarge> {
-    while env.fuel() < SLICE_FUEL_MAX
+    while !Limit::QuerySliceFuel.is_reached(env.fuel(), SLICE_FUEL_MAX)
         && let Some(row) = rows.pop_front()
     {
         match row {

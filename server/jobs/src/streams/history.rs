@@ -8,6 +8,7 @@ use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{NUMBER_MAX, Offset, PartitionId, TopicName};
 use sprawl_core::key_order::KeyOrder;
+use sprawl_core::small_limits::Limit;
 use sprawl_server_service::groups::commands::{CHANGE_WAIT, CONCURRENT_COMMANDS_MAX};
 use sprawl_server_service::messages::fetch::{FetchRequest, MESSAGES_MAX};
 use sprawl_server_service::{Caller, ErrorKind, Page, ServiceError, response};
@@ -121,7 +122,8 @@ impl Jobs {
     ) -> Result<Vec<PartitionCursor>, ServiceError> {
         let cursors = stream::iter(0..self.service.partition_count(topic));
         let cursors = cursors.map(|partition| self.open_cursor(topic, partition));
-        cursors.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await
+        let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+        cursors.buffered(commands_max).try_collect().await
     }
 
     /// Reads the next messages of a history. Returns `None` at its end. An open transaction ends

@@ -10,6 +10,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use sprawl_core::broker::log::Record;
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::key_order::KeyOrder;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::INPUTS_MAX;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::messages::fetch::MESSAGES_MAX;
@@ -227,7 +228,8 @@ impl Input {
 
     fn accept(&mut self, page: Page) {
         let bytes: usize = page.records.iter().map(Record::len).sum();
-        if let Some(count) = (PAGE_BYTES * page.records.len()).checked_div(bytes) {
+        let page_bytes = Limit::LiveQueryPageBytes.applied_to(bytes, PAGE_BYTES);
+        if let Some(count) = (page_bytes * page.records.len()).checked_div(bytes) {
             self.count_max = count.clamp(1, MESSAGES_MAX);
             self.last_message = Instant::now();
         }

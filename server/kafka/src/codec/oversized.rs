@@ -5,6 +5,7 @@ use std::io;
 
 use bytes::Bytes;
 use kafka_protocol::messages::ApiKey;
+use sprawl_core::small_limits::Limit;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::batch::BATCH_HEADER_BYTES;
@@ -72,8 +73,9 @@ impl<R: AsyncRead + Unpin> Copier<R> {
         }
         self.copy(header).await?;
         let end = self.kept.len();
-        for position in (header..length).step_by(DISCARD_BYTES) {
-            self.copy(DISCARD_BYTES.min(length - position)).await?;
+        let step_bytes = Limit::KafkaDiscardBytes.applied_to(length, DISCARD_BYTES);
+        for position in (header..length).step_by(step_bytes) {
+            self.copy(step_bytes.min(length - position)).await?;
             self.kept.truncate(end);
         }
         Ok(())

@@ -5,6 +5,7 @@ use sprawl_core::broker::log::{ExtendedMessage, KafkaBatch, Record};
 use sprawl_core::checksum::crc32c;
 use sprawl_core::ids::{Offset, PartitionId};
 use sprawl_core::records::{Compression, compress, put_unsigned_varint};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 
 use super::batch::{BATCH_HEADER_BYTES, CHECKSUM_END, CONTROL_FLAG, LENGTH_END, MAGIC};
@@ -120,10 +121,10 @@ impl BatchWriter {
         let checksum = |head: &[u8]| entry.batch_checksum(of, head, &stored);
         self.write_header(&batch, flag | compression as i16, stored.records.len(), checksum);
         let records = stored.records;
-        if records.len() < SHARED_BYTES_MIN {
-            self.buffer.extend_from_slice(&records);
-        } else {
+        if Limit::KafkaSharedBytes.is_reached(records.len(), SHARED_BYTES_MIN) {
             self.shared.push((self.buffer.len(), records));
+        } else {
+            self.buffer.extend_from_slice(&records);
         }
     }
 

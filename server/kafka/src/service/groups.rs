@@ -12,6 +12,7 @@ use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{NAME_BYTES_MAX, SubscriptionId, TopicName};
 use sprawl_core::level::KAFKA_LEVEL;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::groups::{
     ClassicAction, ClassicDescription, ClassicError, ClassicJoin, ClassicMember, ClassicReply,
     ClassicState, Committer, ConsumerDescription, ConsumerError, GroupAction, GroupReply,
@@ -331,7 +332,8 @@ impl Kafka {
             .cloned()
             .collect();
         let listed = stream::iter(groups).map(|id| self.listed_group(caller, id));
-        let listed: Vec<_> = listed.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await?;
+        let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+        let listed: Vec<_> = listed.buffered(commands_max).try_collect().await?;
         Ok(listed.into_iter().flatten().collect())
     }
 

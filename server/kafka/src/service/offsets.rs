@@ -16,6 +16,7 @@ use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{KafkaProducer, PartitionId, SubscriptionId, TopicName};
 use sprawl_core::level::KAFKA_LEVEL;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::groups::{
     Committer, GroupAction, GroupReply, OFFSETS_PER_REQUEST_MAX, OffsetsAction, OffsetsError,
     OffsetsReply, OffsetsRequest, PendingOffset, escape_name,
@@ -244,9 +245,10 @@ impl Kafka {
             Ok(_) | Err(_) => return Err(bad_reply()),
         };
         let keys: Vec<_> = partitions.iter().map(|(key, _)| key.clone()).zip(pending).collect();
+        let reads_max = Limit::KafkaOffsetReads.applied_to(keys.len(), CONCURRENT_READS_MAX);
         let reads = stream::iter(keys)
             .map(|(key, pending)| self.resolve_offset(group, key, pending, requires_stable));
-        let results: Vec<_> = reads.buffer_unordered(CONCURRENT_READS_MAX).collect().await;
+        let results: Vec<_> = reads.buffer_unordered(reads_max).collect().await;
         results.into_iter().collect()
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use sprawl_core::broker::request::follower_in_zone;
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::ids::{DiskId, PartitionId};
+use sprawl_core::small_limits::Limit;
 use sprawl_server_service::cluster::kafka_address::listener_address;
 use tokio::time::Instant;
 
@@ -41,7 +42,7 @@ impl Redirects {
             recent.previous = if age < 2 * REDIRECT_PERIOD { ended } else { BTreeSet::new() };
             recent.period_start = Some(Instant::now());
         }
-        recent.current.len() < REDIRECTS_MAX
+        !Limit::KafkaRedirects.is_reached(recent.current.len(), REDIRECTS_MAX)
             && !recent.previous.contains(&key)
             && recent.current.insert(key)
     }

@@ -235,7 +235,7 @@ impl Kafka {
         let deadline = Instant::now() + SEARCH_WAIT_MAX;
         let mut from = Offset(0);
         while Instant::now() < deadline {
-            let bytes_max = SEARCH_PAGE_BYTES;
+            let bytes_max = Limit::KafkaSearchPageBytes.get(SEARCH_PAGE_BYTES);
             let read = LogRead { from, created_since: Some(at), isolation, bytes_max };
             let page = self.read_log(LocalRequest::Read(id, read)).await?;
             for record in &page.records {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use kafka_protocol::ResponseError;
 use sprawl_core::broker::request::{AckToken, Delivered, Settlement};
 use sprawl_core::ids::{Offset, SubscriptionId};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::zoo::is_planted;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -91,7 +92,8 @@ impl ShareSession {
 
     /// Returns the number of further records that the session may hold.
     pub(super) fn room(&self) -> usize {
-        HELD_MAX.saturating_sub(self.held.len())
+        let held = self.held.len();
+        Limit::KafkaHeldRecords.applied_to(held, HELD_MAX).saturating_sub(held)
     }
 
     pub(super) fn hold(

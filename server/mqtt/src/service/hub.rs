@@ -234,7 +234,8 @@ impl Registry {
     /// Returns the lost connections to report to one partition of the session task.
     pub(super) fn gone(&self, partition: u32) -> Vec<u64> {
         let own = self.gone.range((partition, 0)..=(partition, u64::MAX));
-        own.take(GONE_MAX).map(|(_, number)| *number).collect()
+        let count_max = Limit::MqttGoneConnections.get(GONE_MAX);
+        own.take(count_max).map(|(_, number)| *number).collect()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
     MqttMessage, RETAINED_MESSAGE_BYTES_MAX, RetainedWrite, SessionError, SessionReply,
     SessionRequest,
@@ -51,8 +52,8 @@ impl Mqtt {
         let request = SessionRequest::AdmitRetained(self.state.limits.retained_bytes_max, writes);
         let reply = retry(|| self.service.call_session_task(&request)).await?;
         let SessionReply::RetainedRoom(room) = reply else { return Err(unexpected_reply()) };
-        allowance
-            .store((room.free / ALLOWANCE_DIVISOR).min(ALLOWANCE_BYTES_MAX), Ordering::Relaxed);
+        let allowance_max = Limit::RetainedAllowanceBytes.get(ALLOWANCE_BYTES_MAX);
+        allowance.store((room.free / ALLOWANCE_DIVISOR).min(allowance_max), Ordering::Relaxed);
         for (at, _) in places.into_iter().zip(room.fits).filter(|(_, fits)| !fits) {
             verdicts[at] = Err(SessionError::Full);
         }

@@ -12,6 +12,7 @@ use sprawl_core::broker::log::{PublishOptions, PublishRequest};
 use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::{Offset, Source};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{MqttMessage, Qos, SessionEpoch};
 use sprawl_server_service::{Caller, ServiceError, response};
 use tokio::sync::mpsc;
@@ -118,11 +119,12 @@ impl Mqtt {
     }
 
     async fn store_events(self, mut events: mpsc::Receiver<MqttMessage>) {
+        let events_max = Limit::MqttEventBatch.get(BATCH_EVENTS_MAX);
         loop {
             let mut batch = Vec::new();
             tokio::select! {
                 biased;
-                _ = events.recv_many(&mut batch, BATCH_EVENTS_MAX) => {}
+                _ = events.recv_many(&mut batch, events_max) => {}
                 () = self.service.shutting_down() => return,
             }
             let stored = join_all(batch.iter().map(|event| self.store_event(event))).await;

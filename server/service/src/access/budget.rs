@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use sprawl_core::ids::Source;
+use sprawl_core::small_limits::Limit;
 
 use crate::Service;
 use crate::quotas::lock;
@@ -84,7 +85,8 @@ impl BudgetShare {
 
     /// Adds as much of `wanted` as one read may have, and returns that amount.
     pub fn grow_up_to(&mut self, wanted: usize) -> usize {
-        self.grow_by(|room| wanted.min(GRANT_BYTES_MIN.max(room / GRANT_DIVISOR)))
+        let grant_min = Limit::ReadGrantBytes.get(GRANT_BYTES_MIN);
+        self.grow_by(|room| wanted.min(grant_min.max(room / GRANT_DIVISOR)))
     }
 
     /// Sets the share to the size of a buffer that exists, even if that exceeds the budget.

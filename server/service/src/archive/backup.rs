@@ -11,6 +11,7 @@ use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, SettingScope, SettingValue, View};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{ClusterId, TopicName};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use tokio::time::{Instant, sleep};
 
@@ -108,7 +109,8 @@ impl Service {
             .flat_map(|topic| (0..topic.partitions.len() as u32).map(|at| (topic.name.clone(), at)))
             .collect();
         let uploads = stream::iter(partitions).map(|(topic, at)| self.back_up_partition(topic, at));
-        let done: Vec<_> = uploads.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await?;
+        let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+        let done: Vec<_> = uploads.buffered(commands_max).try_collect().await?;
         let mut topics = BTreeMap::<_, TopicBackup>::new();
         for (name, progress) in done.into_iter().flatten() {
             let topic = topics.entry(name).or_default();

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::ids::TopicName;
+use sprawl_core::small_limits::Limit;
 use sprawl_server_formats::duration::rfc3339;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::time::{Instant, sleep};
@@ -204,7 +205,8 @@ impl Destination {
     /// Waits for events, and returns those that are queued. Returns `None` if no more can come.
     async fn next_batch(&mut self) -> Option<Vec<Bytes>> {
         let mut batch = Vec::new();
-        (self.events.recv_many(&mut batch, BATCH_MAX).await > 0).then_some(batch)
+        let events_max = Limit::AuditBatch.get(BATCH_MAX);
+        (self.events.recv_many(&mut batch, events_max).await > 0).then_some(batch)
     }
 
     /// Calls `write` until it has stored a batch of `count` events.

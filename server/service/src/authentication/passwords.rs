@@ -8,6 +8,7 @@ use sprawl_core::cluster::access::{
     ClientIdentity, Credential, PasswordVerifiers, Principal, PrincipalKind, SecretHash,
 };
 use sprawl_core::ids::Source;
+use sprawl_core::small_limits::Limit;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
@@ -73,7 +74,9 @@ impl PasswordState {
             hasher: PasswordHasher::default(),
             user_guesses: Throttle::new(USER_GUESSES_MAX, USER_GUESS_INTERVAL),
             address_guesses: Throttle::new(ADDRESS_GUESSES_MAX, ADDRESS_GUESS_INTERVAL),
-            turns: (0..VERIFICATIONS_MAX).map(|_| Mutex::new(())).collect(),
+            turns: (0..Limit::PasswordVerifications.get(VERIFICATIONS_MAX))
+                .map(|_| Mutex::new(()))
+                .collect(),
             cache: RecentTable::default(),
             key,
         }
@@ -92,7 +95,7 @@ impl PasswordState {
     fn turn(&self, account: &Account) -> &Mutex<()> {
         let mut hasher = DefaultHasher::new();
         account.hash(&mut hasher);
-        &self.turns[hasher.finish() as usize % VERIFICATIONS_MAX]
+        &self.turns[hasher.finish() as usize % self.turns.len()]
     }
 
     /// Counts an attempt as a failure until it is refunded, so that a client cannot avoid the

@@ -15,6 +15,7 @@ use sprawl_core::cluster::subscription::{StartFrom, Subscription};
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{Generation, MemberId, Offset, SubscriptionId, TopicName};
 use sprawl_core::level::{GROUPS_LEVEL, REPAIR_LEVEL};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::groups::{GroupAction, OffsetsAction, OffsetsRequest};
 use tokio::time::Instant;
 
@@ -213,7 +214,8 @@ impl Service {
             self.await_cluster_time(field, at).await?;
         }
         let targets = stream::iter(keys_read).map(|key| self.resolve_target(key, to));
-        targets.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await
+        let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+        targets.buffered(commands_max).try_collect().await
     }
 
     async fn resolve_target(

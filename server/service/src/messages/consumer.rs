@@ -11,6 +11,7 @@ use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Generation, PartitionId, SubscriptionId};
+use sprawl_core::small_limits::Limit;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -339,7 +340,7 @@ impl Consumer {
         }
         let service = self.service.clone();
         let id = self.subscription.clone();
-        let count_max = self.credit.min(PULL_MAX);
+        let count_max = self.credit.min(Limit::ConsumerPull.applied_to(self.credit, PULL_MAX));
         let wait = wait.min(PULL_WAIT_MAX);
         let session = self.member.as_ref().map(|member| member.session.clone());
         if self.prefetcher.as_mut().is_some_and(|one| one.is_catching_up(self.credit)) {
@@ -455,7 +456,8 @@ impl Consumer {
 impl MemberStream {
     fn record_received(&mut self, messages: &[Delivered]) {
         for Delivered { token, .. } in messages {
-            let is_full = self.received.len() >= PIPELINED_PARTITIONS_MAX;
+            let is_full = Limit::PipelinedPartitions
+                .is_reached(self.received.len(), PIPELINED_PARTITIONS_MAX);
             if is_full && !self.received.contains_key(&token.partition) {
                 self.received.pop_first();
             }

@@ -13,6 +13,7 @@ use sprawl_core::ids::{ChangeIndex, DiskId, PartitionId};
 use sprawl_core::insight::history::History;
 use sprawl_core::insight::series::{Resolution, SeriesKey};
 use sprawl_core::level::{GROUPS_LEVEL, KAFKA_4_LEVEL, SIZES_LEVEL, USAGE_LEVEL};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use sprawl_core::wire;
 use sprawl_io::monitoring::MonitorRequest;
@@ -236,8 +237,8 @@ impl Service {
             let response = ask(disk);
             calls.push(async move { response.await.map(|response| (disk, response)) });
         }
-        let responses: Vec<_> =
-            stream::iter(calls).buffer_unordered(CONCURRENT_CALLS_MAX).collect().await;
+        let calls_max = Limit::MonitorCalls.get(CONCURRENT_CALLS_MAX);
+        let responses: Vec<_> = stream::iter(calls).buffer_unordered(calls_max).collect().await;
         let responses: BTreeMap<DiskId, T> = responses.into_iter().flatten().collect();
         disks.retain(|disk| !responses.contains_key(disk));
         (responses, disks)
@@ -332,7 +333,8 @@ impl Service {
         let resolution = query.resolution;
         let since = query.since;
         let mut all: Option<NodeHistory> = None;
-        for keys in query.keys.chunks(KEYS_MAX) {
+        let keys_max = Limit::MonitorKeys.applied_to(query.keys.len(), KEYS_MAX);
+        for keys in query.keys.chunks(keys_max) {
             let keys = keys.to_vec();
             let mut part: NodeHistory = if holder == self.identity().disk {
                 self.held_history(of, keys, resolution, since).await?

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, future, stream};
 use sprawl_core::level::OWNERS_LEVEL;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
     CLIENT_ID_BYTES_MAX, MqttSubscription, MqttTopic, PAGE_ITEMS_MAX, RETAINED_PARTITION,
     ReadRetained, RetainedMessage, SESSIONS_PARTITIONS, SessionError, SessionReply, SessionRequest,
@@ -88,7 +89,8 @@ impl Service {
         let pages = future::try_join_all(pages).await?;
         let MqttPage { items, next } = merge(pages, limit, count_max as usize);
         let sessions = stream::iter(items).map(|summary| self.with_subscriptions(summary));
-        let sessions: Vec<_> = sessions.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await?;
+        let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+        let sessions: Vec<_> = sessions.buffered(commands_max).try_collect().await?;
         Ok(MqttPage { items: sessions.into_iter().flatten().collect(), next })
     }
 
@@ -301,7 +303,8 @@ fn merge(
     items.sort_unstable_by(|one, other| one.client.cmp(&other.client));
     let mut subscriptions = 0;
     let fitting = items.iter().take(limit).take_while(|one| {
-        let has_room = subscriptions < PAGE_SUBSCRIPTIONS_MAX;
+        let has_room =
+            !Limit::MqttListedSubscriptions.is_reached(subscriptions, PAGE_SUBSCRIPTIONS_MAX);
         subscriptions += one.subscriptions;
         has_room
     });

@@ -4,6 +4,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use sprawl_core::small_limits::Limit;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::access::quota::Reservation;
@@ -28,7 +29,8 @@ impl<S> MeteredStream<S> {
 
     /// Releases the bytes of a frame that is complete.
     pub fn end_frame(&mut self) {
-        if std::mem::take(&mut self.partial_bytes) > SMALL_FRAME_BYTES {
+        let free_bytes = Limit::UnmeteredFrameBytes.get(SMALL_FRAME_BYTES);
+        if std::mem::take(&mut self.partial_bytes) > free_bytes {
             self.reservation.clear();
         }
     }
@@ -44,7 +46,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for MeteredStream<S> {
         std::task::ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
         let more = buffer.filled().len() - before;
         self.partial_bytes += more;
-        let within_quota = self.partial_bytes <= SMALL_FRAME_BYTES || self.reservation.grow(more);
+        let free_bytes =
+            Limit::UnmeteredFrameBytes.applied_to(self.partial_bytes, SMALL_FRAME_BYTES);
+        let within_quota = self.partial_bytes <= free_bytes || self.reservation.grow(more);
         Poll::Ready(if within_quota { Ok(()) } else { Err(io::ErrorKind::OutOfMemory.into()) })
     }
 }

@@ -8,6 +8,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{SubscriptionId, TopicName};
+use sprawl_core::small_limits;
 use sprawl_core::time::Time;
 
 use super::budget::{Budget, Limit};
@@ -147,7 +148,7 @@ impl Usage {
                 return Err(self.ledger.reject(budget, Limit::Topics, &advice, retry_after));
             }
         }
-        if pending.len() >= RESERVATIONS_MAX {
+        if small_limits::Limit::TopicReservations.is_reached(pending.len(), RESERVATIONS_MAX) {
             return Err(Refused::Overloaded("too many topics are being created").into());
         }
         pending.insert(name.clone(), now + RESERVATION_TIMEOUT);

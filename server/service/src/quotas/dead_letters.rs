@@ -6,6 +6,7 @@ use std::time::Duration;
 use sprawl_core::broker::dead_letter_gate::{Allowances, UsageByTopic};
 use sprawl_core::cluster::access::{Action, Allowance, Traffic};
 use sprawl_core::cluster::dead_letter_route::DeadLetterRoute;
+use sprawl_core::small_limits;
 
 use super::budget::Limit;
 use super::creation::TopicCounts;
@@ -48,7 +49,8 @@ impl Service {
                 && let Ok(Allowance { read, write, .. }) = self.actor_allowance(&actor)
                 && self.reserve_target(&route)
             {
-                let messages = ALLOWANCE_MAX.min(read.messages).min(write.messages);
+                let messages_max = small_limits::Limit::DeadLetterAllowance.get(ALLOWANCE_MAX);
+                let messages = messages_max.min(read.messages).min(write.messages);
                 allowances.insert(topic, Traffic::new(messages, read.bytes.min(write.bytes)));
             }
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use sprawl_core::cluster::access::{AccessName, GrantPattern};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
+use sprawl_core::small_limits;
 
 use super::budget::{Budget, BudgetKey, Limit, TopicScope};
 use super::{CAPACITY_RETRY_AFTER, Usage};
@@ -39,7 +40,7 @@ type MeasuredQuotas = BTreeMap<AccessName, Vec<GrantPattern>>;
 impl StoredBytes {
     /// Returns the measured size of a budget's topics.
     pub(super) fn total(&mut self, view: &View, budget: &Budget) -> u64 {
-        if self.totals.len() >= TOTALS_MAX {
+        if small_limits::Limit::QuotaTotals.is_reached(self.totals.len(), TOTALS_MAX) {
             self.totals.clear();
         }
         let total = self.totals.entry(budget.key());
@@ -48,7 +49,7 @@ impl StoredBytes {
 
     /// Returns the measured size of the default dead-letter topics of a budget's topics.
     fn dead_letter_total(&mut self, view: &View, budget: &Budget) -> u64 {
-        if self.dead_letter_totals.len() >= TOTALS_MAX {
+        if small_limits::Limit::QuotaTotals.is_reached(self.dead_letter_totals.len(), TOTALS_MAX) {
             self.dead_letter_totals.clear();
         }
         let total = self.dead_letter_totals.entry(budget.key());

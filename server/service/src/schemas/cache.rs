@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lru::LruCache;
 use sprawl_core::cluster::metadata::{SettingValue, View};
+use sprawl_core::small_limits::Limit;
 use sprawl_schemas::wire::schema_id;
 use sprawl_schemas::{Format, REFERENCES_MAX, Reference, Schema, Violation};
 
@@ -157,7 +158,8 @@ impl SchemaCache {
         if let Some(replaced) = entries.by_id.put(id, entry) {
             entries.bytes -= replaced.bytes;
         }
-        while (entries.by_id.len() > ENTRIES_MAX || entries.bytes > CACHED_BYTES_MAX)
+        let entries_max = Limit::CachedSchemas.applied_to(entries.by_id.len(), ENTRIES_MAX);
+        while (entries.by_id.len() > entries_max || entries.bytes > CACHED_BYTES_MAX)
             && let Some((_, evicted)) = entries.by_id.pop_lru()
         {
             entries.bytes -= evicted.bytes;

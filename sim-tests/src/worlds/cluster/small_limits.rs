@@ -259,6 +259,39 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (IdEvictions, &[2, 4]),
     (TransactionOffsets, &[1, 2]),
     (RewrittenOffsetBytes, &[1]),
+    (KafkaSharedBytes, &[1, 200]),
+    (KafkaEagerFrameBytes, &[200, 1_000]),
+    (KafkaSmallFrameBytes, &[50, 150]),
+    (KafkaDiscardBytes, &[100, 1_000]),
+    (KafkaOffsetReads, &[1, 2]),
+    (KafkaSearchPageBytes, &[500, 4_000]),
+    (KafkaHeldRecords, &[16, 64]),
+    (KafkaSequences, &[2, 8]),
+    (KafkaRedirects, &[2, 8]),
+    (MqttReadBytes, &[7, 100]),
+    (MqttGoneConnections, &[2, 4]),
+    (MqttAheadMessages, &[1, 4]),
+    (MqttBatchBytes, &[1, 1_000]),
+    (MqttOwnFilters, &[1, 2]),
+    (MqttEventBatch, &[1, 4]),
+    (MqttListedSubscriptions, &[1, 4]),
+    (RetainedAllowanceBytes, &[2_000, 8_000]),
+    (AuditBatch, &[1, 4]),
+    (ConcurrentCommands, &[2, 4]),
+    (ConsumerPull, &[2, 8]),
+    (PipelinedPartitions, &[1, 2]),
+    (CachedSchemas, &[1, 2]),
+    (QuotaTotals, &[1, 2]),
+    (DeadLetterAllowance, &[4, 32]),
+    (TopicReservations, &[4, 8]),
+    (MonitorKeys, &[2, 8]),
+    (MonitorCalls, &[2, 3]),
+    (ReadGrantBytes, &[1_000, 4_000]),
+    (ReducedReadMessages, &[2, 8]),
+    (PasswordVerifications, &[2, 4]),
+    (UnmeteredFrameBytes, &[20, 200]),
+    (QuerySliceFuel, &[1, 100]),
+    (LiveQueryPageBytes, &[200, 2_000]),
 ];
 
 /// The tables in which every node keeps long polls, such as its watches of MQTT sessions. Their
@@ -285,6 +318,7 @@ const HOLD_PEERS: &[Limit] = &[
     PeerDatagrams,
     LinkReports,
     QueuedJoins,
+    MonitorCalls,
 ];
 /// The limits that make publishes take turns that production would serve together.
 const CAP_CONCURRENCY: &[Limit] = &[
@@ -345,6 +379,10 @@ impl ClusterPlan {
             // With a commit for each step of a session, a slow disk or link would make the
             // fleet's calls queue up, and a will waits for several calls in turn.
             self.limits.0.remove(&TaskBatchRows);
+            // A tiny batch is a window too: each waits for a save of the session.
+            self.limits.restore(&[MqttAheadMessages, MqttBatchBytes]);
+            // A lost connection that one call leaves out, and so its will, waits for a long poll.
+            self.limits.0.remove(&MqttGoneConnections);
         }
         let is_queued = self.limits.has(OpenTransactions);
         if let Some(kafka) = self.kafka.as_mut().filter(|kafka| kafka.is_kafka_4 && is_queued) {

@@ -8,14 +8,19 @@ use super::source::{Source, read, tree, words};
 
 /// The constants that stay fixed, by reason and file.
 const EXEMPTIONS: &str = "tools/tidy/fixed-sizes.toml";
-const FOLDERS: [&str; 7] = [
+const FOLDERS: [&str; 12] = [
     "core/src/broker/",
     "core/src/cluster/",
     "core/src/streams/",
     "core/src/tasks/",
     "io/src/",
     "server/backups/src/",
+    "server/http/src/",
+    "server/jobs/src/",
+    "server/kafka/src/",
     "server/mirrors/src/",
+    "server/mqtt/src/",
+    "server/service/src/",
 ];
 /// Words in the names of numbers that bound nothing, or that a setting replaces.
 const OTHER_NUMBERS: [&str; 17] = [

@@ -9,6 +9,7 @@ use axum::response::Response;
 use serde::Serialize;
 use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::ids::{MessageId, Offset, TopicName};
+use sprawl_core::small_limits::Limit;
 use sprawl_server_formats::duration;
 use sprawl_server_formats::duration::InvalidTime;
 use sprawl_server_service::access::budget::BudgetShare;
@@ -146,7 +147,8 @@ pub(crate) async fn fetch(
 /// that start together would otherwise all hold a full page before the first one is counted.
 fn reserve_read(share: &mut BudgetShare, count_max: usize) -> usize {
     let wanted = count_max * MESSAGE_BYTES_ESTIMATE;
-    if share.grow_up_to(wanted) < wanted { count_max.min(REDUCED_COUNT_MAX) } else { count_max }
+    let reduced_max = Limit::ReducedReadMessages.get(REDUCED_COUNT_MAX);
+    if share.grow_up_to(wanted) < wanted { count_max.min(reduced_max) } else { count_max }
 }
 
 /// Counts a response towards the read budget until the connection has written all of it.

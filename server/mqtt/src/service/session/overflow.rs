@@ -25,6 +25,7 @@ use sprawl_core::broker::log::Record;
 use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::cluster::subscription::Filter;
 use sprawl_core::ids::{Offset, PartitionId};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
     DeliveryOptions, Interest, LogPosition, MergeOrder, MqttSubscription, Replay, ReplayStep,
 };
@@ -179,7 +180,7 @@ impl Backlog {
     ) -> Self {
         let plain: Vec<_> =
             subscriptions.iter().filter(|one| one.filter.share_name().is_none()).collect();
-        if plain.len() <= OWN_FILTERS_MAX {
+        if plain.len() <= Limit::MqttOwnFilters.applied_to(plain.len(), OWN_FILTERS_MAX) {
             let mut interest = Interest::default();
             plain.iter().for_each(|one| interest.add(&one.filter));
             filters = interest.filters().clone();

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use sprawl_core::ids::{Offset, PartitionId};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
     BacklogPage, BacklogRange, CatchUp, CatchUpStep, DeliveryOptions, DiscardReason, LogPosition,
     MergeOrder, Operation, Progress, Qos, QueuedDelivery, SessionCursor, SessionReply,
@@ -116,9 +117,10 @@ impl Stream {
             return Ok(is_due.then(|| Batch::Resends(std::mem::take(&mut self.resends))));
         }
         let mut bytes = 0;
-        let count_max = if self.held.is_empty() { free + AHEAD_MESSAGES } else { 0 };
+        let ahead = Limit::MqttAheadMessages.get(AHEAD_MESSAGES);
+        let count_max = if self.held.is_empty() { free + ahead } else { 0 };
         while self.held.len() < count_max
-            && bytes < BATCH_BYTES_MAX
+            && !Limit::MqttBatchBytes.is_reached(bytes, BATCH_BYTES_MAX)
             && let Some(candidate) = self.poll_next(task, subscriptions, is_backlog_only)?
         {
             let (position, stored, options) = candidate;
