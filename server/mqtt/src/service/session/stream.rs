@@ -124,8 +124,12 @@ impl Stream {
             && let Some(candidate) = self.poll_next(task, subscriptions, is_backlog_only)?
         {
             let (position, stored, options) = candidate;
-            bytes += stored.bytes();
+            let size = stored.bytes();
             self.admit(position, stored, options);
+            // Expired messages must not end an empty batch: nothing would announce the next ones.
+            if !self.held.is_empty() {
+                bytes += size;
+            }
         }
         if self.held.is_empty() || !self.cursor.is_saved() {
             return Ok(None);
