@@ -68,7 +68,7 @@ pub(super) fn load_plan(path: &str) -> anyhow::Result<TestCase> {
 }
 
 fn parse_plan(bytes: &[u8]) -> Result<TestCase, Box<dyn std::error::Error>> {
-    let mut case: TestCase = serde_json::from_str(sprawl_server::text::utf8(bytes)?)?;
+    let mut case = TestCase::from_json(sprawl_server::text::utf8(bytes)?)?;
     case.sort_faults();
     check_latencies(&case)?;
     Ok(case)
@@ -114,6 +114,17 @@ mod tests {
         let mut plan = serde_json::to_value(&case).expect("a plan serializes");
         plan["faults"].as_array_mut().expect("a list").rotate_left(1);
         assert_eq!(parse_plan(format!("\u{feff}{plan}").as_bytes()).ok(), Some(case));
+    }
+
+    #[test]
+    fn error_in_a_plan_names_the_path_of_the_field() {
+        let case = SeedSpec::new(1, WorldKind::Partitions).case();
+        let mut plan = serde_json::to_value(case).expect("a plan serializes");
+        let crash = serde_json::json!({"nodes": [0], "power": false, "down_ms": 1});
+        plan["faults"] = serde_json::json!([{"at_ms": 1, "what": {"crash": crash}}]);
+        let error = parse_plan(plan.to_string().as_bytes()).expect_err("nodes is not a list");
+        let error = error.to_string();
+        assert!(error.starts_with("faults[0].what.crash.nodes: invalid type"), "{error}");
     }
 
     #[test]

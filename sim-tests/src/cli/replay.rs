@@ -132,6 +132,7 @@ impl ReplayArgs {
             let result = run_watched(&case, quiet.clone(), &self.which.bug);
             if result.violations().is_empty() && result.vacuous().is_none() {
                 print_pass(&case, &result);
+                self.which.bug.print_where_caught();
                 return Ok(0);
             }
         }
@@ -156,6 +157,16 @@ impl ReplayArgs {
         for (invariant, detail) in result.violations() {
             println!("{invariant}: {detail}");
         }
+        if result.violations().is_empty() {
+            self.which.bug.print_where_caught();
+        } else {
+            println!(
+                "next: `{} shrink {}` finds a smaller plan; `explain` instead of `shrink` draws \
+                 the run",
+                self.which.bug.tool(),
+                self.which
+            );
+        }
         Ok(code)
     }
 }
@@ -165,6 +176,10 @@ fn print_pass(case: &TestCase, result: &RunResult) {
     let faults = result.drawn_faults().unwrap_or(planned as u64);
     println!("{} passed: every invariant held", case.world_and_seed());
     println!("nodes: {nodes}, faults: {faults}, client operations: {}", result.operations());
+    let withheld = result.withheld_faults();
+    if withheld > 0 {
+        println!("faults withheld by the fault budget, or for lack of a target: {withheld}");
+    }
     print_chain(result);
     println!("add --log short to see its events and statistics");
 }

@@ -163,6 +163,7 @@ impl RunArgs {
             exit::USAGE
         })?;
         let mut summary = Summary::new();
+        let mut has_violations = false;
         let run_seed = |seed| {
             let run = |spec: SeedSpec| {
                 let case = spec.case();
@@ -177,18 +178,19 @@ impl RunArgs {
             for (spec, case, result) in all {
                 report(Some(&spec.to_string()), &self.bug, &case, &result);
                 summary.add(&result);
+                has_violations |= !result.violations().is_empty();
             }
         });
         if self.features.0.is_none() && self.with.is_empty() && self.nodes.is_none() {
             summary.require_marks();
         }
         let code = summary.report();
+        let coverage_code = summary.report_coverage(self.is_measured);
+        if !has_violations {
+            self.bug.print_where_caught();
+        }
         // The lowest nonzero code is the most severe.
-        Ok([code, summary.report_coverage(self.is_measured)]
-            .into_iter()
-            .filter(|code| *code != 0)
-            .min()
-            .unwrap_or(0))
+        Ok([code, coverage_code].into_iter().filter(|code| *code != 0).min().unwrap_or(0))
     }
 
     /// Checks that the arguments can be combined.

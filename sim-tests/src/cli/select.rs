@@ -193,6 +193,14 @@ impl BugArg {
         None
     }
 
+    /// After runs without a violation, prints where the planted bug, if any, would be caught.
+    pub(super) fn print_where_caught(&self) {
+        #[cfg(zoo)]
+        if let Some(planted) = self.bug {
+            println!("no violation found: {}", planted.where_caught());
+        }
+    }
+
     /// Returns the command for a build of the simulator that contains the bug.
     pub(super) fn tool(&self) -> &'static str {
         if self.argument().is_empty() { super::checkout::command() } else { "cargo sim-zoo" }

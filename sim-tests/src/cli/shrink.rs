@@ -4,6 +4,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use anyhow::bail;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
@@ -12,6 +13,7 @@ use super::failures::save_plan;
 use super::select::{BugArg, RunSelector};
 use super::watchdog::run_watched;
 use super::{exit, parse_duration};
+use crate::invariants::catalog::AREAS;
 use crate::search::case::{RunResult, TestCase};
 use crate::search::shrink::{Oracle, Shrunk, shrink};
 use crate::trace::RunOptions;
@@ -28,7 +30,7 @@ pub(super) struct ShrinkArgs {
     which: RunSelector,
     /// Invariant that must still be violated [default: the planted bug's, or else a violated one,
     /// preferring safety over liveness]
-    #[arg(long)]
+    #[arg(long, value_parser = parse_invariant)]
     invariant: Option<String>,
     /// Number of seeds to try per candidate, because removing part of a plan shifts all random
     /// choices [default: 3, or 100 in the storage world]
@@ -140,6 +142,15 @@ impl ShrinkArgs {
     }
 }
 
+/// Accepts only the name of an invariant in the catalog.
+fn parse_invariant(name: &str) -> anyhow::Result<String> {
+    let mut all = AREAS.iter().flat_map(|(_, invariants)| invariants.iter());
+    if !all.any(|invariant| invariant.name == name) {
+        bail!("unknown invariant; docs/internals/invariants.md lists the valid names");
+    }
+    Ok(name.to_owned())
+}
+
 /// Returns the numbers of faults, nodes, operations and events of a run.
 fn sizes(case: &TestCase, result: &RunResult) -> [u64; 4] {
     let (faults, nodes) = case.size();
@@ -228,5 +239,17 @@ impl Oracle for ParallelOracle<'_> {
 
     fn is_exhausted(&self) -> bool {
         Instant::now() > self.deadline
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_invariant_is_refused() {
+        assert!(parse_invariant("NothingAckedIsLost").is_ok());
+        assert!(parse_invariant("NoPanic").is_ok());
+        assert!(parse_invariant("Nope").is_err());
     }
 }

@@ -51,6 +51,30 @@ impl NewestManifest {
             && (other.applied > own.applied || is_monotonic(other, own))
             && (other.version != own.version || segments.eq(self.segments.iter().map(|one| one.0)))
     }
+
+    /// Names the fields in which another manifest differs from this one, with its values first.
+    fn differences(&self, other: &Manifest, segments: impl Iterator<Item = Segment>) -> String {
+        let own = &self.manifest;
+        let mut found = Vec::new();
+        if other.version != own.version {
+            found.push(format!("version ({} against {})", other.version, own.version));
+        } else if !segments.eq(self.segments.iter().map(|one| one.0)) {
+            found.push(format!("segments (although both have version {})", own.version));
+        }
+        if other.start != own.start {
+            found.push(format!("first offset ({} against {})", other.start, own.start));
+        }
+        let other_local = other.seam.map(|local_start| local_start.first);
+        let own_local = own.seam.map(|local_start| local_start.first);
+        if other_local != own_local {
+            found.push(format!(
+                "first local entry ({} against {})",
+                wording::optional(other_local, "none"),
+                wording::optional(own_local, "none")
+            ));
+        }
+        wording::list(found)
+    }
 }
 
 /// Checks the tiered storage of a cluster.
@@ -141,9 +165,12 @@ impl TierChecker {
         let before = newest.manifest;
         if !newest.agrees(&manifest, segments.clone().map(|(segment, _)| segment)) {
             let detail = format!(
-                "partition {partition}: a replica's {} conflicts with the newest known {}",
-                wording::in_words(&manifest),
-                wording::in_words(&before)
+                "partition {partition}: a replica's manifest at entry {applied} of epoch {} \
+                 conflicts with the newest known one, at entry {} of epoch {}; they differ in {}",
+                manifest.epoch,
+                before.applied,
+                before.epoch,
+                newest.differences(&manifest, segments.clone().map(|(segment, _)| segment))
             );
             self.violations.push(InvariantViolation { invariant: "ManifestLinear", detail });
         }

@@ -12,6 +12,11 @@ pub(crate) fn optional(value: Option<impl Display>, absent: &str) -> String {
     value.map_or_else(|| absent.to_owned(), |value| value.to_string())
 }
 
+/// Returns "1 message" or "2 messages", for a noun with a regular plural.
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
+}
+
 /// Returns "1, 2 and 3", or "none" if there are no items.
 pub(crate) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
@@ -136,6 +141,12 @@ mod tests {
     fn absent_value_is_replaced_by_words() {
         assert_eq!(optional(Some(Offset(7)), "nothing"), "7");
         assert_eq!(optional(None::<Offset>, "nothing"), "nothing");
+    }
+
+    #[test]
+    fn only_a_count_of_one_is_singular() {
+        let counts = [0, 1, 2].map(|count| counted(count, "message"));
+        assert_eq!(counts, ["0 messages", "1 message", "2 messages"]);
     }
 
     #[test]

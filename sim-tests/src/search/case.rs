@@ -8,7 +8,9 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use sprawl_core::digest::Digest;
 
 use crate::coverage::CoverageCounts;
@@ -252,6 +254,14 @@ pub(crate) enum RunResult {
 }
 
 impl TestCase {
+    /// Parses a plan. An error names the path of the invalid field, such as `faults[0].at_ms`.
+    pub(crate) fn from_json(text: &str) -> anyhow::Result<Self> {
+        serde_json::from_str(text).map_err(|error| match locate_error(text) {
+            Some(located) => anyhow::Error::msg(located),
+            None => anyhow::Error::new(error),
+        })
+    }
+
     /// Runs the case on a new thread, after calling `plant` on that thread.
     pub(crate) fn run(&self, options: RunOptions, plant: impl Fn() + Sync) -> RunResult {
         on_new_thread(|| {
@@ -397,6 +407,28 @@ impl TestCase {
     }
 }
 
+/// Returns the error of an invalid plan with its path. Serde buffers the content of a tagged enum
+/// and loses the path, so this parses the plan again as the type that its tag names.
+fn locate_error(text: &str) -> Option<String> {
+    fn error_of<Plan: DeserializeOwned>(plan: Value) -> Option<String> {
+        let parsed: Result<Plan, _> = serde_path_to_error::deserialize(plan);
+        parsed.err().map(|error| error.to_string())
+    }
+    let mut plan: Value = serde_json::from_str(text).ok()?;
+    let world = plan.as_object_mut()?.remove("world")?;
+    match world.as_str()? {
+        "node" => error_of::<NodePlan>(plan),
+        "cluster" => error_of::<ClusterPlan>(plan),
+        "third" => error_of::<MassFailurePlan>(plan),
+        "partitions" => error_of::<PartitionsPlan>(plan),
+        "ageing" => error_of::<AgeingPlan>(plan),
+        "mirror" => error_of::<MirrorPlan>(plan),
+        "storage" => error_of::<StoragePlan>(plan),
+        "gossip" => error_of::<GossipPlan>(plan),
+        _ => None,
+    }
+}
+
 impl RunResult {
     /// Returns the violated invariants, each with its first violation.
     pub(crate) fn violations(&self) -> &BTreeMap<&'static str, String> {
@@ -431,6 +463,21 @@ impl RunResult {
             | Self::Tasks(..)
             | Self::Ageing(..)
             | Self::Gossip(_) => None,
+        }
+    }
+
+    /// Returns the number of planned faults that had no target, or exceeded the fault budget.
+    pub(crate) fn withheld_faults(&self) -> u64 {
+        match self {
+            Self::Cluster(outcome) | Self::Partitions(outcome) | Self::Tasks(outcome, _) => {
+                outcome.faults_rejected
+            }
+            Self::Node(_)
+            | Self::Third(..)
+            | Self::Ageing(..)
+            | Self::Mirror(..)
+            | Self::Storage(_)
+            | Self::Gossip(_) => 0,
         }
     }
 

@@ -49,7 +49,7 @@ impl PartitionsSummary {
         println!("{}", summary_line(self.seeds, elapsed));
         println!("{}", speed_line(self.simulated, elapsed));
         println!("events: {events}, messages stored: {stored}, read back: {read_back}");
-        println!("faults: {}; without a target: {faults_rejected}", list_counts(&self.faults));
+        println!("faults: {}; withheld: {faults_rejected}", list_counts(&self.faults));
         println!("violated: {}", list_counts(&self.violations));
         if self.violations.is_empty() && is_over_a_tenth(self.idle, self.seeds) {
             println!("vacuous: {} runs stored nothing before healing", self.idle);

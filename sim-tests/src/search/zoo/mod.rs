@@ -27,6 +27,30 @@ pub(crate) struct PlantedBug {
     pub(crate) needs: RequiredConditions,
 }
 
+impl PlantedBug {
+    /// Says in which world, and under which conditions, the bug is known to be caught.
+    pub(crate) fn where_caught(&self) -> String {
+        let world = match self.world {
+            SearchWorld::Node => "node",
+            SearchWorld::Cluster => "cluster",
+            SearchWorld::Third => "third",
+            SearchWorld::Partitions => "partitions",
+            SearchWorld::Coordinator => "coordinator",
+            SearchWorld::Job => "job",
+            SearchWorld::Ageing => "ageing --short",
+            SearchWorld::Gossip | SearchWorld::Churn => "gossip",
+            SearchWorld::Storage => "storage",
+            SearchWorld::Mirror => "mirror",
+            SearchWorld::Twice => "cluster (as a different --hash in two processes)",
+        };
+        let text = format!("{} is known to be caught by some seeds of --world {world}", self.name);
+        if self.needs.is_empty() {
+            return text;
+        }
+        format!("{text}; select them with `run --with {}`", self.needs.join(","))
+    }
+}
+
 /// The world in which to search for a bug.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SearchWorld {
@@ -74,6 +98,14 @@ pub(crate) fn find_bug(name: &str) -> anyhow::Result<&'static PlantedBug> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bug_names_the_world_and_conditions_that_catch_it() {
+        let hint = |name: &str| find_bug(name).expect("a planted bug").where_caught();
+        assert_eq!(hint("no-sync"), "no-sync is known to be caught by some seeds of --world node");
+        let mqtt = hint("mqtt-pubrec-forgotten");
+        assert!(mqtt.ends_with("cluster; select them with `run --with few-nodes,mqtt`"), "{mqtt}");
+    }
 
     #[test]
     fn bug_and_condition_names_resolve() {

@@ -53,7 +53,8 @@ impl World {
         if self.try_inject(fault).is_some() {
             *self.outcome.faults.entry(fault.class()).or_default() += 1;
         } else {
-            self.observer.log_world("the fault has no target");
+            let event = "the fault is withheld: it has no target, or the fault budget forbids it";
+            self.observer.log_world_as("the fault has no target", event);
             self.outcome.faults_rejected += 1;
         }
     }

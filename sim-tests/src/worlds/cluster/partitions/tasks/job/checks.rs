@@ -8,6 +8,7 @@ use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::Offset;
 use sprawl_core::streams::{Environment, InputMessage, NoExtensions, QueryRun};
+use sprawl_core::tasks::jobs::JobProgress;
 use sprawl_core::time::WallTime;
 use sprawl_sql::Statement;
 
@@ -16,6 +17,7 @@ use super::expression::{Expr, Field};
 use super::input::{Body, END_TIME, ID_HEADER, Message, Side};
 use super::query::{Shape, Source, Window};
 use super::{JobPlan, Verdict, topic};
+use crate::invariants::wording::{counted, list, optional};
 
 impl JobPlan {
     /// Checks the errors topic. Returns the watermark that each late message has met, by its id.
@@ -54,8 +56,8 @@ impl JobPlan {
                 _ => found.is_empty(),
             };
             if !is_right {
-                let id = message.id;
-                return Err(("JobErrorsOnce", format!("message {id} has the errors {found:?}")));
+                let detail = format!("message {} has {}", message.id, errors_text(&found));
+                return Err(("JobErrorsOnce", detail));
             }
         }
         Ok(late)
@@ -174,10 +176,12 @@ pub(super) fn compare(what: &str, mut found: Vec<Outcome>, expected: Vec<Choices
             None => missing.extend(choices.into_iter().flatten().next()),
         }
     }
-    if missing.is_empty() && found.is_empty() {
-        return Ok(());
-    }
-    let detail = format!("{what} lacks {}, and wrongly has {}", listed(&missing), listed(&found));
+    let detail = match (listed(&missing), listed(&found)) {
+        (None, None) => return Ok(()),
+        (Some(missing), None) => format!("{what} lacks {missing}"),
+        (None, Some(extra)) => format!("{what} wrongly has {extra}"),
+        (Some(missing), Some(extra)) => format!("{what} lacks {missing}, and wrongly has {extra}"),
+    };
     Err(("JobMatchesBatch", detail))
 }
 
@@ -187,12 +191,46 @@ pub(super) fn compare_rows(what: &str, rows: &[Bytes], mut expected: Vec<Choices
     compare(what, rows.iter().map(|row| (None, row_text(row))).collect(), expected)
 }
 
-fn listed(results: &[Outcome]) -> String {
-    let Some((key, row)) = results.first() else { return "nothing".to_owned() };
+/// Describes where a task stands, to follow the words "is stuck".
+pub(super) fn progress_text(progress: &JobProgress) -> String {
+    let positions = progress.inputs.iter().map(|input| {
+        format!("{}/{} at offset {} of {}", input.topic, input.partition, input.offset, input.end)
+    });
+    let failure = match &progress.failure {
+        Some(failure) => format!("has failed with \"{failure}\""),
+        None => "has not failed".to_owned(),
+    };
+    format!(
+        "with {}: it has read {} and written {}, has {} left to deliver, has {}, and {failure}",
+        list(positions),
+        counted(progress.counters.rows_in, "row"),
+        progress.counters.rows_out,
+        counted(progress.outbox_bytes, "byte"),
+        optional(progress.watermark.map(|time| format!("the watermark {time}")), "no watermark")
+    )
+}
+
+/// Describes the errors of a message, each a reason and a text. Equal errors are counted.
+fn errors_text(errors: &[(&str, &str)]) -> String {
+    if errors.is_empty() {
+        return "no error, but must have one".to_owned();
+    }
+    let mut counts: BTreeMap<(&str, &str), u64> = BTreeMap::new();
+    for error in errors {
+        *counts.entry(*error).or_default() += 1;
+    }
+    list(counts.into_iter().map(|((reason, text), count)| {
+        format!("{} with the reason '{reason}' ({text})", counted(count, "error"))
+    }))
+}
+
+/// Describes the first result and counts the others. Returns `None` if there is no result.
+fn listed(results: &[Outcome]) -> Option<String> {
+    let (key, row) = results.first()?;
     let key = key.as_ref().map_or(String::new(), |key| format!(" for the key {key}"));
     match results.len() - 1 {
-        0 => format!("({row}){key}"),
-        more => format!("({row}){key} and {more} more"),
+        0 => Some(format!("({row}){key}")),
+        more => Some(format!("({row}){key} and {more} more")),
     }
 }
 

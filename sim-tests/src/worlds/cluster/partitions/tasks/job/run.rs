@@ -11,7 +11,7 @@ use sprawl_core::ids::Offset;
 use sprawl_core::tasks::jobs::{INCOMPLETE_CAUSE, JobProgress, JobReply, JobRequest};
 
 use super::batch::{Batch, Outcome};
-use super::checks::{compare, compare_rows};
+use super::checks::{compare, compare_rows, progress_text};
 use super::input::{Body, END_TIME, Lane, Message, Row, Side};
 use super::query::{Query, Trap};
 use super::requests::{BACKOFF, Page, STALL_LIMIT, append, call, end_of, read, scan, status};
@@ -282,10 +282,10 @@ impl Run {
                 deadline = cluster.now() + STALL_LIMIT;
             }
             if cluster.now() > deadline {
-                let status = serde_json::json!(progress);
+                let status = progress_text(&progress);
                 return Err((
                     "JobsDrain",
-                    format!("task {task} of the job {job} is stuck at {status}"),
+                    format!("task {task} of the job {job} is stuck {status}"),
                 ));
             }
             cluster.sleep(BACKOFF).await;

@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 use sprawl_core::ids::Offset;
 use sprawl_core::tasks::jobs::{InputProgress, JobControl, JobProgress};
 
+use super::checks::progress_text;
 use super::input::{Lane, Side};
 use super::requests::{BACKOFF, STALL_LIMIT, end_of, set_control, status, trim};
 use super::{Cluster, JobPlan, Verdict, job_topic, topic};
-use crate::invariants::wording::optional;
+use crate::invariants::wording::{counted, optional};
 use crate::plan::SimRng;
 
 /// The time for which a failed job is left alone. Its task wakes at least once in it.
@@ -123,9 +124,8 @@ impl Trim {
             let progress = match wait_for(cluster, is_settled).await {
                 Ok(progress) => progress,
                 Err(last) if has_passed(&last) => {
-                    let count = count_missed(&last);
-                    let detail =
-                        format!("the job has missed {count} messages, but reported {reported}");
+                    let count = counted(count_missed(&last), "message");
+                    let detail = format!("the job has missed {count}, but reported {reported}");
                     return Err(("JobReportsLoss", detail));
                 }
                 Err(last) => return Err(("JobsDrain", stuck_at(&last))),
@@ -187,7 +187,7 @@ fn reported_gaps(starts: &BTreeMap<Lane, Offset>, progress: &JobProgress) -> Mis
 }
 
 fn stuck_at(progress: &JobProgress) -> String {
-    format!("around a trim, the job is stuck at {progress:?}")
+    format!("around a trim, the job is stuck {}", progress_text(progress))
 }
 
 /// Returns the number of messages before a task's positions that it has not read.

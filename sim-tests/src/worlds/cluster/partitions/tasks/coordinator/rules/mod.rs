@@ -122,7 +122,18 @@ impl GroupCall {
             Some(_) => None,
             None => return Ok(()),
         };
-        ensure_equal("the error of the commit", found, expected)
+        if found == expected {
+            return Ok(());
+        }
+        let does = match found {
+            Some(error) => format!("answers '{}' to", wording::in_words(&error)),
+            None => "accepts".to_owned(),
+        };
+        let must = match expected {
+            Some(error) => format!("answer '{}'", wording::in_words(&error)),
+            None => "accept it".to_owned(),
+        };
+        Err(format!("the coordinator {does} the sender of a commit, but must {must}"))
     }
 
     /// Checks that offsets can be deleted exactly if no member consumes their topic.
