@@ -165,13 +165,8 @@ impl ClusterObserver {
 
     /// Records an action of the simulator. The text is part of the run's hash.
     pub(super) fn log_world(&self, event: &str) {
-        self.log_world_as(event, event);
-    }
-
-    /// Like `log_world`, but only `hashed` is part of the run's hash, so `event` can be reworded.
-    pub(super) fn log_world_as(&self, hashed: &str, event: &str) {
         let mut state = self.lock();
-        state.event_log.record(hashed);
+        state.event_log.record(event);
         if state.event_log.prints_changes() {
             state.event_log.print(LineKind::World, "world", event);
         }
@@ -291,24 +286,12 @@ impl ClusterObserver {
 
     /// Records a client's observation of a partition. Only `event` is part of the run's hash.
     pub(super) fn log_client_in(&self, topic: &TopicName, number: u32, event: &str) {
-        self.log_client_in_as(topic, number, event, || event.to_owned());
-    }
-
-    /// Like `log_client_in`, but only `hashed` is part of the run's hash, so `event` can be
-    /// reworded.
-    pub(super) fn log_client_in_as(
-        &self,
-        topic: &TopicName,
-        number: u32,
-        hashed: &str,
-        event: impl Fn() -> String,
-    ) {
         let mut state = self.lock();
-        state.event_log.record(hashed);
+        state.event_log.record(event);
         let id = state.newest.0.partition_number(topic, number).map(|partition| partition.id);
         let text = || match id {
-            Some(id) => format!("{}  # '{topic}', partition {id}", event()),
-            None => format!("{}  # '{topic}'", event()),
+            Some(id) => format!("{event}  # '{topic}', partition {id}"),
+            None => format!("{event}  # '{topic}'"),
         };
         state.event_log.print_client(text);
         state.timeline.record(Lane::Clients, EventCategory::Client, id, text);

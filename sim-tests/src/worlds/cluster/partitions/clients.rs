@@ -262,9 +262,8 @@ impl World {
         let mut failed = Vec::new();
         for ((id, topic), outcome) in messages.into_iter().zip(outcomes) {
             if let Response::Published { partition, offset, .. } = outcome {
-                let hashed = format!("{id} at {partition}/{offset}");
-                let event = || format!("{id} was acknowledged at offset {offset}");
-                self.observer.log_client_in_as(&topic, partition, &hashed, event);
+                let event = format!("{id} was acknowledged at offset {offset}");
+                self.observer.log_client_in(&topic, partition, &event);
                 history.stored.insert(id, ((topic, partition, offset), sent));
                 continue;
             }
@@ -301,9 +300,8 @@ impl World {
                 leader: leaders.get(&token.partition).copied(),
             };
             for (id, offset) in self.on_read(&topic, &[record]) {
-                let hashed = format!("s0: {id} at 0/{offset}");
-                let event = || format!("s0: received {id} at offset {offset}");
-                self.observer.log_client_in_as(&topic, 0, &hashed, event);
+                let event = format!("s0: received {id} at offset {offset}");
+                self.observer.log_client_in(&topic, 0, &event);
                 let position = (topic.clone(), 0, offset);
                 let checked = self.clients.subscription.receive(position.clone(), &id, context);
                 if let Err(violation) = checked {

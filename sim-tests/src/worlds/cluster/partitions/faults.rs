@@ -54,7 +54,7 @@ impl World {
             *self.outcome.faults.entry(fault.class()).or_default() += 1;
         } else {
             let event = "the fault is withheld: it has no target, or the fault budget forbids it";
-            self.observer.log_world_as("the fault has no target", event);
+            self.observer.log_world(event);
             self.outcome.faults_rejected += 1;
         }
     }

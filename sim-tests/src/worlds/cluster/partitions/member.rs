@@ -75,9 +75,8 @@ impl World {
     fn on_member_received(&mut self, deliveries: &[Delivered]) {
         for Delivered { topic, token, .. } in deliveries {
             let offset = token.offset;
-            let hashed = format!("g0: got 0/{offset}");
-            let event = || format!("g0: received offset {offset}");
-            self.observer.log_client_in_as(topic, 0, &hashed, event);
+            let event = format!("g0: received offset {offset}");
+            self.observer.log_client_in(topic, 0, &event);
             let purged = self.clients.purged_below.get(topic).copied().unwrap_or_default();
             let below = self.clients.member.received_below.entry(token.partition).or_default();
             let next = purged.max(*below);

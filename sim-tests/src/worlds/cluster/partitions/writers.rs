@@ -69,9 +69,8 @@ impl World {
         {
             let name = append.name();
             let offset = appended.first;
-            let hashed = format!("{name} at 0/{offset}");
-            let event = || format!("{name} was acknowledged at offset {offset}");
-            self.observer.log_client_in_as(&append.topic, 0, &hashed, event);
+            let event = format!("{name} was acknowledged at offset {offset}");
+            self.observer.log_client_in(&append.topic, 0, &event);
             self.clients.history.stored.insert(name, ((append.topic.clone(), 0, offset), sent));
             self.clients.writers.ready.push(Append { sequence: append.sequence + 1, ..append });
         } else if self.rng.percent(50) {
