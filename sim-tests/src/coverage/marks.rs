@@ -30,8 +30,6 @@ const WORKLOAD_MARKS: &[&str] = &[
     "cut-held",
     "dead-letter-stored",
     "ending-transaction-loaded",
-    "job-join-deferred",
-    "job-replacement-advanced",
     "member-expired",
     "producer-fenced",
     "range-ceded",
@@ -41,10 +39,19 @@ const WORKLOAD_MARKS: &[&str] = &[
     "will-published",
 ];
 
+/// The marks that a sweep of the job world must hit. Under 1 % of the short cluster runs reach them
+/// during faults, so a cluster sweep of 500 seeds would often miss one by chance.
+pub(crate) const JOB_MARKS: &[&str] = &["job-join-deferred", "job-replacement-advanced"];
+
 /// The number of hits of each mark that was hit.
 pub(crate) type MarkCounts = BTreeMap<&'static str, u64>;
 
 /// Returns the names of all marks.
 pub(crate) fn all_marks() -> Vec<&'static str> {
+    [PARTITION_MARKS, WORKLOAD_MARKS, JOB_MARKS].concat()
+}
+
+/// Returns the marks that a sweep of the cluster world must hit.
+pub(crate) fn cluster_marks() -> Vec<&'static str> {
     [PARTITION_MARKS, WORKLOAD_MARKS].concat()
 }

@@ -22,7 +22,7 @@ use super::exit;
 use crate::search::case::RunResult;
 
 use crate::coverage::Phase;
-use crate::coverage::marks::{PARTITION_MARKS, all_marks};
+use crate::coverage::marks::{PARTITION_MARKS, cluster_marks};
 use crate::plan;
 use crate::worlds::cluster::partitions::TaskWorld;
 
@@ -60,7 +60,7 @@ impl Summary {
             partitions: Default::default(),
             ageing: Default::default(),
             tasks: BTreeMap::new(),
-            cluster_marks: MarkSummary::new(&all_marks()),
+            cluster_marks: MarkSummary::new(&cluster_marks()),
             partition_marks: MarkSummary::new(PARTITION_MARKS),
             requires_marks: false,
             mass_failures: Default::default(),

@@ -27,6 +27,7 @@ use self::query::Query;
 use self::run::Run;
 use self::trim::Trim;
 use super::{Cluster, Workload};
+use crate::coverage::marks::JOB_MARKS;
 use crate::plan::{ShrinkableParts, SimRng};
 
 /// The limits that this world shrinks more often than other worlds do.
@@ -79,7 +80,7 @@ impl JobPlan {
 }
 
 impl Workload for JobPlan {
-    const MARKS: &'static [&'static str] = &["job-join-deferred", "job-replacement-advanced"];
+    const MARKS: &'static [&'static str] = JOB_MARKS;
     const EVENTS: &'static [&'static str] = &[
         "deletion of all rows",
         "lookup during faults",
