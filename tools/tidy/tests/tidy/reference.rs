@@ -96,7 +96,9 @@ fn product_and_simulator_know_the_same_marks() {
         sources.flat_map(|source| first_arguments(&source.text, &["rare_branch("])).collect();
     assert!(product.len() >= 20, "{product:?}");
     let table = read(MARK_TABLE);
-    assert_eq!(product, first_arguments(&table, &["\n    "]), "the product, and {MARK_TABLE}");
+    // A short list of marks stands on one line.
+    let listed = first_arguments(&table, &["\n    ", "= &[", ", "]);
+    assert_eq!(product, listed, "the product, and {MARK_TABLE}");
 }
 
 #[test]
