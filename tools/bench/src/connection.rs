@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
 /// Maximum size of a response head.
 const HEAD_BYTES_MAX: usize = 8 << 10;
@@ -39,23 +38,9 @@ pub(crate) async fn back_off() {
     tokio::time::sleep(RETRY_INTERVAL).await;
 }
 
-/// A plain or encrypted byte stream.
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Stream for T {}
-
-/// The TLS settings and the bearer token for a secured node.
-#[derive(Clone)]
-pub(crate) struct Credentials {
-    pub(crate) tls: TlsConnector,
-    pub(crate) token: String,
-}
-
 /// A connection with one request at a time.
 pub(crate) struct Connection {
-    stream: Box<dyn Stream>,
-    /// The `Authorization` header line that is added to each request.
-    authorization: Option<String>,
+    stream: TcpStream,
     response: Vec<u8>,
     /// The status of the last response, and the position of its body.
     status: u16,
@@ -90,40 +75,14 @@ impl HttpResponse<'_> {
 impl Connection {
     /// Connects to `host:port`.
     pub(crate) async fn open(address: &str) -> anyhow::Result<Self> {
-        Self::from_stream(TcpStream::connect(address).await?)
-    }
-
-    /// Wraps a connected socket.
-    pub(crate) fn from_stream(stream: TcpStream) -> anyhow::Result<Self> {
+        let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        Ok(Self {
-            stream: Box::new(stream),
-            authorization: None,
-            response: Vec::with_capacity(RESPONSE_BYTES),
-            status: 0,
-            body: 0,
-        })
-    }
-
-    /// Connects with TLS to a node whose certificate is for `localhost`.
-    pub(crate) async fn open_secure(address: &str, with: &Credentials) -> anyhow::Result<Self> {
-        let plain = Self::open(address).await?;
-        let stream = Box::new(with.tls.connect("localhost".try_into()?, plain.stream).await?);
-        let authorization = Some(format!("authorization: Bearer {}\r\n", with.token));
-        Ok(Self { stream, authorization, ..plain })
+        Ok(Self { stream, response: Vec::with_capacity(RESPONSE_BYTES), status: 0, body: 0 })
     }
 
     /// Sends a request and returns the response, whatever its status.
     pub(crate) async fn send(&mut self, request: &[u8]) -> anyhow::Result<HttpResponse<'_>> {
-        let mut rest = request;
-        if let Some(header) = &self.authorization {
-            let line_end = request.iter().position(|byte| *byte == b'\n');
-            let line;
-            (line, rest) = request.split_at(line_end.context("the request has no head")? + 1);
-            self.stream.write_all(&[line, header.as_bytes()].concat()).await?;
-        }
-        self.stream.write_all(rest).await?;
-        self.stream.flush().await?;
+        self.stream.write_all(request).await?;
         self.response.clear();
         self.body = loop {
             self.read().await?;
@@ -198,7 +157,7 @@ pub(crate) fn post_binary(path: &str, body: &[u8]) -> Vec<u8> {
 }
 
 /// Builds a request with any method and a JSON body.
-pub(crate) fn with_body(method: &str, path: &str, body: &[u8]) -> Vec<u8> {
+fn with_body(method: &str, path: &str, body: &[u8]) -> Vec<u8> {
     encode_request(method, path, "content-type: application/json\r\n", body)
 }
 

@@ -21,16 +21,12 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::connection::{RETRY_MAX, back_off};
-use super::load::Load;
-use super::payload::PayloadPool;
-use super::requests::distinct_requests;
-use super::system::Writer;
 
 const PRODUCE_VERSION: i16 = 8;
 const FETCH_VERSION: i16 = 11;
 const ACKS_ALL: i16 = -1;
 const PRODUCE_TIMEOUT_MS: i32 = 30_000;
-/// The default of `max.partition.fetch.bytes`, which holds about as many messages as an HTTP page.
+/// The default of `max.partition.fetch.bytes`.
 const FETCH_BYTES: i32 = 1 << 20;
 /// The size of the length that precedes a request or a response.
 const LENGTH_BYTES: usize = 4;
@@ -44,13 +40,6 @@ const LAST_OFFSET_DELTA_AT: usize = 23;
 pub(crate) struct KafkaConnection {
     stream: TcpStream,
     response: BytesMut,
-}
-
-/// A connection that sends prebuilt Produce requests in a cycle.
-pub(crate) struct KafkaWriter {
-    connection: KafkaConnection,
-    requests: Vec<Vec<u8>>,
-    current: usize,
 }
 
 impl KafkaConnection {
@@ -143,43 +132,6 @@ impl KafkaConnection {
             ensure!(read > 0, "the Kafka connection closed before the end of a response");
         }
         Ok(())
-    }
-}
-
-impl KafkaWriter {
-    /// Connects publisher `number` of a load, with the payloads that it would send over HTTP.
-    pub(crate) async fn open(
-        address: &str,
-        topic: &str,
-        load: Load,
-        number: usize,
-    ) -> anyhow::Result<Self> {
-        let count = distinct_requests(load);
-        let seed = (load.first + number) as u64;
-        let pool = PayloadPool::new(load.payload, load.bytes, count * load.batch, seed);
-        let mut requests = Vec::new();
-        for request in 0..count {
-            let payloads = (0..load.batch).map(|at| pool.get(request * load.batch + at));
-            requests.push(produce_request(topic, payloads, Compression::None)?);
-        }
-        Ok(Self { connection: KafkaConnection::open(address).await?, requests, current: 0 })
-    }
-}
-
-impl Writer for KafkaWriter {
-    fn prepare(&mut self) {
-        self.current = (self.current + 1) % self.requests.len();
-    }
-
-    async fn exchange(&mut self) -> anyhow::Result<()> {
-        let request = &self.requests[self.current];
-        let started = Instant::now();
-        loop {
-            self.connection.write(request).await?;
-            if succeeded(self.connection.produced().await?, started).await? {
-                return Ok(());
-            }
-        }
     }
 }
 

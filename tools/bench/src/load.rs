@@ -7,7 +7,6 @@ use anyhow::anyhow;
 use hdrhistogram::Histogram;
 use tokio::task::JoinHandle;
 
-use super::nodes::Nodes;
 use super::payload::Payload;
 use super::system::{System, Writer};
 
@@ -15,6 +14,10 @@ use super::system::{System, Writer};
 pub(crate) const TOPICS: usize = 4;
 /// The default payload size.
 pub(crate) const PAYLOAD_BYTES: usize = 1_024;
+/// The number of connections that publish single messages.
+pub(crate) const CONNECTIONS: usize = 64;
+/// The number of connections that publish batches.
+pub(crate) const BATCH_CONNECTIONS: usize = 4;
 /// Significant digits of the histograms.
 pub(crate) const DIGITS: u8 = 3;
 
@@ -50,8 +53,6 @@ pub(crate) enum Topics {
 pub(crate) enum Encoding {
     /// `/publish`, or `/publish/batch` with one object per line.
     Json,
-    /// The body is a single payload.
-    Raw,
     /// `/publish/batch` with a binary batch, and binary results.
     Binary,
     /// The NATS protocol, with one `PUB` per message.
@@ -101,12 +102,7 @@ impl Load {
         Self { has_ids: false, ..Self::of(connections, batch) }
     }
 
-    /// Publishes to one node, and returns stored messages per second.
-    pub(crate) async fn publish(self, address: &str, duration: Duration) -> anyhow::Result<f64> {
-        self.publish_to(&Nodes::at(&[address.to_owned()]), duration).await
-    }
-
-    /// Like `publish`, for any system.
+    /// Publishes for `duration`, and returns stored messages per second.
     pub(crate) async fn publish_to<S: System>(
         self,
         system: &S,
@@ -121,15 +117,7 @@ impl Load {
         system: &S,
         limit: Limit,
     ) -> anyhow::Result<LoadResult> {
-        self.run_writers(self.connect(system).await?, limit).await
-    }
-
-    /// Like `run`, with open connections.
-    pub(crate) async fn run_writers<W: Writer>(
-        self,
-        writers: Vec<W>,
-        limit: Limit,
-    ) -> anyhow::Result<LoadResult> {
+        let writers = self.connect(system).await?;
         let started = Instant::now();
         let is_over = move |requests: u64| match limit {
             Limit::Time(duration) => started.elapsed() >= duration,

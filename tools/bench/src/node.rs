@@ -1,4 +1,4 @@
-//! The nodes of a benchmark: their flags, readiness and resource usage.
+//! The nodes of a benchmark: their flags, startup and shutdown.
 
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,7 @@ use serde_json::Value;
 use sprawl_launcher::{NodeProcess, Signal, reserve_port, signal};
 
 use super::connection::{Connection, get};
-use super::usage;
 
-/// Poll interval of the readiness check.
-const READY_INTERVAL: Duration = Duration::from_millis(1);
 /// Timeout and poll interval of the wait for nodes to form a cluster.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 const CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -32,12 +29,7 @@ impl Deref for Node {
 impl Node {
     /// Starts a node on free ports.
     pub(crate) fn start(folder: &Path) -> anyhow::Result<Self> {
-        Self::start_at(folder, "0")
-    }
-
-    /// Starts a node on the given HTTP port.
-    pub(crate) fn start_at(folder: &Path, port: &str) -> anyhow::Result<Self> {
-        let flags = ["--bind-port", "0", "--http-port", port, "--log-level", "warn"];
+        let flags = ["--bind-port", "0", "--http-port", "0", "--log-level", "warn"];
         Self::start_with(folder, &flags)
     }
 
@@ -94,41 +86,12 @@ impl Node {
         Ok(nodes.iter().filter(|node| node["state"] == "healthy").count())
     }
 
-    /// Waits until the node is ready.
-    pub(crate) async fn ready(&self) -> anyhow::Result<()> {
-        let mut connection = Connection::open(&self.address).await?;
-        while connection.send(&get("/health/ready")).await?.status != 200 {
-            tokio::time::sleep(READY_INTERVAL).await;
-        }
-        Ok(())
-    }
-
     /// Stops the node with SIGTERM, and waits for its clean shutdown.
     pub(crate) fn shut_down(mut self) -> anyhow::Result<()> {
         signal(self.pid(), Signal::TERM)?;
         let status = self.0.process.wait()?;
         anyhow::ensure!(status.success(), "the node did not shut down cleanly: {status}");
         Ok(())
-    }
-
-    /// Resident memory in bytes.
-    pub(crate) fn resident(&self) -> anyhow::Result<u64> {
-        usage::resident(self.pid())
-    }
-
-    /// The number of voluntary context switches so far, over all threads.
-    pub(crate) fn wakeups(&self) -> anyhow::Result<f64> {
-        let mut wakeups = 0.0;
-        for task in std::fs::read_dir(format!("/proc/{}/task", self.pid()))? {
-            // The thread may have just exited.
-            let Ok(status) = std::fs::read_to_string(task?.path().join("status")) else { continue };
-            let line = status.lines().find_map(|l| l.strip_prefix("voluntary_ctxt_switches:"));
-            wakeups += line
-                .context("voluntary_ctxt_switches not found in /proc")?
-                .trim()
-                .parse::<f64>()?;
-        }
-        Ok(wakeups)
     }
 }
 

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::connection::{Connection, Credentials, get, post, put};
+use super::connection::{Connection, get, post, put};
 use super::load::{Load, TOPICS};
 use super::requests::RequestCycle;
 use super::system::{PULL_MESSAGES, RECEIVE_WAIT, Reader, Received, StartPosition, System, Writer};
@@ -16,8 +16,6 @@ use super::system::{PULL_MESSAGES, RECEIVE_WAIT, Reader, Received, StartPosition
 #[derive(Clone)]
 pub(crate) struct Nodes {
     addresses: Arc<[String]>,
-    /// The credentials for nodes with TLS and authentication.
-    pub(crate) credentials: Option<Credentials>,
 }
 
 /// A connection that publishes.
@@ -51,7 +49,7 @@ struct Message<'a> {
 impl Nodes {
     /// Creates a client for the nodes at `addresses`.
     pub(crate) fn at(addresses: &[String]) -> Self {
-        Self { addresses: addresses.into(), credentials: None }
+        Self { addresses: addresses.into() }
     }
 
     /// Creates the default number of topics with the given configuration.
@@ -66,10 +64,7 @@ impl Nodes {
 
     async fn connect(&self, number: usize) -> anyhow::Result<Connection> {
         let address = &self.addresses[number % self.addresses.len()];
-        match &self.credentials {
-            Some(credentials) => Connection::open_secure(address, credentials).await,
-            None => Connection::open(address).await,
-        }
+        Connection::open(address).await
     }
 }
 

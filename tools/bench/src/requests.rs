@@ -24,7 +24,7 @@ pub(crate) struct RequestCycle {
 }
 
 /// Generates the requests of one connection.
-pub(crate) struct RequestGenerator {
+struct RequestGenerator {
     load: Load,
     writer: usize,
     /// The number of the next request.
@@ -57,14 +57,14 @@ impl RequestCycle {
 }
 
 impl RequestGenerator {
-    pub(crate) fn of(load: Load, writer: usize) -> Self {
+    fn of(load: Load, writer: usize) -> Self {
         let count = distinct_requests(load) * load.batch;
         let seed = (load.first + writer) as u64;
         let payloads = PayloadPool::new(load.payload, load.bytes, count, seed);
         Self { load, writer, number: 0, payloads, body: Vec::new() }
     }
 
-    pub(crate) fn next_request(&mut self) -> Vec<u8> {
+    fn next_request(&mut self) -> Vec<u8> {
         let mut body = std::mem::take(&mut self.body);
         body.clear();
         let request = self.encode(&mut body).expect("writing to a Vec cannot fail");
@@ -80,10 +80,6 @@ impl RequestGenerator {
             Encoding::Json => {
                 positions.try_for_each(|position| self.write_json(body, position))?;
                 Ok(post(if self.load.batch == 1 { "/publish" } else { "/publish/batch" }, body))
-            }
-            Encoding::Raw => {
-                let path = format!("/topics/topic-{}/messages", self.topic(0));
-                Ok(post(&path, self.payload(0).as_bytes()))
             }
             Encoding::Binary => {
                 body.extend_from_slice(&BINARY_HEADER);
@@ -158,7 +154,7 @@ impl RequestGenerator {
 }
 
 /// The number of requests after which a connection's payloads repeat. They cover all its topics.
-pub(crate) fn distinct_requests(load: Load) -> usize {
+fn distinct_requests(load: Load) -> usize {
     let bytes = (DISTINCT_BYTES / load.connections).min(CONNECTION_BYTES_MAX);
     let requests = (bytes / (load.batch * load.bytes)).max(2);
     match load.topics {

@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::batches::BATCH_CONNECTIONS;
 use super::connection::{Connection, get, post};
-use super::load::{Limit, Load, PAYLOAD_BYTES};
+use super::load::{BATCH_CONNECTIONS, Limit, Load, PAYLOAD_BYTES};
 use super::node::Node;
 use super::nodes::Nodes;
 use super::runtime;

@@ -36,11 +36,6 @@ pub(crate) fn dirtied_bytes(pid: u32) -> anyhow::Result<u64> {
     field(pid, "io", "write_bytes:")
 }
 
-/// Resident memory in bytes.
-pub(crate) fn resident(pid: u32) -> anyhow::Result<u64> {
-    Ok(field(pid, "status", "VmRSS:")? * 1024)
-}
-
 /// The highest resident memory since the process started, in bytes.
 pub(crate) fn peak_resident(pid: u32) -> anyhow::Result<u64> {
     Ok(field(pid, "status", "VmHWM:")? * 1024)

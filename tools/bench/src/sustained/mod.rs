@@ -25,9 +25,7 @@ use self::compare::Comparison;
 use self::settings::Settings;
 pub(crate) use self::settings::{positive_number, variable};
 use self::workload::Workload;
-use super::batches::BATCH_CONNECTIONS;
-use super::latency::CONNECTIONS;
-use super::load::{Encoding, Load};
+use super::load::{BATCH_CONNECTIONS, CONNECTIONS, Encoding, Load};
 use super::payload::Payload;
 use super::runtime;
 
@@ -80,15 +78,6 @@ pub(crate) fn run(folder: &Path, names: &[&str]) -> anyhow::Result<()> {
         runtime.block_on(run_case(&settings, case)).with_context(|| format!("{name} failed"))?;
     }
     Ok(())
-}
-
-/// Runs `cluster-batched` with another batch size.
-pub(crate) fn run_cluster(folder: &Path, batch: usize) -> anyhow::Result<()> {
-    anyhow::ensure!(batch > 0, "the batch size must be at least 1");
-    let settings = Settings::from_env(folder)?;
-    let workload = Workload::Publish(Load::prebuilt(BATCH_CONNECTIONS, batch));
-    println!();
-    runtime()?.block_on(Comparison::of(REPLICAS, workload).run(&settings))
 }
 
 fn find_case(name: &str) -> anyhow::Result<(&'static str, Case)> {

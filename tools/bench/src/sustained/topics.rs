@@ -4,8 +4,7 @@
 use super::report::print_header;
 use super::settings::Settings;
 use super::workload::Workload;
-use crate::batches::BATCH_CONNECTIONS;
-use crate::load::{Limit, Load, Topics};
+use crate::load::{BATCH_CONNECTIONS, Limit, Load, Topics};
 use crate::node::Node;
 use crate::nodes::Nodes;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::consume;
 use super::report::{Measurement, Meter};
-use crate::latency::{self, CONNECTIONS};
-use crate::load::{Limit, Load, LoadResult};
+use crate::load::{CONNECTIONS, Limit, Load, LoadResult};
+use crate::open_loop;
 use crate::system::System;
 
 /// The maximum duration of the closed-loop run that finds the peak rate.
@@ -53,11 +53,11 @@ async fn at_half_of_peak<S: System>(
 ) -> anyhow::Result<Measurement> {
     // Subscribers find a message's scheduled time by its ID.
     let load = Load { has_ids: is_subscribed, ..load };
-    let peak = latency::peak(system, load, duration.min(PEAK_TIME), is_subscribed).await?;
+    let peak = open_loop::peak(system, load, duration.min(PEAK_TIME), is_subscribed).await?;
     // Spare connections keep a slow response from delaying the next request.
     let load = Load { connections: CONNECTIONS, ..load };
     let meter = Meter::start(pids)?;
-    let result = latency::open_loop(system, load, peak / 2.0, duration, is_subscribed).await?;
+    let result = open_loop::open_loop(system, load, peak / 2.0, duration, is_subscribed).await?;
     let latencies = result.delivered.unwrap_or(result.stored.latencies);
     let messages = result.stored.messages;
     let elapsed = result.stored.elapsed;

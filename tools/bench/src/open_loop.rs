@@ -1,9 +1,6 @@
-//! Measures the latency of durable publishes and of their delivery at half of peak throughput.
-//!
-//! The load is open-loop: each request has a scheduled time, even if the node falls behind, and its
-//! latency counts from that time.
+//! Open-loop publishing: each request has a scheduled time, even if the servers fall behind, and
+//! its latency counts from that time.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -11,53 +8,9 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use tokio::sync::Semaphore;
 
-use super::connection::take_retries;
 use super::delivery::Subscribers;
-use super::load::{DIGITS, Limit, Load, LoadResult, merge_latencies};
-use super::node::Node;
-use super::nodes::Nodes;
+use super::load::{CONNECTIONS, DIGITS, Limit, Load, LoadResult, merge_latencies};
 use super::system::{RECEIVE_WAIT, System, Writer as _};
-use super::{RUN_TIME, runtime};
-
-/// Duration of the open-loop run.
-pub(crate) const OPEN_LOOP_TIME: Duration = Duration::from_secs(15);
-/// Number of connections that publish.
-pub(crate) const CONNECTIONS: usize = 64;
-
-/// Prints the table for a single node.
-pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
-    println!(
-        "| messages per request | peak, msg/s | offered, msg/s | subscribed | ack: p50, ms | p99 \
-         | p99.9 | max | delivery: p50, ms | p99 | p99.9 | max | behind | retries |"
-    );
-    println!("|---|---|---|---|---|---|---|---|---|---|---|---|---|---|");
-    for batch in [1, 16] {
-        let node = Node::start(&folder.join(format!("latency-{batch}")))?;
-        let system = Nodes::at(std::slice::from_ref(&node.address));
-        let load = Load::of(CONNECTIONS, batch);
-        let runtime = runtime()?;
-        for is_subscribed in [false, true] {
-            let peak = runtime.block_on(peak(&system, load, RUN_TIME, is_subscribed))?;
-            eprintln!(
-                "peak is {peak:.0} msg/s; running at half of that for {} s",
-                OPEN_LOOP_TIME.as_secs()
-            );
-            let rate = peak / 2.0;
-            let result =
-                runtime.block_on(open_loop(&system, load, rate, OPEN_LOOP_TIME, is_subscribed))?;
-            let stored = percentiles(&result.stored.latencies);
-            let delivered = result.delivered.as_ref().map_or("| – | – | – | –".into(), percentiles);
-            let subscribed = if is_subscribed { "yes" } else { "no" };
-            let behind = result.behind;
-            let retries = take_retries();
-            println!(
-                "| {batch} | {peak:.0} | {rate:.0} | {subscribed} {stored} {delivered} \
-                 | {behind:.3} | {retries} |"
-            );
-        }
-    }
-    Ok(())
-}
 
 /// Measures peak throughput in messages per second, including delivery if `is_subscribed`.
 pub(crate) async fn peak<S: System>(
@@ -78,19 +31,12 @@ pub(crate) async fn peak<S: System>(
     Ok(published / (started.elapsed() - RECEIVE_WAIT).as_secs_f64())
 }
 
-pub(crate) fn percentiles(latencies: &Histogram<u64>) -> String {
-    let quantiles = [0.5, 0.99, 0.999, 1.0].map(|share| latencies.value_at_quantile(share));
-    quantiles.map(|micros| format!("| {:.2}", micros as f64 / 1e3)).join(" ")
-}
-
 /// The results of an open-loop run.
 pub(crate) struct OpenLoopResult {
     /// The publishes. A request's latency counts from its scheduled time.
     pub(crate) stored: LoadResult,
     /// Microseconds from a message's scheduled time to its delivery, if there are subscribers.
     pub(crate) delivered: Option<Histogram<u64>>,
-    /// The fraction of requests that were due while no connection was free.
-    behind: f64,
 }
 
 /// Publishes open-loop at `rate` messages per second.
@@ -113,20 +59,15 @@ pub(crate) async fn open_loop<S: System>(
     let started = Instant::now();
     let due = pace(started, interval, request_count);
     let next = Arc::new(AtomicU64::new(0));
-    let behind = Arc::new(AtomicU64::new(0));
     let mut writers = Vec::new();
     for (writer, mut client) in clients.into_iter().enumerate() {
         let next = next.clone();
         let due = due.clone();
-        let behind = behind.clone();
         let subscribers = subscribers.clone();
         writers.push(tokio::spawn(async move {
             let mut latencies = Histogram::<u64>::new(DIGITS)?;
             for number in 0.. {
                 client.prepare();
-                if due.available_permits() > 0 {
-                    behind.fetch_add(1, Ordering::Relaxed);
-                }
                 due.acquire().await?.forget();
                 let sequence = next.fetch_add(1, Ordering::Relaxed);
                 if sequence >= request_count {
@@ -149,8 +90,7 @@ pub(crate) async fn open_loop<S: System>(
         Some(subscribers) => Some(subscribers.finish().await?),
         None => None,
     };
-    let behind = behind.load(Ordering::Relaxed) as f64 / request_count as f64;
-    Ok(OpenLoopResult { stored, delivered, behind })
+    Ok(OpenLoopResult { stored, delivered })
 }
 
 /// Releases one permit per request at its scheduled time. Uses a thread, because Tokio's timers
